@@ -55,15 +55,25 @@ def moving(pair: Pair) -> None:
     pair.equal("orders", 2)
     until("no lag", lambda: {(it["state"], it["lag"]) for it in new.status()["partitions"]} == {("copying", 0)})
     expect("the backlog", {it["topic"]: it["waiting"] for it in new.walser("backlog", "--kind=mirror")["items"]}, {"orders": 0, "orders.empty": 0})
+    old.commit("replay", "orders", 300)
+    until("the second offset", lambda: new.committed("replay", "orders")[0] == 300)
     new.walser("mirror", "pause", "old")
     time.sleep(0.5)
+    expect("the lag of a paused mirror", {it["lag"] for it in new.status()["partitions"]}, {None})
+    old.commit("replay", "orders", 200)
     old.write("orders", range(410, 420))
     old.commit("billing", "orders", 427)
     new.walser("mirror", "promote", "old", "--dry-run")
     refused(new.run("mirror", "delete", "old"), "read-only topics")
+    new.walser("mirror", "resume", "old")
+    until("the last offset", lambda: new.committed("billing", "orders")[0] == 427)
+    new.commit("billing", "orders", 432)
+    until("the end of a trial's offset", lambda: new.committed("billing", "orders")[0] == 427)
+    new.commit("billing", "orders", 432)
     expect("the stage", new.walser("mirror", "promote", "old")["stage"], "promoted")
     for topic in ("orders", "orders.empty"):
         new.write(topic, range(420, 425))
+    expect("the offset that went back", new.committed("replay", "orders")[0], 200)
     expect("what the group gets", new.read("orders", kafka.OFFSET_STORED, "billing"), list(range(415, 425)))
     expect("the records of a topic that was empty", new.read("orders.empty", 10), list(range(420, 425)))
     old.write("orders", range(1))
@@ -81,6 +91,8 @@ def settings(pair: Pair) -> None:
     old.create("orders", "max.message.bytes=5000000", "min.insync.replicas=2")
     for side in (old, new):
         side.create("taken")
+    if not pair.is_kafka:
+        old.walser("amqp", "queue", "declare", "jobs")
     pair.mirror()
     until("the conflict", lambda: "taken is not copied" in new.reasons() and new.status()["partitions"])
     expect("the settings", [new.setting("orders", it) for it in ("retention.ms", "max.message.bytes", "min.insync.replicas")],
@@ -90,9 +102,13 @@ def settings(pair: Pair) -> None:
     until("the change that waits", lambda: "retention.ms=1000 at the source" in new.reasons())
     expect("the settings", [new.setting("orders", it) for it in ("retention.ms", "max.message.bytes", "segment.ms")],
            ["9999999999", "6000000", "600000"])
-    refused(new.run("mirror", "promote", "old", "--wait=2s"), "taken is not copied")
+    refused(done := new.run("mirror", "promote", "old", "--wait=2s"), "taken is not copied")
+    expect("whether it names a setting, for which it does not wait", "retention.ms" in done.stderr, False)
+    new.walser("mirror", "create", "second", "--source=old", "--topics=orders")
+    until("the owner of the topic", lambda: "belongs to the mirror old" in new.reasons("second"))
+    new.walser("mirror", "delete", "second")
     new.walser("mirror", "set", "old", "--exclude=taken")
-    new.walser("mirror", "promote", "old")
+    expect("the copied topics", {it["topic"] for it in new.walser("mirror", "promote", "old")["partitions"]}, {"orders"})
     for words, error in ((("x", "--topics=a|b"), "is no pattern"), (("../old", "--topics=a"), "ASCII letters"), (("x", "--topics=a"), "cannot read"),
                          (("new", "--topics=a"), "id of this cluster"), (("old", "--topics=a"), "already")):
         refused(new.run("mirror", "create", *words), error)
@@ -102,7 +118,7 @@ def secured(pair: Pair) -> None:
     """With TLS and the least rights at the source. Rules and schemas follow, and only a super user has a say."""
     old, new = pair.old, pair.new
     authority = old.start_secured()
-    new.start_secured()
+    own_authority = new.start_secured()
     for side, user in ((old, "copier"), (new, "operator")):
         side.walser("user", "create", user, "--password-stdin", stdin=PASSWORD)
     new.walser("acl", "allow", "operator", "--cluster", "--all")
@@ -111,6 +127,7 @@ def secured(pair: Pair) -> None:
     old.walser("acl", "allow", "copier", "--group=*", "--action=describe")
     old.walser("acl", "allow", "copier", "--cluster", "--action=describe")
     old.walser("acl", "allow", "shop", "--topic=orders", "--write")
+    old.walser("acl", "allow", "alice", "--topic=refunds", "--read")
     old.create("orders")
     old.walser("topic", "produce", "orders", stdin="1\n")
 
@@ -120,15 +137,23 @@ def secured(pair: Pair) -> None:
         done = side.run("schema", "register", subject, str(file))
         return done.stderr or json.loads(done.stdout)["id"]
 
-    def give_login(password: str) -> None:
-        (pair.sources / "old.properties").write_text(
-            f"\ufeffbootstrap.servers = {old.brokers.bootstrap}\r\nsecurity.protocol=SASL_SSL\r\nsasl.mechanism=SCRAM-SHA-256\r\n"
-            f'ssl.truststore.type=PEM\r\nssl.truststore.location={authority}\r\nsasl.jaas.config=x required \\\r\n username="copier" password="{password}";\r\n')
+    def give_login(password: str, user: str = "copier", name: str = "old") -> None:
+        side, trusted = (old, authority) if name == "old" else (new, own_authority)
+        (pair.sources / f"{name}.properties").write_text(
+            f"\ufeffbootstrap.servers = {side.brokers.bootstrap}\r\nsecurity.protocol=SASL_SSL\r\nsasl.mechanism=SCRAM-SHA-256\r\n"
+            f'ssl.truststore.type=PEM\r\nssl.truststore.location={trusted}\r\nsasl.jaas.config=x required \\\r\n username="{user}" password="{password}";\r\n')
 
+    register(old, "taken-value", "x")
+    register(new, "own-value", "y")
     ids = [register(old, "orders-value", *it) for it in ("a", "ab")]
     give_login("a-wrong-secret")
     refused(done := new.run("mirror", "create", "old", "--topics=*"), "cannot be used")
     expect("whether the error has the password", "a-wrong-secret" in done.stderr, False)
+    give_login(PASSWORD)
+    file = pair.sources / "old.properties"
+    file.write_text(file.read_text().replace("SASL_SSL", "SASL_SSL\\").replace("sasl.mechanism=SCRAM-SHA-256", PASSWORD))
+    refused(done := new.run("mirror", "create", "old", "--topics=*"), "security.protocol")
+    expect("whether the error of a joined line has the password", PASSWORD in done.stderr, False)
     give_login(PASSWORD)
     new.login["WALSER_USER"] = "operator"
     refused(new.run("mirror", "create", "old", "--topics=*"), "only a super user")
@@ -142,16 +167,23 @@ def secured(pair: Pair) -> None:
     until("the schemas", lambda: new.run("schema", "show", "orders-value:2").returncode == 0)
     expect("the id of a copied schema, and whether another is refused",
            (register(new, "orders-value", *"ab"), "id" in str(register(new, "orders-value", *"abc"))), (ids[1], True))
+    until("the subject whose id is taken", lambda: "taken-value:1" in new.reasons())
+    for more in ((), ("--permanent",)):
+        old.walser("schema", "delete", "taken-value", "--yes", *more)
     old.walser("acl", "remove", "shop", "--topic=orders", "--write")
     last = register(old, "orders-value", *"abd")
     new.walser("mirror", "promote", "old")
     rules = json.dumps(new.walser("acl", "list"))
     expect("the copied rule and the own one", ("orders" in rules, "local" in rules), (False, True))
-    expect("the ids", [register(new, "orders-value", *it) for it in ("abd", "abc")], [last, 1_004])
+    expect("the ids", [register(new, "orders-value", *it) for it in ("abd", "abc")], [last, 1_005])
+    new.walser("acl", "remove", "alice", "--topic=refunds", "--read")
+    give_login(PASSWORD, "admin", "new")
+    old.walser("mirror", "reverse", "new", "--yes")
+    until("the end of a rule that the standby has revoked", lambda: "refunds" not in json.dumps(old.walser("acl", "list")))
 
 
 def rate(pair: Pair) -> None:
-    """A limit holds the copy back, and its lag shows."""
+    """A limit holds the copy back, and its lag shows. So does a source that is away."""
     old, new = pair.start()
     old.create("orders")
     old.walser("bench", "produce", "orders", "--size=1000", "--records=20000")
@@ -162,3 +194,5 @@ def rate(pair: Pair) -> None:
     until("the metric", lambda: new.metric('walser_backlog_waiting{kind="mirror",reader="old",topic="orders"}') > 10_000)
     new.walser("mirror", "set", "old", "--rate=none")
     pair.equal("orders")
+    old.brokers.kill()
+    until("the finding", lambda: "mirror_stalled" in urlopen(f"http://{new.http[0]}/api/v1/health").read().decode())

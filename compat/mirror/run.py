@@ -28,6 +28,7 @@ CHECKS = {
     "producers": ("traps", (("walser", 1, 3),)),
     "forced": ("traps", (("walser", 1, 1), ("kafka", 1, 3))),
     "tombstones": ("traps", (("walser", 1, 1),)),
+    "trims": ("traps", (("walser", 1, 3),)),
     "rewritten": ("traps", (("walser", 1, 1), ("kafka", 1, 1))),
     "hidden": ("traps", (("walser", 1, 3),)),
     "crashes": ("traps", (("walser", 1, 3),)),

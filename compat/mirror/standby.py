@@ -13,27 +13,34 @@ def standby(pair: Pair) -> None:
     """The old source has records that were never copied. One of its nodes misses the reversal."""
     old, new = pair.start()
     old.create("orders", partitions=2)
+    old.create("windows", "cleanup.policy=compact,delete")
+    old.write("windows", range(10), key="key")
     old.write("orders", range(300))
     old.commit("billing", "orders", 100)
-    pair.mirror()
-    pair.equal("orders")
+    pair.mirror("--exclude-groups=early")
+    for topic in ("orders", "windows"):
+        pair.equal(topic)
     until("the offset", lambda: new.committed("billing", "orders")[0] == 100)
     refused(old.run("mirror", "reverse", "new", "--yes"), "no promoted mirror")
     new.walser("mirror", "pause", "old")
     time.sleep(0.5)
     old.write("orders", range(9_000, 9_200))
     old.commit("billing", "orders", 450)
+    old.write("windows", range(10, 20), key="key")
+    old.trim("windows", 15)
     old.brokers.kill()
     new.walser("mirror", "promote", "old", "--force", "--yes")
     new.write("orders", range(300, 600))
-    new.commit("billing", "orders", 350)
+    for group in ("billing", "early"):
+        new.commit(group, "orders", 350)
+    new.trim("windows", 5)
     new.create("refunds")
     new.write("refunds", range(5))
     old.restart()
     absent = [it for it in old.nodes if it is not old.leader("orders")][-1:]
     for node in absent:
         node.stop()
-    expect("what is set aside", [it["set_aside"] for it in old.walser("mirror", "reverse", "new", "--dry-run")], [200, 0])
+    expect("what is set aside", [it["set_aside"] for it in old.walser("mirror", "reverse", "new", "--dry-run")], [200, 0, 10])
     old.walser("mirror", "reverse", "new", "--yes")
     until("the records of the standby", lambda: 599 in old.read("orders"))
     for node in absent:
@@ -46,5 +53,7 @@ def standby(pair: Pair) -> None:
     expect("the copies that are set aside", copies, [True] * len(old.nodes))
     new.walser("mirror", "delete", "old")
     old.walser("mirror", "promote", "new")
+    expect("a topic that is copied anew, and a group that has moved early", (old.read("windows"), old.committed("early", "orders")[0]),
+           (list(range(5, 10)), 350))
     old.write("orders", [600])
     expect("what the group gets", old.read("orders", kafka.OFFSET_STORED, "billing"), list(range(350, 601)))

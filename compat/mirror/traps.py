@@ -75,9 +75,12 @@ def forced(pair: Pair) -> None:
     pair.equal("orders")
     refused(new.run("mirror", "promote", "old", "--wait=2s"), "orders-0 has an open transaction")
     new.walser("mirror", "resume", "old")
+    new.walser("mirror", "pause", "old")
     new.walser("mirror", "set", "old", "--rate=1KiB")
+    time.sleep(0.5)
     old.walser("bench", "produce", "large", "--size=1000", "--records=5000")
     old.commit("billing", "large", 5_000)
+    new.walser("mirror", "resume", "old")
     until("a lower offset", lambda: 0 < new.committed("billing", "large")[0] < 5_000)
     old.brokers.kill()
     del writer
@@ -94,27 +97,63 @@ def forced(pair: Pair) -> None:
 def tombstones(pair: Pair) -> None:
     """The source drops a tombstone, and deletes records, while the mirror is paused. Only a person lets it go on."""
     old, new = pair.start()
-    old.create("prices", "cleanup.policy=compact", "delete.retention.ms=1000", "segment.ms=100", "min.cleanable.dirty.ratio=0.01")
-    old.create("orders")
-    for topic in ("prices", "orders"):
+    compacted = ("cleanup.policy=compact", "delete.retention.ms=1000", "segment.ms=100", "min.cleanable.dirty.ratio=0.01")
+    old.create("prices", *compacted)
+    for topic in ("orders", "unused", "later"):
+        old.create(topic)
+    for topic in ("prices", "orders", "later"):
         old.write(topic, [1], key="gone")
     pair.mirror()
+    old.walser("config", "set", "--topic=later", *compacted)
+    until("the change that waits", lambda: "later has cleanup.policy" in new.reasons())
     pair.equal("prices")
     pair.equal("orders")
     new.walser("mirror", "pause", "old")
     time.sleep(0.5)
-    old.write("orders", range(2, 10))
-    old.trim("orders", 5)
+    for topic in ("orders", "unused"):
+        old.write(topic, range(6, 10), old.write(topic, range(2, 6)))
+        old.trim(topic, 5)
     writer = kafka.Producer(old.client)
-    writer.produce("prices", None, "gone")
-    until("the end of the tombstone", lambda: old.write("prices", [2], writer, key="kept") and not {1, -1} & set(old.read("prices")))
+    for topic in ("prices", "later"):
+        writer.produce(topic, None, "gone")
+        until("the end of the tombstone", lambda: old.write(topic, [2], writer, key="kept") and not {1, -1} & set(old.read(topic)))  # noqa: B023
     new.walser("mirror", "resume", "old")
-    until("both stops", lambda: "prices stopped: the copy was behind" in (it := new.reasons()) and "orders stopped: the source has deleted" in it)
+    stops = ("prices stopped: the copy was behind", "later stopped: the copy", "orders stopped: the source has deleted", "unused stopped")
+    until("the stops", lambda: all(it in new.reasons() for it in stops))
     expect("the finding", "mirror_stopped" in urlopen(f"http://{new.http[0]}/api/v1/health").read().decode(), True)
-    refused(new.run("mirror", "promote", "old"), "have stopped")
+    for more in ((), ("--dry-run",)):
+        refused(new.run("mirror", "promote", "old", *more), "have stopped")
     new.walser("mirror", "resume", "old", "--skip-missing")
     until("the rest", lambda: new.read("orders") == [1, 6, 7, 8, 9] and 2 in new.read("prices"))
     new.walser("mirror", "promote", "old")
+
+
+def trims(pair: Pair) -> None:
+    """The copy of a topic for repartitioning follows the trims. Another copy skips no outcome of a transaction."""
+    old, new = pair.start()
+    topics, writer = ("orders", "app-repartition"), old.begin("shop")
+    for topic in topics:
+        old.create(topic, "retention.ms=-1")
+        old.write(topic, range(5), writer)
+    pair.mirror()
+    for topic in topics:
+        pair.equal(topic)
+    new.walser("mirror", "pause", "old")
+    time.sleep(0.5)
+    writer.abort_transaction()
+    writer.begin_transaction()
+    for topic in topics:
+        old.write(topic, range(10, 20), writer)
+    writer.commit_transaction()
+    for topic in topics:
+        old.trim(topic, 6)
+    new.walser("mirror", "resume", "old")
+    until("the stop", lambda: "orders stopped" in new.reasons())
+    new.walser("mirror", "resume", "old", "--skip-missing")
+    until("the second stop", lambda: "orders stopped" in new.reasons() and "outcome of a copied transaction" in new.reasons())
+    expect("the records after the gap", new.read("app-repartition"), list(range(10, 20)))
+    old.trim("app-repartition", 11)
+    until("the trim", lambda: new.read("app-repartition") == list(range(15, 20)), 90)
 
 
 def rewritten(pair: Pair) -> None:
@@ -127,7 +166,9 @@ def rewritten(pair: Pair) -> None:
     old.brokers.stop()
     subprocess.run(["cp", "-r", "--sparse=always", data, snapshot], check=True)
     old.start()
+    old.commit("billing", "longer", 5)
     pair.mirror()
+    until("the offset", lambda: new.committed("billing", "longer")[0] == 5)
     for topic in topics:
         old.write(topic, range(10, 10 if topic == "same" else 20))
         pair.equal(topic)
@@ -141,11 +182,13 @@ def rewritten(pair: Pair) -> None:
     old.create("recreated")
     for topic, numbers in (("recreated", range(50)), ("longer", range(90, 100)), ("longer", range(5)), ("same", range(10, 20))):
         old.write(topic, numbers)
+    old.commit("billing", "longer", 25)
     new.walser("mirror", "resume", "old")
     until("the stops", lambda: {it["topic"] for it in new.status()["partitions"] if it["state"] == "stopped"} == set(topics[:4]))
     pair.equal("same")
     for topic in topics:
         expect(f"the records of {topic}", new.read(topic), list(range(20)))
+    expect("the offset in a stopped partition", new.committed("billing", "longer")[0], 5)
     new.walser("topic", "delete", "longer", "--yes")
     pair.equal("longer")
 
@@ -190,7 +233,7 @@ def crashes(pair: Pair) -> None:
         new.walser("mirror", "create", name, "--source=old", f"--topics={name}", f"--groups={name}")
         pair.equal(name)
         until("the offset", lambda: new.committed(name, name)[0] == 20)  # noqa: B023
-        new.run("mirror", "promote", name, "--wait=0s", *force)
+        new.run("mirror", "promote", name, "--wait=1ms", *force)
         time.sleep(pause)
         new.restart()
         until("the promotion", lambda: new.status(name)["stage"] == "promoted")  # noqa: B023

@@ -28,7 +28,7 @@ def there_and_back(is_forced: bool, stage: Stage, node: Machine) -> None:
     """The standby is promoted, the cluster follows it, and is promoted in turn. A queue cannot follow a mirror."""
     standby, ways = stage.machines[len(stage.nodes)], [it for it in stage.ways if it.store == table.TOPIC]
     standby.start()
-    standby.output("mirror", "create", "main", *(f"--topics={it}" for way in ways for it in way.topics()))
+    standby.output("mirror", "create", "main", "--topics=*")
     aim_at(stage, node)
     node.kill()
     stage.named(NODE_DOWN, stage.others(node)[0])
@@ -51,7 +51,7 @@ def there_and_back(is_forced: bool, stage: Stage, node: Machine) -> None:
             stage.blame(rules.NOT_DELIVERED, "a read-only topic has taken a message", [worker.way])
     if is_forced:
         standby.kill()
-        node.walser("mirror", "promote", "standby", "--force", "--yes", "--wait=0s")
+        node.walser("mirror", "promote", "standby", "--force", "--yes", "--wait=1ms")
         stage.cluster.kill()
         stage.whole()
     insist(stage, node, "promoted", "mirror", "promote", "standby")

@@ -38,6 +38,8 @@ pub struct Choice {
     pub excluded: Vec<String>,
     /// Patterns of groups.
     pub groups: Vec<String>,
+    /// Patterns of groups that are left out.
+    pub excluded_groups: Vec<String>,
     /// Whether rules follow.
     pub acls: bool,
     /// Whether schemas follow.
@@ -71,6 +73,16 @@ pub struct MirroredTopic {
     pub source_id: Uuid,
     /// Its settings there, when they were last read. Only changes follow, so a person can set others here.
     pub settings: BTreeMap<String, String>,
+    /// Those among them that wait for a person.
+    pub waiting: BTreeSet<String>,
+}
+
+impl MirroredTopic {
+    /// Whether a topic of the source with this name is the copied one.
+    #[must_use]
+    pub fn is_of(&self, id: Uuid) -> bool {
+        self.source_id.is_nil() || self.source_id == id
+    }
 }
 
 /// A partition that is or was copied.
@@ -82,6 +94,10 @@ pub struct MirroredPartition {
     pub start: i64,
     /// The copy has all that the source had at this time. Only compacted topics keep it current.
     pub synced_ms: i64,
+    /// The leader epoch of that note. A later loss of records makes it void.
+    pub synced_epoch: i32,
+    /// The end of the source at the last seal.
+    pub source_end: i64,
 }
 
 /// The states of a mirrored partition.
@@ -151,8 +167,8 @@ pub enum MirrorChange {
     Delete,
     /// It creates a topic, or adds partitions to it.
     Adopt(Box<Adoption>),
-    /// The settings of a topic at the source have been applied.
-    Settings(TopicId, BTreeMap<String, String>),
+    /// The settings of a topic at the source have been applied, except those that wait.
+    Settings(TopicId, BTreeMap<String, String>, BTreeSet<String>),
     /// The source has these rules.
     Rules(BTreeSet<Acl>),
 }
@@ -190,8 +206,8 @@ pub enum Step {
     Start(i64),
     /// It has all that the source had at this time.
     Synced(i64),
-    /// It has set its last records aside.
-    Cut,
+    /// It has set its last records aside, and its log ends here now.
+    Cut(i64),
     /// See [`Phase::Stopped`].
     Stop(String),
     /// All replicas in sync have its records up to this end, and the source ends there or at the second offset.

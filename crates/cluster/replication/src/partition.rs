@@ -239,7 +239,7 @@ impl Partition {
     pub fn new(
         id: PartitionId,
         storage: Arc<Storage>,
-        config: Arc<LogConfig>,
+        (config, delays_delivery): (Arc<LogConfig>, bool),
         image: &PartitionImage,
         replicator: &Arc<Replicator>,
     ) -> Arc<Partition> {
@@ -250,7 +250,7 @@ impl Partition {
         let high_watermark = if image.replicas.len() > 1 { start } else { end };
         let remembered = storage.dir.saved_high_watermark(id.topic_id.0, id.index);
         let partition = Arc::new(Partition {
-            delays_delivery: AtomicBool::new(false),
+            delays_delivery: AtomicBool::new(delays_delivery),
             config: ArcSwap::new(config),
             replicator: replicator.clone(),
             log: ArcSwapOption::empty(),

@@ -177,6 +177,12 @@ const MIRROR_STOPPED: Problem = (
     "Find out what has happened at the source. The copy keeps its records.",
     Some("walser mirror status"),
 );
+const MIRROR_STALLED: Problem = (
+    "mirror_stalled",
+    Warning,
+    "Check the source, and its file on each node. The mirror goes on by itself.",
+    Some("walser mirror status"),
+);
 const UNPROTECTED: Problem = (
     "unprotected",
     Warning,
@@ -227,7 +233,7 @@ pub async fn show(agent: &Agent) -> Result<Health> {
     let (survey, mut findings) = (agent.gateway().surveyor().survey().await, Findings(Vec::new()));
     CHECKS.iter().for_each(|(_, check)| check(agent, &survey, &mut findings));
     mixed_groups(agent, &mut findings).await;
-    stopped_mirrors(agent, &mut findings);
+    mirrors(agent, &mut findings).await;
     findings.0.extend(agent.damage().await?.into_iter().map(Finding::from));
     findings.0.sort_by_key(|it| it.severity);
     let status = match findings.0.first().map(|it| it.severity) {
@@ -238,9 +244,20 @@ pub async fn show(agent: &Agent) -> Result<Health> {
     Ok(Health { status, checks: CHECKS.map(|it| it.0).into(), findings: findings.0 })
 }
 
-fn stopped_mirrors(agent: &Agent, findings: &mut Findings) {
+async fn mirrors(agent: &Agent, findings: &mut Findings) {
     let image = agent.gateway().image();
+    if image.mirrors().next().is_none() {
+        return;
+    }
+    let told = ask_all_within(agent, &Ask::Stalled, SCRAPE_WAIT).await.told;
     for (name, _) in image.mirrors() {
+        if told
+            .iter()
+            .any(|it| matches!(&it.1, Told::Stalled(all) if all.iter().any(|it| it == name)))
+        {
+            findings
+                .add(MIRROR_STALLED, format!("The mirror '{name}' cannot copy from its source."));
+        }
         let stopped = image.mirrored(name).filter(|it| matches!(it.1.phase, Phase::Stopped(_)));
         if let count @ 1.. = stopped.count() {
             findings.add(

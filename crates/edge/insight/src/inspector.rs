@@ -44,6 +44,11 @@ pub trait Inspect: Send + Sync {
         None
     }
 
+    /// The names of its mirrors that keep failing to copy a partition of this node.
+    fn stalled(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Where it would send a message, as far as the caller may see. `None` for another protocol's.
     fn route(&self, _: &Agent, _: &Question) -> Option<Result<Routed>> {
         None

@@ -29,6 +29,8 @@ pub(crate) enum Ask {
     /// For a leader.
     Scan(Box<Pending>, usize),
     MixedGroups,
+    /// Only for a cluster with a mirror, because older nodes do not know it.
+    Stalled,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -45,6 +47,7 @@ pub(crate) enum Told {
     Scanned(Scanned),
     /// Each with how its members differ.
     MixedGroups(Vec<(String, String)>),
+    Stalled(Vec<String>),
 }
 
 impl Rpc for Ask {

@@ -30,6 +30,9 @@ pub(crate) async fn answer(here: Arc<Inspector>, ask: Ask) -> Result<Told> {
             Told::Drops(activity::drops::all().into_iter().map(|it| dropped(&here, it)).collect())
         }
         Ask::MixedGroups => Told::MixedGroups(crate::groups::Groups::mixed(&here).await),
+        Ask::Stalled => {
+            Told::Stalled(here.protocols.read().iter().flat_map(|it| it.stalled()).collect())
+        }
         Ask::Heads(places) => Told::Heads(here.led_heads(places).await),
         Ask::Pending(name) => {
             let protocols = here.protocols.read().clone();

@@ -237,12 +237,12 @@ impl Applier {
         let Some(storage) = self.replicas.log_dirs.of(topic, index).cloned() else {
             return Place::Offline;
         };
-        let partition = Partition::new(id, storage, log.clone(), image, &self.replicas.replicator);
+        let settings = (log.clone(), config.delivery_delay);
+        let partition = Partition::new(id, storage, settings, image, &self.replicas.replicator);
         partition.set_min_in_sync(config.min_in_sync(topic.factor(index)));
         partition.set_moving(topic.reassignments.contains_key(&index));
         partition.set_throttled(self.throttled(topic, index, config));
         partition.set_unclean_allowed(config.unclean_leader_election_enable);
-        partition.set_delays_delivery(config.delivery_delay);
         Place::Here(partition)
     }
 

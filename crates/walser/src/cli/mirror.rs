@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::Consent;
+use super::cluster::Consent;
 use super::rates::{duration, large_size};
 use super::remote::Remote;
 
@@ -60,6 +60,9 @@ pub(crate) struct ChoiceArgs {
     /// The groups whose offsets follow.
     #[arg(long, value_name = "PATTERNS", value_delimiter = ',')]
     pub(crate) groups: Option<Vec<String>>,
+    /// The groups to leave out, such as those that have moved here already.
+    #[arg(long, value_name = "PATTERNS", value_delimiter = ',')]
+    pub(crate) exclude_groups: Option<Vec<String>>,
     /// Copy the rules on topics, groups and transactional ids.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) acls: Option<bool>,

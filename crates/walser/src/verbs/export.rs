@@ -25,7 +25,7 @@ const UPLOAD_BYTES_MAX: u64 = 512 << 20;
 #[env::boxed(?Send)]
 pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
     let format = format(args)?;
-    let url = args.to.to_str().filter(|it| it.contains("://"));
+    let url = args.to.to_str().filter(|it| super::backup::is_url(it));
     if url.is_some_and(|it| !it.to_ascii_lowercase().starts_with("s3://"))
         || (url.is_some() && args.file_size > UPLOAD_BYTES_MAX)
     {

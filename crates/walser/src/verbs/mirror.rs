@@ -21,6 +21,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 const TELL_EVERY: Duration = Duration::from_secs(5);
 /// Lines with reasons. JSON has all.
 const REASONS_MAX: usize = 20;
+/// What a forced promotion cannot know.
+const UNSEEN: &str = "topics and partitions that the mirror has not seen yet stay at the source\n";
 
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: MirrorVerb) -> Result<(), Failure> {
@@ -81,6 +83,7 @@ fn chosen(args: ChoiceArgs, before: Choice) -> Choice {
         topics: list(args.topics, before.topics),
         excluded: list(args.exclude, before.excluded),
         groups: list(args.groups, before.groups),
+        excluded_groups: list(args.exclude_groups, before.excluded_groups),
         acls: args.acls.unwrap_or(before.acls),
         schemas: args.schemas.unwrap_or(before.schemas),
         rate: args.rate.or(before.rate).filter(|it| *it < u64::MAX),
@@ -194,8 +197,13 @@ fn obstacles(status: &Status) -> impl Iterator<Item = String> {
 async fn promote(args: &PromoteArgs) -> Result<(), Failure> {
     let (mirror, format) = (&args.mirror, args.mirror.remote.output);
     let before = status(mirror).await?;
-    let shown = describe(&before, false) + &if args.force { risks(&before) } else { String::new() };
+    let shown = describe(&before, false)
+        + &if args.force { risks(&before) + UNSEEN } else { String::new() };
     if args.consent.dry_run {
+        if !args.force && before.partitions.iter().any(|it| it.state == "stopped") {
+            eprint!("{shown}");
+            return Err(Failure::failed("partitions have stopped, so only --force would promote"));
+        }
         return Ok(output::report(
             format,
             &json!(before),
@@ -217,7 +225,20 @@ async fn promote(args: &PromoteArgs) -> Result<(), Failure> {
                     now.name,
                     now.partitions.len()
                 );
-                return Ok(output::report(format, &json!(now), &text)?);
+                let short = lines(now.partitions.iter().filter_map(|it| {
+                    Some(format!(
+                        "{} lacks {} offsets that the source had",
+                        place(it),
+                        it.lag.filter(|lag| *lag > 0)?
+                    ))
+                }));
+                output::report(format, &json!(now), &(text + &short))?;
+                return match args.force || short.is_empty() || before.stage == Stage::Promoted {
+                    true => Ok(()),
+                    false => Err(Failure::failed(
+                        "some records are only at the source; keep it until you have copied them",
+                    )),
+                };
             }
             Ok(now) if matches!(now.stage, Stage::Copying | Stage::Paused) => {
                 return Err(Failure::failed("somebody has taken the promotion back"));
@@ -265,7 +286,7 @@ async fn reverse(args: &ReverseArgs) -> Result<(), Failure> {
         ask::<Vec<(String, i32, i64)>>(remote, request(true)).await?;
         if remote.output == OutputFormat::Table {
             output::print(&format!(
-                "this cluster now follows the source {}\n",
+                "this cluster now follows the source {}; topics that were never copied stay as they are\n",
                 harmless(&source_of(&args.of))
             ))?;
         }

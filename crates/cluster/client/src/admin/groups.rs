@@ -30,12 +30,21 @@ pub struct GroupListing {
 }
 
 impl Admin {
-    /// All groups, sorted by name.
-    #[env::boxed]
+    /// The groups of all nodes that can be reached, sorted by name.
     pub async fn list_groups(&self) -> Result<Vec<GroupListing>, ClientError> {
+        self.list_groups_of(false).await
+    }
+
+    /// The same. With `every_node`, a live node that cannot be reached is an error.
+    #[env::boxed]
+    pub async fn list_groups_of(&self, every_node: bool) -> Result<Vec<GroupListing>, ClientError> {
         self.cluster.refresh().await?;
+        let nodes = match every_node {
+            true => Vec::from_iter(self.cluster.info().brokers.iter().map(|it| it.id)),
+            false => Vec::from_iter(self.cluster.all().await?.into_iter().map(|it| it.0)),
+        };
         let mut groups = Vec::new();
-        for (node, _) in self.cluster.all().await? {
+        for node in nodes {
             let listed = self.ask(
                 Answerer::Node(node),
                 |_| ListGroupsRequest::default(),

@@ -52,7 +52,13 @@ pub(super) fn begin(
     (start, epoch): (i64, i32),
 ) -> Vec<MetadataRecord> {
     let Ok((topic, _)) = find(view.image, id, number) else { return Vec::new() };
-    let mirror = MirroredPartition { phase: Phase::Copying, start: start.max(0), synced_ms: 0 };
+    let mirror = MirroredPartition {
+        phase: Phase::Copying,
+        start: start.max(0),
+        synced_ms: 0,
+        synced_epoch: 0,
+        source_end: 0,
+    };
     let marked = changed(Led { topic: id, partition: number, leader_epoch: 0 }, Some(mirror));
     raise(view, (topic, number), above(epoch).unwrap_or(0)).into_iter().chain([marked]).collect()
 }
@@ -70,10 +76,15 @@ pub(super) fn take(view: View<'_>, led: Led, step: &Step) -> Result<Vec<Metadata
         (Step::Start(start), _) if is_copying && *start > known.start => {
             (MirroredPartition { start: *start, ..copying }, Some(0))
         }
-        (Step::Synced(time), _) if is_copying => {
-            (MirroredPartition { synced_ms: *time, ..copying }, None)
+        (Step::Synced(time), _) if is_copying => (
+            MirroredPartition { synced_ms: *time, synced_epoch: led.leader_epoch, ..copying },
+            None,
+        ),
+        // A partition that has set all aside begins where its source does.
+        (Step::Cut(0), Phase::Cutting(1..)) => {
+            (MirroredPartition { synced_ms: 0, ..copying }, None)
         }
-        (Step::Cut, Phase::Cutting(_)) | (Step::Unseal, Phase::Sealed(_)) => (copying, None),
+        (Step::Cut(_), Phase::Cutting(_)) | (Step::Unseal, Phase::Sealed(_)) => (copying, None),
         (Step::Stop(reason), _) if is_copying => {
             (MirroredPartition { phase: Phase::Stopped(reason.clone()), ..copying }, None)
         }
@@ -82,8 +93,14 @@ pub(super) fn take(view: View<'_>, led: Led, step: &Step) -> Result<Vec<Metadata
                 || (mirror.stage == Stage::Promoting && is_copying) =>
         {
             let epoch = led.leader_epoch.saturating_add(EPOCHS_AFTER_SEAL);
-            let phase = Phase::Sealed(Seal { end: *end, source_end: *source_end, epoch });
-            (MirroredPartition { phase, ..copying }, Some(epoch))
+            // A leader that has lost sealed records no longer asks the source.
+            let source_end = if mirror.stage == Stage::Opening {
+                known.source_end.max(*source_end)
+            } else {
+                *source_end
+            };
+            let phase = Phase::Sealed(Seal { end: *end, source_end, epoch });
+            (MirroredPartition { phase, source_end, ..copying }, Some(epoch))
         }
         (Step::Open, Phase::Sealed(seal)) if mirror.stage == Stage::Opening => {
             let epoch = partition.leader_epoch.of_next_era().map_or(0, |it| it.0);
@@ -117,6 +134,7 @@ pub(super) fn reverse(
         mirror: name.to_owned(),
         source_id: it.promoted_id,
         settings: Default::default(),
+        waiting: Default::default(),
     };
     let mut records =
         vec![MetadataRecord::MirroredTopic { topic: topic.id, mirror: Some(Box::new(mirror)) }];
@@ -133,8 +151,13 @@ pub(super) fn reverse(
         let safety = own.safety.forced(leader_epoch, Offset(seal.end.max(0)));
         let next = PartitionImage { leader_epoch, isr: [leader].into(), safety, ..own.clone() };
         records.extend(view.change((topic, number), next, None));
-        let mirror =
-            MirroredPartition { phase: Phase::Cutting(seal.end.max(0)), start: 0, ..*theirs };
+        let mirror = MirroredPartition {
+            phase: Phase::Cutting(seal.end.max(0)),
+            start: 0,
+            synced_epoch: leader_epoch.0,
+            source_end: 0,
+            ..*theirs
+        };
         records.push(changed(
             Led { topic: topic.id, partition: number, leader_epoch: 0 },
             Some(mirror),

@@ -70,7 +70,9 @@ fn change(view: View<'_>, name: &str, wish: &MirrorChange) -> Result<Vec<Metadat
     Ok(match wish {
         MirrorChange::Create(mirror, reversals) => create(view, name, mirror, reversals)?,
         MirrorChange::Choose(choice) => {
-            vec![record(name, Mirror { choice: choice.clone(), ..following(image, name)?.clone() })]
+            let mirror = Mirror { choice: choice.clone(), ..following(image, name)?.clone() };
+            check_alone(image, name, &mirror)?;
+            vec![record(name, mirror)]
         }
         MirrorChange::Resume { cluster_id, accepts_gaps } => {
             let (cluster_id, stage) = (cluster_id.clone(), Stage::Copying);
@@ -108,11 +110,14 @@ fn change(view: View<'_>, name: &str, wish: &MirrorChange) -> Result<Vec<Metadat
             vec![enter(Stage::Opening)?]
         }
         MirrorChange::Delete => delete(image, name)?,
-        MirrorChange::Settings(topic, settings) => {
+        MirrorChange::Settings(topic, settings, waiting) => {
             let known = image.topic_by_id(*topic).and_then(|it| it.mirror.as_deref());
             Vec::from_iter(known.filter(|it| it.mirror == name).map(|it| {
-                let mirror =
-                    Some(Box::new(MirroredTopic { settings: settings.clone(), ..it.clone() }));
+                let mirror = Some(Box::new(MirroredTopic {
+                    settings: settings.clone(),
+                    waiting: waiting.clone(),
+                    ..it.clone()
+                }));
                 MetadataRecord::MirroredTopic { topic: *topic, mirror }
             }))
         }
@@ -135,11 +140,29 @@ fn create(
     if view.image.mirrors().count() >= MIRRORS_MAX {
         return Err(invalid(format!("A cluster has at most {MIRRORS_MAX} mirrors.")));
     }
+    check_alone(view.image, name, mirror)?;
     let (mut records, mut seen) = (vec![record(name, mirror.clone())], BTreeSet::new());
     for reversal in reversals.iter().filter(|it| seen.insert(it.topic)) {
         records.extend(mirror_steps::reverse(view, name, reversal)?);
     }
     Ok(records)
+}
+
+/// The promotion of one mirror would unlock the subjects of another, and keep rules that the source takes back.
+fn check_alone(image: &Image, name: &str, own: &Mirror) -> Result<(), Refusal> {
+    let overlaps = |it: &Mirror| {
+        (own.choice.schemas && it.choice.schemas)
+            || (own.choice.acls && it.choice.acls && own.cluster_id == it.cluster_id)
+    };
+    match image
+        .mirrors()
+        .find(|(other, it)| *other != name && it.stage != Stage::Promoted && overlaps(it))
+    {
+        Some((other, _)) => Err(invalid(format!(
+            "The mirror '{other}' copies the rules or the schemas already, and only one can."
+        ))),
+        None => Ok(()),
+    }
 }
 
 fn delete(image: &Image, name: &str) -> Result<Vec<MetadataRecord>, Refusal> {
@@ -164,8 +187,14 @@ fn rules(
 ) -> Result<Vec<MetadataRecord>, Refusal> {
     let (mirror, policy) = (following(image, name)?, image.policy());
     let mut own = BTreeSet::from_iter(mirror.acls.intersection(wanted).cloned());
-    let mut changes =
-        Vec::from_iter(mirror.acls.difference(wanted).cloned().map(Change::RemoveAcl));
+    let mut changes = Vec::from_iter(
+        mirror
+            .acls
+            .difference(wanted)
+            .filter(|it| policy.acls().contains(it))
+            .cloned()
+            .map(Change::RemoveAcl),
+    );
     for acl in wanted.iter().filter(|it| !policy.acls().contains(it)) {
         changes.push(Change::AddAcl(acl.clone()));
         own.insert(acl.clone());
@@ -190,8 +219,12 @@ fn adopt(draft: &mut Draft, name: &str, it: &Adoption, random: &dyn Random) -> R
             let id =
                 topics::create(draft, std::slice::from_ref(&it.topic), false, random).remove(0)?.id;
             let (mirror, settings) = (name.to_owned(), it.settings.clone());
-            let mirror =
-                Some(Box::new(MirroredTopic { mirror, source_id: it.source_id, settings }));
+            let mirror = Some(Box::new(MirroredTopic {
+                mirror,
+                source_id: it.source_id,
+                settings,
+                waiting: BTreeSet::new(),
+            }));
             draft.write(vec![MetadataRecord::MirroredTopic { topic: id, mirror }]);
             (id, 0)
         }
@@ -199,7 +232,7 @@ fn adopt(draft: &mut Draft, name: &str, it: &Adoption, random: &dyn Random) -> R
             if known
                 .mirror
                 .as_ref()
-                .is_some_and(|own| own.mirror == name && own.source_id == it.source_id) =>
+                .is_some_and(|own| own.mirror == name && own.is_of(it.source_id)) =>
         {
             let more = NewPartitions { name: topic.clone(), total, assignments: None };
             topics::grow(draft, &[more], true, random).remove(0)?;

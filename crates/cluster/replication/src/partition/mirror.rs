@@ -52,6 +52,13 @@ impl Partition {
         Ok(log.log_end())
     }
 
+    /// Deletes the acknowledged records below an offset.
+    pub fn trim_mirrored(self: &Arc<Partition>, to: Offset) -> Result<(), LogError> {
+        self.log()?.advance_log_start(to.min(self.high_watermark()))?;
+        self.announce_log_start();
+        Ok(())
+    }
+
     fn append_in(
         self: &Arc<Partition>,
         epoch: LeaderEpoch,

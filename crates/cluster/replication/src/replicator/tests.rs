@@ -215,7 +215,7 @@ impl Node {
         let id = PartitionId { topic_id: TOPIC, topic: "t".into(), index };
         let config = Arc::new(LogConfig { durability, ..LogConfig::default() });
         let storage = self.storage.clone();
-        let partition = Partition::new(id, storage, config, image, &self.replicator);
+        let partition = Partition::new(id, storage, (config, false), image, &self.replicator);
         partition.set_min_in_sync(1);
         self.partitions.lock().insert(index, partition);
     }

@@ -43,6 +43,8 @@ pub struct Plan<'a> {
     pub steps: Vec<Step<'a>>,
     /// Any of these stops the import.
     pub problems: Vec<String>,
+    /// The subjects that have those.
+    pub refused: BTreeSet<String>,
     /// What is lost or stays different.
     pub notes: Vec<String>,
     /// The modes that subjects of the target get back.
@@ -61,7 +63,10 @@ impl<'a> Plan<'a> {
         let (mut plan, mut present) = (Plan::default(), BTreeMap::new());
         for subject in source.configs.keys() {
             if subject.starts_with(":.") {
-                plan.problems.push(format!("{subject} is in a context, which has ids of its own"));
+                plan.refuse(
+                    subject,
+                    format!("{subject} is in a context, which has ids of its own"),
+                );
                 continue;
             }
             present.insert(subject.as_str(), target.numbers(subject).await?);
@@ -85,7 +90,7 @@ impl<'a> Plan<'a> {
             let Some(numbers) = present.get(it.subject.as_str()) else { continue };
             let is_deleted = numbers.get(&it.version).copied();
             if let Some(problem) = conflict(source, target, it, is_deleted.is_some()).await? {
-                plan.problems.push(format!("{}: {problem}", name(it)));
+                plan.refuse(&it.subject, format!("{}: {problem}", name(it)));
             }
             if is_deleted.is_none() {
                 plan.steps.push(Step::Register(it));
@@ -105,9 +110,17 @@ impl<'a> Plan<'a> {
         plan.configure(source, target).await?;
         // A kill would lose that mode.
         let changed = BTreeSet::from_iter(plan.steps.iter().filter_map(Step::subject));
-        let locked = changed.into_iter().filter(|it| plan.modes.get(*it) == Some(&Mode::ReadOnly));
-        plan.problems.extend(locked.map(|it| format!("{it} is read-only in the target")));
+        for subject in changed {
+            if plan.modes.get(subject) == Some(&Mode::ReadOnly) {
+                plan.refuse(subject, format!("{subject} is read-only in the target"));
+            }
+        }
         Ok(plan)
+    }
+
+    fn refuse(&mut self, subject: &str, problem: String) {
+        self.refused.insert(subject.to_owned());
+        self.problems.push(problem);
     }
 
     fn see_rules(&mut self, it: &Version, drops_rules: bool) {
@@ -131,10 +144,13 @@ impl<'a> Plan<'a> {
                 it.definition.references.iter().map(|it| (it.subject.clone(), it.version));
             if is_ready {
                 match used.find(|it| !done.contains(it)) {
-                    Some((subject, number)) => self.problems.push(format!(
-                        "{} refers to {subject}:{number}, which cannot be copied before it",
-                        name(it)
-                    )),
+                    Some((subject, number)) => self.refuse(
+                        &it.subject,
+                        format!(
+                            "{} refers to {subject}:{number}, which cannot be copied before it",
+                            name(it)
+                        ),
+                    ),
                     None => ordered.push(it),
                 }
                 done.insert(key.clone());

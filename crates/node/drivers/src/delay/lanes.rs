@@ -173,7 +173,9 @@ impl Delays {
         let (end, bytes) = log.expired(high_watermark)?;
         let mut schedule = lane.schedule.lock();
         let Some(schedule) = schedule.as_mut() else { return Ok(log.log_start()) };
-        if schedule.plan_move(end, bytes) {
+        // Segments that only wait for their upload are no gain of a move.
+        let (_, free) = log.expired(schedule.floor().min(high_watermark))?;
+        if schedule.plan_move(end, bytes.saturating_sub(free)) {
             lane.wanted.notify_one();
         }
         Ok(schedule.floor().min(high_watermark))

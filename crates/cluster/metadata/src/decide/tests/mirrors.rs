@@ -70,3 +70,14 @@ fn a_partition_opens_only_after_its_release_and_in_a_new_era() {
     assert_eq!(LeaderEpoch(step(&mut cluster, Step::Open).0.leader_epoch).era(), 1);
     assert!(!cluster.topic("t").is_read_only());
 }
+
+#[test]
+fn records_that_are_lost_after_the_release_count_as_missing() {
+    let mut cluster = mirrored();
+    change(&mut cluster, MirrorChange::Enter(Stage::Promoting));
+    let (sealed, _) = step(&mut cluster, Step::Seal(12, 12));
+    assert!(change(&mut cluster, MirrorChange::Release(vec![sealed])));
+    step(&mut cluster, Step::Unseal);
+    let (_, phase) = step(&mut cluster, Step::Seal(9, 9));
+    assert!(matches!(phase, Phase::Sealed(it) if (it.end, it.source_end) == (9, 12)), "{phase:?}");
+}

@@ -41,6 +41,7 @@ pub(super) struct Tail {
     pub(super) start: Offset,
     pub(super) end: Offset,
     pub(super) last: Option<BatchHeader>,
+    has_open_transaction: bool,
 }
 
 impl Tail {
@@ -49,7 +50,7 @@ impl Tail {
             if let Some((start, end)) =
                 partition.at_rest().filter(|it| it.0 == it.1 && partition.own_end() == it.1)
             {
-                return Ok(Tail { start, end, last: None });
+                return Ok(Tail { start, end, last: None, has_open_transaction: false });
             }
             let log = partition.log()?;
             let (start, end) = (log.log_start(), log.log_end());
@@ -61,6 +62,7 @@ impl Tail {
                 start: partition.log_start(),
                 end,
                 last,
+                has_open_transaction: log.last_stable(end) < end,
             })
         };
         let partition = lane.partition.clone();
@@ -84,14 +86,13 @@ pub(super) async fn route(
     let (cluster, id) = (&link.source.cluster, lane.partition.id().clone());
     let (mirrored, known) =
         lane.known.clone().ok_or(Obstacle::Passing("the leader has changed".to_owned()))?;
-    let Tail { start, end, last } = Tail::of(lane).await.map_err(Obstacle::Passing)?;
+    let Tail { start, end, last, has_open_transaction } =
+        Tail::of(lane).await.map_err(Obstacle::Passing)?;
     lane.progress.newest_ms = last.map(|it| it.max_timestamp.0).filter(|it| *it > 0);
     let topic = cluster.topic(&id.topic).await;
     link.source.expect(cluster_id).map_err(Obstacle::Passing)?;
     let topic = topic?;
-    let theirs = topic
-        .partition(id.index)
-        .filter(|_| mirrored.source_id.is_nil() || topic.id == Some(mirrored.source_id));
+    let theirs = topic.partition(id.index).filter(|_| mirrored.is_of(topic.id.unwrap_or_default()));
     let theirs = theirs.ok_or(Obstacle::Misfit(
         "the source has deleted the topic, and created another with its name".to_owned(),
     ))?;
@@ -147,9 +148,17 @@ pub(super) async fn route(
         code => return Err(Obstacle::Passing(refused(code))),
     }
     match next > end {
-        true if start == end && (end.0 <= known.start || lane.may_skip()) => {
+        true if lane.is_repartition()
+            || (start == end
+                && ((end.0 <= known.start && known.synced_ms == 0) || lane.may_skip())) =>
+        {
             Err(Obstacle::Step(Step::Start(next.0)))
         }
+        // The next marker of its producer would decide it.
+        true if has_open_transaction => Err(Obstacle::Misfit(format!(
+            "the source has deleted the offsets {end} to {}, and so the outcome of a copied transaction; copy the topic anew",
+            next - 1
+        ))),
         true if !lane.may_skip() => Err(Obstacle::Misfit(format!(
             "the source has deleted the offsets {end} to {} before they were copied",
             next - 1
@@ -164,13 +173,34 @@ pub(super) async fn route(
     }
 }
 
-/// Whether `theirs` can be the source's batch at the last offset of `ours`. Compaction may have thinned either, or removed theirs.
+/// Whether `theirs` can be the source's batch at the last offset of `ours`. Compaction may have rewritten either, or removed theirs.
 fn follows(ours: &BatchHeader, theirs: &BatchHeader, is_compacted: bool) -> bool {
     let place = |it: &BatchHeader| {
         (it.base_offset, it.last_offset_delta, it.leader_epoch, it.producer_id, it.base_sequence)
     };
-    let thinning = |it: &BatchHeader| (it.record_count, it.attributes.has_delete_horizon());
+    let is_cleaned = |it: &BatchHeader| {
+        it.record_count <= it.last_offset_delta || it.attributes.has_delete_horizon()
+    };
     theirs.base_offset > ours.last_offset()
         || (place(ours) == place(theirs)
-            && (ours.crc == theirs.crc || (is_compacted && thinning(ours) != thinning(theirs))))
+            && (ours.crc == theirs.crc
+                || (is_compacted && (is_cleaned(ours) || is_cleaned(theirs)))))
+}
+
+#[cfg(test)]
+mod tests {
+    use records::{BatchBuilder, Codec, Timestamp};
+
+    use super::*;
+
+    #[test]
+    fn only_compaction_explains_another_checksum() {
+        let mut batch = BatchBuilder::new(Codec::None);
+        batch.push(Timestamp(1), None, None, &[]).push(Timestamp(1), None, None, &[]);
+        let whole = BatchHeader::parse(&batch.build().unwrap()).unwrap();
+        let other = |record_count, crc| BatchHeader { crc, record_count, ..whole };
+        assert!(!follows(&whole, &other(2, 1), true));
+        assert!(follows(&other(1, 1), &other(1, 2), true), "each cluster writes its own bytes");
+        assert!(!follows(&other(1, 1), &other(1, 2), false));
+    }
 }

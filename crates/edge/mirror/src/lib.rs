@@ -13,6 +13,7 @@ mod mirrors;
 mod patterns;
 mod planted;
 mod progress;
+mod request;
 mod source;
 mod status;
 
@@ -22,8 +23,8 @@ use env::Env;
 use gateway::Gateway;
 pub use metadata::mirrors::{Choice, Stage};
 
-pub use self::admin::MirrorRequest;
 use self::mirrors::Mirrors;
+pub use self::request::MirrorRequest;
 pub use self::status::{PartitionStatus, Status};
 
 /// Starts what every node runs for mirrors. `plain` is the machine without the TLS between nodes.

@@ -1,7 +1,5 @@
 //! Follows the source's schemas, with their ids. A copied subject stays in the mode IMPORT, which refuses other new versions.
 
-use std::collections::BTreeSet;
-
 use client::Cluster;
 use registry::{Call, Mode, Shown};
 use schema_client::import::{self, Plan};
@@ -24,28 +22,46 @@ pub(super) async fn follow(round: &Round<'_>) -> Result<(), String> {
     }
     let (source, own) = (round.source.registry()?, registry_of(round.own.clone()));
     let copying = async {
-        let (contents, last_id) = import::read(&source, &[]).await?;
-        let plan = Plan::make(&contents, &own, true).await?;
-        if let Some(problem) = plan.problems.first() {
-            return Err(Failure::new(Meaning::Failed, problem));
-        }
-        if !plan.steps.is_empty() {
+        let (mut contents, last_id) = import::read(&source, &[]).await?;
+        let mut problems = Vec::new();
+        // The other subjects go on without those that have problems.
+        let plan = loop {
+            let plan = Plan::make(&contents, &own, true).await?;
+            if plan.refused.is_empty() {
+                break plan;
+            }
+            let Plan { refused, problems: more, .. } = plan;
+            problems.extend(more);
+            contents.configs.retain(|it, _| !refused.contains(it));
+            contents.versions.retain(|it, _| !refused.contains(&it.0));
+        };
+        if !plan.steps.is_empty() || !problems.is_empty() {
             own.get::<IgnoredAny>(Call::Reserve { id: last_id.saturating_add(IDS_SKIPPED) })
                 .await?;
         }
-        import::carry_out(&plan, &own, &mut BTreeSet::new()).await
+        let mut locked = plan.unfinished.clone();
+        import::carry_out(&plan, &own, &mut locked).await?;
+        for subject in contents.configs.keys().filter(|it| !locked.contains(*it)) {
+            own.get::<IgnoredAny>(Call::SetMode {
+                subject: Some(subject.clone()),
+                mode: Mode::Import,
+                force: true,
+            })
+            .await?;
+        }
+        problems.first().map_or(Ok(()), |it| Err(Failure::new(Meaning::Failed, it)))
     };
     copying.await.map_err(|error| match source.is_absent() && !round.source.names_registry() {
         true => {
             "the schemas are not copied: the source's file needs schema.registry.url".to_owned()
         }
-        false => format!("the schemas are not copied: {error}"),
+        false => format!("not all schemas are copied: {error}"),
     })
 }
 
 /// Lets all subjects in the mode IMPORT take new versions again.
 #[env::boxed]
-pub(super) async fn open(own: Cluster) -> Result<(), Failure> {
+pub(crate) async fn open(own: Cluster) -> Result<(), Failure> {
     let own = registry_of(own);
     for subject in
         own.get::<Vec<String>>(Call::Subjects { prefix: String::new(), shown: Shown::All }).await?

@@ -1,6 +1,6 @@
 //! Follows the settings of topics. A change that would delete records here waits for a person.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use broker::TopicImage;
 use broker::config::{is_without_effect, validate_topic_override};
@@ -12,8 +12,13 @@ use super::round::{Round, Text, all};
 type Settings = BTreeMap<String, String>;
 
 /// These count even where the source has its default, because this cluster's default may keep less.
-const KEEPING: [&str; 4] =
-    ["cleanup.policy", "delete.retention.ms", "retention.bytes", "retention.ms"];
+const KEEPING: [&str; 5] = [
+    "cleanup.policy",
+    "delete.retention.ms",
+    "min.compaction.lag.ms",
+    "retention.bytes",
+    "retention.ms",
+];
 /// The beginnings of the settings for replication, durability and tiers, which each cluster chooses itself.
 const OWN: [&str; 10] = [
     "durability",
@@ -29,21 +34,35 @@ const OWN: [&str; 10] = [
 ];
 /// The source of a setting that nobody has changed.
 const DEFAULT: i8 = 5;
+/// That of a topic's own setting.
+const OF_TOPIC: i8 = 1;
 
-/// The settings of a topic at the source that follow, in their normal form.
-pub(super) async fn read(round: &Round<'_>, topic: &str) -> Result<Settings, String> {
+/// The settings of a topic at the source that follow, in their normal form. Also returns those that a new copy needs as its own.
+///
+/// A retention that a topic inherits in both clusters stays inherited, because a topic's own one also deletes what waits in a queue.
+pub(super) async fn read(round: &Round<'_>, topic: &str) -> Result<(Settings, Settings), String> {
     let entries =
         round.theirs().describe_configs(&ConfigResource::topic(topic), None, false).await.text()?;
-    let copied = entries.into_iter().filter(|it| {
-        (it.source != DEFAULT || KEEPING.contains(&&*it.name))
-            && !OWN.iter().any(|own| it.name.starts_with(own))
-    });
-    let valid = copied
-        .filter_map(|it| Some((validate_topic_override(&it.name, &it.value?).ok()?, it.name)));
-    Ok(valid
-        .filter(|(value, name)| !is_without_effect(name, value))
-        .map(|(value, name)| (name, value))
-        .collect())
+    let defaults = round.mirrors.node().config().describe_topic(&Settings::new());
+    let (mut all, mut own) = (Settings::new(), Settings::new());
+    for it in entries {
+        let value = it.value.and_then(|value| validate_topic_override(&it.name, &value).ok());
+        let Some(value) = value.filter(|value| !is_without_effect(&it.name, value)) else {
+            continue;
+        };
+        if (it.source == DEFAULT && !KEEPING.contains(&&*it.name))
+            || OWN.iter().any(|own| it.name.starts_with(own))
+        {
+            continue;
+        }
+        let is_usual =
+            defaults.iter().any(|ours| ours.name == it.name && ours.value.as_ref() == Some(&value));
+        if it.source == OF_TOPIC || !is_usual {
+            own.insert(it.name.clone(), value.clone());
+        }
+        all.insert(it.name, value);
+    }
+    Ok((all, own))
 }
 
 /// Whether a topic keeps less with the second value than with the first.
@@ -51,8 +70,7 @@ fn keeps_less(key: &str, before: &str, after: &str) -> bool {
     let amount = |it: &str| it.parse::<i64>().ok().map(i64::cast_unsigned);
     match key {
         "cleanup.policy" => after.split(',').any(|it| !before.contains(it.trim())),
-        "retention.bytes" | "retention.ms" => amount(after) < amount(before),
-        _ => false,
+        _ => KEEPING.contains(&key) && amount(after) < amount(before),
     }
 }
 
@@ -75,26 +93,27 @@ async fn follow_one(round: &Round<'_>, topic: &TopicImage) -> Result<Vec<String>
     let (Some(known), name) = (&topic.mirror, &*topic.name) else { return Ok(Vec::new()) };
     // The partitions of a deleted topic say so themselves.
     match round.source.cluster.topic(name).await {
-        Ok(theirs) if theirs.id.unwrap_or_default() == known.source_id => {}
+        Ok(theirs) if known.is_of(theirs.id.unwrap_or_default()) => {}
         _ => return Ok(Vec::new()),
     }
     let failed = |error| format!("the settings of {name} are not copied: {error}");
-    let theirs = read(round, name).await.map_err(failed)?;
-    if theirs == known.settings {
+    let (theirs, _) = read(round, name).await.map_err(failed)?;
+    if theirs == known.settings && known.waiting.is_empty() {
         return Ok(Vec::new());
     }
     let (own, resource) = (Admin::new(&round.own), ConfigResource::topic(name));
     let ours =
         own.describe_configs(&resource, Some(&KEEPING), false).await.text().map_err(failed)?;
-    let (mut changes, mut noted, mut waiting) = (Vec::new(), theirs.clone(), Vec::new());
-    for (key, value) in theirs.iter().filter(|(key, value)| known.settings.get(*key) != Some(value))
-    {
+    let (mut changes, mut waiting, mut problems) = (Vec::new(), BTreeSet::new(), Vec::new());
+    for (key, value) in theirs.iter().filter(|(key, value)| {
+        known.settings.get(*key) != Some(value) || known.waiting.contains(*key)
+    }) {
         let present = ours.iter().find(|it| it.name == *key).and_then(|it| it.value.as_deref());
         if present.is_some_and(|it| keeps_less(key, it, value)) {
-            waiting.push(format!(
+            problems.push(format!(
                 "{name} has {key}={value} at the source, which would delete records here; 'walser config set' takes it over"
             ));
-            noted.remove(key);
+            waiting.insert(key.clone());
         } else {
             changes.push((key.as_str(), ConfigChange::Set(value.clone())));
         }
@@ -107,10 +126,10 @@ async fn follow_one(round: &Round<'_>, topic: &TopicImage) -> Result<Vec<String>
     if !changes.is_empty() {
         own.alter_configs(&resource, &changes, false).await.text().map_err(failed)?;
     }
-    if noted != known.settings {
-        round.change(MirrorChange::Settings(topic.id, noted)).await?;
+    if (&theirs, &waiting) != (&known.settings, &known.waiting) {
+        round.change(MirrorChange::Settings(topic.id, theirs, waiting)).await?;
     }
-    Ok(waiting)
+    Ok(problems)
 }
 
 #[cfg(test)]
@@ -123,6 +142,8 @@ mod tests {
             ("retention.ms", "1000", "999", true),
             ("retention.ms", "-1", "1000", true),
             ("retention.bytes", "1000", "-1", false),
+            ("delete.retention.ms", "1000", "999", true),
+            ("min.compaction.lag.ms", "1000", "0", true),
             ("cleanup.policy", "compact", "compact,delete", true),
             ("cleanup.policy", "compact,delete", "compact", false),
             ("cleanup.policy", "delete", "", false),

@@ -5,7 +5,7 @@ use metadata::mirrors::Choice;
 use crate::limits::{PATTERN_BYTES_MAX, PATTERNS_MAX};
 
 /// Whether one of the patterns matches the whole name.
-pub(crate) fn matches(patterns: &[String], name: &str) -> bool {
+fn matches(patterns: &[String], name: &str) -> bool {
     patterns.iter().any(|pattern| {
         let pattern = pattern.replace(".*", "*");
         let Some((head, rest)) = pattern.split_once('*') else { return pattern == name };
@@ -23,14 +23,20 @@ pub(crate) fn has_topic(choice: &Choice, name: &str) -> bool {
     !name.starts_with("__") && matches(&choice.topics, name) && !matches(&choice.excluded, name)
 }
 
+/// The same for a group.
+pub(crate) fn has_group(choice: &Choice, name: &str) -> bool {
+    matches(&choice.groups, name) && !matches(&choice.excluded_groups, name)
+}
+
 /// Refuses what would silently match nothing.
 pub(crate) fn check(choice: &Choice) -> Result<(), String> {
     let is_of_topic = |it: char| it.is_ascii_alphanumeric() || "._-*".contains(it);
     let is_of_group = |it: char| !it.is_control() && !"\\^$|()[]+?".contains(it);
-    let kinds: [(_, &dyn Fn(char) -> bool); 3] = [
+    let kinds: [(_, &dyn Fn(char) -> bool); 4] = [
         (&choice.topics, &is_of_topic),
         (&choice.excluded, &is_of_topic),
         (&choice.groups, &is_of_group),
+        (&choice.excluded_groups, &is_of_group),
     ];
     for (patterns, is_allowed) in kinds {
         if patterns.len() > PATTERNS_MAX {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use client::{Admin, ClientError, CommittedOffset, Isolation, OffsetSpec, TopicPartition};
 use env::clock::Deadline;
+use metadata::mirrors::Phase;
 use records::Offset;
 use wire::ErrorCode;
 
@@ -17,7 +18,7 @@ const RENEWAL: Duration = Duration::from_secs(3_600);
 
 type Offsets = BTreeMap<TopicPartition, CommittedOffset>;
 
-/// What this node has seen of each group, with whether it is a share group. Only a change at the source moves an offset back.
+/// What this node has seen of each group, with whether it is a share group.
 #[derive(Default)]
 pub(super) struct Sent {
     groups: BTreeMap<(String, bool), Offsets>,
@@ -31,7 +32,7 @@ pub(super) struct Followed {
     pub(super) is_whole: bool,
 }
 
-/// With `is_last`, it waits for the offsets of open transactions.
+/// With `is_last`, it needs all nodes of the source, and waits for the offsets of open transactions.
 pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) -> Followed {
     if round.mirror.choice.groups.is_empty() {
         return Followed { problems: Vec::new(), is_whole: true };
@@ -39,27 +40,30 @@ pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) ->
     if sent.until.as_ref().is_none_or(|it| it.has_passed()) {
         *sent = Sent { until: Some(Deadline::after(RENEWAL)), ..Sent::default() };
     }
-    let listed = match round.theirs().list_groups().await {
+    let listed = match round.theirs().list_groups_of(is_last).await {
         Ok(listed) => listed,
         Err(error) => return Followed { problems: vec![error.to_string()], is_whole: false },
     };
-    let chosen =
-        listed.into_iter().filter(|it| patterns::matches(&round.mirror.choice.groups, &it.id));
+    let chosen = listed.into_iter().filter(|it| patterns::has_group(&round.mirror.choice, &it.id));
     let mut groups = BTreeSet::from_iter(
         chosen.map(|it| (it.id, it.kind.is_some_and(|it| it.eq_ignore_ascii_case("share")))),
     );
     // A list lacks the groups of a coordinator that has just died.
-    groups.extend(sent.groups.keys().cloned());
+    groups.extend(
+        sent.groups.keys().filter(|it| patterns::has_group(&round.mirror.choice, &it.0)).cloned(),
+    );
     let read = all(Vec::from_iter(groups.iter().map(|it| read(round.theirs(), it, is_last)))).await;
     let image = round.image();
+    // Until its leader has compared the logs, the offsets of a partition may be those of other records.
+    let compared = round.mirrors.compared(&image, round.name).await;
     let is_copied = |it: &TopicPartition| {
         let topic = image
             .topic(&it.topic)
             .filter(|it| it.mirror.as_ref().is_some_and(|it| it.mirror == round.name));
-        let theirs = topic.and_then(|topic| topic.partition(it.partition)?.mirror.as_ref());
-        // The offsets of a stopped partition may be those of other records.
-        theirs.is_some_and(|it| {
-            it.is_read_only() && !matches!(it.phase, metadata::mirrors::Phase::Stopped(_))
+        topic.is_some_and(|topic| {
+            let known = topic.partition(it.partition).and_then(|it| it.mirror.as_ref());
+            compared.contains(&(topic.id, it.partition))
+                || known.is_some_and(|it| matches!(it.phase, Phase::Sealed(_)))
         })
     };
     let places = BTreeSet::from_iter(
@@ -73,7 +77,8 @@ pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) ->
     .await;
     let mut followed = Followed { problems: Vec::new(), is_whole: ends.len() == places.len() };
     let copying = groups.iter().zip(read).map(|(group, theirs)| {
-        let (own, ends, before) = (Admin::new(&round.own), &ends, sent.groups.get(group));
+        let (own, ends) = (Admin::new(&round.own), &ends);
+        let before = sent.groups.get(group);
         async move { copy(own, group, (theirs?, ends), before).await }
     });
     for (group, copied) in groups.iter().zip(all(Vec::from_iter(copying)).await) {
@@ -137,22 +142,14 @@ async fn copy(
         Some((it.place.clone(), CommittedOffset { offset: it.offset.min(end), ..it }))
     });
     let now = Offsets::from_iter(capped);
-    let earlier = |it: &CommittedOffset| before.and_then(|all| all.get(&it.place));
-    let mut changed = Vec::from_iter(now.values().filter(|it| earlier(it) != Some(it)).cloned());
-    if changed.iter().any(|it| earlier(it).is_none()) {
-        // Readers that have moved here already may have come further.
-        for ours in read(own.clone(), group, false).await? {
-            let is_further = |it: &&mut CommittedOffset| {
-                it.place == ours.place
-                    && earlier(it).is_none()
-                    && it.offset < ours.offset
-                    && ends.get(&it.place) >= Some(&ours.offset)
-            };
-            if let Some(it) = changed.iter_mut().find(is_further) {
-                *it = ours;
-            }
-        }
-    }
+    // A trial here may have moved the group, and its real members would then skip records.
+    let ours = if now.is_empty() { Vec::new() } else { read(own.clone(), group, false).await? };
+    let ours = HashMap::<_, _>::from_iter(ours.into_iter().map(|it| (it.place, it.offset)));
+    let is_kept = |it: &CommittedOffset| {
+        before.and_then(|all| all.get(&it.place)) == Some(it)
+            && ours.get(&it.place) == Some(&it.offset)
+    };
+    let changed = Vec::from_iter(now.values().filter(|it| !is_kept(it)).cloned());
     match group {
         _ if changed.is_empty() => {}
         (id, true) => {

@@ -13,8 +13,18 @@ use parking_lot::Mutex;
 use crate::progress::Progress;
 use crate::source::Source;
 
+/// A part of the controller's work. Each has rounds of its own, so that many schemas hold up neither the offsets of groups nor a revoked rule.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Part {
+    /// Topics, groups and the promotion.
+    Quick,
+    Rules,
+    /// Settings and schemas.
+    Slow,
+}
+
 /// What the controller's node cannot follow, by mirror and by the part of its work.
-type Problems = BTreeMap<(String, &'static str), Vec<String>>;
+type Problems = BTreeMap<(String, Part), Vec<String>>;
 
 pub(crate) struct Mirrors {
     pub(crate) remote: Arc<Remote>,
@@ -68,7 +78,7 @@ impl Mirrors {
     }
 
     /// Replaces the problems of one part of the work, and logs the new ones.
-    pub(crate) fn note_problems(&self, name: &str, part: &'static str, now: Vec<String>) {
+    pub(crate) fn note_problems(&self, name: &str, part: Part, now: Vec<String>) {
         let mut all = self.problems.lock();
         let known = all.entry((name.to_owned(), part)).or_default();
         for problem in now.iter().filter(|it| !known.contains(it)).take(10) {

@@ -1,6 +1,6 @@
 //! What operators see of mirrors: the metadata, with what the leaders and the controller's node know.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +18,8 @@ use crate::progress::Progress;
 
 /// A node that answers later is left out.
 const REPORT_WITHIN: Duration = Duration::from_secs(3);
+/// Health names a mirror whose attempts have failed for so long. An election at the source ends sooner.
+const STALLED_MS: i64 = 15_000;
 
 /// One mirror.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -114,10 +116,25 @@ impl Mirrors {
         led.collect()
     }
 
-    /// Asks all nodes. `None` if there is no such mirror.
+    /// The partitions whose leaders know that the source has the copied records.
+    pub(crate) async fn compared(&self, image: &Image, name: &str) -> HashSet<(TopicId, i32)> {
+        self.reports(image, name)
+            .await
+            .0
+            .into_iter()
+            .filter(|it| it.1.progress.is_compared)
+            .map(|it| it.0)
+            .collect()
+    }
+
+    /// Asks all nodes for their partitions and their problems.
     #[env::boxed]
-    pub(crate) async fn status(&self, image: &Image, name: &str) -> Option<Status> {
-        let (mirror, request) = (image.mirror(name)?, Report(name.to_owned()));
+    async fn reports(
+        &self,
+        image: &Image,
+        name: &str,
+    ) -> (HashMap<(TopicId, i32), Led>, Vec<String>) {
+        let request = Report(name.to_owned());
         let asking = image
             .brokers()
             .filter(|it| !it.fenced)
@@ -129,6 +146,12 @@ impl Mirrors {
         }
         problems.sort_unstable();
         problems.dedup();
+        (led, problems)
+    }
+
+    /// `None` if there is no such mirror.
+    pub(crate) async fn status(&self, image: &Image, name: &str) -> Option<Status> {
+        let (mirror, (mut led, problems)) = (image.mirror(name)?, self.reports(image, name).await);
         let (now_ms, mut partitions) = (self.remote.now_ms(), Vec::new());
         for topic in image.topics_of_mirror(name) {
             partitions.extend(topic.mirrored().map(|(at, known)| {
@@ -169,7 +192,10 @@ fn describe(
         partition,
         state: state.to_owned(),
         end,
-        lag: end.and_then(|it| progress.lag(it)),
+        // Without answers, the source may have more.
+        lag: end
+            .and_then(|it| progress.lag(it))
+            .filter(|it| *it > 0 || ["copying", "sealed"].contains(&state)),
         lag_seconds: progress.complete_until().map(|it| now_ms.saturating_sub(it).max(0) / 1_000),
         open_transaction: progress.has_open_transaction,
         reason,
@@ -191,6 +217,21 @@ fn describe(
 
 /// A mirror is a reader of its source. Its one consumer is this cluster.
 impl Inspect for Mirrors {
+    fn stalled(&self) -> Vec<String> {
+        let (image, since_ms) = (self.node().image(), self.remote.now_ms() - STALLED_MS);
+        let progress = self.progress.lock();
+        let is_stalled = |name: &str| {
+            image.mirrored(name).any(|(led, it)| {
+                let failing_ms =
+                    progress.get(&(led.topic, led.partition)).and_then(|it| it.failing_ms);
+                matches!(it.phase, Phase::Copying | Phase::Skipping)
+                    && failing_ms.is_some_and(|it| it <= since_ms)
+            })
+        };
+        let stalled = image.mirrors().filter(|it| it.1.stage != Stage::Paused && is_stalled(it.0));
+        stalled.map(|it| it.0.to_owned()).collect()
+    }
+
     fn readers<'a>(&'a self, _: &'a Inspector, _: bool) -> BoxFuture<'a, Vec<Reader>> {
         let (image, mut readers) = (self.node().image(), Vec::new());
         for (name, mirror) in image.mirrors() {
@@ -200,7 +241,7 @@ impl Inspect for Mirrors {
                     let is_current = progress.problem.is_none()
                         && mirror.stage != Stage::Paused
                         && progress.lag(end) == Some(0);
-                    reader.backlog.waiting = progress.lag(end);
+                    reader.backlog.waiting = progress.lag(end).filter(|it| *it > 0 || is_current);
                     reader.backlog.oldest = progress.complete_until().filter(|_| !is_current);
                     reader.backlog.consumers = Some((mirror.stage != Stage::Paused).into());
                     reader

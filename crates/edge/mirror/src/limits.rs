@@ -16,15 +16,19 @@ pub(crate) const FETCH_BYTES_MIN: i32 = 64 << 10;
 pub(crate) const FETCH_WAIT: Duration = Duration::from_millis(300);
 /// Partitions, topics or groups about which the source is asked at the same time.
 pub(crate) const ASKED_AT_ONCE: usize = 32;
+/// Steps of partitions in one operation on the metadata.
+pub(crate) const STEPS_AT_ONCE: usize = 1_000;
 /// The pause after a failure.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// A node of the source can be behind with its metadata. So a partition stops only if it has not fitted for so long.
 pub(crate) const DOUBT: Duration = Duration::from_secs(3);
 /// A promotion waits until the source's end has stood still for so long.
 pub(crate) const STILL: Duration = Duration::from_secs(1);
-/// The least pause between two looks at the source's topics and groups.
+/// The least pause between two looks at the source's topics, groups and rules.
 pub(crate) const ROUND_PAUSE: Duration = Duration::from_secs(1);
-/// The same for settings, rules and schemas, which need more requests.
+/// The same for settings and schemas, which need more requests.
 pub(crate) const SLOW_ROUND_PAUSE: Duration = Duration::from_secs(5);
 /// A command waits so long for the source.
 pub(crate) const SOURCE_WAIT: Duration = Duration::from_secs(15);
+/// A copy follows a trim of Kafka Streams so much later, when the offsets of its group have followed.
+pub(crate) const TRIM_DELAY: Duration = Duration::from_secs(30);

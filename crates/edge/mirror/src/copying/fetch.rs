@@ -13,7 +13,7 @@ use wire::messages::fetch::PartitionData;
 
 use super::lane::{Lane, Mark};
 use super::link::{self, refused};
-use crate::limits::{FETCH_BYTES_MAX, FETCH_BYTES_MIN, FETCH_WAIT};
+use crate::limits::{FETCH_BYTES_MAX, FETCH_BYTES_MIN, FETCH_WAIT, TRIM_DELAY};
 use crate::planted::is_off;
 
 /// The whole batches of an answer that the copy lacks.
@@ -113,10 +113,23 @@ async fn take(lane: &mut Lane, answer: PartitionData, asked_ms: i64) -> Result<D
         Ok(_) => {
             lane.trust();
             lane.mark.get_or_insert(Mark { time_ms: asked_ms, start, end });
+            follow_trims(lane, start).await?;
         }
         Err(ref reason) => lane.doubt(reason.clone()),
     }
     Ok(outcome.unwrap_or_default())
+}
+
+/// Nothing else would delete the records of a topic for repartitioning.
+async fn follow_trims(lane: &mut Lane, start: Offset) -> Result<(), String> {
+    let (partition, now) = (lane.partition.clone(), lane.now());
+    if start <= partition.log_start() || !lane.is_repartition() || partition.remote().is_some() {
+        return Ok(());
+    }
+    lane.trim.get_or_insert((start, now + TRIM_DELAY));
+    let Some((to, _)) = lane.trim.take_if(|it| now >= it.1) else { return Ok(()) };
+    let trimming = lane.mirrors.remote.replicas.cold_reads.run(move || partition.trim_mirrored(to));
+    trimming.await.map_err(|it| it.to_string())?.map_err(|it| it.to_string())
 }
 
 /// The outer error may pass, and the inner one will not.

@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 
 use self::lane::{Key, Lane, Need};
 use self::link::Link;
-use crate::limits::{ASKED_AT_ONCE, RETRY_PAUSE};
+use crate::limits::{ASKED_AT_ONCE, RETRY_PAUSE, STEPS_AT_ONCE};
 use crate::mirrors::Mirrors;
 use crate::source::Source;
 
@@ -33,7 +33,8 @@ const RECONNECT: Duration = Duration::from_secs(30);
 /// What a task gives back.
 enum Done {
     Connected(Box<Result<Source, String>>),
-    Stepped(Box<Lane>),
+    Prepared(Box<Lane>),
+    Stepped(Vec<Lane>),
     /// With the node of the source, and the bytes that it has sent.
     Fetched(i32, Vec<Lane>, u64),
 }
@@ -48,7 +49,8 @@ struct Copying {
     busy: HashSet<Key>,
     /// The nodes of the source that are being asked.
     asked: HashSet<i32>,
-    stepping: usize,
+    preparing: usize,
+    is_stepping: bool,
     tasks: JoinSet<Done>,
     /// The monotonic time until which the fetches so far have used up the rate.
     paid_until: Duration,
@@ -65,7 +67,8 @@ pub(crate) async fn run(mirrors: Arc<Mirrors>, name: String) {
         idle,
         busy,
         asked,
-        stepping: 0,
+        preparing: 0,
+        is_stepping: false,
         tasks,
         paid_until,
     };
@@ -122,8 +125,8 @@ impl Copying {
     /// Starts the tasks that can run now. Returns when to look again.
     fn dispatch(&mut self, image: &Arc<Image>, mirror: &Mirror) -> Duration {
         let (now, mut pause) = (self.now(), LATER);
-        let (mut steps, mut fetches, mut lacks_link) =
-            (Vec::new(), BTreeMap::<i32, Vec<Key>>::new(), false);
+        let (mut steps, mut unready, mut fetches, mut lacks_link) =
+            (Vec::new(), Vec::new(), BTreeMap::<i32, Vec<Key>>::new(), false);
         for (key, lane) in &mut self.idle {
             lane.look_at(image);
             match lane.need(mirror.stage, now) {
@@ -133,9 +136,10 @@ impl Copying {
                 Need::Fetch(_) if now < self.paid_until => pause = pause.min(self.paid_until - now),
                 Need::Fetch(node) => fetches.entry(node).or_default().push(*key),
                 Need::Comparison if self.link.is_none() => lacks_link = true,
+                Need::Step(step) => steps.push((*key, step)),
                 need => {
                     lacks_link |= need == Need::Comparison && lane.progress.problem.is_some();
-                    steps.push((*key, need));
+                    unready.push((lane.rests_until, *key, need));
                 }
             }
         }
@@ -148,13 +152,25 @@ impl Copying {
             self.tasks
                 .spawn(async move { Done::Connected(Box::new(mirrors.connect(&source).await)) });
         }
-        for (key, need) in steps.into_iter().take(ASKED_AT_ONCE.saturating_sub(self.stepping)) {
+        if !self.is_stepping && !steps.is_empty() {
+            let wanted = steps
+                .into_iter()
+                .take(STEPS_AT_ONCE)
+                .filter_map(|(key, step)| Some((self.lend(key)?, step)));
+            let (wanted, mirrors) = (Vec::from_iter(wanted), self.mirrors.clone());
+            self.is_stepping = true;
+            self.tasks.spawn(async move { Done::Stepped(steps::take(&mirrors, wanted).await) });
+        }
+        // Lanes that keep failing slowly must not take every turn.
+        unready.sort_unstable_by_key(|it| it.0);
+        for (_, key, need) in unready.into_iter().take(ASKED_AT_ONCE.saturating_sub(self.preparing))
+        {
             let (link, cluster_id) = (self.link.clone(), mirror.cluster_id.clone());
             let Some(mut lane) = self.lend(key) else { continue };
-            self.stepping += 1;
+            self.preparing += 1;
             self.tasks.spawn(async move {
-                steps::take(&mut lane, need, link.as_deref(), &cluster_id).await;
-                Done::Stepped(Box::new(lane))
+                steps::prepare(&mut lane, need, link.as_deref(), &cluster_id).await;
+                Done::Prepared(Box::new(lane))
             });
         }
         for (node, keys) in fetches {
@@ -197,8 +213,12 @@ impl Copying {
                 }
                 Vec::new()
             }
-            Done::Stepped(lane) => {
-                self.stepping -= 1;
+            Done::Stepped(lanes) => {
+                self.is_stepping = false;
+                lanes
+            }
+            Done::Prepared(lane) => {
+                self.preparing -= 1;
                 vec![*lane]
             }
             Done::Fetched(node, lanes, bytes) => {

@@ -1,47 +1,24 @@
-//! The requests of the command line.
+//! Answers each [`MirrorRequest`].
 //!
 //! A mirror writes topics, offsets and rules with a node's rights, and logs in with the operator's file. So only a super user changes one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use broker::access::{Action, Resource};
+use broker::access::{Acl, Action, Resource};
 use env::clock::timeout;
 use gateway::admin::{self, AdminRequest, json};
 use gateway::{Agent, Kind, Result, no_such, unavailable};
 use metadata::mirrors::{Choice, Mirror, MirrorChange, Phase, Reversal, Stage};
-use serde::{Deserialize, Serialize};
 
+use crate::following::{rules, schemas};
 use crate::limits::SOURCE_WAIT;
 use crate::mirrors::Mirrors;
 use crate::patterns;
 use crate::planted::is_off;
+use crate::request::MirrorRequest;
 use crate::source::{Source, check_name, level_of};
 use crate::status::Status;
-
-/// A request about the mirror with a name. All changes answer with its [`Status`], unless they say otherwise.
-#[derive(Debug, Serialize, Deserialize)]
-pub enum MirrorRequest {
-    /// A list with that of one mirror, or of all.
-    Status(Option<String>),
-    /// With the name of its source.
-    Create(String, String, Choice),
-    /// Replaces what it copies.
-    Choose(String, Choice),
-    /// Stops all copying, and a promotion that has opened nothing.
-    Pause(String),
-    /// Goes on. With `true`, stopped partitions leave out what the source has deleted.
-    Resume(String, bool),
-    /// Begins the promotion. With `true`, it needs no source.
-    Promote(String, bool),
-    /// Answers with nothing.
-    Delete(String),
-    /// Makes this cluster a mirror of the one that has promoted its topics, which this source names. With `false`, it changes nothing.
-    /// Answers with each topic and partition, and the offset from which on its records are set aside.
-    Reverse(String, String, bool),
-    /// What the cluster with this id needs for that.
-    Promoted(String),
-}
 
 impl AdminRequest for MirrorRequest {
     const NAME: &'static str = "mirror";
@@ -51,6 +28,7 @@ impl AdminRequest for MirrorRequest {
         match self {
             MirrorRequest::Status(name) => json(&it.list(name.as_deref()).await),
             MirrorRequest::Promoted(cluster_id) => json(&it.promoted(&cluster_id)),
+            MirrorRequest::QueueTopics => json(&Ok(it.queue_topics())),
             MirrorRequest::Create(name, source, choice) => {
                 json(&it.change("CreateMirror", &name, it.create(&name, source, choice)).await)
             }
@@ -109,7 +87,7 @@ impl Operator {
         self.mirrors.node().image().mirror(name).cloned().ok_or_else(|| no_such("mirror", name))
     }
 
-    /// Problems name topics, groups and files, so only those who may read the settings see them.
+    /// Problems and reasons name topics, groups and files, so only those who may read the settings see them.
     async fn list(&self, name: Option<&str>) -> Result<Vec<Status>> {
         self.agent.require(Action::Describe, Resource::CLUSTER)?;
         name.map(|it| self.find(it)).transpose()?;
@@ -123,6 +101,7 @@ impl Operator {
             status.partitions.retain(|it| self.sees(&it.topic));
             if !self.agent.may(Action::DescribeConfigs, Resource::CLUSTER) {
                 status.problems.clear();
+                status.partitions.iter_mut().for_each(|it| it.reason = None);
             }
         }
         Ok(all)
@@ -141,7 +120,14 @@ impl Operator {
             if !matches!(change, MirrorChange::Create(..)) {
                 self.find(name)?;
             }
-            self.mirrors.change(name, change).await
+            let locks_subjects =
+                || self.find(name).is_ok_and(|it| it.choice.schemas && it.stage != Stage::Promoted);
+            let had_locked = locks_subjects();
+            self.mirrors.change(name, change).await?;
+            if had_locked && !locks_subjects() {
+                schemas::open(self.mirrors.own.connect().await?).await.map_err(unavailable)?;
+            }
+            Ok(())
         };
         self.agent.audit(what, &format!("{name:.64}"), changing.await)?;
         Ok(self.mirrors.status(&self.mirrors.node().image(), name).await)
@@ -208,18 +194,39 @@ impl Operator {
         Ok(MirrorChange::Delete)
     }
 
-    /// The choice of the promoted mirrors of a cluster, and their topics.
-    fn promoted(&self, cluster_id: &str) -> Result<(Choice, Vec<Reversal>)> {
+    fn queue_topics(&self) -> Vec<String> {
+        let image = self.mirrors.node().image();
+        let topics = image
+            .topology()
+            .queues()
+            .filter(|it| it.owns_topic)
+            .filter_map(|it| image.topic_by_id(it.topic));
+        topics.filter(|it| self.sees(&it.name)).map(|it| it.name.to_string()).collect()
+    }
+
+    /// The choice of the promoted mirrors of a cluster, the rules that they have copied, and their topics.
+    fn promoted(&self, cluster_id: &str) -> Result<(Choice, BTreeSet<Acl>, Vec<Reversal>)> {
         self.agent.require(Action::DescribeConfigs, Resource::CLUSTER)?;
-        let (image, mut choice, mut topics) =
-            (self.mirrors.node().image(), Choice::default(), Vec::new());
+        let (image, mut choice, mut acls, mut topics) =
+            (self.mirrors.node().image(), Choice::default(), BTreeSet::new(), Vec::new());
         for (name, mirror) in image
             .mirrors()
             .filter(|it| it.1.cluster_id == cluster_id && it.1.stage == Stage::Promoted)
         {
             choice.topics.extend_from_slice(&mirror.choice.topics);
-            choice.excluded.extend_from_slice(&mirror.choice.excluded);
+            // What one mirror has left to another follows back too, and so does a group that has moved early.
+            match topics.is_empty() {
+                true => choice.excluded.clone_from(&mirror.choice.excluded),
+                false => choice.excluded.retain(|it| mirror.choice.excluded.contains(it)),
+            }
             choice.groups.extend_from_slice(&mirror.choice.groups);
+            acls.extend(
+                mirror
+                    .acls
+                    .iter()
+                    .filter(|_| self.agent.may(Action::Describe, Resource::CLUSTER))
+                    .cloned(),
+            );
             (choice.acls, choice.schemas) =
                 (choice.acls || mirror.choice.acls, choice.schemas || mirror.choice.schemas);
             topics.extend(
@@ -234,9 +241,11 @@ impl Operator {
                 }),
             );
         }
-        Kind::NotFound
-            .unless(!topics.is_empty(), "The other cluster has no promoted mirror of this one.")?;
-        Ok((choice, topics))
+        Kind::NotFound.unless(
+            !topics.is_empty(),
+            "The other cluster has no promoted mirror of this one. Run this at the former source.",
+        )?;
+        Ok((choice, acls, topics))
     }
 
     #[env::boxed]
@@ -248,6 +257,10 @@ impl Operator {
     ) -> Result<Vec<(String, i32, i64)>> {
         self.require_rights()?;
         check_name(name).map_err(|it| Kind::Invalid.because(it))?;
+        Kind::Conflict.unless(
+            self.find(name).is_err(),
+            format_args!("There is a mirror '{name}' already."),
+        )?;
         let (other, image) = (self.connect(&source).await?, self.mirrors.node().image());
         let connection = other.cluster.any().await?;
         Kind::Invalid.unless(
@@ -255,8 +268,10 @@ impl Operator {
             "Run this at the former source, with a file that names the promoted cluster. Both have to be Walser.",
         )?;
         let request = MirrorRequest::Promoted(image.cluster_id().to_owned());
-        let (choice, mut reversals): (Choice, Vec<Reversal>) =
+        let (choice, mut acls, mut reversals): (Choice, BTreeSet<Acl>, Vec<Reversal>) =
             admin::read(&connection.ask_node(request.encode(), SOURCE_WAIT).await?)?;
+        // The rules that the other cluster has copied go here if they have gone there.
+        acls.retain(|it| choice.acls && rules::is_copied(it));
         // A topic that is gone here is copied anew.
         reversals.retain(|it| image.topic_by_id(it.topic).is_some() && !is_off("reversal"));
         let mut cuts = Vec::new();
@@ -276,7 +291,7 @@ impl Operator {
                 cluster_id: other.id(),
                 choice: checked(choice)?,
                 stage: Stage::Copying,
-                acls: BTreeSet::new(),
+                acls,
             };
             self.change("ReverseMirror", name, async {
                 Ok(MirrorChange::Create(Box::new(mirror), reversals))

@@ -70,10 +70,16 @@ pub(super) struct Lane {
     pub(super) rests_until: Duration,
     /// When the copy was last seen without records.
     pub(super) empty_ms: i64,
+    /// [`MirroredPartition::synced_ms`], unless the log has lost records since.
+    noted_ms: i64,
+    /// What it has found that the metadata needs.
+    pub(super) step: Option<Step>,
     /// Why the partition has to stop.
     verdict: Option<String>,
     /// When it last got records. Those that have waited longest come first in a fetch.
     pub(super) served_at: Duration,
+    /// Where the source of a topic for repartitioning began, and the monotonic time from which the copy may begin there too.
+    pub(super) trim: Option<(Offset, Duration)>,
 }
 
 impl Lane {
@@ -99,8 +105,11 @@ impl Lane {
             doubted_since,
             rests_until,
             empty_ms,
+            noted_ms: 0,
+            step: None,
             verdict,
             served_at,
+            trim: None,
         }
     }
 
@@ -125,13 +134,18 @@ impl Lane {
 
     /// Shows the progress to operators.
     pub(super) fn publish(&self) {
-        self.mirrors.progress.lock().insert(self.key(), self.progress.clone());
+        let is_compared = self.route.as_ref().is_some_and(|it| !it.connection.is_lost());
+        self.mirrors
+            .progress
+            .lock()
+            .insert(self.key(), Progress { is_compared, ..self.progress.clone() });
     }
 
     /// Begins again with a comparison, after a pause.
     pub(super) fn fail(&mut self, problem: impl Into<String>) {
         (self.route, self.still_since, self.rests_until) = (None, None, self.now() + RETRY_PAUSE);
         self.progress.problem = Some(problem.into());
+        self.progress.failing_ms.get_or_insert(self.mirrors.remote.now_ms());
         self.publish();
     }
 
@@ -147,6 +161,7 @@ impl Lane {
     /// The source has given an answer that fits.
     pub(super) fn trust(&mut self) {
         (self.doubted_since, self.verdict, self.progress.problem) = (None, None, None);
+        self.progress.failing_ms = None;
     }
 
     /// A setting of the topic at the source.
@@ -167,19 +182,20 @@ impl Lane {
         })
     }
 
-    /// Whether the copy may leave out what the source has deleted. Kafka Streams deletes what it has read of a topic for repartitioning.
+    /// Kafka Streams gives a topic for repartitioning no retention, and deletes what it has read of it.
+    pub(super) fn is_repartition(&self) -> bool {
+        self.partition.id().topic.ends_with("-repartition")
+            && self.setting("retention.ms") == Some("-1")
+    }
+
+    /// Whether the copy may leave out what the source has deleted.
     pub(super) fn may_skip(&self) -> bool {
-        self.known.as_ref().is_some_and(|it| it.1.phase == Phase::Skipping)
-            || self.partition.id().topic.ends_with("-repartition")
+        self.known.as_ref().is_some_and(|it| it.1.phase == Phase::Skipping) || self.is_repartition()
     }
 
     /// The copy lacks no tombstone that the source had at this time.
     pub(super) fn synced_ms(&self) -> i64 {
-        self.progress
-            .synced_ms
-            .unwrap_or(0)
-            .max(self.empty_ms)
-            .max(self.known.as_ref().map_or(0, |it| it.1.synced_ms))
+        self.progress.synced_ms.unwrap_or(0).max(self.empty_ms).max(self.noted_ms)
     }
 
     /// Takes over what the metadata says, and what the replicas have reached.
@@ -190,6 +206,12 @@ impl Lane {
             .filter(|it| it.leader_epoch == self.epoch);
         self.known =
             topic.and_then(|it| it.mirror.clone()).zip(own.and_then(|it| it.mirror.clone()));
+        let noted = own.and_then(|own| {
+            own.mirror
+                .as_ref()
+                .filter(|it| !own.safety.may_be_cut_after(LeaderEpoch(it.synced_epoch)))
+        });
+        self.noted_ms = noted.map_or(0, |it| it.synced_ms);
         let end = self.partition.high_watermark();
         // After a gap at the end, the copy has all although its log is shorter.
         let has_all = |mark: &Mark| {
@@ -207,10 +229,13 @@ impl Lane {
         let Some((_, known)) = self.known.clone().filter(|_| now >= self.rests_until) else {
             return Need::Nothing;
         };
+        if let Some(step) = &self.step {
+            return Need::Step(step.clone());
+        }
         let end = self.partition.high_watermark();
         match (&known.phase, stage) {
             (Phase::Open(_), _) => return Need::Nothing,
-            (Phase::Cutting(_), _) => return Need::Step(Step::Cut),
+            (Phase::Cutting(_), _) => return Need::Step(Step::Cut(self.partition.own_end().0)),
             (Phase::Sealed(seal), _)
                 if self.partition.knows_high_watermark() && end.0 < seal.end =>
             {
@@ -218,7 +243,10 @@ impl Lane {
             }
             (_, Stage::Opening) => return Need::Opening,
             (Phase::Sealed(_) | Phase::Stopped(_), _) | (_, Stage::Paused | Stage::Promoted) => {
-                (self.route, self.doubted_since, self.verdict) = (None, None, None);
+                (self.doubted_since, self.verdict) = (None, None);
+                if self.route.take().is_some() {
+                    self.publish();
+                }
                 return Need::Nothing;
             }
             (Phase::Copying | Phase::Skipping, Stage::Copying | Stage::Promoting) => {}
@@ -230,18 +258,18 @@ impl Lane {
             return Need::Comparison;
         };
         let is_overdue = |kept: i64, synced: i64| {
-            synced - known.synced_ms >= (kept / 4).clamp(*NOTE_MS.start(), *NOTE_MS.end())
+            synced - self.noted_ms >= (kept / 4).clamp(*NOTE_MS.start(), *NOTE_MS.end())
         };
         let synced = self.synced_ms();
         let has_skipped = known.phase == Phase::Skipping
             && self.progress.source_end.is_some_and(|it| route.next.0 >= it)
             && self.mark.is_none();
+        // From the first note on, an empty copy may not skip either.
+        let is_due = self.tombstones_ms().is_some_and(|kept| is_overdue(kept, synced))
+            || (known.synced_ms == 0 && self.progress.synced_ms.is_some() && end.0 <= known.start);
         match route {
             _ if end < route.awaited => Need::Followers,
-            _ if has_skipped
-                || (known.phase == Phase::Copying
-                    && self.tombstones_ms().is_some_and(|kept| is_overdue(kept, synced))) =>
-            {
+            _ if has_skipped || (known.phase == Phase::Copying && is_due) => {
                 Need::Step(Step::Synced(synced))
             }
             _ if stage == Stage::Promoting

@@ -66,8 +66,9 @@ impl Source {
             let dialed =
                 dialing::resolve(&machine, &file, Given::default()).map_err(
                     |error| match error {
-                        Unusable::Unknown(key, value) => {
-                            format!("{shown}: {key}={value} is not one that Walser knows")
+                        // A stray backslash makes the next line a part of the value.
+                        Unusable::Unknown(key, _) => {
+                            format!("{shown}: Walser does not know the value of {key}")
                         }
                         Unusable::NoPassword(_) => {
                             format!("{shown}: sasl.jaas.config needs a username and a password")

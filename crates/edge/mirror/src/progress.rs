@@ -13,8 +13,12 @@ pub(crate) struct Progress {
     pub(crate) synced_ms: Option<i64>,
     /// The timestamp of the last batch, which stands in for that until the copy has caught up once.
     pub(crate) newest_ms: Option<i64>,
+    /// Whether the source is known to have the copy's records now.
+    pub(crate) is_compared: bool,
     /// Why the last attempt has failed.
     pub(crate) problem: Option<String>,
+    /// Since when all attempts have failed.
+    pub(crate) failing_ms: Option<i64>,
 }
 
 impl Progress {
@@ -25,6 +29,6 @@ impl Progress {
 
     /// The time from which on the copy may lack records.
     pub(crate) fn complete_until(&self) -> Option<i64> {
-        self.synced_ms.max(self.newest_ms)
+        self.synced_ms.or(self.newest_ms)
     }
 }

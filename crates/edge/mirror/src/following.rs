@@ -3,8 +3,8 @@
 mod groups;
 mod promotion;
 mod round;
-mod rules;
-mod schemas;
+pub(crate) mod rules;
+pub(crate) mod schemas;
 mod settings;
 mod topics;
 
@@ -12,24 +12,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use env::clock::{Deadline, sleep, timeout};
+use futures_util::future::join_all;
 use metadata::mirrors::{Mirror, Stage};
 
 use self::round::{Round, Text};
 use crate::limits::{ROUND_PAUSE, SLOW_ROUND_PAUSE};
-use crate::mirrors::Mirrors;
+use crate::mirrors::{Mirrors, Part};
 use crate::source::Source;
 
 /// How often a promotion is looked at.
 const PROMOTION_PAUSE: Duration = Duration::from_millis(200);
 
 pub(crate) async fn run(mirrors: Arc<Mirrors>, name: String) {
-    // The slow parts must not hold up the offsets of groups.
-    tokio::join!(repeat(&mirrors, &name, true), repeat(&mirrors, &name, false));
+    join_all([Part::Quick, Part::Rules, Part::Slow].map(|it| repeat(&mirrors, &name, it))).await;
 }
 
-async fn repeat(mirrors: &Mirrors, name: &str, is_quick: bool) {
-    let (part, mut source, mut sent) =
-        (if is_quick { "quick" } else { "slow" }, None, groups::Sent::default());
+async fn repeat(mirrors: &Mirrors, name: &str, part: Part) {
+    let (mut source, mut sent) = (None, groups::Sent::default());
+    let mut reconnects_at = Deadline::after(SLOW_ROUND_PAUSE);
     loop {
         let (image, began) = (mirrors.node().image(), Deadline::after(Duration::ZERO));
         let Some(mirror) = image.mirror(name) else { return };
@@ -37,23 +37,36 @@ async fn repeat(mirrors: &Mirrors, name: &str, is_quick: bool) {
         // A round with a source that hangs must not outlast a forced promotion.
         let changed = changed(mirrors, name, mirror, is_controller);
         let working = async {
-            let problems = match (is_controller, mirror.stage, is_quick) {
-                (true, Stage::Opening, true) => {
+            let problems = match (
+                is_controller && (part != Part::Rules || mirror.choice.acls),
+                mirror.stage,
+                part,
+            ) {
+                (true, Stage::Opening, Part::Quick) => {
                     promotion::finish(mirrors, name, mirror).await.err().into_iter().collect()
                 }
-                (true, Stage::Copying | Stage::Promoting, _) | (true, Stage::Promoted, false) => {
-                    work((mirrors, name, mirror), is_quick, &mut source, &mut sent).await
+                (true, Stage::Copying | Stage::Promoting, _)
+                | (true, Stage::Promoted, Part::Slow) => {
+                    work((mirrors, name, mirror), part, &mut source, &mut sent).await
                 }
                 _ => {
                     (source, sent) = (None, groups::Sent::default());
                     Vec::new()
                 }
             };
-            mirrors.note_problems(name, part, problems);
-            sleep(match (mirror.stage, is_quick) {
-                (Stage::Promoting | Stage::Opening, true) => PROMOTION_PAUSE.max(began.elapsed()),
-                (_, true) => ROUND_PAUSE.max(began.elapsed()),
-                (_, false) => SLOW_ROUND_PAUSE.max(began.elapsed() * 4),
+            // A person may have corrected the source's file.
+            if !problems.is_empty() && reconnects_at.has_passed() {
+                (source, reconnects_at) = (None, Deadline::after(SLOW_ROUND_PAUSE));
+            }
+            // The quick part names all that a promotion waits for.
+            let is_shown = part == Part::Quick || mirror.stage != Stage::Promoting;
+            mirrors.note_problems(name, part, if is_shown { problems } else { Vec::new() });
+            sleep(match (mirror.stage, part) {
+                (Stage::Promoting | Stage::Opening, Part::Quick) => {
+                    PROMOTION_PAUSE.max(began.elapsed())
+                }
+                (_, Part::Quick | Part::Rules) => ROUND_PAUSE.max(began.elapsed()),
+                (_, Part::Slow) => SLOW_ROUND_PAUSE.max(began.elapsed() * 4),
             })
             .await;
         };
@@ -83,7 +96,7 @@ async fn changed(mirrors: &Mirrors, name: &str, known: &Mirror, was_controller: 
 #[env::boxed]
 async fn work(
     (mirrors, name, mirror): (&Mirrors, &str, &Mirror),
-    is_quick: bool,
+    part: Part,
     kept: &mut Option<Source>,
     sent: &mut groups::Sent,
 ) -> Vec<String> {
@@ -102,9 +115,9 @@ async fn work(
         Err(_) if mirror.stage == Stage::Promoted => return Vec::new(),
         Err(problem) => return vec![problem],
     };
-    match (mirror.stage, is_quick) {
+    match (mirror.stage, part) {
         (Stage::Promoted, _) => promotion::late_records(&round).await,
-        (_, true) => {
+        (_, Part::Quick) => {
             let mut problems = topics::follow(&round).await;
             let is_whole = problems.is_empty();
             if mirror.stage == Stage::Promoting && is_whole && promotion::is_sealed(&round) {
@@ -113,9 +126,9 @@ async fn work(
             problems.extend(groups::follow(&round, sent, false).await.problems);
             problems
         }
-        (_, false) => {
+        (_, Part::Rules) => rules::follow(&round).await.unwrap_or_else(|it| vec![it]),
+        (_, Part::Slow) => {
             let mut problems = settings::follow(&round).await;
-            problems.extend(rules::follow(&round).await.err());
             problems.extend(schemas::follow(&round).await.err());
             problems
         }

@@ -8,14 +8,15 @@ use super::compare::{self, Obstacle, Tail};
 use super::lane::{Lane, Need};
 use super::link::Link;
 use crate::limits::{RETRY_PAUSE, SOURCE_WAIT};
+use crate::mirrors::Mirrors;
 use crate::planted::is_off;
 
-pub(super) async fn take(lane: &mut Lane, need: Need, link: Option<&Link>, cluster_id: &str) {
-    let step = match (need, link) {
-        (Need::Step(step), _) => step,
+/// Finds the lane's route, or its next step.
+pub(super) async fn prepare(lane: &mut Lane, need: Need, link: Option<&Link>, cluster_id: &str) {
+    match (need, link) {
         (Need::Opening, _) => match end(lane).await {
-            Ok(step) => step,
-            Err(problem) => return lane.fail(problem),
+            Ok(step) => lane.step = Some(step),
+            Err(problem) => lane.fail(problem),
         },
         (Need::Comparison, Some(link)) => {
             let routing = timeout(SOURCE_WAIT, compare::route(lane, link, cluster_id)).await;
@@ -25,23 +26,37 @@ pub(super) async fn take(lane: &mut Lane, need: Need, link: Option<&Link>, clust
                 link.source.cluster.forget_topic(&lane.partition.id().topic);
             }
             match routed {
-                Ok(route) => return lane.route = Some(route),
-                Err(Obstacle::Passing(problem)) => return lane.fail(problem),
-                Err(Obstacle::Misfit(reason)) => return lane.doubt(reason),
-                Err(Obstacle::Step(step)) => step,
+                Ok(route) => lane.route = Some(route),
+                Err(Obstacle::Passing(problem)) => lane.fail(problem),
+                Err(Obstacle::Misfit(reason)) => lane.doubt(reason),
+                Err(Obstacle::Step(step)) => lane.step = Some(step),
             }
         }
-        _ => return,
-    };
-    if let Step::Stop(reason) = &step {
-        let id = lane.partition.id();
-        tracing::warn!(topic = %id.topic, partition = id.index, reason, "the mirror stops this partition, and keeps its records");
+        _ => {}
     }
-    match lane.mirrors.take(vec![(lane.led(), step)]).await {
-        // In case the controller has left the step out.
-        Ok(()) => lane.rests_until = lane.now() + RETRY_PAUSE / 20,
-        Err(error) => lane.fail(error.message),
+}
+
+/// Takes the steps of many lanes in one operation.
+pub(super) async fn take(mirrors: &Mirrors, wanted: Vec<(Lane, Step)>) -> Vec<Lane> {
+    let (mut lanes, mut steps) = (Vec::new(), Vec::new());
+    for (lane, step) in wanted {
+        if let Step::Stop(reason) = &step {
+            let id = lane.partition.id();
+            tracing::warn!(topic = %id.topic, partition = id.index, reason, "the mirror stops this partition, and keeps its records");
+        }
+        steps.push((lane.led(), step));
+        lanes.push(lane);
     }
+    let outcome = mirrors.take(steps).await;
+    for lane in &mut lanes {
+        lane.step = None;
+        match &outcome {
+            // In case the controller has left the step out.
+            Ok(()) => lane.rests_until = lane.now() + RETRY_PAUSE / 20,
+            Err(error) => lane.fail(&error.message),
+        }
+    }
+    lanes
 }
 
 /// Seals the copy where it ends, or aborts the open transactions of a sealed one. Returns the step once the replicas have all.

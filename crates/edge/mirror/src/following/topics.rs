@@ -1,18 +1,28 @@
 //! Creates the source's new topics and partitions here.
 
+use std::collections::BTreeSet;
+
 use broker::CreateTopic;
 use client::{Isolation, OffsetSpec, Topic, TopicPartition};
+use gateway::admin::{self, AdminRequest};
 use metadata::mirrors::{Adoption, MirrorChange};
 
 use super::round::{Round, Text, all, offsets};
 use super::settings;
+use crate::limits::SOURCE_WAIT;
 use crate::patterns;
+use crate::request::MirrorRequest;
 
 /// Returns what keeps a chosen topic from being copied.
 pub(super) async fn follow(round: &Round<'_>) -> Vec<String> {
     let (topics, image) = match round.source.cluster.topics().await {
         Ok(topics) => (topics, round.image()),
         Err(error) => return vec![error.to_string()],
+    };
+    // After the list, so that it has no queue's topic that is missing here.
+    let of_queues = match queue_topics(round).await {
+        Ok(of_queues) => of_queues,
+        Err(problem) => return vec![problem],
     };
     let (mut problems, mut adopting) = (Vec::new(), Vec::new());
     for theirs in topics.iter().filter(|it| !it.is_internal && !it.partitions.is_empty()) {
@@ -21,11 +31,12 @@ pub(super) async fn follow(round: &Round<'_>) -> Vec<String> {
         match mirrored {
             // Its partitions stop by themselves if the source has another topic with that name.
             Some((ours, it)) if it.mirror == round.name => {
-                if it.source_id == theirs.id.unwrap_or_default() && theirs.partitions.len() > ours.partitions.len() {
+                if it.is_of(theirs.id.unwrap_or_default()) && theirs.partitions.len() > ours.partitions.len() {
                     adopting.push(adopt(round, theirs));
                 }
             }
-            _ if !patterns::has_topic(&round.mirror.choice, &theirs.name) => {}
+            _ if !patterns::has_topic(&round.mirror.choice, &theirs.name) || of_queues.contains(&*theirs.name) => {}
+            Some((_, other)) => problems.push(format!("the topic {} belongs to the mirror {}; exclude it", theirs.name, other.mirror)),
             _ if known.is_some() => problems.push(format!(
                 "the topic {} is not copied, because this cluster has one with that name; delete or exclude it",
                 theirs.name
@@ -37,9 +48,20 @@ pub(super) async fn follow(round: &Round<'_>) -> Vec<String> {
     problems
 }
 
+/// A copy of such a topic would not know which messages are done.
+async fn queue_topics(round: &Round<'_>) -> Result<BTreeSet<String>, String> {
+    let node = round.source.cluster.any().await.text()?;
+    if node.versions().feature(wire::WALSER).is_none() {
+        return Ok(BTreeSet::new());
+    }
+    let answer = node.ask_node(MirrorRequest::QueueTopics.encode(), SOURCE_WAIT).await.text()?;
+    admin::read(&answer)
+        .map_err(|it| format!("the source does not name its queues: {}", it.message))
+}
+
 async fn adopt(round: &Round<'_>, theirs: &Topic) -> Result<(), String> {
     let adopting = async {
-        let settings = settings::read(round, &theirs.name).await?;
+        let (settings, configs) = settings::read(round, &theirs.name).await?;
         let place = |it: &client::Partition| TopicPartition::new(theirs.name.clone(), it.id);
         let places = Vec::from_iter(theirs.partitions.iter().map(place));
         let starts = offsets(
@@ -55,7 +77,7 @@ async fn adopt(round: &Round<'_>, theirs: &Topic) -> Result<(), String> {
         let wish = CreateTopic {
             name: theirs.name.to_string(),
             partitions: i32::try_from(partitions.len()).ok(),
-            configs: settings.clone(),
+            configs,
             ..CreateTopic::default()
         };
         let topic = round.mirrors.remote.replicas.new_topic(wish).text()?;

@@ -1,0 +1,95 @@
+//! Follows the source's ACLs on topics, groups and transactional ids.
+//!
+//! Rules on the cluster stay behind: with them, the source could make anybody an administrator here.
+
+use std::collections::BTreeSet;
+
+use broker::access::{Acl, Change, Policy, ResourceKind};
+use metadata::mirrors::MirrorChange;
+
+use super::round::{Round, Text};
+
+pub(crate) fn is_copied(rule: &Acl) -> bool {
+    matches!(rule.kind, ResourceKind::Topic | ResourceKind::Group | ResourceKind::TransactionalId)
+}
+
+/// What the mirror's rules become, if they are `own` now. Also returns the rules that this cluster refuses.
+///
+/// While one of those denies, rules that allow only go, and none comes.
+fn usable(
+    theirs: BTreeSet<Acl>,
+    own: &BTreeSet<Acl>,
+    policy: &Policy,
+) -> (BTreeSet<Acl>, Vec<Acl>) {
+    let is_usable =
+        |it: &Acl| policy.acls().contains(it) || policy.check(&Change::AddAcl(it.clone())).is_ok();
+    let (mut wanted, refused): (BTreeSet<_>, BTreeSet<_>) = theirs.into_iter().partition(is_usable);
+    if refused.iter().any(|it| !it.allows) {
+        wanted.retain(|it| !it.allows || own.contains(it));
+    }
+    (wanted, Vec::from_iter(refused))
+}
+
+/// Returns the rules that are left out. That is an error if one denies.
+pub(super) async fn follow(round: &Round<'_>) -> Result<Vec<String>, String> {
+    if !round.mirror.choice.acls {
+        return Ok(Vec::new());
+    }
+    let copying = async {
+        let theirs =
+            BTreeSet::from_iter(round.theirs().acls().await.text()?.into_iter().filter(is_copied));
+        let (image, guard) = (round.image(), &round.mirrors.remote.guard);
+        let own = &image.mirror(round.name).unwrap_or(round.mirror).acls;
+        let (wanted, refused) = usable(theirs, own, image.policy());
+        let removed = own.difference(&wanted).map(|it| format!("remove the rule: {it}"));
+        let added = wanted
+            .iter()
+            .filter(|it| !image.policy().acls().contains(it))
+            .map(|it| format!("add the rule: {it}"));
+        let changes = Vec::from_iter(removed.chain(added));
+        if !changes.is_empty() {
+            round.change(MirrorChange::Rules(wanted)).await?;
+        }
+        for change in changes {
+            guard.changed(
+                &guard.own_node(),
+                "ChangePolicy",
+                &change,
+                &format!("done by the mirror {}", round.name),
+            );
+        }
+        match refused.iter().find(|it| !it.allows) {
+            Some(it) => Err(format!(
+                "none that allows is added, because this cluster refuses the rule: {it}"
+            )),
+            None => Ok(Vec::from_iter(
+                refused.iter().map(|it| format!("this cluster refuses the rule: {it}")),
+            )),
+        }
+    };
+    copying.await.map_err(|error: String| format!("the ACLs are not copied: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use broker::access::{Action, Resource};
+
+    use super::*;
+
+    #[test]
+    fn a_refused_rule_holds_up_no_revocation() {
+        let [kept, revoked, new] = ["kept", "revoked", "new"]
+            .map(|it| Acl::allowing("User:a", Action::Read, Resource::topic(it)));
+        let own = BTreeSet::from([kept.clone(), revoked]);
+        for (allows, expected) in
+            [(true, vec![kept.clone(), new.clone()]), (false, vec![kept.clone()])]
+        {
+            let bad = Acl { host: "app.example.com".to_owned(), allows, ..new.clone() };
+            let theirs = BTreeSet::from([kept.clone(), new.clone(), bad.clone()]);
+            assert_eq!(
+                usable(theirs, &own, &Policy::default()),
+                (BTreeSet::from_iter(expected), vec![bad])
+            );
+        }
+    }
+}
