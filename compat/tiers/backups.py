@@ -88,7 +88,7 @@ def restore(site: Site) -> None:
 
 
 def damage(site: Site) -> None:
-    """An interrupted run leaves no backup. A lost object is named, and a full backup brings it back."""
+    """An interrupted run leaves no backup. A lost object is named, and the next backup brings it back."""
     site.start()
     site.walser("topic", "create", "plain", "--partitions=1")
     site.write("plain", range(900))
@@ -103,6 +103,14 @@ def damage(site: Site) -> None:
     refused(backup(site, "restore", f"--data-dir={site.work / 'new'}"), "plain-0: the bucket lacks")
     expect("whether a half restore looks like a data directory", (site.work / "new").exists(), False)
     refused(backup(site, "restore", f"--data-dir={site.nodes[0].data}"), "is not empty")
+    refused(backup(site, "restore", "--dry-run", f"--data-dir={site.work}/one,two"), "no comma")
+    refused(backup(site, "restore", "--dry-run", f"--data-dir={site.work}/other", WALSER_BACKUP_PASSWORD="x"), "not made with a password")
+    for words in (("backup", "create"), ("export", "plain", "--to")):
+        refused(site.command(*words, "s3:/bucket/prefix"), "s3://BUCKET")
+    done(site, "create")
+    done(site, "verify")
+    site.store.ask("PUT", sorted(site.objects())[1], b"damaged")
+    refused(backup(site, "verify"), "damaged")
     done(site, "create", "--full")
     done(site, "verify")
 
@@ -229,7 +237,8 @@ def moved(site: Site) -> None:
 def connector(site: Site) -> None:
     """A program keeps its position in a compacted topic, and writes to another one. The backup has no position beyond its records."""
     site.start()
-    topics = (*(f"table{it}" for it in range(6)), "connect-offsets", *(f"table{it}" for it in range(6, 12)))
+    tables = [f"table{it}" for it in range(8)] + [f"table{it}-offsets-changelog" for it in range(4)]
+    topics = (*tables[::2], "connect-offsets", *tables[1::2])
     for topic in topics:
         site.walser("topic", "create", topic, "--partitions=1", "--config=cleanup.policy=compact")
     writer, turns, writing = kafka.Producer(site.client), itertools.count(), threading.Lock()

@@ -2,6 +2,7 @@
 
 import random
 import shutil
+import subprocess
 import threading
 import time
 from functools import partial
@@ -135,6 +136,32 @@ def losses(site: Site) -> None:
         site.moved("clicks", end - 200)
         expect("the records after a lost manifest", numbers(site.reader("clicks")), list(range(end)))
     site.expected.append("readers stop at these records")
+
+
+def forked(site: Site) -> None:
+    """A data directory goes back to a snapshot. A rebuilt manifest has the records that came after that, and not the forgotten ones."""
+    site.start()
+    site.create("clicks")
+    site.write("clicks", range(300))
+    site.moved("clicks", 150)
+    data, snapshot = site.nodes[0].data, site.work / "snapshot"
+    site.brokers.stop()
+    subprocess.run(["cp", "-r", "--sparse=always", data, snapshot], check=True)
+    for _ in range(2):
+        site.brokers.start()
+        site.brokers.stop()
+    for first in (5_000, 300):
+        site.brokers.start()
+        site.write("clicks", range(first, first + 900))
+        site.moved("clicks", 1_000)
+        site.brokers.stop()
+        if snapshot.exists():
+            shutil.rmtree(data)
+            snapshot.rename(data)
+    for manifest in site.objects(".manifest"):
+        site.store.ask("DELETE", manifest)
+    site.brokers.start()
+    expect("the records", numbers(site.reader("clicks")), list(range(1_200)))
 
 
 def deaths(site: Site) -> None:

@@ -36,6 +36,7 @@ CHECKS = {
     "slow": ("faults", (1,)),
     "unreliable": ("faults", (1,)),
     "losses": ("faults", (1,)),
+    "forked": ("faults", (1,)),
     "deaths": ("faults", (3,)),
     "unclean": ("faults", (3,)),
     "unclean_delays": ("faults", (3,)),

@@ -169,12 +169,48 @@ impl Folder {
         self.bucket.put_verified(&name, content).await.map(|()| name)
     }
 
+    /// The manifests from a revision on: the name and the revision of each, and the epoch in the name of its last object.
+    #[env::boxed]
+    pub async fn newest_from(&self, revision: u64) -> Result<Vec<(String, u64, i32)>, BucketError> {
+        let (names, mut found) = (
+            self.bucket.list(&format!("{}/{MANIFESTS}", self.name), usize::MAX).await?,
+            Vec::new(),
+        );
+        for (name, own) in
+            names.iter().filter_map(|it| Some((it, number(it).filter(|it| *it >= revision)?)))
+        {
+            let reading = async {
+                let manifest = self.manifest(name).await?;
+                self.find(
+                    &manifest,
+                    manifest.entries().next_back().map_or(0, |it| it.end - 1),
+                    i64::MIN,
+                )
+                .await
+            };
+            match reading.await {
+                Ok(last) => found.extend(
+                    last.and_then(|it| Entry::parse(&it.name, 0))
+                        .map(|it| (name.clone(), own, it.1)),
+                ),
+                Err(BucketError::Missing(_) | BucketError::Damaged(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(found)
+    }
+
+    /// The names of the objects and pages in the bucket.
+    pub async fn names(&self) -> Result<Vec<String>, BucketError> {
+        let names = self.bucket.list(&format!("{}/{RECORDS}", self.name), usize::MAX).await?;
+        Ok(names.iter().map(|it| last_part(it).to_owned()).collect())
+    }
+
     /// A manifest from the names of the objects. Offsets that none of them has stay a hole in it.
     #[env::boxed]
     pub async fn rebuild(&self, offsets: Range<i64>, now_ms: i64) -> Result<Manifest, BucketError> {
-        let names = self.bucket.list(&format!("{}/{RECORDS}", self.name), usize::MAX).await?;
         let mut found =
-            Vec::from_iter(names.iter().filter_map(|it| Entry::parse(last_part(it), now_ms)));
+            Vec::from_iter(self.names().await?.iter().filter_map(|it| Entry::parse(it, now_ms)));
         found.sort_unstable_by_key(|(it, _)| it.first);
         let (mut later, mut covering) = (found.into_iter().peekable(), Vec::new());
         let (mut manifest, mut at) = (Manifest::default(), offsets.start);
@@ -208,8 +244,6 @@ impl Folder {
     /// Deletes what begins with a number below `bound`.
     #[env::boxed]
     async fn delete_first(&self, part: &str, bound: u64) -> Result<(), BucketError> {
-        let number =
-            |name: &str| last_part(name).split('-').next().and_then(|it| it.parse::<u64>().ok());
         let mut before = Vec::new();
         loop {
             let mut names =
@@ -225,6 +259,11 @@ impl Folder {
             before = names;
         }
     }
+}
+
+/// The number with which the name of an object or a manifest begins.
+fn number(name: &str) -> Option<u64> {
+    last_part(name).split('-').next()?.parse().ok()
 }
 
 fn last_part(name: &str) -> &str {

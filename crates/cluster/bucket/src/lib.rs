@@ -17,10 +17,8 @@ use config::BucketConfig;
 use env::Env;
 
 pub use crate::store::BucketError;
-use crate::store::{Request, Store};
+use crate::store::{DEADLINE, Request, Store, silent_for};
 
-/// A request has this long, and more by its size.
-const DEADLINE: Duration = Duration::from_secs(30);
 /// A slower transfer counts as hung.
 const BYTES_PER_SECOND_MIN: u64 = 256 << 10;
 /// S3 answers some requests with 500 or 503, and expects them again.
@@ -150,7 +148,7 @@ impl Bucket {
             let (failure, pause) = match env::clock::timeout(deadline, request()).await {
                 Some(Err(BucketError::Failed(failure))) => (failure, pauses.next()),
                 Some(outcome) => return outcome,
-                None => (format!("no answer within {} s", deadline.as_secs()), None),
+                None => (silent_for(deadline), None),
             };
             self.traffic.failures.fetch_add(1, Ordering::Relaxed);
             env::clock::sleep(pause.ok_or(BucketError::Failed(failure))?).await;

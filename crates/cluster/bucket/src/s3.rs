@@ -5,14 +5,15 @@
 use bytes::Bytes;
 use config::{BucketConfig, BucketLogin};
 use env::Env;
-use futures_util::{StreamExt, TryStreamExt};
+use env::clock::timeout;
+use futures_util::StreamExt;
 use hyper::Uri;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
 
 use crate::connections::Connections;
-use crate::store::{BucketError, Request, Store};
+use crate::store::{BucketError, DEADLINE, Request, Store, silent_for};
 
 /// A variable of AWS, and the setting of the library that it gives.
 type Variable = (&'static str, Key);
@@ -193,11 +194,14 @@ impl Store for S3 {
 
     fn list<'a>(&'a self, folder: &'a str, count_max: usize) -> Request<'a, Vec<String>> {
         Box::pin(async move {
-            let found = self.store.list(Some(&self.path(folder)?)).take(count_max);
-            let names = found.map_ok(|it| {
-                it.location.as_ref().strip_prefix(&self.prefix).unwrap_or_default().to_owned()
-            });
-            names.try_collect().await.map_err(|it| failed(&it))
+            let mut found = self.store.list(Some(&self.path(folder)?)).take(count_max);
+            let (mut names, silence) = (Vec::new(), || BucketError::Failed(silent_for(DEADLINE)));
+            // The deadline of a long listing is too late for a page that hangs.
+            while let Some(next) = timeout(DEADLINE, found.next()).await.ok_or_else(silence)? {
+                let name = next.map_err(|it| failed(&it))?.location;
+                names.push(name.as_ref().strip_prefix(&self.prefix).unwrap_or_default().to_owned());
+            }
+            Ok(names)
         })
     }
 

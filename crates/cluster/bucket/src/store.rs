@@ -1,7 +1,16 @@
 //! What S3 and a directory have in common.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+
+/// A request has this long, and more by its size.
+pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
+
+pub(crate) fn silent_for(time: Duration) -> String {
+    format!("no answer within {} s", time.as_secs())
+}
 
 /// Why an object cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -117,19 +117,23 @@ impl<'a> Copy<'a> {
         self.finish().await.map(|saved| Some(Copied { saved, was_overtaken }))
     }
 
-    /// A compacted log is copied again, because the copy may lack tombstones, and has what the log has dropped.
+    /// A compacted log is copied again, because the copy may lack tombstones, and has what the log has dropped. So is a log whose
+    /// copy has lost an object.
     async fn review(&mut self) -> Result<(), BackupError> {
         let Some(name) = &self.saved.manifest else { return Ok(()) };
+        let (present, mut is_whole) =
+            (HashSet::<String>::from_iter(self.folder.names().await?), true);
         let reading = async {
-            let (manifest, mut from) = (self.folder.manifest(name).await?, 0);
+            let (manifest, mut from) = (self.folder.manifest(name).await?, self.saved.start);
             while let Some(entry) = self.folder.find(&manifest, from, i64::MIN).await? {
                 from = entry.end;
-                self.stored.extend(self.saved.is_compacted.then_some(entry.name));
+                is_whole &= present.contains(&entry.name);
+                self.stored.extend(present.get(&entry.name).cloned());
             }
             Ok(())
         };
         match reading.await {
-            Ok(()) if !self.saved.is_compacted => {}
+            Ok(()) if is_whole && !self.saved.is_compacted => self.stored = HashSet::new(),
             Ok(()) | Err(BucketError::Missing(_) | BucketError::Damaged(_)) => self.begin_at(0),
             Err(error) => return Err(error.into()),
         }

@@ -2,10 +2,11 @@
 //!
 //! 1. The records. This takes longest, so it comes before the positions, which would be old otherwise.
 //! 2. The readers' positions. From here on the nodes refuse trims, so that a message which moves on stays in its first place too.
-//! 3. The actors, and then the notices, which hold what those readers have done.
+//! 3. The actors, and then the notices, which hold what those readers have done. Then compacted topics with "offsets" in their
+//!    name, because Kafka Connect keeps its positions in one.
 //! 4. The transactions. One that has committed a position is then known to be committed.
 //! 5. The records that have come since. A reader's position and all that it has written lie before their ends. Compacted topics
-//!    come first, and those with "offset" in their name before all, because Kafka Connect keeps its positions in one.
+//!    come first.
 //! 6. The schemas, and then the metadata, which the records may need.
 //!
 //! If a log has deleted records before they were copied, their effects are newer than some copies. So are those of a
@@ -59,6 +60,7 @@ enum Content {
     Positions,
     Actors,
     Notices,
+    Connectors,
     Transactions,
     Schemas,
 }
@@ -97,6 +99,7 @@ pub async fn create(
         earlier,
         copies: Copies::new(),
     };
+    run.pass(Content::Connectors).await?;
     run.pass(Content::Records).await?;
     source.hold_trims(true).await;
     let holding = async {
@@ -165,10 +168,12 @@ impl Run<'_> {
                 queue.is_none_or(|it| it.owner.is_none() && (it.is_durable || !it.is_auto_delete))
             };
             watched.extend(image.topics().map(|it| it.id).filter(lasts));
-            for content in [Content::Actors, Content::Notices, Content::Transactions] {
-                self.pass(content).await?;
-            }
-            let (was_overtaken, before) = (self.pass(Content::Records).await?, watched.len());
+            self.pass(Content::Actors).await?;
+            self.pass(Content::Notices).await?;
+            let mut was_overtaken = self.pass(Content::Connectors).await?;
+            self.pass(Content::Transactions).await?;
+            was_overtaken |= self.pass(Content::Records).await?;
+            let before = watched.len();
             self.pass(Content::Schemas).await?;
             image = self.source.image().await?;
             watched.retain(|id| image.topic_by_id(*id).is_some());
@@ -183,11 +188,9 @@ impl Run<'_> {
 
     /// Copies the topics with this content. Returns whether a log has deleted records before they were copied.
     async fn pass(&mut self, content: Content) -> Result<bool, BackupError> {
-        let (image, mut copying) =
-            (self.source.image().await?, [Vec::new(), Vec::new(), Vec::new()]);
-        for topic in image.topics().filter(|it| content_of(it) == content) {
-            let is_compacted = setting(&image, topic, "cleanup.policy", "log.cleanup.policy")
-                .is_some_and(|it| it.contains("compact"));
+        let (image, mut copying) = (self.source.image().await?, [Vec::new(), Vec::new()]);
+        for topic in image.topics().filter(|it| content_of(&image, it) == content) {
+            let is_compacted = is_compacted(&image, topic);
             let kept_ms =
                 setting(&image, topic, "delete.retention.ms", "log.cleaner.delete.retention.ms")
                     .and_then(|it| it.parse().ok());
@@ -195,8 +198,6 @@ impl Run<'_> {
             let is_stale = is_compacted
                 && self.source.cluster.env().clock.wall_ms() - self.began_ms
                     >= kept_ms.unwrap_or(TOMBSTONES_MS);
-            let has_positions = is_compacted && topic.name.to_ascii_lowercase().contains("offset");
-            let turn = usize::from(!has_positions) + usize::from(!is_compacted);
             for (number, _) in (0..).zip(&topic.partitions) {
                 let (key, name) =
                     ((topic.id.0, number), format!("{}/{}/{number}", self.identity, topic.id.0));
@@ -207,7 +208,7 @@ impl Run<'_> {
                     .unwrap_or_else(|| empty(topic, number));
                 saved.is_compacted |= is_compacted;
                 let (source, bucket, new_bytes) = (self.source, self.bucket, self.new_bytes);
-                copying[turn].push(async move {
+                copying[usize::from(!is_compacted)].push(async move {
                     let copied = Copy::new(source, Folder::new(bucket, &name), saved, new_bytes)
                         .run(is_first)
                         .await;
@@ -237,8 +238,20 @@ impl Run<'_> {
     }
 }
 
-fn content_of(topic: &TopicImage) -> Content {
+fn is_compacted(image: &Image, topic: &TopicImage) -> bool {
+    setting(image, topic, "cleanup.policy", "log.cleanup.policy")
+        .is_some_and(|it| it.contains("compact"))
+}
+
+fn content_of(image: &Image, topic: &TopicImage) -> Content {
     match &*topic.name {
+        name if !topic.internal
+            && name.to_ascii_lowercase().contains("offsets")
+            && !name.ends_with("-changelog")
+            && is_compacted(image, topic) =>
+        {
+            Content::Connectors
+        }
         _ if !topic.internal => Content::Records,
         TRANSACTION_STATE_TOPIC => Content::Transactions,
         SCHEMAS_TOPIC => Content::Schemas,

@@ -182,7 +182,7 @@ impl Tiers {
         match bucket.get(&marker_of(&id.to_string()), MARKER_BYTES_MAX).await {
             Err(BucketError::Missing(marker)) => {
                 let reason = format!(
-                    "it lacks {marker}, so it is not the bucket that this cluster has used"
+                    "it lacks {marker}, so it is not the bucket that this cluster has used; compare remote.storage.url on all nodes"
                 );
                 Err(BucketError::Failed(reason).into())
             }

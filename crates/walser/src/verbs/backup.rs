@@ -48,9 +48,18 @@ impl From<BackupError> for Failure {
     }
 }
 
+/// Whether a place is meant as a URL. One with a slash too few must not become a folder on this machine.
+pub(super) fn is_url(place: &str) -> bool {
+    place.contains("://")
+        || place
+            .trim_start()
+            .split_once(':')
+            .is_some_and(|it| ["s3", "file"].contains(&&*it.0.to_ascii_lowercase()))
+}
+
 /// Opens a bucket with the settings that a node has for its own. A URL without a scheme is a directory.
 pub(super) fn open(url: &str, args: &BucketArgs) -> Result<Bucket, Failure> {
-    let url = if url.contains("://") {
+    let url = if is_url(url) || url.is_empty() {
         url.to_owned()
     } else {
         format!("file://{}", std::path::absolute(url)?.display())
@@ -156,6 +165,13 @@ async fn choose(args: &ChosenArgs) -> Result<(Bucket, Backup), Failure> {
         id.ok_or_else(|| Failure::not_found(format!("{} has no {which}", bucket.url())))?,
     )
     .await?;
+    if let (None, [.., before, _]) = (&args.id, &ids[..])
+        && Backup::read(&bucket, before).await.is_ok_and(|it| it.cluster_id != backup.cluster_id)
+    {
+        eprintln!(
+            "warning: the backup before this one is of another cluster; 'walser backup list' shows all, and --id chooses one"
+        );
+    }
     Ok((bucket, backup))
 }
 
@@ -204,8 +220,9 @@ async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     }
     let began = time(Some(backup.began_ms));
     let text = format!(
-        "backup {}, with what was acknowledged before {}\n{}",
+        "backup {} of the cluster {}, with what was acknowledged before {}\n{}",
         backup.id,
+        output::harmless(&backup.cluster_id),
         began.as_str().unwrap_or_default(),
         rows.table()
     );
@@ -214,9 +231,6 @@ async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
         &json!({ "id": backup.id, "began": began, "partitions": rows.json() }),
         &text,
     )?;
-    if args.dry_run {
-        return Ok(());
-    }
     into.check_free(&*env.disk)?;
     let (records, room) = (backup.metadata(password().as_deref())?, into.room(&*env.disk)?);
     let image =
@@ -237,6 +251,9 @@ async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
             size(backup.bytes()),
             size(room)
         )));
+    }
+    if args.dry_run {
+        return Ok(());
     }
     crate::descriptors::raise(0);
     let cluster_id = log::names::id_text(metadata::TopicId::random(&*env.random).0);

@@ -49,6 +49,12 @@ impl NewFolder<'_> {
     /// Checks that nothing would be overwritten.
     pub(super) fn check_free(&self, disk: &dyn Disk) -> Result<(), Failure> {
         let (data, unfinished, (article, noun, _)) = (self.data, self.unfinished()?, self.work);
+        // `start` would take it as a list, and found an empty cluster.
+        if data.as_os_str().as_encoded_bytes().contains(&b',') {
+            return Err(Failure::usage(format!(
+                "{article} {noun} creates one data directory, whose path has no comma; add others at the start"
+            )));
+        }
         if disk.exists(data) && !disk.read_dir(data)?.is_empty() {
             return Err(Failure::usage(format!(
                 "{} is not empty; {article} {noun} creates a new data directory",

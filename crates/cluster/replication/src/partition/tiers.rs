@@ -63,7 +63,9 @@ impl Partition {
         let is_doubted =
             remote.last_epoch.is_some_and(|it| image.safety.may_be_cut_after(LeaderEpoch(it)));
         if (image.leader_epoch <= self.leader_epoch() && self.is_leader())
-            || (!is_doubted && self.ends().is_some_and(|it| it.log_end.0 >= remote.end))
+            || (!is_doubted
+                && remote.crossing.is_empty()
+                && self.ends().is_some_and(|it| it.log_end.0 >= remote.end))
         {
             return false;
         }
@@ -127,7 +129,7 @@ impl Partition {
         let has_others =
             log.log_start() < end && last_epoch.is_some_and(|it| log.epoch_of(end - 1) != Some(it));
         if log.log_end() >= end && !has_others {
-            return Ok(());
+            return end_crossing(log, remote, (epoch, is_doubted));
         }
         tracing::warn!(
             topic = %self.id.topic, partition = self.id.index, own_end = %log.log_end(), %end,
@@ -139,20 +141,38 @@ impl Partition {
         }
         log.restart_at(end)?;
         log.advance_log_start(end)?;
-        // A log that is restored from a backup knows the outcomes only by their markers.
-        for (it, epoch) in remote.crossing.iter().zip(epoch.into_iter().cycle()) {
+        end_crossing(log, remote, (epoch, is_doubted))?;
+        self.note_cut(log)
+    }
+}
+
+/// Writes the markers that a log lacks for transactions in the bucket. A log that is restored from a backup knows the outcomes only by them.
+fn end_crossing(
+    log: &Log,
+    remote: &Remote,
+    (epoch, is_doubted): (Option<LeaderEpoch>, bool),
+) -> Result<(), LogError> {
+    let (end, producers) = (Offset(remote.end), log.active_producers());
+    let (is_bare, mut has_written) = (log.log_end() == end, false);
+    for (it, epoch) in remote.crossing.iter().zip(epoch.into_iter().cycle()) {
+        let producer_id = ProducerId(it.producer);
+        let open = producers.iter().find(|it| {
+            it.producer_id == producer_id && it.txn_start.is_some_and(|start| start < end)
+        });
+        // A new replica may have begun after the transaction's last batch.
+        if is_bare || open.is_some() || (is_doubted && !log.knows_producer(producer_id)) {
             let marker = Marker {
-                producer_id: ProducerId(it.producer),
+                producer_id,
                 epoch: ProducerEpoch(it.epoch),
                 committed: it.is_committed,
-                coordinator_epoch: 0,
+                coordinator_epoch: open.and_then(|it| it.coordinator_epoch).unwrap_or(0),
                 version: 0,
             };
             if let Err(AppendError::Storage(error)) = log.append_marker(&marker, epoch) {
                 return Err(error);
             }
+            has_written = true;
         }
-        log.sync()?;
-        self.note_cut(log)
     }
+    if is_bare || has_written { log.sync().map(drop) } else { Ok(()) }
 }

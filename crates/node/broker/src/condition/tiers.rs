@@ -29,7 +29,7 @@ impl Cluster {
             })),
             None if self.has_tiered_topics() => problems.push(warning(
                 "bucket",
-                format!("Node {node} has no bucket, so the tiered partitions that it leads stay on the disks, and their older records cannot be read."),
+                format!("Node {node} has no bucket, so the tiered partitions that it leads stay on the disks, and their uploaded records cannot be read."),
                 "Start it with the remote.storage settings of the other nodes.",
             )),
             None => {}

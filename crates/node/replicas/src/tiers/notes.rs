@@ -14,6 +14,8 @@ pub(super) struct Notes {
     pub(super) sweeping: Sweeping,
     /// The monotonic time before which no listing looks for the objects of a hole.
     pub(super) next_listing: Duration,
+    /// The least epoch in the names of new objects, once the bucket was asked.
+    pub(super) rank: Option<i32>,
 }
 
 /// What waits for its upload.

@@ -149,7 +149,7 @@ impl Tiers {
     }
 
     /// Uploads the beginning of the backlog. Returns whether more of it is left.
-    pub(super) async fn upload(&self, job: &Job, folder: &Folder) -> Result<bool, Setback> {
+    pub(super) async fn upload(&self, job: &mut Job, folder: &Folder) -> Result<bool, Setback> {
         let (local_start, known) = (job.partition.local_start(), job.partition.remote());
         let mut next = known.as_deref().cloned().unwrap_or_else(|| Remote::empty(0, local_start));
         let offsets = Offset(next.end)..job.notes.backlog.end;
@@ -160,7 +160,8 @@ impl Tiers {
             Some(manifest) => (*manifest).clone(),
             None => Manifest::default(),
         };
-        let (stored, outcome) = self.store(job, folder, offsets.clone()).await;
+        let rank = rank(job, folder, &next).await?;
+        let (stored, outcome) = self.store(job, folder, offsets.clone(), rank).await;
         let count = stored.len();
         let image = self.node().image();
         let safety = image
@@ -229,8 +230,12 @@ impl Tiers {
         let name = folder.put_manifest(manifest, revision).await?;
         let oldest =
             folder.find(manifest, next.start, i64::MIN).await?.map(|it| (it.newest_ms(), it.bytes));
-        let (bytes, max_timestamp) =
-            (folder.size_from(manifest, next.start).await?, manifest.max_timestamp());
+        let bytes = folder.size_from(manifest, next.start).await?;
+        // A lost object may have the latest time. A search for that has to meet the hole.
+        let is_whole = next.end == next.start
+            || folder.find(manifest, next.end - 1, i64::MIN).await?.is_some();
+        let max_timestamp =
+            manifest.max_timestamp().max(if is_whole { -1 } else { next.max_timestamp });
         // A directory that was unmounted meanwhile has taken the objects too.
         if let Some(bucket) = self.replicas.downloads.bucket() {
             self.cluster_folder(bucket, false).await?;
@@ -249,10 +254,10 @@ impl Tiers {
         job: &Job,
         folder: &Folder,
         mut offsets: Range<Offset>,
+        epoch: LeaderEpoch,
     ) -> (Vec<Packed>, Result<(), Setback>) {
         let (env, mut uploads, mut outcome) = (&self.node().env, Vec::new(), Ok(()));
-        let (has_failed, epoch) =
-            (Arc::new(AtomicBool::new(false)), LeaderEpoch(job.led.leader_epoch));
+        let has_failed = Arc::new(AtomicBool::new(false));
         while !offsets.is_empty() && uploads.len() < OBJECTS_PER_COMMIT {
             let place = self.uploads.clone().acquire_owned().await;
             if has_failed.load(Ordering::Relaxed) {
@@ -306,6 +311,24 @@ impl Tiers {
             now.max(*paid_until) + Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
         *paid_until - now
     }
+}
+
+/// The epoch in the names of this leader's objects, of which a rebuild prefers the highest. A data directory that has gone back in
+/// time uses its epochs again, and has to outrank the uploads that it has forgotten.
+async fn rank(job: &mut Job, folder: &Folder, known: &Remote) -> Result<LeaderEpoch, Setback> {
+    if job.notes.rank.is_none() {
+        let found = folder.newest_from(known.revision).await?;
+        // The next revision may be that of a leader which has died before its commit.
+        if found.iter().any(|it| it.1 > known.revision + 1) {
+            let id = job.partition.id();
+            tracing::warn!(topic = %id.topic, partition = id.index, "the bucket has uploads that the cluster has forgotten, as after a rollback; new records take their offsets");
+        }
+        let ranks = found.iter().map(|(name, _, epoch)| {
+            epoch.saturating_add((known.manifest.as_deref() != Some(name)).into())
+        });
+        job.notes.rank = Some(ranks.max().unwrap_or(0));
+    }
+    Ok(LeaderEpoch(job.led.leader_epoch.max(job.notes.rank.unwrap_or(0))))
 }
 
 /// Fills one object from the beginning of `offsets`. `None` if no batch ends among them.
