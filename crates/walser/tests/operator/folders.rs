@@ -45,7 +45,10 @@ fn a_single_node_applies_retention_after_a_start_from_a_copy() {
     fleet.restore(1, false);
     fleet.start(&[1]);
     fleet.write(1, "t", 0..10);
-    until("retention", || fleet.out(1, "topic consume t --from start").is_empty());
+    until("retention", || {
+        let read = fleet.run(1, "topic consume t --from start");
+        read.code == 0 && read.out.is_empty()
+    });
 }
 
 #[test]
