@@ -15,7 +15,7 @@ from harness.publishing import REPEATS, anonymous_bytes, circumstances, spread
 from tiers.site import EARLIEST_LOCAL, Site
 from tiers.store import BUCKET, KEY, SECRET
 
-GIGABYTES_READ, GIGABYTES_JOINED, SECONDS = 2, 10, 6
+GIGABYTES_READ, GIGABYTES_JOINED, SECONDS = 2, 20, 6
 # Records of 1,000 bytes.
 GIGABYTE = 1_000_000
 SEGMENTS = f"segment.bytes={64 << 20}"
