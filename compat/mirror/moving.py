@@ -2,6 +2,7 @@
 
 import json
 import time
+from contextlib import closing
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
@@ -69,7 +70,13 @@ def moving(pair: Pair) -> None:
     until("the last offset", lambda: new.committed("billing", "orders")[0] == 427)
     new.commit("billing", "orders", 432)
     until("the end of a trial's offset", lambda: new.committed("billing", "orders")[0] == 427)
-    new.commit("billing", "orders", 432)
+    new.commit("billing", "orders.empty", 10)
+    refused(new.run("mirror", "promote", "old", "--wait=4s"), "billing has an offset for orders.empty-0 only here")
+    with closing(new.reader("replay")) as trial:
+        trial.subscribe(["orders.empty"])
+        until("the member", lambda: (trial.poll(0.1), trial.assignment())[1])
+        new.walser("group", "delete", "billing")
+        until("the wait for the member", lambda: "replay has members here" in new.reasons())
     expect("the stage", new.walser("mirror", "promote", "old")["stage"], "promoted")
     for topic in ("orders", "orders.empty"):
         new.write(topic, range(420, 425))
@@ -151,10 +158,11 @@ def secured(pair: Pair) -> None:
     expect("whether the error has the password", "a-wrong-secret" in done.stderr, False)
     give_login(PASSWORD)
     file = pair.sources / "old.properties"
-    file.write_text(file.read_text().replace("SASL_SSL", "SASL_SSL\\").replace("sasl.mechanism=SCRAM-SHA-256", PASSWORD))
-    refused(done := new.run("mirror", "create", "old", "--topics=*"), "security.protocol")
-    expect("whether the error of a joined line has the password", PASSWORD in done.stderr, False)
-    give_login(PASSWORD)
+    for key in ("bootstrap.servers", "security.protocol", "schema.registry.url"):
+        file.write_text(f"{file.read_text()}{key}=http://127.0.0.1:{old.nodes[0].port}/\\\nbasic.auth.user.info=copier:{PASSWORD}\n")
+        refused(done := new.run("mirror", "create", "old", "--topics=*"), key)
+        expect(f"whether the error of a joined line has the password of {key}", PASSWORD in done.stderr, False)
+        give_login(PASSWORD)
     new.login["WALSER_USER"] = "operator"
     refused(new.run("mirror", "create", "old", "--topics=*"), "only a super user")
     new.login["WALSER_USER"] = "admin"

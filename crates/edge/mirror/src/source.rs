@@ -18,6 +18,10 @@ use schema_client::{Address, Server};
 use crate::limits::NAME_BYTES_MAX;
 use crate::planted::is_off;
 
+/// Parts of the keys whose values are secret.
+const SECRET_KEYS: [&str; 5] =
+    [".jaas.config", ".user.info", ".auth.token", ".password", ".keystore.key"];
+
 /// A client of the source.
 #[derive(Clone)]
 pub(crate) struct Source {
@@ -59,6 +63,14 @@ impl Source {
                 .map_err(|it| format!("cannot read {shown}: {it}"))?;
             let file = read_properties(&shown, &bytes)
                 .map_err(|_| format!("{shown} has a line that is not KEY=VALUE"))?;
+            // Errors quote addresses and paths, and a stray backslash makes the next line a part of one.
+            let is_joined = |(key, value): &(&String, &String)| {
+                [".servers", ".url", ".location"].iter().any(|it| key.ends_with(it))
+                    && SECRET_KEYS.iter().any(|it| value.contains(it))
+            };
+            if let Some((key, _)) = file.iter().find(is_joined) {
+                return Err(format!("{shown}: the line of {key} ends with a backslash"));
+            }
             let bootstrap = file
                 .get("bootstrap.servers")
                 .cloned()

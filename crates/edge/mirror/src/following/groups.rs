@@ -28,11 +28,11 @@ pub(super) struct Sent {
 #[derive(Default)]
 pub(super) struct Followed {
     pub(super) problems: Vec<String>,
-    /// Whether each group without members here has its offsets.
+    /// Whether each group has the offsets of the source, and no others.
     pub(super) is_whole: bool,
 }
 
-/// With `is_last`, it needs all nodes of the source, and waits for the offsets of open transactions.
+/// With `is_last`, it needs all nodes of the source, waits for the offsets of open transactions, and writes all offsets anew.
 pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) -> Followed {
     if round.mirror.choice.groups.is_empty() {
         return Followed { problems: Vec::new(), is_whole: true };
@@ -78,21 +78,34 @@ pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) ->
     let mut followed = Followed { problems: Vec::new(), is_whole: ends.len() == places.len() };
     let copying = groups.iter().zip(read).map(|(group, theirs)| {
         let (own, ends) = (Admin::new(&round.own), &ends);
-        let before = sent.groups.get(group);
+        let before = sent.groups.get(group).filter(|_| !is_last);
         async move { copy(own, group, (theirs?, ends), before).await }
     });
     for (group, copied) in groups.iter().zip(all(Vec::from_iter(copying)).await) {
         match copied {
-            Ok(now) if now.is_empty() => drop(sent.groups.remove(group)),
-            Ok(now) => drop(sent.groups.insert(group.clone(), now)),
+            Ok((now, ours)) => {
+                if let Some(place) = ours.keys().find(|it| is_copied(it) && !now.contains_key(*it))
+                {
+                    followed.is_whole = false;
+                    followed.problems.push(format!(
+                        "the group {} has an offset for {place} only here; delete the group here, or give it to --exclude-groups",
+                        group.0
+                    ));
+                }
+                match now.is_empty() {
+                    true => sent.groups.remove(group),
+                    false => sent.groups.insert(group.clone(), now),
+                };
+            }
             Err(error)
                 if matches!(
                     error.code(),
                     Some(ErrorCode::UnknownMemberId | ErrorCode::NonEmptyGroup)
                 ) =>
             {
+                followed.is_whole = false;
                 followed.problems.push(format!(
-                    "the group {} has members here, so its offsets do not follow",
+                    "the group {} has members here, so its offsets do not follow; stop them, or give it to --exclude-groups",
                     group.0
                 ));
             }
@@ -130,20 +143,20 @@ async fn read(
     })
 }
 
-/// Returns what it has seen.
+/// Returns the offsets of the source, and those that were here.
 async fn copy(
     own: Admin,
     group: &(String, bool),
     (theirs, ends): (Vec<CommittedOffset>, &HashMap<TopicPartition, Offset>),
     before: Option<&Offsets>,
-) -> Result<Offsets, ClientError> {
+) -> Result<(Offsets, HashMap<TopicPartition, Offset>), ClientError> {
     let capped = theirs.into_iter().filter_map(|it| {
         let end = if is_off("offsets") { it.offset } else { *ends.get(&it.place)? };
         Some((it.place.clone(), CommittedOffset { offset: it.offset.min(end), ..it }))
     });
     let now = Offsets::from_iter(capped);
     // A trial here may have moved the group, and its real members would then skip records.
-    let ours = if now.is_empty() { Vec::new() } else { read(own.clone(), group, false).await? };
+    let ours = read(own.clone(), group, false).await?;
     let ours = HashMap::<_, _>::from_iter(ours.into_iter().map(|it| (it.place, it.offset)));
     let is_kept = |it: &CommittedOffset| {
         before.and_then(|all| all.get(&it.place)) == Some(it)
@@ -161,5 +174,5 @@ async fn copy(
         }
         (id, false) => own.copy_group_offsets(id, &changed).await?,
     }
-    Ok(now)
+    Ok((now, ours))
 }
