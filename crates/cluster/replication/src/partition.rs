@@ -158,7 +158,7 @@ struct Leading {
     writer: Writer,
 }
 
-/// Who appends to a partition.
+/// The writer that may append to a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Writer {
     Anybody,

@@ -18,7 +18,7 @@ const RENEWAL: Duration = Duration::from_secs(3_600);
 
 type Offsets = BTreeMap<TopicPartition, CommittedOffset>;
 
-/// What this node has seen of each group, with whether it is a share group.
+/// The offsets that this node has copied for each group, with whether it is a share group.
 #[derive(Default)]
 pub(super) struct Sent {
     groups: BTreeMap<(String, bool), Offsets>,

@@ -29,7 +29,7 @@ pub(super) fn is_sealed(round: &Round<'_>) -> bool {
     round.image().mirrored(round.name).all(|it| matches!(it.1.phase, Phase::Sealed(_)))
 }
 
-/// Lets the partitions open if the source is where they end. Returns what keeps them from that.
+/// Releases the sealed partitions if the source has not moved. Returns the obstacles.
 #[env::boxed]
 pub(super) async fn release(round: &Round<'_>, sent: &mut groups::Sent) -> Vec<String> {
     let sealed = sealed(&round.image(), round.name);

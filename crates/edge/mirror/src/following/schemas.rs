@@ -59,7 +59,7 @@ pub(super) async fn follow(round: &Round<'_>) -> Result<(), String> {
     })
 }
 
-/// Lets all subjects in the mode IMPORT take new versions again.
+/// Removes the mode IMPORT from all subjects, so that they take new versions again.
 #[env::boxed]
 pub(crate) async fn open(own: Cluster) -> Result<(), Failure> {
     let own = registry_of(own);

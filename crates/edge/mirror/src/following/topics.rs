@@ -13,7 +13,7 @@ use crate::limits::SOURCE_WAIT;
 use crate::patterns;
 use crate::request::MirrorRequest;
 
-/// Returns what keeps a chosen topic from being copied.
+/// Returns the problems of the chosen topics that it cannot copy.
 pub(super) async fn follow(round: &Round<'_>) -> Vec<String> {
     let (topics, image) = match round.source.cluster.topics().await {
         Ok(topics) => (topics, round.image()),
