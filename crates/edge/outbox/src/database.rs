@@ -59,9 +59,7 @@ impl Database {
     /// Runs [`Table::sql`]. Returns whether the outbox has older rows, which will not be published.
     #[env::boxed]
     pub async fn set_up(&self, setup: &Setup) -> Result<bool, OutboxError> {
-        // The checks have to see what was committed while this waited for its lock.
-        let sql =
-            format!("BEGIN ISOLATION LEVEL READ COMMITTED;\n{}COMMIT", self.table.sql(setup)?);
+        let sql = format!("BEGIN;\n{}COMMIT", self.table.sql(setup)?);
         self.client.batch_execute(&sql).await?;
         let sql = format!("SELECT FROM {} LIMIT 1", self.table.outbox);
         Ok(self.client.query_opt(&sql, &[]).await?.is_some())

@@ -131,13 +131,10 @@ impl Table {
         let (checks, writers) = (self.checks(&names, setup), self.writers());
         let (outbox_text, queue_text, round_text) = (text(outbox), text(queue), text(round));
         let (guard_text, function_text) = (text(guard), text(function));
-        // An older snapshot would miss the rows that were committed while this waited for its lock.
-        let isolation = match setup.takes_existing {
-            true => "SET TRANSACTION ISOLATION LEVEL READ COMMITTED;\n",
-            false => "",
-        };
+        // An older snapshot would miss the rows and tables that were committed while this waited for its lock.
         Ok(format!(
-            "{isolation}SET LOCAL search_path = pg_catalog, pg_temp;
+            "SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
+SET LOCAL search_path = pg_catalog, pg_temp;
 -- Programs wait while this waits for its lock.
 SET LOCAL lock_timeout = '5s';
 CREATE TABLE IF NOT EXISTS {outbox} (
