@@ -104,15 +104,21 @@ impl DiskBudget {
     /// How long to pause after a step that has read or written `bytes`, and took `worked`.
     #[must_use]
     pub fn pause_after(&self, bytes: u64, worked: Duration, now: Duration) -> Duration {
-        if !self.is_busy(now) {
-            return Duration::ZERO;
-        }
         let wanted = worked
             .saturating_mul(u32::try_from(self.pause.load(Relaxed)).unwrap_or(u32::MAX))
             / 1000;
+        wanted.min(self.longest_pause(bytes, worked, now))
+    }
+
+    /// The same for a step whose main cost comes later, as an upload's does. Such steps are spread as far as they still keep up.
+    #[must_use]
+    pub fn longest_pause(&self, bytes: u64, worked: Duration, now: Duration) -> Duration {
+        if !self.is_busy(now) || self.pause_max.load(Relaxed) == 0 {
+            return Duration::ZERO;
+        }
         let rate = self.recent(now, |second| &second.bytes).saturating_mul(2).max(1);
         let keeping_up = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
-        wanted.min(keeping_up.saturating_sub(worked)).min(PAUSE_MAX)
+        keeping_up.saturating_sub(worked).min(PAUSE_MAX)
     }
 
     /// The higher count of this second and the one before.
@@ -175,6 +181,14 @@ mod tests {
     }
 
     #[test]
+    fn uploads_are_spread_although_no_commit_is_slow() {
+        let budget = limited(1);
+        commit(&budget, 2_000, 50_000);
+        assert_eq!(budget.pause_after(1_000_000, STEP, NOW), Duration::ZERO);
+        assert_eq!(STEP + budget.longest_pause(1_000_000, STEP, NOW), Duration::from_millis(10));
+    }
+
+    #[test]
     fn work_does_not_starve() {
         let budget = limited(1);
         commit(&budget, 2, 50_000);
@@ -189,6 +203,7 @@ mod tests {
         );
         let unlimited = limited(100);
         commit(&unlimited, 2, 100);
+        assert_eq!(unlimited.longest_pause(1_000_000, STEP, NOW), Duration::ZERO);
         assert_eq!(unlimited.pause_after(1_000_000, STEP, NOW), Duration::ZERO);
     }
 }

@@ -20,6 +20,8 @@ pub const OBJECT_BYTES: usize = 4 << 20;
 /// The distance between two batches in the index of a downloaded object.
 const INDEX_STEP_BYTES: usize = 16 << 10;
 const ABORTED_BYTES: usize = 24;
+/// What follows the batches, with a usual number of aborted transactions.
+const END_BYTES: usize = 4 << 10;
 /// The limit of the log for one unpacked batch.
 const UNPACKED_BYTES_MAX: usize = 64 << 20;
 
@@ -58,6 +60,11 @@ impl Draft {
     #[must_use]
     pub fn room(&self) -> usize {
         OBJECT_BYTES.saturating_sub(self.bytes.len())
+    }
+
+    /// Makes room for so many bytes of batches and for the object's end, so that it is not copied as it grows.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.bytes.reserve(bytes + END_BYTES);
     }
 
     /// Adds a batch if it is intact. One that ends before the draft's end is left out.

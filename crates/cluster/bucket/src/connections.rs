@@ -1,4 +1,6 @@
 //! Carries the requests of `object_store` over the network of `env`, and reuses the connections.
+//!
+//! They run on threads of their own, because an object would hold up a thread that serves clients for milliseconds.
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -15,6 +17,8 @@ use object_store::client::{
 };
 use parking_lot::Mutex;
 use security::web::{self, Connection, Failure};
+use tokio::runtime::{Builder, Runtime};
+use tokio::task::JoinSet;
 
 /// S3 closes a connection after about 20 idle seconds.
 const IDLE_MAX: Duration = Duration::from_secs(10);
@@ -22,6 +26,8 @@ const IDLE_MAX: Duration = Duration::from_secs(10);
 const KEPT_MAX: usize = 32;
 /// No object is larger.
 const ANSWER_BYTES_MAX: usize = 1 << 30;
+/// The share of the processors that the traffic can take.
+const PROCESSORS_PER_THREAD: usize = 2;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Connections(Arc<Shared>);
@@ -33,6 +39,15 @@ struct Shared {
     with_tls: OnceLock<Result<Env, String>>,
     /// Each with its scheme and address, and the monotonic time of its last use.
     idle: Mutex<Vec<(String, Connection, Duration)>>,
+    /// `None` only while it is dropped.
+    runtime: Option<Runtime>,
+}
+
+impl Drop for Shared {
+    /// A task may drop it, and must not wait for threads.
+    fn drop(&mut self) {
+        self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
+    }
 }
 
 impl Connections {
@@ -41,11 +56,23 @@ impl Connections {
             Some(_) => OnceLock::from(Ok(trusting(env, authorities)?)),
             None => OnceLock::new(),
         };
-        Ok(Connections(Arc::new(Shared { plain: env.clone(), with_tls, idle: Mutex::default() })))
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(processors.div_ceil(PROCESSORS_PER_THREAD))
+            .thread_name("walser-bucket")
+            .enable_all()
+            .build();
+        let runtime = Some(runtime.map_err(|error| error.to_string())?);
+        Ok(Connections(Arc::new(Shared {
+            plain: env.clone(),
+            with_tls,
+            idle: Mutex::default(),
+            runtime,
+        })))
     }
 
     async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, Failure> {
-        let (Shared { plain, with_tls, idle }, (head, body)) = (&*self.0, request.into_parts());
+        let (Shared { plain, with_tls, idle, .. }, (head, body)) = (&*self.0, request.into_parts());
         let server = format!("{:?}{:?}", head.uri.scheme(), head.uri.authority());
         let kept = {
             let (mut idle, now) = (idle.lock(), plain.clock.monotonic());
@@ -100,7 +127,17 @@ impl HttpService for Connections {
         Self: 'b,
     {
         let failure = |error| HttpError::new(HttpErrorKind::Request, std::io::Error::other(error));
-        Box::pin(async move { self.exchange(request).await.map_err(failure) })
+        // A caller that gives up drops the set, which ends the request.
+        let (connections, mut running) = (self.clone(), JoinSet::new());
+        if let Some(runtime) = &self.0.runtime {
+            running.spawn_on(async move { connections.exchange(request).await }, runtime.handle());
+        }
+        Box::pin(async move {
+            match running.join_next().await {
+                Some(Ok(answer)) => answer.map_err(failure),
+                _ => Err(failure(Failure::from("the request was cancelled"))),
+            }
+        })
     }
 }
 

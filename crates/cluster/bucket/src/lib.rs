@@ -93,10 +93,19 @@ impl Bucket {
     #[env::boxed]
     pub async fn put_verified(&self, name: &str, content: Bytes) -> Result<(), BucketError> {
         self.put(name, content.clone()).await?;
-        match self.get(name, content.len() as u64).await {
-            Ok(stored) if stored == content => Ok(()),
-            Err(failed @ BucketError::Failed(_)) => Err(failed),
-            _ => Err(BucketError::Failed(format!("it does not return {name} as it was stored"))),
+        let is_same = match self.get(name, content.len() as u64).await {
+            // The comparison would hold up a thread that serves clients.
+            Ok(stored) => {
+                tokio::task::spawn_blocking(move || stored == content).await.unwrap_or(false)
+            }
+            Err(failed @ BucketError::Failed(_)) => return Err(failed),
+            Err(_) => false,
+        };
+        match is_same {
+            true => Ok(()),
+            false => {
+                Err(BucketError::Failed(format!("it does not return {name} as it was stored")))
+            }
         }
     }
 

@@ -278,7 +278,7 @@ impl Tiers {
             let entry = &packed.entry;
             offsets.start = Offset(entry.end);
             let now = env.clock.monotonic();
-            let pause = job.partition.storage().dir.budget().pause_after(
+            let pause = job.partition.storage().dir.budget().longest_pause(
                 entry.bytes,
                 now.saturating_sub(began),
                 now,
@@ -352,6 +352,7 @@ fn pack(
         let (Some(slice), end) = (slice.filter(|it| !it.is_empty()), draft.offsets().end) else {
             break;
         };
+        draft.reserve(slice.regions.iter().map(|it| it.len).sum());
         for region in &slice.regions {
             batches(&region.load()?).try_for_each(|batch| draft.add(&batch?))?;
         }
