@@ -1,6 +1,7 @@
 """The way from one cluster to another, while nothing fails."""
 
 import json
+import re
 import time
 from contextlib import closing
 from urllib.error import HTTPError
@@ -111,7 +112,8 @@ def settings(pair: Pair) -> None:
            ["9999999999", "6000000", "600000"])
     refused(done := new.run("mirror", "promote", "old", "--wait=2s"), "taken is not copied")
     expect("whether it names a setting, for which it does not wait", "retention.ms" in done.stderr, False)
-    new.walser("mirror", "create", "second", "--source=old", "--topics=orders")
+    new.walser("mirror", "create", "second", "--source=old", "--topics=orders,ordres", "--groups=biling")
+    until("the mistyped patterns", lambda: re.findall("'(.*?)' matches no", new.reasons("second")) == ["biling", "ordres"])
     until("the owner of the topic", lambda: "belongs to the mirror old" in new.reasons("second"))
     new.walser("mirror", "delete", "second")
     new.walser("mirror", "set", "old", "--exclude=taken")

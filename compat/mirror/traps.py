@@ -82,11 +82,16 @@ def forced(pair: Pair) -> None:
     old.commit("billing", "large", 5_000)
     new.walser("mirror", "resume", "old")
     until("a lower offset", lambda: 0 < new.committed("billing", "large")[0] < 5_000)
+    old.commit("trial", "orders", 2)
+    until("the offset of the other group", lambda: new.committed("trial", "orders")[0] == 2)
     old.brokers.kill()
     del writer
+    until("the absence of the source", new.reasons)
+    new.commit("trial", "orders", 7)
+    until("the group that has gone on", lambda: "trial is at offset 7 of orders-0 here, and was at 2" in new.reasons())
     refused(new.run("mirror", "promote", "old"), "Only --force")
     refused(done := new.run("mirror", "promote", "old", "--force"), "give --yes")
-    expect("the warnings", ("aborts its open transactions" in done.stderr, "large-0 lacks" in done.stderr), (True, True))
+    expect("the warnings", [it in done.stderr for it in ("aborts its open transactions", "large-0 lacks", "trial is at offset 7")], [True] * 3)
     new.walser("mirror", "promote", "old", "--force", "--yes")
     new.write("orders", [20])
     expect("the records", new.read("orders"), list(range(21)))
@@ -109,7 +114,6 @@ def tombstones(pair: Pair) -> None:
     pair.equal("prices")
     pair.equal("orders")
     new.walser("mirror", "pause", "old")
-    time.sleep(0.5)
     for topic in ("orders", "unused"):
         old.write(topic, range(6, 10), old.write(topic, range(2, 6)))
         old.trim(topic, 5)
@@ -125,6 +129,13 @@ def tombstones(pair: Pair) -> None:
         refused(new.run("mirror", "promote", "old", *more), "have stopped")
     new.walser("mirror", "resume", "old", "--skip-missing")
     until("the rest", lambda: new.read("orders") == [1, 6, 7, 8, 9] and 2 in new.read("prices"))
+    new.walser("mirror", "pause", "old")
+    old.write("orders", [11], old.write("orders", [10]))
+    old.trim("orders", 10)
+    new.walser("mirror", "resume", "old")
+    until("the gap, which shows before the stop", lambda: "the source has deleted the offsets 9 to 9" in new.reasons())
+    new.walser("mirror", "resume", "old", "--skip-missing")
+    until("the record after it", lambda: new.read("orders") == [1, 6, 7, 8, 9, 11])
     new.walser("mirror", "promote", "old")
 
 
@@ -139,7 +150,6 @@ def trims(pair: Pair) -> None:
     for topic in topics:
         pair.equal(topic)
     new.walser("mirror", "pause", "old")
-    time.sleep(0.5)
     writer.abort_transaction()
     writer.begin_transaction()
     for topic in topics:

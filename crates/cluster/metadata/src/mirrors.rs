@@ -96,7 +96,7 @@ pub struct MirroredPartition {
     pub synced_ms: i64,
     /// The leader epoch of that note. A later loss of records makes it void.
     pub synced_epoch: i32,
-    /// The end of the source at the last seal.
+    /// The end of the source at the last seal, or where a reversal has cut the log.
     pub source_end: i64,
 }
 
@@ -210,8 +210,9 @@ pub enum Step {
     Cut(i64),
     /// See [`Phase::Stopped`].
     Stop(String),
-    /// All replicas in sync have its records up to this end, and the source ends there or at the second offset.
-    Seal(i64, i64),
+    /// All replicas in sync have its records up to this end, and the source ends there or at the second offset. The source's leader
+    /// epoch is at most the third number.
+    Seal(i64, i64, i32),
     /// The source has grown, or a recovery has lost records.
     Unseal,
     /// No transaction is open any more.

@@ -4,15 +4,16 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use broker::access::{Acl, Action, Resource};
-use env::clock::timeout;
+use env::clock::{Deadline, sleep, timeout};
 use gateway::admin::{self, AdminRequest, json};
 use gateway::{Agent, Kind, Result, no_such, unavailable};
 use metadata::mirrors::{Choice, Mirror, MirrorChange, Phase, Reversal, Stage};
 
 use crate::following::{rules, schemas};
-use crate::limits::SOURCE_WAIT;
+use crate::limits::{DOUBT, RETRY_PAUSE, SOURCE_WAIT};
 use crate::mirrors::Mirrors;
 use crate::patterns;
 use crate::planted::is_off;
@@ -165,7 +166,17 @@ impl Operator {
     async fn resume(&self, name: &str, accepts_gaps: bool) -> Result<MirrorChange> {
         let mirror = self.find(name)?;
         let cluster_id = self.connect(&mirror.source).await.map_or(mirror.cluster_id, |it| it.id());
+        // Only a partition that has stopped may skip, and `status` names a gap before that.
+        let until = Deadline::after(if accepts_gaps { 2 * DOUBT } else { Duration::ZERO });
+        while !until.has_passed() && self.has_waiting_partition(name).await {
+            sleep(RETRY_PAUSE).await;
+        }
         Ok(MirrorChange::Resume { cluster_id, accepts_gaps })
+    }
+
+    async fn has_waiting_partition(&self, name: &str) -> bool {
+        let status = self.mirrors.status(&self.mirrors.node().image(), name).await;
+        status.is_some_and(|it| it.partitions.iter().any(|it| it.state == "waiting"))
     }
 
     async fn promote(&self, name: &str) -> Result<MirrorChange> {
@@ -259,7 +270,7 @@ impl Operator {
         check_name(name).map_err(|it| Kind::Invalid.because(it))?;
         Kind::Conflict.unless(
             self.find(name).is_err(),
-            format_args!("There is a mirror '{name}' already."),
+            format_args!("There is a mirror '{name}' already. If it is promoted, remove it with 'walser mirror delete'."),
         )?;
         let (other, image) = (self.connect(&source).await?, self.mirrors.node().image());
         let connection = other.cluster.any().await?;
@@ -278,6 +289,7 @@ impl Operator {
         for (topic, reversal) in
             reversals.iter().filter_map(|it| Some((image.topic_by_id(it.topic)?, it)))
         {
+            image.check_reversal(topic, reversal).map_err(|it| Kind::Conflict.because(it))?;
             cuts.extend((0..).zip(&reversal.partitions).filter_map(|(number, (it, _))| {
                 match it.phase {
                     Phase::Open(seal) => Some((topic.name.to_string(), number, seal.end)),

@@ -18,6 +18,7 @@ use metadata::mirrors::{Mirror, Stage};
 use self::round::{Round, Text};
 use crate::limits::{ROUND_PAUSE, SLOW_ROUND_PAUSE};
 use crate::mirrors::{Mirrors, Part};
+use crate::patterns;
 use crate::source::Source;
 
 /// How often a promotion is looked at.
@@ -113,12 +114,22 @@ async fn work(
         Ok((source, own)) => Round { mirrors, name, mirror, source: kept.insert(source), own },
         // After a promotion, the source may go.
         Err(_) if mirror.stage == Stage::Promoted => return Vec::new(),
-        Err(problem) => return vec![problem],
+        Err(problem) => {
+            // A forced promotion would keep these offsets.
+            let moved = match mirrors.own.connect().await {
+                Ok(own) => groups::moved(&own, sent).await,
+                Err(_) => Vec::new(),
+            };
+            return std::iter::once(problem).chain(moved).collect();
+        }
     };
     match (mirror.stage, part) {
         (Stage::Promoted, _) => promotion::late_records(&round).await,
         (_, Part::Quick) => {
             let mut problems = topics::follow(&round).await;
+            if mirror.stage == Stage::Promoting {
+                problems.extend(promotion::keep_copying(&round).await.err());
+            }
             let is_whole = problems.is_empty();
             if mirror.stage == Stage::Promoting && is_whole && promotion::is_sealed(&round) {
                 return promotion::release(&round, sent).await;
@@ -128,9 +139,31 @@ async fn work(
         }
         (_, Part::Rules) => rules::follow(&round).await.unwrap_or_else(|it| vec![it]),
         (_, Part::Slow) => {
-            let mut problems = settings::follow(&round).await;
+            let mut problems = unmatched(&round).await;
+            problems.extend(settings::follow(&round).await);
             problems.extend(schemas::follow(&round).await.err());
             problems
         }
     }
+}
+
+/// Names the patterns that may be mistyped. No promotion waits for them, and the quick part reports a source that fails.
+async fn unmatched(round: &Round<'_>) -> Vec<String> {
+    let (choice, mut problems) = (&round.mirror.choice, Vec::new());
+    let mut check = |kind: &str, patterns: &[String], names: Vec<&str>| {
+        problems.extend(
+            patterns::unmatched(patterns, &names)
+                .into_iter()
+                .map(|it| format!("'{it}' matches no {kind} that the source shows to this user")),
+        );
+    };
+    if let Ok(topics) = round.source.cluster.topics().await {
+        check("topic", &choice.topics, topics.iter().map(|it| &*it.name).collect());
+    }
+    if !choice.groups.is_empty()
+        && let Ok(groups) = round.theirs().list_groups_of(false).await
+    {
+        check("group", &choice.groups, groups.iter().map(|it| &*it.id).collect());
+    }
+    problems
 }

@@ -23,7 +23,16 @@ pub(crate) fn has_topic(choice: &Choice, name: &str) -> bool {
     !name.starts_with("__") && matches(&choice.topics, name) && !matches(&choice.excluded, name)
 }
 
-/// The same for a group.
+/// The patterns that match none of these names. One for all names cannot be mistyped.
+pub(crate) fn unmatched<'a>(patterns: &'a [String], names: &[&str]) -> Vec<&'a String> {
+    let is_used = |pattern: &String| {
+        matches!(pattern.as_str(), "*" | ".*")
+            || names.iter().any(|it| matches(std::slice::from_ref(pattern), it))
+    };
+    patterns.iter().filter(|it| !is_used(it)).collect()
+}
+
+/// Whether a mirror copies the offsets of a group.
 pub(crate) fn has_group(choice: &Choice, name: &str) -> bool {
     matches(&choice.groups, name) && !matches(&choice.excluded_groups, name)
 }

@@ -22,7 +22,8 @@ const TELL_EVERY: Duration = Duration::from_secs(5);
 /// Lines with reasons. JSON has all.
 const REASONS_MAX: usize = 20;
 /// What a forced promotion cannot know.
-const UNSEEN: &str = "topics and partitions that the mirror has not seen yet stay at the source\n";
+const UNSEEN: &str = "topics and partitions that the mirror has not seen yet stay at the source\n\
+                      each group keeps what it has committed here, also in a trial\n";
 
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: MirrorVerb) -> Result<(), Failure> {

@@ -37,6 +37,11 @@ pub trait Topics: Debug + Send + Sync {
         None
     }
 
+    /// Whether a topic belongs to a mirror. Its groups have their members elsewhere, so their offsets do not expire.
+    fn is_mirrored(&self, _topic: &str) -> bool {
+        false
+    }
+
     /// The last epoch in which a partition may have lost its end; zero if there was none.
     fn last_recovery(&self, _topic: &str, _partition: i32) -> records::LeaderEpoch {
         records::LeaderEpoch::ZERO

@@ -278,13 +278,15 @@ impl GroupShard {
         let mut unfinished = false;
         let has_transaction = self.unsettled.has_offsets(group_id);
         if let Some(base) = Base::of(group).filter(|_| !has_transaction) {
-            let mut offsets = std::mem::take(&mut group.offsets);
+            let (mut offsets, topics) = (std::mem::take(&mut group.offsets), self.cluster.topics());
             let (removed, stopped) = offsets.remove_where(
                 group_id,
                 self.config.records_bytes_max / 2,
                 &mut effects.records,
                 |topic, offset| {
-                    base.is_expired(offset, wall, &self.config) && !group.is_subscribed(topic)
+                    base.is_expired(offset, wall, &self.config)
+                        && !group.is_subscribed(topic)
+                        && !topics.is_mirrored(topic)
                 },
             );
             group.offsets = offsets;

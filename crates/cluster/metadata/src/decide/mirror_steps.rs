@@ -88,11 +88,13 @@ pub(super) fn take(view: View<'_>, led: Led, step: &Step) -> Result<Vec<Metadata
         (Step::Stop(reason), _) if is_copying => {
             (MirroredPartition { phase: Phase::Stopped(reason.clone()), ..copying }, None)
         }
-        (Step::Seal(end, source_end), Phase::Copying | Phase::Skipping | Phase::Stopped(_))
-            if mirror.stage == Stage::Opening
-                || (mirror.stage == Stage::Promoting && is_copying) =>
-        {
-            let epoch = led.leader_epoch.saturating_add(EPOCHS_AFTER_SEAL);
+        (
+            Step::Seal(end, source_end, source_epoch),
+            Phase::Copying | Phase::Skipping | Phase::Stopped(_),
+        ) if mirror.stage == Stage::Opening || (mirror.stage == Stage::Promoting && is_copying) => {
+            // A promotion that waits can seal a partition any number of times.
+            let clear = (*source_epoch).min(led.leader_epoch).saturating_add(EPOCHS_AFTER_SEAL);
+            let epoch = clear.max(led.leader_epoch.saturating_add(1));
             // A leader that has lost sealed records no longer asks the source.
             let source_end = if mirror.stage == Stage::Opening {
                 known.source_end.max(*source_end)
@@ -120,16 +122,7 @@ pub(super) fn reverse(
     it: &Reversal,
 ) -> Result<Vec<MetadataRecord>, Refusal> {
     let topic = view.image.topic_by_id(it.topic).ok_or(Refusal::UnknownTopicId { id: it.topic })?;
-    let refuse = |reason: &str| {
-        invalid(format!("The topic '{}' cannot follow its copy: {reason}.", topic.name))
-    };
-    if topic.internal || topic.is_read_only() || view.image.topology().queue_of(topic.id).is_some()
-    {
-        return Err(refuse("it belongs to the broker, a queue or a mirror"));
-    }
-    if topic.partitions.len() != it.partitions.len() {
-        return Err(refuse("it has other partitions than were copied; delete it to copy it anew"));
-    }
+    view.image.check_reversal(topic, it).map_err(invalid)?;
     let mirror = MirroredTopic {
         mirror: name.to_owned(),
         source_id: it.promoted_id,
@@ -139,14 +132,7 @@ pub(super) fn reverse(
     let mut records =
         vec![MetadataRecord::MirroredTopic { topic: topic.id, mirror: Some(Box::new(mirror)) }];
     for ((number, own), (theirs, epoch)) in (0..).zip(&topic.partitions).zip(&it.partitions) {
-        let (Phase::Open(seal), Some(leader)) = (&theirs.phase, own.leader) else {
-            return Err(refuse("a partition has no leader here, or is not promoted there"));
-        };
-        if own.leader_epoch.0 >= seal.epoch || own.in_bucket().is_some_and(|it| it.end > seal.end) {
-            return Err(refuse(
-                "it has gone on too far since the promotion; delete it to copy it anew",
-            ));
-        }
+        let (Phase::Open(seal), Some(leader)) = (&theirs.phase, own.leader) else { continue };
         let leader_epoch = LeaderEpoch(above(seal.epoch.max(*epoch))?);
         let safety = own.safety.forced(leader_epoch, Offset(seal.end.max(0)));
         let next = PartitionImage { leader_epoch, isr: [leader].into(), safety, ..own.clone() };
@@ -155,7 +141,7 @@ pub(super) fn reverse(
             phase: Phase::Cutting(seal.end.max(0)),
             start: 0,
             synced_epoch: leader_epoch.0,
-            source_end: 0,
+            source_end: seal.end,
             ..*theirs
         };
         records.push(changed(

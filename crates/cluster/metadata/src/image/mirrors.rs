@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::Image;
 use super::topic::TopicImage;
-use crate::mirrors::{Mirror, MirroredPartition};
+use crate::mirrors::{Mirror, MirroredPartition, Phase, Reversal};
 use crate::record::MetadataRecord;
 use crate::steering::Led;
 
@@ -34,6 +34,38 @@ impl Image {
         name: &'a str,
     ) -> impl Iterator<Item = (Led, &'a MirroredPartition)> {
         self.topics_of_mirror(name).flat_map(|it| it.mirrored())
+    }
+
+    /// Whether a topic can follow its promoted copy. The error says why not.
+    pub fn check_reversal(&self, topic: &TopicImage, copy: &Reversal) -> Result<(), String> {
+        let refuse = |reason: &str| {
+            Err(format!("The topic '{}' cannot follow its copy: {reason}.", topic.name))
+        };
+        if let Some(queue) = self.topology().queue_of(topic.id) {
+            return refuse(&format!(
+                "the queue {} reads it; delete that queue",
+                queue.declared.name
+            ));
+        }
+        if topic.internal || topic.is_read_only() {
+            return refuse("it belongs to the broker or to a mirror");
+        }
+        if topic.partitions.len() != copy.partitions.len() {
+            return refuse("it has other partitions than were copied; delete it to copy it anew");
+        }
+        for (own, (theirs, _)) in topic.partitions.iter().zip(&copy.partitions) {
+            let (Phase::Open(seal), Some(_)) = (&theirs.phase, own.leader) else {
+                return refuse("a partition has no leader here, or is not promoted there");
+            };
+            if own.leader_epoch.0 >= seal.epoch
+                || own.in_bucket().is_some_and(|it| it.end > seal.end)
+            {
+                return refuse(
+                    "it has gone on too far since the promotion; delete it to copy it anew",
+                );
+            }
+        }
+        Ok(())
     }
 }
 

@@ -1,6 +1,6 @@
 //! Finds the leader at the source, and checks that the copy is the beginning of its log.
 //!
-//! A restored source can use an epoch again, so the last batch is compared too.
+//! A restored source can use an epoch again, so the last batch is compared too. If that has left the disk, only its time is.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -105,7 +105,11 @@ pub(super) async fn route(
     }
     // Before the comparison, so that a source which restarts after it ends this connection.
     let connection = link.fetching.node(node).await?;
-    let at = last.map_or(end, |it| it.last_offset());
+    // A log can be empty for other reasons at its first offset, and at the end of a reversal.
+    let is_emptied =
+        last.is_none() && end.0 > known.start.max(known.source_end) && !lane.may_skip();
+    let newest_ms = newest_gone(lane, end).filter(|_| is_emptied);
+    let at = if last.is_some() || newest_ms.is_some() { end - 1 } else { end };
     let probing =
         link::fetch(&cluster.node(node).await?, &[(lane, epoch, at)], (1, Duration::ZERO)).await;
     let answer = probing.map_err(Obstacle::Passing)?.0.pop().flatten();
@@ -122,6 +126,19 @@ pub(super) async fn route(
                 .and_then(|it| it.offset)
                 .filter(|it| *it > at)
                 .ok_or_else(|| diverged(end))?;
+        }
+        ErrorCode::None if newest_ms.is_some() => {
+            let bytes = answer.records.and_then(|it| it.to_bytes()).unwrap_or_default();
+            let is_later =
+                |it: BatchHeader| it.base_offset < end && Some(it.max_timestamp.0) > newest_ms;
+            if answer.high_watermark < end.0 {
+                return Err(diverged(end));
+            }
+            if BatchHeader::parse(&bytes).is_ok_and(is_later) {
+                return Err(Obstacle::Misfit(format!(
+                    "the source's record before offset {end} is newer than the one that was deleted here, as after a restore; if you have only raised the retention, resume with --skip-missing"
+                )));
+            }
         }
         ErrorCode::None => {
             if let Some(ours) = last.filter(|_| !is_off("comparison")) {
@@ -171,6 +188,18 @@ pub(super) async fn route(
             Ok(Route { node, connection, epoch, next, end, awaited: Offset::ZERO })
         }
     }
+}
+
+/// The latest timestamp that the records before `end` can have had, if they have all left the disk.
+fn newest_gone(lane: &Lane, end: Offset) -> Option<i64> {
+    if let Some(remote) = lane.partition.remote().filter(|it| it.start < it.end && it.end == end.0)
+    {
+        return Some(remote.max_timestamp);
+    }
+    let config = lane.partition.config();
+    let kept = config.retention_ms.filter(|_| config.cleanup.delete)?;
+    // The retention may have been shorter when they left.
+    Some(lane.mirrors.remote.now_ms().saturating_sub_unsigned(kept).max(lane.synced_ms()))
 }
 
 /// Whether `theirs` can be the source's batch at the last offset of `ours`. Compaction may have rewritten either, or removed theirs.

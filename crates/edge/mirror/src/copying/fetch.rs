@@ -6,7 +6,7 @@ use broker::read::has_hidden;
 use broker::{AppendError, AppendRefusal};
 use bytes::Bytes;
 use env::clock::sleep;
-use metadata::mirrors::Step;
+use metadata::mirrors::{Stage, Step};
 use records::{BatchHeader, LeaderEpoch, Offset, batches};
 use wire::ErrorCode;
 use wire::messages::fetch::PartitionData;
@@ -75,7 +75,12 @@ pub(super) async fn run(mut lanes: Vec<Lane>, rate: Option<u64>) -> (Vec<Lane>, 
             return (lanes, 0);
         }
     };
-    let mut bytes = 0;
+    // The source may have got these records after the mirror was paused.
+    let (image, mut bytes) = (mirrors.node().image(), 0);
+    let mirror = lanes.first().and_then(|it| image.mirror(&it.known.as_ref()?.0.mirror));
+    if mirror.is_some_and(|it| it.stage == Stage::Paused) {
+        return (lanes, 0);
+    }
     for (lane, answer) in lanes.iter_mut().zip(answers) {
         let Some(answer) = answer else { continue };
         bytes += answer.records.as_ref().map_or(0, |it| it.len() as u64);
@@ -127,7 +132,8 @@ async fn follow_trims(lane: &mut Lane, start: Offset) -> Result<(), String> {
         return Ok(());
     }
     lane.trim.get_or_insert((start, now + TRIM_DELAY));
-    let Some((to, _)) = lane.trim.take_if(|it| now >= it.1) else { return Ok(()) };
+    let is_held = lane.mirrors.remote.replicas.holds_trims();
+    let Some((to, _)) = lane.trim.take_if(|it| now >= it.1 && !is_held) else { return Ok(()) };
     let trimming = lane.mirrors.remote.replicas.cold_reads.run(move || partition.trim_mirrored(to));
     trimming.await.map_err(|it| it.to_string())?.map_err(|it| it.to_string())
 }

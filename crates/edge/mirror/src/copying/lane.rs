@@ -204,8 +204,13 @@ impl Lane {
         let own = topic
             .and_then(|it| it.partition(self.key().1))
             .filter(|it| it.leader_epoch == self.epoch);
-        self.known =
+        let known =
             topic.and_then(|it| it.mirror.clone()).zip(own.and_then(|it| it.mirror.clone()));
+        if known.as_ref().map(|it| &it.1.phase) != self.known.as_ref().map(|it| &it.1.phase) {
+            // A person may have resumed the partition before this lane has seen it stopped.
+            (self.doubted_since, self.verdict) = (None, None);
+        }
+        self.known = known;
         let noted = own.and_then(|own| {
             own.mirror
                 .as_ref()
@@ -276,7 +281,7 @@ impl Lane {
                 && end == route.end
                 && self.still_since.is_some_and(|it| now >= it + STILL) =>
             {
-                Need::Step(Step::Seal(end.0, route.next.0))
+                Need::Step(Step::Seal(end.0, route.next.0, route.epoch.0))
             }
             _ => Need::Fetch(route.node),
         }

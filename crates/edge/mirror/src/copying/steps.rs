@@ -78,7 +78,7 @@ async fn end(lane: &Lane) -> Result<Step, String> {
         }
         _ => {
             let end = Tail::of(lane).await?.end;
-            (end, Step::Seal(end.0, lane.progress.source_end.unwrap_or(0).max(end.0)))
+            (end, Step::Seal(end.0, lane.progress.source_end.unwrap_or(0).max(end.0), epoch.0))
         }
     };
     match timeout(SOURCE_WAIT, acknowledged(&lane.partition, end, epoch)).await {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
-use client::{Admin, ClientError, CommittedOffset, Isolation, OffsetSpec, TopicPartition};
+use client::{Admin, ClientError, Cluster, CommittedOffset, Isolation, OffsetSpec, TopicPartition};
 use env::clock::Deadline;
 use metadata::mirrors::Phase;
 use records::Offset;
@@ -13,7 +13,7 @@ use super::round::{Round, all, offsets};
 use crate::patterns;
 use crate::planted::is_off;
 
-/// Offsets are committed again so often, because those of a group without members expire.
+/// Offsets are committed again so often, because old ones expire once the mirror is deleted.
 const RENEWAL: Duration = Duration::from_secs(3_600);
 
 type Offsets = BTreeMap<TopicPartition, CommittedOffset>;
@@ -23,6 +23,8 @@ type Offsets = BTreeMap<TopicPartition, CommittedOffset>;
 pub(super) struct Sent {
     groups: BTreeMap<(String, bool), Offsets>,
     until: Option<Deadline>,
+    /// What the source has last said of each group, whether or not it could be copied.
+    seen: BTreeMap<(String, bool), Vec<CommittedOffset>>,
 }
 
 #[derive(Default)]
@@ -38,7 +40,7 @@ pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) ->
         return Followed { problems: Vec::new(), is_whole: true };
     }
     if sent.until.as_ref().is_none_or(|it| it.has_passed()) {
-        *sent = Sent { until: Some(Deadline::after(RENEWAL)), ..Sent::default() };
+        (sent.groups, sent.until) = (BTreeMap::new(), Some(Deadline::after(RENEWAL)));
     }
     let listed = match round.theirs().list_groups_of(is_last).await {
         Ok(listed) => listed,
@@ -49,10 +51,16 @@ pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) ->
         chosen.map(|it| (it.id, it.kind.is_some_and(|it| it.eq_ignore_ascii_case("share")))),
     );
     // A list lacks the groups of a coordinator that has just died.
-    groups.extend(
-        sent.groups.keys().filter(|it| patterns::has_group(&round.mirror.choice, &it.0)).cloned(),
-    );
+    sent.seen.retain(|it, _| patterns::has_group(&round.mirror.choice, &it.0));
+    groups.extend(sent.seen.keys().cloned());
     let read = all(Vec::from_iter(groups.iter().map(|it| read(round.theirs(), it, is_last)))).await;
+    for (group, theirs) in groups.iter().zip(&read) {
+        match theirs {
+            Ok(theirs) if theirs.is_empty() => drop(sent.seen.remove(group)),
+            Ok(theirs) => drop(sent.seen.insert(group.clone(), theirs.clone())),
+            Err(_) => {}
+        }
+    }
     let image = round.image();
     // Until its leader has compared the logs, the offsets of a partition may be those of other records.
     let compared = round.mirrors.compared(&image, round.name).await;
@@ -84,8 +92,11 @@ pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) ->
     for (group, copied) in groups.iter().zip(all(Vec::from_iter(copying)).await) {
         match copied {
             Ok((now, ours)) => {
-                if let Some(place) = ours.keys().find(|it| is_copied(it) && !now.contains_key(*it))
-                {
+                // A partition without an answer lacks in `now`, although the source has its offset.
+                let is_own = |it: &TopicPartition| {
+                    is_copied(it) && (ends.contains_key(it) || !places.contains(it))
+                };
+                if let Some(place) = ours.keys().find(|it| is_own(it) && !now.contains_key(*it)) {
                     followed.is_whole = false;
                     followed.problems.push(format!(
                         "the group {} has an offset for {place} only here; delete the group here, or give it to --exclude-groups",
@@ -118,6 +129,24 @@ pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) ->
         }
     }
     followed
+}
+
+/// Names the groups that have gone on here beyond their last offsets at the source. It needs no source.
+pub(super) async fn moved(own: &Cluster, sent: &Sent) -> Vec<String> {
+    let reading = sent.seen.keys().map(|it| read(Admin::new(own), it, false));
+    let ours = all(Vec::from_iter(reading)).await;
+    let moved = sent.seen.iter().zip(ours).filter_map(|((group, theirs), ours)| {
+        let theirs = HashMap::<_, _>::from_iter(theirs.iter().map(|it| (&it.place, it.offset)));
+        let (place, here, there) = ours.ok()?.into_iter().find_map(|it| {
+            let there = *theirs.get(&it.place)?;
+            (it.offset > there).then_some((it.place, it.offset, there))
+        })?;
+        Some(format!(
+            "the group {} is at offset {here} of {place} here, and was at {there} at the source; if a trial has moved it, reset it before its members come",
+            group.0
+        ))
+    });
+    moved.collect()
 }
 
 async fn read(

@@ -3,17 +3,22 @@
 //! The leaders seal their partitions one by one. So before any takes a write, one more look checks that the source has not moved, and
 //! copies the offsets, rules and schemas that go with these ends.
 
+use std::collections::HashMap;
+
 use broker::Image;
 use client::{Isolation, OffsetSpec, TopicPartition};
 use metadata::Led;
 use metadata::mirrors::{Mirror, MirrorChange, Phase, Seal, Stage, Step};
+use records::Offset;
 
-use super::round::{Round, Text, offsets};
+use super::round::{Round, Text, all, offsets};
 use super::{groups, rules, schemas, settings};
 use crate::mirrors::Mirrors;
 
+type Sealed = (TopicPartition, Led, Seal);
+
 /// The partitions that copy nothing more.
-fn sealed(image: &Image, name: &str) -> Vec<(TopicPartition, Led, Seal)> {
+fn sealed(image: &Image, name: &str) -> Vec<Sealed> {
     let all = image.topics_of_mirror(name).flat_map(|topic| {
         topic.mirrored().filter_map(|(led, it)| match it.phase {
             Phase::Sealed(seal) | Phase::Open(seal) => {
@@ -42,27 +47,50 @@ pub(super) async fn release(round: &Round<'_>, sent: &mut groups::Sent) -> Vec<S
         rules::follow(round).await?;
         schemas::follow(round).await?;
         // Last, so that no copied offset belongs to a later record.
-        let places = Vec::from_iter(sealed.iter().map(|it| it.0.clone()));
-        let ends = offsets(
-            &round.source.cluster,
-            places.into_iter(),
-            (OffsetSpec::Latest, Isolation::ReadUncommitted),
-        )
-        .await;
-        let is_moved = |it: &&(TopicPartition, Led, Seal)| {
-            ends.get(&it.0).is_none_or(|end| end.0 != it.2.source_end)
-        };
-        let moved = Vec::from_iter(sealed.iter().filter(is_moved).map(|it| (it.1, Step::Unseal)));
-        match moved.is_empty() {
-            true => {
-                round
-                    .change(MirrorChange::Release(Vec::from_iter(sealed.iter().map(|it| it.1))))
-                    .await
-            }
-            false => round.mirrors.take(moved).await.map_err(|it| it.message),
+        if unseal_moved(round, &sealed).await? {
+            return Ok(());
         }
+        let tails = all(Vec::from_iter(sealed.iter().map(|it| check_tail(round, &it.0, it.2))));
+        tails.await.into_iter().collect::<Result<(), String>>()?;
+        round.change(MirrorChange::Release(Vec::from_iter(sealed.iter().map(|it| it.1)))).await
     };
     releasing.await.err().into_iter().collect()
+}
+
+/// Lets sealed partitions copy again if the source has gone on, while the promotion waits for something else.
+pub(super) async fn keep_copying(round: &Round<'_>) -> Result<(), String> {
+    unseal_moved(round, &sealed(&round.image(), round.name)).await.map(drop)
+}
+
+/// Returns whether the source has another end in some of these partitions, or does not tell it.
+async fn unseal_moved(round: &Round<'_>, sealed: &[Sealed]) -> Result<bool, String> {
+    let ends = source_ends(round, sealed).await;
+    let is_moved = |it: &&Sealed| ends.get(&it.0).is_none_or(|end| end.0 != it.2.source_end);
+    let moved = Vec::from_iter(sealed.iter().filter(is_moved).map(|it| (it.1, Step::Unseal)));
+    if moved.is_empty() {
+        return Ok(false);
+    }
+    round.mirrors.take(moved).await.map(|()| true).map_err(|it| it.message)
+}
+
+async fn source_ends(round: &Round<'_>, sealed: &[Sealed]) -> HashMap<TopicPartition, Offset> {
+    let places = Vec::from_iter(sealed.iter().map(|it| it.0.clone()));
+    let latest = (OffsetSpec::Latest, Isolation::ReadUncommitted);
+    offsets(&round.source.cluster, places.into_iter(), latest).await
+}
+
+/// Kafka confirms a record with `acks=1` before any reader can have it. The end of the present epoch includes such records.
+async fn check_tail(round: &Round<'_>, place: &TopicPartition, seal: Seal) -> Result<(), String> {
+    let cluster = &round.source.cluster;
+    let topic = cluster.topic(&place.topic).await.text()?;
+    let epoch = topic.partition(place.partition).and_then(|it| it.leader_epoch);
+    let epoch = epoch.ok_or_else(|| format!("{place} has no leader at the source"))?;
+    match cluster.end_of_epoch(&place.topic, place.partition, epoch).await.text()? {
+        Some(end) if end.0 > seal.source_end => Err(format!(
+            "the source's leader of {place} has records that its replicas have not confirmed yet"
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Needs no source.
@@ -81,14 +109,17 @@ pub(super) async fn finish(mirrors: &Mirrors, name: &str, mirror: &Mirror) -> Re
 
 /// Names the records that only the source has.
 pub(super) async fn late_records(round: &Round<'_>) -> Vec<String> {
-    let sealed = sealed(&round.image(), round.name);
-    let places = Vec::from_iter(sealed.iter().map(|it| it.0.clone()));
-    let ends = offsets(
-        &round.source.cluster,
-        places.into_iter(),
-        (OffsetSpec::Latest, Isolation::ReadUncommitted),
-    )
-    .await;
+    let Ok(topics) = round.source.cluster.topics().await else { return Vec::new() };
+    let epochs = HashMap::<_, _>::from_iter(topics.iter().flat_map(|topic| {
+        topic.partitions.iter().map(|it| ((&*topic.name, it.id), it.leader_epoch))
+    }));
+    let mut sealed = sealed(&round.image(), round.name);
+    // Only a reversal gives the source such an epoch, and its new records then come from here.
+    sealed.retain(|(place, _, seal)| {
+        let epoch = epochs.get(&(&*place.topic, place.partition)).copied().flatten();
+        epoch.is_none_or(|it| it.0 < seal.epoch)
+    });
+    let ends = source_ends(round, &sealed).await;
     let late = sealed.iter().filter_map(|(place, _, seal)| {
         let end = ends.get(place).filter(|it| it.0 > seal.source_end)?;
         Some(format!(

@@ -67,7 +67,7 @@ pub(super) async fn follow(round: &Round<'_>) -> Result<Vec<String>, String> {
             )),
         }
     };
-    copying.await.map_err(|error: String| format!("the ACLs are not copied: {error}"))
+    copying.await.map_err(|error: String| format!("the ACLs are not copied: {error}; 'walser mirror set --acls=false' goes on without them"))
 }
 
 #[cfg(test)]

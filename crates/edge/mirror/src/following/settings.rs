@@ -108,13 +108,14 @@ async fn follow_one(round: &Round<'_>, topic: &TopicImage) -> Result<Vec<String>
     for (key, value) in theirs.iter().filter(|(key, value)| {
         known.settings.get(*key) != Some(value) || known.waiting.contains(*key)
     }) {
+        // A value that the topic inherits here stays inherited.
         let present = ours.iter().find(|it| it.name == *key).and_then(|it| it.value.as_deref());
         if present.is_some_and(|it| keeps_less(key, it, value)) {
             problems.push(format!(
                 "{name} has {key}={value} at the source, which would delete records here; 'walser config set' takes it over"
             ));
             waiting.insert(key.clone());
-        } else {
+        } else if present != Some(value.as_str()) {
             changes.push((key.as_str(), ConfigChange::Set(value.clone())));
         }
     }

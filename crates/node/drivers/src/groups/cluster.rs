@@ -77,6 +77,10 @@ impl Topics for Snapshot {
         Some(TopicShape { id: topic.id.0.into_bytes(), partitions })
     }
 
+    fn is_mirrored(&self, topic: &str) -> bool {
+        self.0.topic(topic).is_some_and(|it| it.mirror.is_some())
+    }
+
     fn name(&self, id: [u8; 16]) -> Option<Arc<str>> {
         Some(self.0.topic_by_id(TopicId(Uuid::from_bytes(id)))?.name.clone())
     }

@@ -98,7 +98,9 @@ fn explain(error: ClientError, knows_policy: bool) -> Failure {
     let is_policy = error.code() == Some(ErrorCode::PolicyViolation);
     let mut failure = Failure::from(error);
     if let Some(line) = failure.lines.first_mut().filter(|_| is_policy) {
-        line.push_str("; one of the records still waits for its delivery");
+        line.push_str(
+            "; one of the records still waits for its delivery, or the topic is a mirror",
+        );
         line.push_str(if knows_policy { "" } else { ", or the topic is only compacted" });
     }
     failure

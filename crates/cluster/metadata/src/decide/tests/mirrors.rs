@@ -54,12 +54,17 @@ fn the_epoch_stays_above_those_of_the_source() {
 #[test]
 fn a_partition_opens_only_after_its_release_and_in_a_new_era() {
     let mut cluster = mirrored();
-    assert_eq!(step(&mut cluster, Step::Seal(9, 9)).1, Phase::Copying, "nobody has asked for it");
+    assert_eq!(
+        step(&mut cluster, Step::Seal(9, 9, 700)).1,
+        Phase::Copying,
+        "nobody has asked for it"
+    );
     assert!(change(&mut cluster, MirrorChange::Enter(Stage::Promoting)));
-    let (first, _) = step(&mut cluster, Step::Seal(9, 9));
+    let (first, _) = step(&mut cluster, Step::Seal(9, 9, 700));
     assert!(matches!(step(&mut cluster, Step::Open).1, Phase::Sealed(_)));
     step(&mut cluster, Step::Unseal);
-    let (second, _) = step(&mut cluster, Step::Seal(12, 12));
+    let (second, _) = step(&mut cluster, Step::Seal(12, 12, 700));
+    assert_eq!((first.leader_epoch, second.leader_epoch), (5_700, 5_701), "seals use up no epochs");
     assert!(
         !change(&mut cluster, MirrorChange::Release(vec![first])),
         "the groups were read at another end"
@@ -75,9 +80,9 @@ fn a_partition_opens_only_after_its_release_and_in_a_new_era() {
 fn records_that_are_lost_after_the_release_count_as_missing() {
     let mut cluster = mirrored();
     change(&mut cluster, MirrorChange::Enter(Stage::Promoting));
-    let (sealed, _) = step(&mut cluster, Step::Seal(12, 12));
+    let (sealed, _) = step(&mut cluster, Step::Seal(12, 12, 700));
     assert!(change(&mut cluster, MirrorChange::Release(vec![sealed])));
     step(&mut cluster, Step::Unseal);
-    let (_, phase) = step(&mut cluster, Step::Seal(9, 9));
+    let (_, phase) = step(&mut cluster, Step::Seal(9, 9, 700));
     assert!(matches!(phase, Phase::Sealed(it) if (it.end, it.source_end) == (9, 12)), "{phase:?}");
 }
