@@ -87,8 +87,34 @@ def restore(site: Site) -> None:
     until("all replicas", lambda: len(site.walser("topic", "describe", "plain")[0]["partitions"][0]["replicas"]) == len(site.nodes))
 
 
+def tombstones(site: Site) -> None:
+    """A restored reader gets a tombstone whose time has passed since the backup."""
+    site.start({"log.cleaner.backoff.ms": "100"})
+    site.walser("topic", "create", "prices", "--partitions=1", *(f"--config={it}" for it in (
+        "cleanup.policy=compact", "delete.retention.ms=5000", "segment.ms=100", "min.cleanable.dirty.ratio=0.01")))
+    writer = kafka.Producer(site.client)
+
+    def count_after_a_write() -> int:
+        time.sleep(0.15)
+        site.write("prices", range(1, 2), writer)
+        return numbers(site.reader("prices")).count(0)
+
+    site.write("prices", range(1), writer)
+    writer.produce("prices", None, "0")
+    until("the first cleaning", lambda: count_after_a_write() == 1)
+    site.walser("config", "set", "remote.storage.read.only=true")
+    done(site, "create")
+    lose_all(site)
+    time.sleep(5)
+    site.brokers.start()
+    expect("whether the new cluster may not write either", "bucket_read_only" in site.findings(), False)
+    expect("the tombstones", [count_after_a_write() for _ in range(5)], [1] * 5)
+    site.walser("config", "set", "log.retention.hold=false")
+    until("the end of the tombstone", lambda: count_after_a_write() == 0)
+
+
 def damage(site: Site) -> None:
-    """An interrupted run leaves no backup. A lost object is named, and the next backup brings it back."""
+    """An interrupted run leaves no backup. A lost object is named, and the next backup brings it back for all backups."""
     site.start()
     site.walser("topic", "create", "plain", "--partitions=1")
     site.write("plain", range(900))
@@ -98,7 +124,10 @@ def damage(site: Site) -> None:
     refused(backup(site, "verify"), "has no backup")
     done(site, "create")
     refused(backup(site, "verify", WALSER_BACKUP_PASSWORD="open sesame"), "was not made with a password")
+    site.write("plain", range(900, 950))
+    second = done(site, "create")
     site.store.ask("DELETE", sorted(site.objects())[1])
+    site.store.ask("DELETE", max(site.objects()))
     refused(backup(site, "verify"), "plain-0: the bucket lacks")
     refused(backup(site, "restore", f"--data-dir={site.work / 'new'}"), "plain-0: the bucket lacks")
     expect("whether a half restore looks like a data directory", (site.work / "new").exists(), False)
@@ -109,6 +138,7 @@ def damage(site: Site) -> None:
         refused(site.command(*words, "s3:/bucket/prefix"), "s3://BUCKET")
     done(site, "create")
     done(site, "verify")
+    done(site, "verify", f"--id={second['id']}")
     site.store.ask("PUT", sorted(site.objects())[1], b"damaged")
     refused(backup(site, "verify"), "damaged")
     done(site, "create", "--full")

@@ -152,6 +152,7 @@ def forked(site: Site) -> None:
         site.brokers.stop()
     for first in (5_000, 300):
         site.brokers.start()
+        site.walser("config", "set", "remote.storage.read.only=false")
         site.write("clicks", range(first, first + 900))
         site.moved("clicks", 1_000)
         site.brokers.stop()
@@ -162,6 +163,33 @@ def forked(site: Site) -> None:
         site.store.ask("DELETE", manifest)
     site.brokers.start()
     expect("the records", numbers(site.reader("clicks")), list(range(1_200)))
+
+
+def copied(site: Site) -> None:
+    """A cluster that starts from copies of the data directories changes no object, until a person says that it is the only one."""
+    site.start()
+    for topic in ("clicks", "views"):
+        site.create(topic)
+        site.write(topic, range(500))
+        site.moved(topic, 300)
+    site.brokers.stop()
+    objects = site.objects("")
+    for node in site.nodes:
+        original = node.data.rename(node.data.with_name(f"{node.data.name}-original"))
+        subprocess.run(["cp", "-r", "--sparse=always", original, node.data], check=True)
+    # These wait for the last node, and are killed before they have led.
+    for node in site.nodes[:-1]:
+        node.spawn()
+    time.sleep(2 * (len(site.nodes) > 1))
+    site.restart()
+    site.write("clicks", range(500, 1_000))
+    site.walser("topic", "delete", "views", "--yes")
+    site.restart()
+    expect("the records", numbers(site.reader("clicks")), list(range(1_000)))
+    time.sleep(1.5)
+    expect("the objects, and the finding", (site.objects(""), "bucket_read_only" in site.findings()), (objects, True))
+    site.walser("config", "set", "remote.storage.read.only=false")
+    site.moved("clicks", 800)
 
 
 def deaths(site: Site) -> None:

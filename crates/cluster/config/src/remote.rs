@@ -46,6 +46,8 @@ pub struct RemoteConfig {
     pub interval: Duration,
     /// `log.retention.hold`.
     pub holds_retention: bool,
+    /// `remote.storage.read.only`.
+    pub is_read_only: bool,
 }
 
 impl RemoteConfig {
@@ -72,6 +74,7 @@ impl RemoteConfig {
             upload_rate: read.parsed("remote.log.manager.copy.max.bytes.per.second"),
             interval: Duration::from_millis(read.ms("remote.log.manager.task.interval.ms")),
             holds_retention: read.boolean("log.retention.hold"),
+            is_read_only: read.boolean("remote.storage.read.only"),
         }
     }
 }

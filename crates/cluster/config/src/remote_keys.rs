@@ -10,7 +10,7 @@ const PLUG_IN: &str = "Kafka leaves the bucket to a plug-in";
 pub(crate) const REMOTE_KEYS: &[ConfigKey] = &[
     ConfigKey::broker("log.local.retention.bytes", Long, Some("-2"), Range(-2, i64::MAX), "Default of the topic setting local.retention.bytes.").live(),
     ConfigKey::broker("log.local.retention.ms", Long, Some("-2"), Range(-2, i64::MAX), "Default of the topic setting local.retention.ms.").live(),
-    ConfigKey::broker("log.retention.hold", Boolean, Some("false"), Any, "Whether retention deletes nothing, whatever the age and the size. A restore switches it on.").live().low().not_in_kafka("Kafka has no such setting"),
+    ConfigKey::broker("log.retention.hold", Boolean, Some("false"), Any, "Whether retention and compaction delete nothing, whatever the age and the size. A restore switches it on.").live().low().not_in_kafka("Kafka has no such setting"),
     ConfigKey::broker("remote.log.manager.copy.max.bytes.per.second", Long, Some("9223372036854775807"), Range(1, i64::MAX), "How fast this node uploads to the bucket.").live(),
     ConfigKey::broker("remote.log.manager.task.interval.ms", Long, Some("30000"), Range(1, i64::MAX), "How often a leader looks for records to upload, and for objects to delete.").low(),
     ConfigKey::broker("remote.storage.access.key.id", Text, None, Any, "The id of the access key for S3.").not_in_kafka(PLUG_IN),
@@ -18,6 +18,7 @@ pub(crate) const REMOTE_KEYS: &[ConfigKey] = &[
     ConfigKey::broker("remote.storage.cache.bytes", Long, Some("134217728"), Range(1 << 20, i64::MAX), "The memory for downloaded objects. It is in use only while somebody reads from the bucket.").not_in_kafka(PLUG_IN),
     ConfigKey::broker("remote.storage.credentials", Text, Some("keys"), OneOf(&["keys", "environment", "instance"]), "Where the login for S3 comes from. 'keys': the two settings for an access key. 'environment': AWS's variables for a key or a web identity. 'instance': the metadata service of the machine or container.").not_in_kafka(PLUG_IN),
     ConfigKey::broker("remote.storage.endpoint", Text, None, Any, "The URL of an S3 server other than Amazon's, such as https://minio.example:9000.").not_in_kafka(PLUG_IN),
+    ConfigKey::broker("remote.storage.read.only", Boolean, Some("false"), Any, "Whether the cluster neither writes nor deletes objects. A cluster that starts from copied data directories switches it on.").live().low().not_in_kafka(PLUG_IN),
     ConfigKey::broker("remote.storage.region", Text, Some("us-east-1"), Any, "The region of the bucket.").not_in_kafka(PLUG_IN),
     ConfigKey::broker("remote.storage.secret.access.key", Password, None, Any, "The secret of the access key for S3.").not_in_kafka(PLUG_IN),
     ConfigKey::broker("remote.storage.url", Text, None, Any, "The bucket for topics with remote.storage.enable: s3://BUCKET/PREFIX, or file:///PATH for a directory that all nodes share.").high().not_in_kafka(PLUG_IN),

@@ -36,6 +36,8 @@ pub(crate) struct Copy<'a> {
     manifest: Option<Manifest>,
     /// The names of objects that the bucket has already.
     stored: HashSet<String>,
+    /// Where the objects of an incomplete copy end. New ones with the same ends also repair the earlier backups.
+    ends: HashSet<i64>,
     draft: Draft,
     uploads: VecDeque<JoinHandle<Result<(), BucketError>>>,
 }
@@ -55,6 +57,7 @@ impl<'a> Copy<'a> {
             saved,
             manifest: None,
             stored: HashSet::new(),
+            ends: HashSet::new(),
             draft,
             uploads: VecDeque::new(),
         }
@@ -94,7 +97,9 @@ impl<'a> Copy<'a> {
             target = Some(end);
             for batch in batches(&answer.batches) {
                 let batch = batch.map_err(malformed)?;
-                if batch.bytes.len() > self.draft.room() {
+                if batch.bytes.len() > self.draft.room()
+                    || self.ends.contains(&self.draft.offsets().end.0)
+                {
                     self.flush().await?;
                 }
                 self.draft.add(&batch).map_err(malformed)?;
@@ -127,13 +132,16 @@ impl<'a> Copy<'a> {
             let (manifest, mut from) = (self.folder.manifest(name).await?, self.saved.start);
             while let Some(entry) = self.folder.find(&manifest, from, i64::MIN).await? {
                 from = entry.end;
+                self.ends.extend((!self.saved.is_compacted).then_some(entry.end));
                 is_whole &= present.contains(&entry.name);
                 self.stored.extend(present.get(&entry.name).cloned());
             }
             Ok(())
         };
         match reading.await {
-            Ok(()) if is_whole && !self.saved.is_compacted => self.stored = HashSet::new(),
+            Ok(()) if is_whole && !self.saved.is_compacted => {
+                (self.stored, self.ends) = Default::default()
+            }
             Ok(()) | Err(BucketError::Missing(_) | BucketError::Damaged(_)) => self.begin_at(0),
             Err(error) => return Err(error.into()),
         }

@@ -93,6 +93,7 @@ impl Cluster {
             condition.problems.extend(clocks(&status, self.node.quorum.disputes_time()));
             condition.problems.extend(settings(&image));
             condition.problems.extend(self.bucket_problems());
+            condition.problems.extend(self.read_only_bucket());
             condition.problems.extend(self.held_retention());
             condition
                 .problems

@@ -145,8 +145,10 @@ impl Replicas {
     /// The open logs of compacted topics in one log directory. Upkeep opens the closed ones from
     /// time to time.
     fn candidates(&self, storage: &Arc<Storage>) -> Vec<Candidate> {
-        let topics = self.topics.topics();
-        let compacted = topics.iter().filter(|topic| topic.config().log.cleanup.compact);
+        // A restored reader may still be before a tombstone whose time is over.
+        let (topics, is_held) = (self.topics.topics(), self.node.config().remote.holds_retention);
+        let compacted =
+            topics.iter().filter(|it| it.config().log.cleanup.compact && (it.internal || !is_held));
         let of_topic = |topic: &Arc<crate::topic_table::Topic>| {
             let (name, is_internal) = (topic.name.clone(), topic.internal);
             topic.partitions().into_iter().filter_map(move |partition| {

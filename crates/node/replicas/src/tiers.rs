@@ -144,8 +144,11 @@ impl Tiers {
         for job in &mut *jobs {
             outcomes.push(self.measure(job).await);
         }
-        match self.cluster_folder(bucket, !jobs.is_empty()).await {
-            Ok(Some(cluster)) => {
+        // The image has the setting of a copy before this node's configuration does.
+        self.node().catch_up().await;
+        let may_write = !self.node().config().remote.is_read_only;
+        match self.cluster_folder(bucket, may_write && !jobs.is_empty()).await {
+            Ok(Some(cluster)) if may_write => {
                 let steps = Vec::from_iter(jobs.iter_mut().map(|job| self.step(cluster, job)));
                 outcomes.extend(
                     futures_util::stream::iter(steps)

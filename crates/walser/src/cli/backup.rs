@@ -79,7 +79,7 @@ pub(crate) struct RestoreArgs {
     /// The node.id of the first node.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(i32).range(0..))]
     pub(crate) node_id: i32,
-    /// Only print where each partition ends.
+    /// Only print where each partition ends, and check the password and the directory.
     #[arg(long)]
     pub(crate) dry_run: bool,
 }

@@ -259,10 +259,11 @@ async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     let cluster_id = log::names::id_text(metadata::TopicId::random(&*env.random).0);
     let dir = into.open(&env, &cluster_id)?;
     write_logs(&bucket, &backup, &image, &dir).await?;
-    let hold = ConfigChange::Incremental(vec![(
-        "log.retention.hold".to_owned(),
-        ConfigEdit::Set("true".to_owned()),
-    )]);
+    let hold = ConfigChange::Incremental(vec![
+        ("log.retention.hold".to_owned(), ConfigEdit::Set("true".to_owned())),
+        // The new cluster has a folder of its own in the bucket.
+        ("remote.storage.read.only".to_owned(), ConfigEdit::Delete),
+    ]);
     let alterations =
         vec![ConfigAlteration { resource: ConfigResource::ClusterDefault, change: hold }];
     let mut operations = metadata::decide::restoring(NodeId(args.node_id), &records)

@@ -53,7 +53,7 @@ pub(crate) struct Stored {
     pub(crate) is_unsure: bool,
     /// The broker epoch in which each of the node's other log directories was last used.
     pub(crate) directories: BTreeMap<Uuid, i64>,
-    /// When the file was created in which this was written.
+    /// When the file was created in which this was written. A copy keeps the original's time until its node has registered.
     pub(crate) born_ns: Option<i128>,
 }
 
@@ -113,7 +113,8 @@ impl IncarnationFile {
             None => self.disk.open(&path(&self.dir), OpenMode::Create)?,
         };
         let sequence = self.sequence.saturating_add(1);
-        let mut bytes = encode(sequence, &Stored { born_ns: file.born_ns(), ..stored.clone() });
+        let born_ns = stored.born_ns.or_else(|| file.born_ns());
+        let mut bytes = encode(sequence, &Stored { born_ns, ..stored.clone() });
         if bytes.len() > SLOT_BYTES {
             return Err(io::Error::other("too many nodes for the file"));
         }

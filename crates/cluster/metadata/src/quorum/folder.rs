@@ -55,6 +55,8 @@ pub(super) struct Folder {
     pub(super) path: PathBuf,
     /// The start found no file, or a copy.
     is_unwritten: bool,
+    /// The file is a copy, from which no process has registered yet.
+    pub(super) is_copy: bool,
     file: Mutex<IncarnationFile>,
     state: Mutex<State>,
     /// Wakes the task that saves the state.
@@ -103,6 +105,7 @@ impl Folder {
         let (mut file, found) = IncarnationFile::open(env.disk.clone(), dir)?;
         let path = dir.parent().unwrap_or(dir).to_owned();
         let mut stored = found.clone().unwrap_or_default();
+        let is_copy = stored.born_ns.zip(file.born_ns()).is_some_and(|(then, now)| then != now);
         match content {
             Content::Founding => stored = Stored::default(),
             Content::Joining(identity) => {
@@ -119,7 +122,7 @@ impl Folder {
                 // A founder registers while it is alone, and writes nothing then. Its first orderly stop in company
                 // gives it an incarnation.
                 stored.is_in_use |= has_company && !stored.incarnations.contains_key(&node);
-                if stored.born_ns.zip(file.born_ns()).is_some_and(|(then, now)| then != now) {
+                if is_copy {
                     stored.is_unsure |= stored.is_in_use;
                     if stored.trust == Trust::Whole {
                         stored.trust = Trust::Copied;
@@ -136,6 +139,7 @@ impl Folder {
             node,
             path,
             is_unwritten,
+            is_copy,
             file: Mutex::new(file),
             state: Mutex::new(State { stored, ..State::default() }),
             changed: Notify::new(),
@@ -265,6 +269,7 @@ impl Folder {
                 let own = stored.incarnations.entry(node).or_default();
                 *own = claimed.max(*own).saturating_add(1 + skipped);
                 (stored.trust, stored.is_in_use, stored.is_unsure) = (Trust::Whole, true, false);
+                stored.born_ns = None;
             }
         })
         .await?;
@@ -276,7 +281,8 @@ impl Folder {
     /// sync.
     pub(super) async fn confirm_alone(self: &Arc<Self>) {
         if self.is_unwritten
-            && let Err(error) = self.save(|stored| stored.is_unsure = false).await
+            && let Err(error) =
+                self.save(|stored| (stored.is_unsure, stored.born_ns) = (false, None)).await
         {
             tracing::debug!(%error, "cannot write the file incarnation; the next start tries again");
         }

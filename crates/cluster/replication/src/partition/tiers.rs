@@ -155,15 +155,22 @@ fn end_crossing(
     let (end, producers) = (Offset(remote.end), log.active_producers());
     let (is_bare, mut has_written) = (log.log_end() == end, false);
     for (it, epoch) in remote.crossing.iter().zip(epoch.into_iter().cycle()) {
-        let producer_id = ProducerId(it.producer);
+        let (producer_id, producer_epoch) = (ProducerId(it.producer), ProducerEpoch(it.epoch));
         let open = producers.iter().find(|it| {
-            it.producer_id == producer_id && it.txn_start.is_some_and(|start| start < end)
+            // A new replica may have begun inside the transaction. It has then seen no marker of that producer.
+            let goes_on = |start| {
+                is_doubted
+                    && (it.epoch, it.coordinator_epoch) == (producer_epoch, None)
+                    && log.epoch_of(start).map(|it| it.0) == remote.last_epoch
+            };
+            it.producer_id == producer_id
+                && it.txn_start.is_some_and(|start| start < end || goes_on(start))
         });
         // A new replica may have begun after the transaction's last batch.
         if is_bare || open.is_some() || (is_doubted && !log.knows_producer(producer_id)) {
             let marker = Marker {
                 producer_id,
-                epoch: ProducerEpoch(it.epoch),
+                epoch: producer_epoch,
                 committed: it.is_committed,
                 coordinator_epoch: open.and_then(|it| it.coordinator_epoch).unwrap_or(0),
                 version: 0,
@@ -175,4 +182,40 @@ fn end_crossing(
         }
     }
     if is_bare || has_written { log.sync().map(drop) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use env::sim::Sim;
+    use log::{LogConfig, LogDir};
+    use metadata::Crossing;
+    use records::{BatchBuilder, Codec, Timestamp};
+
+    use super::*;
+
+    /// The bucket ends at offset 100, inside a committed transaction. The replica has copied one more batch of it.
+    #[test]
+    fn a_recovered_replica_that_began_inside_a_transaction_ends_it_once() {
+        let (sim, epoch) = (Sim::new(1), LeaderEpoch(3));
+        let dir = LogDir::open(&sim.env(), "/data".as_ref(), 1).unwrap();
+        let log = dir.open_log("t", 0, Default::default(), LogConfig::default()).unwrap();
+        let copy = |sequence| {
+            let mut batch = BatchBuilder::new(Codec::None)
+                .base_offset(log.log_end())
+                .leader_epoch(epoch)
+                .producer(ProducerId(7), ProducerEpoch(0), sequence)
+                .transactional();
+            log.append_as_follower(&batch.push(Timestamp(1), None, None, &[]).build().unwrap())
+                .unwrap();
+        };
+        let crossing = vec![Crossing { producer: 7, epoch: 0, is_committed: true }];
+        let remote = Remote { end: 100, last_epoch: Some(epoch.0), crossing, ..Remote::default() };
+        log.restart_at(Offset(100)).unwrap();
+        copy(1);
+        end_crossing(&log, &remote, (Some(epoch), true)).unwrap();
+        assert_eq!(log.last_stable(log.log_end()), Offset(102), "the marker is missing");
+        copy(2);
+        end_crossing(&log, &remote, (Some(epoch), true)).unwrap();
+        assert_eq!(log.last_stable(log.log_end()), Offset(102), "the next transaction has ended");
+    }
 }

@@ -62,6 +62,17 @@ impl Cluster {
         self.replicas.topics.topics().iter().any(|it| it.config().log.tiering.is_some())
     }
 
+    pub(super) fn read_only_bucket(&self) -> Option<Problem> {
+        self.node.config().remote.is_read_only.then(|| Problem {
+            command: Some("walser config set remote.storage.read.only=false".to_owned()),
+            ..warning(
+                "bucket_read_only",
+                "The cluster only reads its bucket, as after a start from copied data directories. Tiered topics stay on the disks without retention, and readers of their history may wait.".to_owned(),
+                "Let it write once the original cluster is gone for good. Two clusters would delete each other's objects.",
+            )
+        })
+    }
+
     pub(super) fn held_retention(&self) -> Option<Problem> {
         self.node.config().remote.holds_retention.then(|| Problem {
             command: Some("walser config set log.retention.hold=false".to_owned()),

@@ -179,7 +179,11 @@ impl Machine for SessionShard {
     type Task = Work;
 
     fn create(node: Arc<Node>) -> SessionShard {
-        SessionShard::new(Arc::new(NodeAccounts(node)))
+        let mut shard = SessionShard::new(Arc::new(NodeAccounts(node.clone())));
+        if node.config().remote.holds_retention {
+            shard.restore_at(node.env.clock.wall_ms());
+        }
+        shard
     }
 
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {

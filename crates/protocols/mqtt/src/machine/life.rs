@@ -32,6 +32,10 @@ pub(super) struct Lives {
     /// Connections whose sessions have ended with their user, until the next tick.
     orphans: Vec<Holder>,
     pub doubt_seconds: u32,
+    /// After a restore, the lifetimes of replayed sessions count from this time.
+    pub restored_ms: Option<i64>,
+    /// The sessions that the log still has with their old times.
+    renewed: BTreeSet<Arc<str>>,
     sessions: BTreeMap<Arc<str>, Box<Session>>,
     timers: Deadlines<i64, Arc<str>>,
     /// How many sessions each node holds, by its id and epoch.
@@ -54,7 +58,12 @@ impl Lives {
         if let Some((mut session, epochs)) = value.and_then(decode_with_trailer::<Box<Session>, _>)
         {
             session.progress.epochs = epochs;
-            self.insert(client.into(), session);
+            let client = Arc::<str>::from(client);
+            if let Some(now_ms) = self.restored_ms.filter(|_| session.ends_ms().is_some()) {
+                session.since_ms = session.since_ms.max(now_ms);
+                self.renewed.insert(client.clone());
+            }
+            self.insert(client, session);
         }
     }
 
@@ -250,6 +259,10 @@ impl Lives {
         changes: &mut Changes,
     ) -> Vec<Holder> {
         self.end_deleted(now_ms, changes);
+        let renewed = std::iter::from_fn(|| self.renewed.pop_first()).take(CHANGED_AT_ONCE);
+        for client in Vec::from_iter(renewed) {
+            self.change(&client, changes, |_, _| {});
+        }
         let mut lost = Vec::new();
         if self.held.keys().any(|it| is_lost(it.0, it.1)) {
             let held = self.sessions.iter().filter_map(|(client, it)| Some((client, it.holder?)));

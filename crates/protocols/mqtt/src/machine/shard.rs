@@ -42,6 +42,11 @@ impl SessionShard {
         shard
     }
 
+    /// To be called before the replay of a restored log. Its clients have had no cluster to return to until now.
+    pub fn restore_at(&mut self, now_ms: i64) {
+        self.lives.restored_ms = Some(now_ms);
+    }
+
     /// Applies the next record of the log. It skips what a later release has written.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) {
         let Some((kind, Ok(name))) = key.split_first().map(|it| (*it.0, str::from_utf8(it.1)))

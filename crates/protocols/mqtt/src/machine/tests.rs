@@ -436,6 +436,23 @@ fn a_session_outlasts_the_end_of_a_dispute_about_the_time() {
     assert_eq!(lab.shard.census().sessions, 0);
 }
 
+#[test]
+fn a_restored_session_gets_its_whole_lifetime() {
+    let mut lab = Lab::new();
+    lab.claim(claim(1, 60));
+    lab.release(1, 60);
+    lab.shard = SessionShard::default();
+    lab.shard.restore_at(lab.now_ms + 7_200_000);
+    lab.log.iter().for_each(|it| lab.shard.replay(&it.key, it.value.as_deref()));
+    lab.shard.begin();
+    lab.pass(7_200_000, false);
+    lab.fail_over();
+    lab.pass(59_000, false);
+    assert_eq!(lab.shard.census().sessions, 1);
+    lab.pass(1_000, false);
+    assert_eq!(lab.shard.census().sessions, 0);
+}
+
 #[derive(Debug)]
 struct Users(Arc<broker::access::Policy>);
 
