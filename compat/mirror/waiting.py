@@ -77,8 +77,8 @@ def emptied(pair: Pair) -> None:
     new.walser("config", "set", "--topic=same", "retention.ms=1")
     until("retention", lambda: not new.read("same"))
     new.walser("config", "set", "--topic=same", "retention.ms=3600000")
-    old.brokers.stop()
-    old.start()
+    time.sleep(1)
+    new.restart()
     old.write("same", [110])
     until("the record after a retention that has gone up again", lambda: new.read("same") == [110])
 

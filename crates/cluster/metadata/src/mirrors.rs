@@ -92,11 +92,11 @@ pub struct MirroredPartition {
     pub phase: Phase,
     /// The offset at which the copy has begun. A leader whose log ends earlier continues there.
     pub start: i64,
-    /// The copy has all that the source had at this time. Only compacted topics keep it current.
+    /// The copy has all that the source had at this time. Only compacted topics keep it current, and an emptied log notes it.
     pub synced_ms: i64,
     /// The leader epoch of that note. A later loss of records makes it void.
     pub synced_epoch: i32,
-    /// The end of the source at the last seal, or where a reversal has cut the log.
+    /// The end of the source at the last seal.
     pub source_end: i64,
 }
 

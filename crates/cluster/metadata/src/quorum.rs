@@ -355,7 +355,7 @@ impl Quorum {
             folder.confirm_alone().await;
             return Ok(());
         }
-        match folder.confirm().await {
+        match folder.confirm(true).await {
             // The file does not exist yet. The node has to start on a full disk too.
             Err(error)
                 if crate::files::error::is_full(&error) && folder.trust() == Trust::Whole =>

@@ -141,7 +141,7 @@ pub(super) fn reverse(
             phase: Phase::Cutting(seal.end.max(0)),
             start: 0,
             synced_epoch: leader_epoch.0,
-            source_end: seal.end,
+            source_end: 0,
             ..*theirs
         };
         records.push(changed(

@@ -260,7 +260,9 @@ impl Folder {
     }
 
     /// The cluster knows what this folder may have lost, and the node has caught up with the metadata.
-    pub(super) async fn confirm(self: &Arc<Self>) -> io::Result<()> {
+    ///
+    /// Only a registration ends [`Folder::is_copy`], because the node protects the original's bucket before that.
+    pub(super) async fn confirm(self: &Arc<Self>, has_registered: bool) -> io::Result<()> {
         let claimed = self.state.lock().claimed;
         let skipped = if self.serve().trust == Trust::Lost { INCARNATIONS_SKIPPED } else { 0 };
         let node = self.node;
@@ -269,7 +271,7 @@ impl Folder {
                 let own = stored.incarnations.entry(node).or_default();
                 *own = claimed.max(*own).saturating_add(1 + skipped);
                 (stored.trust, stored.is_in_use, stored.is_unsure) = (Trust::Whole, true, false);
-                stored.born_ns = None;
+                stored.born_ns.take_if(|_| has_registered);
             }
         })
         .await?;

@@ -114,7 +114,7 @@ pub(super) async fn recover(node: &Arc<Node>, confirmed: &[NodeId]) -> Result<()
     ];
     append(node, term, entries).await?;
     node.folder
-        .confirm()
+        .confirm(false)
         .await
         .map_err(|error| QuorumError::Storage { reason: error.to_string() })?;
     tracing::warn!(survivors = ?confirmed, gone = ?now.gone, "the cluster was recovered without its majority");

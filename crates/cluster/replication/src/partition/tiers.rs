@@ -11,6 +11,9 @@ use records::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 
 use super::Partition;
 
+/// Longer than a transaction lasts, and shorter than it takes a log to forget an idle producer.
+const TRANSACTION_MS_MAX: i64 = 3_600_000;
+
 impl Partition {
     /// The part in the bucket, as the metadata has it.
     #[must_use]
@@ -162,6 +165,7 @@ fn end_crossing(
                 is_doubted
                     && (it.epoch, it.coordinator_epoch) == (producer_epoch, None)
                     && log.epoch_of(start).map(|it| it.0) == remote.last_epoch
+                    && it.last_timestamp.0.saturating_sub(remote.max_timestamp) < TRANSACTION_MS_MAX
             };
             it.producer_id == producer_id
                 && it.txn_start.is_some_and(|start| start < end || goes_on(start))

@@ -105,10 +105,7 @@ pub(super) async fn route(
     }
     // Before the comparison, so that a source which restarts after it ends this connection.
     let connection = link.fetching.node(node).await?;
-    // A log can be empty for other reasons at its first offset, and at the end of a reversal.
-    let is_emptied =
-        last.is_none() && end.0 > known.start.max(known.source_end) && !lane.may_skip();
-    let newest_ms = newest_gone(lane, end).filter(|_| is_emptied);
+    let newest_ms = newest_gone(lane, end).filter(|_| last.is_none() && end.0 > known.start);
     let at = if last.is_some() || newest_ms.is_some() { end - 1 } else { end };
     let probing =
         link::fetch(&cluster.node(node).await?, &[(lane, epoch, at)], (1, Duration::ZERO)).await;
@@ -197,8 +194,8 @@ fn newest_gone(lane: &Lane, end: Offset) -> Option<i64> {
         return Some(remote.max_timestamp);
     }
     let config = lane.partition.config();
-    let kept = config.retention_ms.filter(|_| config.cleanup.delete)?;
-    // The retention may have been shorter when they left.
+    let kept = config.retention_ms.filter(|_| config.cleanup.delete && !lane.may_skip())?;
+    // A shorter retention may have deleted them, or a trim before a reversal.
     Some(lane.mirrors.remote.now_ms().saturating_sub_unsigned(kept).max(lane.synced_ms()))
 }
 

@@ -72,6 +72,8 @@ pub(super) struct Lane {
     pub(super) empty_ms: i64,
     /// [`MirroredPartition::synced_ms`], unless the log has lost records since.
     noted_ms: i64,
+    /// The end at which it has noted that time for an empty log.
+    noted_empty: Option<Offset>,
     /// What it has found that the metadata needs.
     pub(super) step: Option<Step>,
     /// Why the partition has to stop.
@@ -106,6 +108,7 @@ impl Lane {
             rests_until,
             empty_ms,
             noted_ms: 0,
+            noted_empty: None,
             step: None,
             verdict,
             served_at,
@@ -240,7 +243,13 @@ impl Lane {
         let end = self.partition.high_watermark();
         match (&known.phase, stage) {
             (Phase::Open(_), _) => return Need::Nothing,
-            (Phase::Cutting(_), _) => return Need::Step(Step::Cut(self.partition.own_end().0)),
+            (Phase::Cutting(_), _) => {
+                let end = self.partition.own_end();
+                if self.partition.log_start() == end {
+                    self.empty_ms = self.mirrors.remote.now_ms();
+                }
+                return Need::Step(Step::Cut(end.0));
+            }
             (Phase::Sealed(seal), _)
                 if self.partition.knows_high_watermark() && end.0 < seal.end =>
             {
@@ -272,8 +281,17 @@ impl Lane {
         // From the first note on, an empty copy may not skip either.
         let is_due = self.tombstones_ms().is_some_and(|kept| is_overdue(kept, synced))
             || (known.synced_ms == 0 && self.progress.synced_ms.is_some() && end.0 <= known.start);
+        // The next comparison has no batch, and needs this time instead.
+        let is_emptied = end.0 > known.start
+            && self.partition.log_start() == end
+            && self.noted_empty != Some(end)
+            && self.progress.synced_ms.is_some();
         match route {
             _ if end < route.awaited => Need::Followers,
+            _ if is_emptied && known.phase == Phase::Copying => {
+                self.noted_empty = Some(end);
+                Need::Step(Step::Synced(synced))
+            }
             _ if has_skipped || (known.phase == Phase::Copying && is_due) => {
                 Need::Step(Step::Synced(synced))
             }

@@ -124,7 +124,7 @@ pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) ->
                 followed.is_whole = false;
                 followed
                     .problems
-                    .push(format!("the offsets of the group {} are not copied: {error}", group.0));
+                    .push(format!("the offsets of the group {} are not copied: {error}; --exclude-groups leaves it out", group.0));
             }
         }
     }
