@@ -174,7 +174,8 @@ class Page:
         deadline = time.monotonic() + START_SECONDS_MAX
         # A broker listens before it has joined others or written its certificates. Then it says what to do next.
         slow = "--join" in block.text or "--secure" in block.text or not self.http.endswith(":0")
-        slow = slow or bool(self.ports.settings and "walser start" in block.text)
+        # The page's port says nothing about a second broker.
+        slow = slow or bool((self.ports.settings or len(self.running) > 1) and "walser start" in block.text)
         while not brokers.listening(self.port) or (slow and "\nnext " not in Path(log.name).read_text("utf-8")):
             if process.poll() is not None or time.monotonic() > deadline:
                 log.seek(0)

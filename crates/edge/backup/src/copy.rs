@@ -140,7 +140,7 @@ impl<'a> Copy<'a> {
         };
         match reading.await {
             Ok(()) if is_whole && !self.saved.is_compacted => {
-                (self.stored, self.ends) = Default::default()
+                (self.stored, self.ends) = Default::default();
             }
             Ok(()) | Err(BucketError::Missing(_) | BucketError::Damaged(_)) => self.begin_at(0),
             Err(error) => return Err(error.into()),
