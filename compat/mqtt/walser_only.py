@@ -157,7 +157,7 @@ def newcomers(lab: Lab) -> None:
     live, away, publisher = scene.subscriber("+/k"), scene.lasting(), scene.connect()
     away.subscribe("+/k", "grown/#")
     away.disconnect()
-    lab.walser("topic", "create", "new")
+    lab.walser("topic", "create", "new", "--config=retention.ms=-1")
     lab.walser("topic", "produce", "new", "--json", stdin=json.dumps({"key": "k", "value": "old", "timestamp": 1_700_000_000_000}))
     away = scene.lasting()
     expect("messages", (live.payloads(1), away.payloads(1)), ([b"old"], [b"old"]))
