@@ -23,7 +23,7 @@ pub(crate) fn has_topic(choice: &Choice, name: &str) -> bool {
     !name.starts_with("__") && matches(&choice.topics, name) && !matches(&choice.excluded, name)
 }
 
-/// The patterns that match none of these names. One for all names cannot be mistyped.
+/// The patterns that match none of these names. A bare `*` is never among them.
 pub(crate) fn unmatched<'a>(patterns: &'a [String], names: &[&str]) -> Vec<&'a String> {
     let is_used = |pattern: &String| {
         matches!(pattern.as_str(), "*" | ".*")

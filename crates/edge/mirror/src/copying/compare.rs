@@ -1,6 +1,6 @@
 //! Finds the leader at the source, and checks that the copy is the beginning of its log.
 //!
-//! A restored source can use an epoch again, so the last batch is compared too. If that has left the disk, only its time is.
+//! A restored source can use an epoch again, so the last batch is compared too. If that batch has left the disk, only timestamps are compared.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -195,7 +195,7 @@ fn newest_gone(lane: &Lane, end: Offset) -> Option<i64> {
     }
     let config = lane.partition.config();
     let kept = config.retention_ms.filter(|_| config.cleanup.delete && !lane.may_skip())?;
-    // A shorter retention may have deleted them, or a trim before a reversal.
+    // They can be newer if the retention was shorter, or if a trim before a reversal has deleted them.
     Some(lane.mirrors.remote.now_ms().saturating_sub_unsigned(kept).max(lane.synced_ms()))
 }
 

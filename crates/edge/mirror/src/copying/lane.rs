@@ -72,7 +72,7 @@ pub(super) struct Lane {
     pub(super) empty_ms: i64,
     /// [`MirroredPartition::synced_ms`], unless the log has lost records since.
     noted_ms: i64,
-    /// The end at which it has noted that time for an empty log.
+    /// The end of the empty log for which this lane has sent [`Step::Synced`].
     noted_empty: Option<Offset>,
     /// What it has found that the metadata needs.
     pub(super) step: Option<Step>,
@@ -281,7 +281,7 @@ impl Lane {
         // From the first note on, an empty copy may not skip either.
         let is_due = self.tombstones_ms().is_some_and(|kept| is_overdue(kept, synced))
             || (known.synced_ms == 0 && self.progress.synced_ms.is_some() && end.0 <= known.start);
-        // The next comparison has no batch, and needs this time instead.
+        // An empty log has no batch to compare, so the next comparison needs the time of the last sync.
         let is_emptied = end.0 > known.start
             && self.partition.log_start() == end
             && self.noted_empty != Some(end)

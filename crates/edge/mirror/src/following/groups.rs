@@ -92,7 +92,7 @@ pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) ->
     for (group, copied) in groups.iter().zip(all(Vec::from_iter(copying)).await) {
         match copied {
             Ok((now, ours)) => {
-                // A partition without an answer lacks in `now`, although the source has its offset.
+                // `now` omits a partition that has not answered here, although the source has its offset.
                 let is_own = |it: &TopicPartition| {
                     is_copied(it) && (ends.contains_key(it) || !places.contains(it))
                 };
@@ -131,7 +131,7 @@ pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) ->
     followed
 }
 
-/// Names the groups that have gone on here beyond their last offsets at the source. It needs no source.
+/// Names the groups whose offsets here are ahead of their last known ones at the source. It works without the source.
 pub(super) async fn moved(own: &Cluster, sent: &Sent) -> Vec<String> {
     let reading = sent.seen.keys().map(|it| read(Admin::new(own), it, false));
     let ours = all(Vec::from_iter(reading)).await;

@@ -57,7 +57,7 @@ pub(super) async fn release(round: &Round<'_>, sent: &mut groups::Sent) -> Vec<S
     releasing.await.err().into_iter().collect()
 }
 
-/// Lets sealed partitions copy again if the source has gone on, while the promotion waits for something else.
+/// Unseals the partitions that have new records at the source, so that a waiting promotion keeps copying.
 pub(super) async fn keep_copying(round: &Round<'_>) -> Result<(), String> {
     unseal_moved(round, &sealed(&round.image(), round.name)).await.map(drop)
 }
