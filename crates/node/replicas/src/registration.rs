@@ -3,6 +3,8 @@
 //!
 //! The loss comes first, so that no replica is elected for records that it does not have. The folder forgets the loss
 //! last, so that a crash in between reports it again.
+//!
+//! A copied cluster makes its bucket read-only before that, because a registration ends the folder's status as a copy.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,6 +3,7 @@
 //! Each round compares the logs with the metadata, and does what is missing. It remembers nothing that a new leader would
 //! need. [`uploads`] stores objects, [`retention`] moves the start, and [`sweep`] deletes what that has passed. [`reads`]
 //! serves readers.
+//! With `remote.storage.read.only`, a round only measures what waits.
 //!
 //! Invariant: a segment is deleted only below the end that the metadata has, and an object only below the start there.
 

@@ -18,9 +18,10 @@ const RENEWAL: Duration = Duration::from_secs(3_600);
 
 type Offsets = BTreeMap<TopicPartition, CommittedOffset>;
 
-/// The offsets that this node has copied for each group, with whether it is a share group.
+/// What this node remembers of groups between rounds. A key is a group's name, and whether it is a share group.
 #[derive(Default)]
 pub(super) struct Sent {
+    /// The offsets that it has copied since the last renewal.
     groups: BTreeMap<(String, bool), Offsets>,
     until: Option<Deadline>,
     /// What the source has last said of each group, whether or not it could be copied.
