@@ -8,6 +8,7 @@ import os
 import shutil
 import subprocess
 import time
+import traceback
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
@@ -126,6 +127,12 @@ def on_walser(new_lab: Callable[[ExitStack], L], check: Callable[[L], None], cle
     expect("errors in the logs", lab.brokers.complaints(), [])
 
 
+def origin(error: BaseException) -> str:
+    """The last lines of the checks that an exception has passed, innermost first."""
+    frames = [it for it in traceback.extract_tb(error.__traceback__) if Path(it.filename).is_relative_to(install.ROOT / "compat")]
+    return ", ".join(f"{Path(it.filename).name}:{it.lineno}" for it in frames[:-4:-1])
+
+
 class Outcomes:
     """The results of a run. `errors` are what the clients raise; they fail a check instead of ending the run."""
 
@@ -144,7 +151,7 @@ class Outcomes:
                 check(cleanup)
         except self.errors as error:
             outcome = str(error) if isinstance(error, (RuntimeError, brokers.BrokerFault, install.CannotInstall)) else ""
-            outcome = outcome or repr(error)
+            outcome = outcome or f"{error!r} in {origin(error)}"
         except BaseException as error:
             # A pool of threads may drop the exception.
             self.found[name, size] = repr(error)

@@ -132,10 +132,12 @@ def ids(site: Site) -> None:
         channel.queue_declare("work", durable=True, arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"})
         for given in (None, "", "mine"):
             channel.basic_publish("", "work", b"job", pika.BasicProperties(message_id=given))
-            seen = [take("work", requeue=True), take("work", requeue=False), take("dead", requeue=True)]
+            seen = [take("work", requeue=True)]
+            # Kafka's client reads first, because the queue deletes a record soon after its settlement.
+            stored = walser.message_id(site.records("work")[-1])
+            seen += [take("work", requeue=False), take("dead", requeue=True)]
             redrive("dead")
-            seen += [take("work"), walser.message_id(site.records("work")[-2])]
-            expect("AMQP's ids", seen, [given or seen[-1]] * 5)
+            expect("AMQP's ids", [*seen, take("work"), stored], [given or stored] * 5)
             channel.queue_purge("dead")
 
     # The letters of this group have no copy, so the redrive reads the source.
