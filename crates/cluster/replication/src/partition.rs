@@ -307,7 +307,6 @@ impl Partition {
         if self.is_retired() {
             return Ok(());
         }
-        self.replicator.note_decided(self.id.topic_id, self.id.index);
         let _opened = self.set_remote(image);
         let _fitting = self.may_misfit(image).then(|| self.log());
         let _uncut = self.cutting.lock();

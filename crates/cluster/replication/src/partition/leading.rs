@@ -488,6 +488,7 @@ impl Partition {
                 Refusal::InvalidUpdateVersion { .. }
                 | Refusal::FencedLeaderEpoch { .. }
                 | Refusal::StaleBrokerEpoch { .. }
+                | Refusal::UnknownBroker { .. }
                 | Refusal::UnknownTopicId { .. }
                 | Refusal::UnknownPartition { .. },
             ) => return false,

@@ -64,7 +64,6 @@ impl Partition {
         }
         // Set before tasks are woken: a task that registers afterwards checks the flag.
         self.retired.store(true, Ordering::Release);
-        self.replicator.note_decided(self.id.topic_id, self.id.index);
         self.state.lock().attached.clear();
         self.follow_leader();
         self.waiters.wake_all();

@@ -30,7 +30,7 @@ pub(super) struct Changes {
 #[derive(Debug, Default)]
 struct Lists {
     due: Vec<Arc<Partition>>,
-    /// Partitions that the controller was asked about.
+    /// The partitions of the last changes. An update does not remove one, because it need not decide the change.
     asked: HashMap<(TopicId, i32), Weak<Partition>>,
     /// Partitions to ask about again. A task moves them to `due` after a moment.
     later: Vec<Arc<Partition>>,
@@ -68,8 +68,9 @@ impl Watched {
 impl Replicator {
     /// Waits until leaders on this node want other in-sync sets, and takes the changes, for
     /// `Operation::AlterPartitions`. Each change has to be followed by an update of its partition or by
-    /// [`Replicator::change_failed`].
+    /// [`Replicator::change_failed`], which has to come before the next call.
     pub async fn wanted_changes(&self) -> Vec<IsrChange> {
+        self.changes.lists.lock().asked = HashMap::new();
         loop {
             let due = std::mem::take(&mut self.changes.lists.lock().due);
             let mut changes = Vec::new();
@@ -97,14 +98,6 @@ impl Replicator {
             && partition.note_failed_change(change, refusal)
         {
             self.want_change_later(partition);
-        }
-    }
-
-    /// The metadata has decided whatever the controller was asked about this partition.
-    pub(crate) fn note_decided(&self, topic: TopicId, partition: i32) {
-        let mut lists = self.changes.lists.lock();
-        if !lists.asked.is_empty() {
-            lists.asked.remove(&(topic, partition));
         }
     }
 

@@ -446,6 +446,27 @@ async fn a_new_replica_joins_if_it_hears_of_itself_before_its_leader_does() {
     cluster.stop().await;
 }
 
+/// An upload to the bucket and the step of a mirror update a partition, and leave its epochs as they are.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_change_comes_again_after_an_update_that_has_not_decided_it() {
+    let mut cluster = Cluster::new(1);
+    cluster.change(0, |image| image.isr = [NodeId(0), NodeId(1)].into());
+    let leader = &cluster.nodes[0];
+    let wanted =
+        || env::clock::timeout(Duration::from_secs(10), leader.replicator.wanted_changes());
+    let mut changes = wanted().await.expect("the leader asks for the third replica");
+    for refusal in [None, Some(metadata::Refusal::IneligibleReplica { node: NodeId(2) })] {
+        leader.partition(0).update(&cluster.images[0]).unwrap();
+        leader.replicator.change_failed(&changes[0], refusal.as_ref());
+        changes = wanted().await.unwrap_or_else(|| panic!("no change comes after {refusal:?}"));
+        assert_eq!(changes[0].isr.len(), 3, "{changes:?}");
+    }
+    // An earlier attempt may have added the replica before the leader was removed, so the replica still has to count.
+    let removed = metadata::Refusal::UnknownBroker { node: NodeId(0) };
+    assert!(!leader.partition(0).note_failed_change(&changes[0], Some(&removed)));
+    cluster.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_takes_no_batches_of_an_epoch_that_it_does_not_know() {
     let cluster = Cluster::new(1);
