@@ -192,6 +192,52 @@ def copied(site: Site) -> None:
     site.moved("clicks", 800)
 
 
+def cloned(site: Site) -> None:
+    """The clone of a whole disk changes no object while the original runs, even if a person allows it."""
+    clone = Site(site.work / "clone" / site.prefix, 1, site.store, site.cleanup)
+    site.start({"remote.log.manager.task.interval.ms": "1000"})
+    site.create("clicks")
+    site.write("clicks", range(500))
+    site.moved("clicks", 300)
+    site.brokers.stop()
+    subprocess.run(["cp", "-rT", "--sparse=always", site.nodes[0].data, clone.nodes[0].data], check=True)
+    # Only this file shows that the others are copies.
+    next(clone.nodes[0].data.rglob("incarnation")).unlink()
+    site.brokers.start()
+    site.write("clicks", range(500, 1_000))
+    site.moved("clicks", 800)
+    objects = site.objects().keys()
+    clone.start()
+    clone.walser("topic", "delete", "clicks", "--yes")
+    for _ in range(2):
+        until("the finding", lambda: "bucket_read_only" in clone.findings())
+        expect("the objects that the original has lost, and its finding", (objects - site.objects().keys(), "bucket" in site.findings()),
+               (set(), False))
+        clone.walser("config", "set", "remote.storage.read.only=false")
+    site.brokers.stop()
+
+    def is_taken_over() -> bool:
+        if "bucket_read_only" in clone.findings():
+            clone.walser("config", "set", "remote.storage.read.only=false")
+        return not site.objects()
+
+    until("the deletion by the clone", is_taken_over)
+
+
+def heartbeats(site: Site) -> None:
+    """Health names a heartbeat that cannot be read. One that is missing or cannot be written holds nothing up."""
+    site.start()
+    site.create("clicks")
+    name = until("a heartbeat", lambda: [it for it in site.store.sizes(site.prefix) if "/heartbeats/" in it])[0]
+    site.proxy.fault = lambda it: refusal(403, "AccessDenied") if it.path.endswith(name) else it.send()
+    site.restart()
+    until("the finding", lambda: "AccessDenied" in site.findings())
+    site.store.ask("DELETE", name)
+    site.write("clicks", range(500))
+    site.moved("clicks", 300)
+    site.expected.append("the bucket fails")
+
+
 def deaths(site: Site) -> None:
     """A leader dies in each step of an upload (Redpanda #8959). A wiped node copies only the local part, and its segments
     end elsewhere (KAFKA-16511, Redpanda #1791).

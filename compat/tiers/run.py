@@ -38,6 +38,8 @@ CHECKS = {
     "losses": ("faults", (1,)),
     "forked": ("faults", (1,)),
     "copied": ("faults", (1, 3)),
+    "cloned": ("faults", (1,)),
+    "heartbeats": ("faults", (1,)),
     "deaths": ("faults", (3,)),
     "unclean": ("faults", (3,)),
     "unclean_delays": ("faults", (3,)),

@@ -91,8 +91,8 @@ class Site(Lab):
         until(f"the upload of {topic} up to {offset}", lambda: self.offset(topic, EARLIEST_LOCAL, partition) >= offset)
 
     def objects(self, ending: str = ".batches") -> dict[str, int]:
-        """The names and sizes of this site's objects."""
-        return {name: size for name, size in self.store.sizes(self.prefix).items() if name.endswith(ending)}
+        """The names and sizes of this site's objects, without the heartbeats."""
+        return {name: size for name, size in self.store.sizes(self.prefix).items() if name.endswith(ending) and "/heartbeats/" not in name}
 
     def leader(self, topic: str) -> Any:
         """The node that leads the first partition."""

@@ -430,6 +430,17 @@ pub struct ProducerIdBlock {
 }
 
 impl Operation {
+    /// Keeps a copy of a cluster from deleting or replacing the objects of the original.
+    #[must_use]
+    pub fn protect_bucket() -> Operation {
+        let edit = ("remote.storage.read.only".to_owned(), ConfigEdit::Set("true".to_owned()));
+        let alteration = ConfigAlteration {
+            resource: ConfigResource::ClusterDefault,
+            change: ConfigChange::Incremental(vec![edit]),
+        };
+        Operation::AlterConfigs { alterations: vec![alteration], validate_only: false }
+    }
+
     /// Whether the operation is a dry run that writes nothing.
     #[must_use]
     pub fn is_validation(&self) -> bool {

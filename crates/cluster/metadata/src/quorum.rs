@@ -340,17 +340,11 @@ impl Quorum {
         }
     }
 
-    /// Whether this node has started from a copied folder, and leads. The original cluster may then still run elsewhere.
-    #[must_use]
-    pub fn leads_as_copy(&self) -> bool {
-        let node = &self.inner.node;
-        node.folder.is_copy && (self.is_alone() || self.status().leader == Some(node.id))
-    }
-
     /// Begins a new incarnation of the folder, once the node has reported its loss and has registered. It votes from
     /// now on, and earlier copies of the folder count as old.
     pub async fn confirm_folder(&self) -> Result<(), QuorumError> {
         let folder = &self.inner.node.folder;
+        folder.note_registration();
         if self.is_alone() {
             folder.confirm_alone().await;
             return Ok(());

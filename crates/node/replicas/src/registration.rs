@@ -3,18 +3,13 @@
 //!
 //! The loss comes first, so that no replica is elected for records that it does not have. The folder forgets the loss
 //! last, so that a crash in between reports it again.
-//!
-//! A copied cluster makes its bucket read-only before that, because a registration ends the folder's status as a copy.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use env::Env;
 use log::Durability;
-use metadata::{
-    ConfigAlteration, ConfigChange, ConfigEdit, ConfigResource, Endpoint, Loss, NodeId, Operation,
-    Outcome, Quorum, QuorumError, Refusal,
-};
+use metadata::{Endpoint, Loss, NodeId, Operation, Outcome, Quorum, QuorumError, Refusal};
 use uuid::Uuid;
 
 use crate::log_dirs::{Claimed, LogDirs};
@@ -51,9 +46,6 @@ pub async fn register(
     let (node, image, is_alone) = (NodeId(config.node_id), quorum.image(), quorum.is_alone());
     let is_relaxed = config.topic_defaults.log.durability == Durability::Relaxed;
     let loss = quorum.loss(is_relaxed);
-    if image.bucket_folder().is_some() && quorum.leads_as_copy() {
-        protect_bucket(quorum, node).await?;
-    }
     let (is_lost, is_unsure) = (loss == Some(Loss::Everything), loss == Some(Loss::Unsure));
     let (log_dirs, mut directories) = claimed.open(env, &image, node, is_lost)?;
     let mut runs = quorum.directory_runs();
@@ -125,26 +117,6 @@ pub async fn register(
         }
     }
     Ok(Registered { log_dirs, epoch, is_doubted, is_alone })
-}
-
-/// Keeps a copy of a cluster from deleting or replacing the objects of the original.
-async fn protect_bucket(quorum: &Quorum, node: NodeId) -> Result<(), StartError> {
-    let edit = ("remote.storage.read.only".to_owned(), ConfigEdit::Set("true".to_owned()));
-    let alteration = ConfigAlteration {
-        resource: ConfigResource::ClusterDefault,
-        change: ConfigChange::Incremental(vec![edit]),
-    };
-    let operation =
-        |_| Operation::AlterConfigs { alterations: vec![alteration.clone()], validate_only: false };
-    match submit(quorum, node, operation).await? {
-        Outcome::ConfigsAltered(all) if all.iter().all(Result::is_ok) => {
-            tracing::warn!(
-                "this data directory is a copy, so the cluster only reads its bucket. If the original is gone for good, run 'walser config set remote.storage.read.only=false'"
-            );
-            Ok(())
-        }
-        other => Err(StartError::Registration(format!("{other:?}"))),
-    }
 }
 
 /// Tells the controller with which shared settings this node has started, if that changes anything. Returns whether it knows them.

@@ -3,10 +3,11 @@
 //! Each round compares the logs with the metadata, and does what is missing. It remembers nothing that a new leader would
 //! need. [`uploads`] stores objects, [`retention`] moves the start, and [`sweep`] deletes what that has passed. [`reads`]
 //! serves readers.
-//! With `remote.storage.read.only`, a round only measures what waits.
+//! A round only measures what waits while `remote.storage.read.only` is set, or while [`heartbeat`] looks for a clone.
 //!
 //! Invariant: a segment is deleted only below the end that the metadata has, and an object only below the start there.
 
+mod heartbeat;
 mod notes;
 pub(crate) mod reads;
 mod retention;
@@ -16,6 +17,7 @@ mod uploads;
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use archive::{Folder, MARKER_BYTES_MAX, marker_of};
 use bucket::{Bucket, BucketError};
@@ -37,6 +39,8 @@ use crate::replicas::Replicas;
 const PARTITIONS_AT_ONCE: usize = 4;
 /// Objects on their way to the bucket. Each takes its size twice, because it is read back.
 const UPLOADS_AT_ONCE: usize = 6;
+/// A new process waits four periods before it uploads, and each period costs a node three requests.
+const HEARTBEAT_PERIOD_MAX: Duration = Duration::from_secs(15);
 
 /// The background work of tiered storage on one node.
 #[derive(Debug)]
@@ -45,8 +49,10 @@ pub struct Tiers {
     observer: Arc<dyn Observer>,
     uploads: Arc<Semaphore>,
     /// The monotonic time until which the uploads so far have used up their rate.
-    paid_until: Mutex<std::time::Duration>,
+    paid_until: Mutex<Duration>,
     status: Mutex<Status>,
+    /// Whether no other process writes to the cluster's folder with this node's id, or why the node cannot find out.
+    is_only_writer: Mutex<Result<bool, BucketError>>,
 }
 
 /// One partition in one round.
@@ -84,6 +90,7 @@ impl Tiers {
             uploads,
             paid_until: Mutex::default(),
             status: Mutex::default(),
+            is_only_writer: Mutex::new(Ok(false)),
         }
     }
 
@@ -91,9 +98,13 @@ impl Tiers {
     #[env::boxed]
     pub async fn run(self: Arc<Tiers>) {
         let Some(bucket) = self.replicas.downloads.bucket() else { return };
+        futures_util::future::join(self.run_heartbeat(bucket), self.run_rounds(bucket)).await;
+    }
+
+    async fn run_rounds(&self, bucket: &Bucket) {
         let (mut notes, mut discarding) = (HashMap::new(), Discarding::default());
         loop {
-            let mut jobs = self.jobs(&mut notes);
+            let (mut jobs, could_write) = (self.jobs(&mut notes), self.may_write());
             let setback = self.round(bucket, &mut jobs, &mut discarding).await;
             let has_more = jobs.iter().any(|it| it.has_more);
             self.report(&jobs, setback).await;
@@ -103,13 +114,19 @@ impl Tiers {
                 .collect();
             self.replicas.downloads.forget_unused();
             if !has_more {
-                env::clock::sleep(self.node().config().remote.interval).await;
+                let interval = self.node().config().remote.interval;
+                let pause = if could_write { interval } else { interval.min(HEARTBEAT_PERIOD_MAX) };
+                env::clock::sleep(pause).await;
             }
         }
     }
 
     fn node(&self) -> &Node {
         &self.replicas.node
+    }
+
+    fn may_write(&self) -> bool {
+        !self.node().config().remote.is_read_only && *self.is_only_writer.lock() == Ok(true)
     }
 
     /// The tiered partitions that this node leads.
@@ -147,7 +164,8 @@ impl Tiers {
         }
         // The image has the setting of a copy before this node's configuration does.
         self.node().catch_up().await;
-        let may_write = !self.node().config().remote.is_read_only;
+        let may_write = self.may_write();
+        outcomes.push(self.is_only_writer.lock().clone().map(drop).map_err(Setback::from));
         match self.cluster_folder(bucket, may_write && !jobs.is_empty()).await {
             Ok(Some(cluster)) if may_write => {
                 let steps = Vec::from_iter(jobs.iter_mut().map(|job| self.step(cluster, job)));
@@ -157,7 +175,9 @@ impl Tiers {
                         .collect::<Vec<_>>()
                         .await,
                 );
-                outcomes.push(self.discard(bucket, cluster, discarding).await);
+                if self.may_write() {
+                    outcomes.push(self.discard(bucket, cluster, discarding).await);
+                }
             }
             other => outcomes.push(other.map(drop)),
         }
@@ -197,6 +217,9 @@ impl Tiers {
     /// Does the work of one partition.
     #[env::boxed]
     async fn step(&self, cluster: Uuid, job: &mut Job) -> Result<(), Setback> {
+        if !self.may_write() {
+            return Err(Setback::Passing("the node has stopped writing to the bucket".to_owned()));
+        }
         let generation = Generation { topic: job.led.topic, number: job.generation };
         let name = format!("{}/{}", folder_of(cluster, generation), job.led.partition);
         let folder = self.replicas.downloads.folder(&name)?;

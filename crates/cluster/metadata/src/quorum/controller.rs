@@ -28,8 +28,9 @@ use crate::decide::decide;
 use crate::files::writer::{Job, Writer};
 use crate::files::{ahead, entry};
 use crate::ids::NodeId;
+use crate::image::Image;
 use crate::limits::{ENTRY_BYTES_MAX, OPERATIONS_PER_ENTRY_MAX, RECORDS_PER_ENTRY_SOFT_MAX};
-use crate::operation::Outcome;
+use crate::operation::{Operation, Outcome};
 use crate::record::MetadataRecord;
 
 pub(super) struct Controller {
@@ -199,8 +200,7 @@ impl Controller {
         let mut bytes = 0;
         let mut outcomes = Vec::with_capacity(waiting.len());
         for submission in waiting {
-            let (more, outcome) =
-                decide(&image, &submission.operation, &self.node.defaults, &*self.node.env.random);
+            let (more, outcome) = self.decide_one(&image, &submission.operation);
             let added = entry::records_len(&more);
             if added > ENTRY_BYTES_MAX {
                 let error = QuorumError::TooLarge { bytes: added, bytes_max: ENTRY_BYTES_MAX };
@@ -221,6 +221,21 @@ impl Controller {
             }
         }
         (Batch::new(newest.version(), Arc::new(records)), outcomes)
+    }
+
+    /// A copy that leads makes the bucket read-only with the first registration. So no node of a copied cluster ever serves
+    /// without that setting, whichever leads later.
+    fn decide_one(&self, image: &Image, operation: &Operation) -> (Vec<MetadataRecord>, Outcome) {
+        let decide =
+            |it: &Operation| decide(image, it, &self.node.defaults, &*self.node.env.random);
+        let (mut records, outcome) = decide(operation);
+        if matches!(outcome, Outcome::BrokerRegistered(Ok(_)))
+            && image.bucket_folder().is_some()
+            && self.node.folder.is_new_copy()
+        {
+            records.extend(decide(&Operation::protect_bucket()).0);
+        }
+        (records, outcome)
     }
 
     /// Makes sure that an answer from the image of version `base` is not out of date: another node may

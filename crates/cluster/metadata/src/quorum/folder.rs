@@ -55,8 +55,8 @@ pub(super) struct Folder {
     pub(super) path: PathBuf,
     /// The start found no file, or a copy.
     is_unwritten: bool,
-    /// The file is a copy, from which no process has registered yet.
-    pub(super) is_copy: bool,
+    /// The file is a copy, from which no earlier process has registered.
+    is_copy: bool,
     file: Mutex<IncarnationFile>,
     state: Mutex<State>,
     /// Wakes the task that saves the state.
@@ -76,8 +76,9 @@ struct State {
     claimed: u64,
     /// This process has led, or has begun to register. It is too late to start over then.
     has_served: bool,
-    /// This process has registered.
+    /// This process has registered, or has recovered the cluster.
     is_confirmed: bool,
+    has_registered: bool,
     /// The nodes that must answer before a copy counts as whole, and those that have.
     witnesses: BTreeSet<NodeId>,
     heard: BTreeSet<NodeId>,
@@ -167,6 +168,15 @@ impl Folder {
 
     pub(super) fn is_confirmed(&self) -> bool {
         self.state.lock().is_confirmed
+    }
+
+    /// Whether this is a copy that has not registered yet. If such a node leads, the original cluster may still run elsewhere.
+    pub(super) fn is_new_copy(&self) -> bool {
+        self.is_copy && !self.state.lock().has_registered
+    }
+
+    pub(super) fn note_registration(&self) {
+        self.state.lock().has_registered = true;
     }
 
     pub(super) fn stamp(&self) -> Stamp {
@@ -261,7 +271,7 @@ impl Folder {
 
     /// The cluster knows what this folder may have lost, and the node has caught up with the metadata.
     ///
-    /// Only a registration ends [`Folder::is_copy`], because the node protects the original's bucket before that.
+    /// Only a registration ends the status as a copy, because the controller protects the original's bucket with it.
     pub(super) async fn confirm(self: &Arc<Self>, has_registered: bool) -> io::Result<()> {
         let claimed = self.state.lock().claimed;
         let skipped = if self.serve().trust == Trust::Lost { INCARNATIONS_SKIPPED } else { 0 };

@@ -57,6 +57,32 @@ async fn the_founder_knows_of_a_crash_from_the_moment_it_has_company() {
     stop_all([first, second]).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copied_cluster_protects_the_bucket_before_its_leader_has_registered() {
+    let mut cluster = TestCluster::new("copied", 3);
+    let nodes = three(&cluster).await;
+    let claim = Operation::Tier(crate::Tier::Claim(Uuid::from_u128(1)));
+    assert!(matches!(nodes[0].quorum.submit(claim).await, Ok(Outcome::Noted(Ok(())))));
+    until("the claim", || nodes.iter().all(|it| it.quorum.image().bucket_folder().is_some())).await;
+    for node in nodes {
+        node.kill_and_wait().await;
+    }
+    cluster.dirs = cluster.dirs.iter().map(|it| it.copy("copy")).collect();
+    // A copy votes only after it has heard from all others, whose ports are new.
+    let mut nodes: Vec<TestNode> = Vec::new();
+    for id in 1..=3 {
+        let join = Vec::from_iter(nodes.iter().map(|it| it.address.clone()));
+        nodes.push(cluster.open(id, &join).await);
+    }
+    let leader = agreed_leader(&nodes).await;
+    let follower = nodes.iter().find(|it| it.id != leader).unwrap();
+    follower.quorum.ready().await.unwrap();
+    follower.register().await;
+    let settings = follower.quorum.image().config(&ConfigResource::ClusterDefault).cloned();
+    assert_eq!(settings.unwrap_or_default().get("remote.storage.read.only").unwrap(), "true");
+    stop_all(nodes).await;
+}
+
 async fn stop_all(nodes: impl IntoIterator<Item = TestNode>) {
     for node in nodes {
         node.stop().await;
