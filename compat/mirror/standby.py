@@ -53,6 +53,7 @@ def standby(pair: Pair) -> None:
     for topic in ("orders", "refunds"):
         pair.equal(topic)
     is_read_only(old, "orders")
+    expect("the mirror of each topic", [it.walser("topic", "describe", "orders")[0].get("mirror") for it in (old, new)], ["new", None])
     copies = [any(b"9199" in it.read_bytes() for it in node.data.glob("orders-0.*/*.log")) for node in old.nodes]
     expect("the copies that are set aside", copies, [True] * len(old.nodes))
     until("the end of the warning of late records", lambda: "after the promotion" not in new.reasons())

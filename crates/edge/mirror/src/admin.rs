@@ -30,6 +30,7 @@ impl AdminRequest for MirrorRequest {
             MirrorRequest::Status(name) => json(&it.list(name.as_deref()).await),
             MirrorRequest::Promoted(cluster_id) => json(&it.promoted(&cluster_id)),
             MirrorRequest::QueueTopics => json(&Ok(it.queue_topics())),
+            MirrorRequest::Of(topic) => json(&Ok(it.mirror_of(&topic))),
             MirrorRequest::Create(name, source, choice) => {
                 json(&it.change("CreateMirror", &name, it.create(&name, source, choice)).await)
             }
@@ -203,6 +204,12 @@ impl Operator {
         Kind::Conflict
             .unless(self.find(name)?.stage != Stage::Opening, "The promotion has to end first.")?;
         Ok(MirrorChange::Delete)
+    }
+
+    fn mirror_of(&self, topic: &str) -> Option<String> {
+        let image = self.mirrors.node().image();
+        let topic = image.topic(topic).filter(|it| it.is_read_only() && self.sees(&it.name))?;
+        Some(topic.mirror.as_ref()?.mirror.clone())
     }
 
     fn queue_topics(&self) -> Vec<String> {

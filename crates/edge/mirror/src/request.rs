@@ -27,4 +27,6 @@ pub enum MirrorRequest {
     Promoted(String),
     /// The topics that belong to queues, which a mirror leaves out.
     QueueTopics,
+    /// The name of the mirror that keeps this topic read-only, if one does.
+    Of(String),
 }

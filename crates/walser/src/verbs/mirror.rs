@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use client::{Admin, Isolation, OffsetSpec, TopicPartition};
+use client::{Admin, Cluster, Isolation, OffsetSpec, TopicPartition};
 use env::clock::{Deadline, sleep};
+use gateway::admin::{self, AdminRequest};
 use mirror::{Choice, MirrorRequest, PartitionStatus, Stage, Status};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::has_consent;
-use super::recover::Node;
+use super::recover::{ANSWER_WITHIN, Node};
 use crate::cli::OutputFormat;
 use crate::cli::mirror::{ChoiceArgs, MirrorVerb, Named, PromoteArgs, ReverseArgs, SourceArgs};
 use crate::cli::remote::Remote;
@@ -98,6 +99,14 @@ async fn ask<T: DeserializeOwned>(remote: &Remote, request: MirrorRequest) -> Re
             "this broker has no mirrors; -b names the Walser cluster that gets the copy",
         )
     })
+}
+
+/// The mirror that keeps a topic read-only. `None` also from a broker that knows no mirrors.
+pub(super) async fn of_topic(cluster: &Cluster, topic: &str) -> Option<String> {
+    let connection = cluster.any().await.ok()?;
+    connection.versions().feature(wire::WALSER).filter(|it| *it >= broker::read::STORED_SINCE)?;
+    let request = MirrorRequest::Of(topic.to_owned()).encode();
+    admin::read(&connection.ask_node(request, ANSWER_WITHIN).await.ok()?).ok()?
 }
 
 async fn status(mirror: &Named) -> Result<Status, Failure> {

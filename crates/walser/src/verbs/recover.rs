@@ -20,7 +20,7 @@ use crate::failure::{ExitMeaning, Failure};
 const OPEN_TRANSACTIONS: &str = "A transaction whose marker is lost also loses its earlier records in that partition, even if it was committed.";
 
 /// How long a node may take to ask all others and answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(90);
+pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(90);
 
 /// The same for its condition, which it has in memory.
 const CONDITION_WITHIN: Duration = Duration::from_secs(5);

@@ -45,6 +45,8 @@ struct Description {
     durability: Option<String>,
     /// What an acknowledgement means with this durability.
     acknowledged: Option<String>,
+    /// The mirror that keeps the topic read-only.
+    mirror: Option<String>,
     /// Settings made on the topic itself.
     settings: BTreeMap<String, String>,
     partitions: Rows,
@@ -123,7 +125,11 @@ async fn describe(cluster: &Cluster, name: &str) -> Result<Description, Failure>
     // Source 1 is the topic itself.
     let own = entries.iter().filter(|entry| entry.source == 1);
     let settings = own.map(|e| (e.name.clone(), e.value.clone().unwrap_or_default())).collect();
-    Ok(Description { topic, durability, acknowledged, settings, partitions, reasons })
+    #[cfg(feature = "mirror")]
+    let mirror = crate::verbs::mirror::of_topic(cluster, name).await;
+    #[cfg(not(feature = "mirror"))]
+    let mirror = None;
+    Ok(Description { topic, durability, acknowledged, mirror, settings, partitions, reasons })
 }
 
 /// The offset of each partition, or the error that prevented the lookup.
@@ -177,7 +183,7 @@ fn reason(
 impl Description {
     fn json(&self) -> Value {
         let reason = |(partition, reason): &(i32, String)| json!({ "partition": partition, "reason": reason });
-        json!({
+        let mut document = json!({
             "name": *self.topic.name,
             "id": self.topic.id.map(log::names::id_text),
             "internal": self.topic.is_internal,
@@ -186,7 +192,11 @@ impl Description {
             "settings": self.settings,
             "partitions": self.partitions.json(),
             "problems": self.reasons.iter().map(reason).collect::<Vec<_>>(),
-        })
+        });
+        if let Some(mirror) = &self.mirror {
+            document["mirror"] = json!(mirror);
+        }
+        document
     }
 
     fn text(&self) -> String {
@@ -199,6 +209,10 @@ impl Description {
         }
         if let Some(acknowledged) = &self.acknowledged {
             text.push_str(&format!("acks        {acknowledged}\n"));
+        }
+        if let Some(mirror) = &self.mirror {
+            let mirror = output::harmless(mirror);
+            text.push_str(&format!("mirror      {mirror}; read-only until its promotion\n"));
         }
         let settings: Vec<String> = self.settings.iter().map(|(k, v)| format!("{k}={v}")).collect();
         let settings = if settings.is_empty() { "all default".into() } else { settings.join(" ") };
