@@ -5,6 +5,7 @@ import re
 import shutil
 import signal
 import socket
+import subprocess
 import time
 from typing import Any
 
@@ -209,6 +210,28 @@ def cut(lake: Lake) -> None:
         found, wanted = lake.exported(topic, "parquet"), lake.committed(topic)[10 * (topic == "from-end"):]
         # Compaction goes on.
         expect(f"the records of {topic}", [it for it in found if it[3] != b"hot"], [it for it in wanted if it[3] != b"hot"])
+
+
+def restored(lake: Lake) -> None:
+    """An export that has no record yet notices a restore, although the new records have old timestamps."""
+    def write(count: int) -> None:
+        producer = lake.producer()
+        for _ in range(count):
+            producer.produce("old", os.urandom(8).hex(), timestamp=5)
+        expect("unsent records", producer.flush(60), 0)
+
+    place, node = str(lake.work / "backups"), lake.nodes[0]
+    lake.create("old", 1, "retention.ms=-1")
+    write(10)
+    lake.walser("backup", "create", place)
+    write(10)
+    lake.export("old", "parquet", "--from=end")
+    lake.brokers.stop()
+    shutil.rmtree(node.data)
+    subprocess.run([node.binary, "backup", "restore", place, f"--data-dir={node.data}"], check=True, capture_output=True)
+    lake.brokers.start()
+    write(15)
+    lake.refused("was cut at offset 10", "old", "parquet")
 
 
 def restarts(lake: Lake) -> None:

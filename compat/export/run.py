@@ -25,6 +25,7 @@ CHECKS = {
     "pages": ("contents.pages", (1,)),
     "life": ("contents.life", (1, PEER)),
     "cut": ("contents.cut", (1,)),
+    "restored": ("contents.restored", (1,)),
     "restarts": ("contents.restarts", (1,)),
     "avro": ("typed.avro", (1, 3)),
     "bytes": ("typed.kept_bytes", (1,)),

@@ -8,7 +8,7 @@ use uuid::Uuid;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Cursor {
     pub(crate) next: i64,
-    /// The leader epoch of the offset before `next`. It shows whether the log was cut and has grown again.
+    /// The leader epoch of the offset before `next`, or a later one. It shows whether the log was cut and has grown again.
     pub(crate) epoch: Option<i32>,
     /// The offset and the checksum of the last exported record. They show the same within one epoch.
     pub(crate) last: Option<(i64, u32)>,

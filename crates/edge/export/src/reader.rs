@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{
-    Admin, ClientError, Cluster, Connection, Isolation, OffsetSpec, Topic, TopicPartition,
+    Admin, ClientError, Cluster, Connection, Isolation, ListedOffset, OffsetSpec, Topic,
+    TopicPartition,
 };
 use env::clock::{Deadline, sleep, timeout};
 use tokio::task::JoinSet;
@@ -71,6 +72,11 @@ fn batches_in(data: &PartitionData) -> bytes::Bytes {
     data.records.as_ref().and_then(wire::Records::to_bytes).unwrap_or_default()
 }
 
+/// A time after the last record gives the largest number.
+fn offset_of(listed: &ListedOffset) -> i64 {
+    listed.offset.map_or(i64::MAX, |it| it.0)
+}
+
 impl Reader {
     pub(crate) async fn open(cluster: &Cluster, options: &Options) -> Result<Reader, ExportError> {
         let topic = cluster.topic(&options.topic).await?;
@@ -90,14 +96,17 @@ impl Reader {
             refresh: Deadline::after(METADATA_EVERY),
             unknown_until: None,
         };
-        let ends = reader.offsets(0..count, OffsetSpec::Latest, Isolation::ReadCommitted).await?;
+        let ends = reader.list(0..count, OffsetSpec::Latest, Isolation::ReadCommitted).await?;
         reader.sink.progress.was_continued = !reader.sink.folder.is_new()?;
         if !reader.sink.progress.was_continued {
             let find = |spec| reader.offsets(0..count, spec, Isolation::ReadCommitted);
             let (firsts, wanted) = (find(OffsetSpec::Earliest).await?, find(options.from).await?);
             let starts = wanted.iter().zip(firsts).zip(&ends).zip(reader.newest_ms().await?);
             let starts = starts.map(|(((wanted, first), end), newest_ms)| {
-                Cursor::at(first.max(*wanted.min(end)), newest_ms, id)
+                let next = first.max(offset_of(end).min(*wanted));
+                // This epoch ends at `next` or later, unless the log is cut.
+                let epoch = end.leader_epoch.filter(|_| next > 0).map(|it| it.0);
+                Cursor { epoch, ..Cursor::at(next, newest_ms, id) }
             });
             reader.sink.folder.begin(&starts.collect::<Vec<_>>())?;
         }
@@ -105,7 +114,7 @@ impl Reader {
         if !options.follows {
             let mut total = 0;
             for ((part, state), end) in
-                reader.sink.parts.iter_mut().zip(&mut reader.states).zip(ends)
+                reader.sink.parts.iter_mut().zip(&mut reader.states).zip(ends.iter().map(offset_of))
             {
                 (part.end, state.is_reached) = (end, part.cursor.next <= end);
                 total += end.saturating_sub(part.cursor.next).max(0).unsigned_abs();
@@ -119,16 +128,23 @@ impl Reader {
         TopicPartition::new(self.topic.name.clone(), i32::try_from(partition).unwrap_or(i32::MAX))
     }
 
-    /// A time after the last record gives the largest number.
+    async fn list(
+        &self,
+        partitions: std::ops::Range<usize>,
+        spec: OffsetSpec,
+        isolation: Isolation,
+    ) -> Result<Vec<ListedOffset>, ClientError> {
+        let wanted: Vec<_> = partitions.map(|it| (self.place(it), spec)).collect();
+        Admin::new(&self.cluster).list_offsets(isolation, &wanted).await
+    }
+
     async fn offsets(
         &self,
         partitions: std::ops::Range<usize>,
         spec: OffsetSpec,
         isolation: Isolation,
     ) -> Result<Vec<i64>, ClientError> {
-        let wanted: Vec<_> = partitions.map(|it| (self.place(it), spec)).collect();
-        let listed = Admin::new(&self.cluster).list_offsets(isolation, &wanted).await?;
-        Ok(listed.iter().map(|it| it.offset.map_or(i64::MAX, |it| it.0)).collect())
+        Ok(self.list(partitions, spec, isolation).await?.iter().map(offset_of).collect())
     }
 
     fn pause(&self) -> Duration {

@@ -127,7 +127,7 @@ impl Sink {
             let Part { cursor, end, .. } = self.parts[partition];
             if batch.header.base_offset.0 >= end {
                 // Compaction can leave a gap around the end.
-                self.advance(partition, end, None);
+                self.advance(partition, end, epoch_of(&batch));
                 break;
             }
             let next = batch.header.next_offset().0.min(end);
