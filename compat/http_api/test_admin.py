@@ -51,6 +51,7 @@ def test_settings_have_a_preview(api: Node) -> None:
         changed = ("start", "-1") if is_overruled else (source, "9000000")
         assert states == [("default", changes[0]["before"]), changed, ("default", changes[2]["after"])]
         assert bool(changes[0]["warning"]) == (source != "group")
+        assert (changes[1]["after"], "the cluster's value" in (changes[1]["warning"] or "")) == (changed[1], is_overruled)
         api(f"PATCH {path}", {"changes": {name: "soon"}, "dry_run": True}, 400)
 
 

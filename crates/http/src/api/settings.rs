@@ -166,6 +166,24 @@ pub(crate) async fn change(
         });
     }
     call.agent.change_settings(owner, &new.changes, new.dry_run).await?;
+    if let SettingsOf::Node(node) = owner
+        && !new.dry_run
+        // The change is stored, so a failed read must not fail the request.
+        && let Ok(in_force) = node_settings(&call, node).await
+    {
+        for (change, value) in changes.iter_mut().zip(new.changes.values()) {
+            // The cluster's value of a shared setting replaces the node's own.
+            let is_overruled =
+                |it: &&Setting| it.name == change.name && !matches!(it.source, SettingSource::Node);
+            if value.is_some()
+                && let Some(kept) = in_force.iter().find(is_overruled)
+            {
+                change.after.clone_from(&kept.value);
+                change.warning =
+                    Some("The change is stored, but the node uses the cluster's value.");
+            }
+        }
+    }
     Ok(Json(SettingChanges { dry_run: new.dry_run, changes }))
 }
 

@@ -43,6 +43,21 @@ fn a_retention_holds_once_all_nodes_start_with_it() {
 }
 
 #[test]
+fn a_shorter_retention_for_one_node_reports_the_value_in_force() {
+    let fleet = Fleet::of(3, &["log.retention.ms=-1"]);
+    let lower = |node: i32| {
+        let line = format!("config set --broker {node} log.retention.ms=50000 -o json");
+        let done = fleet.run(node, &line);
+        let rows: serde_json::Value = serde_json::from_str(&done.out).unwrap();
+        (rows[0]["to"].as_str().unwrap().to_owned(), done.err.contains("not in force"))
+    };
+    let kept = ("-1".to_owned(), true);
+    until("the nodes have agreed on a value", || lower(1) == kept);
+    assert_eq!(lower(2), kept);
+    assert_eq!(lower(3), ("50000".to_owned(), false));
+}
+
+#[test]
 fn a_follower_that_lacks_the_oldest_records_copies_them_again() {
     let mut fleet = Fleet::of(3, &["replica.lag.time.max.ms=2000"]);
     fleet.out(1, "topic create t --replication-factor 3");

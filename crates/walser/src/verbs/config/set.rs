@@ -1,6 +1,7 @@
 //! `walser config set`: changes settings of a topic, a group, one broker or all brokers.
 
-use client::{Admin, ConfigChange, ConfigResource, ConfigResourceKind};
+use broker::config::Source;
+use client::{Admin, ConfigChange, ConfigEntry, ConfigResource, ConfigResourceKind};
 use serde_json::json;
 
 use crate::cli::SetArgs;
@@ -33,6 +34,12 @@ pub(super) async fn run(args: &SetArgs) -> Result<(), Failure> {
 
     let before = admin.describe_configs(&resource, None, false).await?;
     admin.alter_configs(&resource, &changes, args.dry_run).await?;
+    let after = if args.broker.is_some() && !args.dry_run {
+        // The change is stored, so a failed read must not fail the command.
+        admin.describe_configs(&resource, None, false).await.unwrap_or_default()
+    } else {
+        Vec::new()
+    };
 
     let mut rows = Rows::new(&["setting", "from", "to"]);
     for (key, change) in &changes {
@@ -41,7 +48,16 @@ pub(super) async fn run(args: &SetArgs) -> Result<(), Failure> {
             ConfigChange::Set(_) if entry.is_some_and(|entry| entry.is_sensitive) => {
                 Some("not shown")
             }
-            ConfigChange::Set(value) => Some(value.as_str()),
+            ConfigChange::Set(value) => match overruled(&after, key) {
+                Some(kept) => {
+                    eprintln!(
+                        "{key} has one value for the whole cluster, so this change is stored but not in force; \
+                         to apply it, run 'walser config set' for every broker"
+                    );
+                    kept.value.as_deref()
+                }
+                None => Some(value.as_str()),
+            },
             _ => None,
         };
         rows.push([json!(key), json!(entry.and_then(|entry| entry.value.as_deref())), json!(to)]);
@@ -51,4 +67,13 @@ pub(super) async fn run(args: &SetArgs) -> Result<(), Failure> {
         eprintln!("nothing was changed: --dry-run");
     }
     Ok(())
+}
+
+/// A broker's entry for a shared setting, if the cluster's value has replaced the broker's own.
+fn overruled<'a>(entries: &'a [ConfigEntry], key: &str) -> Option<&'a ConfigEntry> {
+    // Kafka has no shared settings, and can describe the old value for a moment.
+    let is_walser = entries.iter().any(|it| it.name == "walser.version");
+    let is_shared = is_walser && metadata::SHARED_SETTINGS.iter().any(|it| it.0 == key);
+    let entry = entries.iter().find(|it| it.name == key)?;
+    (is_shared && entry.source != Source::DynamicBroker.kafka_number()).then_some(entry)
 }
