@@ -1,6 +1,6 @@
-//! A node with TLS and logins that waits for its cluster.
+//! A node with TLS and logins that waits for its cluster, or starts without them.
 
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use crate::fleet::until;
 use crate::support::{Broker, Sandbox, finished, walser};
@@ -34,4 +34,24 @@ fn a_waiting_node_is_recovered_with_its_own_certificate() {
     let recovered = ask("cluster recover --yes");
     assert_eq!(recovered.code, 0, "{recovered:?}");
     assert_eq!(waiting.ready().stop(), Some(0));
+}
+
+#[test]
+fn a_start_that_drops_the_login_warns() {
+    let sandbox = Sandbox::new("unsecured");
+    let warns = |more: &[&str]| {
+        let mut command = walser();
+        command.args(["start", "--listen", "127.0.0.1:0", "--data-dir"]);
+        command.arg(sandbox.path("data")).args(more);
+        command.args(["--set", "http.listeners=", "--set", "rocketmq.listeners="]);
+        command.stderr(Stdio::piped());
+        let mut broker = Broker::launch_as_is(command).ready();
+        let log = broker.take_stderr().unwrap();
+        assert_eq!(broker.stop(), Some(0));
+        std::io::read_to_string(log).unwrap().contains("add --secure")
+    };
+    assert_eq!(
+        [warns(&[]), warns(&["--secure"]), warns(&["--secure"]), warns(&[])],
+        [false, false, false, true]
+    );
 }
