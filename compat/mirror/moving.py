@@ -47,6 +47,7 @@ def moving(pair: Pair) -> None:
     for end in ("commit_transaction", "abort_transaction"):
         getattr(old.write("orders", range(400, 410), old.begin("shop")), end)()
     pair.equal("orders", start=200)
+    until("the committed records", lambda: 409 in new.read("orders"))
     expect("the records", new.read("orders"), list(range(150, 410)))
     until("the offset", lambda: new.committed("billing", "orders") == (170, "a text"))
     is_read_only(new, "orders")
@@ -72,7 +73,8 @@ def moving(pair: Pair) -> None:
     new.commit("billing", "orders", 432)
     until("the end of a trial's offset", lambda: new.committed("billing", "orders")[0] == 427)
     new.commit("billing", "orders.empty", 10)
-    refused(new.run("mirror", "promote", "old", "--wait=4s"), "billing has an offset for orders.empty-0 only here")
+    until("the refusal of the promotion", lambda: (it := new.run("mirror", "promote", "old", "--wait=4s")).returncode
+          and "billing has an offset for orders.empty-0 only here" in it.stderr)
     with closing(new.reader("replay")) as trial:
         trial.subscribe(["orders.empty"])
         until("the member", lambda: (trial.poll(0.1), trial.assignment())[1])

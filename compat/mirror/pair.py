@@ -7,7 +7,7 @@ import subprocess
 import time
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +19,7 @@ from harness.lab import PATIENCE_SECONDS, Lab, expect, until
 
 QUIET = logging.getLogger("clients")
 QUIET.disabled = True
+NO_COORDINATOR = (kafka.KafkaError.NOT_COORDINATOR, kafka.KafkaError.COORDINATOR_LOAD_IN_PROGRESS, kafka.KafkaError.COORDINATOR_NOT_AVAILABLE)
 
 
 class Kafkas:
@@ -28,10 +29,12 @@ class Kafkas:
         install.kafka()
         self.nodes: list[Any] = [brokers.KafkaBroker(work / f"kafka-{it}") for it in range(size)]
         voters = ",".join(f"{number}@127.0.0.1:{it.controller_port}" for number, it in enumerate(self.nodes, 1))
+        # A short session speeds up elections. A single node has none, and must outlast a stall.
+        session_ms = 4_000 if size > 1 else 9_000
         for number, node in enumerate(self.nodes, 1):
             factors = ("default", "offsets.topic", "transaction.state.log")
             node.settings |= {"node.id": number, "controller.quorum.voters": voters, "controller.quorum.bootstrap.servers": "",
-                              "transaction.state.log.num.partitions": 3, "broker.session.timeout.ms": 4_000,
+                              "transaction.state.log.num.partitions": 3, "broker.session.timeout.ms": session_ms,
                               "broker.heartbeat.interval.ms": 500} | {f"{it}.replication.factor": size for it in factors}
         self.bootstrap = ",".join(it.bootstrap for it in self.nodes)
 
@@ -110,10 +113,18 @@ class Side(Lab):
             reader.close()
 
     def commit(self, group: str, topic: str, offset: int, text: str = "") -> None:
-        """Commits an offset of the first partition."""
-        reader = self.reader(group)
-        reader.commit(offsets=[kafka.TopicPartition(topic, 0, offset, text)], asynchronous=False)
-        reader.close()
+        """Commits an offset of the first partition. The client alone gives up soon if the coordinator is still loading."""
+        def is_committed() -> bool:
+            with closing(self.reader(group)) as reader:
+                try:
+                    reader.commit(offsets=[kafka.TopicPartition(topic, 0, offset, text)], asynchronous=False)
+                except kafka.KafkaException as error:
+                    if error.args[0].code() not in NO_COORDINATOR:
+                        raise
+                    return False
+            return True
+
+        until(f"the coordinator of {group}", is_committed)
 
     def committed(self, group: str, topic: str) -> tuple[int, str | None]:
         """That offset, and its text."""

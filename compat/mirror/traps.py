@@ -58,6 +58,8 @@ def producers(pair: Pair) -> None:
         if number == 11:
             leader.start()
     new.write("orders", [20], new.begin("shop")).commit_transaction()
+    # A commit is answered before its marker is written.
+    until("the committed record", lambda: 20 in new.read("orders"))
     used = {int.from_bytes(it[43:51]) for at, it in new.stored("orders")[0].items() if at >= 12}
     expect("whether an id was used again", bool(taken & used), True)
     expect("the records", new.read("orders"), [*range(6), 6, 6, 6, *range(10, 21)])

@@ -98,7 +98,7 @@ def ids(site: Site) -> None:
     wanted = walser.message_id(site.records("jobs")[0])
 
     def redrive(topic: str) -> None:
-        until("the letter", lambda: any(it["topic"] == topic for it in site.walser("dlq", "list")))
+        until("the letter", lambda: any(it["topic"] == topic and it["letters"] for it in site.walser("dlq", "list")))
         site.walser("dlq", "redrive", topic)
 
     site.walser("config", "set", "--group=rockets", "share.auto.offset.reset=earliest", "share.delivery.count.limit=2")

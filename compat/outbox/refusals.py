@@ -35,7 +35,9 @@ def refusals(site: Site) -> None:
     expect("control characters", "\x1b" in site.attempt("status").stdout + site.log.read_text(), False)
     wanted = {str(key): list(range(key, 503 if key == 3 else 1000, 10)) for key in range(10)}
     expect("the other keys", (site.by_key("order"), site.by_key("table")), (wanted, {"key": [2], "3": [3]}))
-    expect("the metrics", [metrics(port)[it] for it in ("refused_total", "refused_rows", "blocked_rows", "lag_seconds")], [4, 4, 51, 0])
+    # The relay omits the state of the queue if the database answers late.
+    samples = until("the state of the queue", lambda: found if (found := metrics(port))["database_up"] else {})
+    expect("the metrics", [samples[it] for it in ("refused_total", "refused_rows", "blocked_rows", "lag_seconds")], [4, 4, 51, 0])
 
     site.create("missing", 1)
     site.outbox("retry")

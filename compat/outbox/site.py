@@ -102,6 +102,8 @@ class Site(Lab):
     def records(self, topic: str) -> list[Any]:
         """All that a topic stores, also what a transaction would hide."""
         settings = {"group.id": "check", "enable.partition.eof": True, "isolation.level": "read_uncommitted", "fetch.wait.max.ms": 10}
+        # A queue may delete its first records after the client has asked for the start.
+        settings["auto.offset.reset"] = "earliest"
         with closing(Consumer(self.client | settings)) as consumer:
             left, found = set(consumer.list_topics(topic, PATIENCE_SECONDS).topics[topic].partitions), []
             consumer.assign([TopicPartition(topic, it, OFFSET_BEGINNING) for it in left])

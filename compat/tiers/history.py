@@ -141,8 +141,9 @@ def retention(site: Site) -> None:
     start = site.offset("clicks", EARLIEST)
     expect(f"whether the start {start} keeps the size", start <= 1_510, True)
     until("the deletion of the objects", lambda: int(min(site.objects()).rpartition("/")[2][:20]) > start)
-    trim(site, "clicks", start + 5)
-    expect("the records", numbers(site.reader("clicks")), list(range(start + 5, 3_000)))
+    # Retention may still move the start, but not this far.
+    trim(site, "clicks", 1_515)
+    expect("the records", numbers(site.reader("clicks")), list(range(1_515, 3_000)))
     site.walser("config", "set", "--topic=clicks", "retention.ms=1")
     until("retention by time", lambda: site.offset("clicks", EARLIEST) == 3_000 and not site.objects() and not site.objects(".manifest"))
     site.walser("config", "set", "--topic=clicks", "retention.ms=-1", "local.retention.bytes=1")
