@@ -87,6 +87,8 @@ PLANTED = {
 
 # Not a fault: librdkafka took a new producer epoch and wrote the last records again, because it had no answer for them.
 COPIED = HEALTHY.replace("52 ack 7 0 4 5 1\n", "").replace(LATE, LATE + "\n73 read again.a 0 6 7 3 2")
+# Not a fault: the commit without an answer has landed late, and a member has gone on from there.
+REWOUND = HEALTHY + "80 assigned g member.g.1 0\n81 read member.g.1 0 3 7 2 1\n82 commit g 0 4\n83 committed g 0 4\n85 told g 0 4 84 1"
 
 
 def _kinds(text: str, lives: rules.Lives = lambda place, offset: None) -> set[str]:
@@ -101,6 +103,9 @@ def self_test() -> int:
     found = _kinds(COPIED, lambda place, offset: offset > 5)
     if found or "twice" not in _kinds(COPIED):
         raise AssertionError(f"the rules do not tell a client's copies from the broker's: {found}")
+    found = _kinds(REWOUND)
+    if found or "committed" not in _kinds(REWOUND.replace("82 commit g 0 4\n83 committed g 0 4\n", "")):
+        raise AssertionError(f"the rules do not tell a client's lower commit from one that the broker has lost: {found}")
     found = _kinds(HEALTHY.replace("barred 1 majority 0", "barred 1 majority 1").replace("52 ack", "49 ack"))
     if found:
         raise AssertionError(f"the rules bar a place that has enough replicas: {found}")

@@ -230,13 +230,17 @@ def _uncertain(history: History) -> dict[tuple[str, int], set[int]]:
     """Offsets that may be committed late, after later ones; the protocol has no means against that.
 
     These are the commits without an answer, and those whose answer took so long that the client may have sent them twice.
+    A member that begins at such an offset makes further commits below the highest one, and those count too.
     """
     found: dict[tuple[str, int], set[int]] = defaultdict(set)
     tried: dict[tuple[str, int, int], int] = {}
+    floors = _floors(history)
     for commit in history.commits:
         key = commit.group, commit.place, commit.offset
         if commit.kind == "commit":
             tried[key] = commit.at
+            if commit.offset < floors[key[:2]].at(commit.at) and any(it < commit.offset for it in found[key[:2]]):
+                found[key[:2]].add(commit.offset)
         elif commit.kind == "uncertain" or (commit.kind == "committed" and commit.at - tried.get(key, 0) > REPEATED_AFTER):
             found[commit.group, commit.place].add(commit.offset)
     return found
