@@ -1,8 +1,8 @@
 //! Keeps two clones of a cluster from changing each other's objects.
 //!
 //! A clone of whole disks has the same files, so only the bucket can tell it from the original. Each node that writes
-//! replaces its heartbeat there, and reads it before. If the heartbeat of another process keeps changing, that one has the
-//! same node id, and this one makes its cluster read-only.
+//! reads its heartbeat there, and then replaces it. If another process with the same node id keeps changing the heartbeat,
+//! the node makes its own cluster read-only.
 //!
 //! A new process waits until the heartbeat has stopped, and writes its own. It begins to upload one period later. So of two
 //! processes that start together, only the last writer goes on.
