@@ -1,6 +1,6 @@
 //! What the metadata knows of records in a bucket: for each partition, the name of one manifest and the offsets that it covers.
 //!
-//! So the image does not grow with the history, and a start reads nothing from the bucket.
+//! So the image does not grow with the history, and a start does not wait for the bucket.
 //!
 //! Invariants: `start <= end`, and neither goes back within a generation. No replica has deleted a record at or after `end`.
 

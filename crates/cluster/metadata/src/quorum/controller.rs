@@ -12,6 +12,9 @@
 //! An entry is proposed only if the disk has room for it, because openraft cannot take a proposal
 //! back. When space is short, operations are decided one by one, so that those that free space are not
 //! refused with the others.
+//!
+//! One decision depends on more than the image: a leader that has started from a copied folder adds
+//! [`Operation::protect_bucket`] to each registration, until it has registered itself.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -233,6 +236,9 @@ impl Controller {
             && image.bucket_folder().is_some()
             && self.node.folder.is_new_copy()
         {
+            tracing::warn!(
+                "this data directory is a copy, so the cluster only reads its bucket. If the original is gone for good, run 'walser config set remote.storage.read.only=false'"
+            );
             records.extend(decide(&Operation::protect_bucket()).0);
         }
         (records, outcome)

@@ -78,6 +78,7 @@ struct State {
     has_served: bool,
     /// This process has registered, or has recovered the cluster.
     is_confirmed: bool,
+    /// This process has registered. A recovery does not count.
     has_registered: bool,
     /// The nodes that must answer before a copy counts as whole, and those that have.
     witnesses: BTreeSet<NodeId>,

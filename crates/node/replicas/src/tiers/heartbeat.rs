@@ -24,6 +24,7 @@ const QUIET_MIN: Duration = Duration::from_secs(3);
 /// One change can be a late write of this node's last process.
 const CHANGES_MAX: u32 = 1;
 const BYTES_MAX: u64 = 4_096;
+/// The most heartbeats in one listing.
 const NODES_MAX: usize = 10_000;
 
 /// The content of a heartbeat.
