@@ -4,11 +4,11 @@
 //! - files form no circle, connections have no node's rights, and the gateway names no protocol ([`parts`]);
 //! - every protocol and every internal topic has a way in the contract ([`ways`]);
 //! - every source file opens by saying what it owns;
-//! - CI runs README's two commands;
+//! - CI runs README's two commands, and they share one build ([`sharing`]);
 //! - the files, types and methods that ARCHITECTURE.md names exist;
 //! - no document links to a file that does not exist;
 //! - docs/reliability.md is made of the figures in docs/reliability.json;
-//! - no test is ignored, and no code is left to be written;
+//! - no test is ignored or left out of the build, and no code is left to be written;
 //! - no file has a path of the machine it was written on.
 //!
 //! Each check is a function that takes texts and returns complaints, so that its test can plant a fault.
@@ -22,6 +22,7 @@ use anyhow::{Context, Result, bail};
 use crate::reliability;
 
 mod parts;
+mod sharing;
 #[cfg(test)]
 mod tests;
 mod ways;
@@ -29,7 +30,8 @@ mod ways;
 /// Which crates of ours each crate may use. Development dependencies are free.
 #[rustfmt::skip]
 const LAYERS: &[(&str, &[&str])] = &[
-    ("env", &[]),
+    ("env-macros", &[]),
+    ("env", &["env-macros"]),
     ("activity", &["env"]),
     ("records", &[]),
     ("forms", &[]),
@@ -43,6 +45,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("deadlines", &[]),
     ("share", &[]),
     ("access", &["names", "subjects", "share"]),
+    ("dev-features", &["templates", "wire", "log"]),
     ("client", &["env", "records", "wire", "access"]),
     ("metadata", &["env", "records", "subjects", "fields", "templates", "log", "access", "client"]),
     ("replication", &["env", "records", "log", "client", "metadata"]),
@@ -78,7 +81,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("notify", &["env", "records", "forms", "templates", "ledger", "channels", "broker", "monitor", "listeners", "gateway", "insight", "http"]),
     ("schema-registry", &["env", "records", "forms", "registry", "schemas", "broker", "monitor", "gateway", "http"]),
     ("mirror", &["env", "records", "wire", "client", "metadata", "registry", "broker", "gateway", "schema-client", "insight"]),
-    ("walser", &["env", "records", "forms", "wire", "log", "client", "metadata", "broker", "dead-letters", "listeners", "messages", "gateway", "insight", "http", "kafka", "rocketmq", "mqtt", "amqp", "nats", "notify", "schema-registry", "schema-client", "mirror", "subjects", "registry", "schemas", "export", "outbox", "backup"]),
+    ("walser", &["dev-features", "env", "records", "forms", "wire", "log", "client", "metadata", "broker", "dead-letters", "listeners", "messages", "gateway", "insight", "http", "kafka", "rocketmq", "mqtt", "amqp", "nats", "notify", "schema-registry", "schema-client", "mirror", "subjects", "registry", "schemas", "export", "outbox", "backup"]),
     ("lines", &["env", "records", "broker", "listeners", "gateway", "walser"]),
     ("services", &["deadlines", "env", "subjects", "actors", "config", "security"]),
     ("bench", &["env", "records", "wire", "metadata"]),
@@ -86,9 +89,8 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// The commands on README's first screen, which CI runs.
-const README_COMMANDS: [&str; 2] = ["cargo run --release -- quickstart", "cargo test --workspace"];
-/// The same as CI runs them: with the broker that the tests have built.
-const CI_COMMANDS: [&str; 2] = ["walser quickstart", README_COMMANDS[1]];
+const README_COMMANDS: [&str; 2] =
+    ["cargo run --features dev -- quickstart", "cargo test --workspace"];
 
 /// The verb.
 pub fn run(arguments: &[String]) -> Result<ExitCode> {
@@ -132,6 +134,10 @@ pub fn check(root: &Path) -> Result<()> {
             std::fs::read_to_string(root.join(file)).ok().map(|text| (file.clone(), text))
         })
         .collect();
+    for manifest in files.iter().filter(|file| file.ends_with("/Cargo.toml")) {
+        complaints.extend(unbuilt_tests(manifest, &read(manifest)?, &sources));
+    }
+    complaints.extend(sharing::check(root)?);
     complaints.extend(parts::check(&sources));
     complaints.extend(ways::check(&read(ways::TABLE)?, &sources));
     complaints.extend(architecture(&read("ARCHITECTURE.md")?, &files, &sources));
@@ -240,11 +246,11 @@ fn machine_names(file: &str, text: &str) -> Vec<String> {
 fn readme(readme: &str, ci: &str) -> Vec<String> {
     let mut complaints = Vec::new();
     let screen: Vec<&str> = readme.lines().take(40).collect();
-    for (command, in_ci) in README_COMMANDS.into_iter().zip(CI_COMMANDS) {
+    for command in README_COMMANDS {
         if !screen.contains(&command) {
             complaints.push(format!("README's first screen does not show `{command}`"));
         }
-        if !ci.contains(in_ci) {
+        if !ci.contains(command) {
             complaints.push(format!(".ci/run does not run README's `{command}`"));
         }
     }
@@ -352,6 +358,27 @@ fn links(file: &str, text: &str, files: &[String]) -> Vec<String> {
         let below = format!("{target}/");
         if !files.iter().any(|file| *file == target || file.starts_with(&below)) {
             complaints.push(format!("{file} links to {link}, which does not exist"));
+        }
+    }
+    complaints
+}
+
+/// A library without tests turns them off, to shorten the build. Cargo would then skip its first test in silence.
+fn unbuilt_tests(manifest: &str, text: &str, sources: &[(String, String)]) -> Vec<String> {
+    let folder = manifest.replace("Cargo.toml", "src/");
+    let library = text.split("\n[").find(|table| table.starts_with("lib]")).unwrap_or_default();
+
+    let mut complaints = Vec::new();
+    for (file, source) in sources.iter().filter(|(file, _)| file.starts_with(&folder)) {
+        let has_test = source.contains("#[test]") || source.contains("#[tokio::test");
+        let fences =
+            source.lines().filter(|line| line.contains("/// ```") || line.contains("//! ```"));
+        let has_example = fences.step_by(2).any(|opening| !opening.ends_with("text"));
+
+        for (switch, is_needed) in [("test = false", has_test), ("doctest = false", has_example)] {
+            if is_needed && library.lines().any(|line| line == switch) {
+                complaints.push(format!("{file} has a test; remove `{switch}` from {manifest}"));
+            }
         }
     }
     complaints

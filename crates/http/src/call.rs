@@ -69,7 +69,7 @@ impl App {
         work: impl FnOnce() -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let place = self.workers.clone().acquire_owned().await;
-        let done = tokio::task::spawn_blocking(move || {
+        let done = env::blocking(move || {
             let _place = place;
             work()
         });

@@ -50,7 +50,7 @@ async fn work(address: &str) -> Result<(), Box<dyn Error>> {
     let bus = Bus::listen(address).await?;
     let _echo = echo(&bus).await?;
     println!("{}", bus.address().unwrap_or_default());
-    tokio::task::spawn_blocking(|| std::io::stdin().read_to_end(&mut Vec::new())).await??;
+    env::blocking(|| std::io::stdin().read_to_end(&mut Vec::new())).await??;
     bus.close().await;
     Ok(())
 }

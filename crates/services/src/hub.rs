@@ -10,12 +10,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use env::Env;
 use env::clock::{sleep, timeout};
 use env::net::{Listener, Stream, UnixListener};
+use env::{Env, JoinSet};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::task::JoinSet;
 
 use crate::limits::{BUFFER_BYTES, CONNECTIONS_MAX, PAUSE_MAX, STALL};
 

@@ -5,13 +5,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use env::JoinSet;
 use env::clock::timeout;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use subjects::Owned;
 use subjects::headers::{self, Block};
 use tokio::sync::oneshot;
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinHandle;
 
 use self::intake::Intake;
 use self::reply::{answer, guarded, read_call};

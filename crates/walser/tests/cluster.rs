@@ -1,7 +1,5 @@
 //! Three nodes of the built binary as one cluster.
 
-mod support;
-
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -12,8 +10,9 @@ use client::{
 use env::clock::{sleep, timeout};
 use records::Offset;
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
-use support::{Broker, Sandbox};
 use wire::ErrorCode;
+
+use crate::support::{Broker, Sandbox};
 
 const GROUP: &str = "g";
 

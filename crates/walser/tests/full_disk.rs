@@ -1,17 +1,14 @@
 //! The binary on a real file system that is small: filled by producers until they are refused, used
 //! meanwhile, freed, restarted. Mounts a tmpfs, and says so when it may not.
 
-#![expect(clippy::unwrap_used, reason = "a test says what broke by panicking")]
-
-mod support;
-
 use std::path::PathBuf;
 use std::time::Duration;
 
 use client::{ClientError, ClientOptions, Cluster, NewRecord, Producer, ProducerOptions};
 use env::Env;
-use support::{Broker, Mounted, Sandbox, walser};
 use wire::ErrorCode;
+
+use crate::support::{Broker, Mounted, Sandbox, walser};
 
 const VALUE_BYTES: usize = 500_000;
 
@@ -113,7 +110,7 @@ fn a_full_disk_loses_nothing_and_needs_no_restart() {
 /// Fills the disk to the last byte, like another program would.
 fn take_all(disk: &Mounted) -> PathBuf {
     let path = disk.0.join("foreign");
-    let file = support::disk().open(&path, env::disk::OpenMode::Create).unwrap();
+    let file = crate::support::disk().open(&path, env::disk::OpenMode::Create).unwrap();
     for size in [1 << 20, 4096, 1] {
         let bytes = vec![1; size];
         while file.write_all_at(&[std::io::IoSlice::new(&bytes)], file.len().unwrap()).is_ok() {}
@@ -154,7 +151,7 @@ fn a_broker_starts_on_a_disk_that_something_else_has_filled() {
     broker.out(&["topic", "delete", "big"]);
     let group = broker.out(&["group", "describe", "g"]);
     assert!(group.contains("kept"), "{group}");
-    support::disk().remove_file(&foreign).unwrap();
+    crate::support::disk().remove_file(&foreign).unwrap();
     wait_until_taken(&broker, "kept", "three");
     assert_eq!(count(&broker, "kept"), 3);
     let read = broker.out(&["topic", "consume", "kept", "--group", "g", "--max", "2"]);
@@ -175,14 +172,14 @@ fn a_full_disk_does_not_affect_the_other_disk() {
         produce(&broker, topic, "one").unwrap();
     }
     let is_in_second =
-        |topic: &str| support::disk().exists(&second.0.join(format!("data/{topic}-0")));
+        |topic: &str| crate::support::disk().exists(&second.0.join(format!("data/{topic}-0")));
     let (full, roomy): (Vec<&str>, Vec<&str>) =
         topics.iter().partition(|topic| is_in_second(topic));
     assert_eq!((full.len(), roomy.len()), (1, 1), "{full:?} {roomy:?}");
     let (full, roomy) = (full[0], roomy[0]);
     // Another program uses part of the disk.
     let filler = second.0.join("filler");
-    support::disk().replace(&filler, &vec![1; 16 << 20]).unwrap();
+    crate::support::disk().replace(&filler, &vec![1; 16 << 20]).unwrap();
 
     let value = "x".repeat(VALUE_BYTES);
     let acknowledged = 1 + fill(&broker, full);
@@ -195,8 +192,9 @@ fn a_full_disk_does_not_affect_the_other_disk() {
     for _ in 0..6 {
         produce(&broker, "later", "one").unwrap();
     }
-    let full_ones = (0..3)
-        .filter(|index| support::disk().exists(&second.0.join(format!("data/later-{index}"))));
+    let full_ones = (0..3).filter(|index| {
+        crate::support::disk().exists(&second.0.join(format!("data/later-{index}")))
+    });
     assert_eq!(full_ones.count(), 0);
     assert!(refused(produce(&broker, full, &value)));
     assert_eq!((count(&broker, full), count(&broker, roomy)), (acknowledged, 1 + others));
@@ -208,7 +206,7 @@ fn a_full_disk_does_not_affect_the_other_disk() {
     produce(&broker, roomy, &value).unwrap();
 
     // Once there is room, no restart is needed.
-    support::disk().remove_file(&filler).unwrap();
+    crate::support::disk().remove_file(&filler).unwrap();
     wait_until_taken(&broker, full, &value);
     assert_eq!((count(&broker, full), count(&broker, roomy)), (acknowledged + 1, 2 + others));
     assert_eq!(broker.stop(), Some(0));

@@ -1,16 +1,13 @@
 //! `walser import` with directories it must reject and with gaps in the offsets. `cargo xtask
 //! import` compares an import with a real Kafka.
 
-#![expect(clippy::unwrap_used, reason = "a test says what broke by panicking")]
-
-mod support;
-
 use std::path::Path;
 
 use records::{
     BatchBuilder, Codec, EndTxnMarker, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp,
 };
-use support::{Refusal, Sandbox, disk, finished, walser};
+
+use crate::support::{Refusal, Sandbox, disk, finished, walser};
 
 fn import(from: &Path, data: &Path) -> Refusal {
     let mut command = walser();

@@ -1,13 +1,11 @@
 //! A broker with several log directories: when one becomes unusable, the others keep working. Its
 //! partitions are shown as offline, and are complete when the directory returns.
 
-mod support;
-
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use support::{Broker, Sandbox, disk, finished, walser};
+use crate::support::{Broker, Sandbox, disk, finished, walser};
 
 const TOPICS: [&str; 4] = ["t0", "t1", "t2", "t3"];
 

@@ -3,27 +3,21 @@
 //! `released/COMMIT` has data directories written by a build of that commit: `killed.tar.zst` from a
 //! broker killed under load, and `stopped.tar.zst` from one that stopped cleanly. The file `contents`
 //! describes what both hold, as that build served it to the function [`contents`]. Since 4ae1dc5 there
-//! is also a [`cluster`], and since 4a70d7a one with the state of the other [`protocols`]. These files never
-//! change. Each release adds a directory.
+//! is also a [`cluster`], and since 4a70d7a one with the state of the other [`protocols`]. b71702a adds
+//! [`buckets`]. These files never change. Each release adds a directory.
 
-#![expect(clippy::unwrap_used, reason = "a test says what broke by panicking")]
-
-#[path = "released/archive.rs"]
 mod archive;
-#[path = "released/cluster.rs"]
+mod buckets;
 mod cluster;
-#[path = "released/contents.rs"]
 mod contents;
-#[path = "released/protocols.rs"]
 mod protocols;
-#[path = "released/speak.rs"]
 mod speak;
-mod support;
 
 use client::{ClientOptions, Cluster};
 use contents::contents;
 use env::Env;
-use support::{Broker, Sandbox, walser};
+
+use crate::support::{Broker, Sandbox, walser};
 
 /// Without this setting, offsets that were committed long ago would be forgotten.
 const KEEP_OFFSETS: &str = "--set=offsets.retention.minutes=2000000000";
@@ -74,6 +68,36 @@ async fn a_cluster_of_4a70d7a_after_a_kill() {
 #[tokio::test]
 async fn every_protocol_of_4a70d7a_after_a_kill() {
     protocols::opens("4a70d7a").await;
+}
+
+#[tokio::test]
+async fn data_of_b71702a_after_a_kill() {
+    opens("b71702a", "killed").await;
+}
+
+#[tokio::test]
+async fn data_of_b71702a_after_a_stop() {
+    opens("b71702a", "stopped").await;
+}
+
+#[tokio::test]
+async fn a_cluster_of_b71702a_after_a_kill() {
+    cluster::opens("b71702a").await;
+}
+
+#[tokio::test]
+async fn every_protocol_of_b71702a_after_a_kill() {
+    protocols::opens("b71702a").await;
+}
+
+#[tokio::test]
+async fn a_bucket_and_a_mirror_of_b71702a_after_a_kill() {
+    buckets::node_opens("b71702a").await;
+}
+
+#[tokio::test]
+async fn a_backup_of_b71702a() {
+    buckets::backup_restores("b71702a").await;
 }
 
 /// Starts a broker on a copy twice, as the second start reads what the first has written.

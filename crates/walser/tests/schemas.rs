@@ -2,16 +2,13 @@
 
 #![cfg(all(feature = "registry", feature = "http"))]
 
-#[path = "schemas/damage.rs"]
 mod damage;
-#[path = "schemas/import.rs"]
 mod import;
-#[path = "schemas/records.rs"]
 mod records;
-mod support;
 
 use serde_json::json;
-use support::{Broker, Sandbox};
+
+use crate::support::{Broker, Sandbox};
 
 const ORDER: &str = r#"{"type":"record","name":"Order","fields":[{"name":"n","type":"int"}]}"#;
 

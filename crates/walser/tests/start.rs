@@ -1,11 +1,9 @@
 //! `walser start` and `quickstart`: their output when they succeed and when they fail.
 
-mod support;
-
 use std::io::Read;
 use std::net::TcpListener;
 
-use support::{Sandbox, disk, finished, walser};
+use crate::support::{Sandbox, disk, finished, walser};
 
 #[test]
 fn a_broker_prints_its_address_and_stops_cleanly() {
@@ -99,13 +97,15 @@ fn an_error_names_the_directory_that_cannot_be_created() {
 #[test]
 #[cfg(feature = "http")]
 fn a_listener_that_leaves_its_default_port_says_so() {
-    // If the broker of another test has it, this one takes it as soon as that ends.
-    let _taken =
-        std::iter::repeat_with(|| TcpListener::bind("127.0.0.1:9644")).take(6_000).find_map(|it| {
-            it.inspect_err(|_| std::thread::sleep(std::time::Duration::from_millis(5))).ok()
-        });
-    let sandbox = Sandbox::new("moved");
-    let greeting = &sandbox.start(&["--set", "rocketmq.listeners=127.0.0.1:0"]).greeting;
+    let greeting = loop {
+        let taken = TcpListener::bind("127.0.0.1:9644");
+        let sandbox = Sandbox::new("moved");
+        let broker = sandbox.start(&["--set", "rocketmq.listeners=127.0.0.1:0"]);
+        // Another test's broker may have had the port, and ended meanwhile.
+        if taken.is_ok() || !broker.greeting.contains(":9644/") {
+            break broker.greeting.clone();
+        }
+    };
     assert!(greeting.contains("attention  port 9644 is taken, so http listens on "), "{greeting}");
     assert!(!greeting.contains("so rocketmq listens"), "{greeting}");
 }
@@ -181,7 +181,7 @@ fn flags_override_the_environment_which_overrides_the_file() {
         .env("WALSER_CONFIG", file)
         .arg("--data-dir")
         .arg(sandbox.path("data"));
-    let broker = support::Broker::spawn(command);
+    let broker = crate::support::Broker::spawn(command);
     broker.out(&["topic", "create", "t"]);
     assert_eq!(
         broker.json(&["topic", "describe", "t"])[0]["partitions"].as_array().unwrap().len(),
@@ -221,7 +221,7 @@ fn a_stock_server_properties_starts_a_broker() {
         .args(["start", "--port", "0", "--config"])
         .arg(file)
         .stderr(std::process::Stdio::piped());
-    let mut broker = support::Broker::spawn_as_is(command);
+    let mut broker = crate::support::Broker::spawn_as_is(command);
     let mut log = broker.take_stderr().unwrap();
     assert!(broker.address.starts_with("127.0.0.1:"), "{}", broker.address);
     broker.out(&["topic", "create", "t"]);
@@ -264,13 +264,27 @@ fn each_listener_advertises_its_own_address() {
         .env("WALSER_PORT", "tcp://10.0.0.1:9092")
         .env("WALSER_PORT_9092_TCP_ADDR", "10.0.0.1")
         .env("WALSER_SERVICE_PORT_KAFKA", "9092");
-    let broker = support::Broker::spawn(command);
+    let broker = crate::support::Broker::spawn(command);
     let addresses: Vec<&str> = broker.address.split(", ").collect();
     assert_eq!(addresses.len(), 2, "{}", broker.greeting);
     for address in addresses {
         let explained = broker.out(&["config", "explain", "cluster.id", "-b", address]);
         assert!(explained.contains(&format!("broker 1 at {address})")), "{explained}");
         assert!(explained.contains("in force     4L6g3nShT-eMCtK--X86sw"), "{explained}");
+    }
+}
+
+#[test]
+fn only_an_unoptimized_build_warns_of_itself() {
+    let sandbox = Sandbox::new("build");
+    let mut quickstart = walser();
+    quickstart
+        .args(["quickstart", "--exit", "--port=0", "--records=1"])
+        .current_dir(sandbox.path(""));
+
+    for out in [&finished(quickstart, "").out, &sandbox.start(&[]).greeting] {
+        let warns = out.contains("not for measuring or production") && out.contains("--release");
+        assert_eq!(warns, cfg!(debug_assertions), "{out}");
     }
 }
 
@@ -307,12 +321,12 @@ fn quickstarts_share_a_folder_with_each_other_and_with_a_broker() {
     }
     let mut command = walser();
     command.args(["start", "--port", "0"]).current_dir(sandbox.path(""));
-    let broker = support::Broker::spawn_as_is(command);
+    let broker = crate::support::Broker::spawn_as_is(command);
     run(&[], &["using ./walser-quickstart", "console    http://"]);
     let mut command = walser();
     command.args(["start", "--port", "0", "--data-dir", "second", "--join", &broker.address]);
     command.current_dir(sandbox.path(""));
-    drop((support::Broker::spawn_as_is(command), broker));
+    drop((crate::support::Broker::spawn_as_is(command), broker));
     run(&[], &["using ./walser-quickstart"]);
 }
 

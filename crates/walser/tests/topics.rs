@@ -1,13 +1,11 @@
 //! Topics, records and groups through the command line.
 
-#[path = "topics/daily.rs"]
 mod daily;
-#[path = "topics/follow.rs"]
 mod follow;
-mod support;
 
 use serde_json::json;
-use support::{Sandbox, finished, walser};
+
+use crate::support::{Sandbox, finished, walser};
 
 #[test]
 fn a_topic_can_be_created_described_altered_and_deleted() {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{architecture, header, layers, left_behind, links, machine_names, readme};
+use super::{architecture, header, layers, left_behind, links, machine_names, readme, sharing};
 
 fn uses(pairs: &[(&str, &[&str])]) -> BTreeMap<String, BTreeSet<String>> {
     pairs
@@ -43,9 +43,30 @@ fn a_path_of_a_machine_is_found() {
 }
 
 #[test]
+fn a_library_with_other_features_is_found() {
+    let workspace = "bytes v1 [std]\ntokio v1 [rt,test-util]\n";
+    assert!(sharing::built_again("", "bytes v1 [std] (*)\n", workspace).is_empty());
+    assert_eq!(sharing::built_again("", "tokio v1 [rt]\n", workspace).len(), 1);
+}
+
+#[test]
+fn a_test_that_is_not_built_is_found() {
+    for (switch, source, complaints) in [
+        ("test = false", "#[test]", 1),
+        ("doctest = false", "#[test]", 0),
+        ("doctest = false", "/// ```\n/// ```", 1),
+        ("doctest = false", "/// ```text\n/// ```", 0),
+    ] {
+        let sources = [("a/src/lib.rs".to_owned(), source.to_owned())];
+        let found = super::unbuilt_tests("a/Cargo.toml", &format!("\n[lib]\n{switch}\n"), &sources);
+        assert_eq!(found.len(), complaints, "{switch}: {source}");
+    }
+}
+
+#[test]
 fn a_missing_command_is_found() {
-    let both = "cargo run --release -- quickstart\ncargo test --workspace\n";
-    let ci = "cargo test --workspace\ntarget/debug/walser quickstart\n";
+    let both = "cargo run --features dev -- quickstart\ncargo test --workspace\n";
+    let ci = "cargo test --workspace\ncargo run --features dev -- quickstart --exit\n";
     assert!(readme(both, ci).is_empty());
     assert_eq!(readme("", ci).len(), 2);
     assert_eq!(readme(both, "cargo test --workspace").len(), 1);

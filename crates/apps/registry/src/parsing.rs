@@ -62,7 +62,7 @@ impl RegistryAgent {
         work: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
     ) -> Result<T, Refusal> {
         let place = self.client.parsers.clone().acquire_owned().await;
-        let done = tokio::task::spawn_blocking(move || {
+        let done = env::blocking(move || {
             let _place = place;
             work()
         });

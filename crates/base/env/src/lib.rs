@@ -20,16 +20,16 @@ mod task;
 pub mod thread;
 pub mod timings;
 
+pub use backoff::{Backoff, doubled};
+pub use clock::Clock;
+pub use disk::{Disk, File};
 /// Makes an `async fn` return a boxed future, so that only its own crate compiles its body.
 ///
 /// Without it, every crate that awaits the function compiles it again, with all that it awaits. So it belongs on large
 /// functions that other crates call. It costs one allocation for each call.
-pub use async_recursion::async_recursion as boxed;
-pub use backoff::{Backoff, doubled};
-pub use clock::Clock;
-pub use disk::{Disk, File};
+pub use env_macros::boxed;
 pub use machine::Env;
 pub use net::network::Net;
 pub use os::refuse_huge_pages;
 pub use random::Random;
-pub use task::spawn;
+pub use task::{Blocking, JoinSet, blocking, spawn};

@@ -244,8 +244,7 @@ impl Cache {
                 Ok(object) => {
                     self.finish(manifest, &object);
                     let end = object.offsets.end;
-                    let searching =
-                        tokio::task::spawn_blocking(move || object.first_since(from, time));
+                    let searching = env::blocking(move || object.first_since(from, time));
                     match searching.await.map_err(|error| BucketError::Failed(error.to_string()))? {
                         None => from = end,
                         found => return Ok(found),

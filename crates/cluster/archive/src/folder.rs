@@ -76,7 +76,7 @@ impl Folder {
     pub async fn object(&self, entry: &Entry) -> Result<Object, BucketError> {
         let (name, entry) = (self.path(entry), entry.clone());
         let stored = self.bucket.get(&name, entry.bytes).await?;
-        let opening = tokio::task::spawn_blocking(move || Object::open(&name, &entry, &stored));
+        let opening = env::blocking(move || Object::open(&name, &entry, &stored));
         opening.await.map_err(|error| BucketError::Failed(error.to_string()))?
     }
 

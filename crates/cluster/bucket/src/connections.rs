@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use env::Env;
+use env::{Env, JoinSet};
 use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Full};
 use hyper::Response;
@@ -18,7 +18,6 @@ use object_store::client::{
 use parking_lot::Mutex;
 use security::web::{self, Connection, Failure};
 use tokio::runtime::{Builder, Runtime};
-use tokio::task::JoinSet;
 
 /// S3 closes a connection after about 20 idle seconds.
 const IDLE_MAX: Duration = Duration::from_secs(10);
@@ -130,7 +129,8 @@ impl HttpService for Connections {
         // A caller that gives up drops the set, which ends the request.
         let (connections, mut running) = (self.clone(), JoinSet::new());
         if let Some(runtime) = &self.0.runtime {
-            running.spawn_on(async move { connections.exchange(request).await }, runtime.handle());
+            let _on_own_threads = runtime.enter();
+            running.spawn(async move { connections.exchange(request).await });
         }
         Box::pin(async move {
             match running.join_next().await {

@@ -43,7 +43,7 @@ impl Directory {
                 self.root.join(name),
                 self.threads.clone().acquire_owned().await,
             );
-            let working = tokio::task::spawn_blocking(move || {
+            let working = env::blocking(move || {
                 let _thread = thread;
                 work(&*disk, &path)
             });

@@ -95,9 +95,7 @@ impl Bucket {
         self.put(name, content.clone()).await?;
         let is_same = match self.get(name, content.len() as u64).await {
             // The comparison would hold up a thread that serves clients.
-            Ok(stored) => {
-                tokio::task::spawn_blocking(move || stored == content).await.unwrap_or(false)
-            }
+            Ok(stored) => env::blocking(move || stored == content).await.unwrap_or(false),
             Err(failed @ BucketError::Failed(_)) => return Err(failed),
             Err(_) => false,
         };

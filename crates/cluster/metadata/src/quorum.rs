@@ -550,7 +550,7 @@ impl Quorum {
 
     /// Tells the other nodes that this one stops, so that they need not find out.
     async fn leave(&self) {
-        let mut told = tokio::task::JoinSet::new();
+        let mut told = env::JoinSet::new();
         for other in self.inner.node.others() {
             let peers = self.inner.node.peers.clone();
             told.spawn(async move {

@@ -92,7 +92,7 @@ impl Audit {
         }
         if pending.text.is_empty() {
             let audit = self.clone();
-            tokio::task::spawn_blocking(move || audit.flush());
+            env::blocking(move || audit.flush());
         }
         pending.text.push_str(&forms::text::harmless_lines(&format!("{line}\n")));
         pending.events += 1 + lost;

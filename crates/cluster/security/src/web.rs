@@ -5,13 +5,12 @@
 use std::error::Error;
 
 use bytes::Bytes;
-use env::Env;
+use env::{Env, JoinSet};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::{Method, Request, Response, Uri};
 use hyper_util::rt::TokioIo;
-use tokio::task::JoinSet;
 
 use crate::tls;
 

@@ -99,7 +99,7 @@ async fn read(
     while let Some(object) = objects.try_next().await.map_err(malformed)? {
         let ((object, bytes), take, start): ((Object, u64), _, _) =
             (object?, take.clone(), Offset(saved.start));
-        let taking = tokio::task::spawn_blocking(move || {
+        let taking = env::blocking(move || {
             take(
                 object
                     .read(start.max(object.offsets.start)..Offset::MAX, usize::MAX, true)

@@ -15,8 +15,8 @@ use client::{
     Admin, ClientError, Cluster, Connection, Isolation, ListedOffset, OffsetSpec, Topic,
     TopicPartition,
 };
+use env::JoinSet;
 use env::clock::{Deadline, sleep, timeout};
-use tokio::task::JoinSet;
 use wire::ErrorCode;
 use wire::messages::fetch::{FetchPartition, PartitionData};
 use wire::messages::offset_for_leader_epoch::OffsetForLeaderPartition;

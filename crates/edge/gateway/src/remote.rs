@@ -9,12 +9,13 @@ use broker::coordinator::{Coordinator, Machine};
 use broker::security::Guard;
 use broker::{Drivers, Node, Partition, Replicas, TopicImage};
 use bytes::Bytes;
+use env::JoinSet;
 use env::clock::timeout;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use tokio::task::{AbortHandle, JoinHandle, JoinSet};
+use tokio::task::{AbortHandle, JoinHandle};
 
 use crate::error::{Kind, Result, unavailable};
 use crate::leader;

@@ -158,7 +158,7 @@ async fn renew(
         .collect();
     let reports = join_all(live.iter().map(|node| report(surveyor, *node))).await;
     let (broker, reports) = (surveyor.broker.clone(), live.into_iter().zip(reports).collect());
-    let joining = tokio::task::spawn_blocking(move || Survey::join(&broker, now, reports, &last));
+    let joining = env::blocking(move || Survey::join(&broker, now, reports, &last));
     let Ok(mut survey) = joining.await else { return };
     timeout(REPORT_WAIT, Box::pin(read_ledger(surveyor, &survey, ledger))).await;
     let none = Tally::default();
@@ -177,7 +177,7 @@ async fn renew(
         open(held.clone()) - done.filter(|it| !it.is_empty()).map(open).sum::<i64>()
     });
     let surveyor = surveyor.clone();
-    let recording = tokio::task::spawn_blocking(move || {
+    let recording = env::blocking(move || {
         surveyor.history.lock().record(&survey);
         surveyor.last.send_replace(Arc::new(survey));
     });
@@ -206,5 +206,5 @@ async fn report(surveyor: &Surveyor, node: NodeId) -> Option<Report> {
         EnvelopeRequest { request_data: Bytes::from_static(QUESTION), ..Default::default() };
     let answer =
         timeout(REPORT_WAIT, surveyor.peers.ask(node, &question)).await?.ok()?.response_data?;
-    tokio::task::spawn_blocking(move || Report::decode(&answer)).await.ok()?
+    env::blocking(move || Report::decode(&answer)).await.ok()?
 }

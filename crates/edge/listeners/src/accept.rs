@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::activity::{Connections, Registration};
+use env::JoinSet;
 use env::net::{Listener, Stream};
-use tokio::task::JoinSet;
 
 use crate::counts::{Counts, Place};
 use crate::proxy;

@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::{Image, TopicRef};
+use env::JoinSet;
 use env::clock::sleep;
 use metadata::mirrors::{Mirror, Stage};
-use tokio::task::JoinSet;
 
 use self::lane::{Key, Lane, Need};
 use self::link::Link;

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use tokio::task::JoinSet;
+use env::JoinSet;
 
 use crate::mirrors::Mirrors;
 use crate::{copying, following};

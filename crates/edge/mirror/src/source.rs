@@ -55,7 +55,7 @@ impl Source {
         })?;
         let (path, machine) =
             (Path::new(&folder).join(format!("{name}.properties")), plain.clone());
-        let reading = tokio::task::spawn_blocking(move || {
+        let reading = env::blocking(move || {
             let shown = path.display().to_string();
             let bytes = machine
                 .disk

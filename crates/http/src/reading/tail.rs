@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use broker::NodeId;
 use broker::access::{Action, QuotaKind, Resource};
+use env::JoinSet;
 use env::clock::{Deadline, sleep, timeout};
 use gateway::{END, Offsets};
-use tokio::task::JoinSet;
 
 use super::cursor::{self, Epochs, Origin};
 use super::fetch::{Chunk, Source};

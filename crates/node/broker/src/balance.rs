@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use env::JoinSet;
 use metadata::balance::{Plan, Situation, Tolerance, Usage, plan};
 use metadata::{
     Image, NodeId, Operation, Outcome, Reason, Refusal, Round, Service, Steer, TopicId,
@@ -13,7 +14,6 @@ use metadata::{
 use replicas::among_nodes::NodeUsage;
 use replicas::error::QuorumUnavailable;
 use serde::{Deserialize, Serialize};
-use tokio::task::JoinSet;
 
 use crate::cluster::Cluster;
 
@@ -221,7 +221,7 @@ impl Cluster {
             );
             Look { image, usage, plan }
         };
-        tokio::task::spawn_blocking(look).await.ok()
+        env::blocking(look).await.ok()
     }
 
     /// The placement and its moves. With `as_if_asked`, these include what [`Wish::Rebalance`] would add.
@@ -233,7 +233,7 @@ impl Cluster {
             (self.look(evening, PLANNED_MAX).await, self.node.config().balance.is_enabled);
         let describe =
             move || look.map(|look| Overview { is_enabled, ..look.describe(evening.is_some()) });
-        tokio::task::spawn_blocking(describe).await.ok().flatten().unwrap_or_default()
+        env::blocking(describe).await.ok().flatten().unwrap_or_default()
     }
 }
 

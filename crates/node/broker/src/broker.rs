@@ -13,7 +13,7 @@ use drivers::Drivers;
 use drivers::groups::Groups;
 use drivers::queues::Queues;
 use drivers::transactions::Transactions;
-use env::Env;
+use env::{Env, JoinSet};
 use log::LogDir;
 use metadata::{BoxFuture, Change, Endpoint, Image, NodeId, Operation, Quorum, Watch};
 use parking_lot::Mutex;
@@ -30,7 +30,6 @@ use replicas::upkeep::{self, Upkeep};
 use replicas::watermarks::Marks;
 use replicas::{ColdReads, Node, Replicas, StartError, Topic, TopicRef, flush, full_disk};
 use security::Guard;
-use tokio::task::{JoinSet, spawn_blocking};
 
 use crate::cluster::Cluster;
 use crate::configs::Settings;
@@ -95,7 +94,7 @@ impl Broker {
         let (image, applier) = (node.image(), broker.applier.clone());
         applier.take_over_configuration(&image);
         broker.guard.set_policy(image.policy());
-        let opened = spawn_blocking(move || {
+        let opened = env::blocking(move || {
             applier.open_all(&image, &known_before);
             applier.moves.resume();
         })
@@ -183,7 +182,7 @@ impl Broker {
         tasks.spawn(full_disk::watch(replicas.clone(), upkeep.clone(), observer.clone()));
         tasks.spawn(flush::run(Arc::downgrade(replicas), self.applier.flush_changed.clone()));
         let recovering = replicas.clone();
-        spawn_blocking(move || recovering.recover());
+        env::blocking(move || recovering.recover());
         cleaner::start(&self.applier.cleaners, replicas);
         scrub::start(&self.scrub, replicas);
         self.indexer.start(replicas);
@@ -201,7 +200,7 @@ impl Broker {
                 continue;
             }
             let broker = self.clone();
-            let done = spawn_blocking(move || {
+            let done = env::blocking(move || {
                 broker.applier.apply(&image, &delta);
                 if !delta.brokers_changed.is_empty() {
                     broker.membership.watch_membership(&image);
@@ -223,7 +222,7 @@ impl Broker {
             self.drivers.delays.stop();
             self.replicas.replicator.stop().await;
             self.node.quorum.shutdown().await;
-            let closing = spawn_blocking(move || {
+            let closing = env::blocking(move || {
                 self.marks.save_high_watermarks();
                 self.guard.close();
                 self.applier.moves.stop();

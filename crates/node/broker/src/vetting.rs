@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use env::JoinSet;
 use metadata::{NodeId, TopicId};
 use replicas::Replicas;
 use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
 
 /// The replicas that are read at a time.
 const AT_ONCE: usize = 4;

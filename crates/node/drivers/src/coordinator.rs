@@ -206,7 +206,7 @@ impl<M: Machine> Coordinator<M> {
 
     fn load(self: &Arc<Self>, shard: Arc<Shard<M>>) {
         let coordinator = self.clone();
-        tokio::task::spawn_blocking(move || {
+        env::blocking(move || {
             if shard.partition.log().is_err_and(|error| error.is_full()) {
                 // Tried again by `retry_loads`.
                 shard.state.lock().stale = true;

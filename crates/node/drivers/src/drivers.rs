@@ -4,6 +4,7 @@ use std::any::Any;
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use env::JoinSet;
 use log::{Log, LogError};
 use metadata::TopicId;
 use metadata::internal::InternalTopic;
@@ -12,7 +13,6 @@ use records::{LeaderEpoch, Offset};
 use replicas::offsets::OffsetRefusal;
 use replicas::{Observer, Replicas, Topic, TopicRef};
 use replication::Partition;
-use tokio::task::JoinSet;
 
 use crate::asking::may_ask;
 use crate::coordinator::{Coordinator, Machine};

@@ -105,7 +105,7 @@ impl Report {
     #[env::boxed]
     pub async fn of(broker: &Arc<Broker>) -> Option<Report> {
         let walking = broker.clone();
-        let mut report = tokio::task::spawn_blocking(move || partitions(&walking)).await.ok()?;
+        let mut report = env::blocking(move || partitions(&walking)).await.ok()?;
         (report.groups, report.lacks_groups) =
             groups(broker.member(), broker.drivers(), false).await;
         Some(report)

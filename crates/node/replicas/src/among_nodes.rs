@@ -110,7 +110,7 @@ impl Replicas {
                 &replicas.replica(topic, partition).and_then(|it| replicas.check(&it)),
             ),
         };
-        tokio::task::spawn_blocking(answer).await.ok()?.ok()
+        env::blocking(answer).await.ok()?.ok()
     }
 
     fn replica(&self, topic: TopicId, partition: i32) -> Option<Arc<Partition>> {

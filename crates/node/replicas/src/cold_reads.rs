@@ -71,7 +71,7 @@ impl ColdReads {
         let places = self.places.clone();
         async move {
             let place = places.acquire_owned().await.map_err(io::Error::other)?;
-            let done = tokio::task::spawn_blocking(move || {
+            let done = env::blocking(move || {
                 let _place = place;
                 work()
             });

@@ -34,7 +34,7 @@ pub async fn watch(replicas: Arc<Replicas>, upkeep: Arc<Wanted>, observer: Arc<d
             storage.dir.measure_space();
             if storage.dir.is_ballast_due() {
                 let dir = storage.dir.clone();
-                tokio::task::spawn_blocking(move || dir.keep_ballast());
+                env::blocking(move || dir.keep_ballast());
             }
             storage.syncer.retry_starved();
             if !storage.dir.is_full() {
@@ -60,7 +60,7 @@ fn prove(dir: &Arc<LogDir>) {
         return;
     }
     let dir = dir.clone();
-    tokio::task::spawn_blocking(move || match dir.prove() {
+    env::blocking(move || match dir.prove() {
         // Without disk space, the next round tries again. A fenced directory has already logged why.
         Err(error) if !error.is_full() && dir.fenced().is_none() => {
             tracing::warn!(

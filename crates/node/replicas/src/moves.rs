@@ -166,7 +166,7 @@ impl Moves {
     pub async fn save(self: &Arc<Moves>) {
         let moves = self.clone();
         // The runtime is stopping if there is an error.
-        let _ = tokio::task::spawn_blocking(move || moves.write_lists()).await;
+        let _ = env::blocking(move || moves.write_lists()).await;
     }
 
     fn write_lists(&self) {
@@ -244,7 +244,7 @@ impl Moves {
 
     async fn carry_out(self: &Arc<Moves>, replica: &Arc<Partition>, wish: &Arc<Move>) {
         let (moves, moved, wished) = (self.clone(), replica.clone(), wish.clone());
-        let copied = tokio::task::spawn_blocking(move || moves.transfer(&moved, &wished)).await;
+        let copied = env::blocking(move || moves.transfer(&moved, &wished)).await;
         let PartitionId { topic, index: partition, .. } = replica.id();
         let to = wish.target.dir.path().display().to_string();
         match &copied {

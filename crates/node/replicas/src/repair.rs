@@ -13,11 +13,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use env::JoinSet;
 use log::{Damage, FullSpeed, Log, LogError, Repair, Repaired};
 use metadata::{NodeId, PartitionImage, Trouble};
 use replication::Partition;
 use tokio::sync::{Notify, Semaphore};
-use tokio::task::{JoinSet, spawn_blocking};
 
 use crate::among_nodes::CHECKED_WITHIN;
 use crate::among_nodes::{Request, unreadable};
@@ -154,7 +154,7 @@ impl Mender {
             replica.storage().dir.examine_suspects(&FullSpeed);
             Ok(log)
         };
-        let log = match spawn_blocking(examine).await {
+        let log = match env::blocking(examine).await {
             _ if !self.replicas.node.image().is_upgraded() || self.others().is_empty() => {
                 return Ending::Hopeless;
             }
@@ -206,7 +206,7 @@ impl Mender {
                 };
                 let log = log.clone();
                 let Ok((Ok(repaired), rest)) =
-                    spawn_blocking(move || (log.repair(&mut repair, &bytes), repair)).await
+                    env::blocking(move || (log.repair(&mut repair, &bytes), repair)).await
                 else {
                     return Ending::Later;
                 };

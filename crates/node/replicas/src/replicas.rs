@@ -146,7 +146,7 @@ impl Replicas {
     pub(crate) fn remove_deleted(&self) {
         for dir in self.log_dirs.dirs() {
             let dir = dir.clone();
-            tokio::task::spawn_blocking(move || {
+            env::blocking(move || {
                 if let Err(error) = dir.remove_deleted() {
                     tracing::warn!(
                         %error,

@@ -94,7 +94,7 @@ pub async fn run(upkeep: Arc<Upkeep>, wanted: Arc<Wanted>) {
 /// Runs `work` on a blocking thread.
 async fn round(upkeep: &Arc<Upkeep>, work: impl FnOnce(&Upkeep) + Send + 'static) {
     let upkeep = upkeep.clone();
-    if let Err(error) = tokio::task::spawn_blocking(move || work(&upkeep)).await {
+    if let Err(error) = env::blocking(move || work(&upkeep)).await {
         tracing::error!(%error, "retention and checkpoints were interrupted");
     }
 }

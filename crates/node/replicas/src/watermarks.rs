@@ -44,7 +44,7 @@ impl Marks {
                 marks.save_high_watermarks();
             };
             // The runtime is stopping if there is an error.
-            let _ = tokio::task::spawn_blocking(save).await;
+            let _ = env::blocking(save).await;
             let took = self.node.env.clock.monotonic().saturating_sub(begun);
             env::clock::sleep(SAVE_EVERY.max(took * PAUSE_PER_SAVE)).await;
         }

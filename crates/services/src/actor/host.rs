@@ -4,6 +4,8 @@
 //! - a key has at most one instance here, because a new one waits until the last one is gone;
 //! - an instance gets only calls of its own epoch.
 
+#![expect(clippy::disallowed_types, reason = "the host needs the ids of its tasks")]
+
 use std::collections::HashMap;
 use std::sync::Arc;
 

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use env::JoinSet;
 use serde_json::{Value, json};
 use tokio::sync::Barrier;
-use tokio::task::JoinSet;
 use walser_services::{Bus, Caller, Error, Failure};
 
 use crate::support::{Diary, code, ms, panic_quietly};

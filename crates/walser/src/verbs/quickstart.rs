@@ -3,6 +3,7 @@
 
 mod failover;
 mod nodes;
+mod protocols;
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -84,10 +85,11 @@ fn alone(args: &QuickstartArgs, dir: &Path, port: u16) -> Result<Option<Failure>
     let shown = runtime.block_on(async {
         let took = env.clock.monotonic().saturating_sub(began);
         output::print(&format!(
-            "walser {} is ready after {} ms\n{}{}\n",
+            "walser {} is ready after {} ms\n{}{}{}\n",
             env!("CARGO_PKG_VERSION"),
             took.as_millis(),
             start::whereabouts(&running, &data),
+            start::BUILD_NOTICE,
             start::moved::moved_ports(&config, &running)
         ))?;
         let address = running.addresses.first().map(ToString::to_string).unwrap_or_default();
@@ -98,6 +100,12 @@ fn alone(args: &QuickstartArgs, dir: &Path, port: u16) -> Result<Option<Failure>
         if args.exit {
             return Ok(running.stop().await?);
         }
+
+        let console = running.urls.first().map(String::as_str);
+        if let Some(&kafka) = running.addresses.first() {
+            output::print(&protocols::examples(kafka, console, &start::served(&running)))?;
+        }
+
         let (walser, bootstrap) = (output::program(), start::bootstrap(&running));
         output::print(&format!(
             "\nThe broker keeps serving; Ctrl-C stops it. In another terminal:\n\
@@ -108,7 +116,7 @@ fn alone(args: &QuickstartArgs, dir: &Path, port: u16) -> Result<Option<Failure>
              \x20 {walser} group describe {GROUP}{bootstrap}\n\
              Any Kafka client connects to {address}.\n"
         ))?;
-        nodes::print_console(running.urls.first().map(String::as_str))?;
+        nodes::print_console(console)?;
         start::until_stopped(running, signals).await
     });
     shown.map(|()| None)
@@ -122,7 +130,7 @@ fn configuration(dir: &Path, port: u16) -> Result<BrokerConfig, Failure> {
     };
     set("--data-dir", "log.dirs", &dir.to_string_lossy());
     set("--port", "listeners", &format!("PLAINTEXT://127.0.0.1:{port}"));
-    set("quickstart", "protocols", "all");
+    set("quickstart", "protocols", protocols::SETTING);
     // The group has one member, which need not wait for others.
     set("quickstart", "group.initial.rebalance.delay.ms", "0");
     if !errors.is_empty() {

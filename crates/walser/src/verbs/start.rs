@@ -3,7 +3,7 @@
 mod listen;
 pub(crate) mod moved;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -19,6 +19,13 @@ use walser::serve::{self, Running};
 
 /// A configuration file has a few kilobytes. Anything larger is not one.
 const CONFIG_FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// A line for the start of a build without optimization. Other builds print nothing.
+pub(crate) const BUILD_NOTICE: &str = if cfg!(debug_assertions) {
+    "build      unoptimized, not for measuring or production; for those, use 'cargo run --release'\n"
+} else {
+    ""
+};
 
 pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
     let env = Env::system();
@@ -42,22 +49,10 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
             took.as_millis(),
             whereabouts(&running, &data)
         ))?;
-        for address in &running.rocketmq {
-            output::print(&format!("rocketmq   {address}\n"))?;
+        for Served { label, address } in served(&running) {
+            output::print(&format!("{label:<10} {address}\n"))?;
         }
-        for (protocol, addresses) in [
-            ("remoting", &running.rocketmq_remoting),
-            ("mqtt", &running.mqtt),
-            ("amqp", &running.amqp),
-            ("management", &running.amqp_management),
-            ("stomp", &running.stomp),
-            ("nats", &running.nats),
-            ("nats-ws", &running.nats_websocket),
-        ] {
-            addresses
-                .iter()
-                .try_for_each(|address| output::print(&format!("{protocol:<10} {address}\n")))?;
-        }
+        output::print(BUILD_NOTICE)?;
         output::print(&moved::moved_ports(&config, &running))?;
         for problem in running.problems() {
             output::print(&format!("attention  {problem}\n"))?;
@@ -117,6 +112,38 @@ pub(crate) fn whereabouts(running: &Running, data: &[PathBuf]) -> String {
     let data: Vec<_> = data.iter().map(|data| whole(data).display().to_string()).collect();
     let console: String = running.urls.iter().flat_map(|url| ["console    ", url, "\n"]).collect();
     format!("listening  {}\ndata       {}\n{console}", addresses.join(", "), data.join(", "))
+}
+
+/// A listener beside those of Kafka and HTTP.
+pub(crate) struct Served {
+    /// The first word of its line in the output of `walser start`.
+    pub(crate) label: String,
+    pub(crate) address: SocketAddr,
+}
+
+impl Served {
+    /// Reads a line that `walser start` has printed. `None` if the line has no address.
+    pub(crate) fn parse(line: &str) -> Option<Served> {
+        let (label, address) = line.split_once(' ')?;
+        Some(Served { label: label.to_owned(), address: address.trim().parse().ok()? })
+    }
+}
+
+pub(crate) fn served(running: &Running) -> Vec<Served> {
+    let mut served = Vec::new();
+    for (label, addresses) in [
+        ("rocketmq", &running.rocketmq),
+        ("remoting", &running.rocketmq_remoting),
+        ("mqtt", &running.mqtt),
+        ("amqp", &running.amqp),
+        ("management", &running.amqp_management),
+        ("stomp", &running.stomp),
+        ("nats", &running.nats),
+        ("nats-ws", &running.nats_websocket),
+    ] {
+        served.extend(addresses.iter().map(|&address| Served { label: label.to_owned(), address }));
+    }
+    served
 }
 
 /// The option that other commands need to reach this broker. Empty if they find it by default.

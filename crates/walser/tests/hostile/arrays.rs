@@ -1,7 +1,7 @@
 //! Arrays of a billion entries, declared and real.
 
-use crate::peer::raw;
-use crate::target::{MIB, Target};
+use crate::hostile::peer::raw;
+use crate::hostile::target::{MIB, Target};
 
 /// A billion, and the same in a compact array: plus one, seven bits per byte.
 const BILLION: [u8; 4] = 1_000_000_000_i32.to_be_bytes();

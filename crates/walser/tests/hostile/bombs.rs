@@ -6,9 +6,9 @@ use records::codec::compress;
 use wire::ErrorCode;
 use wire::messages::produce::ProduceRequest;
 
-use crate::batch::{forged, produce, produced};
-use crate::peer::BY_NAME;
-use crate::target::{MIB, TOPIC, Target};
+use crate::hostile::batch::{forged, produce, produced};
+use crate::hostile::peer::BY_NAME;
+use crate::hostile::target::{MIB, TOPIC, Target};
 
 /// Errors after which a client does not retry.
 const NO: [ErrorCode; 3] =

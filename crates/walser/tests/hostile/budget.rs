@@ -4,9 +4,9 @@ use std::sync::Barrier;
 
 use bytes::Bytes;
 
-use crate::batch::{honest, produce, produced};
-use crate::peer::{BY_NAME, encoded};
-use crate::target::{MIB, TOPIC, Target};
+use crate::hostile::batch::{honest, produce, produced};
+use crate::hostile::peer::{BY_NAME, encoded};
+use crate::hostile::target::{MIB, TOPIC, Target};
 use wire::messages::produce::ProduceRequest;
 
 /// The smallest allowed budget, with requests as large as the budget.

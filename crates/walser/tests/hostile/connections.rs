@@ -3,8 +3,8 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use wire::messages::metadata::MetadataRequest;
 
-use crate::peer::encoded;
-use crate::target::{MIB, Target, mib};
+use crate::hostile::peer::encoded;
+use crate::hostile::target::{MIB, Target, mib};
 
 /// Number of connections.
 const MANY: usize = 10_000;

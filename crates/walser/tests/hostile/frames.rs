@@ -1,6 +1,6 @@
 //! Frames with a false length.
 
-use crate::target::{MIB, Target};
+use crate::hostile::target::{MIB, Target};
 
 #[test]
 fn impossible_lengths_close_the_connection_and_cost_nothing() {

@@ -4,9 +4,9 @@ use env::Random;
 use env::sim::SimRandom;
 use wire::messages::metadata::MetadataRequest;
 
-use crate::batch::{compressed, fetch, produce};
-use crate::peer::{BY_NAME, encoded, raw};
-use crate::target::{MIB, TOPIC, Target};
+use crate::hostile::batch::{compressed, fetch, produce};
+use crate::hostile::peer::{BY_NAME, encoded, raw};
+use crate::hostile::target::{MIB, TOPIC, Target};
 
 #[test]
 fn noise_does_no_harm() {

@@ -6,7 +6,7 @@ use std::net::{Shutdown, TcpStream};
 use bytes::Bytes;
 use wire::{Request, frame};
 
-use crate::target::PATIENCE;
+use crate::hostile::target::PATIENCE;
 
 /// A version in which Produce and Fetch identify topics by name.
 pub const BY_NAME: i16 = 12;

@@ -5,9 +5,9 @@ use wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use wire::messages::fetch::FetchRequest;
 use wire::messages::metadata::MetadataRequest;
 
-use crate::batch::{fetch, honest, produce, produced};
-use crate::peer::{BY_NAME, encoded};
-use crate::target::{MIB, TOPIC, Target};
+use crate::hostile::batch::{fetch, honest, produce, produced};
+use crate::hostile::peer::{BY_NAME, encoded};
+use crate::hostile::target::{MIB, TOPIC, Target};
 
 #[test]
 fn half_a_gigabyte_of_fetched_records_waits_without_memory() {

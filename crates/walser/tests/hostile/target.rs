@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use wire::messages::fetch::FetchRequest;
 
-use crate::batch::{fetch, honest, produce, produced};
-use crate::peer::{BY_NAME, Peer};
+use crate::hostile::batch::{fetch, honest, produce, produced};
+use crate::hostile::peer::{BY_NAME, Peer};
 use crate::support::{Broker, Sandbox};
 
 /// The topic that every broker here has.

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::fleet::{Fleet, until};
+use crate::operator::fleet::{Fleet, until};
 
 /// A column of `walser cluster rebalance --dry-run`, as node 1 sees it.
 fn column(fleet: &Fleet, name: &str) -> Vec<u64> {

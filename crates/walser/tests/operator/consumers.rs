@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use env::thread::rest;
 
-use crate::devices::{Line, PROTOCOLS};
-use crate::fleet::Fleet;
+use crate::operator::devices::{Line, PROTOCOLS};
+use crate::operator::fleet::Fleet;
 
 /// With a kilobyte each, these are more than the sockets take.
 const COUNT: usize = 1_000;

@@ -1,7 +1,7 @@
 //! Replicas that have lost records without knowing it, and folders that are only partly old.
 
-use crate::fleet::{Fleet, until};
-use crate::folders::three;
+use crate::operator::fleet::{Fleet, until};
+use crate::operator::folders::three;
 use crate::support::disk;
 
 /// All nodes are down, and `old` lack the records 10 to 19 of a snapshot that nothing shows to be old. No node has saved

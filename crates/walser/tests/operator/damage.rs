@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use env::disk::OpenMode;
 
-use crate::devices::{Line, PROTOCOLS};
-use crate::fleet::{Fleet, until};
+use crate::operator::devices::{Line, PROTOCOLS};
+use crate::operator::fleet::{Fleet, until};
 use crate::support::disk;
 
 fn segment(fleet: &Fleet, node: i32) -> PathBuf {

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use crate::fleet::{Fleet, until};
+use crate::operator::fleet::{Fleet, until};
 
 /// The setting that a fleet needs for them.
 pub const PROTOCOLS: &str = "protocols=mqtt,amqp,stomp,nats";

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::fleet::{Fleet, until};
+use crate::operator::fleet::{Fleet, until};
 use crate::support::disk;
 
 /// The record with each number. A third of them have the RocketMQ key `hot`, and half of them an id.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::fleet::{Fleet, until};
+use crate::operator::fleet::{Fleet, until};
 
 /// Three nodes with the records 0 to 9 in `t`.
 pub fn three(options: &str) -> Fleet {

@@ -1,6 +1,6 @@
 //! One configuration for all nodes gives one cluster, whatever starts first and whichever disk is lost.
 
-use crate::fleet::{Fleet, until};
+use crate::operator::fleet::{Fleet, until};
 
 #[test]
 fn a_node_says_whom_it_waits_for_and_founds_nothing_alone() {

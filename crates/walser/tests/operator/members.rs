@@ -1,6 +1,6 @@
 //! The choice of voters, and what the removal of a node does.
 
-use crate::fleet::{Fleet, until};
+use crate::operator::fleet::{Fleet, until};
 
 #[test]
 fn five_nodes_survive_two_failures_and_a_removed_one_has_no_vote() {

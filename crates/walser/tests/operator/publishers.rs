@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::devices::{Device, Line, PROTOCOLS};
-use crate::fleet::{Fleet, until};
+use crate::operator::devices::{Device, Line, PROTOCOLS};
+use crate::operator::fleet::{Fleet, until};
 
 const FULL: &str = "config set log.dir.reserve.bytes=1125899906842624";
 const ROOMY: &str = "config set log.dir.reserve.bytes=0";

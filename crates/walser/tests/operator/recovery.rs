@@ -9,8 +9,8 @@ mod readers;
 #[cfg(all(feature = "stomp", feature = "http"))]
 mod transactions;
 
-use crate::fleet::{Fleet, until};
-use crate::folders::three;
+use crate::operator::fleet::{Fleet, until};
+use crate::operator::folders::three;
 
 #[test]
 fn a_survivor_tells_the_truth_and_becomes_a_cluster() {

@@ -3,7 +3,7 @@
 use log::{LogConfig, LogDir};
 use records::Offset;
 
-use crate::fleet::{Fleet, until};
+use crate::operator::fleet::{Fleet, until};
 use crate::support::{Mounted, disk};
 
 const OFTEN: &str = "log.retention.check.interval.ms=100";

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use crate::fleet::until;
+use crate::operator::fleet::until;
 use crate::support::{Broker, Sandbox, finished, walser};
 
 #[test]

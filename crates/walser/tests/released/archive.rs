@@ -27,17 +27,21 @@ pub fn unpack(archive: &Path, to: &Path) {
     let packed = disk().read(archive, 16 << 20).unwrap();
     let archive = records::codec::decompress(Codec::Zstd, &packed, ARCHIVE_BYTES_MAX).unwrap();
     let mut rest = &archive[..];
+    let mut long_name = None;
     while let Some((header, after)) = rest.split_at_checked(BLOCK) {
         let text = |field: std::ops::Range<usize>| {
             let field = header[field].split(|byte| *byte == 0).next().unwrap();
             String::from_utf8(field.to_vec()).unwrap()
         };
-        let (name, kind) = (text(0..100), header[156]);
+        let name = long_name.take().unwrap_or_else(|| text(0..100));
+        let kind = header[156];
         if name.is_empty() {
             break;
         }
         let len = usize::from_str_radix(text(124..136).trim(), 8).unwrap();
         match kind {
+            // GNU tar puts a name of over 100 bytes into an entry before that of its file.
+            b'L' => long_name = Some(String::from_utf8(after[..len - 1].to_vec()).unwrap()),
             b'5' => disk().create_dir_all(&to.join(&name)).unwrap(),
             b'0' => {
                 let file = disk().open(&to.join(&name), OpenMode::CreateNew).unwrap();

@@ -17,9 +17,9 @@ use env::net::Listener;
 use wire::ErrorCode;
 use wire::messages::init_producer_id::InitProducerIdRequest;
 
-use crate::contents::contents;
+use crate::released::contents::contents;
+use crate::released::{KEEP_OFFSETS, archive, connect};
 use crate::support::{Broker, Launched, Sandbox, finished, walser};
-use crate::{KEEP_OFFSETS, archive, connect};
 
 /// The listeners of node 1, without and with a login.
 const OPEN: &str = "127.0.0.1:20510";

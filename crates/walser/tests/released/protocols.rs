@@ -10,11 +10,11 @@ use env::Env;
 use env::clock::{sleep, timeout};
 use serde_json::Value;
 
-use crate::cluster::{PAUSE, STUCK_AFTER, reserve_ports, wait_until_whole};
-use crate::contents::LAST_REMINDER_NOT_BEFORE_MS;
-use crate::speak::{Amqp, actor_state, http, mqtt_messages};
+use crate::released::cluster::{PAUSE, STUCK_AFTER, reserve_ports, wait_until_whole};
+use crate::released::contents::LAST_REMINDER_NOT_BEFORE_MS;
+use crate::released::speak::{Amqp, actor_state, http, mqtt_messages};
+use crate::released::{archive, connect};
 use crate::support::{Broker, Launched, Sandbox, walser};
-use crate::{archive, connect};
 
 /// The ports of node 1. Those of each further node are 10 higher.
 const KAFKA: u16 = 20710;

@@ -4,8 +4,8 @@ use std::io::IoSlice;
 
 use env::disk::OpenMode;
 
+use crate::schemas::{ORDER, fails, start, words};
 use crate::support::{Sandbox, disk};
-use crate::{ORDER, fails, start, words};
 
 #[test]
 fn a_damaged_schema_is_lost_alone_and_keeps_its_id() {

@@ -5,8 +5,8 @@ use std::net::TcpListener;
 
 use serde_json::json;
 
+use crate::schemas::{ORDER, fails, order_with, start, words};
 use crate::support::Sandbox;
-use crate::{ORDER, fails, order_with, start, words};
 
 #[test]
 fn an_import_keeps_ids_and_can_be_repeated() {

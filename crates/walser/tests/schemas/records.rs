@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
+use crate::schemas::{ORDER, fails, start, words};
 use crate::support::Sandbox;
-use crate::{ORDER, fails, start, words};
 
 #[test]
 fn records_are_encoded_and_decoded_and_pipes_keep_their_bytes() {

@@ -1,7 +1,5 @@
 //! Searching, copying, watching and measuring through the command line.
 
-#![expect(clippy::unwrap_used, reason = "only tests use this")]
-
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Stdio};
 

@@ -1,7 +1,5 @@
 //! `topic produce --follow` through rotations and restarts.
 
-#![expect(clippy::unwrap_used, reason = "only tests use this")]
-
 use std::io::IoSlice;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

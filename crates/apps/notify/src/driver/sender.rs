@@ -7,11 +7,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use channels::{Channel, Kind, Notice};
+use env::JoinSet;
 use env::clock::{sleep, timeout};
 use futures_util::FutureExt;
 use gateway::limits::RETRY_PAUSE;
 use ledger::{Ask, Parcel, Reply, Report, Request, State, Terms, Verdict};
-use tokio::task::JoinSet;
 
 use super::client::{LedgerClient, NEWS_PAUSE, user_in};
 use crate::tokens::{self, Grant};

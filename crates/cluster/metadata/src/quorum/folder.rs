@@ -340,7 +340,7 @@ impl Folder {
             change(&mut folder.state.lock().stored);
             Ok(())
         };
-        tokio::task::spawn_blocking(write).await.map_err(io::Error::other)?
+        env::blocking(write).await.map_err(io::Error::other)?
     }
 
     /// Takes over the identity in the metadata, unless the folder knows a newer one.

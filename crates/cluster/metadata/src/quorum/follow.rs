@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::JoinSet;
+use env::JoinSet;
 
 use super::contact::LEADER_SILENCE;
 use super::messages::{Ballot, Message, Reply};

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use env::JoinSet;
 use openraft::ChangeMembers;
-use tokio::task::JoinSet;
 
 use super::contact::{PING_EVERY, SESSION_SILENCE, VOTER_SILENCE};
 use super::follow::search;

@@ -55,13 +55,13 @@ impl Snapshots {
             }
             work(&snapshots)
         };
-        tokio::task::spawn_blocking(run).await.map_err(io::Error::other)?
+        env::blocking(run).await.map_err(io::Error::other)?
     }
 
     /// Waits for the work in progress and refuses any further work.
     pub(crate) async fn close(self: &Arc<Snapshots>) {
         let snapshots = self.clone();
-        let closed = tokio::task::spawn_blocking(move || *snapshots.closed.lock() = true).await;
+        let closed = env::blocking(move || *snapshots.closed.lock() = true).await;
         if let Err(error) = closed {
             tracing::warn!(%error, "cannot close the metadata snapshots");
         }

@@ -179,7 +179,7 @@ impl Copies {
         }
         if !from_disk.is_empty() {
             let leader = self.leader;
-            let read = tokio::task::spawn_blocking(move || {
+            let read = env::blocking(move || {
                 let name = |(key, partition): (Key, Arc<Partition>)| {
                     (key, partition.name_place(leader, Wait::ForDisk))
                 };
@@ -254,7 +254,7 @@ impl Copies {
         if from_disk.is_empty() {
             return;
         }
-        let copied = tokio::task::spawn_blocking(move || {
+        let copied = env::blocking(move || {
             let copy = |(key, partition, place, part): (Key, Arc<Partition>, _, ReplicaPart)| {
                 let piece = piece_of(&part);
                 let copied = part.outcome.map(|it| partition.copy(&place, &it, Wait::ForDisk));

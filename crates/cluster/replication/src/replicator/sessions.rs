@@ -233,7 +233,7 @@ impl Session {
             return answer.parts;
         }
         let session = self.clone();
-        let read = tokio::task::spawn_blocking(move || {
+        let read = env::blocking(move || {
             for partition in from_disk {
                 let is_full = answer.bytes_left == 0;
                 if is_full || answer.add(&session, &partition, Wait::ForDisk) != Added::Done {

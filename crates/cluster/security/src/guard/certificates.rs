@@ -30,7 +30,7 @@ impl Guard {
         while self.has_certificate() {
             let today = self.env.clock.wall_ms() / DAY_MS;
             let (guard, is_new_day) = (self.clone(), checked_on.replace(today) != Some(today));
-            let _ = tokio::task::spawn_blocking(move || guard.tend_certificates(is_new_day)).await;
+            let _ = env::blocking(move || guard.tend_certificates(is_new_day)).await;
             env::clock::sleep(RELOAD_EVERY).await;
         }
     }

@@ -148,8 +148,7 @@ impl Guard {
         let hash = strongest.unwrap_or(Hash::Sha512);
         let ((credential, caller), password) =
             (self.look_up(user, hash, address), Secret::new(password));
-        let is_right =
-            tokio::task::spawn_blocking(move || credential.accepts(hash, password.expose())).await;
+        let is_right = env::blocking(move || credential.accepts(hash, password.expose())).await;
         judge(user, caller, is_right.unwrap_or(false))
     }
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use env::JoinSet;
 use metadata::NodeId;
 use replicas::asking::ask;
-use tokio::task::JoinSet;
 
 use super::{Problem, critical, warning};
 use crate::cluster::Cluster;

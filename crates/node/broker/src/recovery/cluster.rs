@@ -100,7 +100,7 @@ impl Asked {
             all.map(|((topic, partition), offset)| ((TopicId(topic), partition), offset.0))
                 .collect()
         };
-        let offsets = tokio::task::spawn_blocking(read).await.map_err(|error| error.to_string())?;
+        let offsets = env::blocking(read).await.map_err(|error| error.to_string())?;
         Ok(Saved { is_whole: self.quorum.status().trust == Trust::Whole, offsets })
     }
 

@@ -8,13 +8,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use env::JoinSet;
 use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
 use metadata::{
     ForcedLeader, Image, Led, NodeId, Operation, Outcome, PartitionImage, Reach, Refusal, TopicId,
     TopicImage,
 };
 use serde::{Deserialize, Serialize};
-use tokio::task::JoinSet;
 
 use crate::cluster::Cluster;
 use crate::cluster::Elected;
@@ -182,7 +182,7 @@ impl Cluster {
                 }
             })
         };
-        let read = tokio::task::spawn_blocking(move || partitions.into_iter().map(state).collect());
+        let read = env::blocking(move || partitions.into_iter().map(state).collect());
         read.await.map_err(|error| error.to_string())
     }
 

@@ -475,7 +475,7 @@ async fn a_coordinator_is_ready_as_soon_as_clients_can_find_it() {
         let broker = start(&sim).await;
         let asked = broker.clone();
         // Sends a request as soon as the broker can name the partition of a group.
-        let asking = tokio::task::spawn_blocking(move || {
+        let asking = env::blocking(move || {
             let groups = asked.groups();
             while groups.partition_of("any").is_none() {
                 std::hint::spin_loop();

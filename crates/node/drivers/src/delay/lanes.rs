@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use env::Env;
+use env::{Env, JoinSet};
 use log::{Log, LogError};
 use metadata::TopicId;
 use parking_lot::Mutex;
 use records::{LeaderEpoch, Offset, Timestamp};
 use replication::Partition;
 use tokio::sync::{Notify, Semaphore};
-use tokio::task::JoinSet;
 
 use super::refusal::Setback;
 use super::schedule::Schedule;
@@ -281,7 +280,7 @@ impl Lane {
         work: fn(&Lane) -> Result<T, Setback>,
     ) -> Result<T, Setback> {
         let (_permit, lane) = (permits.acquire().await, self.clone());
-        tokio::task::spawn_blocking(move || work(&lane)).await.map_err(|_| Setback::Interrupted)?
+        env::blocking(move || work(&lane)).await.map_err(|_| Setback::Interrupted)?
     }
 
     async fn sleep_until(&self, due: Option<Timestamp>) {

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordinators::queue::{Excerpt, Queue, anchored};
+use env::JoinSet;
 use records::Offset;
 use records::delivery::{QueueId, QueueState, StateOperation};
 use serde::{Deserialize, Serialize};
-use tokio::task::JoinSet;
 
 use super::table::Queues;
 use super::terms::Style;

@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use coordinators::queue::{Queue, keyed};
+use env::JoinSet;
 use futures_util::future::join_all;
 use metadata::{TopicId, topology};
 use records::Offset;
 use replicas::Topic;
 use replicas::asking::ask;
 use replicas::topics::SHARE_STATE_TOPIC;
-use tokio::task::JoinSet;
 
 use super::routed::progress_names;
 use super::table::Queues;

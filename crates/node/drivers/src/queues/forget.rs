@@ -6,8 +6,8 @@
 use std::sync::atomic::Ordering;
 
 use coordinators::queue::keyed;
+use env::JoinSet;
 use records::delivery::{QueueId, QueueState, StateOperation};
-use tokio::task::JoinSet;
 
 use super::table::Queues;
 use super::terms::topic_id;

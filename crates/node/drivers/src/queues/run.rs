@@ -5,8 +5,8 @@
 use std::sync::Arc;
 
 use coordinators::queue::Queue;
+use env::JoinSet;
 use records::delivery::{QueueState, StateError, StateOperation};
-use tokio::task::JoinSet;
 
 use super::group::{Group, Retries};
 use super::led::LedQueue;

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use env::JoinSet;
 use log::{AppendError, Durability, Marker};
 use metadata::NodeId;
 use records::LeaderEpoch;
 use replication::{AppendRefusal, Appended, Partition, Unacknowledged};
-use tokio::task::JoinSet;
 
 use super::driver::Transactions;
 use crate::coordinator::Due;

@@ -32,7 +32,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, mut request: DeleteRecord
     let broker = shared.broker.clone();
     Reply::later(async move {
         // Each partition costs a write to the disk and perhaps a sync.
-        let deleted = tokio::task::spawn_blocking(move || delete(&broker, request)).await;
+        let deleted = env::blocking(move || delete(&broker, request)).await;
         match deleted {
             Ok(response) => call.answer(&response),
             Err(error) => std::panic::resume_unwind(error.into_panic()),

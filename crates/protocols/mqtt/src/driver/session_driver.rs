@@ -7,11 +7,12 @@ use std::sync::Arc;
 use broker::NodeId;
 use broker::access::Action;
 use broker::queues::anchored;
+use env::JoinSet;
 use env::clock::{sleep, timeout};
 use gateway::limits::{CALL_TIME_MAX, RETRY_PAUSE};
 use gateway::{Eviction, Kind, Result, unavailable};
 use records::delivery::QueueId;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::AbortHandle;
 
 use super::client::ShardClient;
 use super::shards::Job;

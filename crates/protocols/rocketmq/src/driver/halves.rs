@@ -13,13 +13,14 @@ use std::time::Duration;
 use broker::entries::Entry;
 use broker::groups::delay::Key;
 use broker::{Delays, Node, Partition, PendingRefusal};
+use env::JoinSet;
 use env::clock::{sleep, timeout};
 use futures_util::future::join_all;
 use gateway::limits::CALL_TIME_MAX;
 use gateway::{Result, Stored};
 use messages::{ID_HEADER, text};
 use records::Timestamp;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::AbortHandle;
 
 use super::trace::Event;
 use crate::limits::{CHECKS_MAX, UNATTENDED_MS_MAX};

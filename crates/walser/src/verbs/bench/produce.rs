@@ -9,9 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Acks, Delivery, NewRecord, NewTopic, Producer, ProducerOptions};
-use env::Clock;
+use env::{Clock, JoinSet};
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 
 use super::tally::Tally;
 use crate::cli::BenchProduceArgs;

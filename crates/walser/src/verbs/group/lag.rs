@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use client::{Admin, GroupKind, GroupListing, Isolation, OffsetSpec, TopicPartition};
+use env::JoinSet;
 use serde_json::json;
-use tokio::task::JoinSet;
 
 use super::standing::{Standing, standing, unknown};
 use crate::cli::{LagArgs, OutputFormat};

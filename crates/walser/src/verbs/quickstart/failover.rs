@@ -38,6 +38,7 @@ pub(super) async fn run(args: &QuickstartArgs) -> Result<(), Failure> {
             "{count} brokers are ready: {}\ntheir data and logs are in {data}\n",
             nodes.addresses()
         ))?;
+        output::print(crate::verbs::start::BUILD_NOTICE)?;
         demonstrate(&env, &mut nodes).await
     };
     tokio::select! {
@@ -45,6 +46,7 @@ pub(super) async fn run(args: &QuickstartArgs) -> Result<(), Failure> {
         () = signals.asked() => return nodes.stop_all().await,
     }
     if !args.exit {
+        output::print(&nodes.examples())?;
         let (walser, addresses) = (output::program(), nodes.addresses());
         output::print(&format!(
             "\nThe brokers keep serving; Ctrl-C stops them. In another terminal:\n\

@@ -8,16 +8,17 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use env::Env;
 use env::clock::timeout;
 use env::disk::OpenMode;
+use env::{Env, JoinSet};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::oneshot;
-use tokio::task::JoinSet;
 
+use super::protocols;
 use crate::cli::QuickstartArgs;
 use crate::failure::{ExitMeaning, Failure};
 use crate::output;
+use crate::verbs::start::Served;
 
 /// The distance between the ports of two brokers.
 const PORT_STEP: u16 = 100;
@@ -37,7 +38,14 @@ pub(super) struct Nodes {
 struct Node {
     process: Option<Child>,
     address: SocketAddr,
+    listeners: Listeners,
+}
+
+/// What a broker serves beside Kafka's protocol, as its start has printed it.
+#[derive(Default)]
+struct Listeners {
     console: Option<String>,
+    others: Vec<Served>,
 }
 
 impl Nodes {
@@ -65,7 +73,11 @@ impl Nodes {
         }
         let mut nodes = Vec::new();
         for socket in sockets {
-            nodes.push(Node { process: None, address: socket.local_address()?, console: None });
+            nodes.push(Node {
+                process: None,
+                address: socket.local_address()?,
+                listeners: Listeners::default(),
+            });
         }
         Ok(Nodes { env: env.clone(), data_dir, nodes })
     }
@@ -81,7 +93,15 @@ impl Nodes {
 
     /// The address of a console.
     pub(super) fn console(&self) -> Option<&str> {
-        self.nodes.iter().find_map(|node| node.console.as_deref())
+        self.nodes.iter().find_map(|node| node.listeners.console.as_deref())
+    }
+
+    /// How to try each protocol on the first broker.
+    pub(super) fn examples(&self) -> String {
+        let Some(Node { address, listeners, .. }) = self.nodes.first() else {
+            return String::new();
+        };
+        protocols::examples(*address, listeners.console.as_deref(), &listeners.others)
     }
 
     /// Starts the brokers that do not run, and waits until they are ready.
@@ -101,7 +121,7 @@ impl Nodes {
         }
         while let Some(Ok((place, ready))) = starting.join_next().await {
             match ready {
-                Some(Ok(console)) => self.nodes[place].console = console,
+                Some(Ok(listeners)) => self.nodes[place].listeners = listeners,
                 _ => return Err(self.failure(place)),
             }
         }
@@ -112,8 +132,8 @@ impl Nodes {
         self.data_dir.join(format!("node-{}.log", place + 1))
     }
 
-    /// The receiver gets the address of the console once the broker is ready.
-    fn spawn(&mut self, place: usize) -> Result<oneshot::Receiver<Option<String>>, Failure> {
+    /// The receiver gets the listeners once the broker is ready.
+    fn spawn(&mut self, place: usize) -> Result<oneshot::Receiver<Listeners>, Failure> {
         let number = place + 1;
         let log = self.env.disk.open(&self.log_of(place), OpenMode::Create)?;
         let log = log.fd().map(|it| it.try_clone_to_owned()).transpose()?;
@@ -125,7 +145,7 @@ impl Nodes {
             .args([
                 "start",
                 "--protocols",
-                "all",
+                protocols::SETTING,
                 "--port",
                 &self.nodes[place].address.port().to_string(),
             ])
@@ -141,12 +161,16 @@ impl Nodes {
         let (tell, ready) = oneshot::channel();
         std::thread::spawn(move || {
             let lines = output.into_iter().flat_map(|output| BufReader::new(output).lines());
-            let (mut tell, mut console) = (Some(tell), None);
+            let mut tell = Some(tell);
+            let mut listeners = Listeners::default();
             // Reads to the end: a broker that cannot print ends.
             for line in lines.map_while(Result::ok) {
-                console = console.or(line.strip_prefix("console").map(|it| it.trim().to_owned()));
+                if let Some(url) = line.strip_prefix("console") {
+                    listeners.console.get_or_insert_with(|| url.trim().to_owned());
+                }
+                listeners.others.extend(Served::parse(&line));
                 if let Some(tell) = tell.take_if(|_| line.starts_with("next")) {
-                    let _ = tell.send(console.clone());
+                    let _ = tell.send(std::mem::take(&mut listeners));
                 }
             }
         });
@@ -189,7 +213,7 @@ impl Nodes {
         }
         for node in &mut self.nodes {
             let Some(mut process) = node.process.take() else { continue };
-            let ended = tokio::task::spawn_blocking(move || {
+            let ended = env::blocking(move || {
                 let mut waited = Duration::ZERO;
                 while process.try_wait()?.is_none() {
                     if waited >= STOP_WITHIN {

@@ -1,7 +1,7 @@
 //! The broker's retention takes no waiting message from a queue, and whatever else takes one is counted with its reason.
 
 use super::readers::{Sharer, Stomp, cluster, metric, start};
-use crate::fleet::{Fleet, until};
+use crate::operator::fleet::{Fleet, until};
 use crate::support::disk;
 
 const QUICK: &str = "log.retention.check.interval.ms=200";

@@ -14,7 +14,7 @@ use wire::messages::sync_group::SyncGroupRequest;
 use super::readers::{
     Follower, Kafka, Sharer, Stomp, cluster, follows, leader, metric, start, stream,
 };
-use crate::fleet::{Fleet, until};
+use crate::operator::fleet::{Fleet, until};
 use crate::support::disk;
 
 /// Leaves a topic with one replica, and returns its node.

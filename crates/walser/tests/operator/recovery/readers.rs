@@ -18,7 +18,7 @@ use wire::messages::share_acknowledge::{
 };
 use wire::messages::share_fetch::{FetchTopic, ShareFetchRequest};
 
-use crate::fleet::{Fleet, until};
+use crate::operator::fleet::{Fleet, until};
 
 const STOMP_PORT: u16 = 19_613;
 const HTTP_PORT: u16 = 19_644;

@@ -11,7 +11,7 @@ use wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduce
 
 use super::positions::{lose, single_out};
 use super::readers::{Kafka, Stomp, cluster, leader, start};
-use crate::fleet::{Fleet, until};
+use crate::operator::fleet::{Fleet, until};
 
 fn now() -> Timestamp {
     Timestamp(env::Env::system().clock.wall_ms())

@@ -134,7 +134,7 @@ impl TestNode {
         let TestNode { quorum, runtime, .. } = self;
         drop(quorum);
         let ended = move || runtime.shutdown_timeout(Duration::from_secs(5));
-        tokio::task::spawn_blocking(ended).await.unwrap();
+        env::blocking(ended).await.unwrap();
     }
 
     pub(super) async fn stop(self) {

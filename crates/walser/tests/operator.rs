@@ -1,8 +1,6 @@
 //! What an operator does to a cluster of the built binary: starts in any order, lost disks, old copies, power cuts,
 //! removals and recoveries. No acknowledged record may go unless a person has said so.
 
-#![expect(clippy::unwrap_used, reason = "a test says what broke by panicking")]
-
 mod balance;
 mod consumers;
 mod crashes;
@@ -18,5 +16,3 @@ mod publishers;
 mod recovery;
 mod retention;
 mod secured;
-#[path = "../support/mod.rs"]
-mod support;

@@ -4,11 +4,6 @@
 //! three things: memory stayed below a stated bound, a well-behaved client is served, and the log
 //! contains no unexpected warning or error.
 
-#![expect(clippy::unwrap_used, reason = "only tests are here")]
-
-#[path = "../support/mod.rs"]
-mod support;
-
 mod arrays;
 mod batch;
 mod bombs;

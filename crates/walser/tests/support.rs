@@ -1,8 +1,5 @@
 //! Runs the built binary. Each test has its own directory and brokers, which are removed with it.
 
-#![allow(dead_code, reason = "each test file uses its part of this")]
-#![expect(clippy::unwrap_used, reason = "only tests use this")]
-
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, ChildStdout, Command, ExitStatus, Output, Stdio};
@@ -120,7 +117,9 @@ pub fn finished(mut command: Command, input: &str) -> Refusal {
 }
 
 /// Kills a process that is stuck.
-struct Watchdog(std::sync::mpsc::Sender<()>);
+struct Watchdog {
+    _alive: std::sync::mpsc::Sender<()>,
+}
 
 impl Watchdog {
     fn of(child: &Child) -> Watchdog {
@@ -131,7 +130,7 @@ impl Watchdog {
                 let _ = kill_process(pid, Signal::KILL);
             }
         });
-        Watchdog(alive)
+        Watchdog { _alive: alive }
     }
 }
 
@@ -160,19 +159,9 @@ impl Launched {
         broker
     }
 
-    /// Standard error, if it is a pipe. Works once.
-    pub fn take_stderr(&mut self) -> Option<ChildStderr> {
-        self.0.take_stderr()
-    }
-
     /// Stops the broker and returns its exit code.
     pub fn stop(self) -> Option<i32> {
         self.0.stop()
-    }
-
-    /// Waits until the broker ends by itself, and returns its exit code.
-    pub fn ended(self) -> Option<i32> {
-        self.0.ended()
     }
 }
 
