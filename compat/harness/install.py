@@ -115,8 +115,15 @@ def virtual_environment(directory, what, *packages):
 
 def python_tool(name, requirements):
     """A virtual environment with the packages of a requirements file."""
-    return Tool(name, [THIS_PYTHON, requirements],
-                lambda directory: virtual_environment(directory, f"{name} from PyPI", "-r", str(requirements)))
+    preset = Path(__file__).with_name("local_address.py")
+
+    def install(directory):
+        virtual_environment(directory, f"{name} from PyPI", "-r", str(requirements))
+        packages = next(directory.glob("lib/python*/site-packages"))
+        shutil.copy(preset, packages)
+        (packages / f"{preset.stem}.pth").write_text(f"import {preset.stem}\n")
+
+    return Tool(name, [THIS_PYTHON, requirements, preset], install)
 
 
 # The Python clients; it also runs every worker but those of OWN_PYTHON.
