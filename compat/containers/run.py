@@ -128,7 +128,7 @@ class Fleet:
 def main() -> None:
     """Runs both files."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--binary", type=Path, default=install.ROOT / "target" / "release" / "walser", help="the broker to run")
+    parser.add_argument("--binary", type=Path, default=install.WALSER, help="the broker to run")
     binary = parser.parse_args().binary.resolve()
     compose, kubernetes = manifests.load("compose.yaml"), manifests.load("kubernetes.yaml")
     network.enter()

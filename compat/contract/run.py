@@ -46,7 +46,8 @@ def options() -> argparse.Namespace:
         epilog="\n".join(f"{kind}:\n" + "".join(f"  {it.name:<27} {it.about}\n" for it in events) for kind, events in KINDS.items())
                + "\nways: " + " ".join(WAYS))
     parser.add_argument("--binary", type=Path, default=brokers.Broker.binary, help="the broker, instead of the release build")
-    parser.add_argument("--old", type=Path, help="the binary that `upgrade` begins with, instead of a build of the last release")
+    parser.add_argument("--old", type=Path, help="the binary that `upgrade` begins with, instead of the last older cluster version")
+    parser.add_argument("--from-newest", action="store_true", help="`upgrade` begins with the newest release, whatever its version")
     parser.add_argument("--example", type=Path, metavar="PROGRAM", help="run the nodes with `walser-lines`, and add its way")
     parser.add_argument("--quick", action="store_true", help=f"for CI: only {', '.join(QUICK)}")
     parser.add_argument("--event", nargs="+", choices=[*EVENTS, *KINDS], metavar="EVENT", help="only these events or kinds")
@@ -221,7 +222,8 @@ def main() -> int:
             print(f"the rules find all {planted.self_test()} bugs that are planted in histories", flush=True)
             clients.install_all()
         if EVENTS["upgrade"] in chosen.events:
-            chosen.old = (chosen.old or release.binary(list(release.RELEASES)[-1])).resolve()
+            old = list(release.RELEASES)[-1] if chosen.from_newest else release.BEFORE_THIS_VERSION
+            chosen.old = (chosen.old or release.binary(old)).resolve()
         network.enter()
         name = cache.digest([chosen.binary])[:8]
         with install.alone(f"contract-{name}"):

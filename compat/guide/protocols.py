@@ -14,6 +14,8 @@ from remoting import builds
 DEFAULT_PORTS = {"amqp": 5672, "mqtt": 1883, "nats": 4222, "rocketmq": 8081, "rocketmq-remoting": 9876, "stomp": 61613}
 # The folder whose requirements.txt pins each Python module.
 FOLDERS = {"nats": "nats", "paho": "mqtt", "pika": "amqp", "proton": "amqp", "rocketmq": "rocketmq", "stomp": "amqp"}
+# Runs the command that follows it in a network that has only loopback.
+OWN_NETWORK = ["unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
 IMPORT = re.compile(r"^(?:from|import) (\w+)", re.MULTILINE)
 
 

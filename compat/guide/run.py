@@ -225,8 +225,7 @@ def passes(page: Page) -> bool:
 
 def passes_isolated(page: Page) -> bool:
     """The same in a network that has only loopback."""
-    network = ["unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
-    return subprocess.call([*network, sys.executable, __file__, "--inside", page.name]) == 0
+    return subprocess.call([*protocols.OWN_NETWORK, sys.executable, __file__, "--inside", page.name]) == 0
 
 
 def main():

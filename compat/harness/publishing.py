@@ -59,7 +59,7 @@ def git(*words: str) -> str:
 def obstacles(binary: Path, repeats: int, is_warm: bool) -> list[str]:
     """Why a run that begins now may not be published."""
     sources = [it for it in git("ls-files", "crates/*/src/*.rs").splitlines() if "/tests" not in it]
-    changes = git("status", "--porcelain", "--", ".", ":(exclude)docs/benchmarks")
+    changes = git("status", "--porcelain", "--", ".", ":(exclude)docs/benchmarks", ":(exclude)docs/checks.md")
     rules = {
         "the tree has changes that are not committed": bool(changes),
         "the binary is older than its sources": any(

@@ -47,7 +47,7 @@ def options():
     parser = argparse.ArgumentParser(
         prog="cargo xtask import", description="Imports the log directory of a real Kafka and compares everything.",
     )
-    parser.add_argument("--binary", type=Path, default=install.ROOT / "target" / "release" / "walser",
+    parser.add_argument("--binary", type=Path, default=install.WALSER,
                         help="the walser to use (default: the release binary)")
     return parser.parse_args()
 

@@ -13,10 +13,11 @@ from harness import install
 # A new folder belongs here.
 FOLDERS = ["alerts", "amqp", "amqp10", "avro", "balance", "bounds", "chaos", "containers", "contract", "endurance",
            "export", "find", "from_mosquitto", "from_rabbitmq", "gateway", "http_api", "insight", "levels", "lint", "mirror", "mqtt", "outbox", "pairs",
-           "peers", "rocketmq", "nats", "notify", "release", "remoting", "site", "../packaging/python/walser",
+           "peers", "quickstart", "rocketmq", "nats", "notify", "release", "remoting", "site", "../packaging/python/walser",
            "schemas", "security", "stomp", "tiers", "upgrade", "../examples/alarm-clock", "../examples/auction", "../examples/bank",
            "../examples/course-reminder", "../examples/once", "../examples/sensors",
-           "guide/protocols.py", "harness/natsserver.py", "harness/ports.py", "harness/results.py", "harness/scenarios.py", "harness/suite.py"]
+           "guide/protocols.py", "harness/local_address.py",
+           "harness/natsserver.py", "harness/ports.py", "harness/results.py", "harness/scenarios.py", "harness/suite.py"]
 # Fault tests record whatever a client raises.
 RUFF = ["check", "--quiet", "--no-cache", "--line-length=132", "--per-file-ignores=chaos/**:BLE001"]
 # The clients are not installed here, and the harness has no types.

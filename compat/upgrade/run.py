@@ -33,7 +33,7 @@ def options() -> argparse.Namespace:
                         help="upgrade only from this release; can be repeated")
     parser.add_argument("--old", type=program, metavar="PATH",
                         help="upgrade only from this binary of a release (default: each release, built from the history)")
-    parser.add_argument("--new", type=program, metavar="PATH", default=str(install.ROOT / "target" / "release" / "walser"),
+    parser.add_argument("--new", type=program, metavar="PATH", default=str(install.WALSER),
                         help="the binary to upgrade to (default: the release build of this checkout)")
     parser.add_argument("--order", action="append", choices=ORDERS, help="run only this order; can be repeated")
     parser.add_argument("--rehearsal", action="store_true",

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::packages::{self, IP, NPM, PYTHON};
 use crate::parts::Part;
-use crate::steps::{self, AfterFailure, Step};
+use crate::steps::{self, Step};
 use crate::{compat, crash, guide, tidy};
 
 pub(crate) const FMT: Step = Step {
@@ -162,6 +162,12 @@ const CONTRACT: Step = Step {
     needs: &[&PYTHON, &IP],
     run: || crate::contract::run(&words("--quick")),
 };
+pub(crate) const QUICKSTART: Step = Step {
+    name: "quickstart",
+    about: "the command that the quickstart prints for each protocol, on one node and on three",
+    needs: &[&PYTHON, &IP],
+    run: || scripts(&[("compat/quickstart/run.py", "")]),
+};
 pub(crate) const GUIDE: Step = Step {
     name: "guide",
     about: "the commands of docs/guide",
@@ -174,7 +180,7 @@ const FREE_GIB_MIN: u64 = 7;
 
 /// These come first, because they fail soonest.
 const FIRST: [&Step; 4] = [&FMT, &TIDY, &HARNESS, &TESTS];
-const WAITING: [&Step; 6] = [&CLIENTS, &KILLS, &GUIDE, &HTTP, &MQTT, &CONTRACT];
+const WAITING: [&Step; 7] = [&CLIENTS, &KILLS, &QUICKSTART, &GUIDE, &HTTP, &MQTT, &CONTRACT];
 const ISOLATED: [&Step; 9] =
     [&ROCKETMQ, &QUEUES, &NATS, &NOTIFY, &REMOTING, &SCHEMAS, &OUTBOX, &TIERS, &MIRROR];
 const COMPUTING: [&Step; 3] = [&CLIPPY, &PYTHON_LINTS, &CONSOLE];
@@ -185,13 +191,13 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
         match argument.as_str() {
             "--after-tests" => first.retain(|step| step.name != TESTS.name),
             "--waiting" => {
-                return steps::run(&WAITING, AfterFailure::Stop).map(|()| ExitCode::SUCCESS);
+                return steps::run(&WAITING).map(|()| ExitCode::SUCCESS);
             }
             "--isolated" => {
-                return steps::run(&ISOLATED, AfterFailure::Stop).map(|()| ExitCode::SUCCESS);
+                return steps::run(&ISOLATED).map(|()| ExitCode::SUCCESS);
             }
             "--computing" => {
-                return steps::run(&COMPUTING, AfterFailure::Stop).map(|()| ExitCode::SUCCESS);
+                return steps::run(&COMPUTING).map(|()| ExitCode::SUCCESS);
             }
             "--help" | "-h" => {
                 println!(
@@ -209,7 +215,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
             other => bail!("unknown argument {other}; --help lists what there is"),
         }
     }
-    steps::run(&first, AfterFailure::Stop)?;
+    steps::run(&first)?;
     ensure_room()?;
     // Two processes cannot install packages at once.
     let later = [&WAITING[..], &ISOLATED, &COMPUTING].concat();

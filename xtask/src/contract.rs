@@ -14,10 +14,13 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     python::build_and_run("compat/contract/run.py", arguments, &["--binary"])
 }
 
-/// Runs an hour of chaos, which has every event, and then the planted bugs, which prove that each rule can fail.
+/// Runs the upgrade from the newest release, every event, and the planted bugs, which prove that each rule can fail.
 pub(crate) fn full() -> Result<ExitCode> {
-    match run(&words("--chaos 60 --rate 7000"))? {
-        code if code == ExitCode::SUCCESS => run(&words("--plant")),
-        code => Ok(code),
+    for arguments in ["--event upgrade --from-newest", "", "--plant"] {
+        let code = run(&words(arguments))?;
+        if code != ExitCode::SUCCESS {
+            return Ok(code);
+        }
     }
+    Ok(ExitCode::SUCCESS)
 }

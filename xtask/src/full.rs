@@ -1,454 +1,137 @@
-//! `cargo xtask full`: every check there is, each in its full size. It takes hours.
+//! `cargo xtask full`: runs checks in their full size, and records each run. All of them together take hours.
 //!
-//! Before a release, and after a change to what only these checks see. A failed check does not stop
-//! the others; the last lines say what failed.
+//! A failed check does not stop the others; the last lines say what failed.
 
-use std::process::{Command, ExitCode};
+mod checkout;
+mod checks;
+mod record;
+mod stale;
 
-use anyhow::{Context, Result, ensure};
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
 
-use crate::ci::{CLIPPY, FMT, GUIDE, HARNESS, PYTHON_LINTS, TESTS, TIDY, cargo, words};
-use crate::packages::{BUILDAH, CXX, IP, PYTHON, SYSTEMD, VALGRIND};
-use crate::steps::{self, AfterFailure, Step};
-use crate::{chaos, compat, contract, crash, differential, dist, fuzz, import, programs, upgrade};
+use anyhow::{Context, Result, bail, ensure};
 
-const STEPS: &[&Step] = &[
-    &FMT,
-    &TIDY,
-    &HARNESS,
-    &CLIPPY,
-    &Step {
-        name: "features",
-        about: "the broker without each of its optional protocols",
-        needs: &[],
-        run: || features(&["", "http,nats", "amqp,mqtt,registry", "export,outbox,rocketmq,stomp"]),
-    },
-    &PYTHON_LINTS,
-    &TESTS,
-    &Step {
-        name: "differential",
-        about: "our codec against the kafka-protocol crate and Kafka's own classes",
-        needs: &[&PYTHON],
-        run: || differential::run(&[]),
-    },
-    &Step {
-        name: "clients",
-        about: "all real clients, all flows; docs/compatibility.md must not change",
-        needs: &[&PYTHON],
-        run: || compat::run(&words("--check")),
-    },
-    &Step {
-        name: "failover",
-        about: "all real clients against three nodes that die and come back",
-        needs: &[&PYTHON],
-        run: || compat::run(&words("--nodes 3")),
-    },
-    &Step {
-        name: "scram",
-        about: "all real clients over SASL_SSL",
-        needs: &[&PYTHON],
-        run: || compat::run(&words("--login scram")),
-    },
-    &Step {
-        name: "certificates",
-        about: "all real clients with a client certificate",
-        needs: &[&PYTHON],
-        run: || compat::run(&words("--login certificate")),
-    },
-    &Step {
-        name: "security",
-        about: "three nodes with TLS: certificates, every way to log in, Kafka's tools for ACLs and quotas",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/security/run.py", &[], &[]),
-    },
-    &Step {
-        name: "balance",
-        about: "Kafka's --throttle, reads from a follower in the rack, and producers while a node is filled",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/balance/run.py", &[], &[]),
-    },
-    &Step {
-        name: "containers",
-        about: "the Compose file and the StatefulSet, as processes in network namespaces (root, Linux)",
-        needs: &[&PYTHON, &IP],
-        run: || crate::python::build_and_run("compat/containers/run.py", &[], &[]),
-    },
-    &Step {
-        name: "programs",
-        about: "Kafka Streams, Connect, MirrorMaker 2 and others, while processes are killed",
-        needs: &[&PYTHON],
-        run: || programs::run(&[]),
-    },
-    &GUIDE,
-    &Step {
-        name: "console",
-        about: "every page of the console in Chromium, also with 10,000 topics and on three nodes",
-        needs: &[],
-        run: || crate::console::run(&[]),
-    },
-    &Step {
-        name: "http",
-        about: "the HTTP API and the metrics, on one node and on three; schemathesis",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/http_api/run.py", &[], &[]),
-    },
-    &Step {
-        name: "import",
-        about: "a real Kafka's log directory, imported and compared",
-        needs: &[&PYTHON],
-        run: || import::run(&[]),
-    },
-    &Step {
-        name: "queues",
-        about: "share consumers and their tools, on one node and on three",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/queues/run.py", &[], &[]),
-    },
-    &Step {
-        name: "from-rabbitmq",
-        about: "an import and the management API beside RabbitMQ, and its tools (needs micromamba)",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/from_rabbitmq/run.py", &[], &[]),
-    },
-    &Step {
-        name: "from-mosquitto",
-        about: "an import and a bridge beside Mosquitto, special names, and HAProxy (needs micromamba)",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/from_mosquitto/run.py", &[], &[]),
-    },
-    &Step {
-        name: "insight",
-        about: "the views for operators on one node and on three, and with 10,000 queues and connections",
-        needs: &[&PYTHON],
-        run: || {
-            let all = "--check connections backlogs routes traces shares actors corners subscribers rights rollout size";
-            crate::python::build_and_run("compat/insight/run.py", &words(all), &[])
-        },
-    },
-    &Step {
-        name: "prometheus",
-        about: "the dashboard's queries and the alert rules in a real Prometheus",
-        needs: &[&PYTHON],
-        run: || {
-            crate::python::build_and_run("compat/http_api/run.py", &words("--part prometheus"), &[])
-        },
-    },
-    &Step {
-        name: "alerts",
-        about: "each alert rule, raised by a real cause in a real Prometheus (root, Linux)",
-        needs: &[&PYTHON, &IP],
-        run: || crate::python::build_and_run("compat/alerts/run.py", &[], &[]),
-    },
-    &Step {
-        name: "rocketmq",
-        about: "the official RocketMQ clients, on one node and on three",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/rocketmq/run.py", &[], &[]),
-    },
-    &Step {
-        name: "remoting",
-        about: "RocketMQ's classic clients and mqadmin, on one node and on three",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/remoting/run.py", &[], &[]),
-    },
-    &Step {
-        name: "edges",
-        about: "corner cases of Remoting, with raw frames",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/remoting/edges.py", &[], &[]),
-    },
-    &Step {
-        name: "find",
-        about: "the index of keys with quotas and moves",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/find/run.py", &[], &[]),
-    },
-    &Step {
-        name: "find-mixed",
-        about: "searches by key beside a node of the released binary",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/find/run.py", &words("--check mixed"), &[]),
-    },
-    &Step {
-        name: "schemas",
-        about: "the schema registry with five real clients, kills and rights",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/schemas/run.py", &[], &[]),
-    },
-    &Step {
-        name: "avro",
-        about: "our verdicts on 100,000 pairs of schemas against Apache Avro's",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/avro/run.py", &[], &[]),
-    },
-    &Step {
-        name: "export",
-        about: "DuckDB reads exports, through kills and changes of schemas",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/export/run.py", &[], &[]),
-    },
-    &Step {
-        name: "outbox",
-        about: "the outbox, the inbox and their examples with PostgreSQL, also on three nodes and on Kafka",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/outbox/run.py", &[], &[]),
-    },
-    &Step {
-        name: "tiers",
-        about: "tiered storage and backups with SeaweedFS, also on three nodes",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/tiers/run.py", &[], &[]),
-    },
-    &Step {
-        name: "mirror",
-        about: "the traps of a mirror, and a Streams application that moves from three nodes of Kafka",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/mirror/run.py", &[], &[]),
-    },
-    &Step {
-        name: "mirror-faults",
-        about: "the check of each trap fails when its guard is off",
-        needs: &[&PYTHON],
-        run: || {
-            crate::python::build_and_run(
-                "compat/mirror/run.py",
-                &["--planted".to_owned()],
-                &["--planted"],
-            )
-        },
-    },
-    &Step {
-        name: "levels",
-        about: "each level of delivery keeps its promise under kills and splits (root, Linux)",
-        needs: &[&PYTHON, &IP],
-        run: || crate::python::build_and_run("compat/levels/run.py", &words("--repeats 1"), &[]),
-    },
-    &Step {
-        name: "mqtt",
-        about: "MQTT's statements and clients on one node, on three and on Mosquitto (needs micromamba)",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/mqtt/run.py", &[], &[]),
-    },
-    &Step {
-        name: "amqp",
-        about: "the clients of AMQP 0-9-1 on one node, on three and on RabbitMQ (needs micromamba)",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/amqp/run.py", &[], &[]),
-    },
-    &Step {
-        name: "amqp10",
-        about: "Qpid JMS, Proton and rhea, also on Artemis and RabbitMQ (needs micromamba)",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/amqp10/run.py", &[], &[]),
-    },
-    &Step {
-        name: "stomp",
-        about: "the clients of STOMP, also on RabbitMQ (needs micromamba)",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/stomp/run.py", &[], &[]),
-    },
-    &Step {
-        name: "nats",
-        about: "the clients of NATS, also on nats-server, and services",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/nats/run.py", &[], &[]),
-    },
-    &Step {
-        name: "peers",
-        about: "random client programs beside RabbitMQ, Mosquitto, nats-server and RocketMQ",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/peers/run.py", &[], &[]),
-    },
-    &Step {
-        name: "notify",
-        about: "notices: their rules, rights and channels, and kills at each step",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/notify/run.py", &[], &[]),
-    },
-    &Step {
-        name: "limits",
-        about: "each limit and just above, and 200 clients of each protocol that read nothing",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/bounds/run.py", &[], &[]),
-    },
-    &Step {
-        name: "pairs",
-        about: "a message through every pair of protocols",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/pairs/run.py", &[], &[]),
-    },
-    &Step {
-        name: "admin",
-        about: "Kafka's tools: the table of APIs beside Kafka's, settings, moves under load",
-        needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/admin/run.py", &[], &[]),
-    },
-    &Step {
-        name: "upgrade",
-        about: "a cluster of the released binary is upgraded node by node under load",
-        needs: &[&PYTHON],
-        run: upgrade::full,
-    },
-    &Step {
-        name: "slim",
-        about: "a cluster in which two nodes are built without a protocol that it uses",
-        needs: &[&PYTHON],
-        run: upgrade::slim,
-    },
-    &Step {
-        name: "package",
-        about: "the static binary, the image and the systemd unit",
-        needs: &[&BUILDAH, &SYSTEMD],
-        run: || dist::run(&words("--check --profile release")),
-    },
-    &Step {
-        name: "release",
-        about: "the files of a release for this machine, each installed in a clean place",
-        needs: &[],
-        run: || {
-            crate::release::run(&words(&format!(
-                "--check --dirty --profile release --arch {}",
-                std::env::consts::ARCH
-            )))
-        },
-    },
-    &Step {
-        name: "portable",
-        about: "the tests, with the system calls that are used on macOS",
-        needs: &[],
-        run: || {
-            // These need a limit on what the kernel takes for a socket, and `syncfs`.
-            let skipped = "--skip loses_or_doubles --skip loses_nor_doubles --skip synced_through_a_descriptor";
-            let line = format!("test --workspace --features walser-env/portable -- {skipped}");
-            cargo(&Vec::from_iter(line.split(' ')))
-        },
-    },
-    &Step {
-        name: "site",
-        about: "the manual as a site, and the links in it",
-        needs: &[&PYTHON],
-        run: || crate::site::run(&[]),
-    },
-    &Step {
-        name: "instructions",
-        about: "instructions per request, against the counts in the repository",
-        needs: &[&VALGRIND],
-        run: || crate::bench::run(&words("--counts")),
-    },
-    &Step {
-        name: "trials",
-        about: "crashes and faults of simulated disks",
-        needs: &[],
-        run: || crash::full("trials"),
-    },
-    &Step {
-        name: "schedules",
-        about: "a million simulated schedules of replication",
-        needs: &[],
-        run: || schedules(1_000_000),
-    },
-    &Step {
-        name: "kills",
-        about: "kill -9 of the release binary under load",
-        needs: &[&PYTHON],
-        run: || crash::full("kills"),
-    },
-    &Step {
-        name: "power",
-        about: "power cuts while the broker writes (root, Linux)",
-        needs: &[&PYTHON],
-        run: || crash::full("power"),
-    },
-    &Step {
-        name: "damage",
-        about: "truncation and flipped bits in every kind of file",
-        needs: &[&PYTHON],
-        run: || crash::full("damage"),
-    },
-    &Step {
-        name: "calls",
-        about: "each system call on the log directory fails once",
-        needs: &[&PYTHON],
-        run: || crash::full("calls"),
-    },
-    &Step {
-        name: "log-dirs",
-        about: "each system call on one of two log directories fails once",
-        needs: &[&PYTHON],
-        run: || crash::full("log-dirs"),
-    },
-    &Step {
-        name: "contract",
-        about: "every rule, for every way in, under every event (root, Linux)",
-        needs: &[&PYTHON, &IP],
-        run: contract::full,
-    },
-    &Step {
-        name: "chaos",
-        about: "a cluster of three under faults for an hour (root, Linux)",
-        needs: &[&PYTHON, &IP],
-        run: chaos::full,
-    },
-    &Step {
-        name: "fuzz",
-        about: "hostile bytes for every decoder, a minute each",
-        needs: &[&CXX],
-        run: || fuzz::run(&words("--minutes 1")),
-    },
-];
+use self::record::Run;
+use crate::steps::{self, Outcome, Step};
+use crate::{python, tidy};
+
+const HELP: &str = "cargo xtask full [--list] [--stale [--minutes N]] [CHECK...]
+
+Runs all checks in full size, or those named, and records each run in docs/checks.md.
+
+  --stale      only those that have not passed on this code, the most overdue first
+  --minutes N  starts a check only if its last duration fits into what is left of N minutes;
+               a check is never cut short, and the build of the broker does not count
+  --list       prints what would run
+";
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Options {
+    names: Vec<String>,
+    lists: bool,
+    shows_help: bool,
+    only_stale: bool,
+    limit: Option<Duration>,
+}
+
+impl Options {
+    fn parse(arguments: &[String]) -> Result<Options> {
+        let mut options = Options::default();
+        let mut words = arguments.iter().flat_map(|argument| argument.splitn(2, '='));
+        while let Some(word) = words.next() {
+            match word {
+                "--help" | "-h" => options.shows_help = true,
+                "--list" => options.lists = true,
+                "--stale" => options.only_stale = true,
+                "--minutes" => {
+                    let minutes = words.next().and_then(|text| text.parse::<u32>().ok());
+                    let minutes = minutes.context("--minutes takes a whole number")?;
+                    options.limit = Some(Duration::from_mins(minutes.into()));
+                }
+                _ if word.starts_with('-') => bail!("unknown option {word}; see --help"),
+                _ => options.names.push(checks::named(word)?.name.to_owned()),
+            }
+        }
+
+        ensure!(options.only_stale || options.limit.is_none(), "--minutes needs --stale");
+        Ok(options)
+    }
+}
 
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
-    let list = || STEPS.iter().for_each(|step| println!("  {:<13} {}", step.name, step.about));
-    if arguments.iter().any(|argument| matches!(argument.as_str(), "--help" | "-h")) {
+    let options = Options::parse(arguments)?;
+    if options.shows_help {
+        println!("{HELP}");
+    }
+
+    let root = tidy::root()?;
+    let runs = record::read(&root)?;
+    let mut names: Vec<&str> = options.names.iter().map(String::as_str).collect();
+    if names.is_empty() {
+        names = checks::names();
+    }
+    if options.only_stale {
+        names = stale::overdue(&names, &runs, |commit| checkout::has_code_of(&root, commit));
+    }
+    if names.is_empty() {
+        println!("nothing is overdue");
+        return Ok(ExitCode::SUCCESS);
+    }
+
+    let only_lists = options.lists || options.shows_help;
+    let mut left = options.limit.unwrap_or(Duration::MAX);
+    let mut outcomes = Vec::new();
+    let mut postponed = Vec::new();
+    for &name in &names {
+        let step = checks::named(name)?;
+        let expected = stale::expected(name, &runs);
+        if expected > left {
+            postponed.push(format!("{name} ({})", expected.as_secs().div_ceil(60)));
+        } else if only_lists {
+            println!("  {name:<14} {}", step.about);
+            left -= expected;
+        } else {
+            let outcome = run_and_record(&root, step)?;
+            left = left.saturating_sub(Duration::from_secs(outcome.seconds));
+            outcomes.push(outcome);
+        }
+    }
+
+    if !postponed.is_empty() {
+        println!("\nstill overdue, with their expected minutes: {}", postponed.join(", "));
+    }
+    if !only_lists {
+        ensure!(!outcomes.is_empty(), "no overdue check fits; give more --minutes");
+        steps::summarize(&outcomes, names.len())?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The seconds of the outcome leave out the build of the broker, which only the first check pays for.
+/// A check that could not begin keeps its earlier record.
+fn run_and_record(root: &Path, step: &Step) -> Result<Outcome> {
+    let commit = checkout::commit(root)?;
+    if commit.ends_with('+') {
         println!(
-            "cargo xtask full [--list | CHECK...]\n\nRuns all checks in full size, or those named:"
+            "== {} will stay overdue: `git status` lists changes, or XTASK_BINARY is set",
+            step.name
         );
-        list();
-        return Ok(ExitCode::SUCCESS);
     }
-    if arguments.iter().any(|argument| argument == "--list") {
-        list();
-        return Ok(ExitCode::SUCCESS);
+
+    let built_before = python::build_seconds();
+    let mut outcome = steps::run_one(step);
+    if !outcome.has_begun {
+        return Ok(outcome);
     }
-    let find = |name: &String| {
-        let step = STEPS.iter().copied().find(|step| step.name == name);
-        step.with_context(|| format!("no check {name}; --list names all"))
-    };
-    let mut chosen: Vec<&Step> = arguments.iter().map(find).collect::<Result<_>>()?;
-    if chosen.is_empty() {
-        chosen = STEPS.to_vec();
-    }
-    steps::run(&chosen, AfterFailure::GoOn)?;
-    Ok(ExitCode::SUCCESS)
+    outcome.seconds = outcome.seconds.saturating_sub(python::build_seconds() - built_before);
+
+    let run =
+        Run { passed: outcome.passed, commit, ended: checkout::now()?, seconds: outcome.seconds };
+    record::add(root, &checks::names(), step.name, run)?;
+    Ok(outcome)
 }
 
-/// Runs so many schedules of the replication rules.
-fn schedules(count: u32) -> Result<ExitCode> {
-    let mut test = Command::new("cargo");
-    test.args(words(
-        "test --quiet --lib --release --package walser-replication machine::simulation::schedules",
-    ));
-    let output = test.env("REPLICATION_SCHEDULES", count.to_string()).output()?;
-    let said = [output.stdout, output.stderr].concat();
-    let said = String::from_utf8_lossy(&said);
-    // A filter that matches no test succeeds too.
-    ensure!(output.status.success() && said.contains(" 1 passed"), "{said}");
-    Ok(ExitCode::SUCCESS)
-}
-
-fn features(builds: &[&str]) -> Result<ExitCode> {
-    for &kept in builds {
-        let lint = [
-            "clippy",
-            "--quiet",
-            "--no-default-features",
-            "--features",
-            kept,
-            "--",
-            "-D",
-            "warnings",
-        ];
-        ensure!(cargo(&lint)? == ExitCode::SUCCESS, "the build with only '{kept}' fails");
-    }
-    Ok(ExitCode::SUCCESS)
-}
+#[cfg(test)]
+mod tests;

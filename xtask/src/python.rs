@@ -3,24 +3,39 @@
 //! Does not install anything: the programs do that themselves, with Python's standard library.
 
 use std::process::{Command, ExitCode};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Instant;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow};
 
+use crate::steps::NotBegun;
 use crate::tidy;
 
 /// Names the broker that the checks start, instead of the release binary. `compat/harness/install.py` reads it too.
 pub(crate) const BINARY_VARIABLE: &str = "XTASK_BINARY";
 
+static BUILD_SECONDS: AtomicU64 = AtomicU64::new(0);
+
+/// How long this process has spent in [`build_broker`].
+pub(crate) fn build_seconds() -> u64 {
+    BUILD_SECONDS.load(Relaxed)
+}
+
 /// Builds the release binary, unless [`BINARY_VARIABLE`] names another one.
+#[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
 pub(crate) fn build_broker() -> anyhow::Result<()> {
     if std::env::var_os(BINARY_VARIABLE).is_none() {
+        let start = Instant::now();
         let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
         let built = Command::new(cargo)
             .args(["build", "--release", "--package", "walser"])
             .current_dir(tidy::root()?)
             .status()
             .context("cannot start cargo")?;
-        ensure!(built.success(), "the release binary does not build");
+        BUILD_SECONDS.fetch_add(start.elapsed().as_secs(), Relaxed);
+        if !built.success() {
+            return Err(anyhow!("the release binary does not build").context(NotBegun));
+        }
     }
     Ok(())
 }

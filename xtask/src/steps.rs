@@ -5,7 +5,7 @@
 use std::process::ExitCode;
 use std::time::Instant;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 
 use crate::packages::{self, Program};
 
@@ -21,20 +21,22 @@ pub(crate) struct Step {
     pub(crate) run: fn() -> Result<ExitCode>,
 }
 
-/// What a run does when a check has failed.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum AfterFailure {
-    /// Ends, so that whoever waits hears of it at once.
-    Stop,
-    /// Runs the rest, so that one run tells everything.
-    GoOn,
+/// The context of an error that came before a check began, and so is no verdict of that check.
+#[derive(Debug)]
+pub(crate) struct NotBegun;
+
+impl std::fmt::Display for NotBegun {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("the check could not begin")
+    }
 }
 
 /// What became of one check.
-struct Outcome {
+pub(crate) struct Outcome {
     name: &'static str,
-    passed: bool,
-    seconds: u64,
+    pub(crate) has_begun: bool,
+    pub(crate) passed: bool,
+    pub(crate) seconds: u64,
     cpu_seconds: Option<u64>,
 }
 
@@ -47,33 +49,43 @@ impl Outcome {
     }
 }
 
-/// Runs the checks. An error names those that failed.
-#[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
-pub(crate) fn run(steps: &[&Step], after_failure: AfterFailure) -> Result<()> {
+/// Runs the checks until one fails. An error names it.
+pub(crate) fn run(steps: &[&Step]) -> Result<()> {
     let mut outcomes: Vec<Outcome> = Vec::new();
     for step in steps {
-        println!("== {}: {}", step.name, step.about);
-        let (start, cpu) = (Instant::now(), children_cpu_seconds());
-        let passed = match packages::install(step.needs).and_then(|()| (step.run)()) {
-            Ok(code) => code == ExitCode::SUCCESS,
-            Err(error) => {
-                println!("{}: {error:#}", step.name);
-                false
-            }
-        };
-        let outcome = Outcome {
-            name: step.name,
-            passed,
-            seconds: start.elapsed().as_secs(),
-            cpu_seconds: children_cpu_seconds().zip(cpu).map(|(after, before)| after - before),
-        };
-        println!("== {}", outcome.line());
-        outcomes.push(outcome);
-        if !passed && after_failure == AfterFailure::Stop {
-            break;
+        if outcomes.iter().all(|outcome| outcome.passed) {
+            outcomes.push(run_one(step));
         }
     }
-    println!("\n{} of {} checks ran:", outcomes.len(), steps.len());
+    summarize(&outcomes, steps.len())
+}
+
+/// Installs what a check needs, runs it, and prints its verdict.
+#[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
+pub(crate) fn run_one(step: &Step) -> Outcome {
+    println!("== {}: {}", step.name, step.about);
+    let start = Instant::now();
+    let cpu = children_cpu_seconds();
+
+    let ended = packages::install(step.needs).context(NotBegun).and_then(|()| (step.run)());
+    if let Err(error) = &ended {
+        println!("{}: {error:#}", step.name);
+    }
+
+    let outcome = Outcome {
+        name: step.name,
+        has_begun: !ended.as_ref().is_err_and(anyhow::Error::is::<NotBegun>),
+        passed: ended.is_ok_and(|code| code == ExitCode::SUCCESS),
+        seconds: start.elapsed().as_secs(),
+        cpu_seconds: children_cpu_seconds().zip(cpu).map(|(after, before)| after - before),
+    };
+    println!("== {}", outcome.line());
+    outcome
+}
+
+/// Prints the table of a run that had `planned` checks. An error names those that failed.
+pub(crate) fn summarize(outcomes: &[Outcome], planned: usize) -> Result<()> {
+    println!("\n{} of {planned} checks ran:", outcomes.len());
     outcomes.iter().for_each(|outcome| println!("  {}", outcome.line()));
     let failed: Vec<&str> =
         outcomes.iter().filter(|outcome| !outcome.passed).map(|outcome| outcome.name).collect();

@@ -14,10 +14,12 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     python::build_and_run("compat/upgrade/run.py", arguments, &["--new"])
 }
 
-/// Runs every order from each release, and then one with planted faults, which proves that the check sees them.
-pub(crate) fn full() -> Result<ExitCode> {
-    match run(&[])? {
-        code if code == ExitCode::SUCCESS => run(&words("--planted --order leader-first")),
+/// Runs every order from a release, and then one with planted faults, which proves that the check sees them.
+pub(crate) fn full(commit: &str) -> Result<ExitCode> {
+    match run(&words(&format!("--release {commit}")))? {
+        code if code == ExitCode::SUCCESS => {
+            run(&words(&format!("--release {commit} --planted --order leader-first")))
+        }
         code => Ok(code),
     }
 }

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail};
 pub(crate) const REPEATS_MIN: u32 = 3;
 
 /// Git's names for everything but the reports. A run may follow another one whose report is not committed yet.
-const SOURCES: [&str; 3] = ["--", ".", ":(exclude)docs/benchmarks"];
+const SOURCES: [&str; 4] = ["--", ".", ":(exclude)docs/benchmarks", ":(exclude)docs/checks.md"];
 
 /// How a run differs from the default.
 #[derive(Clone, Copy, Debug)]

@@ -170,7 +170,7 @@ def join(stage: Stage, _: Machine) -> None:
 
 
 def start_released(stage: Stage) -> None:
-    """The nodes begin with the binary of the last release."""
+    """The nodes begin with the binary of a release."""
     stage.ids_since = NEVER
     for node in stage.nodes:
         node.setup = node.setup._replace(binary=stage.released)
@@ -197,5 +197,5 @@ EVENTS = [
     Event("recover-cluster", "`cluster recover` from one node that is behind", recover_cluster, leaves_whole=False),
     Event("drain", "a node is drained and stopped", drain),
     Event("join", "a node joins with a short retention and without MQTT's rules, and leads", join, leaves_whole=False),
-    Event("upgrade", "the nodes of the last release are upgraded one by one", upgrade, build=start_released),
+    Event("upgrade", "the nodes of an older release are upgraded one by one", upgrade, build=start_released),
 ]

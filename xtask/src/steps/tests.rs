@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use super::{AfterFailure, Step, run};
+use super::{Step, run, run_one, summarize};
 
 #[test]
 fn a_failed_check_fails_the_run_and_stops_it_only_if_told() {
@@ -17,13 +17,13 @@ fn a_failed_check_fails_the_run_and_stops_it_only_if_told() {
     let error = Step { name: "error", about: "", needs: &[], run: || anyhow::bail!("broken") };
     let steps = [&good, &code, &error, &good];
 
-    let said = run(&steps, AfterFailure::GoOn).expect_err("two have failed").to_string();
+    let said = summarize(&steps.map(run_one), 4).expect_err("two have failed").to_string();
     assert_eq!(said, "failed: code, error");
     assert_eq!(RAN.swap(0, Relaxed), 2);
 
-    let said = run(&steps, AfterFailure::Stop).expect_err("one has failed").to_string();
+    let said = run(&steps).expect_err("one has failed").to_string();
     assert_eq!(said, "failed: code");
     assert_eq!(RAN.swap(0, Relaxed), 1);
 
-    run(&[&good], AfterFailure::Stop).expect("all have passed");
+    run(&[&good]).expect("all have passed");
 }
