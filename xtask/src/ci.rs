@@ -180,9 +180,10 @@ const FREE_GIB_MIN: u64 = 7;
 
 /// These come first, because they fail soonest.
 const FIRST: [&Step; 4] = [&FMT, &TIDY, &HARNESS, &TESTS];
-const WAITING: [&Step; 7] = [&CLIENTS, &KILLS, &QUICKSTART, &GUIDE, &HTTP, &MQTT, &CONTRACT];
-const ISOLATED: [&Step; 9] =
-    [&ROCKETMQ, &QUEUES, &NATS, &NOTIFY, &REMOTING, &SCHEMAS, &OUTBOX, &TIERS, &MIRROR];
+const WAITING: [&Step; 8] =
+    [&CLIENTS, &KILLS, &QUICKSTART, &GUIDE, &HTTP, &MQTT, &SCHEMAS, &CONTRACT];
+const ISOLATED: [&Step; 8] =
+    [&ROCKETMQ, &QUEUES, &NATS, &NOTIFY, &REMOTING, &OUTBOX, &TIERS, &MIRROR];
 const COMPUTING: [&Step; 3] = [&CLIPPY, &PYTHON_LINTS, &CONSOLE];
 
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
@@ -207,7 +208,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
                     println!("  {:<13} {}", step.name, step.about);
                 }
                 println!("\n  --after-tests  leaves out the tests, which were run already");
-                println!("  --waiting      runs only the checks that need fixed ports");
+                println!("  --waiting      runs only the checks that may use fixed ports");
                 println!("  --isolated     runs only the checks that need no fixed port");
                 println!("  --computing    runs only the last {} checks", COMPUTING.len());
                 return Ok(ExitCode::SUCCESS);
