@@ -24,7 +24,9 @@ use broker::transactions::{
 use broker::{Broker, Endpoint, Partition, Security, TopicRef};
 use env::clock::{sleep, timeout};
 use env::sim::{CrashLoss, Sim};
+use futures_util::FutureExt;
 use listeners::{Outlet, Reservation};
+use metadata::{ForcedLeader, Led, Operation};
 
 const QUEUES: [&str; 3] = ["debits", "credits", "orders"];
 const TRANSFER: [&str; 2] = ["debits", "credits"];
@@ -144,6 +146,51 @@ fn a_power_cut_at_any_step_leaves_a_commit_whole_or_absent() {
     seen.dedup();
     // The last of these is the order that comes again although its transfer is stored.
     assert_eq!(seen, [[1, 1, 1], [2, 2, 0], [2, 2, 1]]);
+}
+
+/// Takes the leader from a topic's only partition, and elects it again as `walser topic recover` does.
+async fn recover(broker: &Broker, name: &str) {
+    let node = broker.node();
+    let broker_epoch = broker.image().broker(node).unwrap().epoch;
+    let topic = broker.image().topic(name).unwrap().id;
+    let partition = || broker.image().topic(name).unwrap().partition(0).unwrap().clone();
+    let led = || Led { topic, partition: 0, leader_epoch: partition().leader_epoch.0 };
+
+    let dispute = Operation::Dispute { node, broker_epoch, partitions: vec![led()] };
+    broker.member().submit(dispute).await.unwrap();
+    let choice =
+        ForcedLeader { of: led(), leader: Some(node), last_epoch: 0, log_end: 0, extends: None };
+    broker.member().submit(Operation::ForceLeaders(vec![choice])).await.unwrap();
+
+    assert!(partition().safety.forced_epoch().0 > 0, "the election was not unclean");
+}
+
+#[test]
+fn a_commit_that_a_recovery_overtakes_is_not_confirmed() {
+    overtake_commit("debits");
+    overtake_commit("__transaction_state");
+}
+
+fn overtake_commit(recovered: &str) {
+    live(&Sim::new(1), async |mut bench| {
+        let broker = bench.broker.clone();
+        let debits = bench.partition("debits");
+        let transfer = TRANSFER.map(message);
+
+        // The commit stands still from its marker on, as it does while a marker waits for a leader.
+        let mut committing = Box::pin(bench.commit(&transfer, &[]));
+        while debits.last_stable().0 < 2 {
+            assert!((&mut committing).now_or_never().is_none(), "the commit has ended too early");
+            tokio::task::yield_now().await;
+        }
+        recover(&broker, recovered).await;
+
+        let error = committing.await.expect_err(recovered);
+        // The coordinator itself notices its recovery if it has not answered yet.
+        let has_cause = error.message.contains("recovery") || error.message.contains("fenced");
+        assert!(error.is(Kind::TimedOut) && has_cause, "{error:?}");
+        bench.commit(&transfer, &[]).await.expect("an earlier recovery does not count");
+    });
 }
 
 #[test]

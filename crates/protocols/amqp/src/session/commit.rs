@@ -13,6 +13,7 @@ use std::time::Duration;
 use broker::access::QuotaKind;
 use broker::activity::drops::About;
 use broker::topology::Queue;
+use broker::transactions::TRANSACTION_STATE_TOPIC;
 use broker::{Level, NodeId, TopicImage};
 use bytes::Bytes;
 use env::clock::{Deadline, sleep};
@@ -22,7 +23,7 @@ use gateway::limits::{COMMIT_TIMEOUT, NODE_WAIT};
 use gateway::transactions::Transaction;
 use gateway::{Error, Flow, Kind, Place, Result};
 use listeners::Reservation;
-use records::sequence;
+use records::{LeaderEpoch, sequence};
 
 use super::connection::HostConnection;
 use super::publisher::{Publisher, route_into};
@@ -76,6 +77,15 @@ struct Plan<'a> {
     targets: Vec<Target<'a>>,
     /// The partitions that are written at a time.
     parallel: usize,
+}
+
+/// A commit whose messages are stored.
+#[derive(Default)]
+struct Stored<'a> {
+    /// The transaction of the log, if it took one. That one is committed.
+    transaction: Option<Transaction<'a>>,
+    /// [`Plan::last_recoveries`] from when the messages were appended.
+    recoveries: Vec<Option<LeaderEpoch>>,
 }
 
 /// Front ends close the connection for this kind.
@@ -166,7 +176,7 @@ impl Commit {
             .await
             .and_then(|()| receiver.check(settlements))
             .map_err(|it| rolled_back(&it))?;
-        let transaction = plan.store().await?;
+        let Stored { transaction, recoveries } = plan.store().await?;
         PUBLISHED.fetch_add(routed, Relaxed);
         Dropped::Unroutable.count(unroutable, About::detail("in a transaction"));
         // A program may look into a queue as soon as it has the answer, so that waits for the markers.
@@ -180,7 +190,10 @@ impl Commit {
             }
             receiver.settle_durably(settlements).await
         };
-        join(settling, closing).await.0.map(|()| memory).map_err(|it| in_doubt(&it))
+        let (settled, _) = join(settling, closing).await;
+
+        settled.and(plan.require_no_recovery_since(&recoveries)).map_err(|it| in_doubt(&it))?;
+        Ok(memory)
     }
 }
 
@@ -318,15 +331,37 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    /// Returns the transaction of the log, if it took one. That one is committed.
-    async fn store(&self) -> Result<Option<Transaction<'a>>> {
+    /// For each target, the epoch that its last unclean election began. `None` if its queue is deleted.
+    /// Those of the coordinators follow, because a transaction whose outcome is lost gets aborted.
+    fn last_recoveries(&self) -> Vec<Option<LeaderEpoch>> {
+        let image = self.routing.node().image();
+        let last_recovery = |target: &Target<'_>| {
+            let partition = image.topic_by_id(target.topic.id)?.partition(target.partition)?;
+            Some(partition.safety.forced_epoch())
+        };
+
+        let mut epochs = Vec::from_iter(self.targets.iter().map(last_recovery));
+        if let Some(states) = image.topic(TRANSACTION_STATE_TOPIC) {
+            let partitions = (0..).map_while(|number| states.partition(number));
+            epochs.extend(partitions.map(|partition| Some(partition.safety.forced_epoch())));
+        }
+        epochs
+    }
+
+    /// The answer to a commit can wait for seconds. It must not confirm messages that a recovery has discarded meanwhile.
+    fn require_no_recovery_since(&self, earlier: &[Option<LeaderEpoch>]) -> Result<()> {
+        let is_recovered = self.last_recoveries().iter().zip(earlier).any(|(now, then)| now > then);
+        Kind::Unavailable.unless(!is_recovered, "a recovery may have discarded its messages")
+    }
+
+    async fn store(&self) -> Result<Stored<'a>> {
         let is_one_batch = match &self.targets[..] {
-            [] => return Ok(None),
+            [] => return Ok(Stored::default()),
             [only] => only.is_one_batch(),
             _ => false,
         };
         if !is_one_batch && self.routing.node().image().knows(Level::CONTRACT) {
-            return Box::pin(self.transact()).await.map(Some);
+            return Box::pin(self.transact()).await;
         }
         let (flow, producer) = (self.flow, &*self.routing.remote.producer);
         let mut work = Vec::new();
@@ -340,15 +375,14 @@ impl<'a> Plan<'a> {
                 async move { self.unless_deleted(&target.queue, target.write(append).await) },
             );
         }
-        self.each(work).await.map(|()| None).map_err(|error| {
-            match is_one_batch && Miss::is_refusal(&error) {
-                true => rolled_back(&error),
-                false => in_doubt(&error),
-            }
-        })
+        self.each(work).await.map_err(|error| match is_one_batch && Miss::is_refusal(&error) {
+            true => rolled_back(&error),
+            false => in_doubt(&error),
+        })?;
+        Ok(Stored { transaction: None, recoveries: self.last_recoveries() })
     }
 
-    async fn transact(&self) -> Result<Transaction<'a>> {
+    async fn transact(&self) -> Result<Stored<'a>> {
         let (transactor, mut attempt) = (&self.routing.transactor, 0);
         let timeout = self.timeout();
         loop {
@@ -360,17 +394,19 @@ impl<'a> Plan<'a> {
             let cause = match transactor.begin(self.flow, places, timeout).await {
                 Err(error) if error.is(Kind::Ended) => error,
                 Err(error) => return Err(rolled_back(&error)),
-                Ok(transaction) => match self.append_all(&transaction).await {
-                    Ok(()) if transaction.commit().await.map_err(|it| in_doubt(&it))? => {
-                        return Ok(transaction);
+                Ok(transaction) => {
+                    let appended = self.append_all(&transaction).await;
+                    // The coordinator refuses the commit after a recovery that comes before its decision.
+                    let recoveries = self.last_recoveries();
+                    if appended.is_ok() && transaction.commit().await.map_err(|it| in_doubt(&it))? {
+                        return Ok(Stored { transaction: Some(transaction), recoveries });
                     }
-                    outcome => {
-                        transaction.abort().await;
-                        outcome.err().unwrap_or_else(|| {
-                            Kind::Ended.because("the coordinator has aborted each attempt")
-                        })
-                    }
-                },
+
+                    transaction.abort().await;
+                    appended.err().unwrap_or_else(|| {
+                        Kind::Ended.because("the coordinator has aborted each attempt")
+                    })
+                }
             };
             attempt += 1;
             if attempt == COMMIT_ATTEMPTS_MAX || Miss::is_refusal(&cause) {
