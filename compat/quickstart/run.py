@@ -24,9 +24,9 @@ COMMAND_SECONDS_MAX = 120
 # Each program, and its Debian package.
 PROGRAMS = {"amqp-declare-queue": "amqp-tools", "curl": "curl", "ip": "iproute2", "kcat": "kcat",
             "mosquitto_pub": "mosquitto-clients", "nc": "netcat-openbsd"}
-# What the command of each protocol has to print. kcat prints nothing, but the next command lists its topic.
-EXPECTED = {"Kafka": "", "HTTP": "greetings", "MQTT": "received PUBACK", "AMQP 0-9-1 and 1.0": "jobs",
-            "RabbitMQ's management API": '"jobs"', "STOMP": "receipt-id:sent", "NATS": "MSG greetings",
+# What the command of each protocol has to print.
+EXPECTED = {"Kafka": "hello", "HTTP": "greetings", "MQTT": "received PUBACK", "AMQP 0-9-1 and 1.0": "jobs",
+            "RabbitMQ's management API": '"jobs"', "STOMP": "receipt-id:sent", "NATS": "MSG news",
             "RocketMQ 5": "message_id", "RocketMQ classic": "greetings"}
 EXAMPLE = re.compile(r"^(.+) at 127\.0\.0\.1:\d+, with .+:\n  (.+)$", re.MULTILINE)
 # Fails if the client opens a socket to learn its address; see `harness/local_address.py`.
@@ -58,7 +58,7 @@ def works(title: str, command: str, expected: str) -> bool:
 
 def examples_work(nodes: int) -> bool:
     """Starts a quickstart, and runs what it prints."""
-    command = [install.WALSER, "quickstart", "--records=100", f"--nodes={nodes}"]
+    command = [str(install.WALSER), "quickstart", "--records=100", f"--nodes={nodes}"]
     with subprocess.Popen(command, cwd=WORK, stdout=subprocess.PIPE, text=True) as quickstart:
         try:
             printed = ""

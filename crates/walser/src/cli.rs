@@ -229,7 +229,7 @@ pub(crate) struct QuickstartArgs {
     /// The port to listen on; 0 picks a free one. The default is 9092, or a free one if that is taken.
     #[arg(long)]
     pub(crate) port: Option<u16>,
-    /// How many records to send.
+    /// How many records to send through one broker. Several get records for a fixed time.
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) records: u64,
     /// How many brokers to start. With several, one is killed while records are written, to show that none

@@ -282,7 +282,10 @@ fn only_an_unoptimized_build_warns_of_itself() {
         .args(["quickstart", "--exit", "--port=0", "--records=1"])
         .current_dir(sandbox.path(""));
 
-    for out in [&finished(quickstart, "").out, &sandbox.start(&[]).greeting] {
+    let broker = sandbox.start(&[]);
+    let bench = broker.run(&["bench", "produce", "--records=1"]);
+
+    for out in [&finished(quickstart, "").out, &broker.greeting, &bench.err] {
         let warns = out.contains("not for measuring or production") && out.contains("--release");
         assert_eq!(warns, cfg!(debug_assertions), "{out}");
     }

@@ -18,6 +18,7 @@ use crate::output::{self};
 
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: BenchVerb) -> Result<(), Failure> {
+    eprint!("{}", super::start::BUILD_NOTICE);
     match verb {
         BenchVerb::Produce(args) => produce::run(&args).await,
         BenchVerb::Consume(args) => consume(&args).await,

@@ -22,7 +22,7 @@ const CONFIG_FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// A line for the start of a build without optimization. Other builds print nothing.
 pub(crate) const BUILD_NOTICE: &str = if cfg!(debug_assertions) {
-    "build      unoptimized, not for measuring or production; for those, use 'cargo run --release'\n"
+    "build      unoptimized, not for measuring or production; 'cargo build --release' makes target/release/walser for that\n"
 } else {
     ""
 };

@@ -26,7 +26,7 @@ const EXAMPLES: [Example; 9] = [
         label: "kafka",
         title: "Kafka",
         client: "kcat",
-        command: "echo hello | kcat -P -b HOST:PORT -t greetings",
+        command: "echo hello | kcat -P -b HOST:PORT -t greetings && kcat -C -e -b HOST:PORT -t greetings",
     },
     Example {
         label: "http",
@@ -38,7 +38,7 @@ const EXAMPLES: [Example; 9] = [
         label: "mqtt",
         title: "MQTT",
         client: "mosquitto-clients",
-        command: "mosquitto_pub -d -h HOST -p PORT -q 1 -t greetings -m hello",
+        command: "mosquitto_pub -d -h HOST -p PORT -q 1 -t home/temp -m 21.5",
     },
     Example {
         label: "amqp",
@@ -62,7 +62,7 @@ const EXAMPLES: [Example; 9] = [
         label: "nats",
         title: "NATS",
         client: "netcat",
-        command: r"printf 'CONNECT {}\r\nSUB greetings 1\r\nPUB greetings 5\r\nhello\r\n' | nc -w 3 HOST PORT",
+        command: r"printf 'CONNECT {}\r\nSUB news 1\r\nPUB news 5\r\nhello\r\n' | nc -w 3 HOST PORT",
     },
     Example {
         label: "rocketmq",
