@@ -38,7 +38,7 @@ struct Verb {
 }
 
 const VERBS: &[Verb] = &[
-    Verb { name: "ci", about: "what every change must pass, within 25 minutes", run: ci::run },
+    Verb { name: "ci", about: "what every change must pass", run: ci::run },
     Verb {
         name: "full",
         about: "all checks in full size, or some of them; takes hours",

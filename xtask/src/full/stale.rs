@@ -6,7 +6,7 @@ use super::record::Runs;
 
 /// The guess for a check that has no passed run on record.
 const UNKNOWN_MINUTES: u64 = 10;
-/// Checks that are known to take longer than that.
+/// The guesses for checks that take longer than that.
 const LONG_MINUTES: [(&str, u64); 7] = [
     ("chaos", 65),
     ("contract", 30),
