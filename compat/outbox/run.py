@@ -29,6 +29,7 @@ CHECKS = {
     "rights": ("tables.rights", (1,)),
     "replica": ("tables.replica", (1,)),
     "detours": ("tables.detours", (1,)),
+    "pooler": ("pooler.pooler", (1,)),
     "order": ("tables.order", (1,)),
     "backlog": ("tables.backlog", (1,)),
     "refusals": ("refusals.refusals", (1, PEER)),

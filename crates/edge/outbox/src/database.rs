@@ -23,6 +23,13 @@ use crate::schema::{Setup, Table};
 /// The first version that can end a silent session.
 const VERSION_MIN: i32 = 14;
 
+/// Otherwise a function that any user has made could replace a built-in one.
+pub(crate) const SEARCH_PATH: &str = "search_path = pg_catalog, pg_temp";
+
+/// How often a relay compares its session with that of a second connection, and how long it waits for that connection.
+const PROBES: usize = 4;
+const PROBE_WAIT: std::time::Duration = std::time::Duration::from_secs(2);
+
 /// An outbox in a database. Dropping it closes the connection at once.
 pub struct Database {
     pub(crate) client: Client,
@@ -62,7 +69,52 @@ impl Database {
         let sql = format!("BEGIN;\n{}COMMIT", self.table.sql(setup)?);
         self.client.batch_execute(&sql).await?;
         let sql = format!("SELECT FROM {} LIMIT 1", self.table.outbox);
-        Ok(self.client.query_opt(&sql, &[]).await?.is_some())
+        self.transaction(async { Ok(self.client.query_opt(&sql, &[]).await?.is_some()) }).await
+    }
+
+    /// Runs `work` in a transaction, and leaves nothing in the session. A pooler gives that session to other programs afterwards.
+    pub(crate) async fn transaction<T>(
+        &self,
+        work: impl Future<Output = Result<T, OutboxError>>,
+    ) -> Result<T, OutboxError> {
+        self.client.batch_execute(&format!("BEGIN; SET LOCAL {SEARCH_PATH}")).await?;
+        let outcome = work.await;
+
+        let ended =
+            self.client.batch_execute(if outcome.is_ok() { "COMMIT" } else { "ROLLBACK" }).await;
+        outcome.and_then(|value| Ok(ended.map(|()| value)?))
+    }
+
+    /// Fails if a pooler shares the server's session with other clients, or changes it between transactions.
+    pub(crate) async fn require_own_session(
+        &self,
+        env: &Env,
+        address: &Address,
+    ) -> Result<(), OutboxError> {
+        let own = in_time(self.session()).await?;
+        // A role or a pool may allow only one connection.
+        let connecting =
+            env::clock::timeout(PROBE_WAIT, Database::connect(env, address, &self.table));
+        let other = connecting.await.and_then(Result::ok);
+
+        for _ in 0..PROBES {
+            let is_shared = match &other {
+                Some(other) => in_time(other.session()).await? == own,
+                None => false,
+            };
+            if is_shared || in_time(self.session()).await? != own {
+                return Err(OutboxError::Invalid("the URL leads to a pooler in transaction mode, and the relay needs a session of its own; \
+                     connect it to PostgreSQL directly, or through a pool in session mode".to_owned()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Names the server's process behind this connection.
+    async fn session(&self) -> Result<String, OutboxError> {
+        let sql = "SELECT concat(pg_backend_pid(), ' ', pg_postmaster_start_time())";
+        self.transaction(async { Ok(self.client.query_typed_one(sql, &[]).await?.try_get(0)?) })
+            .await
     }
 
     async fn at(
@@ -81,11 +133,11 @@ impl Database {
         let (client, connection) = config.connect_raw(stream, handshake).await?;
         let task = env::spawn(async { connection.await.ok() }).abort_handle();
         let database = Database { client, table: table.clone(), task };
-        // Otherwise a function that any user has made could replace a built-in one.
-        database.client.batch_execute("SET search_path = pg_catalog, pg_temp").await?;
-        let sql = "SELECT current_setting('server_version_num')::int / 10000,
-            current_setting('server_encoding'), current_setting('transaction_read_only')";
-        let row = database.client.query_one(sql, &[]).await?;
+        let sql = "SELECT current_setting('server_version_num')::int / 10000, current_setting('server_encoding'),
+            current_setting('transaction_read_only')";
+        let row = database
+            .transaction(async { Ok(database.client.query_typed_one(sql, &[]).await?) })
+            .await?;
         match (row.try_get::<_, i32>(0)?, row.try_get(1)?, row.try_get(2)?) {
             (version, ..) if version < VERSION_MIN => Err(OutboxError::Invalid(format!(
                 "the outbox needs PostgreSQL {VERSION_MIN} or later, and the server has {version}"

@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use tokio_postgres::Statement;
 
-use crate::database::{Database, in_time};
+use crate::database::{Database, SEARCH_PATH, in_time};
 use crate::error::OutboxError;
 use crate::limits::{
     ROUND_BYTES_MAX, ROUND_ROWS_MAX, ROW_BYTES_MAX, ROW_OVERHEAD_BYTES, SILENCE_MAX,
@@ -33,7 +33,7 @@ impl Database {
         let (Table { queue, round, .. }, silence) = (&self.table, SILENCE_MAX.as_millis());
         // The queue is empty most of the time, so its statistics would favour plans that read all of it.
         let sql = format!(
-            "SET idle_session_timeout = {silence}; SET tcp_user_timeout = {silence}; SET jit = off;
+            "SET {SEARCH_PATH}; SET idle_session_timeout = {silence}; SET tcp_user_timeout = {silence}; SET jit = off;
             SET enable_seqscan = off; SET enable_bitmapscan = off; SET enable_sort = off;
             SET plan_cache_mode = force_generic_plan; SET max_parallel_workers_per_gather = 0;
             SET default_transaction_isolation = 'read committed';

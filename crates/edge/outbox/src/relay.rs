@@ -89,6 +89,7 @@ impl Relay<'_> {
     async fn session(&self) -> Result<(), OutboxError> {
         let Options { address, table, broker_env, bootstrap, client, .. } = self.options;
         let database = Database::connect(self.env, address, table).await?;
+        database.require_own_session(self.env, address).await?;
         database.prepare_relay().await?;
         let working = async {
             let cluster = Cluster::connect(broker_env, bootstrap, client.clone()).await?;

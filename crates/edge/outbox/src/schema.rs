@@ -235,8 +235,8 @@ ALTER TABLE {outbox} ENABLE ALWAYS TRIGGER walser;
 -- What the trigger cannot do fails here, and not at a program's commit.
 {trial}{copy}
     FROM {outbox} AS NEW{existing}
-RESET ROLE;
-RESET search_path;
+SET LOCAL role TO DEFAULT;
+SET LOCAL search_path TO DEFAULT;
 "
         ))
     }

@@ -1,6 +1,6 @@
 //! What an operator sees of an outbox, and does with its refused rows.
 
-use crate::database::Database;
+use crate::database::{Database, SEARCH_PATH};
 use crate::error::OutboxError;
 use crate::limits::COUNTED_ROWS_MAX;
 use crate::planner::DOUBT;
@@ -51,6 +51,10 @@ impl Database {
     /// Counts the rows of the queue.
     #[env::boxed]
     pub async fn status(&self) -> Result<Status, OutboxError> {
+        self.transaction(self.count_rows()).await
+    }
+
+    async fn count_rows(&self) -> Result<Status, OutboxError> {
         let queue = &self.table.queue;
         let sql = format!(
             "SELECT (SELECT count(*) FROM (SELECT FROM {queue} WHERE NOT is_held LIMIT {COUNTED_ROWS_MAX}) waiting),
@@ -84,7 +88,10 @@ impl Database {
             let texts = [row.try_get(1)?, row.try_get(2)?, row.try_get(3)?, row.try_get(4)?];
             Ok(Refused { number: row.try_get(0)?, texts })
         };
-        self.client.query(&sql, &[&count]).await?.iter().map(refused).collect()
+        self.transaction(async {
+            self.client.query(&sql, &[&count]).await?.iter().map(refused).collect()
+        })
+        .await
     }
 
     /// Gives the held rows back to the relay, and returns their number. Those that may be stored stay, unless it `takes_doubted`.
@@ -92,6 +99,7 @@ impl Database {
     pub async fn retry(&mut self, takes_doubted: bool) -> Result<u64, OutboxError> {
         let (Table { queue, round, .. }, transaction) =
             (&self.table, self.client.transaction().await?);
+        transaction.batch_execute(&format!("SET LOCAL {SEARCH_PATH}")).await?;
         // The relay then drops what it has read, in which rows of these keys count as held.
         transaction.execute(&format!("UPDATE {round} SET version = version + 1"), &[]).await?;
         let sql = format!(
@@ -109,12 +117,14 @@ impl Database {
     pub async fn discard(&mut self, numbers: &[i64]) -> Result<Option<i64>, OutboxError> {
         let (Table { queue, round, .. }, transaction) =
             (&self.table, self.client.transaction().await?);
+        transaction.batch_execute(&format!("SET LOCAL {SEARCH_PATH}")).await?;
         transaction.execute(&format!("UPDATE {round} SET version = version + 1"), &[]).await?;
         let sql = format!(
             "DELETE FROM {queue} WHERE is_held AND error IS NOT NULL AND number = ANY($1) RETURNING number"
         );
         let deleted = transaction.query(&sql, &[&numbers]).await?;
-        let deleted = deleted.iter().map(|it| it.try_get(0)).collect::<Result<Vec<i64>, _>>()?;
+        let deleted =
+            deleted.into_iter().map(|it| it.try_get(0)).collect::<Result<Vec<i64>, _>>()?;
         if let Some(number) = numbers.iter().find(|it| !deleted.contains(it)) {
             return Ok(Some(*number));
         }
