@@ -103,7 +103,9 @@ impl Schema {
             let is_extension = |number| self.messages.extension(message, number).is_some();
             let has_extension = || wire::fields(body).any(|it| is_extension(it.0));
             let is_extended = message.extension_ranges().len() > 0 && has_extension();
-            !is_extended && !rows::has_nanoseconds(message, body)
+            !is_extended
+                && !rows::has_nanoseconds(message, body)
+                && !rows::has_unknown_fields(message, body, 0)
         })
     }
 

@@ -51,6 +51,17 @@ pub(super) fn has_nanoseconds(message: &MessageDescriptor, body: &[u8]) -> bool 
     })
 }
 
+/// Whether a message has a field that its schema does not name, at any depth.
+pub(super) fn has_unknown_fields(message: &MessageDescriptor, body: &[u8], depth: usize) -> bool {
+    wire::fields(body).any(|(number, raw)| {
+        let Some(field) = message.get_field(number) else { return true };
+        let (Raw::Bytes(inner) | Raw::Group(inner)) = raw else { return false };
+        field.kind().as_message().is_some_and(|nested| {
+            depth >= crate::limits::DEPTH_MAX || has_unknown_fields(nested, inner, depth + 1)
+        })
+    })
+}
+
 pub(super) fn row(
     decoder: &mut Decoder<'_>,
     message: &MessageDescriptor,

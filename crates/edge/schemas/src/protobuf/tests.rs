@@ -54,6 +54,21 @@ fn a_row_is_not_whole_without_the_nanoseconds_of_a_timestamp() {
 }
 
 #[test]
+fn a_row_is_not_whole_without_the_fields_of_a_newer_schema() {
+    let old = parse("syntax = \"proto3\"; message M { bool a = 1; M inner = 2; }");
+    let new = parse("syntax = \"proto3\"; message M { bool a = 1; M inner = 2; bool b = 3; }");
+
+    for (value, is_whole) in [
+        (json!({"inner": {"a": true}}), true),
+        (json!({"b": true}), false),
+        (json!({"inner": {"b": true}}), false),
+    ] {
+        let payload = new.encode(&value, None, &Rounded::default()).unwrap();
+        assert_eq!(old.row_is_whole(&payload), is_whole, "{value}");
+    }
+}
+
+#[test]
 fn payloads_go_both_ways() {
     let schema = parse(PROTO3);
     let value = json!({"m": {"k": 0}, "big_n": "-5", "t": "1970-01-01T00:00:01Z", "f": [0.1]});
