@@ -168,6 +168,10 @@ def quorum_priorities(lab: Lab, scene: Scene) -> None:
     scene.holds(queue, "X Y a b c")
     [listed] = (it for it in lab.walser("amqp", "queues") if it["name"] == queue)
     expect("the arguments", listed["arguments"], {"x-queue-type": "quorum"})
+    unordered = scene.queue(queue_type="quorum", max_priority=0)
+    for body, priority in (("a", 0), ("X", 9)):
+        scene.send(unordered, body, priority=priority)
+    scene.holds(unordered, "a X")
 
 
 def long_quorum_backlog(_: Lab, scene: Scene) -> None:
@@ -188,13 +192,16 @@ def foreign_record(lab: Lab, scene: Scene) -> None:
     queue = scene.queue()
     headers = [f"--header={it}" for it in ("type=order", "destination=Rome", "twice=1", "twice=2")]
     lab.walser("topic", "produce", queue, "--key-separator=:", *headers, stdin="k7:m\n")
+    own = [f"--header={it}" for it in ("x-routing-key=own", "type=hidden", "x-header-type=own")]
+    lab.walser("topic", "produce", queue, "--key-separator=:", *own, stdin="k8:m\n")
     with bare.dial(lab.ports["stomp"][-1]) as connection:
         connection.sendall(f"CONNECT\naccept-version:1.2\nhost:/\n\n\0SUBSCRIBE\nid:1\ndestination:/amq/queue/{queue}\n\n\0".encode())
         said = b""
-        while said.count(b"\0") < 2:
+        while said.count(b"\0") < 3:
             said += connection.recv(65_536) or b"\0"
     lines = [it for it in said.decode().splitlines() if it.startswith(("x-", "twice"))]
-    expect("the headers", lines, ["x-routing-key:k7", "x-header-type:order", "x-header-destination:Rome", "twice:2"])
+    expect("the headers", lines, ["x-routing-key:k7", "x-header-type:order", "x-header-destination:Rome", "twice:2",
+                                  "x-routing-key:own", "x-header-type:own"])
 
 
 def scattered(lab: Lab, scene: Scene) -> None:

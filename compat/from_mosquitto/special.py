@@ -23,7 +23,7 @@ def figures(lab: Lab) -> None:
     watcher, everything = lab.device("watcher", port=port).subscribe("$SYS/#"), lab.device("everything", port=port).subscribe("#")
     settles("the missing figures", lambda: FIGURES - {it.topic for it in watcher.got if it.retain}, set())
     old, new = lab.device("old", port=port, will="$SYS/broker/version"), lab.device("new", port=port, version=V5)
-    for name in ("$SYS/broker/uptime", "$SYS/mine", "$delayed/1/$SYS/broker/uptime"):
+    for name in ("$SYS/broker/uptime", "$SYS/broker/mine", "$delayed/1/$SYS/broker/uptime"):
         expect(f"MQTT 5 writes {name}", new.publish(name, "forged", retain=True), "refused")
     old.send("$SYS/broker/uptime", "forged", retain=True)
     old.send("plain", "one")
@@ -71,7 +71,7 @@ def delayed(lab: Lab) -> None:
     writer.send("$delayed/3600/lamps/far")
     writer.send("lamps/now")
     expect("a name without rights", [writer.publish("$delayed/1/doors/1"), sly.publish("$delayed/1/lamps/1")], ["refused"] * 2)
-    for name in ("$delayed/soon/lamps/1", "$delayed/5", "$delayed/99999999999/lamps/1"):
+    for name in ("$delayed/5s/lamps/1", "$delayed/5", "$delayed/99999999999/lamps/1"):
         expect(name, lab.device("careless", "admin", version=V5).publish(name) == "acknowledged", False)
     settles("the messages", reader.heard, ["lamps/0=off", "lamps/1=off", "lamps/2=off", "lamps/now=x"])
     expect("the first message", reader.got[0].topic, "lamps/now")

@@ -14,7 +14,7 @@ from harness import install
 FOLDERS = ["alerts", "amqp", "amqp10", "avro", "balance", "bounds", "chaos", "containers", "contract", "endurance",
            "export", "find", "from_mosquitto", "from_rabbitmq", "gateway", "http_api", "insight", "levels", "lint", "mirror", "mqtt", "outbox", "pairs",
            "peers", "quickstart", "rocketmq", "nats", "notify", "release", "remoting", "site", "../packaging/python/walser",
-           "schemas", "security", "stomp", "tiers", "upgrade", "../examples/alarm-clock", "../examples/auction", "../examples/bank",
+           "schemas", "security", "slips", "stomp", "tiers", "upgrade", "../examples/alarm-clock", "../examples/auction", "../examples/bank",
            "../examples/course-reminder", "../examples/once", "../examples/sensors",
            "guide/protocols.py", "harness/local_address.py",
            "harness/natsserver.py", "harness/ports.py", "harness/results.py", "harness/scenarios.py", "harness/suite.py"]

@@ -238,6 +238,25 @@ def forbidden_retry(case: Case) -> None:
     expect("the retries with the right", bodies(narrow.pull(hidden.offset, topic=topic)), ["secret", "after"])
 
 
+def denied_copies(case: Case) -> None:
+    """Denials count for the retries and dead letters that a consumer causes, and for those who read them."""
+    client = case.client(keys=case.user("reader", case.name))
+    outsider, _ = case.user("outsider", "walser-*", "dlq.*")
+    case.lab.walser("acl", "deny", outsider, "--read", "--topic", case.name)
+    client.send("real")
+    [failed] = messages(client.pull(0))
+
+    for topic, level in ((f"dlq.{case.name}", -1), (f"walser-retry.{case.name}", ONE_SECOND)):
+        expect(f"the code for a copy in {topic}", client.send_back(failed, level).code, OK)
+        expect(f"the exit code of a test of {topic}", case.lab.run("acl", "test", outsider, "read", topic).returncode, 4)
+
+        case.lab.walser("acl", "deny", client.keys[0], "--write", "--topic", topic)
+        expect(f"the code once {topic} is denied", client.send_back(failed, level).code, FORBIDDEN)
+        for failures in (1, 17):
+            answer = client.offer("made up", {"RETRY_TOPIC": case.name}, topic=f"%RETRY%{case.name}", reconsumeTimes=failures)
+            expect(f"the code for a whole message after {failures} failures", answer.code, FORBIDDEN)
+
+
 def giving_up(case: Case) -> None:
     """The dead letter of an ordered consumer names the topic with its namespace, and keeps large and many properties."""
     case.create(f"shop.{case.name}")
@@ -346,4 +365,4 @@ Check = Callable[[Case], None]
 # On three nodes without a login.
 OPEN: list[Check] = [skipping_pull, reconnect, reset, recreated, fewer_queues, giving_up, plain_retry_topic, commit_after_leaving]
 # On one node with a login.
-SECURED: list[Check] = [tls_only, hidden_refusals, forbidden_retry]
+SECURED: list[Check] = [tls_only, hidden_refusals, forbidden_retry, denied_copies]

@@ -168,6 +168,12 @@ pub(crate) const QUICKSTART: Step = Step {
     needs: &[&PYTHON, &IP],
     run: || scripts(&[("compat/quickstart/run.py", "")]),
 };
+const SLIPS: Step = Step {
+    name: "slips",
+    about: "forgotten options, denials on the broker's own writes, and printed advice, on one node",
+    needs: &[&PYTHON],
+    run: || scripts(&[("compat/slips/run.py", "--nodes 1")]),
+};
 pub(crate) const GUIDE: Step = Step {
     name: "guide",
     about: "the commands of docs/guide",
@@ -182,8 +188,8 @@ const FREE_GIB_MIN: u64 = 7;
 const FIRST: [&Step; 4] = [&FMT, &TIDY, &HARNESS, &TESTS];
 const WAITING: [&Step; 8] =
     [&CLIENTS, &KILLS, &QUICKSTART, &GUIDE, &HTTP, &MQTT, &SCHEMAS, &CONTRACT];
-const ISOLATED: [&Step; 8] =
-    [&ROCKETMQ, &QUEUES, &NATS, &NOTIFY, &REMOTING, &OUTBOX, &TIERS, &MIRROR];
+const ISOLATED: [&Step; 9] =
+    [&ROCKETMQ, &QUEUES, &NATS, &NOTIFY, &REMOTING, &OUTBOX, &TIERS, &MIRROR, &SLIPS];
 const COMPUTING: [&Step; 3] = [&CLIPPY, &PYTHON_LINTS, &CONSOLE];
 
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {

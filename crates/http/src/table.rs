@@ -79,6 +79,7 @@ pub(crate) fn all(more: &[Routes]) -> Vec<Route> {
 
         route("GET users", Cluster(Describe), access::users, "Lists the users"),
         route("PUT users/{user}", Cluster(Alter), access::set_user, "Creates a user or sets the password"),
+        route("GET users/{user}/remains", Cluster(Describe), access::user_remains, "Lists what outlasts a user, and applies to a new user with that name"),
         route("DELETE users/{user}", Cluster(Alter), access::delete_user, "Deletes a user"),
         route("GET acls", Cluster(Describe), access::acls, "Lists the rules"),
         route("POST acls", Cluster(Alter), access::add_acl, "Adds a rule"),

@@ -272,8 +272,8 @@ pub(crate) struct StartArgs {
     /// A setting that overrides the file and the environment. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) set: Vec<String>,
-    /// Let other machines connect without encryption or login; the same as
-    /// --set allow.insecure.listeners=true.
+    /// Run without TLS, logins and ACLs at the address of --listen, even if the cluster was secured. Listeners from the settings
+    /// keep their protocol. It also sets allow.insecure.listeners.
     #[arg(long)]
     pub(crate) insecure: bool,
 }

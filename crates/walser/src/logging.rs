@@ -29,7 +29,7 @@ pub(crate) fn set_json(is_json: bool) {
 /// Starts logging with a filter, or with the command's default level.
 pub(crate) fn start(filter: Option<&str>, default_level: &str) -> Result<(), Failure> {
     let text = filter.unwrap_or(default_level);
-    let filter: Targets = with_quiet(text).parse().map_err(|error| {
+    let filter: Targets = with_quiet(&with_moved(text)).parse().map_err(|error| {
         Failure::usage(format!(
             "--log-level (or WALSER_LOG) '{text}' is not a filter: {error}; \
              give error, warn, info, debug, trace or TARGET=LEVEL with commas between"
@@ -48,6 +48,35 @@ pub(crate) fn start(filter: Option<&str>, default_level: &str) -> Result<(), Fai
 fn with_quiet(filter: &str) -> String {
     const CHATTY: &str = "openraft";
     if filter.contains(CHATTY) { filter.to_owned() } else { format!("{CHATTY}=off,{filter}") }
+}
+
+/// The targets of release 0.3.0 whose lines have moved, each with its new targets.
+const MOVED: [(&str, &[&str]); 3] = [
+    (
+        "walser_gateway",
+        &[
+            "walser_amqp::driver",
+            "walser_mqtt::driver",
+            "walser_mqtt::session",
+            "walser_nats::driver",
+            "walser_notify::driver::sender",
+            "walser_rocketmq::driver",
+        ],
+    ),
+    ("walser_drivers", &["walser_notify::driver::shards", "walser_schema_registry::driver"]),
+    ("walser_stomp", &["walser_amqp::stomp"]),
+];
+
+/// Gives the level of an old target to its new ones, unless the filter names their crate.
+fn with_moved(filter: &str) -> String {
+    let mut directives = vec![filter.to_owned()];
+    for (target, level) in filter.split(',').filter_map(|it| it.split_once('=')) {
+        let moved = MOVED.iter().filter(|(old, _)| *old == target).flat_map(|(_, new)| *new);
+        let unnamed = moved
+            .filter(|new| new.split_once("::").is_some_and(|(name, _)| !filter.contains(name)));
+        directives.extend(unnamed.map(|new| format!("{new}={level}")));
+    }
+    directives.join(",")
 }
 
 struct Lines(Format);
@@ -104,5 +133,20 @@ impl Visit for Fields {
 
     fn record_bool(&mut self, field: &Field, value: bool) {
         self.add(field.name(), value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_old_target_reaches_its_moved_lines() {
+        assert_eq!(
+            super::with_moved("warn,walser_stomp=debug"),
+            "warn,walser_stomp=debug,walser_amqp::stomp=debug"
+        );
+        assert_eq!(
+            super::with_moved("walser_amqp=off,walser_stomp=debug"),
+            "walser_amqp=off,walser_stomp=debug"
+        );
     }
 }

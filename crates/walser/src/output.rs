@@ -99,6 +99,38 @@ pub(crate) fn harmless(text: &str) -> String {
     forms::text::harmless(text).into_owned()
 }
 
+/// A word of a command that people paste into a shell.
+pub(crate) fn shell_word(text: &str) -> String {
+    let is_plain = |it: char| it.is_ascii_alphanumeric() || "_-+=.,:/@".contains(it);
+    if text.chars().all(is_plain) {
+        text.to_owned()
+    } else {
+        format!("'{}'", harmless(text).replace('\'', r"'\''"))
+    }
+}
+
+/// Writes bytes that a client has chosen. A pipe gets them as they are, and a terminal gets control characters as text.
+pub(crate) struct Untrusted<'a> {
+    pub(crate) out: &'a mut dyn Write,
+    pub(crate) is_terminal: bool,
+}
+
+impl Write for Untrusted<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match self.is_terminal {
+            true => self.out.write_all(
+                forms::text::harmless_lines(&String::from_utf8_lossy(bytes)).as_bytes(),
+            )?,
+            false => self.out.write_all(bytes)?,
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}
+
 /// Prints text to standard output. JSON keeps its meaning.
 pub(crate) fn print(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();

@@ -49,6 +49,7 @@ pub(crate) mod top;
 pub(crate) mod topic;
 mod topics;
 pub(crate) mod user;
+mod waiting;
 
 use std::io::IsTerminal;
 use std::time::Duration;

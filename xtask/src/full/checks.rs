@@ -270,6 +270,12 @@ const STEPS: &[&Step] = &[
         run: || crate::python::build_and_run("compat/bounds/run.py", &[], &[]),
     },
     &Step {
+        name: "slips",
+        about: "forgotten options, denials on the broker's own writes, and printed advice, on one node and on three",
+        needs: &[&PYTHON],
+        run: || crate::python::build_and_run("compat/slips/run.py", &[], &[]),
+    },
+    &Step {
         name: "pairs",
         about: "a message through every pair of protocols",
         needs: &[&PYTHON],

@@ -118,9 +118,12 @@ impl InboxStream {
     pub async fn next(&mut self) -> InboxEvent {
         let quiet = Deadline::after(IDLE_PERIOD);
         loop {
-            let Subscriber { ledgers, person, expires } = &self.subscriber;
+            let Subscriber { ledgers, person, expires, .. } = &self.subscriber;
             let left = u64::try_from(expires - ledgers.remote.now_ms()).unwrap_or(0);
-            if left == 0 || ledgers.catalog().app(&person.app.name) != Some(&person.app) {
+            if left == 0
+                || self.subscriber.is_erased()
+                || ledgers.catalog().app(&person.app.name) != Some(&person.app)
+            {
                 return InboxEvent::Expired;
             }
             if let Some(event) = self.events.pop_front() {

@@ -28,6 +28,16 @@ pub struct Subscriber {
     pub(crate) ledgers: Arc<LedgerClient>,
     pub(crate) person: Person,
     pub(crate) expires: i64,
+    /// The user's last erasure before the token was made.
+    erased_at: Option<i64>,
+}
+
+impl Subscriber {
+    /// Whether the user was erased after the token was made.
+    pub(crate) fn is_erased(&self) -> bool {
+        self.ledgers.catalog().erased_at(&tokens::tag(&self.person.app, &self.person.user))
+            > self.erased_at
+    }
 }
 
 fn bad_token() -> Failure {
@@ -40,18 +50,24 @@ fn bad_token() -> Failure {
 impl NotifyAgent {
     /// The user of a token.
     pub fn subscriber(&self, token: &str) -> Outcome<Subscriber> {
-        match tokens::verify(&self.ledgers.catalog(), token) {
-            Some((app, user, Grant::User { epoch, expires }))
-                if epoch == app.token_epoch && self.ledgers.remote.now_ms() < expires =>
-            {
-                Ok(Subscriber {
-                    ledgers: self.ledgers.clone(),
-                    person: Person::new(app, &user)?,
-                    expires,
-                })
-            }
-            _ => Err(bad_token()),
+        let (app, user, grant) =
+            tokens::verify(&self.ledgers.catalog(), token).ok_or_else(bad_token)?;
+        let (epoch, expires, erased_at) = match grant {
+            Grant::User { epoch, expires } => (epoch, expires, None),
+            Grant::AfterErasure { epoch, expires, erased_at } => (epoch, expires, Some(erased_at)),
+            Grant::Unsubscribe(_) => return Err(bad_token()),
+        };
+        if epoch != app.token_epoch || self.ledgers.remote.now_ms() >= expires {
+            return Err(bad_token());
         }
+
+        let subscriber = Subscriber {
+            ledgers: self.ledgers.clone(),
+            person: Person::new(app, &user)?,
+            expires,
+            erased_at,
+        };
+        if subscriber.is_erased() { Err(bad_token()) } else { Ok(subscriber) }
     }
 
     /// Reads the token of a mail's link, and `withdraws` its consents. Returns the template's title, unless it was deleted.

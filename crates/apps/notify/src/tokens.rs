@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::hmac;
 use serde::{Deserialize, Serialize};
-use templates::{App, Catalog};
+use templates::{App, Catalog, UserTag};
 
 /// The longest names fit.
 const TOKEN_BYTES_MAX: usize = 400;
@@ -19,6 +19,8 @@ pub(crate) enum Grant {
     User { epoch: u32, expires: i64 },
     /// Withdrawing the consents to the template with this id.
     Unsubscribe(u32),
+    /// [`Grant::User`] for a user who has returned after the erasure at this time.
+    AfterErasure { epoch: u32, expires: i64, erased_at: i64 },
 }
 
 pub(crate) fn encode(bytes: &[u8]) -> String {
@@ -31,6 +33,12 @@ pub(crate) fn decode(text: &str) -> Option<Vec<u8>> {
 
 fn key(app: &App) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, &app.secret.0)
+}
+
+/// Stands for a user in the catalog. No token's claims begin with this text.
+pub(crate) fn tag(app: &App, user: &str) -> UserTag {
+    let signature = hmac::sign(&key(app), format!("erased {user}").as_bytes());
+    signature.as_ref().first_chunk().copied().unwrap_or_default()
 }
 
 pub(crate) fn sign(app: &App, user: &str, grant: Grant) -> String {

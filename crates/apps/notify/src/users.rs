@@ -11,8 +11,8 @@ use crate::sending::Cursor;
 use crate::tokens::{self, Grant};
 use crate::views::{self, Change, Export, Message, Paged, Results, Token};
 
-/// The default and the longest life of a user's token. Only all tokens of an application can be ended earlier.
-const TOKEN_MS: (u64, u64) = (3_600_000, 86_400_000);
+/// The default and the longest life of a user's token.
+const TOKEN_MS: (u64, u64) = (3_600_000, templates::limits::TOKEN_MS_MAX);
 
 impl NotifyAgent {
     /// Makes a token with which a user acts.
@@ -24,14 +24,13 @@ impl NotifyAgent {
         let lifetime_ms = lifetime_ms
             .ok_or_else(|| invalid(format_args!("A token lives for 1 to {} ms.", TOKEN_MS.1)))?;
         let expires = self.ledgers().remote.now_ms().saturating_add_unsigned(lifetime_ms);
-        Ok(Token {
-            token: tokens::sign(
-                &person.app,
-                user,
-                Grant::User { epoch: person.app.token_epoch, expires },
-            ),
-            expires,
-        })
+
+        let epoch = person.app.token_epoch;
+        let grant = match self.ledgers().catalog().erased_at(&tokens::tag(&person.app, user)) {
+            Some(erased_at) => Grant::AfterErasure { epoch, expires, erased_at },
+            None => Grant::User { epoch, expires },
+        };
+        Ok(Token { token: tokens::sign(&person.app, user, grant), expires })
     }
 
     /// Lists the users, by partition and id.
@@ -80,13 +79,28 @@ impl NotifyAgent {
     /// Returns whether there was anything.
     pub async fn erase_user(&self, app: &str, user: &str) -> Outcome<bool> {
         let person = Person::new(self.app(Action::Delete, app)?, user)?;
+        // First, so that no token stores the user again. The data goes even if this fails.
+        let ended = self.end_tokens_of(&person).await;
         let erased = self
             .ledgers()
             .ask(&person, Ask::Erase)
             .await
             .map(|it| matches!(it, Reply::Counts(counts, _) if counts.done > 0))
             .map_err(|it| it.error);
-        Ok(self.audit("EraseUser", app, erased)?)
+        Ok(self.audit("EraseUser", app, ended.and(erased))?)
+    }
+
+    async fn end_tokens_of(&self, person: &Person) -> gateway::Result<()> {
+        let remote = &self.ledgers().remote;
+        if !remote.node().image().knows(broker::Level::PROVENANCE) {
+            return Ok(());
+        }
+
+        let tag = tokens::tag(&person.app, &person.user);
+        let wish = templates::Wish::EndTokensOf(person.app.name.clone(), tag, remote.now_ms());
+        Box::pin(remote.node().change_catalog(wish)).await?.map_err(gateway::unavailable)?;
+        remote.spread_metadata().await;
+        Ok(())
     }
 
     /// Replaces a user's addresses. A caller could get the user's mail that way, so it needs the permission to read.

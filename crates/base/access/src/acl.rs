@@ -1,6 +1,7 @@
 //! Access control lists with Kafka's model: literal and prefixed names, hosts, and deny before allow.
 //!
-//! A decision allocates nothing, and looks only at the rules whose pattern covers the resource.
+//! A decision looks only at the rules whose pattern covers the resource, and at the read denials of the topics that it holds
+//! copies of. Only the latter allocates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,8 +11,9 @@ use std::ops::Bound;
 use names::Pattern;
 use serde::{Deserialize, Serialize};
 
+use crate::copies::{ANY_SOURCE, Copies};
 use crate::regex::Regex;
-use crate::resource::{AMQP, Action, Resource, ResourceKind};
+use crate::resource::{AMQP, Action, COPIES, Resource, ResourceKind};
 
 /// As a literal name it stands for every resource of a kind, and as a host for every host.
 pub const WILDCARD: &str = "*";
@@ -188,6 +190,9 @@ pub struct Acls {
     of_amqp: BTreeMap<String, BTreeMap<Acl, Regex>>,
     /// How many rules deny each principal to read topics.
     hiding: BTreeMap<String, usize>,
+    /// How many rules deny each principal anything.
+    denials: BTreeMap<String, usize>,
+    pub(crate) copies: Copies,
     count: usize,
 }
 
@@ -203,6 +208,9 @@ impl Acls {
 
     /// Adds a rule, unless the set has it.
     pub fn insert(&mut self, acl: Acl) {
+        if !acl.allows && !self.contains(&acl) {
+            *self.denials.entry(acl.principal.clone()).or_default() += 1;
+        }
         if acl.names().or(acl.subjects()).is_some() && !acl.is_prefix {
             self.of_names.entry(acl.principal.clone()).or_default().insert(acl.clone());
         }
@@ -237,6 +245,11 @@ impl Acls {
             return;
         }
         self.count -= 1;
+        if !acl.allows
+            && let Some((principal, count @ 2..)) = self.denials.remove_entry(&acl.principal)
+        {
+            self.denials.insert(principal, count - 1);
+        }
         if acl.hides_topics()
             && let Some((principal, count @ 2..)) = self.hiding.remove_entry(&acl.principal)
         {
@@ -269,7 +282,62 @@ impl Acls {
                 && (resource.is_personal(action)
                     || (resource.reveals_copies(action) && is_denied_some()))
         };
-        applying.filter(|acl| !is_too_wide(acl)).min_by_key(|acl| acl.allows)
+        let own = applying.filter(|acl| !is_too_wide(acl)).min_by_key(|acl| acl.allows);
+
+        let reads_topic = action == Action::Read && resource.kind == ResourceKind::Topic;
+        if reads_topic && own.is_none_or(|acl| acl.allows) && is_denied_some() {
+            return self.denying_source(principal, address, resource.name).or(own);
+        }
+        own
+    }
+
+    /// A rule on the resource itself that denies the action.
+    #[must_use]
+    pub fn denying(
+        &self,
+        principal: &str,
+        address: IpAddr,
+        action: Action,
+        resource: Resource<'_>,
+    ) -> Option<&Acl> {
+        self.covering(resource).find(|acl| !acl.allows && acl.applies(principal, address, action))
+    }
+
+    /// A rule that denies reading a topic of which `target` holds copies.
+    #[must_use]
+    pub fn denying_source(&self, principal: &str, address: IpAddr, target: &str) -> Option<&Acl> {
+        let denial =
+            self.copies.sources_of(target).into_iter().find_map(|source| match source {
+                ANY_SOURCE => self.iter().find(|acl| {
+                    acl.hides_topics() && acl.applies(principal, address, Action::Read)
+                }),
+                _ => self.denying(principal, address, Action::Read, Resource::topic(source)),
+            })?;
+
+        let exemption = format!("{COPIES}{target}");
+        let is_exempt = self.covering(Resource::topic(&exemption)).any(|acl| {
+            acl.allows
+                && acl.name.starts_with(COPIES)
+                && acl.applies(principal, address, Action::Read)
+        });
+        (!is_exempt).then_some(denial)
+    }
+
+    /// Whether any rule denies a principal anything.
+    #[must_use]
+    pub fn has_denials(&self, principal: &str) -> bool {
+        [principal, EVERY_PRINCIPAL].iter().any(|it| self.denials.contains_key(*it))
+    }
+
+    /// The topics that hold copies of others.
+    #[must_use]
+    pub fn copies(&self) -> &Copies {
+        &self.copies
+    }
+
+    /// Applies the read denials of `source` to `target` too.
+    pub fn add_copy(&mut self, source: &str, target: &str) {
+        self.copies.insert(source, target);
     }
 
     /// The rule about names that decides for all names of a filter: one that denies, or else one that allows.

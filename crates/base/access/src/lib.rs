@@ -6,6 +6,7 @@
 //! Deliberately absent: I/O, clocks and randomness. Callers pass in the time, salts and nonces.
 
 mod acl;
+mod copies;
 mod imported;
 pub mod limits;
 mod policy;
@@ -19,6 +20,7 @@ mod secret;
 pub use share;
 
 pub use acl::{Acl, AclFilter, Acls, NameFilter, WILDCARD, is_in_network};
+pub use copies::Copies;
 pub use policy::{Change, Incarnation, Invalid, Policy, Token};
 pub use principal::{ANONYMOUS, principal_of};
 pub use quota::{Entity, Name, QuotaKind, Rate};

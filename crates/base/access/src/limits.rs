@@ -27,3 +27,6 @@ pub const IMPORTED_ITERATIONS: RangeInclusive<u32> = 1..=250_000;
 pub const REGEX_BYTES_MAX: usize = 1 << 20;
 /// See [`REGEX_BYTES_MAX`].
 pub const REGEX_STEPS_MAX: usize = 20_000;
+
+/// The sources that are remembered for a topic with copies. With more, any read denial closes that topic to its user.
+pub(crate) const COPY_SOURCES_MAX: usize = 1_000;

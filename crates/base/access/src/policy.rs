@@ -28,6 +28,7 @@ pub struct Policy {
     acls: Arc<Acls>,
     quotas: Arc<BTreeMap<Entity, BTreeMap<QuotaKind, Rate>>>,
     tokens: Arc<BTreeMap<String, Token>>,
+    is_secured: bool,
 }
 
 /// Tells a user from earlier ones with its name, and its logins from those that were ended. Both numbers are 0 for a user of an
@@ -111,6 +112,15 @@ pub enum Change {
     SetBirth(String, u64),
     /// Sets [`Incarnation::logins`], and removes the user's delegation tokens.
     EndLogins(String, u64),
+    /// Records that the cluster demands logins. This kind and the next need cluster version 7.
+    MarkSecured,
+    /// Records that the broker copies messages from one topic into another.
+    AddCopy {
+        /// The topic with the originals.
+        source: String,
+        /// The topic with the copies.
+        target: String,
+    },
 }
 
 impl Change {
@@ -146,6 +156,10 @@ impl fmt::Display for Change {
                 write!(f, "let token {id} expire at {at}")
             }
             Change::SetTokenExpiry { id, expires_ms: None } => write!(f, "remove token {id}"),
+            Change::MarkSecured => f.write_str("remember that the cluster demands logins"),
+            Change::AddCopy { source, target } => {
+                write!(f, "apply the read denials of {source} to {target}")
+            }
             Change::SetBirth(user, _) => write!(f, "create the user {user}"),
             Change::EndLogins(user, _) => write!(f, "end the logins and tokens of {user}"),
         }
@@ -194,6 +208,17 @@ impl Policy {
         !(keeps_users && keeps_tokens)
     }
 
+    /// Whether a node of the cluster has ever demanded logins.
+    #[must_use]
+    pub fn is_secured(&self) -> bool {
+        self.is_secured
+    }
+
+    /// Forgets the sources of a deleted topic.
+    pub fn forget_copies_in(&mut self, topic: &str) {
+        Arc::make_mut(&mut self.acls).copies.remove(topic);
+    }
+
     /// The rules.
     #[must_use]
     pub fn acls(&self) -> &Acls {
@@ -233,7 +258,7 @@ impl Policy {
         let room = |count: usize, max| (count < max).then_some(()).ok_or(Invalid::Full(max));
         match change {
             Change::AddAcl(acl) => check_acl(acl).and(room(self.acls.count(), ACLS_MAX)),
-            Change::RemoveAcl(_) => Ok(()),
+            Change::RemoveAcl(_) | Change::MarkSecured | Change::AddCopy { .. } => Ok(()),
             Change::SetCredential { user, hash, credential: None } => {
                 exists(self.users.get(user).is_some_and(|all| all.contains_key(hash)))
             }
@@ -292,6 +317,10 @@ impl Policy {
                     self.remove_tokens_of(user);
                 }
             }
+            Change::MarkSecured => self.is_secured = true,
+            Change::AddCopy { source, target } => {
+                Arc::make_mut(&mut self.acls).add_copy(source, target)
+            }
             Change::SetBirth(user, birth) => {
                 Arc::make_mut(&mut self.incarnations).entry(user.clone()).or_default().birth =
                     *birth;
@@ -343,7 +372,20 @@ impl Policy {
             [Change::SetBirth(user.clone(), it.birth), Change::EndLogins(user.clone(), it.logins)]
         });
         let tokens = self.tokens.values().cloned().map(Change::AddToken);
-        incarnations.chain(users).chain(quotas).chain(acls).chain(tokens)
+        let copies = self.acls.copies.iter().flat_map(|(target, sources)| {
+            sources
+                .iter()
+                .map(|source| Change::AddCopy { source: source.clone(), target: target.clone() })
+        });
+        let secured = self.is_secured.then_some(Change::MarkSecured);
+
+        incarnations
+            .chain(users)
+            .chain(quotas)
+            .chain(acls)
+            .chain(tokens)
+            .chain(copies)
+            .chain(secured)
     }
 }
 

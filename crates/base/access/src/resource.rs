@@ -147,6 +147,9 @@ pub const APPS: &str = "@notify:";
 pub const SCHEMAS: &str = "@schema:";
 /// A denial of reading the topic `@purge:TOPIC` keeps a reader of that queue from purging it.
 pub const PURGES: &str = "@purge:";
+/// Allowing a user to read `@copies:TOPIC` exempts it from the denials that the topic has from the sources of its copies.
+pub(crate) const COPIES: &str = "@copies:";
+
 /// Describing this topic opens RabbitMQ's management API. Altering it allows policies where the user has an [`AMQP`] rule.
 pub const MANAGEMENT: &str = "@management";
 

@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::definition::Definition;
 use crate::field::check_name;
-use crate::limits::{ALL_VERSIONS_MAX, APPS_MAX, TEMPLATES_MAX, VERSIONS_MAX};
+use crate::limits::{
+    ALL_VERSIONS_MAX, APPS_MAX, ERASURES_MAX, TEMPLATES_MAX, TOKEN_MS_MAX, VERSIONS_MAX,
+};
 
 /// The key that signs an application's tokens.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +72,9 @@ impl Template {
     }
 }
 
+/// Stands for an end user of one application, without revealing the user's id.
+pub type UserTag = [u8; 16];
+
 /// What a caller asks the controller for. Each names an application first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Wish {
@@ -81,6 +86,8 @@ pub enum Wish {
     DeleteApp(String),
     /// Ends the tokens of its users.
     EndTokens(String),
+    /// Ends the tokens of a user who is erased at this time. It needs cluster version 7.
+    EndTokensOf(String, UserTag, i64),
 }
 
 /// A change in the metadata log. It is stored by position, so new variants go to the end.
@@ -105,6 +112,10 @@ pub enum Change {
     NoApp(String),
     /// The highest id that was used. Only snapshots have it.
     LastId(u32),
+    /// A user was erased at this time.
+    Erasure(UserTag, i64),
+    /// The erasures before this time are forgotten, because the tokens that they ended have expired.
+    ForgetErasures(i64),
 }
 
 /// All applications and templates.
@@ -113,6 +124,7 @@ pub struct Catalog {
     last_id: u32,
     apps: BTreeMap<String, (Arc<App>, BTreeMap<String, u32>)>,
     templates: BTreeMap<u32, Arc<Template>>,
+    erasures: BTreeMap<UserTag, i64>,
 }
 
 impl Catalog {
@@ -181,10 +193,28 @@ impl Catalog {
                 .map(delete)
                 .chain(self.app(app).map(|_| Change::NoApp(app.clone())))
                 .collect(),
+            Wish::EndTokensOf(app, user, now_ms) => return self.erase(app, *user, *now_ms),
             Wish::EndTokens(app) => Vec::from_iter(self.app(app).map(|it| {
                 Change::App(App { token_epoch: it.token_epoch.wrapping_add(1), ..App::clone(it) })
             })),
         })
+    }
+
+    /// When a user was last erased, while an earlier token may not have expired.
+    #[must_use]
+    pub fn erased_at(&self, user: &UserTag) -> Option<i64> {
+        self.erasures.get(user).copied()
+    }
+
+    fn erase(&self, app: &str, user: UserTag, now_ms: i64) -> Result<Vec<Change>, String> {
+        let oldest = now_ms.saturating_sub_unsigned(TOKEN_MS_MAX);
+        if self.erasures.values().filter(|time| **time >= oldest).count() >= ERASURES_MAX {
+            return self.decide(&Wish::EndTokens(app.to_owned()));
+        }
+
+        // Tokens name the erasure that they follow, so each erasure of a user needs a time of its own.
+        let time = self.erased_at(&user).map_or(now_ms, |last| now_ms.max(last.saturating_add(1)));
+        Ok(vec![Change::ForgetErasures(oldest), Change::Erasure(user, time)])
     }
 
     fn put(
@@ -274,6 +304,8 @@ impl Catalog {
                 }
             }
             Change::NoApp(name) => drop(self.apps.remove(name)),
+            Change::Erasure(user, time) => _ = self.erasures.insert(*user, *time),
+            Change::ForgetErasures(before) => self.erasures.retain(|_, time| *time >= *before),
             Change::LastId(id) => self.last_id = self.last_id.max(*id),
         }
     }
@@ -291,6 +323,11 @@ impl Catalog {
             )
         });
         let last = (self.last_id > 0).then_some(Change::LastId(self.last_id));
-        self.apps().map(|it| Change::App(App::clone(it))).chain(versions).chain(last)
+        let erasures = self.erasures.iter().map(|(user, time)| Change::Erasure(*user, *time));
+        self.apps()
+            .map(|it| Change::App(App::clone(it)))
+            .chain(versions)
+            .chain(last)
+            .chain(erasures)
     }
 }

@@ -24,3 +24,9 @@ pub const VALUES_BYTES_MAX: usize = 4 << 10;
 pub const PLACEHOLDERS_MAX: usize = 3;
 /// Channels of one message.
 pub const CHANNELS_MAX: usize = 4;
+
+/// The longest life of an end user's token.
+pub const TOKEN_MS_MAX: u64 = 86_400_000;
+
+/// The erasures that are remembered at a time. A further one ends all tokens of its application.
+pub(crate) const ERASURES_MAX: usize = 100_000;

@@ -55,10 +55,18 @@ const GENERAL_KEYS: &[ConfigKey] = &[
         Boolean,
         Some("false"),
         Any,
-        "Whether other machines may connect without encryption or login. 'walser start --insecure' sets it.",
+        "Whether a listener without encryption or login may serve other machines. It switches no login off.",
     )
     .high()
     .differs("Kafka has no such setting and always allows it"),
+    ConfigKey::broker(
+        "allow.start.without.login",
+        Boolean,
+        Some("false"),
+        Any,
+        "Whether a node of a secured cluster may start without logins, so that every client can do everything. 'walser start --insecure' sets it.",
+    )
+    .not_in_kafka("Kafka does not remember that it was secured"),
     ConfigKey::broker(
         "auto.create.topics.enable",
         Boolean,

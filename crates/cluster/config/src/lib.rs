@@ -82,6 +82,7 @@ pub use key::{ConfigKey, Importance, Scope, Synonym, Update, Valid, ValueType};
 pub use list::{list_append, list_subtract};
 pub use listener::Listener;
 pub use listener_security::{ClientAuth, ListenerSecurity, OauthSettings};
+pub use metadata::unmapped_topics;
 pub use mqtt::{MqttConfig, Rule};
 pub use nats::NatsConfig;
 pub use notify::NotifyConfig;

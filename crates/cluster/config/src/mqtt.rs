@@ -149,8 +149,8 @@ fn ends_a_rule(text: &str) -> bool {
 fn parse(item: &str, earlier: &[Rule], default_rule: &Rule) -> Result<Rule, &'static str> {
     const FORM: &str = "PREFIX/=TOPIC, with no wildcard in the prefix and no '__' before the topic";
     let (prefix, topic) = item.rsplit_once('=').ok_or(FORM)?;
-    let (prefix, topic) = (prefix.trim(), topic.trim());
-    let stem = prefix.strip_suffix("/#").or(prefix.strip_suffix('/')).unwrap_or(prefix);
+    let topic = topic.trim();
+    let stem = metadata::mqtt_stem(prefix);
     if !names::is_name(stem) || !is_topic(topic) {
         return Err(FORM);
     }

@@ -79,6 +79,30 @@ impl BrokerConfig {
         !self.settings().explicit(&protocol.setting()).is_empty()
     }
 
+    /// The addresses at which other machines can reach this node, each with its protocol, such as `mqtt 0.0.0.0:1883`.
+    #[must_use]
+    pub fn public_addresses(&self) -> Vec<String> {
+        let kafka = self.listeners.iter().filter(|it| !it.is_loopback());
+        let mut addresses = Vec::from_iter(kafka.map(ToString::to_string));
+
+        for protocol in Protocol::ALL.into_iter().chain([Protocol::NATS_WEBSOCKET]) {
+            let own = match self.beside_kafka(protocol) {
+                Some((listener, _)) => listener.host_and_port(),
+                None => Reader { settings: self.settings() }
+                    .text(&protocol.setting())
+                    .unwrap_or_default(),
+            };
+            for item in list::items(&own) {
+                let address = item.rsplit("://").next().unwrap_or(item).trim_end_matches('/');
+                if !Listener::parse(&format!("ANY://{address}")).is_some_and(|it| it.is_loopback())
+                {
+                    addresses.push(format!("{} {address}", protocol.name));
+                }
+            }
+        }
+        addresses
+    }
+
     /// Where `protocols` puts a protocol, and whether it has TLS there. `None` if it does not decide that.
     #[must_use]
     pub fn beside_kafka(&self, protocol: Protocol) -> Option<(Listener, bool)> {
@@ -102,6 +126,16 @@ impl BrokerConfig {
 mod tests {
     use super::Protocol;
     use crate::{BrokerConfig, Format, Settings};
+
+    #[test]
+    fn the_public_addresses_include_those_of_every_protocol() {
+        let file = "protocols=amqp\nmqtt.listeners=127.0.0.1:1,0.0.0.0:2\nhttp.listeners=https://[::]:3\nnats.listeners=[::1]:4";
+        let mut settings = Settings::new();
+        assert_eq!(settings.add_file("file", Format::Properties, file), []);
+
+        let addresses = BrokerConfig::from_settings(settings).unwrap().public_addresses();
+        assert_eq!(addresses, ["http [::]:3", "mqtt 0.0.0.0:2"]);
+    }
 
     #[test]
     fn a_named_protocol_gets_the_host_and_the_security_of_kafka() {

@@ -19,6 +19,8 @@ pub struct SecurityConfig {
     pub listeners: Vec<ListenerSecurity>,
     /// `allow.insecure.listeners`.
     pub allows_insecure: bool,
+    /// `allow.start.without.login`.
+    pub may_drop_logins: bool,
     /// Whether permissions are checked.
     pub is_enforced: bool,
     /// `super.users`.
@@ -104,6 +106,7 @@ impl SecurityConfig {
             ));
         }
         SecurityConfig {
+            may_drop_logins: read.boolean("allow.start.without.login"),
             allows_insecure: read.boolean("allow.insecure.listeners"),
             is_enforced,
             super_users,
@@ -127,6 +130,12 @@ impl SecurityConfig {
             demands: Demands::read(read, &listeners, addresses),
             listeners,
         }
+    }
+
+    /// Whether clients log in at some listener. An authorizer alone checks permissions without that.
+    #[must_use]
+    pub fn has_login(&self) -> bool {
+        self.listeners.iter().any(ListenerSecurity::has_login)
     }
 
     /// The first super user whose name is not the subject of a certificate.

@@ -1,6 +1,6 @@
 //! A node's side of the settings that have one value for the whole cluster ([`SHARED_SETTINGS`]).
 
-use metadata::{ConfigResource, Image, NodeId, SHARED_SETTINGS, SharedValues};
+use metadata::{ConfigResource, Image, LEFT_OUT, NodeId, SHARED_SETTINGS, SharedValues};
 
 use super::broker::BrokerConfig;
 use super::error::ConfigError;
@@ -10,11 +10,16 @@ use super::tables;
 use crate::reader::inherited;
 
 impl BrokerConfig {
-    /// This node's own values of the shared settings.
+    /// This node's own values of the shared settings, and under [`LEFT_OUT`] those that are only defaults.
     #[must_use]
     pub fn shared_values(&self) -> SharedValues {
         let own = |(name, _): (&str, _)| (name.to_owned(), own_value(self.settings(), name));
-        SHARED_SETTINGS.into_iter().map(own).collect()
+        let mut values: SharedValues = SHARED_SETTINGS.into_iter().map(own).collect();
+
+        let names = SHARED_SETTINGS.into_iter().map(|(name, _)| name);
+        let left_out = Vec::from_iter(names.filter(|name| !is_given(self.settings(), name)));
+        values.insert(LEFT_OUT.to_owned(), left_out.join(","));
+        values
     }
 
     /// These start settings under the metadata: with the changes at run time, and with the cluster's value of each shared setting.
@@ -81,6 +86,13 @@ impl BrokerConfig {
 
 /// Its default depends on the number of replicas, so it has none here.
 const MIN_IN_SYNC: &str = "min.insync.replicas";
+
+fn is_given(settings: &Settings, name: &str) -> bool {
+    let is_explicit = |name| !settings.explicit(name).is_empty();
+    let has_other_unit =
+        || is_explicit("log.retention.minutes") || is_explicit("log.retention.hours");
+    is_explicit(name) || (name == "log.retention.ms" && has_other_unit())
+}
 
 fn own_value(settings: &Settings, name: &str) -> String {
     let value = match name {

@@ -39,7 +39,7 @@ use self::changes::View;
 pub use self::defaults::Defaults;
 use self::draft::Draft;
 use self::mutant::{Mutant, is_planted};
-pub use self::restore::restoring;
+pub use self::restore::{restoring, was_secured};
 pub use self::steer::may_leave;
 use crate::ids::NodeId;
 use crate::image::Image;
@@ -215,21 +215,31 @@ pub fn decide(
                 draft.write(all.into_iter().map(Box::new).map(MetadataRecord::Catalog).collect());
             }))
         }
-        Operation::ChangeTopology { wish, .. } => {
+        Operation::ChangeTopology { wish, .. } | Operation::AddRoute { wish, .. } => {
+            let author = match operation {
+                Operation::AddRoute { author, .. } => Some(author),
+                _ => None,
+            };
             let create = |topic: &crate::new_topic::NewTopic| {
                 let mut created =
                     topics::create(&mut draft, std::slice::from_ref(topic), true, random);
                 created.remove(0).map(|it| it.id)
             };
             let decision = crate::decide::topology::decide(image, wish, create);
-            Outcome::TopologyChanged(decision.map(|it| draft.write(it.into_iter().collect())))
+            Outcome::TopologyChanged(decision.map(|change| {
+                let mut records = topology::keep_letters(image, wish);
+                records.extend(change);
+                records.extend(topology::attribute(image, wish, author));
+                draft.write(records);
+            }))
         }
     };
     let mut records = if operation.is_validation() { Vec::new() } else { draft.records };
     match operation {
         Operation::CreateTopics { directories, .. }
         | Operation::CreatePartitions { directories, .. }
-        | Operation::ChangeTopology { directories, .. } => {
+        | Operation::ChangeTopology { directories, .. }
+        | Operation::AddRoute { directories, .. } => {
             directories::place(image, &mut records, directories.as_ref());
         }
         // The balancer chooses the directories for its own moves, by their free space.

@@ -50,6 +50,8 @@ pub struct Image {
     pub(crate) agreed: Arc<SharedValues>,
     /// The topics that were deleted last, the oldest first.
     pub(crate) deleted: Arc<VecDeque<TopicId>>,
+    /// The names of the topics that were deleted last, each once, the oldest first.
+    pub(crate) deleted_names: Arc<VecDeque<Arc<str>>>,
     pub(crate) topics: SharedMap<TopicId, Arc<TopicImage>>,
     pub(crate) names: SharedMap<Arc<str>, TopicId>,
     pub(crate) brokers: Arc<BTreeMap<NodeId, BrokerImage>>,
@@ -92,6 +94,12 @@ impl Image {
     #[must_use]
     pub fn is_upgraded(&self) -> bool {
         self.identity.is_some()
+    }
+
+    /// Whether an earlier topic had this name. The image knows the last [`crate::limits::DELETED_TOPICS_MAX`] names.
+    #[must_use]
+    pub fn had_topic(&self, name: &str) -> bool {
+        self.deleted_names.iter().any(|it| **it == *name)
     }
 
     /// The topics that were deleted last, up to [`crate::limits::DELETED_TOPICS_MAX`].
@@ -269,6 +277,9 @@ impl Image {
         if let Some(identity) = &self.identity {
             records.push(MetadataRecord::Identity(identity.clone()));
             records.extend(self.deleted.iter().map(|id| MetadataRecord::DeletedTopic { id: *id }));
+            records.extend(
+                self.deleted_names.iter().map(|name| MetadataRecord::DeletedName(name.to_string())),
+            );
         }
         records.extend(self.level.map(MetadataRecord::Level));
         for (&node, values) in self.start_settings.iter() {

@@ -22,8 +22,11 @@ impl Level {
     pub const TIERS: Level = Level(5);
     /// Topics can be mirrors.
     pub const MIRRORS: Level = Level(6);
+    /// The metadata remembers that the cluster is secured, the sources of copies, the authors of routes, erased end users, kept
+    /// dead letters and the names of deleted topics.
+    pub const PROVENANCE: Level = Level(7);
     /// The highest level that this release knows.
-    pub const NEWEST: Level = Level::MIRRORS;
+    pub const NEWEST: Level = Level::PROVENANCE;
 }
 
 impl std::fmt::Display for Level {

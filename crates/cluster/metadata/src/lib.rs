@@ -72,7 +72,7 @@ pub use refusal::Refusal;
 pub use replay::ReplayError;
 pub use safety::{Identity, Losses, Recovery, Safety};
 pub use shared_list::SharedList;
-pub use shared_settings::{Keeps, SHARED_SETTINGS};
+pub use shared_settings::{Keeps, LEFT_OUT, SHARED_SETTINGS, mqtt_stem, unmapped_topics};
 pub use steering::{Balancing, Led, Move, Placing, Reason, Round, Service, Steer, Trouble};
 pub use subjects::service::Mode;
 pub use templates::Wish as CatalogWish;

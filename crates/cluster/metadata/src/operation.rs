@@ -204,6 +204,15 @@ pub enum Operation {
     Restore(Vec<crate::record::MetadataRecord>),
     /// Change a mirror. From [`Level::MIRRORS`] on.
     Mirror(crate::mirrors::Mirroring),
+    /// [`Operation::ChangeTopology`] for a route with an author. From [`Level::PROVENANCE`] on.
+    AddRoute {
+        /// What is wanted.
+        wish: crate::topology::wish::Wish,
+        /// The log directories of the requesting node.
+        directories: Option<DirectoryLoads>,
+        /// The user who asks.
+        author: crate::topology::model::Author,
+    },
 }
 
 /// What a node's folder may have lost since the node last ran.
@@ -473,6 +482,7 @@ impl Operation {
             | Operation::Settle(_)
             | Operation::Steer(_)
             | Operation::ChangeTopology { .. }
+            | Operation::AddRoute { .. }
             | Operation::Declare(..)
             | Operation::ChangeCatalog(_)
             | Operation::Tend => false,

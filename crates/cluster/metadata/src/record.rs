@@ -294,6 +294,8 @@ pub enum MetadataRecord {
         /// The new state.
         mirror: Option<Box<MirroredPartition>>,
     },
+    /// A topic with this name was deleted. Only snapshots have this record, from [`Level::PROVENANCE`] on.
+    DeletedName(String),
 }
 
 /// Bytes that this broker cannot read as a record.
@@ -350,6 +352,7 @@ impl MetadataRecord {
             | MetadataRecord::Identity(_)
             | MetadataRecord::Level(_)
             | MetadataRecord::DeletedTopic { .. }
+            | MetadataRecord::DeletedName(_)
             | MetadataRecord::Service { .. }
             | MetadataRecord::Placing { .. }
             | MetadataRecord::Balancing(_)
@@ -364,8 +367,14 @@ impl MetadataRecord {
         }
     }
 
-    /// Whether the record may free disk space: it deletes a topic, may shorten its retention, or commits an upload.
+    /// Whether the record may free disk space: it deletes a topic, may shorten its retention, commits an upload, or erases a user.
     pub(crate) fn may_free_space(&self) -> bool {
+        if let MetadataRecord::Catalog(change) = self {
+            return matches!(
+                **change,
+                templates::Change::Erasure(..) | templates::Change::ForgetErasures(_)
+            );
+        }
         matches!(
             self,
             MetadataRecord::RemoveTopic { .. }

@@ -201,6 +201,9 @@ impl Image {
                 Arc::make_mut(&mut self.start_settings).insert(*node, values.clone());
             }
             MetadataRecord::AgreedSettings(values) => self.agreed = Arc::new(values.clone()),
+            MetadataRecord::DeletedName(name) => {
+                Arc::make_mut(&mut self.deleted_names).push_back(name.as_str().into())
+            }
             MetadataRecord::DeletedTopic { id } => self.remember_deleted(*id),
             MetadataRecord::Service { node, service } => self.set_service(*node, *service),
             MetadataRecord::Ailing { node, directories } => self.set_ailing(*node, directories),
@@ -244,6 +247,10 @@ impl Image {
                 let topic =
                     self.topics.remove(id).ok_or_else(|| format!("removal of unknown {id}"))?;
                 self.names.remove(&*topic.name);
+                self.remember_name(&topic);
+                if self.policy.acls().copies().has_target(&topic.name) {
+                    Arc::make_mut(&mut self.policy).forget_copies_in(&topic.name);
+                }
                 if self.bucket_folder.is_some() && self.is_tiered(&topic) {
                     Arc::make_mut(&mut self.discarded)
                         .insert(Generation { topic: *id, number: topic.generation });
@@ -373,6 +380,24 @@ impl Image {
         } else {
             all.insert(node, directories.to_vec())
         };
+    }
+
+    /// Leaves out exclusive queues, whose many random names would push the others out.
+    fn remember_name(&mut self, topic: &TopicImage) {
+        let is_exclusive = self
+            .topology
+            .queue_of(topic.id)
+            .is_some_and(|it| it.owns_topic && it.declared.owner.is_some());
+        if is_exclusive || !self.knows(Level::PROVENANCE) {
+            return;
+        }
+
+        let names = Arc::make_mut(&mut self.deleted_names);
+        names.retain(|name| *name != topic.name);
+        if names.len() >= DELETED_TOPICS_MAX {
+            names.pop_front();
+        }
+        names.push_back(topic.name.clone());
     }
 
     fn remember_deleted(&mut self, id: TopicId) {

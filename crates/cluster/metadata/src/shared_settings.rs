@@ -3,6 +3,9 @@
 //! Each node announces its start settings. The *agreed* value changes when all nodes have announced the same new one. If that
 //! keeps less, the last of them must have changed its own. Where a cluster has none yet, the value that keeps most wins.
 //!
+//! Leaving something out destroys nothing: a default never replaces a value that keeps more, and start settings never take a
+//! topic away from MQTT.
+//!
 //! A change at run time for all brokers comes before the agreed value. A change for single brokers counts if all have it, or if it
 //! keeps more.
 
@@ -52,6 +55,9 @@ pub const SHARED_SETTINGS: [(&str, Keeps); 21] = [
     ("transactional.id.expiration.ms", Keeps::Highest),
     ("unclean.leader.election.enable", Keeps::Word("false")),
 ];
+
+/// Under this key, an announcement lists the settings for which the node was given no value, with commas between them.
+pub const LEFT_OUT: &str = "left.out";
 
 impl Keeps {
     /// The value that keeps most; `None` if there is no value.
@@ -133,20 +139,30 @@ pub(crate) fn announce(image: &Image, node: NodeId, values: &SharedValues) -> Ve
         return Vec::new();
     }
     let mut agreed = (*image.agreed).clone();
+    let of = |other: NodeId, key: &str| match other == node {
+        true => values.get(key).map(String::as_str),
+        false => image.announced(other, key),
+    };
     for (key, keeps) in SHARED_SETTINGS {
-        let of = |other: NodeId| match other == node {
-            true => values.get(key).map(String::as_str),
-            false => image.announced(other, key),
-        };
-        let Some(all) = image.brokers().map(|it| of(it.id)).collect::<Option<Vec<_>>>() else {
+        let Some(all) = image.brokers().map(|it| of(it.id, key)).collect::<Option<Vec<_>>>() else {
             continue;
         };
         let Some(most) = keeps.most(&all) else { continue };
         let is_taken = agreed.get(key).is_none_or(|old| {
             // A node that has always differed may be the last one left, after a removal or a recovery.
             let is_edited = image.announced(node, key).is_some_and(|before| before != most);
+            let keeps_more = keeps.most(&[old, most]) == Some(most);
+            let lacks_it = |other| of(other, LEFT_OUT).is_some_and(|list| has_item(list, key));
+            let was_left_out =
+                image.announced(node, LEFT_OUT).is_some_and(|list| has_item(list, key));
+
+            let is_meant = match image.brokers().all(|it| lacks_it(it.id)) {
+                true => keeps_more && !matches!(keeps, Keeps::Frequent),
+                false => is_edited || keeps_more || (was_left_out && !lacks_it(node)),
+            };
             all.iter().all(|value| *value == most)
-                && (is_edited || keeps.most(&[old, most]) == Some(most))
+                && is_meant
+                && !unmaps_topic(image, key, old, most)
         });
         if is_taken {
             agreed.insert(key.to_owned(), most.to_owned());
@@ -157,6 +173,43 @@ pub(crate) fn announce(image: &Image, node: NodeId, values: &SharedValues) -> Ve
     own.into_iter()
         .chain((agreed != *image.agreed).then_some(MetadataRecord::AgreedSettings(agreed)))
         .collect()
+}
+
+fn has_item(list: &str, item: &str) -> bool {
+    list.split(',').any(|it| it == item)
+}
+
+/// Whether a new value of a setting ends or renames the mapping of an existing topic to MQTT, which drops its waiting messages.
+fn unmaps_topic(image: &Image, key: &str, old: &str, new: &str) -> bool {
+    let mut topics = unmapped_topics(key, old, new).into_iter();
+    topics.any(|topic| image.topic(topic).is_some())
+}
+
+/// The topics that lose their MQTT prefix when a setting changes from `old` to `new`.
+#[must_use]
+pub fn unmapped_topics<'a>(key: &str, old: &'a str, new: &str) -> Vec<&'a str> {
+    fn prefix_by_topic(rules: &str) -> BTreeMap<&str, &str> {
+        let pairs = rules.split(',').filter_map(|rule| rule.rsplit_once('='));
+        pairs.map(|(prefix, topic)| (topic.trim(), mqtt_stem(prefix))).collect()
+    }
+
+    match key {
+        "mqtt.topic" if old != new => vec![old],
+        "mqtt.rules" => {
+            let kept = prefix_by_topic(new);
+            let mut ended = prefix_by_topic(old);
+            ended.retain(|topic, prefix| kept.get(topic) != Some(prefix));
+            ended.into_keys().collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// A prefix of `mqtt.rules` without its end: `orders`, `orders/` and `orders/#` are the same.
+#[must_use]
+pub fn mqtt_stem(prefix: &str) -> &str {
+    let prefix = prefix.trim();
+    prefix.strip_suffix("/#").or(prefix.strip_suffix('/')).unwrap_or(prefix)
 }
 
 /// The records that keep a value in force which a person has set only for brokers that now leave. They set it for all.

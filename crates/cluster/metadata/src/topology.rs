@@ -10,6 +10,7 @@
 
 pub(crate) mod arguments;
 pub(crate) mod model;
+pub mod naming;
 pub(crate) mod objection;
 mod policy;
 mod routing;
@@ -20,11 +21,11 @@ pub(crate) mod wish;
 
 pub use self::arguments::{Overflow, PRIORITY_CLASSES, Rules};
 pub use self::model::{
-    Binding, DEFAULT_HOST, Declaration, Exchange, Kind, Name, Owner, Policy, SHARED_EXCHANGE,
-    Scope, Target, table,
+    Author, Binding, DEFAULT_HOST, Declaration, Exchange, Kind, Name, Owner, Policy, Route,
+    SHARED_EXCHANGE, Scope, Target, table,
 };
 pub use self::objection::Objection;
-pub use self::routing::Envelope;
+pub use self::routing::{Envelope, Hop};
 pub use self::state::{Change, Queue, Topology};
 pub use self::wish::Wish;
 pub use crate::limits::ARGUMENTS_BYTES_MAX;

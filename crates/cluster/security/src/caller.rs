@@ -66,6 +66,12 @@ impl Caller {
         self.address
     }
 
+    /// Its principal and its address, by which rules select it.
+    #[must_use]
+    pub fn who(&self) -> (&str, IpAddr) {
+        (self.principal(), self.address)
+    }
+
     /// Whether it is a node of this cluster.
     #[must_use]
     pub fn is_node(&self) -> bool {

@@ -17,6 +17,7 @@ mod nodes;
 pub(crate) mod permissions;
 mod quotas;
 mod revocations;
+mod routes;
 pub(crate) mod sasl;
 pub(crate) mod strangers;
 
@@ -137,6 +138,30 @@ impl Guard {
             folder,
             authority,
         }))
+    }
+
+    /// Fails if this node would serve a secured cluster without logins, unless the operator has asked for that.
+    ///
+    /// Releases before 0.5.0 left no mark in the policy. Their folders have an audit log, or a certificate beside users.
+    pub fn check_logins_kept(&self, policy: &Policy) -> Result<(), SetupError> {
+        if self.drops_logins(policy) && !self.config.may_drop_logins {
+            return Err(SetupError(format!(
+                "this cluster is secured (users: {}, ACLs: {}), but this start has no login, so every client could read and \
+                 change everything; start it with its usual settings or with --secure, or add --insecure to open it",
+                policy.users().len(),
+                policy.acls().iter().count()
+            )));
+        }
+        Ok(())
+    }
+
+    /// Whether this node has no logins although its cluster was secured.
+    #[must_use]
+    pub fn drops_logins(&self, policy: &Policy) -> bool {
+        let disk = &self.env.disk;
+        let had_certificate = || !policy.users().is_empty() && disk.exists(&self.folder.node());
+        let had_checks = || self.is_open() && disk.exists(&self.folder.audit_log());
+        !self.config.has_login() && (policy.is_secured() || had_checks() || had_certificate())
     }
 
     /// Writes the node's folder. `address` is where other nodes reach this one.

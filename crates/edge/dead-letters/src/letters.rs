@@ -21,6 +21,8 @@ pub struct DeadLetter {
     pub source: TopicPartition,
     /// The offset of that record.
     pub source_offset: Offset,
+    /// The id of that record's topic, if the letter has no copy.
+    pub source_id: Option<String>,
     /// The group that gave it up.
     pub group: Option<String>,
     /// How often it was delivered.
@@ -42,6 +44,7 @@ impl DeadLetter {
         Some(DeadLetter {
             source: TopicPartition::new(text("topic")?, text("partition")?.parse().ok()?),
             source_offset: Offset(text("offset")?.parse().ok()?),
+            source_id: text("topic.id").map(str::to_owned),
             group: text("group").map(str::to_owned),
             deliveries: text("delivery.count").and_then(|count| count.parse().ok()),
             reason: text("message").map(str::to_owned),
@@ -146,8 +149,19 @@ impl Originals {
         })
     }
 
+    async fn is_recreated(&self, letter: &DeadLetter) -> Result<bool, Error> {
+        let Some(named) = &letter.source_id else { return Ok(false) };
+        match self.cluster.topic(&letter.source.topic).await {
+            Err(ClientError::UnknownTopic { .. }) => Ok(false),
+            found => Ok(found?.id.is_some_and(|id| id.to_string() != *named)),
+        }
+    }
+
     pub(crate) async fn in_source(&mut self, letter: &DeadLetter) -> Result<Source, Error> {
         let DeadLetter { source, source_offset: offset, .. } = letter;
+        if self.is_recreated(letter).await? {
+            return Ok(Source::Unknown);
+        }
         if let Some(found) = self.reader.fetched(source, *offset) {
             return Ok(Source::Has(found.clone()));
         }

@@ -88,6 +88,22 @@ impl Agent {
         Ok(())
     }
 
+    /// Fails if a rule denies the caller an action on a topic that the broker uses for it. No rule has to allow that.
+    pub fn require_not_denied(&self, action: Action, topic: &str) -> Result<()> {
+        match self.gateway.guard().denial(self.caller.who(), action, topic) {
+            Some(_) => self.require(action, Resource::topic(topic)),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails if the caller is denied the topic that gets the dead letters of a group with leases.
+    pub fn require_dead_lettering(&self, group: &str) -> Result<()> {
+        let group = broker::groups::queue::keyed::group_of(group);
+        let own = self.gateway.group_settings(group).leases.dead_letter_topic.clone();
+        let topic = own.unwrap_or_else(|| self.gateway.config().dead_letter_topic_of(group).into());
+        self.require_not_denied(Action::Write, &topic)
+    }
+
     /// Whether the caller has the permission. For lists, which leave out the rest silently.
     #[must_use]
     pub fn may(&self, action: Action, resource: Resource<'_>) -> bool {

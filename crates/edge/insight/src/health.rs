@@ -387,9 +387,9 @@ fn overtaken_in<'a>(group: &'a Group, survey: &Survey) -> Option<&'a str> {
 
 fn security(agent: &Agent, survey: &Survey, findings: &mut Findings) {
     let guard = agent.gateway().guard();
-    for listener in
-        agent.gateway().config().listeners.iter().filter(|it| guard.is_open() && !it.is_loopback())
-    {
+    let is_open = guard.permits(&guard.anonymous([0; 4].into()), Action::Alter, Resource::CLUSTER)
+        && !agent.gateway().config().security.has_login();
+    for listener in agent.gateway().config().public_addresses().iter().filter(|_| is_open) {
         findings.add(
             UNPROTECTED,
             format!("Anyone who reaches {listener} can read and delete everything."),

@@ -6,8 +6,10 @@
 //! Invariants: a view is worked out from state that exists anyway, and only when somebody asks. It takes no message.
 //! [`subscriptions`] is no view: it takes messages for the command line.
 
+pub mod access;
 pub mod backlog;
 pub mod connections;
+mod delays;
 pub mod drops;
 mod groups;
 pub mod health;

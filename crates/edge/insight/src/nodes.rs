@@ -31,6 +31,10 @@ pub(crate) enum Ask {
     MixedGroups,
     /// Only for a cluster with a mirror, because older nodes do not know it.
     Stalled,
+    /// This and the next begin with [`Level::PROVENANCE`].
+    Delayed,
+    /// The readers that end with this principal.
+    ReadersOf(String),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -48,6 +52,8 @@ pub(crate) enum Told {
     /// Each with how its members differ.
     MixedGroups(Vec<(String, String)>),
     Stalled(Vec<String>),
+    /// A topic and a count for each partition.
+    Delayed(Vec<(String, i64)>),
 }
 
 impl Rpc for Ask {

@@ -73,6 +73,9 @@ pub struct Reader {
     /// The first unsettled offset of each partition with a backlog. The inspector looks their timestamps up.
     #[serde(skip)]
     pub heads: Vec<(PartitionId, i64)>,
+    /// The principal with whose user it ends.
+    #[serde(skip)]
+    pub owner: Option<String>,
 }
 
 impl Reader {

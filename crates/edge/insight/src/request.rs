@@ -5,7 +5,7 @@ use gateway::admin::{AdminRequest, json};
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::Question;
-use crate::{backlog, connections, drops, health, peek, route, subscriptions, trace};
+use crate::{access, backlog, connections, drops, health, peek, route, subscriptions, trace};
 
 /// A request. Each has the arguments and the answer of its view.
 #[derive(Debug, Serialize, Deserialize)]
@@ -31,6 +31,12 @@ pub enum InsightRequest {
     CanStop(Option<i32>),
     /// [`subscriptions::receive`]
     Receive(String, subscriptions::Next),
+    /// [`access::rights_of`]
+    Rights(String),
+    /// [`access::remains_of`]
+    Remains(String),
+    /// [`access::sources_of`]
+    Sources(String),
 }
 
 impl AdminRequest for InsightRequest {
@@ -45,6 +51,9 @@ impl AdminRequest for InsightRequest {
             InsightRequest::Route(question) => json(&route::explain(&agent, question).await),
             InsightRequest::Trace(wanted) => json(&trace::follow(&agent, wanted).await),
             InsightRequest::Drops(wanted) => json(&drops::list(&agent, wanted).await),
+            InsightRequest::Rights(user) => json(&access::rights_of(&agent, &user)),
+            InsightRequest::Remains(user) => json(&access::remains_of(&agent, &user).await),
+            InsightRequest::Sources(topic) => json(&access::sources_of(&agent, &topic)),
             InsightRequest::Check => json(&health::check(&agent).await),
             InsightRequest::CanStop(node) => json(&health::can_stop(&agent, node).await),
             InsightRequest::Receive(token, next) => {

@@ -30,6 +30,13 @@ pub(crate) async fn answer(here: Arc<Inspector>, ask: Ask) -> Result<Told> {
             Told::Drops(activity::drops::all().into_iter().map(|it| dropped(&here, it)).collect())
         }
         Ask::MixedGroups => Told::MixedGroups(crate::groups::Groups::mixed(&here).await),
+        Ask::Delayed => Told::Delayed(crate::delays::led(&here).await),
+        Ask::ReadersOf(principal) => {
+            let all = here.readers(true).await.ok_or_else(|| unavailable("the node stops"))?;
+            Told::Readers(
+                all.iter().filter(|it| it.owner.as_ref() == Some(&principal)).cloned().collect(),
+            )
+        }
         Ask::Stalled => {
             Told::Stalled(here.protocols.read().iter().flat_map(|it| it.stalled()).collect())
         }

@@ -364,6 +364,17 @@ impl Duplex {
         .await
     }
 
+    /// Sends the last frames, and gives the peer some time to close the socket first. Some clients take an earlier end for a failure.
+    pub async fn wait_for_peer(&mut self) {
+        let closed = poll_fn(|context| {
+            self.send(context);
+            while std::task::ready!(Input::default().poll_fill(context, &mut self.stream)).is_ok() {
+            }
+            Poll::Ready(())
+        });
+        timeout(LINGER_TIME, closed).await;
+    }
+
     /// Sends the last frames, and closes the socket.
     pub async fn close(self) {
         let Duplex { mut stream, input, outlet, .. } = self;

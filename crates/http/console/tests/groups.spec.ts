@@ -40,6 +40,7 @@ test("offsets move only after a preview, and not under a running consumer", asyn
   await user.open(broker, "groups");
   await user.follow(name);
   await user.press("Delete group");
+  await user.sees(`group ${name} on topic t: `);
   await user.fill({ "Type the name to confirm": name }, "Delete");
   await expect(user.rows("Groups")).toHaveText([/busy/]);
   await user.follow("busy");

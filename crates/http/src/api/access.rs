@@ -167,6 +167,10 @@ pub(crate) async fn set_user(
     apply(&call, changes).await
 }
 
+pub(crate) async fn user_remains(call: Call, (): ()) -> Result<Json<insight::access::UserRemains>> {
+    Ok(Json(insight::access::remains_of(&call.agent, call.name("user")).await?))
+}
+
 pub(crate) async fn delete_user(call: Call, (): ()) -> Result<()> {
     let (user, policy) = (call.name("user"), call.gateway().guard().policy());
     let hashes = policy.users().get(user).ok_or_else(|| no_such("user", user))?.keys();

@@ -90,8 +90,14 @@ async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> 
     cursor::check_count(partitions.len())?;
     let last_id = header(&call.head.headers, "last-event-id").filter(|it| !it.is_empty());
     let last_id = last_id.or(wanted.cursor.as_deref());
-    let names_topic = wanted.topic_ids || last_id.is_some_and(|it| it.contains('/'));
-    let known = last_id.map(|it| cursor::parse_dated(it, source.topic.id)).transpose()?;
+    // The ids of a recreated topic always name it. So an id without a name is that of an earlier topic.
+    let is_recreated = call.gateway().image().had_topic(&source.topic.name);
+    let has_name = last_id.is_some_and(|it| it.contains('/'));
+    let names_topic = wanted.topic_ids || has_name || is_recreated;
+    let mut known = last_id.map(|it| cursor::parse_dated(it, source.topic.id)).transpose()?;
+    if is_recreated && !has_name {
+        known = known.map(|_| Default::default());
+    }
     let (positions, epochs) = match known {
         // A partition that the cursor lacks is newer than the cursor, so all its records are new.
         Some((known, epochs)) => (

@@ -205,6 +205,9 @@ fn warning(name: &str, before: &str, after: &str) -> Option<&'static str> {
         "min.insync.replicas" if limit(after) < limit(before) => {
             "Records can be acknowledged with fewer copies."
         }
+        _ if !broker::config::unmapped_topics(name, before, after).is_empty() => {
+            "Waiting MQTT messages of a topic that loses its prefix will be dropped."
+        }
         _ if is_without_effect(name, after) => "This setting has no effect in Walser.",
         _ => return None,
     })

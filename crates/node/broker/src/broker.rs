@@ -86,6 +86,16 @@ impl Broker {
                 return Err(error);
             }
         };
+        // A node that has just joined or caught up learns only now that its cluster is secured.
+        if let Err(error) = guard.check_logins_kept(quorum.image().policy()) {
+            quorum.shutdown().await;
+            return Err(error.into());
+        }
+        if guard.drops_logins(quorum.image().policy()) {
+            tracing::warn!(
+                "this cluster was secured, and now runs without logins: its users and ACLs do not count"
+            );
+        }
         let node = Arc::new(Node::new(env, quorum, config));
         let broker = Arc::new(Broker::assemble(node.clone(), guard, log_dirs, bucket));
         if is_doubted {

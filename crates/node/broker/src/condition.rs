@@ -224,7 +224,8 @@ fn no_majority(status: &QuorumStatus) -> Problem {
             " This node's folder is empty or old, so it does not vote until it has caught up."
         }
     };
-    let fix = "Start the other nodes, or repair the network between them. If they are gone for good, recover the cluster, \
+    let fix = "Start the other nodes, or repair the network between them. If their addresses have changed, start each with \
+               --join and the new addresses of all, which loses nothing. Only if they are gone for good, recover the cluster, \
                which may lose records that only they had.";
     critical("no_majority", summary, fix, Some("walser cluster recover"))
 }
@@ -340,7 +341,7 @@ fn settings(image: &Image) -> impl Iterator<Item = Problem> {
                 "The setting {key} of {} differs from the cluster's value{}, which all nodes use.",
                 nodes.join(" and "), value.unwrap_or_default()
             ),
-            "Give those nodes the cluster's value. To change that, restart all nodes with a new one, or run 'walser config set'.",
+            "Give those nodes the cluster's value. To change that, run 'walser config set'. Leaving a setting or an MQTT rule out at the start changes nothing.",
         )
     })
 }
@@ -351,7 +352,8 @@ fn not_upgraded(image: &Image) -> Option<Problem> {
         level if level < Level::FRAMES => {
             "has no shared settings yet: each leader deletes by its own"
         }
-        level if level < Level::NEWEST => "has no tiered topics yet",
+        level if level < Level::MIRRORS => "has no tiered topics yet",
+        level if level < Level::NEWEST => "does not apply denials to dead letters yet",
         _ => return None,
     };
     Some(warning(

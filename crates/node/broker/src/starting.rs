@@ -94,9 +94,8 @@ impl Starting {
             let known = members.status().peers.into_iter().filter_map(|peer| peer.address);
             known.chain(admitting.iter().cloned()).collect()
         });
-        if !quorum.is_alone()
-            && let Err(error) = guard.check_for_cluster()
-        {
+        let for_cluster = if quorum.is_alone() { Ok(()) } else { guard.check_for_cluster() };
+        if let Err(error) = guard.check_logins_kept(quorum.image().policy()).and(for_cluster) {
             quorum.shutdown().await;
             return Err(error.into());
         }

@@ -39,6 +39,8 @@ pub struct Drivers {
     pub queues: Arc<Queues>,
     /// Queues that deliver single records under leases.
     pub leases: Arc<Leases>,
+    /// How far MQTT has searched its topics for retained messages.
+    pub retained: crate::retained::RetainedScans,
     /// The coordinator of each internal topic.
     coordinators: RwLock<Vec<Arc<dyn Registered>>>,
 }
@@ -85,7 +87,18 @@ impl Drivers {
             transactions.coordinator.clone(),
             queues.coordinator.clone(),
         ]);
-        Drivers { replicas, groups, transactions, drops, delays, queues, leases, coordinators }
+        let retained = crate::retained::RetainedScans::default();
+        Drivers {
+            replicas,
+            groups,
+            transactions,
+            drops,
+            delays,
+            queues,
+            leases,
+            retained,
+            coordinators,
+        }
     }
 
     /// Makes a coordinator follow the leadership of its topic from now on. The caller runs [`Coordinator::keep_time`].
@@ -175,12 +188,14 @@ impl Observer for Drivers {
             self.queues.forget_topic(topic);
             self.delays.count_deleted(topic);
             self.drops.forget(topic.id);
+            self.retained.forget(topic.id);
         }
         self.delays.drop_resigned();
     }
 
     fn retention_limit(&self, partition: &Partition, log: &Log) -> Result<Offset, LogError> {
         let limit = self.delays.retention_limit(partition, log)?;
+        let limit = self.retained.retention_limit(&self.replicas.node, partition, log, limit)?;
         self.queues.retention_limit(partition, log, limit)
     }
 

@@ -14,6 +14,7 @@ mod group_operations;
 pub mod groups;
 mod positions;
 pub mod queues;
+pub mod retained;
 pub mod transactions;
 
 pub use asking::DriverQuestion;

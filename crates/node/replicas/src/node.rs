@@ -6,6 +6,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use config::{BrokerConfig, GroupSettings, GroupSettingsTable};
 use env::Env;
+use env::clock::Deadline;
 use metadata::{Endpoint, Feature, Image, NodeId, Operation, Outcome, Quorum, QuorumStatus};
 use records::ProducerId;
 use tokio::sync::watch;
@@ -15,6 +16,9 @@ use crate::producer_ids::ProducerIds;
 
 /// How long an operation waits for this node to apply the metadata change that it made.
 const APPLY_WAIT: Duration = Duration::from_secs(30);
+
+/// The time that the other nodes get to apply a denial to a topic, before its first copy is written.
+const DENIAL_SPREADS_WITHIN: Duration = Duration::from_secs(1);
 
 /// This node as a member of its cluster.
 #[derive(Debug)]
@@ -33,6 +37,8 @@ pub struct Node {
     pub applied: watch::Sender<u64>,
     pub(crate) config: ArcSwap<BrokerConfig>,
     producer_ids: ProducerIds,
+    /// Until then, other nodes may not know a new source of copies.
+    spreading_until: parking_lot::Mutex<Option<Deadline>>,
 }
 
 impl Node {
@@ -52,6 +58,7 @@ impl Node {
             config: ArcSwap::from_pointee(config),
             config_at_start,
             producer_ids: ProducerIds::default(),
+            spreading_until: parking_lot::Mutex::default(),
         }
     }
 
@@ -142,6 +149,40 @@ impl Node {
             self.catch_up().await;
         }
         Ok(outcome)
+    }
+
+    /// Applies the read denials of `source` to `target`. The broker calls this before it copies a message between them.
+    #[env::boxed]
+    pub async fn protect_copies(
+        &self,
+        source: &str,
+        target: &str,
+    ) -> Result<(), QuorumUnavailable> {
+        let image = self.image();
+        let has_acls = self.config_at_start.security.is_enforced || image.policy().is_secured();
+        if !has_acls || !image.knows(metadata::Level::PROVENANCE) {
+            return Ok(());
+        }
+
+        let acls = image.policy().acls();
+        let is_new = !acls.copies().contains(source, target);
+        if is_new {
+            *self.spreading_until.lock() = Some(Deadline::after(DENIAL_SPREADS_WITHIN));
+            let change =
+                access::Change::AddCopy { source: source.to_owned(), target: target.to_owned() };
+            self.submit(Operation::ChangePolicy(vec![change])).await?;
+        }
+
+        let is_spreading =
+            is_new || self.spreading_until.lock().is_some_and(|until| !until.has_passed());
+        let has_denial =
+            |topic: &str| acls.covering(access::Resource::topic(topic)).any(|acl| !acl.allows);
+        let is_denied =
+            || has_denial(source) || acls.copies().sources_of(source).into_iter().any(has_denial);
+        if is_spreading && !self.quorum.is_alone() && is_denied() {
+            env::clock::sleep(DENIAL_SPREADS_WITHIN).await;
+        }
+        Ok(())
     }
 
     /// Declares a service, or deletes its declaration.

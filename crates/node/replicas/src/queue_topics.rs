@@ -44,12 +44,15 @@ impl Replicas {
     pub async fn change_topology(
         &self,
         wish: Wish,
+        author: Option<metadata::topology::Author>,
     ) -> Result<Result<(), Objection>, QuorumUnavailable> {
-        match self
-            .node
-            .submit(Operation::ChangeTopology { wish, directories: self.log_dirs.loads() })
-            .await?
-        {
+        let directories = self.log_dirs.loads();
+        let operation =
+            match author.filter(|_| self.node.image().knows(metadata::Level::PROVENANCE)) {
+                Some(author) => Operation::AddRoute { wish, directories, author },
+                None => Operation::ChangeTopology { wish, directories },
+            };
+        match self.node.submit(operation).await? {
             Outcome::TopologyChanged(outcome) => Ok(outcome),
             other => Err(QuorumUnavailable(format!("answered {other:?}"))),
         }

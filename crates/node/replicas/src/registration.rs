@@ -119,11 +119,24 @@ pub async fn register(
     Ok(Registered { log_dirs, epoch, is_doubted, is_alone })
 }
 
-/// Tells the controller with which shared settings this node has started, if that changes anything. Returns whether it knows them.
+/// Tells the controller with which shared settings this node has started, and that it demands logins. Returns whether it knows both.
 async fn announce(quorum: &Quorum, config: &BrokerConfig) -> bool {
-    let (node, values) = (NodeId(config.node_id), config.shared_values());
-    !quorum.image().needs_announcement(node, &values)
+    let image = quorum.image();
+    if lacks_mark(&image, config) && image.knows(metadata::Level::PROVENANCE) {
+        let marking = Operation::ChangePolicy(vec![access::Change::MarkSecured]);
+        if quorum.submit(marking).await.is_err() {
+            return false;
+        }
+    }
+
+    let node = NodeId(config.node_id);
+    let values = config.shared_values();
+    !image.needs_announcement(node, &values)
         || quorum.submit(Operation::Announce(node, values)).await.is_ok()
+}
+
+fn lacks_mark(image: &metadata::Image, config: &BrokerConfig) -> bool {
+    config.security.has_login() && !image.policy().is_secured()
 }
 
 /// Announces the node's settings as soon as the cluster's version allows it. Ends once the cluster has agreed on its first values.
@@ -136,7 +149,9 @@ pub async fn announce_when_possible(node: Arc<Node>) {
             continue;
         }
         let (image, values) = (node.image(), node.config_at_start.shared_values());
-        let has_agreed = values.keys().all(|key| image.shared_setting(key).is_some());
+        let has_agreed =
+            metadata::SHARED_SETTINGS.iter().all(|(key, _)| image.shared_setting(key).is_some())
+                && !lacks_mark(&image, &node.config_at_start);
         // The sender lives as long as `node`.
         if (has_agreed && !image.needs_announcement(node.id, &values))
             || applied.changed().await.is_err()

@@ -4,6 +4,7 @@
 
 pub(crate) mod dead_letters;
 pub(crate) mod delays;
+pub(crate) mod denials;
 mod dispatcher;
 pub(crate) mod inspect;
 pub(crate) mod round;

@@ -1,76 +1,8 @@
-//! The names of queues as topics, and of exchanges in ACLs. Different names never give the same result.
+//! The special names of AMQP, and the names of queues and exchanges in ACLs.
 
-use std::fmt::Write;
-
-use broker::access::{Hash, Secret};
-use broker::check_topic_name;
-use broker::topology::DEFAULT_HOST;
+pub use broker::topology::naming::{escaped_host, exchange_resource, topic_of};
 
 /// Consuming this queue, and naming it in `reply-to`, gets replies that are stored nowhere.
 pub const REPLY_QUEUE: &str = "amq.rabbitmq.reply-to";
 /// The name of the default exchange in patterns and in the management API.
 pub(crate) const DEFAULT_EXCHANGE: &str = "amq.default";
-/// The topics of queues with escaped names begin with this. No usual rule for a prefix covers it.
-const ESCAPED: &str = "_amqp-";
-/// A longer escaped name ends with a digest.
-const CHARS_MAX: usize = 200;
-
-fn escaped(name: &str) -> String {
-    name.bytes().fold(String::new(), |mut text, byte| {
-        match byte.is_ascii_alphanumeric() || byte == b'.' {
-            true => text.push(byte.into()),
-            false => _ = write!(text, "-{byte:02X}"),
-        }
-        text
-    })
-}
-
-/// A virtual host as it appears in the names of topics and rules.
-#[must_use]
-pub fn escaped_host(host: &str) -> String {
-    if host == DEFAULT_HOST { String::new() } else { escaped(host) }
-}
-
-/// The topic of a queue. It has the queue's ACLs.
-#[must_use]
-pub fn topic_of(host: &str, queue: &str) -> String {
-    let is_reserved = [ESCAPED, "__", "walser-"].iter().any(|it| queue.starts_with(it));
-    if host == DEFAULT_HOST && !is_reserved && check_topic_name(queue).is_ok() {
-        return queue.to_owned();
-    }
-    let mut topic = format!("{ESCAPED}{}--{}", escaped_host(host), escaped(queue));
-    if topic.len() > CHARS_MAX {
-        let digest = Hash::Sha256.sign(&Secret::new(ESCAPED), topic.as_bytes());
-        topic.truncate(CHARS_MAX);
-        digest.expose().iter().take(16).for_each(|byte| _ = write!(topic, "{byte:02x}"));
-    }
-    topic
-}
-
-/// The topic resource that stands for an exchange. No real topic has an `@`, and Kafka's tools can manage such rules.
-#[must_use]
-pub fn exchange_resource(host: &str, exchange: &str) -> String {
-    format!("@{}/{exchange}", escaped_host(host))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_queue_cannot_reach_the_topic_of_another_or_of_the_broker() {
-        let long = "ü".repeat(120);
-        for (host, queue, expected) in [
-            ("/", "orders.eu_1", "orders.eu_1"),
-            ("/", "a b", "_amqp---a-20b"),
-            ("/", "_amqp---a-20b", "_amqp----5Famqp-2D-2D-2Da-2D20b"),
-            ("/", "__consumer_offsets", "_amqp----5F-5Fconsumer-5Foffsets"),
-            ("prod", "a", "_amqp-prod--a"),
-            ("prod--a", "b", "_amqp-prod-2D-2Da--b"),
-        ] {
-            assert_eq!(topic_of(host, queue), expected);
-        }
-        assert!(check_topic_name(&topic_of(&long, "a")).is_ok());
-        assert_ne!(topic_of(&long, "a"), topic_of(&long, "b"));
-    }
-}

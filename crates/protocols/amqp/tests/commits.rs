@@ -171,6 +171,40 @@ fn a_commit_that_a_recovery_overtakes_is_not_confirmed() {
     overtake_commit("__transaction_state");
 }
 
+#[test]
+fn a_message_that_a_recovery_overtakes_is_not_confirmed() {
+    live(&Sim::new(1), async |bench| {
+        // The limit makes the second queue count its messages first, so its append ends later.
+        let mut arguments = fields::TableBuilder::default();
+        arguments
+            .put("x-max-length", fields::Value::long(9))
+            .put("x-overflow", fields::Value::text("reject-publish"));
+        let limited = NewQueue {
+            name: "limited",
+            is_durable: true,
+            arguments: arguments.table(),
+            ..NewQueue::default()
+        };
+        bench.connection.declare_queue(limited).await.unwrap();
+
+        let mut publisher = Publisher::new(bench.connection.clone());
+        for queue in ["debits", "limited"] {
+            assert!(publisher.publish(&message(queue)).unwrap());
+        }
+        let mut storing = pin!(std::future::poll_fn(|context| publisher.poll(context)));
+        for _ in 0..2 {
+            assert!((&mut storing).now_or_never().is_none(), "the round has ended too early");
+            while bench.partition("debits").high_watermark().0 == 0 {
+                sleep(PAUSE).await;
+            }
+            sleep(20 * PAUSE).await;
+        }
+        recover(&bench.broker, "debits").await;
+
+        assert_eq!(storing.await.refused, [1]);
+    });
+}
+
 fn overtake_commit(recovered: &str) {
     live(&Sim::new(1), async |mut bench| {
         let broker = bench.broker.clone();

@@ -154,7 +154,7 @@ impl MqttAgent {
             remote.ensure_shards().await?;
         }
         self.pay(QuotaKind::Produce, record::size_of(message)).await;
-        remote.publish(message, self.client()).await
+        remote.publish(message, self.client(), self.caller().who()).await
     }
 
     async fn ask_about(&self, client: &str, request: Request) -> Result<Reply> {

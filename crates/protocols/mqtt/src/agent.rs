@@ -43,7 +43,7 @@ impl MqttAgent {
     /// Fails unless the caller may publish under a name. With a delay, the rest of the name counts.
     pub(crate) fn require_publishing(&self, config: &MqttConfig, name: &str) -> Result<()> {
         let (_, name) = split_delay(name)?;
-        Kind::Denied.unless(!is_system(name), "Only the broker publishes below $SYS.")?;
+        Kind::Denied.unless(!is_system(name), "Only the broker publishes below $SYS/broker.")?;
         self.require_name(Action::Write, name, &config.rule_for(name).topic)
     }
 

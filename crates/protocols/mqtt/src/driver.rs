@@ -4,6 +4,7 @@
 //! session driver serves the shards of `__mqtt_state` that this node leads.
 
 pub(crate) mod client;
+pub(crate) mod exchange;
 pub(crate) mod fanout;
 mod hidden;
 pub(crate) mod inbox;
@@ -11,6 +12,7 @@ pub(crate) mod inspect;
 pub(crate) mod lease;
 pub(crate) mod leaving;
 pub(crate) mod mapping;
+pub(crate) mod retention;
 mod rpc;
 mod scan;
 pub(crate) mod serving;

@@ -66,3 +66,12 @@ pub(crate) const LARGE_SESSIONS_BYTES_MAX: usize = 128 << 20;
 /// What waits in memory for one subscriber, which shares it with all others. Beyond it, the subscriber reads the log.
 pub(crate) const INBOX_BYTES_MAX: usize = 8 << 20;
 pub(crate) const INBOX_CHUNKS_MAX: usize = 1_024;
+
+/// The default of `mqtt.max.packet.bytes`. It fits the default limit of topics.
+pub(crate) const USUAL_PACKET_BYTES_MAX: u32 = 1 << 20;
+
+/// The `max.message.bytes` with which a topic takes packets of this size. A record adds the client id and other headers.
+#[must_use]
+pub fn batch_bytes_for(packet_bytes: u32) -> u32 {
+    packet_bytes.saturating_add(64 << 10)
+}

@@ -2,10 +2,14 @@
 //!
 //! A rule that Walser cannot express gets a note, and allows less here if that is possible.
 
+mod settings;
+
 use std::collections::BTreeSet;
 
 use broker::access::{Acl, Action, Credential, NAMES, Resource, WILDCARD, principal_of};
 use gateway::Accounts;
+
+use self::settings::Limits;
 
 /// The beginnings of options that say how Mosquitto stores, logs and runs.
 const NEEDLESS: [&str; 11] = [
@@ -20,13 +24,6 @@ const NEEDLESS: [&str; 11] = [
     "socket_domain",
     "per_listener_settings",
     "protocol",
-];
-/// Options that a setting stands for.
-const SETTINGS: [(&str, &str); 4] = [
-    ("max_connections", "mqtt.max.connections"),
-    ("max_inflight_messages", "mqtt.max.inflight"),
-    ("max_packet_size", "mqtt.max.packet.bytes"),
-    ("message_size_limit", "mqtt.max.packet.bytes"),
 ];
 /// One note covers a bridge, and one a certificate.
 const OF_BRIDGES: [&str; 12] = [
@@ -60,6 +57,10 @@ pub struct Translation {
     pub accounts: Accounts,
     /// What to start a node with, as `NAME=VALUE`.
     pub settings: Vec<String>,
+    /// Whether a node has to start with logins.
+    pub needs_login: bool,
+    /// The value of `mqtt.max.packet.bytes` among the settings.
+    pub packet_bytes_max: Option<u32>,
     /// What is left out, or means something else.
     pub notes: Vec<String>,
 }
@@ -75,6 +76,8 @@ struct Options {
     password_files: BTreeSet<String>,
     acl_files: BTreeSet<String>,
     has_plugin: bool,
+    allows_anonymous: bool,
+    limits: Limits,
 }
 
 /// The lines that say something, with their numbers.
@@ -131,13 +134,34 @@ pub fn translate(text: &str, files: &mut dyn Files) -> Result<Translation, Strin
         );
         users.iter().for_each(|user| it.add_rules(user, "readwrite", "#"));
     }
-    if options.listeners.iter().any(|it| !it.1) {
-        it.notes.push(
-            "a listener has no TLS, so anybody on the network can read its passwords".to_owned(),
-        );
+
+    let has_rights =
+        !options.password_files.is_empty() || !options.acl_files.is_empty() || options.has_plugin;
+    let has_tls = options.listeners.iter().any(|(_, has_tls)| *has_tls);
+    it.needs_login =
+        has_rights || has_tls || !(options.allows_anonymous || options.listeners.is_empty());
+    if options.allows_anonymous && it.needs_login {
+        it.notes
+            .push("anonymous clients are left out: a broker with a login lets none in".to_owned());
+    }
+
+    it.settings = options.limits.settings(&mut it.notes);
+    it.packet_bytes_max = options.limits.packet_bytes();
+    if options.listeners.iter().any(|it| !it.1) || (options.listeners.is_empty() && it.needs_login)
+    {
+        it.notes.push(match it.needs_login {
+            true => {
+                "a listener has no TLS, so anybody on the network can read its passwords".to_owned()
+            }
+            false => {
+                "as in Mosquitto, anybody who reaches a listener can read and write all MQTT names"
+                    .to_owned()
+            }
+        });
         it.settings.push("allow.insecure.listeners=true".to_owned());
     }
-    let listeners = Vec::from_iter(options.listeners.into_iter().map(|it| it.0)).join(",");
+    let addresses = Vec::from_iter(options.listeners.into_iter().map(|it| it.0));
+    let listeners = settings::bindable(&addresses).join(",");
     it.settings.insert(
         0,
         format!(
@@ -180,10 +204,7 @@ impl Translation {
                 }
                 "password_file" => _ = all.password_files.insert(value.to_owned()),
                 "acl_file" => _ = all.acl_files.insert(value.to_owned()),
-                "allow_anonymous" if value == "false" => {}
-                "allow_anonymous" => self.notes.push(
-                    "anonymous clients are left out: a broker with a login lets none in".to_owned(),
-                ),
+                "allow_anonymous" => all.allows_anonymous |= value == "true",
                 "certfile" => {
                     *all.listeners.last_mut().map_or(&mut all.has_tls, |it| &mut it.1) = true;
                     self.notes.push(format!("the certificate {value} is left out; devices that check it need it in ssl.keystore.location"));
@@ -198,14 +219,7 @@ impl Translation {
                     self.notes
                         .push(format!("the plugin {value} is left out, with its users and rules; use 'walser user' and 'walser acl'"));
                 }
-                _ if let Some((_, setting)) = SETTINGS.iter().find(|it| it.0 == name) => {
-                    self.settings.extend(
-                        value
-                            .parse::<std::num::NonZeroU32>()
-                            .ok()
-                            .map(|it| format!("{setting}={it}")),
-                    );
-                }
+                _ if all.limits.read(name, value) => {}
                 _ if NEEDLESS
                     .iter()
                     .chain(&OF_BRIDGES)

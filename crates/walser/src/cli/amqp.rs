@@ -194,6 +194,9 @@ pub(crate) struct ImportDefinitionsArgs {
     /// The virtual host for entries that name none.
     #[arg(long, value_name = "NAME", default_value = "/")]
     pub(crate) vhost: String,
+    /// Take only virtual hosts, exchanges, queues and bindings, and no users, permissions or policies.
+    #[arg(long)]
+    pub(crate) topology_only: bool,
     #[command(flatten)]
     pub(crate) consent: super::cluster::ImportConsent,
     #[command(flatten)]

@@ -70,10 +70,10 @@ impl RecordFormat {
         &self,
         record: &ConsumedRecord,
         readable: &ConsumedRecord,
-        out: &mut dyn Write,
+        out: &mut crate::output::Untrusted<'_>,
     ) -> io::Result<()> {
         self.0.iter().try_for_each(|piece| match piece {
-            Piece::Text(text) => out.write_all(text.as_bytes()),
+            Piece::Text(text) => out.out.write_all(text.as_bytes()),
             Piece::Field(field) => field(record, out),
             Piece::Readable(field) => field(readable, out),
         })

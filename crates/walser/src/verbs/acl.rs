@@ -102,6 +102,8 @@ async fn remove(args: &RuleArgs) -> Result<(), Failure> {
     }
     let admin = Admin::new(&connect(&args.of.remote).await?);
     let mut acls = admin.acls().await.map_err(advise)?;
+    let everybody_has_rights = args.of.name != WILDCARD
+        && acls.iter().any(|acl| acl.allows && acl.principal == principal_of(WILDCARD));
     acls.retain(|acl| {
         acl.principal == principal_of(&args.of.name)
             && (actions.is_empty() || args.all || actions.contains(&acl.action))
@@ -113,7 +115,18 @@ async fn remove(args: &RuleArgs) -> Result<(), Failure> {
     if acls.is_empty() {
         return Err(Failure::not_found("there is no such rule; 'walser acl list' shows the rules"));
     }
-    admin.remove_acls(&acls).await?;
+
+    // Taking a user's rules away must not give it the rights that all users have.
+    if patterns.is_empty() && everybody_has_rights {
+        let denials = acls.extract_if(.., |acl| !acl.allows).map(|acl| acl.to_string()).collect();
+        super::waiting::warn(
+            "these denials stay, because ACLs for all users exist; name a resource to remove its denial",
+            denials,
+        );
+    }
+    if !acls.is_empty() {
+        admin.remove_acls(&acls).await?;
+    }
     print(&acls, &args.of.remote, "removed\n")
 }
 
@@ -164,6 +177,12 @@ async fn test(args: &TestAclArgs) -> Result<(), Failure> {
         .resource
         .as_ref()
         .map_or(Resource::CLUSTER, |(kind, name)| Resource { kind: *kind, name });
+    if args.action == Action::Read && resource.kind == ResourceKind::Topic {
+        let request = insight::request::InsightRequest::Sources(resource.name.to_owned());
+        let sources: Vec<String> =
+            super::waiting::ask(&args.of.remote, request).await.unwrap_or_default();
+        sources.iter().for_each(|source| acls.add_copy(source, resource.name));
+    }
     let address = args.host.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
     let principal = principal_of(&args.of.name);
     let decision = match resource.names() {

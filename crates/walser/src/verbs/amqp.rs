@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::importing;
 use super::recover::Node;
+use super::waiting::Readers;
 use crate::cli::amqp::{
     AmqpVerb, BindArgs, ExchangeVerb, HostVerb, HostsArgs, ImportDefinitionsArgs, ListQueuesArgs,
     NameArgs, PolicyVerb, QueueVerb, SetPolicyArgs,
@@ -347,19 +348,86 @@ async fn policy(verb: PolicyVerb) -> Result<(), Failure> {
                     }
                 }
             }
+            warn_of_limits(&of.remote, std::slice::from_ref(&policy)).await;
             change(&of.remote, AmqpRequest::SetPolicy(policy), "set").await
         }
         PolicyVerb::Delete(NameArgs { name, of }) => {
+            let listing = AmqpRequest::Policies(Some(of.vhost.clone()));
+            let known: Vec<PolicyDefinition> =
+                Node::reach(&of.remote).await?.administer(listing).await.unwrap_or_default();
+            if let Some(policy) = known
+                .iter()
+                .find(|it| it.name == name && it.definition.contains_key("dead-letter-exchange"))
+            {
+                let readers =
+                    Readers::all(&of.remote).await.filter(|it| covers(policy, it)).with_messages();
+                readers.warn("without the policy's dead-letter exchange, messages that expire or are rejected from now on are dropped in");
+            }
             change(&of.remote, AmqpRequest::DeletePolicy(of.vhost, name), "deleted").await
         }
     }
 }
 
+/// Whether the pattern of a policy selects a reader. Another policy may still take precedence.
+fn covers(definition: &PolicyDefinition, reader: &insight::Backlog) -> bool {
+    let prefix =
+        if definition.vhost == "/" { String::new() } else { format!("{}/", definition.vhost) };
+    let name = reader.reader.strip_prefix(&prefix).filter(|name| {
+        reader.kind == "queue"
+            && reader.topic == Some(amqp::naming::topic_of(&definition.vhost, name))
+    });
+    name.is_some_and(|name| definition.policy().is_ok_and(|it| it.pattern.is_match(name)))
+}
+
+/// A limit of a policy also applies to the messages that wait already.
+async fn warn_of_limits(remote: &Remote, policies: &[PolicyDefinition]) {
+    const LIMITS: [&str; 5] =
+        ["delivery-limit", "expires", "max-length", "max-length-bytes", "message-ttl"];
+    let limiting = Vec::from_iter(
+        policies.iter().filter(|it| LIMITS.iter().any(|key| it.definition.contains_key(*key))),
+    );
+    if !limiting.is_empty() {
+        let readers = Readers::all(remote)
+            .await
+            .with_messages()
+            .filter(|reader| limiting.iter().any(|it| covers(it, reader)));
+        readers.warn("the limits of a policy can drop messages of");
+    }
+}
+
+/// Leaves out users, permissions, policies and default queue types.
+fn keep_topology(definitions: &mut Value) {
+    let Some(sections) = definitions.as_object_mut() else { return };
+    sections
+        .retain(|name, _| ["vhosts", "exchanges", "queues", "bindings"].contains(&name.as_str()));
+
+    let hosts = sections.get_mut("vhosts").and_then(Value::as_array_mut).into_iter().flatten();
+    for host in hosts.filter_map(Value::as_object_mut) {
+        host.retain(|key, _| key == "name");
+    }
+}
+
+/// The policies of a definitions file. Those without a virtual host get `vhost`.
+fn policies_in(definitions: &Value, vhost: &str) -> Vec<PolicyDefinition> {
+    let entries = definitions["policies"].as_array().into_iter().flatten();
+    let read = |entry: &Value| {
+        let mut fields = entry.as_object()?.clone();
+        fields.entry("vhost").or_insert(json!(vhost));
+        serde_json::from_value(fields.into()).ok()
+    };
+    entries.filter_map(read).collect()
+}
+
 async fn import(
-    ImportDefinitionsArgs { file, vhost, consent, remote }: ImportDefinitionsArgs,
+    ImportDefinitionsArgs { file, vhost, topology_only, consent, remote }: ImportDefinitionsArgs,
 ) -> Result<(), Failure> {
-    let definitions: Value = serde_json::from_str(&importing::read(&file, false)?)
+    let mut definitions: Value = serde_json::from_str(&importing::read(&file, false)?)
         .map_err(|it| Failure::usage(format!("{}: the file is no JSON: {it}", file.display())))?;
+    if topology_only {
+        keep_topology(&mut definitions);
+    }
+    warn_of_limits(&remote, &policies_in(&definitions, &vhost)).await;
+
     let (node, rehearsal) =
         (Node::reach(&remote).await?, AmqpRequest::Rehearse(definitions.clone(), vhost.clone()));
     // An older node has no dry run, and a user who may only declare gets none.

@@ -240,11 +240,6 @@ async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
         .topics()
         .try_for_each(|it| metadata::check_topic_name(&it.name))
         .map_err(|it| Failure::failed(output::harmless(&it.to_string())))?;
-    if !image.policy().users().is_empty() {
-        eprintln!(
-            "warning: the users and rules of this backup count only if the node starts with logins, as with --secure"
-        );
-    }
     if room < backup.bytes() {
         return Err(Failure::failed(format!(
             "the backup has {}, and only {} are free",
@@ -271,9 +266,11 @@ async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     operations.push(Operation::AlterConfigs { alterations, validate_only: false });
     into.finish(&env, dir, &cluster_id, operations).await?;
     if format == OutputFormat::Table {
-        let (program, data) = (output::program(), args.data_dir.display());
+        let (program, data) =
+            (output::program(), output::shell_word(&args.data_dir.to_string_lossy()));
+        let secure = if metadata::decide::was_secured(&image) { " --secure" } else { "" };
         output::print(&format!(
-            "restored   {}\nnext       {program} start --data-dir {data}, with the settings of the first cluster\n\
+            "restored   {}\nnext       {program} start --data-dir {data}{secure}, with the settings of the first cluster\n\
              later      {program} config set log.retention.hold=false, because retention deletes nothing until then\n",
             size(backup.bytes())
         ))?;

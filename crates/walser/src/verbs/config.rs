@@ -1,5 +1,6 @@
 //! `walser config list|explain`: the registry of settings, and what a broker says they are.
 
+pub(super) mod risks;
 mod set;
 
 use std::collections::BTreeMap;

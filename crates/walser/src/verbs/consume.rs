@@ -7,7 +7,7 @@ mod last;
 pub(super) mod select;
 
 use std::collections::BTreeMap;
-use std::io::{BufWriter, StdoutLock, Write};
+use std::io::{BufWriter, IsTerminal, StdoutLock, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +26,9 @@ use super::topics::offsets;
 use super::{StopSignals, connect, credentials, record_json};
 use crate::cli::{self, ConsumeArgs, OutputFormat, Position};
 use crate::failure::Failure;
+
+/// How long a reader of committed records waits at the end for open transactions.
+const TRANSACTION_WAIT: Duration = Duration::from_secs(5);
 
 /// How long one fetch may wait for records.
 const WAIT: Duration = Duration::from_millis(500);
@@ -102,6 +105,7 @@ fn isolation(args: &ConsumeArgs) -> Result<Isolation, Failure> {
 async fn print_all(mut printer: Printer<'_>, reader: &mut Reader) -> Result<(), Failure> {
     let follow = printer.args.follow > 0 || printer.args.from == Some(Position::End);
     let mut signals = StopSignals::listen()?;
+    let mut patience = None;
     while printer.left > 0 {
         let records = tokio::select! {
             records = reader.poll() => records?,
@@ -110,6 +114,13 @@ async fn print_all(mut printer: Printer<'_>, reader: &mut Reader) -> Result<(), 
         let printed = printer.print(&records).await?;
         reader.commit(printed).await?;
         if !follow && let Some(places) = reader.held_up() {
+            if !places.is_empty()
+                && !patience
+                    .get_or_insert_with(|| env::clock::Deadline::after(TRANSACTION_WAIT))
+                    .has_passed()
+            {
+                continue;
+            }
             for (place, offset) in places {
                 eprintln!(
                     "warning: {place} has more records behind an open transaction at offset {offset}"
@@ -208,6 +219,7 @@ struct Printer<'a> {
     args: &'a ConsumeArgs,
     decoder: Decoder,
     out: BufWriter<StdoutLock<'static>>,
+    is_terminal: bool,
     /// How many more records may be printed.
     left: u64,
     /// Whether JSON names the topic of each record.
@@ -217,7 +229,15 @@ struct Printer<'a> {
 impl<'a> Printer<'a> {
     fn new(args: &'a ConsumeArgs, decoder: Decoder, names_topics: bool) -> Printer<'a> {
         let out = BufWriter::with_capacity(1 << 16, std::io::stdout().lock());
-        Printer { args, decoder, out, left: args.max.unwrap_or(u64::MAX), names_topics }
+        let is_terminal = out.get_ref().is_terminal();
+        Printer {
+            args,
+            decoder,
+            out,
+            is_terminal,
+            left: args.max.unwrap_or(u64::MAX),
+            names_topics,
+        }
     }
 
     /// Prints records up to `--max`. Returns the next offset of each partition that has printed or
@@ -254,8 +274,10 @@ impl<'a> Printer<'a> {
     }
 
     fn print_one(&mut self, record: &ConsumedRecord, decoded: Decoded) -> std::io::Result<()> {
+        let mut out =
+            crate::output::Untrusted { out: &mut self.out, is_terminal: self.is_terminal };
         if let Some(format) = &self.args.format {
-            return format.write(record, &decoded.readable(record), &mut self.out);
+            return format.write(record, &decoded.readable(record), &mut out);
         }
         match self.args.remote.output {
             OutputFormat::Json => {
@@ -271,17 +293,17 @@ impl<'a> Printer<'a> {
                 let headers = record.headers.iter();
                 let headers = headers.map(|h| (h.name.as_str(), h.value.as_deref()));
                 object.insert("headers".to_owned(), record_json::headers(headers));
-                serde_json::to_writer(&mut self.out, &Document(object, decoded))?;
-                self.out.write_all(b"\n")
+                serde_json::to_writer(&mut out, &Document(object, decoded))?;
+                out.write_all(b"\n")
             }
             OutputFormat::Table => {
                 let record = decoded.readable(record);
                 if let Some(separator) = &self.args.key_separator {
-                    self.out.write_all(record.key.as_deref().unwrap_or_default())?;
-                    self.out.write_all(separator.as_bytes())?;
+                    out.write_all(record.key.as_deref().unwrap_or_default())?;
+                    out.out.write_all(separator.as_bytes())?;
                 }
-                self.out.write_all(record.value.as_deref().unwrap_or_default())?;
-                self.out.write_all(b"\n")
+                out.write_all(record.value.as_deref().unwrap_or_default())?;
+                out.write_all(b"\n")
             }
         }
     }

@@ -24,7 +24,9 @@ pub(crate) fn run(args: &DumpArgs) -> Result<(), Failure> {
     let disk = Env::system().disk;
     let entries = log::dump::open(&*disk, &args.file).map_err(|error| refused(&error))?;
     let file = disk.open(&args.file, OpenMode::Read)?;
-    let mut out = BufWriter::new(std::io::stdout().lock());
+    let mut buffer = BufWriter::new(std::io::stdout().lock());
+    let is_terminal = std::io::IsTerminal::is_terminal(buffer.get_ref());
+    let mut out = crate::output::Untrusted { out: &mut buffer, is_terminal };
     let mut damaged = 0;
     for entry in entries {
         damaged += usize::from(entry.is_damage());

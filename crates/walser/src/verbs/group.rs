@@ -198,6 +198,13 @@ async fn seek(args: &SeekArgs) -> Result<(), Failure> {
         let from = before.get(place).map(|(offset, _)| offset);
         rows.push([json!(*place.topic), json!(place.partition), json!(from), json!(offset.0)]);
     }
+    if to.iter().any(|(place, offset)| before.get(place).is_some_and(|(from, _)| *from < offset.0))
+    {
+        crate::verbs::waiting::Readers::named(&args.remote, "group", &args.group)
+            .await
+            .with_messages()
+            .warn("this skips messages of");
+    }
     match kind {
         _ if args.dry_run => {}
         GroupKind::Share => admin.set_share_offsets(&args.group, &to).await?,
@@ -295,6 +302,10 @@ async fn delete(args: &DeleteGroupsArgs) -> Result<(), Failure> {
     let mut deleted = Vec::new();
     let mut failures = Vec::new();
     for name in &args.names {
+        crate::verbs::waiting::Readers::named(&args.remote, "group", name)
+            .await
+            .with_messages()
+            .warn("a new group with this name may skip the messages of");
         match admin.delete_group(name).await {
             Ok(()) => deleted.push(name.as_str()),
             Err(error) if error.code() == Some(ErrorCode::NonEmptyGroup) => {

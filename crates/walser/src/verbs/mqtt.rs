@@ -27,6 +27,9 @@ pub(crate) async fn run(verb: MqttVerb) -> Result<(), Failure> {
             change(&args.remote, MqttRequest::Disconnect(args.client), "disconnected").await
         }
         MqttVerb::Forget(args) => {
+            crate::verbs::waiting::Readers::named(&args.remote, "mqtt-session", &args.client)
+                .await
+                .warn("this drops the messages of");
             change(&args.remote, MqttRequest::Delete(args.client), "forgotten").await
         }
         MqttVerb::Publish(args) => {

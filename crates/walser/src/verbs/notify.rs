@@ -113,6 +113,10 @@ pub(crate) async fn run(verb: NotifyVerb) -> Result<(), Failure> {
             .await
         }
         NotifyVerb::Delete { of: OfApp { app, remote }, yes } => {
+            crate::verbs::waiting::Readers::named(&remote, "notices", &app)
+                .await
+                .with_messages()
+                .warn("this drops");
             confirm(
                 yes,
                 &format!("Delete the application {app} with its templates, users and messages?"),

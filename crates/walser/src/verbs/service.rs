@@ -30,6 +30,12 @@ pub(crate) async fn run(verb: ServiceVerb) -> Result<(), Failure> {
             .await
         }
         ServiceVerb::Delete { pattern, purge, remote } => {
+            if purge {
+                crate::verbs::waiting::Readers::named(&remote, "reminders", &pattern)
+                    .await
+                    .with_messages()
+                    .warn("this drops");
+            }
             change(&remote, NatsRequest::Delete(pattern, purge), "deleted").await
         }
         ServiceVerb::List(remote) => list(&remote).await,

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use broker::config::{BrokerConfig, Format, Settings, Source};
-use broker::security::Folder;
+
 use env::Env;
 
 use super::StopSignals;
@@ -32,7 +32,7 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
     let began = env.clock.monotonic();
     let config = configuration(args, &env)?;
     crate::logging::set_json(config.logs_json());
-    warn_of(&config, &env);
+    warn_of(&config);
     runtime(&config)?.block_on(async {
         let data = config.log_dirs.clone();
         // Listen for signals before the broker is ready, so that every later stop is a clean one.
@@ -205,6 +205,7 @@ fn configuration(args: &StartArgs, env: &Env) -> Result<BrokerConfig, Failure> {
     }
     if args.insecure {
         flag("--insecure", "allow.insecure.listeners", "true");
+        flag("--insecure", "allow.start.without.login", "true");
     }
     if let Some(port) = args.port {
         errors.extend(settings.set_port(port, "--port").err());
@@ -212,11 +213,21 @@ fn configuration(args: &StartArgs, env: &Env) -> Result<BrokerConfig, Failure> {
     if !errors.is_empty() {
         return Err(Failure::settings(&errors));
     }
-    BrokerConfig::from_settings(settings).map_err(|errors| Failure::settings(&errors))
+    let config =
+        BrokerConfig::from_settings(settings).map_err(|errors| Failure::settings(&errors))?;
+
+    let is_secure =
+        config.security.listeners.iter().all(|it| it.protocol.has_tls() && it.has_login());
+    if args.secure && !is_secure {
+        return Err(Failure::usage(
+            "the settings name listeners already; use SASL_SSL there, or add --listen HOST to replace them",
+        ));
+    }
+    Ok(config)
 }
 
 /// Warns of settings that have no effect, and of listeners that are more open or more closed than a person may expect.
-fn warn_of(config: &BrokerConfig, env: &Env) {
+fn warn_of(config: &BrokerConfig) {
     let without_effect: Vec<&str> = config.settings().without_effect().collect();
     if !without_effect.is_empty() {
         tracing::warn!(
@@ -228,13 +239,6 @@ fn warn_of(config: &BrokerConfig, env: &Env) {
         if !(listener.is_loopback() || (security.protocol.has_tls() && security.has_login())) {
             tracing::warn!("{listener} is open to other machines, and lacks encryption or a login");
         }
-    }
-    let is_plain =
-        config.security.listeners.iter().all(|it| !(it.protocol.has_tls() || it.has_login()));
-    if is_plain && env.disk.exists(&Folder::of(&config.metadata_log_dir).node()) {
-        tracing::warn!(
-            "this data directory has run with TLS, but this start has no TLS and no login; add --secure if that is a mistake"
-        );
     }
     for host in &config.security.node_hosts {
         let is_local = host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback());

@@ -83,7 +83,8 @@ fn print(messages: &[Received], format: OutputFormat, is_verbose: bool) -> std::
             let mut line =
                 Map::from_iter([("name".to_owned(), json!(name)), ("headers".to_owned(), headers)]);
             record_json::put_bytes(&mut line, "payload", Some(payload));
-            writeln!(out, "{}", Value::Object(line))?;
+            let is_terminal = out.is_terminal();
+            writeln!(output::Untrusted { out: &mut out, is_terminal }, "{}", Value::Object(line))?;
             continue;
         }
         if is_verbose {

@@ -144,7 +144,9 @@ async fn alter(args: &AlterTopicArgs) -> Result<(), Failure> {
     }
     // Change settings first: they are validated together, and an invalid one changes nothing.
     if !changes.is_empty() {
-        admin.alter_configs(&ConfigResource::topic(name.as_str()), &changes, false).await?;
+        let resource = ConfigResource::topic(name.as_str());
+        config::risks::warn(&args.remote, &cluster, &resource, &changes).await;
+        admin.alter_configs(&resource, &changes, false).await?;
     }
     if let Some(factor) = args.replication_factor {
         super::balance::wish(&args.remote, broker::Wish::Factor(name.clone(), factor)).await?;

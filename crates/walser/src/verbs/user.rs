@@ -6,9 +6,11 @@ use broker::access::scram::Mechanism;
 use broker::access::{Hash, Secret};
 use broker::security::random_text;
 use client::{Admin, ClientOptions, Cluster, Login};
+use insight::access::UserRemains;
+use insight::request::InsightRequest;
 use serde_json::json;
 
-use super::{connect, credentials};
+use super::{connect, credentials, waiting};
 use crate::cli::remote::Remote;
 use crate::cli::{Credentials, OutputFormat, PasswordArgs, UserArgs, UserVerb};
 use crate::failure::Failure;
@@ -42,6 +44,14 @@ async fn set_password(args: &PasswordArgs, is_new: bool, disconnects: bool) -> R
         (false, false) => return Err(unknown(name)),
         _ => {}
     }
+    if is_new {
+        let rights =
+            waiting::ask(remote, InsightRequest::Rights(name.clone())).await.unwrap_or_default();
+        waiting::warn(
+            "the new user inherits these rights, which already have its name; 'walser acl remove' removes ACLs",
+            rights,
+        );
+    }
     let password = given.unwrap_or_else(|| Secret::new(random_text(cluster.env())));
     let has_disconnected = disconnects && admin.replace_logins(name, &password).await?;
     for hash in Hash::ALL.into_iter().filter(|_| !disconnects) {
@@ -73,7 +83,19 @@ async fn list(remote: &Remote) -> Result<(), Failure> {
 
 async fn delete(UserArgs { name, remote }: &UserArgs) -> Result<(), Failure> {
     let admin = Admin::new(&connect(remote).await?);
-    for hash in admin.users().await?.remove(name).ok_or_else(|| unknown(name))? {
+    let hashes = admin.users().await?.remove(name).ok_or_else(|| unknown(name))?;
+
+    // Before the deletion, because users can delete themselves.
+    let remains: UserRemains =
+        waiting::ask(remote, InsightRequest::Remains(name.clone())).await.unwrap_or_default();
+    waiting::Readers(remains.sessions).warn("this drops the messages of");
+    waiting::warn(
+        "these rights stay for a new user with this name; 'walser acl remove' removes ACLs",
+        remains.rights,
+    );
+    waiting::warn("these still act for the user", remains.effects);
+
+    for hash in hashes {
         admin.set_password(name, hash, None).await?;
     }
     report(remote, &json!({"user": name}), &format!("deleted user '{name}'\n"))

@@ -74,3 +74,31 @@ fn a_redrive_reaches_only_what_a_letter_can_have_come_from() {
     out("dlq redrive dlq.workers --include-settled --from 0 --until 0 --to payments", "");
     assert_eq!(out("topic consume payments", ""), "paid\nexpired\n");
 }
+
+#[test]
+fn a_letter_without_a_copy_names_no_record_of_a_recreated_topic() {
+    let sandbox = Sandbox::new("recreated-source");
+    let broker = sandbox.start(&[]);
+    let mut ids = Vec::new();
+    for value in ["old", "new"] {
+        broker.run(&["topic", "delete", "jobs"]);
+        let id = broker.json(&["topic", "create", "jobs", "-p", "1"])["id"].take();
+        ids.push(log::names::parse_id(id.as_str().unwrap()).unwrap().to_string());
+        broker.out_with(&["topic", "produce", "jobs"], value);
+    }
+
+    for (id, expected) in ids.iter().zip(["new\n", "new\nnew\n"]) {
+        let headers = json!({
+            "__dlq.errors.topic": "jobs",
+            "__dlq.errors.topic.id": id,
+            "__dlq.errors.partition": "0",
+            "__dlq.errors.offset": "0",
+        });
+        let letter = json!({"value": null, "headers": headers}).to_string();
+        broker.out_with(&["topic", "produce", "dlq.workers", "--json"], &letter);
+        broker.run(&["dlq", "redrive", "dlq.workers"]);
+        broker.run(&["dlq", "discard", "dlq.workers"]);
+
+        assert_eq!(broker.out(&["topic", "consume", "jobs"]), expected);
+    }
+}

@@ -1,6 +1,6 @@
 //! A node with TLS and logins that waits for its cluster, or starts without them.
 
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use crate::operator::fleet::until;
 use crate::support::{Broker, Sandbox, finished, walser};
@@ -37,21 +37,21 @@ fn a_waiting_node_is_recovered_with_its_own_certificate() {
 }
 
 #[test]
-fn a_start_that_drops_the_login_warns() {
+fn only_insecure_opens_a_secured_directory() {
     let sandbox = Sandbox::new("unsecured");
-    let warns = |more: &[&str]| {
+    let start = |more: &[&str]| {
         let mut command = walser();
         command.args(["start", "--listen", "127.0.0.1:0", "--data-dir"]);
         command.arg(sandbox.path("data")).args(more);
         command.args(["--set", "http.listeners=", "--set", "rocketmq.listeners="]);
-        command.stderr(Stdio::piped());
-        let mut broker = Broker::launch_as_is(command).ready();
-        let log = broker.take_stderr().unwrap();
-        assert_eq!(broker.stop(), Some(0));
-        std::io::read_to_string(log).unwrap().contains("add --secure")
+        command
     };
-    assert_eq!(
-        [warns(&[]), warns(&["--secure"]), warns(&["--secure"]), warns(&[])],
-        [false, false, false, true]
-    );
+    assert_eq!(Broker::spawn(start(&[])).stop(), Some(0));
+
+    for option in ["--secure", "--insecure"] {
+        assert_eq!(Broker::spawn(start(&[option])).stop(), Some(0));
+
+        let refused = finished(start(&["--set", "allow.insecure.listeners=true"]), "");
+        assert!(refused.code == 2 && refused.err.contains("--secure"), "{option}: {refused:?}");
+    }
 }

@@ -31,6 +31,7 @@ const PREFIX: &[u8] = b"__dlq.errors.";
 pub struct Letters {
     /// The group, the topic and the partition.
     origin: (Arc<str>, Arc<str>, i32),
+    topic_id: Option<String>,
     left: VecDeque<DeadRange>,
     written: Vec<DeadRange>,
     batch: BatchBuilder,
@@ -48,7 +49,21 @@ impl Letters {
         bytes_max: usize,
     ) -> Letters {
         let batch = BatchBuilder::new(Codec::None);
-        Letters { origin, left: dead.into(), written: Vec::new(), batch, now, bytes_max }
+        Letters {
+            origin,
+            topic_id: None,
+            left: dead.into(),
+            written: Vec::new(),
+            batch,
+            now,
+            bytes_max,
+        }
+    }
+
+    /// Adds the source's id to letters without a copy, so that they name no record of a later topic with the same name.
+    #[must_use]
+    pub fn with_topic_id(self, id: String) -> Letters {
+        Letters { topic_id: Some(id), ..self }
     }
 
     /// The offset of the next record. `None` if the batch is complete.
@@ -126,6 +141,8 @@ impl Letters {
         let mut headers: Vec<_> = copied.iter().map(|(name, value)| (&**name, *value)).collect();
         headers.extend(id.map(|it| (FIRST_ID, Some(it.as_bytes()))));
         headers.extend(own.iter().map(|(name, value)| (*name, Some(value.as_bytes()))));
+        let topic_id = self.topic_id.as_ref().filter(|_| original.is_none());
+        headers.extend(topic_id.map(|it| ("__dlq.errors.topic.id", Some(it.as_bytes()))));
         let (key, value) = original.map_or((None, None), |record| (record.key, record.value));
         let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
         let of_headers =

@@ -35,6 +35,14 @@ pub fn restoring(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Operation
     Ok(parts)
 }
 
+/// Whether the cluster of a backup has demanded logins. An older backup does not say so, and its users count as the sign.
+#[must_use]
+pub fn was_secured(saved: &Image) -> bool {
+    let policy = saved.policy();
+    policy.is_secured()
+        || (!saved.knows(crate::level::Level::PROVENANCE) && !policy.users().is_empty())
+}
+
 /// The last part has the producer ids, so a cluster takes no further one.
 pub(super) fn decide(
     image: &Image,
@@ -86,12 +94,16 @@ fn restored(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Vec<MetadataRe
         MetadataRecord::Feature { .. }
         | MetadataRecord::AgreedSettings(_)
         | MetadataRecord::Policy(_)
+        | MetadataRecord::DeletedName(_)
         | MetadataRecord::Topology(_)
         | MetadataRecord::Catalog(_)
         | MetadataRecord::Mirror { .. }
         | MetadataRecord::Declaration { .. } => true,
         _ => false,
     });
+    if was_secured(&old) {
+        groups.push(vec![MetadataRecord::Policy(Box::new(access::Change::MarkSecured))]);
+    }
     let next = old.next_producer_id.saturating_add(PRODUCER_IDS_SKIPPED);
     let last = crate::shared_settings::outlast(&old, |_| false)
         .into_iter()

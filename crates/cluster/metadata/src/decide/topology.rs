@@ -5,6 +5,7 @@ use crate::image::Image;
 use crate::new_topic::NewTopic;
 use crate::record::MetadataRecord;
 use crate::topology::arguments::Rules;
+use crate::topology::model::Author;
 use crate::topology::objection::Objection;
 use crate::topology::state::{Change, Queue};
 use crate::topology::wish::Wish;
@@ -55,6 +56,7 @@ pub(crate) fn decide(
             Some(queue) => Change::SetQueue(Queue { was_consumed: true, ..(**queue).clone() }),
             None => return Ok(None),
         },
+        Wish::KeepLetters(topic, partition, end) => Change::KeepLetters(topic, partition, end),
         Wish::Bind(binding) => Change::Bind(binding),
         Wish::Unbind(binding) => Change::Unbind(binding),
         Wish::SetPolicy(policy) => Change::SetPolicy(policy),
@@ -62,4 +64,46 @@ pub(crate) fn decide(
         Wish::SetQuorumDefault(host, is_quorum) => Change::SetQuorumDefault(host, is_quorum),
     };
     Ok(Some(MetadataRecord::Topology(Box::new(change))))
+}
+
+/// The record that names the author of a granted route. Repeating a declaration keeps the author, unless a super user repeats it.
+pub(crate) fn attribute(
+    image: &Image,
+    wish: &Wish,
+    author: Option<&Author>,
+) -> Option<MetadataRecord> {
+    let topology = image.topology();
+    let route = wish.route()?;
+    let takes_over = author.is_none() || topology.is_changed_by(wish) == Ok(true);
+
+    (takes_over && topology.author(&route) != author)
+        .then(|| MetadataRecord::Topology(Box::new(Change::SetAuthor(route, author.cloned()))))
+}
+
+/// The records that keep the messages of each queue whose at-least-once dead letters a change of a policy ends. They come with
+/// that change, because the queue may have no leader at the moment.
+pub(crate) fn keep_letters(image: &Image, wish: &Wish) -> Vec<MetadataRecord> {
+    let change = match wish {
+        _ if !image.knows(crate::level::Level::PROVENANCE) => return Vec::new(),
+        Wish::SetPolicy(policy) => Change::SetPolicy(policy.clone()),
+        Wish::DeletePolicy(name) => Change::RemovePolicy(name.clone()),
+        _ => return Vec::new(),
+    };
+    let mut after = image.topology().clone();
+    after.apply(&change);
+
+    let promises = |queue: &Queue| {
+        queue.rules.keeps_unroutable_letters && queue.rules.dead_letter_exchange.is_some()
+    };
+    let mut records = Vec::new();
+    for queue in image.topology().queues().filter(|queue| promises(queue)) {
+        if after.queue_of(queue.topic).is_some_and(|queue| !promises(queue)) {
+            let count = image.topic_by_id(queue.topic).map_or(0, |topic| topic.partitions.len());
+            let changes = (0..)
+                .take(count)
+                .map(|partition| Change::KeepLetters(queue.topic, partition, i64::MAX));
+            records.extend(changes.map(Box::new).map(MetadataRecord::Topology));
+        }
+    }
+    records
 }

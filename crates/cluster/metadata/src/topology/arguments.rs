@@ -263,8 +263,8 @@ impl Declaration {
     pub(crate) fn into_stored(self, knows_classes: bool) -> Declaration {
         let given = table(&self.arguments).filter(|it| it.0 != PRIORITY_CLASSES.as_bytes());
         let mut arguments: TableBuilder = given.collect();
-        if knows_classes && Rules::read(&self).is_ok_and(|it| it.is_quorum && it.priority_max == 0)
-        {
+        let names_priorities = table(&self.arguments).get("x-max-priority").is_some();
+        if knows_classes && !names_priorities && Rules::read(&self).is_ok_and(|it| it.is_quorum) {
             arguments.put(PRIORITY_CLASSES, Value::Bool(true));
         }
         Declaration { arguments: arguments.table().encoded().to_vec(), ..self }

@@ -1,5 +1,6 @@
 //! Names, exchanges, bindings and the declarations of queues, as the metadata stores them.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use access::Regex;
@@ -116,6 +117,36 @@ pub struct Binding {
     pub target: Target,
     /// A table.
     pub arguments: Arc<[u8]>,
+}
+
+/// A standing instruction by which the broker passes messages on.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Route {
+    /// The dead-letter arguments of a queue.
+    Queue(Name),
+    /// The alternate exchange of an exchange.
+    Exchange(Name),
+    /// A binding.
+    Binding(Binding),
+    /// The dead-letter or alternate exchange of a policy.
+    Policy(Name),
+}
+
+/// The user who has set up a [`Route`]. That user's denials apply whenever the broker follows it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Author {
+    /// `User:NAME`.
+    pub principal: Arc<str>,
+    /// Where the user has connected from.
+    pub address: IpAddr,
+}
+
+impl Author {
+    /// The form that the guard takes.
+    #[must_use]
+    pub fn who(&self) -> (&str, IpAddr) {
+        (&self.principal, self.address)
+    }
 }
 
 impl Name {

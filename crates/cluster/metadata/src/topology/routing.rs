@@ -20,13 +20,24 @@ pub struct Envelope<'a> {
     pub properties: &'a Properties<'a>,
 }
 
+/// One step on the way of a message.
+#[derive(Clone, Copy, Debug)]
+pub enum Hop<'a> {
+    /// Along a binding that matches.
+    Binding(&'a Binding),
+    /// From the default exchange to the queue that a key names. That queue need not exist.
+    Named(&'a str),
+    /// From this exchange to its alternate exchange.
+    Alternate(&'a Exchange),
+}
+
 impl Topology {
-    /// The queues that get a message, each once. `admits` has the last word on each binding.
+    /// The queues that get a message, each once. `admits` has the last word on each step.
     pub fn route<'a>(
         &'a self,
         first: &'a Exchange,
         message: Envelope<'_>,
-        admits: &dyn Fn(&Binding) -> bool,
+        admits: &dyn Fn(Hop<'_>) -> bool,
     ) -> Vec<&'a Arc<Queue>> {
         let (host, mut queues) = (&*first.name.host, Vec::new());
         let (mut seen, mut waiting, mut next) = (BTreeSet::new(), Vec::new(), Some(first));
@@ -39,17 +50,23 @@ impl Topology {
                 );
             };
             if exchange.name.local.is_empty() {
-                queues.extend(message.keys.iter().filter_map(|key| self.queue(host, key)));
+                let keys = message.keys.iter().filter(|key| admits(Hop::Named(key)));
+                queues.extend(keys.filter_map(|key| self.queue(host, key)));
             }
             self.matching(exchange, message, &mut |binding| {
                 has_matched = true;
                 match &binding.target {
-                    _ if !admits(binding) => {}
+                    _ if !admits(Hop::Binding(binding)) => {}
                     Target::Queue(name) => queues.extend(self.queue(host, name)),
                     Target::Exchange(name) => visit(name),
                 }
             });
-            exchange.alternate().filter(|_| !has_matched).into_iter().for_each(visit);
+            if let Some(alternate) = exchange.alternate()
+                && !has_matched
+                && admits(Hop::Alternate(exchange))
+            {
+                visit(alternate);
+            }
             next = waiting.pop().map(|it| &**it);
         }
         queues.sort_unstable_by_key(|it| it.topic);
@@ -60,11 +77,15 @@ impl Topology {
     /// The queues that `amq.topic` of the default virtual host gives a message without properties. Bindings with arguments, such
     /// as selectors, give it to none.
     #[must_use]
-    pub fn route_shared(&self, key: &str) -> Vec<&Arc<Queue>> {
+    pub fn route_shared(&self, key: &str, admits: &dyn Fn(Hop<'_>) -> bool) -> Vec<&Arc<Queue>> {
         let (keys, properties) = (&[key], &Properties::default());
         match self.exchange(DEFAULT_HOST, SHARED_EXCHANGE) {
             Some(exchange) => {
-                self.route(exchange, Envelope { keys, properties }, &|it| it.arguments.is_empty())
+                let has_arguments =
+                    |hop: Hop<'_>| matches!(hop, Hop::Binding(it) if !it.arguments.is_empty());
+                self.route(exchange, Envelope { keys, properties }, &|hop| {
+                    !has_arguments(hop) && admits(hop)
+                })
             }
             None => Vec::new(),
         }

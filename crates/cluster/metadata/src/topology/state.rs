@@ -1,12 +1,13 @@
 //! All virtual hosts with their exchanges, queues and bindings, and the changes to them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::arguments::Rules;
 use super::model::{
-    Binding, DEFAULT_HOST, Declaration, Exchange, Name, PREDECLARED, Policy, Target,
+    Author, Binding, DEFAULT_HOST, Declaration, Exchange, Name, PREDECLARED, Policy, Route, Target,
 };
 use crate::ids::TopicId;
 use crate::shared_map::SharedMap;
@@ -66,6 +67,10 @@ pub enum Change {
     RemovePolicy(Name),
     /// Sets whether a new queue of a virtual host is a quorum queue unless it names its type.
     SetQuorumDefault(Arc<str>, bool),
+    /// Sets or removes the author of a route. This and the following ones need `Level::PROVENANCE`.
+    SetAuthor(Route, Option<Author>),
+    /// Sets [`Topology::kept_letters_end`] for a partition of a queue's topic.
+    KeepLetters(TopicId, i32, i64),
 }
 
 /// All virtual hosts with what is in them. Clones share the parts that do not change.
@@ -78,14 +83,23 @@ pub struct Topology {
     by_target: SharedMap<(Arc<str>, Target, Arc<Binding>), ()>,
     pub(super) policies: SharedMap<Name, Arc<Policy>>,
     quorum_hosts: SharedMap<Arc<str>, ()>,
+    authors: SharedMap<Route, Author>,
+    kept_letters: SharedMap<TopicId, BTreeMap<i32, i64>>,
 }
 
 impl Default for Topology {
     fn default() -> Topology {
-        let (exchanges, queues, by_topic, bindings, by_target, policies, quorum_hosts) =
-            Default::default();
-        let mut topology =
-            Topology { exchanges, queues, by_topic, bindings, by_target, policies, quorum_hosts };
+        let mut topology = Topology {
+            exchanges: SharedMap::default(),
+            queues: SharedMap::default(),
+            by_topic: SharedMap::default(),
+            bindings: SharedMap::default(),
+            by_target: SharedMap::default(),
+            policies: SharedMap::default(),
+            quorum_hosts: SharedMap::default(),
+            authors: SharedMap::default(),
+            kept_letters: SharedMap::default(),
+        };
         topology.apply(&Change::AddHost(DEFAULT_HOST.into()));
         topology
     }
@@ -118,6 +132,24 @@ impl Topology {
     #[must_use]
     pub fn has_quorum_default(&self, host: &str) -> bool {
         self.quorum_hosts.get(host).is_some()
+    }
+
+    /// `None` if a super user has set the route up, or a client of a broker without logins, or one of an earlier release.
+    #[must_use]
+    pub fn author(&self, route: &Route) -> Option<&Author> {
+        self.authors.get(route)
+    }
+
+    /// All routes that have an author.
+    pub fn authors(&self) -> impl Iterator<Item = (&Route, &Author)> {
+        self.authors.iter()
+    }
+
+    /// Below this offset, a queue drops no message for lack of a dead-letter route: a policy had promised at-least-once dead letters
+    /// for them. The change of that policy sets `i64::MAX`, and the partition's leader lowers it to the end of its log.
+    #[must_use]
+    pub fn kept_letters_end(&self, topic: TopicId, partition: i32) -> i64 {
+        self.kept_letters.get(&topic).and_then(|ends| ends.get(&partition)).copied().unwrap_or(0)
     }
 
     /// All policies, sorted.
@@ -221,6 +253,7 @@ impl Topology {
                     Vec::from_iter(self.policies().filter(|it| it.name.host == *host).cloned())
                 {
                     self.policies.remove(&policy.name);
+                    self.authors.remove(&Route::Policy(policy.name.clone()));
                 }
                 self.quorum_hosts.remove(host);
             }
@@ -235,7 +268,17 @@ impl Topology {
             }
             Change::RemovePolicy(name) => {
                 self.policies.remove(name);
+                self.authors.remove(&Route::Policy(name.clone()));
                 self.follow_policy(name, None);
+            }
+            Change::SetAuthor(route, Some(author)) => {
+                _ = self.authors.insert(route.clone(), author.clone())
+            }
+            Change::SetAuthor(route, None) => _ = self.authors.remove(route),
+            Change::KeepLetters(topic, partition, end) => {
+                let mut ends = self.kept_letters.remove(topic).unwrap_or_default();
+                ends.insert(*partition, *end);
+                self.kept_letters.insert(*topic, ends);
             }
             Change::SetQuorumDefault(host, true) => _ = self.quorum_hosts.insert(host.clone(), ()),
             Change::SetQuorumDefault(host, false) => _ = self.quorum_hosts.remove(host),
@@ -259,6 +302,8 @@ impl Topology {
             Change::RemoveQueue(topic) => {
                 let Some(name) = self.by_topic.remove(topic) else { return };
                 self.queues.remove(&name);
+                self.authors.remove(&Route::Queue(name.clone()));
+                self.kept_letters.remove(topic);
                 let bindings = self
                     .bindings_to(&name.host, &Target::Queue(name.local.clone()))
                     .cloned()
@@ -305,6 +350,7 @@ impl Topology {
         let mut unused = Vec::new();
         for binding in bindings {
             let source = &binding.source;
+            self.authors.remove(&Route::Binding(Binding::clone(&binding)));
             self.by_target.remove(&(source.host.clone(), binding.target.clone(), binding.clone()));
             if self.bindings.remove(&binding).is_some()
                 && self.exchanges.get(source).is_some_and(|it| it.is_auto_delete)
@@ -319,6 +365,7 @@ impl Topology {
     fn remove_exchanges(&mut self, mut names: Vec<Name>) {
         while let Some(name) = names.pop() {
             self.exchanges.remove(&name);
+            self.authors.remove(&Route::Exchange(name.clone()));
             let target = Target::Exchange(name.local.clone());
             let bindings = self
                 .bindings_from(&name, "")
@@ -337,12 +384,21 @@ impl Topology {
             .filter(|it| !it.is_predeclared())
             .map(|it| Change::AddExchange((**it).clone()));
         let queues = self.queues().map(|it| Change::SetQueue((**it).clone()));
+        let authors = self
+            .authors()
+            .map(|(route, author)| Change::SetAuthor(route.clone(), Some(author.clone())));
+        let kept_letters = self.kept_letters.iter().flat_map(|(topic, ends)| {
+            ends.iter().map(|(partition, end)| Change::KeepLetters(*topic, *partition, *end))
+        });
+
         hosts
             .chain(self.quorum_hosts.iter().map(|it| Change::SetQuorumDefault(it.0.clone(), true)))
             .chain(self.policies().map(|it| Change::SetPolicy((**it).clone())))
             .chain(exchanges)
             .chain(queues)
             .chain(self.bindings().map(|it| Change::Bind((**it).clone())))
+            .chain(authors)
+            .chain(kept_letters)
     }
 }
 

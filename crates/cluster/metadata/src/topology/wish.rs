@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::arguments::Rules;
 use super::model::{
-    Binding, DEFAULT_HOST, Declaration, Exchange, Kind, Name, Policy, Target, table,
+    Binding, DEFAULT_HOST, Declaration, Exchange, Kind, Name, Policy, Route, Target, table,
 };
 use super::objection::Objection;
 use super::routing::weight_of;
@@ -58,6 +58,8 @@ pub enum Wish {
     DeletePolicy(Name),
     /// See [`Change::SetQuorumDefault`].
     SetQuorumDefault(Arc<str>, bool),
+    /// See [`Change::KeepLetters`].
+    KeepLetters(TopicId, i32, i64),
 }
 
 impl Wish {
@@ -71,7 +73,25 @@ impl Wish {
             | Wish::SetPolicy(_)
             | Wish::DeletePolicy(_)
             | Wish::SetQuorumDefault(..) => Level::FRAMES,
+            Wish::KeepLetters(..) => Level::PROVENANCE,
             _ => Level::IDENTITY,
+        }
+    }
+
+    /// The route that it sets up, if any.
+    #[must_use]
+    pub fn route(&self) -> Option<Route> {
+        match self {
+            Wish::DeclareQueue { declared, .. } => {
+                let exchange = table(&declared.arguments).get("x-dead-letter-exchange");
+                exchange.map(|_| Route::Queue(declared.name.clone()))
+            }
+            Wish::DeclareExchange(exchange) => {
+                exchange.alternate().map(|_| Route::Exchange(exchange.name.clone()))
+            }
+            Wish::Bind(binding) => Some(Route::Binding(binding.clone())),
+            Wish::SetPolicy(policy) => Some(Route::Policy(policy.name.clone())),
+            _ => None,
         }
     }
 }
@@ -146,6 +166,9 @@ impl Topology {
                     || room("policies", self.policies.len(), POLICIES_MAX),
                     |it| Ok(**it != *policy),
                 )
+            }
+            Wish::KeepLetters(topic, partition, _) => {
+                Ok(self.kept_letters_end(*topic, *partition) == i64::MAX)
             }
             Wish::DeletePolicy(name) => Ok(self.policies.get(name).is_some()),
             Wish::SetQuorumDefault(host, is_quorum) => {

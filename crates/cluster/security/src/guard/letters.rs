@@ -30,6 +30,32 @@ impl Decision {
         })
     }
 
+    /// A rule that denies `target` to a user who may write to `source`. Records do not name their writer, so any may be that user's.
+    #[must_use]
+    pub fn denied_writer<'a>(
+        config: &SecurityConfig,
+        acls: &'a Acls,
+        source: &str,
+        target: &str,
+    ) -> Option<&'a Acl> {
+        let source = Resource::topic(source);
+        let target = Resource::topic(target);
+        let denials = Vec::from_iter(acls.covering(target).filter(|acl| !acl.allows));
+
+        // Either rule may be the one that names the user or the address.
+        denials.into_iter().find_map(|denial| {
+            acls.covering(source).chain([denial]).find_map(|acl| {
+                let named = if denial.principal == "User:*" { acl } else { denial };
+                let who = (&*named.principal, address_of(acl));
+                let decision = Decision::of(config, acls, who, Action::Write, source);
+                let is_writer = decision.is_allowed()
+                    && !matches!(decision, Decision::Open | Decision::SuperUser);
+                acls.denying(&named.principal, address_of(acl), Action::Write, target)
+                    .filter(|_| is_writer)
+            })
+        })
+    }
+
     /// Whether some user has a permission, and may not write to the topic `source`.
     #[must_use]
     pub fn has_outsider(

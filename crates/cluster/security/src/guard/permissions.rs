@@ -123,7 +123,18 @@ fn decide<'a>(
     }
     acls.deciding(principal, address, action, resource).ok_or_else(|| {
         let needs_rule = resource.reaches_all(action) || resource.reveals_copies(action);
-        if config.allows_without_acl && !acls.cover(resource) && !needs_rule {
+        let is_closed = |source| {
+            let source = Resource::topic(source);
+            acls.cover(source) && acls.deciding(principal, address, action, source).is_none()
+        };
+        let has_closed_source = || {
+            action == Action::Read
+                && resource.kind == ResourceKind::Topic
+                && acls.copies().sources_of(resource.name).into_iter().any(is_closed)
+        };
+
+        if config.allows_without_acl && !acls.cover(resource) && !needs_rule && !has_closed_source()
+        {
             Decision::Uncovered
         } else {
             Decision::NoRule
@@ -244,6 +255,29 @@ impl Guard {
         let policy = self.policy.load();
         decide(&self.config, policy.acls(), who, action, resource)
             .map_or_else(|other| other.is_allowed(), |rule| rule.allows)
+    }
+
+    /// Whether any denial applies to a principal. Most have none, which spares the checks of each step of a route.
+    #[must_use]
+    pub fn has_denials(&self, principal: &str) -> bool {
+        !self.is_open()
+            && self.policy.load().acls().has_denials(principal)
+            && !self.is_super_user(principal)
+    }
+
+    /// The rule that denies a principal an action on a topic. What the broker does for a user needs no rule that allows it, but
+    /// obeys this one.
+    #[must_use]
+    pub fn denial(&self, who: (&str, IpAddr), action: Action, topic: &str) -> Option<Acl> {
+        let (principal, address) = who;
+        if !self.has_denials(principal) {
+            return None;
+        }
+        self.policy
+            .load()
+            .acls()
+            .denying(principal, address, action, Resource::topic(topic))
+            .cloned()
     }
 
     /// Whether a caller may do this with at least one resource of a kind.

@@ -132,6 +132,9 @@ impl Agent {
         within: Duration,
     ) -> Result<()> {
         self.require_reading(&queue, &place.0)?;
+        if matches!(disposition, Disposition::Reject) {
+            self.require_dead_lettering(&queue)?;
+        }
         let task = Request::Settle {
             place: place.clone(),
             group: queue.clone(),

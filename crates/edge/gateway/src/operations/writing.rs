@@ -14,6 +14,7 @@ use wire::{ApiKey, ErrorCode};
 use crate::agent::Agent;
 use crate::error::{Kind, Result};
 use crate::limits::{REPLICAS_WAIT, RETRY_WAIT};
+use crate::recoveries::Appended;
 use crate::request::Request;
 use crate::router::Patience;
 use crate::stored::Response;
@@ -94,6 +95,11 @@ impl Agent {
                 .await?
                 .offset);
         };
+        // A transaction that nobody resolves ends there.
+        let unresolved =
+            gateway.config().dead_letter_topic_of(&[messages::UNRESOLVED, &topic.name].concat());
+        self.require_not_denied(Action::Write, &unresolved)?;
+
         let place = (topic.name.clone(), partition);
         let first = Request::Prepare { place: place.clone(), batch: batch.clone(), check_after_ms };
         let again = match gateway.image().is_upgraded() {
@@ -119,8 +125,10 @@ impl Agent {
             .await;
         // Nodes of release 4ae1dc5 do not know the task.
         let key = key.filter(|_| self.gateway.image().is_upgraded());
+        let node = self.gateway.remote().node();
         let in_order = |(partition, batches): (i32, Vec<Bytes>)| async move {
             let mut outcomes: Vec<Result<Response>> = Vec::new();
+            let mut appends = Vec::new();
             for (number, batch) in batches.into_iter().enumerate() {
                 let outcome = match outcomes.last() {
                     Some(Err(error)) => Err(error.clone()),
@@ -134,11 +142,23 @@ impl Agent {
                     }
                 };
                 outcomes.push(outcome);
+                appends.push(Appended::now(node, topic.id, partition));
             }
-            outcomes
+            (outcomes, appends)
         };
         let all: Vec<_> = partitions.into_iter().map(in_order).collect();
-        Ok(stream::iter(all).buffered(PARALLEL_MAX).collect().await)
+        let ended: Vec<_> = stream::iter(all).buffered(PARALLEL_MAX).collect().await;
+
+        let mut confirmed = Vec::with_capacity(ended.len());
+        for (mut outcomes, appends) in ended {
+            for (outcome, appended) in outcomes.iter_mut().zip(appends) {
+                if let Err(error) = appended.confirm(node) {
+                    *outcome = Err(error);
+                }
+            }
+            confirmed.push(outcomes);
+        }
+        Ok(confirmed)
     }
 
     pub(crate) async fn append_one(

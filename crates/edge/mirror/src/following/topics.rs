@@ -25,6 +25,7 @@ pub(super) async fn follow(round: &Round<'_>) -> Vec<String> {
         Err(problem) => return vec![problem],
     };
     let (mut problems, mut adopting) = (Vec::new(), Vec::new());
+    let mut acls = None;
     for theirs in topics.iter().filter(|it| !it.is_internal && !it.partitions.is_empty()) {
         let known = image.topic(&theirs.name);
         let mirrored = known.and_then(|it| Some((it, it.mirror.as_ref()?)));
@@ -41,11 +42,40 @@ pub(super) async fn follow(round: &Round<'_>) -> Vec<String> {
                 "the topic {} is not copied, because this cluster has one with that name; delete or exclude it",
                 theirs.name
             )),
-            _ => adopting.push(adopt(round, theirs)),
+            _ => match require_denials(round, &theirs.name, &mut acls).await {
+                Ok(()) => adopting.push(adopt(round, theirs)),
+                Err(problem) => problems.push(problem),
+            },
         }
     }
     problems.extend(all(adopting).await.into_iter().filter_map(Result::err));
     problems
+}
+
+/// Copies the source's ACLs before a new topic that somebody here could read. `acls` keeps the outcome for the round.
+async fn require_denials(
+    round: &Round<'_>,
+    topic: &str,
+    acls: &mut Option<Result<Vec<String>, String>>,
+) -> Result<(), String> {
+    let security = &round.mirrors.node().config().security;
+    let is_allowed = round
+        .image()
+        .policy()
+        .acls()
+        .covering(broker::access::Resource::topic(topic))
+        .any(|acl| acl.allows);
+    if !security.is_enforced || !(is_allowed || security.allows_without_acl) {
+        return Ok(());
+    }
+
+    if acls.is_none() {
+        *acls = Some(super::rules::follow(round).await);
+    }
+    match acls {
+        Some(Err(problem)) => Err(format!("the topic {topic} waits, because {problem}")),
+        _ => Ok(()),
+    }
 }
 
 /// A copy of such a topic would not know which messages are done.

@@ -67,3 +67,4 @@ export type Trace = Schemas["Trace"];
 export type TraceEvent = Schemas["TraceEvent"];
 export type Trimmed = Schemas["Trimmed"];
 export type User = Schemas["User"];
+export type UserRemains = Schemas["UserRemains"];

@@ -2,11 +2,12 @@
 
 import { path, send } from "../api/client";
 import { useResource } from "../api/hooks";
-import type { User } from "../api/types";
+import type { Acl, User, UserRemains } from "../api/types";
 import { Heading, Loaded, Notice, Section, Tabs } from "../ui/basics";
 import { Action, ActionForm, DeleteForm } from "../ui/dialog";
 import { Field, useFields } from "../ui/form";
 import { type Column, Table } from "../ui/table";
+import { backlogLine, Lines } from "../ui/waiting";
 import { Permissions } from "./permissions";
 import { Quotas } from "./quotas";
 
@@ -37,7 +38,7 @@ const COLUMNS: Column<User>[] = [
           <Password user={name} />
         </Action>
         <Action text="Delete" title={`Delete ${name}`} kind="link">
-          <DeleteForm name={name} route={path`users/${name}`}>
+          <DeleteForm name={name} affects={<Remains user={name} />} route={path`users/${name}`}>
             Clients can then no longer log in as this user.
           </DeleteForm>
         </Action>
@@ -66,6 +67,28 @@ function Users() {
   );
 }
 
+function Remains({ user }: { user: string }) {
+  const { data } = useResource<UserRemains>(path`users/${user}/remains`, { polls: false });
+  return (
+    <>
+      <Lines title="These sessions end with their messages:" lines={data?.sessions.map(backlogLine) ?? []} />
+      <Lines title="These rights stay for a new user with this name:" lines={data?.rights ?? []} />
+      <Lines title="These still act for the user:" lines={data?.effects ?? []} />
+    </>
+  );
+}
+
+function Inherited({ user }: { user: string }) {
+  const all = useResource<{ items: Acl[] }>("acls", { polls: false }).data?.items ?? [];
+  const own = all.filter((acl) => acl.principal === `User:${user}`);
+  return (
+    <Lines
+      title="The new user inherits these ACLs:"
+      lines={own.map((acl) => `${acl.permission} ${acl.action} on ${acl.name}${acl.pattern === "literal" ? "" : "*"}`)}
+    />
+  );
+}
+
 /** Sets the password of `user`, or adds a user who is not among `taken`. */
 function Password({ user, taken = [] }: { user?: string; taken?: User[] }) {
   const [form, bind] = useFields({ name: "", password: "", again: "" });
@@ -79,6 +102,7 @@ function Password({ user, taken = [] }: { user?: string; taken?: User[] }) {
   return (
     <ActionForm verb="Save" run={run}>
       {user === undefined && <Field label="Name" required {...bind("name")} />}
+      {user === undefined && <Inherited user={name} />}
       <Field label="Password" type="password" required autocomplete="new-password" {...bind("password")} />
       <Field label="Password again" type="password" required autocomplete="new-password" {...bind("again")} />
     </ActionForm>

@@ -11,6 +11,7 @@ import { Button, Facts, Heading, Loaded, Notice, Section } from "../ui/basics";
 import { Chart } from "../ui/chart";
 import { Action, ActionForm, DeleteForm } from "../ui/dialog";
 import { type Column, Table } from "../ui/table";
+import { Waiting } from "../ui/waiting";
 import { argumentsText, Bindings } from "./amqp-routing";
 
 /** An hour of polls. */
@@ -54,7 +55,12 @@ export function Queue({ vhost, name }: { vhost: string; name: string }) {
         {queue.data && (
           <>
             <Action text="Delete" title={`Delete ${name}`}>
-              <DeleteForm name={name} route={route} next={list}>
+              <DeleteForm
+                name={name}
+                affects={<Waiting topic={queue.data.topic} kind={queue.data.owns_topic ? "" : "queue"} />}
+                route={route}
+                next={list}
+              >
                 {queue.data.owns_topic
                   ? "Its messages and its topic are deleted too."
                   : "Its topic stays, with all records."}
@@ -67,6 +73,7 @@ export function Queue({ vhost, name }: { vhost: string; name: string }) {
                 run={() => send("DELETE", `${route}/messages`).then(() => "Purged the queue.")}
               >
                 <p>The messages that wait for a consumer are dropped.</p>
+                <Waiting topic={queue.data.topic} kind="queue" />
               </ActionForm>
             </Action>
             <Action text="Produce" kind="primary">

@@ -10,6 +10,7 @@ import { Chart } from "../ui/chart";
 import { Action, ActionForm, DeleteForm } from "../ui/dialog";
 import { Field, optionalNumber, Select, useAnswerTo, useFields } from "../ui/form";
 import { type Column, Table } from "../ui/table";
+import { Waiting } from "../ui/waiting";
 import { GroupState } from "./groups";
 import { QueueList } from "./queues";
 import { Settings } from "./settings";
@@ -67,7 +68,7 @@ export function Group({ name, tab }: { name: string; tab?: string }) {
         {group.data && (
           <>
             <Action text="Delete group">
-              <DeleteForm name={name} route={route} next="#/groups">
+              <DeleteForm name={name} affects={<Waiting kind="group" reader={name} />} route={route} next="#/groups">
                 This deletes the group and its offsets. The records stay.
               </DeleteForm>
             </Action>

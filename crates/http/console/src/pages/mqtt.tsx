@@ -9,6 +9,7 @@ import { Badge, Button, Empty, Facts, Heading, Loaded, Tabs } from "../ui/basics
 import { Action, ActionForm, DeleteForm } from "../ui/dialog";
 import { Field } from "../ui/form";
 import { type Column, Table } from "../ui/table";
+import { Waiting } from "../ui/waiting";
 import { Names, Publish } from "./mqtt-names";
 
 type Rule = MqttFigures["rules"][number];
@@ -145,7 +146,7 @@ function Session({ client }: { client: string }) {
               </Action>
             )}
             <Action text="Delete" title={`Delete ${client}`}>
-              <DeleteForm name={client} route={route}>
+              <DeleteForm name={client} affects={<Waiting kind="mqtt-session" reader={client} />} route={route}>
                 The client loses its connection, its subscriptions and the messages that wait for it.
               </DeleteForm>
             </Action>

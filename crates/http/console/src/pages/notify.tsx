@@ -8,6 +8,7 @@ import { notifyLink, useRoute } from "../route";
 import { Badge, Empty, Facts, Heading, Loaded, Tabs } from "../ui/basics";
 import { Action, DeleteForm } from "../ui/dialog";
 import { type Column, Table } from "../ui/table";
+import { Waiting } from "../ui/waiting";
 import { TemplateEditor } from "./notify-editor";
 import { AllMessages, Messages } from "./notify-messages";
 import { Templates } from "./notify-templates";
@@ -68,7 +69,12 @@ function Application({ app, tab }: { app: string; tab?: string }) {
     <>
       <Heading title={app} parent={["Notify", "#/notify"]}>
         <Action text="Delete the application" title={`Delete the application ${app}`}>
-          <DeleteForm name={app} route={path`notify/apps/${app}`} next="#/notify">
+          <DeleteForm
+            name={app}
+            affects={<Waiting kind="notices" reader={app} />}
+            route={path`notify/apps/${app}`}
+            next="#/notify"
+          >
             All its templates, users, consents and messages are deleted.
           </DeleteForm>
         </Action>

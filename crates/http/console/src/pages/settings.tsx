@@ -9,6 +9,7 @@ import { Badge, Facts, Loaded, Notice } from "../ui/basics";
 import { Action, ActionForm } from "../ui/dialog";
 import { Check, Field, useAnswerTo } from "../ui/form";
 import { type Column, Table } from "../ui/table";
+import { type Consumers, Waiting } from "../ui/waiting";
 
 const SOURCES: Record<Setting["source"], string> = {
   topic: "this topic",
@@ -78,6 +79,13 @@ export function Settings({ of, source }: { of: string; source: Setting["source"]
   );
 }
 
+/** The consumers that a setting at this route applies to. */
+function consumersOf(route: string, setting: string): Consumers {
+  const [owner, name = ""] = route.split("/");
+  if (owner === "topics") return { topic: decodeURIComponent(name) };
+  return { kind: setting.startsWith("mqtt.") ? "mqtt" : "" };
+}
+
 function Edit({ route, setting, isOwn }: { route: string; setting: Setting; isOwn: boolean }) {
   const { name } = setting;
   const [value, setValue] = useState(setting.value ?? "");
@@ -113,6 +121,7 @@ function Edit({ route, setting, isOwn }: { route: string; setting: Setting; isOw
             }}
           />
           {change.warning && <Notice tone="warning">{change.warning}</Notice>}
+          {change.warning && /retention|cleanup|^mqtt/.test(name) && <Waiting {...consumersOf(route, name)} />}
         </div>
       ))}
     </ActionForm>

@@ -13,6 +13,7 @@ import { Badge, Facts, Heading, Loaded, Tabs } from "../ui/basics";
 import { Action, ActionForm, DeleteForm } from "../ui/dialog";
 import { Field } from "../ui/form";
 import { type Column, List } from "../ui/table";
+import { Waiting } from "../ui/waiting";
 import { GroupList } from "./groups";
 import { Settings } from "./settings";
 import { TopicBadges } from "./topics";
@@ -31,8 +32,8 @@ export function Topic({ name, tab }: { name: string; tab?: string }) {
         {topic.data && !topic.data.internal && (
           <>
             <Action text="Delete topic">
-              <DeleteForm name={name} route={route} next="#/topics">
-                This deletes the topic and all its records. You cannot undo it.
+              <DeleteForm name={name} affects={<Waiting topic={name} />} route={route} next="#/topics">
+                This deletes the topic and all its records, and its AMQP queue if it has one. You cannot undo it.
               </DeleteForm>
             </Action>
             <Action text="Trim" title="Delete old records">

@@ -7,6 +7,7 @@ import { Notice } from "../ui/basics";
 import { ActionForm } from "../ui/dialog";
 import { Field, optionalNumber, Select, useAnswerTo, useFields } from "../ui/form";
 import { type Column, Table } from "../ui/table";
+import { Waiting } from "../ui/waiting";
 
 const LIMITS = [
   ["time", "Records before a time"],
@@ -55,6 +56,7 @@ export function Trim({ topic, onDone }: { topic: string; onDone(): void }) {
             This deletes {deleted(preview)}
             {form.limit === "end" && ", and those that arrive meanwhile"}. You cannot undo it.
           </Notice>
+          <Waiting topic={topic} />
         </>
       )}
     </ActionForm>

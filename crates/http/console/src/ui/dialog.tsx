@@ -1,6 +1,6 @@
 /** Modal dialogs. The browser's own element keeps the focus inside, closes on Escape and returns the focus. */
 
-import { createContext } from "preact";
+import { type ComponentChildren, createContext } from "preact";
 import { useContext, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { send } from "../api/client";
 import { refresh } from "../api/hooks";
@@ -58,8 +58,16 @@ export function ActionForm({ run, ...form }: Omit<FormProps, "onSubmit"> & { run
   return <Form {...form} onSubmit={submit} onCancel={close} />;
 }
 
+interface DeleteProps extends Children {
+  name: string;
+  route: string;
+  next?: string;
+  /** What else the deletion affects. */
+  affects?: ComponentChildren;
+}
+
 /** Deletes something once its name was typed. The children say what will be lost. */
-export function DeleteForm({ name, route, next, children }: Children & { name: string; route: string; next?: string }) {
+export function DeleteForm({ name, route, next, affects, children }: DeleteProps) {
   const [typed, setTyped] = useState("");
   const run = async () => {
     await send("DELETE", route);
@@ -69,6 +77,7 @@ export function DeleteForm({ name, route, next, children }: Children & { name: s
   return (
     <ActionForm verb="Delete" danger disabled={typed !== name} run={run}>
       <p>{children}</p>
+      {affects}
       <Field label="Type the name to confirm" hint={name} value={typed} onValue={setTyped} />
     </ActionForm>
   );

@@ -80,9 +80,13 @@ impl Group {
             let now = Timestamp(driver.node.env.clock.latest_ms());
             let bytes_max = usize::try_from(bytes_max)?;
             let copies = settings.dead_letter_copies_record && (has_leases || !is_revealing);
+            if copies {
+                driver.node.protect_copies(&source.id().topic, &name).await?;
+            }
             let (downloads, wanted) = (driver.replicas.downloads.clone(), dead);
             let composing = downloaded(&driver.replicas.cold_reads, BUCKET_WAIT, move || {
-                let letters = Letters::new(origin.clone(), wanted.clone(), now, bytes_max);
+                let letters = Letters::new(origin.clone(), wanted.clone(), now, bytes_max)
+                    .with_topic_id(source.id().topic_id.0.to_string());
                 compose(letters, &downloads, copies.then_some(&source))
             });
             let batch;

@@ -99,7 +99,7 @@ impl AmqpAgent {
             policy.name,
             serde_json::json!([definition.pattern, definition.definition])
         );
-        match self.routing.grant(Wish::SetPolicy(policy)).await {
+        match self.routing.grant_to(Some(self), Wish::SetPolicy(policy)).await {
             Ok(false) => Ok(false),
             outcome => self.audit("SetPolicy", &subject, outcome),
         }

@@ -16,10 +16,12 @@ use messages::{FIRST_ID, full_id_of};
 use records::{Offset, Timestamp};
 
 use super::delays::Delay;
+use super::denials::Passage;
 use super::round::{Miss, Report, Round, check_keys, keys_of, route};
 use super::routing::Routing;
 use crate::message::Message;
 use crate::metrics::Dropped;
+use crate::naming::topic_of;
 
 /// Why a queue gives a message up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +66,8 @@ enum Outcome {
     Added(i32),
     /// Its exchange is missing, or leads to no queue.
     Unroutable,
+    /// An ACL stops it on its way.
+    Denied,
     /// It would go in a circle, or its record is gone.
     Dropped,
 }
@@ -74,10 +78,12 @@ pub(crate) struct Attempt {
     pub done: Vec<Dead>,
     /// In their order.
     pub left: Vec<Dead>,
-    /// Topics take their letters only after a change of their settings.
+    /// Their letters pass only after a change of a setting, an ACL or a policy.
     pub refused: Vec<Dead>,
     /// No queue is bound for their letters. Only a last attempt tells them from those that are left.
     pub unroutable: Vec<Dead>,
+    /// Some of the refused ones are denied, or kept after the end of a policy.
+    pub has_protected: bool,
     pub has_failed: bool,
     pub is_last: bool,
 }
@@ -124,8 +130,13 @@ pub(crate) async fn write(
         }
     }
     drop(window);
-    let (untried, Report { mut missed, error, .. }) =
-        (dead.split_off(outcomes.len()), round.store(routing).await);
+    if protect_copies(&routing, &queue, &round).await.is_err() {
+        return Attempt { left: dead, has_failed: true, is_last, ..Attempt::default() };
+    }
+    let untried = dead.split_off(outcomes.len());
+    let kept_end =
+        routing.node().image().topology().kept_letters_end(queue.topic, partition.id().index);
+    let Report { mut missed, error, .. } = round.store(routing.clone()).await.confirm(&routing);
     missed.sort_unstable_by_key(|it| it.0);
     let waits = |it: &Outcome| *it == Outcome::Unroutable && queue.rules.keeps_unroutable_letters;
     let has_failed = missed.iter().any(|it| it.2 != Miss::Refused)
@@ -133,6 +144,14 @@ pub(crate) async fn write(
         || (!is_last && outcomes.iter().any(waits));
     let mut attempt = Attempt { has_failed, is_last, ..Attempt::default() };
     for (mut it, outcome) in dead.into_iter().zip(outcomes) {
+        let is_kept = outcome == Outcome::Unroutable && !waits(&outcome) && it.offset.0 < kept_end;
+        if is_kept || outcome == Outcome::Denied {
+            it.was_refused = true;
+            attempt.has_protected = true;
+            attempt.refused.push(it);
+            continue;
+        }
+
         let number = if let Outcome::Added(number) = outcome { Some(number) } else { None };
         if number.is_none() && !waits(&outcome) {
             it.cause.count_dropped(&partition, it.offset);
@@ -164,20 +183,36 @@ pub(crate) async fn write(
     attempt
 }
 
+/// Applies the read denials of a queue to the queues that get its letters.
+async fn protect_copies(routing: &Routing, source: &Queue, round: &Round) -> gateway::Result<()> {
+    let topic = |queue: &Queue| topic_of(&queue.declared.name.host, &queue.declared.name.local);
+    for (target, _) in round.parts.values() {
+        routing.node().protect_copies(&topic(source), &topic(target)).await?;
+    }
+    Ok(())
+}
+
 /// Publishes letters for messages that full queues have refused. Their publisher learns of the refusal in any case.
 pub(crate) async fn of_overflow(routing: &Arc<Routing>, refused: Vec<(Arc<Queue>, Bytes)>) {
-    let (mut round, timestamp) = (Round::default(), Timestamp(routing.remote.stamp_ms()));
-    for (queue, bytes) in refused {
+    let timestamp = Timestamp(routing.remote.stamp_ms());
+    let mut round = Round::default();
+    let mut refused = refused.into_iter().peekable();
+
+    while let Some((queue, bytes)) = refused.next() {
         let entry = Entry { offset: Offset::ZERO, timestamp, bytes };
         let outcome = add(routing, &mut round, (&queue, &entry), (Cause::Full, &[]), &[]);
         if !matches!(outcome, Outcome::Added(_)) {
             Dropped::count_refused(1, &queue.declared.name);
         }
-        if round.bytes() >= PACKED_BYTES_MAX {
-            std::mem::take(&mut round).store(routing.clone()).await;
+
+        let is_last_of_queue = refused.peek().is_none_or(|(next, _)| next.id != queue.id);
+        if is_last_of_queue || round.bytes() >= PACKED_BYTES_MAX {
+            let full = std::mem::take(&mut round);
+            if protect_copies(routing, &queue, &full).await.is_ok() {
+                full.store(routing.clone()).await;
+            }
         }
     }
-    round.store(routing.clone()).await;
 }
 
 fn add(
@@ -214,6 +249,21 @@ fn add(
     let mut targets = route(image.topology(), exchange, &keys, (&properties, old.jms));
     if targets.is_empty() {
         return Outcome::Unroutable;
+    }
+    let passage = Passage {
+        routing,
+        topology: image.topology(),
+        exchange,
+        keys: &keys,
+        properties: &properties,
+        jms: old.jms,
+    };
+    if let Err(denial) = passage.check_letter(queue) {
+        broker::refusals::note(
+            "amqp",
+            &format_args!("a dead letter of queue {name} waits, because of the rule '{denial}'"),
+        );
+        return Outcome::Denied;
     }
     targets.retain(|it| !is_circle((headers.table(), own_deaths), &it.declared.name.local));
     // If the queues that it has waited for are gone, all that are bound now get it. Some may have it already.

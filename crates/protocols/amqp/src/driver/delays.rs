@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use broker::topology::{Binding, Exchange, Kind, Queue, Topology};
+use broker::topology::{Binding, Exchange, Hop, Kind, Queue, Topology};
 use fields::{Properties, TableBuilder, Value};
 use records::Timestamp;
 
@@ -38,7 +38,10 @@ impl<'a> Delay<'a> {
         };
         let prompt = match exchange.kind {
             Kind::Delayed => Vec::new(),
-            _ => route_over(topology, place, (properties, message.jms), &is_prompt),
+            _ => route_over(topology, place, (properties, message.jms), &|hop| match hop {
+                Hop::Binding(binding) => is_prompt(binding),
+                Hop::Named(_) | Hop::Alternate(_) => true,
+            }),
         };
         let is_delayed = |queue: &mut &Arc<Queue>| {
             prompt.binary_search_by_key(&queue.topic, |it| it.topic).is_err()

@@ -18,7 +18,7 @@ use broker::entries::Window;
 use broker::error::ReadRefusal;
 use broker::queues::{DirectQueue, Holder, progress_names};
 use broker::read::wait_for_more;
-use broker::topology::{Queue, Rules};
+use broker::topology::{Queue, Rules, Wish};
 use env::clock::sleep;
 use futures_util::FutureExt;
 use futures_util::future::{self, BoxFuture, OptionFuture};
@@ -82,6 +82,8 @@ struct Dispatcher {
     used_at: Duration,
     asked_at: Duration,
     ticks_at: Duration,
+    /// When [`Dispatcher::limit_kept_letters`] looks again.
+    limits_kept_at: Duration,
     /// The log start that the last trim has asked for, or a later one that the last deal has seen.
     trimmed_to: Offset,
     /// Set if the last deal has stopped at records in the bucket. The dispatcher must not end for that, which would count as
@@ -189,6 +191,7 @@ impl Dispatcher {
             used_at: now,
             asked_at: now,
             ticks_at: now + TICK,
+            limits_kept_at: now,
             trimmed_to: partition.log_start(),
             stall: None,
             routing,
@@ -219,9 +222,10 @@ impl Dispatcher {
         let (mut ending, mut stalled_at) = (None::<BoxFuture<'static, Result<()>>>, None);
         loop {
             let seen = [(self.partition.clone(), self.partition.high_watermark())];
+            let before = self.queue.clone();
             self.check_lead()?;
-            // A policy has taken the exchange away. The messages go back into the queue, because nothing else has them.
-            if self.queue.rules.dead_letter_exchange.is_none() && self.letters.len() > 0 {
+            // The messages go back into the queue, because nothing else has them.
+            if self.has_orphaned_letters(&before.rules) {
                 storing = None;
                 self.letters.clear();
                 self.put_back(&self.letter_holder.clone(), false);
@@ -231,6 +235,9 @@ impl Dispatcher {
             let now = self.routing.now();
             let is_open = now >= self.opens_at
                 && (self.partition.at_rest().is_some() || self.partition.knows_high_watermark());
+            if is_open {
+                self.limit_kept_letters(now);
+            }
             let is_complete = is_open && self.deal().await?;
             self.is_ending = now >= self.ends_at()
                 && (is_complete || self.is_ending || !self.deferred.is_empty());
@@ -316,11 +323,35 @@ impl Dispatcher {
         Kind::Unavailable.unless(leads, "the queue has a new leader")
     }
 
+    /// Limits the promise of an ended at-least-once policy to the messages that the queue has now.
+    fn limit_kept_letters(&mut self, now: Duration) {
+        let topic = self.queue.topic;
+        let index = self.partition.id().index;
+        if now < self.limits_kept_at {
+            return;
+        }
+
+        self.limits_kept_at = now + TICK;
+        if self.routing.node().image().topology().kept_letters_end(topic, index) == i64::MAX {
+            let wish = Wish::KeepLetters(topic, index, self.partition.high_watermark().0);
+            let routing = self.routing.clone();
+            self.routing.remote.spawn(async move { _ = routing.grant(wish).await });
+        }
+    }
+
+    /// Whether letters wait although a policy has just taken their exchange away.
+    fn has_orphaned_letters(&self, before: &Rules) -> bool {
+        self.queue.rules.dead_letter_exchange.is_none()
+            && before.dead_letter_exchange.is_some()
+            && self.letters.len() > 0
+    }
+
     /// A policy has changed the rules. So the counts and the expiries may be wrong.
     fn follow_policy(&mut self, before: &Rules) {
         let rules = &self.queue.rules;
         self.backlog = (self.backlog.is_some() || rules.is_limited()).then(Backlog::default);
         self.levels.iter_mut().for_each(|it| it.head = None);
+        self.limits_kept_at = Duration::ZERO;
         if rules.expires_ms != before.expires_ms {
             self.used_at = self.routing.now();
         }
@@ -351,7 +382,10 @@ impl Dispatcher {
 
     /// When the queue is deleted, unless it is used before. The first partition decides that.
     fn ends_at(&self) -> Duration {
-        if self.partition.id().index > 0 || self.members.consumers().next().is_some() {
+        if self.partition.id().index > 0
+            || self.letters.has_protected()
+            || self.members.consumers().next().is_some()
+        {
             return Duration::MAX;
         }
         let expires_at = self

@@ -273,8 +273,10 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
     let properties = Properties { headers: Some(headers.table()), ..Properties::default() };
     let matched = std::cell::RefCell::new(BTreeSet::new());
     let envelope = broker::topology::Envelope { keys: &[key], properties: &properties };
-    topology.route(&first, envelope, &|it| {
-        matched.borrow_mut().insert(std::ptr::from_ref(it));
+    topology.route(&first, envelope, &|hop| {
+        if let broker::topology::Hop::Binding(binding) = hop {
+            matched.borrow_mut().insert(std::ptr::from_ref(binding));
+        }
         true
     });
     let (matched, queues) =

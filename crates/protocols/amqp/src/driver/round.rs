@@ -7,14 +7,14 @@ use crate::message::Selected;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use broker::topology::{Binding, Envelope, Exchange, Overflow, Queue, Rules, Topology, table};
+use broker::topology::{Envelope, Exchange, Hop, Overflow, Queue, Rules, Topology, table};
 use broker::{Image, NodeId, TopicImage};
 use bytes::Bytes;
 use fields::{Properties, Value};
 use futures_util::{StreamExt, stream};
 use gateway::filter::Selector;
 use gateway::limits::{CALL_TIME_MAX, NODE_WAIT, PACKED_BYTES_MAX};
-use gateway::{Error, Flow, Kind, Result};
+use gateway::{Appended, Error, Flow, Kind, Result};
 use records::{Batch, BatchBuilder, Codec, Record, Timestamp};
 
 use super::routing::Routing;
@@ -48,6 +48,14 @@ pub(crate) struct Report {
     pub full: Vec<(Arc<Queue>, usize)>,
     /// The cause of the worst miss.
     pub error: Option<Error>,
+    pub parts: Vec<Part>,
+}
+
+/// The messages that went to one partition of a queue.
+pub(crate) struct Part {
+    queue: Arc<Queue>,
+    numbers: Vec<i32>,
+    appended: Appended,
 }
 
 /// Why a queue lacks a message.
@@ -72,6 +80,16 @@ impl Miss {
 }
 
 impl Report {
+    /// Counts the copies as missing that a recovery may have discarded since their append.
+    pub(crate) fn confirm(mut self, routing: &Routing) -> Report {
+        for Part { queue, numbers, appended } in std::mem::take(&mut self.parts) {
+            if let Err(error) = appended.confirm(routing.node()) {
+                self.note(queue.id, &numbers, error);
+            }
+        }
+        self
+    }
+
     fn note(&mut self, queue: u64, numbers: &[i32], error: Error) {
         self.missed.extend(numbers.iter().map(|it| (*it, queue, Miss::of(&error))));
         if self.error.is_none() || Miss::of(&error) == Miss::Unknown {
@@ -109,18 +127,19 @@ pub(crate) fn route<'a>(
     route_over(topology, (exchange, keys), message, &|_| true)
 }
 
-/// The same over some of the bindings.
+/// The queues that get a message over the wanted steps.
 pub(crate) fn route_over<'a>(
     topology: &'a Topology,
     (exchange, keys): (&'a Exchange, &[&str]),
     (properties, jms): (&Properties<'_>, Jms<'_>),
-    is_wanted: &dyn Fn(&Binding) -> bool,
+    is_wanted: &dyn Fn(Hop<'_>) -> bool,
 ) -> Vec<&'a Arc<Queue>> {
-    let admits = |binding: &Binding| {
+    let admits = |hop: Hop<'_>| {
+        let Hop::Binding(binding) = hop else { return is_wanted(hop) };
         let selector = table(&binding.arguments).get(SELECTOR).and_then(Value::as_text);
         let passes =
             |text| Selector::parse(text).is_ok_and(|it| it.matches(&Selected(properties, jms)));
-        is_wanted(binding) && selector.is_none_or(passes)
+        selector.is_none_or(passes) && is_wanted(hop)
     };
     topology.route(exchange, Envelope { keys, properties }, &admits)
 }
@@ -222,18 +241,21 @@ impl Round {
                 true => Ok(Vec::new()),
                 false => refuse_overflow(routing, &queue, all, &mut numbers).await,
             };
-            match refused {
+            let (failures, refused) = match refused {
                 Ok(refused) => (
                     append((routing, flow), (&queue, partition), all, &numbers, delayed).await,
                     refused,
-                    queue,
                 ),
-                Err(error) => (vec![(numbers, error)], Vec::new(), queue),
-            }
+                Err(error) => (vec![(std::mem::take(&mut numbers), error)], Vec::new()),
+            };
+            let appended = Appended::now(routing.node(), queue.topic, partition);
+            (failures, refused, Part { queue, numbers, appended })
         });
         let parallel = (ROUND_COPIES_BYTES_MAX / bytes.len()).clamp(2, ROUND_COPIES_MAX);
         let mut outcomes = stream::iter(storing).buffer_unordered(parallel);
-        while let Some((failures, refused, queue)) = outcomes.next().await {
+        while let Some((failures, refused, part)) = outcomes.next().await {
+            let queue = part.queue.clone();
+            report.parts.push(part);
             // A queue that is deleted meanwhile takes its messages with it.
             for (numbers, error) in
                 failures.into_iter().filter(|_| exists(&routing.node().image(), &queue))

@@ -135,6 +135,16 @@ impl Routing {
     /// Changes the topology. Returns once all live nodes route by it, because the next message may come through any.
     /// Returns false if there was nothing to change.
     pub(crate) async fn grant(&self, wish: Wish) -> Result<bool> {
+        self.grant_to(None, wish).await
+    }
+
+    /// Grants the wish of a client. On a broker with logins, the client becomes the author of a new route, and a super user takes
+    /// an existing one over.
+    pub(crate) async fn grant_to(
+        &self,
+        client: Option<&gateway::Agent>,
+        wish: Wish,
+    ) -> Result<bool> {
         let node = self.node();
         Kind::Unavailable.unless(
             node.image().is_upgraded(),
@@ -143,21 +153,35 @@ impl Routing {
         Kind::Unavailable
             .unless(!node.is_cut_off(), "the node cannot reach a majority of the cluster")?;
         self.require_level(&wish)?;
-        if !node.image().topology().is_changed_by(&wish)? {
+
+        let route = wish.route();
+        let user = client
+            .filter(|it| route.is_some() && !it.is_super_user(it.caller().name()))
+            .and_then(gateway::Agent::sender);
+        let author = user.map(|it| broker::topology::Author {
+            principal: it.principal().into(),
+            address: it.address(),
+        });
+        let takes_over = author.is_none()
+            && !self.remote.guard.is_open()
+            && route.is_some_and(|it| node.image().topology().author(&it).is_some());
+        let is_changed = node.image().topology().is_changed_by(&wish)?;
+        if !is_changed && !takes_over {
             return Ok(false);
         }
+
         let adopted = match &wish {
             Wish::DeleteQueue(topic, _) => {
                 node.image().topology().queue_of(*topic).filter(|it| !it.owns_topic).cloned()
             }
             _ => None,
         };
-        self.remote.replicas.change_topology(wish).await??;
+        self.remote.replicas.change_topology(wish, author).await??;
         self.remote.spread_metadata().await;
         if let Some(queue) = adopted {
             Box::pin(self.forget_progress(&queue)).await;
         }
-        Ok(true)
+        Ok(is_changed)
     }
 
     /// The wish for a new queue, with the topic that it would get.

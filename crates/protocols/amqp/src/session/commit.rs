@@ -21,9 +21,9 @@ use futures_util::future::{OptionFuture, join, join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use gateway::limits::{COMMIT_TIMEOUT, NODE_WAIT};
 use gateway::transactions::Transaction;
-use gateway::{Error, Flow, Kind, Place, Result};
+use gateway::{Appended, Error, Flow, Kind, Place, Result};
 use listeners::Reservation;
-use records::{LeaderEpoch, sequence};
+use records::sequence;
 
 use super::connection::HostConnection;
 use super::publisher::{Publisher, route_into};
@@ -84,8 +84,8 @@ struct Plan<'a> {
 struct Stored<'a> {
     /// The transaction of the log, if it took one. That one is committed.
     transaction: Option<Transaction<'a>>,
-    /// [`Plan::last_recoveries`] from when the messages were appended.
-    recoveries: Vec<Option<LeaderEpoch>>,
+    /// [`Plan::appends`] from when the messages were appended.
+    appends: Vec<Appended>,
 }
 
 /// Front ends close the connection for this kind.
@@ -176,7 +176,7 @@ impl Commit {
             .await
             .and_then(|()| receiver.check(settlements))
             .map_err(|it| rolled_back(&it))?;
-        let Stored { transaction, recoveries } = plan.store().await?;
+        let Stored { transaction, appends } = plan.store().await?;
         PUBLISHED.fetch_add(routed, Relaxed);
         Dropped::Unroutable.count(unroutable, About::detail("in a transaction"));
         // A program may look into a queue as soon as it has the answer, so that waits for the markers.
@@ -192,7 +192,8 @@ impl Commit {
         };
         let (settled, _) = join(settling, closing).await;
 
-        settled.and(plan.require_no_recovery_since(&recoveries)).map_err(|it| in_doubt(&it))?;
+        let confirmed = appends.iter().try_for_each(|it| it.confirm(plan.routing.node()));
+        settled.and(confirmed).map_err(|it| in_doubt(&it))?;
         Ok(memory)
     }
 }
@@ -331,27 +332,18 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    /// For each target, the epoch that its last unclean election began. `None` if its queue is deleted.
-    /// Those of the coordinators follow, because a transaction whose outcome is lost gets aborted.
-    fn last_recoveries(&self) -> Vec<Option<LeaderEpoch>> {
-        let image = self.routing.node().image();
-        let last_recovery = |target: &Target<'_>| {
-            let partition = image.topic_by_id(target.topic.id)?.partition(target.partition)?;
-            Some(partition.safety.forced_epoch())
-        };
+    /// Notes the appends to all targets. The coordinators follow, because a transaction whose outcome is lost gets aborted.
+    fn appends(&self) -> Vec<Appended> {
+        let node = self.routing.node();
+        let targets = self.targets.iter();
+        let mut appends =
+            Vec::from_iter(targets.map(|it| Appended::now(node, it.topic.id, it.partition)));
 
-        let mut epochs = Vec::from_iter(self.targets.iter().map(last_recovery));
-        if let Some(states) = image.topic(TRANSACTION_STATE_TOPIC) {
-            let partitions = (0..).map_while(|number| states.partition(number));
-            epochs.extend(partitions.map(|partition| Some(partition.safety.forced_epoch())));
+        if let Some(states) = node.image().topic(TRANSACTION_STATE_TOPIC) {
+            let numbers = (0..).take(states.partitions.len());
+            appends.extend(numbers.map(|number| Appended::now(node, states.id, number)));
         }
-        epochs
-    }
-
-    /// The answer to a commit can wait for seconds. It must not confirm messages that a recovery has discarded meanwhile.
-    fn require_no_recovery_since(&self, earlier: &[Option<LeaderEpoch>]) -> Result<()> {
-        let is_recovered = self.last_recoveries().iter().zip(earlier).any(|(now, then)| now > then);
-        Kind::Unavailable.unless(!is_recovered, "a recovery may have discarded its messages")
+        appends
     }
 
     async fn store(&self) -> Result<Stored<'a>> {
@@ -379,7 +371,7 @@ impl<'a> Plan<'a> {
             true => rolled_back(&error),
             false => in_doubt(&error),
         })?;
-        Ok(Stored { transaction: None, recoveries: self.last_recoveries() })
+        Ok(Stored { transaction: None, appends: self.appends() })
     }
 
     async fn transact(&self) -> Result<Stored<'a>> {
@@ -397,9 +389,9 @@ impl<'a> Plan<'a> {
                 Ok(transaction) => {
                     let appended = self.append_all(&transaction).await;
                     // The coordinator refuses the commit after a recovery that comes before its decision.
-                    let recoveries = self.last_recoveries();
+                    let appends = self.appends();
                     if appended.is_ok() && transaction.commit().await.map_err(|it| in_doubt(&it))? {
-                        return Ok(Stored { transaction: Some(transaction), recoveries });
+                        return Ok(Stored { transaction: Some(transaction), appends });
                     }
 
                     transaction.abort().await;

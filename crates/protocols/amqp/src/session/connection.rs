@@ -232,7 +232,7 @@ impl HostConnection {
     /// Returns whether anything has changed.
     async fn change(&self, what: &str, name: &str, wish: Wish) -> Result<bool> {
         self.agent().require_share(&wish)?;
-        let outcome = self.routing().grant(wish).await;
+        let outcome = self.routing().grant_to(Some(self.agent()), wish).await;
         if !matches!(outcome, Ok(true)) {
             return outcome;
         }

@@ -24,6 +24,7 @@ use records::Timestamp;
 use super::connection::HostConnection;
 use crate::driver::dead_letters;
 use crate::driver::delays::Delay;
+use crate::driver::denials::Passage;
 use crate::driver::round::{Miss, Report, Round, check_keys, keys_of, replier, route};
 use crate::limits::{PROPERTIES_BYTES_MAX, PUBLISHER_BYTES_MAX};
 use crate::message::{Message, expiration_ms};
@@ -312,6 +313,26 @@ fn admit<'a, 'b>(
         !exchange.is_internal,
         format_args!("cannot publish to internal exchange {}", exchange.name),
     )?;
+    if let Some(caller) = connection.agent().sender() {
+        let routing = connection.routing();
+        let passage = Passage {
+            routing,
+            topology: image.topology(),
+            exchange,
+            keys: &keys,
+            properties,
+            jms: message.jms,
+        };
+        if let Err(denial) = passage.check_publisher(caller.who()) {
+            routing.remote.guard.denied(
+                caller,
+                "write",
+                &format!("exchange {}", exchange.name),
+                &denial.to_string(),
+            );
+            return Err(Kind::Denied.because(format_args!("write access refused for user '{}': the message would be passed on against the rule '{denial}'", caller.name())));
+        }
+    }
     expiration_ms(properties).map(|_| (&**exchange, keys))
 }
 
@@ -325,5 +346,5 @@ async fn store(connection: HostConnection, round: Round, bytes: usize) -> Report
         ))
         .await;
     }
-    report
+    report.confirm(connection.routing())
 }

@@ -124,10 +124,19 @@ impl HostConnection {
             Action::Write => "write",
             _ => "configure",
         };
+        let is_inherited = !is_allowed
+            && what == "queue"
+            && action == Action::Read
+            && self.has_denied_letters(name);
+        let cause = if is_inherited {
+            ", which has dead letters of a queue that the user is denied"
+        } else {
+            ""
+        };
         let (user, action) = (caller.name(), action.name());
         Kind::Denied.unless(
             is_allowed,
-            format_args!("{verb} access to {what} {} refused for user '{user}': it lacks '{action}' on topic {resource}", self.name(name)),
+            format_args!("{verb} access to {what} {} refused for user '{user}': it lacks '{action}' on topic {resource}{cause}", self.name(name)),
         )
     }
 
@@ -142,9 +151,21 @@ impl HostConnection {
         }
     }
 
+    /// Whether a queue has got dead letters of one that the client may not read.
+    fn has_denied_letters(&self, queue: &str) -> bool {
+        let guard = self.agent().gateway().guard();
+        let (principal, address) = self.agent().caller().who();
+        guard.has_denials(principal)
+            && guard
+                .policy()
+                .acls()
+                .denying_source(principal, address, &topic_of(self.host(), queue))
+                .is_some()
+    }
+
     /// Fails unless the client has a permission on the queue with this name.
     pub fn require_on_queue(&self, action: Action, name: &str) -> Result<()> {
-        if self.has_generated(name) {
+        if self.has_generated(name) && !(action == Action::Read && self.has_denied_letters(name)) {
             Ok(())
         } else {
             self.require(action, ("queue", name, name), topic_of)

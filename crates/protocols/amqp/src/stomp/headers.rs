@@ -121,6 +121,7 @@ pub(crate) fn put_properties(frame: &mut Writer<'_>, properties: &Properties<'_>
     for (name, value) in properties.headers.into_iter().flatten() {
         let Ok(name) = str::from_utf8(name) else { continue };
         match is_own(name) {
+            true if properties.header(&format!("{ESCAPE}{name}")).is_some() => {}
             true => put(&format!("{ESCAPE}{name}"), value.plain().as_deref()),
             false => put(name, value.plain().as_deref()),
         }

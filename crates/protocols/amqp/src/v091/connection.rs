@@ -114,6 +114,7 @@ impl Conversation {
         let patience =
             connection.agent().gateway().obstacle().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
         let is_done = duplex.finish(connection.finish(patience, finishing)).await.is_some();
+        let is_clean = is_done && matches!(end, Some(End::Asked));
         outlet.write(|output| match end {
             Some(End::Asked) if is_done => put_method(output, 0, CONNECTION_CLOSE_OK, &[]),
             Some(End::Failed(exception)) => {
@@ -125,6 +126,10 @@ impl Conversation {
         // The node may be waiting for its connections to end.
         duplex.finish(async {}).await;
         drop(self);
+        // The receiver of `close-ok` closes the socket.
+        if is_clean {
+            duplex.wait_for_peer().await;
+        }
         duplex.close().await;
     }
 

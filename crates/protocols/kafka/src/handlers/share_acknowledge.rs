@@ -44,7 +44,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ShareAcknowledge
             acknowledgements.add(queue_id(topic.topic_id, partition.partition_index), batches);
         }
     }
-    let stored = acknowledgements.apply(&consumer, request.is_renew_ack);
+    let stored = acknowledgements.apply(&shared.broker, &call, &consumer, request.is_renew_ack);
     if request.share_session_epoch == CLOSING {
         consumer.close();
     }

@@ -63,7 +63,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ShareFetchReques
     };
     let topics = request.topics.iter().map(|it| broker::TopicRef::Id(broker::TopicId(it.topic_id)));
     super::fetch::note_reads(&shared.broker, topics);
-    let stored = named.apply(&consumer, request.is_renew_ack);
+    let stored = named.apply(&shared.broker, &call, &consumer, request.is_renew_ack);
     let is_closing = request.share_session_epoch == CLOSING;
     if is_closing {
         consumer.close();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use broker::access::Action;
 use broker::queues::{Consumer, OPEN_RECORDS_MAX, SettleError, Settlement, Verdict};
 use broker::{Broker, TopicId, TopicRef};
 use records::Offset;
@@ -10,6 +11,7 @@ use uuid::Uuid;
 use wire::ErrorCode;
 
 use super::new_leaders::NewLeaders;
+use crate::call::Call;
 use crate::errors::{Coded, Fault};
 
 /// The first offset, the last offset and the types of an acknowledgement batch.
@@ -61,12 +63,21 @@ impl<'a> Acknowledgements<'a> {
     /// Applies them at once. The future waits until they are stored, and has an outcome for each partition.
     pub(super) fn apply(
         self,
+        broker: &Broker,
+        call: &Call,
         consumer: &Consumer,
         may_renew: bool,
     ) -> impl Future<Output = BTreeMap<QueueId, Result<(), Fault>>> + Send + use<> {
         let (mut outcomes, mut waiting) = (BTreeMap::new(), Vec::new());
         for (id, batches) in self.0 {
             match settlements(&batches, may_renew) {
+                Ok(settlements)
+                    if rejects(&settlements) && is_denied_letters(broker, call, consumer) =>
+                {
+                    let reason = "An ACL denies writing to the group's dead-letter topic.";
+                    outcomes
+                        .insert(id, Err(Fault::new(ErrorCode::TopicAuthorizationFailed, reason)));
+                }
                 Ok(settlements) if !settlements.is_empty() => {
                     waiting.push((id, consumer.settle(id, &settlements)));
                 }
@@ -80,6 +91,18 @@ impl<'a> Acknowledgements<'a> {
             outcomes
         }
     }
+}
+
+fn rejects(settlements: &[Settlement]) -> bool {
+    settlements.iter().any(|(_, verdict)| *verdict == Verdict::Reject)
+}
+
+fn is_denied_letters(broker: &Broker, call: &Call, consumer: &Consumer) -> bool {
+    let settings = broker.member().group_settings(consumer.group());
+    let Some(topic) = &settings.queue.dead_letter_topic else { return false };
+    call.rights.as_ref().is_some_and(|rights| {
+        rights.guard().denial(rights.caller.who(), Action::Write, topic).is_some()
+    })
 }
 
 fn settlements(batches: &[Batch<'_>], may_renew: bool) -> Result<Vec<Settlement>, &'static str> {

@@ -24,6 +24,11 @@ fn checksum(message: &Message) -> u32 {
     records::crc::crc32c_parts(&[message.name.as_bytes(), &[0], &message.payload])
 }
 
+/// Older versions cannot refuse a message, and what is not stored is never acknowledged.
+fn can_answer(version: Version, kind: Ack, reason: Reason) -> bool {
+    version == Version::V5 || kind == Ack::Completed || !reason.is_failure()
+}
+
 impl Client {
     pub(super) fn take_publish(&mut self, publish: Publish, bytes: usize) -> Result<(), Fault> {
         let Publish { mut message, id, is_repeated, alias, lifetime_seconds } = publish;
@@ -154,9 +159,14 @@ impl Client {
                     }
                 }
             };
+            let is_fatal = matches!(answer.outcome, Outcome::Known(reason) if answer.kind.is_some_and(|kind| !can_answer(self.terms.version, kind, reason)));
             round.bytes += bytes;
             round.answers.push(answer);
             intake.waiting.pop_front();
+            // The client repeats all that follows after it has reconnected, so none of that may be stored.
+            if is_fatal {
+                break;
+            }
         }
         let is_outbox = has_qos_2 && self.saving.is_lasting;
         let parcels = packer.finish(is_outbox.then_some((&self.session, intake.outboxes)))?;
@@ -213,11 +223,10 @@ impl Client {
                 }
             };
             let Some(kind) = kind else { continue };
-            // Older versions cannot refuse a message, and what is not stored is never acknowledged.
-            is_answerable &=
-                self.terms.version == Version::V5 || kind == Ack::Completed || !reason.is_failure();
-            if is_answerable {
-                encode::ack(self.output.tail(), self.terms.version, (kind, id, reason));
+            // Stored messages behind a refused one get their answers, or each reconnect would store them again.
+            match can_answer(self.terms.version, kind, reason) {
+                true => encode::ack(self.output.tail(), self.terms.version, (kind, id, reason)),
+                false => is_answerable = false,
             }
         }
         PUBLISHED.fetch_add(stored, Relaxed);

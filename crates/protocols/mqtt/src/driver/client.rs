@@ -77,11 +77,18 @@ impl ShardClient {
         Ok(partitions.iter().map(|it| it.id).zip(ends).collect())
     }
 
-    /// The topic of a rule. A missing one is created with one partition, which keeps the order across names.
+    /// The topic of a rule. A missing one is created with one partition, which keeps the order across names, and takes the largest packet.
     pub(crate) async fn topic_of(&self, rule: &Rule) -> Result<Arc<TopicImage>> {
+        let config = self.node().config();
+        let is_raised = config.mqtt.packet_bytes_max > crate::limits::USUAL_PACKET_BYTES_MAX;
+        let batch_bytes = crate::batch_bytes_for(config.mqtt.packet_bytes_max);
+        let needs_room = is_raised && batch_bytes > config.topic_defaults.log.max_message_bytes;
+        let limit = needs_room.then(|| ("max.message.bytes".to_owned(), batch_bytes.to_string()));
+
         let new = CreateTopic {
             name: rule.topic.to_string(),
             partitions: Some(1),
+            configs: limit.into_iter().collect(),
             ..CreateTopic::default()
         };
         self.ensure(&rule.topic, self.replicas.create_topics(vec![new], false)).await

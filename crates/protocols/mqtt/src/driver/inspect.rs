@@ -152,8 +152,10 @@ impl Inspect for Sessions {
             let (seconds, name) = special::split_delay(name)?;
             agent.require(Action::Describe, Resource::CLUSTER)?;
             let config = agent.gateway().config();
-            Kind::Invalid
-                .unless(!special::is_system(name), "Only the broker publishes below $SYS.")?;
+            Kind::Invalid.unless(
+                !special::is_system(name),
+                "Only the broker publishes below $SYS/broker.",
+            )?;
             if seconds > 0 {
                 self.0.check_delay(&config, name)?;
             }
@@ -169,7 +171,7 @@ impl Inspect for Sessions {
                 let image = agent.gateway().image();
                 let queues = image
                     .topology()
-                    .route_shared(&key)
+                    .route_shared(&key, &|_| true)
                     .into_iter()
                     .filter_map(|it| image.topic_by_id(it.topic));
                 topics.extend(queues.map(|it| (it.name.clone(), Some(key.clone().into()))));
@@ -242,6 +244,8 @@ fn session(view: SessionView<'_>, topic: &str) -> Reader {
     let mut reader = Reader::new("mqtt-session", view.client, Some(topic), Need::Cluster);
     (reader.backlog.consumers, reader.backlog.in_flight) =
         (Some(view.is_connected().into()), Some(0));
+    let (principal, ..) = view.owner();
+    reader.owner = Some(principal.to_owned());
     reader
 }
 

@@ -180,5 +180,11 @@ async fn publish_will(remote: &ShardClient, client: &str, will: &Will, peer: &Pe
     );
     Kind::Denied.unless(may_write, "its user has lost the permission")?;
     let expires_ms = will.lifetime_seconds.map(|it| remote.stamp_ms() + 1_000 * i64::from(it));
-    remote.publish(&Message { expires_ms, ..will.message.clone() }, client).await
+    remote
+        .publish(
+            &Message { expires_ms, ..will.message.clone() },
+            client,
+            (&peer.principal, peer.address),
+        )
+        .await
 }

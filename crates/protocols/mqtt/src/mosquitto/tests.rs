@@ -76,7 +76,9 @@ fn what_could_hide_a_denial_is_an_error() {
 #[test]
 fn listeners_become_settings_and_notes_show_no_secret() {
     let config = "listener 1883\nmax_connections -1\nmax_packet_size 9000\ninclude_dir more\npassword_file users\npsk_hint secret";
-    let Translation { settings, notes, accounts } = translate(config, &mut Rules("")).unwrap();
+    let Translation { settings, notes, accounts, needs_login, .. } =
+        translate(config, &mut Rules("")).unwrap();
+    assert!(needs_login);
     assert_eq!(
         settings,
         [

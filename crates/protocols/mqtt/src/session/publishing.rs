@@ -1,6 +1,7 @@
 //! Packs the messages of one client into batches, and appends them.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use broker::access::QuotaKind;
@@ -10,13 +11,14 @@ use broker::topology::SHARED_EXCHANGE;
 use broker::{Image, TopicImage, TopicRef};
 use futures_util::future::join_all;
 use gateway::limits::{CALL_TIME_MAX, PACKED_BYTES_MAX};
-use gateway::{Flow, Kind, PartitionId, Result};
+use gateway::{Appended, Flow, Kind, PartitionId, Result};
 use messages::EXCHANGE;
 use records::{BatchBuilder, Codec, ProducerEpoch, ProducerId, Timestamp};
 use registry::Mark;
 
 use super::Session;
 use crate::driver::client::ShardClient;
+use crate::driver::exchange::SharedName;
 use crate::limits::COPIES_BYTES_MAX;
 use crate::machine::{Message, Parcel};
 use crate::record;
@@ -31,6 +33,7 @@ const SEARCHED_MAX: usize = 16;
 pub struct Packer<'a> {
     config: Arc<BrokerConfig>,
     image: Arc<Image>,
+    publisher: (&'a str, IpAddr),
     batches: Batches<'a>,
 }
 
@@ -66,11 +69,13 @@ impl Packer<'_> {
     /// Adds a message with a valid name, which its publisher may write. `id` is for [`Parcel::ids`]. Returns `None` if it has
     /// to wait for the next packer. [`Kind::NoTopic`] asks for [`ShardClient::prepare`].
     pub fn add(&mut self, message: &Message, id: Option<u16>) -> Result<Option<Places>> {
-        let Packer { config, image, batches } = self;
+        let Packer { config, image, publisher, batches } = self;
         let (seconds, name) = split_delay(&message.name)?;
         let size = record::size_of(message) + batches.client.len();
         let (rule, shared) = (config.mqtt.rule_for(name), config.mqtt.routing_key_of(name));
-        let queues = shared.iter().flat_map(|it| image.topology().route_shared(it));
+        let shared_name = SharedName { guard: &batches.remote.guard, name, topic: &rule.topic };
+        let queues =
+            shared.iter().flat_map(|key| shared_name.queues(image.topology(), key, *publisher));
         // A queue on the topic of a rule would give MQTT's subscribers the copy too.
         let is_plain =
             |topic: &&Arc<TopicImage>| config.mqtt.rules().all(|it| it.topic != topic.name);
@@ -192,7 +197,7 @@ impl Session {
     /// An empty packer.
     #[must_use]
     pub fn packer(&self) -> Packer<'_> {
-        self.remote().packer(self.agent.client())
+        self.remote().packer(self.agent.client(), self.agent.caller().who())
     }
 
     /// Makes the topic of a name ready, after a packer has asked for that.
@@ -211,24 +216,30 @@ impl Session {
         async move {
             let remote = &agent.fanout.remote;
             let appends = parcels.iter().map(|it| async {
-                remote.unless_deleted(it, remote.append(&flow, it, is_outbox).await)
+                remote.unless_deleted(it, remote.append(&flow, it, is_outbox).await)?;
+                Ok(Appended::now(remote.node(), it.partition.topic_id(), it.partition.number))
             });
-            let outcomes = join_all(Vec::from_iter(appends)).await;
+            let outcomes: Vec<Result<Appended>> = join_all(Vec::from_iter(appends)).await;
             agent.pay(QuotaKind::Produce, parcels.iter().map(|it| it.batch.len()).sum()).await;
-            outcomes
+            outcomes.into_iter().map(|appended| appended?.confirm(remote.node())).collect()
         }
     }
 }
 
 impl ShardClient {
     /// An empty packer for the messages of a client id.
-    pub(crate) fn packer<'a>(&'a self, client: &'a str) -> Packer<'a> {
+    pub(crate) fn packer<'a>(
+        &'a self,
+        client: &'a str,
+        publisher: (&'a str, IpAddr),
+    ) -> Packer<'a> {
         let (config, image, now) =
             (self.node().config(), self.node().image(), Timestamp(self.stamp_ms()));
         let (open, further) = Default::default();
         Packer {
             config,
             image,
+            publisher,
             batches: Batches { remote: self, client, now, open, further, bytes: 0 },
         }
     }
@@ -303,9 +314,14 @@ impl ShardClient {
     }
 
     /// Publishes one message in the name of a client.
-    pub(crate) async fn publish(&self, message: &Message, client: &str) -> Result<()> {
+    pub(crate) async fn publish(
+        &self,
+        message: &Message,
+        client: &str,
+        publisher: (&str, IpAddr),
+    ) -> Result<()> {
         let parcels = loop {
-            let mut packer = self.packer(client);
+            let mut packer = self.packer(client, publisher);
             match packer.add(message, None) {
                 Err(error) if error.is(Kind::NoTopic) => self.prepare(&message.name).await?,
                 added => break added.and_then(|_| packer.finish(None))?,

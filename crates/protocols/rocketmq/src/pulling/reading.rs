@@ -30,6 +30,7 @@ impl RocketAgent {
         // The rules may have changed during the wait.
         self.require(Action::Read, resource)?;
         if place.0.starts_with(RETRY_PREFIX) {
+            self.require_not_denied(Action::Read, &place.0)?;
             self.stop_at_forbidden(&mut pulled)?;
         }
         self.charge(QuotaKind::Fetch, pulled.messages.iter().map(|it| it.record.len()).sum());

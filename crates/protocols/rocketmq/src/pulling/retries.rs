@@ -1,6 +1,7 @@
 //! Stores a failed message for another attempt, or as a dead letter.
 //!
-//! The right to read as a group covers both topics, which the broker creates when they are first needed.
+//! The right to read as a group covers both topics, unless an ACL denies writing to them. The broker creates them when they are
+//! first needed.
 
 use crate::agent::RocketAgent;
 use std::fmt;
@@ -75,6 +76,7 @@ impl RocketAgent {
         self.require_reading(group, &retry.place.0)?;
         self.require_upgrade()?;
         let name = retry_topic_of(group);
+        self.require_not_denied(Action::Write, &name)?;
         if self.gateway().topic(&name).is_err() {
             Box::pin(insist(|| self.create_retry_topic(&name))).await?;
         }
@@ -83,6 +85,7 @@ impl RocketAgent {
         if !self.gateway().wait_for_config(topic.id).await?.delivery_delay {
             Box::pin(self.driver.remote.replicas.allow_delays(&name)).await?;
         }
+        self.driver.remote.node().protect_copies(&retry.place.0, &name).await?;
         self.store_for_group((&topic, 0), batch, true, within).await
     }
 
@@ -108,6 +111,7 @@ impl RocketAgent {
             )
         });
         let name = own.unwrap_or_else(|| gateway.config().dead_letter_topic_of(group).into());
+        self.require_not_denied(Action::Write, &name)?;
         let replicas = &self.driver.remote.replicas;
         let topic =
             insist(|| async { replicas.dead_letter_topic(&name, true).await.map_err(unavailable) });
@@ -130,6 +134,7 @@ impl RocketAgent {
         let batch = letters.finish().0.build().map_err(|it| Kind::Invalid.because(it))?;
         let topic = self.await_topic(&name).await?;
         let partition = partition.rem_euclid(topic.partitions.len().try_into().unwrap_or(1).max(1));
+        self.driver.remote.node().protect_copies(source, &name).await?;
         self.store_for_group((&topic, partition), batch, false, within).await
     }
 

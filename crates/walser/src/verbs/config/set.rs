@@ -33,6 +33,7 @@ pub(super) async fn run(args: &SetArgs) -> Result<(), Failure> {
     let changes: Vec<_> = set.chain(unset).collect();
 
     let before = admin.describe_configs(&resource, None, false).await?;
+    super::risks::warn(&args.remote, &cluster, &resource, &changes).await;
     admin.alter_configs(&resource, &changes, args.dry_run).await?;
     let after = if args.broker.is_some() && !args.dry_run {
         // The change is stored, so a failed read must not fail the command.

@@ -271,8 +271,8 @@ impl Kraft {
     }
 }
 
-const ACLS: &str = "access control entries";
-const SCRAM: &str = "SCRAM credentials";
+pub(super) const ACLS: &str = "access control entries";
+pub(super) const SCRAM: &str = "SCRAM credentials";
 const TOKENS: &str = "delegation tokens";
 
 fn set(

@@ -37,6 +37,8 @@ pub(super) struct Plan {
     pub next_producer_id: i64,
     /// Descriptions of what is not imported.
     pub left_out: Vec<String>,
+    /// Whether Kafka had ACLs or SCRAM users.
+    pub is_secured: bool,
 }
 
 #[derive(Debug)]
@@ -206,6 +208,7 @@ pub(super) fn plan(
         broker_configs: BTreeMap::new(),
         next_producer_id: kraft.next_producer_id,
         left_out: Vec::new(),
+        is_secured: false,
     };
     let mut missing = Vec::new();
     for (id, topic) in &kraft.topics {
@@ -378,5 +381,6 @@ fn leave_out(kraft: &Kraft, plan: &mut Plan) {
     }
     for (what, count) in kraft.others.iter().filter(|(_, count)| **count > 0) {
         plan.left_out.push(format!("{count} {what}"));
+        plan.is_secured |= [super::kraft::ACLS, super::kraft::SCRAM].contains(what);
     }
 }

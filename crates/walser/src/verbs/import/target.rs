@@ -133,5 +133,7 @@ fn operations(node: NodeId, plan: &Plan) -> Vec<Operation> {
             vec![ConfigAlteration { resource: ConfigResource::ClusterDefault, change }];
         Operation::AlterConfigs { alterations, validate_only: false }
     });
-    plan.topics.iter().map(adopt).chain(settings).collect()
+    let secured =
+        plan.is_secured.then(|| Operation::ChangePolicy(vec![broker::access::Change::MarkSecured]));
+    plan.topics.iter().map(adopt).chain(settings).chain(secured).collect()
 }

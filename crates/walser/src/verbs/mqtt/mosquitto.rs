@@ -55,7 +55,7 @@ pub(super) async fn import(
     remote: &Remote,
 ) -> Result<(), Failure> {
     let folder = file.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let Translation { accounts, settings, mut notes } =
+    let Translation { accounts, settings, mut notes, needs_login, packet_bytes_max } =
         mosquitto::translate(&importing::read(file, true)?, &mut Beside(folder))
             .map_err(|it| Failure::usage(format!("{}: {it}", file.display())))?;
     let node = Node::reach(remote).await?;
@@ -75,9 +75,13 @@ pub(super) async fn import(
             failure
         })?;
         done = node.administer(accounts).await?;
+        if let Some(bytes) = packet_bytes_max {
+            widen_topics(remote, mqtt::batch_bytes_for(bytes)).await?;
+        }
     }
-    let flags = Vec::from_iter(settings.iter().map(|it| format!("--set {}", output::harmless(it))))
-        .join(" ");
+    let mut flags = Vec::from_iter(needs_login.then(|| "--secure".to_owned()));
+    flags.extend(settings.iter().map(|it| format!("--set {}", output::shell_word(it))));
+    let flags = flags.join(" ");
     let end = if consent.dry_run {
         importing::DRY_RUN
     } else {
@@ -87,6 +91,36 @@ pub(super) async fn import(
         "{} users and rules added, {} unchanged\nstart each node with: {flags}\n{end}",
         done.added, done.unchanged
     );
-    let report = json!({ "added": done.added, "unchanged": done.unchanged, "settings": settings, "notes": notes });
+    let report = json!({ "added": done.added, "unchanged": done.unchanged, "settings": settings, "secure": needs_login, "notes": notes });
     Ok(output::report(remote.output, &report, &text)?)
+}
+
+/// Raises `max.message.bytes` of the topics that MQTT has already. Later ones follow `mqtt.max.packet.bytes` by themselves.
+async fn widen_topics(remote: &Remote, bytes: u32) -> Result<(), Failure> {
+    const LIMIT: &str = "max.message.bytes";
+    let cluster = crate::verbs::connect(remote).await?;
+    let admin = Admin::new(&cluster);
+
+    let node = ConfigResource::broker(cluster.info().brokers.first().map_or(0, |it| it.id));
+    let settings = admin.describe_configs(&node, None, false).await?;
+    let mapped = settings.iter().flat_map(|it| {
+        metadata::unmapped_topics(&it.name, it.value.as_deref().unwrap_or_default(), "")
+    });
+    let existing = cluster.topics().await?;
+    let topics =
+        Vec::from_iter(mapped.filter(|name| existing.iter().any(|topic| *topic.name == **name)));
+
+    for (topic, limit) in crate::verbs::config::topic_values(&cluster, &topics, LIMIT).await? {
+        if limit.parse().is_ok_and(|limit: u32| limit < bytes) {
+            admin
+                .alter_configs(
+                    &ConfigResource::topic(&topic),
+                    &[(LIMIT, ConfigChange::Set(bytes.to_string()))],
+                    false,
+                )
+                .await?;
+            eprintln!("note: the topic {topic} now has {LIMIT}={bytes}");
+        }
+    }
+    Ok(())
 }

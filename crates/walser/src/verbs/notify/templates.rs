@@ -43,6 +43,10 @@ pub(super) async fn run(verb: TemplateVerb) -> Result<(), Failure> {
             .await
         }
         TemplateVerb::Delete { of: OfTemplate { app, template, remote }, yes } => {
+            crate::verbs::waiting::Readers::named(&remote, "notices", &app)
+                .await
+                .with_messages()
+                .warn("this drops the template's part of");
             confirm(
                 yes,
                 &format!("Delete the template {template} with its consents and its messages?"),

@@ -23,12 +23,7 @@ pub(super) fn listener(
 ) -> Result<Option<String>, Failure> {
     let address = match args.listen.as_deref().map(str::trim) {
         Some(address) => address,
-        None if args.secure && is_configured => {
-            return Err(Failure::usage(
-                "the settings name listeners already; use SASL_SSL there, or add --listen HOST to replace them",
-            ));
-        }
-        None if args.secure || (has_token && !is_configured) => "127.0.0.1",
+        None if (args.secure || has_token) && !is_configured => "127.0.0.1",
         None => return Ok(None),
     };
     let address =

@@ -6,6 +6,7 @@ use serde_json::json;
 use crate::cli::{DeleteTopicsArgs, OutputFormat};
 use crate::failure::Failure;
 use crate::output;
+use crate::verbs::waiting::Readers;
 use crate::verbs::{agrees, connect, similar, topics};
 
 pub(super) async fn run(args: &DeleteTopicsArgs) -> Result<(), Failure> {
@@ -14,6 +15,10 @@ pub(super) async fn run(args: &DeleteTopicsArgs) -> Result<(), Failure> {
         Some(prefix) => beginning_with(&cluster, prefix).await?,
         None => crate::verbs::topics::names(&args.names).map(str::to_owned).collect(),
     };
+    let readers = Readers::all(&args.remote)
+        .await
+        .filter(|it| it.topic.as_ref().is_some_and(|topic| names.contains(topic)));
+    readers.warn("these consumers lose their messages, and a queue is deleted with its topic and its bindings");
     if args.dry_run {
         return preview(&cluster, &names, args.remote.output).await;
     }

@@ -19,6 +19,7 @@ use crate::cli::{DescribeTopicsArgs, OutputFormat};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 use crate::verbs::topics::names;
+use crate::verbs::waiting::Readers;
 use crate::verbs::{connect, similar};
 
 pub(super) async fn run(args: &DescribeTopicsArgs) -> Result<(), Failure> {
@@ -26,7 +27,7 @@ pub(super) async fn run(args: &DescribeTopicsArgs) -> Result<(), Failure> {
     let mut failures = Vec::new();
     let mut documents = Vec::new();
     for name in names(&args.names) {
-        match describe(&cluster, name).await {
+        match describe(&args.remote, &cluster, name).await {
             Ok(description) => match args.remote.output {
                 OutputFormat::Json => documents.push(description.json()),
                 OutputFormat::Table => output::print(&description.text())?,
@@ -49,6 +50,7 @@ struct Description {
     mirror: Option<String>,
     /// Settings made on the topic itself.
     settings: BTreeMap<String, String>,
+    readers: Readers,
     partitions: Rows,
     /// Why partitions are not online, by partition number.
     reasons: Vec<(i32, String)>,
@@ -73,7 +75,11 @@ impl State {
     }
 }
 
-async fn describe(cluster: &Cluster, name: &str) -> Result<Description, Failure> {
+async fn describe(
+    remote: &crate::cli::remote::Remote,
+    cluster: &Cluster,
+    name: &str,
+) -> Result<Description, Failure> {
     let admin = Admin::new(cluster);
     let topic = match admin.describe_topic(name).await {
         Ok(topic) => topic,
@@ -129,7 +135,17 @@ async fn describe(cluster: &Cluster, name: &str) -> Result<Description, Failure>
     let mirror = crate::verbs::mirror::of_topic(cluster, name).await;
     #[cfg(not(feature = "mirror"))]
     let mirror = None;
-    Ok(Description { topic, durability, acknowledged, mirror, settings, partitions, reasons })
+    let readers = Readers::of_topic(remote, name).await;
+    Ok(Description {
+        topic,
+        readers,
+        durability,
+        acknowledged,
+        mirror,
+        settings,
+        partitions,
+        reasons,
+    })
 }
 
 /// The offset of each partition, or the error that prevented the lookup.
@@ -193,6 +209,9 @@ impl Description {
             "partitions": self.partitions.json(),
             "problems": self.reasons.iter().map(reason).collect::<Vec<_>>(),
         });
+        if !self.readers.0.is_empty() {
+            document["readers"] = json!(self.readers.0);
+        }
         if let Some(mirror) = &self.mirror {
             document["mirror"] = json!(mirror);
         }
@@ -217,6 +236,9 @@ impl Description {
         let settings: Vec<String> = self.settings.iter().map(|(k, v)| format!("{k}={v}")).collect();
         let settings = if settings.is_empty() { "all default".into() } else { settings.join(" ") };
         text.push_str(&format!("settings    {settings}\n"));
+        for line in self.readers.lines() {
+            text.push_str(&format!("read by     {line}\n"));
+        }
         text.push_str(&format!("\n{}\n", self.partitions.table()));
         for (partition, reason) in &self.reasons {
             text.push_str(&format!("partition {partition}: {reason}\n"));

@@ -10,6 +10,7 @@ use crate::output::{self, Rows, thousands};
 use crate::verbs::consume::select;
 use crate::verbs::ranges::{self, Ranges};
 use crate::verbs::topics::existing;
+use crate::verbs::waiting::Readers;
 use crate::verbs::{connect, has_consent};
 
 pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
@@ -61,6 +62,12 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
     };
     if count > 0 && setting("delivery.delay") == Some("true") {
         eprintln!("a partition keeps its records if one of these still waits for its delivery");
+    }
+    if count > 0 {
+        Readers::of_topic(&args.remote, &args.name)
+            .await
+            .with_messages()
+            .warn("the trim can drop messages of");
     }
     if count == 0 {
         eprintln!("there is nothing to delete");

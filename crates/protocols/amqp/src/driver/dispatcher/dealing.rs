@@ -29,6 +29,7 @@ const PASSING_CHECK_MS: i64 = 100;
 /// One priority, while its progress is locked.
 struct Deal<'a> {
     rules: &'a Rules,
+    routing: &'a crate::driver::routing::Routing,
     partition: &'a broker::Partition,
     level: usize,
     queue: &'a DirectQueue,
@@ -157,6 +158,7 @@ impl Dispatcher {
             fresh_from: self.dealt_end,
             stays_fresh,
             inherited_end: self.inherited_end,
+            routing: &self.routing,
             now_ms: self.routing.remote.now_ms(),
         };
         progress.with(|it| deal.at_head(it).or_else(|| deal.further_on(it)))
@@ -376,7 +378,10 @@ impl<'a> Deal<'a> {
     ) -> bool {
         let (level, owed) = (self.level, Vec::new());
         let dead = Dead { offset, level, cause, deliveries, owed, was_refused: false };
-        if self.rules.dead_letter_exchange.is_none() {
+        let id = self.partition.id();
+        let kept_end =
+            || self.routing.node().image().topology().kept_letters_end(id.topic_id, id.index);
+        if self.rules.dead_letter_exchange.is_none() && offset.0 >= kept_end() {
             dead.cause.count_dropped(self.partition, offset);
             progress.skip(dead.offset..dead.offset.next());
             return true;

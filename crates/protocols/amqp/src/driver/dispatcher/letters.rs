@@ -30,6 +30,7 @@ pub(super) struct Letters {
     /// The attempts that have failed since a letter got through.
     failures: u32,
     is_hindered: bool,
+    has_protected: bool,
 }
 
 impl Letters {
@@ -39,6 +40,16 @@ impl Letters {
 
     pub(super) fn has_refused(&self) -> bool {
         !self.refused.is_empty()
+    }
+
+    /// Whether a letter waits because of a denial or an ended policy. The queue then neither expires nor deletes itself.
+    pub(super) fn has_protected(&self) -> bool {
+        self.has_protected && self.len() > 0
+    }
+
+    /// Gives up the letters that wait aside or for their first attempt.
+    pub(super) fn purge(&mut self) -> Vec<Dead> {
+        self.refused.drain(..).chain(self.waiting.drain(..)).collect()
     }
 
     pub(super) fn retry_refused(&mut self) {
@@ -83,8 +94,14 @@ impl Letters {
 
     /// Returns the records that are done, and whether letters have just begun to wait.
     pub(super) fn finish(&mut self, attempt: Attempt) -> (Vec<Dead>, bool) {
-        let Attempt { done, left, refused, unroutable, has_failed, is_last } = attempt;
+        let Attempt { done, left, refused, unroutable, has_failed, is_last, has_protected } =
+            attempt;
         self.under_way = 0;
+        self.has_protected = has_protected || (self.has_protected && self.len() > 0);
+        // What has held one letter up is over, so the others need not wait for their turns.
+        if done.iter().any(|it| it.was_refused) {
+            self.waiting.append(&mut self.refused);
+        }
         self.refused.extend(refused);
         self.waiting.extend(unroutable);
         let source = if is_last { &mut self.last } else { &mut self.waiting };

@@ -130,6 +130,13 @@ impl Dispatcher {
                 consumers: self.members.consumers().map(|it| it.who.clone()).collect(),
             };
             let purges = matches!(ask, Ask::Purge);
+            if purges
+                && (self.letters.has_protected() || self.queue.rules.dead_letter_exchange.is_none())
+            {
+                for Dead { level, offset, .. } in self.letters.purge() {
+                    self.levels[level].progress.with(|it| it.finish(offset..offset.next()));
+                }
+            }
             if purges {
                 let counted = self.backlog.as_ref().filter(|_| self.stall.is_none());
                 let end = counted.map_or_else(|| self.partition.last_stable(), |it| it.end);

@@ -209,7 +209,10 @@ impl Session {
                 frame.header("ack", &id);
             }
             // The destination of such a message names only its queue.
-            if message.exchange.is_empty() && message.key != queue {
+            if message.exchange.is_empty()
+                && message.key != queue
+                && message.parsed().header("x-routing-key").is_none()
+            {
                 frame.header("x-routing-key", message.key);
             }
             put_properties(&mut frame, &message.parsed());

@@ -17,6 +17,13 @@ async fn letters(bench: &mut Bench) -> Vec<String> {
         for record in batch.records(batch.record_section()).flatten() {
             let (ids, own): (Vec<_>, Vec<_>) = record.headers.partition(|it| it.0 == b"walser-id");
             assert_eq!(ids.len(), usize::from(record.value.is_some()), "only a copy has an id");
+            let (topic_ids, own): (Vec<_>, Vec<_>) =
+                own.into_iter().partition(|it| it.0 == b"__dlq.errors.topic.id");
+            assert_eq!(
+                topic_ids.len(),
+                usize::from(record.value.is_none()),
+                "a reference names its topic's id"
+            );
             let parts = [record.value].into_iter().chain(own.into_iter().map(|header| header.1));
             let parts: Vec<_> =
                 parts.map(|it| String::from_utf8_lossy(it.unwrap_or(b"-"))).collect();

@@ -105,6 +105,8 @@ pub(crate) async fn send(call: &Call, message: &Incoming) -> Result<Frame> {
     let first = call.topic(asked, Action::Read)?;
     Code::Illegal
         .unless(!first.is_retry, "RETRY_TOPIC has to name the first topic of the message")?;
+    // The client has supplied this message, and any member can make it a dead letter later.
+    call.agent.require_dead_lettering(group)?;
     let retry = Retry { failures, place: (first.name, 0), offset: -1, asked: asked.clone() };
     let (record, id) =
         (first_record(&message.batch)?, property(properties, "UNIQ_KEY").unwrap_or_default());

@@ -1,0 +1,46 @@
+//! Applies denials to the routes of AMQP, along which the broker passes messages on for users.
+//!
+//! A binding or an alternate exchange carries the permission of its author. So a sender who is denied a queue still reaches it if
+//! a user who may write to it has bound it. The default exchange has no author, so only the sender's own denials count there.
+
+use std::net::IpAddr;
+
+use access::{Acl, Action};
+use metadata::topology::naming::{exchange_resource, topic_of};
+use metadata::topology::{Hop, Route, Target, Topology, table};
+
+use super::Guard;
+
+impl Guard {
+    /// The rule that keeps a message of `sender` from taking one step in a virtual host.
+    #[must_use]
+    pub fn denial_of_hop(
+        &self,
+        topology: &Topology,
+        sender: (&str, IpAddr),
+        host: &str,
+        hop: Hop<'_>,
+    ) -> Option<Acl> {
+        let target = match hop {
+            Hop::Named(queue) => topic_of(host, queue),
+            Hop::Alternate(exchange) => exchange_resource(host, exchange.alternate()?),
+            Hop::Binding(binding) => match &binding.target {
+                Target::Queue(name) => topic_of(host, name),
+                Target::Exchange(name) => exchange_resource(host, name),
+            },
+        };
+        let denial = self.denial(sender, Action::Write, &target)?;
+
+        let route = match hop {
+            Hop::Named(_) => return Some(denial),
+            Hop::Binding(binding) => Route::Binding(binding.clone()),
+            Hop::Alternate(exchange) => {
+                match table(&exchange.arguments).get("alternate-exchange") {
+                    Some(_) => Route::Exchange(exchange.name.clone()),
+                    None => Route::Policy(exchange.policy.as_ref()?.name.clone()),
+                }
+            }
+        };
+        self.denial(topology.author(&route)?.who(), Action::Write, &target).map(|_| denial)
+    }
+}

@@ -1,0 +1,128 @@
+//! What stays in force for a user name without its password, and which ACLs reach a topic through copies.
+
+use broker::access::{Action, Resource, principal_of};
+use broker::topology::Route;
+use gateway::{Agent, Result};
+use serde::{Deserialize, Serialize};
+
+use crate::backlog;
+use crate::nodes::{Ask, Told, ask_all};
+
+/// What outlasts the deletion of a user, and applies to a new user with that name. Each entry is a line for a person.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
+pub struct UserRemains {
+    /// The ACLs that name the user, and its entry in `super.users`.
+    pub rights: Vec<String>,
+    /// Its other logins, its routes, and the messages that it may have scheduled.
+    pub effects: Vec<String>,
+    /// Its sessions with waiting messages, which end with it.
+    pub sessions: Vec<crate::Backlog>,
+}
+
+/// The rights that name a user.
+pub fn rights_of(agent: &Agent, user: &str) -> Result<Vec<String>> {
+    agent.require(Action::Describe, Resource::CLUSTER)?;
+    let principal = principal_of(user);
+    let policy = agent.gateway().guard().policy();
+
+    let acls =
+        policy.acls().iter().filter(|acl| acl.principal == principal).map(ToString::to_string);
+    let all = agent.is_super_user(user).then(|| format!("super.users has {principal}"));
+    Ok(all.into_iter().chain(acls).collect())
+}
+
+/// All that outlasts a user.
+#[env::boxed]
+pub async fn remains_of(agent: &Agent, user: &str) -> Result<UserRemains> {
+    let rights = rights_of(agent, user)?;
+    let principal = principal_of(user);
+
+    let mut effects = other_logins(agent, user);
+    let image = agent.gateway().image();
+    let own = image.topology().authors().filter(|(_, author)| *author.principal == principal);
+    effects.extend(own.map(|(route, _)| match route {
+        Route::Queue(name) => format!("the dead-letter exchange of queue {name}"),
+        Route::Exchange(name) => format!("the alternate exchange of exchange {name}"),
+        Route::Binding(binding) => {
+            format!("the binding '{}' of exchange {}", binding.key, binding.source)
+        }
+        Route::Policy(name) => format!("the policy {name}"),
+    }));
+    effects.extend(scheduled(agent, &principal).await?);
+    Ok(UserRemains { rights, effects, sessions: sessions(agent, principal).await })
+}
+
+async fn sessions(agent: &Agent, principal: String) -> Vec<crate::Backlog> {
+    if !agent.gateway().image().knows(broker::Level::PROVENANCE) {
+        return Vec::new();
+    }
+
+    let mut parts = Vec::new();
+    for (_, told) in ask_all(agent, &Ask::ReadersOf(principal)).await.told {
+        if let Told::Readers(of_node) = told {
+            parts.extend(of_node);
+        }
+    }
+    parts.retain(|it| it.need.is_met(agent, &it.backlog.reader, it.backlog.topic.as_deref()));
+    backlog::joined(parts).into_iter().map(|it| it.backlog).collect()
+}
+
+fn other_logins(agent: &Agent, user: &str) -> Vec<String> {
+    let mut logins = Vec::new();
+    for listener in &agent.gateway().config().security.listeners {
+        let ways = [
+            (listener.plain_users.contains_key(user), "its password in sasl.jaas.config"),
+            (listener.oauth.is_some(), "an OAuth token with its name"),
+            (listener.has_login() && !listener.protocol.has_sasl(), "a certificate with its name"),
+        ];
+        let open = ways.into_iter().filter(|(is_open, _)| *is_open);
+        logins.extend(
+            open.map(|(_, way)| format!("a login at the listener {} with {way}", listener.name)),
+        );
+    }
+    logins
+}
+
+/// Records do not name their writer, so this lists what waits for all users.
+async fn scheduled(agent: &Agent, principal: &str) -> Result<Vec<String>> {
+    let gateway = agent.gateway();
+    let policy = gateway.guard().policy();
+    let mut lines = Vec::new();
+
+    // These rules reach topics without naming them.
+    let has_indirect_rule = policy.acls().iter().any(|acl| {
+        acl.allows
+            && [principal, "User:*"].contains(&&*acl.principal)
+            && (acl.name.contains(['@', ':']) || acl.host != "*")
+    });
+    for (topic, count) in crate::delays::waiting(agent).await {
+        let may_write = gateway.guard().permits_to(
+            (principal, [0; 4].into()),
+            Action::Write,
+            Resource::topic(&topic),
+        );
+        if (may_write || has_indirect_rule) && agent.may(Action::Describe, Resource::topic(&topic))
+        {
+            lines.push(format!("delayed messages in topic {topic}, which may be its own: {count}"));
+        }
+    }
+
+    for kind in ["reminders", "notices"].into_iter().filter(|_| has_indirect_rule) {
+        let wanted = backlog::Wanted { kind: Some(kind.to_owned()), ..backlog::Wanted::default() };
+        let readers =
+            backlog::list(agent, wanted).await?.items.into_iter().filter(|it| it.delayed > 0);
+        lines
+            .extend(readers.map(|it| {
+                format!("{kind} of {}, which may be its own: {}", it.reader, it.delayed)
+            }));
+    }
+    Ok(lines)
+}
+
+/// The topics whose read denials apply to this one, because it holds copies of their messages.
+pub fn sources_of(agent: &Agent, topic: &str) -> Result<Vec<String>> {
+    agent.require(Action::Describe, Resource::CLUSTER)?;
+    let policy = agent.gateway().guard().policy();
+    Ok(policy.acls().copies().sources_of(topic).into_iter().map(str::to_owned).collect())
+}

@@ -1,0 +1,45 @@
+//! Counts the delayed messages of each topic, also of those that have no reader yet.
+
+use std::collections::BTreeMap;
+
+use broker::Level;
+use gateway::{Agent, PartitionId};
+
+use crate::inspector::Inspector;
+use crate::nodes::{Ask, Told, ask_all};
+
+/// The counts above 0, of all nodes that answer. The caller checks who may see them.
+pub(crate) async fn waiting(agent: &Agent) -> BTreeMap<String, i64> {
+    let mut counts = BTreeMap::new();
+    if !agent.gateway().image().knows(Level::PROVENANCE) {
+        return counts;
+    }
+
+    for (_, told) in ask_all(agent, &Ask::Delayed).await.told {
+        let Told::Delayed(of_node) = told else { continue };
+        for (topic, count) in of_node {
+            *counts.entry(topic).or_default() += count;
+        }
+    }
+    counts
+}
+
+/// The counts of the partitions that this node leads.
+pub(crate) async fn led(here: &Inspector) -> Vec<(String, i64)> {
+    let mut partitions = Vec::new();
+    for topic in here.remote.node().image().topics() {
+        let numbers = (0..).take(topic.partitions.len());
+        let led = numbers.filter_map(|number| here.led(PartitionId::of(topic, number)));
+        partitions.extend(led.filter(|partition| partition.delays_delivery()));
+    }
+
+    let mut counts = Vec::new();
+    for partition in partitions {
+        if let Ok(waiting) = here.remote.drivers.delays.waiting(&partition).await
+            && waiting.count > 0
+        {
+            counts.push((partition.id().topic.to_string(), waiting.count));
+        }
+    }
+    counts
+}

@@ -1,0 +1,87 @@
+//! Turns the limits and the listeners of Mosquitto into settings with which a node starts.
+
+use std::num::NonZeroU64;
+use std::ops::RangeInclusive;
+
+/// The ranges of Walser's settings.
+const CONNECTIONS: RangeInclusive<u64> = 1..=i32::MAX as u64;
+const IN_FLIGHT: RangeInclusive<u64> = 1..=4_096;
+const PACKET_BYTES: RangeInclusive<u64> = 1_024..=16 << 20;
+
+/// `message_size_limit` counts only the payload. A packet also has a name and properties.
+const HEADER_BYTES: u64 = 4_096;
+
+/// The limits that a configuration sets. In Mosquitto, 0 and -1 set none.
+#[derive(Default)]
+pub(super) struct Limits {
+    connections: Option<u64>,
+    in_flight: Option<u64>,
+    packet_bytes: Option<u64>,
+    payload_bytes: Option<u64>,
+}
+
+impl Limits {
+    /// Returns false if the option is no limit.
+    pub(super) fn read(&mut self, name: &str, value: &str) -> bool {
+        let number = value.parse().ok().map(NonZeroU64::get);
+        match name {
+            // Each listener has its own, and Walser has one for all.
+            "max_connections" => {
+                self.connections =
+                    self.connections.into_iter().chain(number).reduce(u64::saturating_add)
+            }
+            "max_inflight_messages" => self.in_flight = number,
+            "max_packet_size" => self.packet_bytes = number,
+            "message_size_limit" => self.payload_bytes = number,
+            _ => return false,
+        }
+        true
+    }
+
+    fn wanted_packet_bytes(&self) -> Option<u64> {
+        let of_payload = self.payload_bytes.map(|bytes| bytes.saturating_add(HEADER_BYTES));
+        self.packet_bytes.into_iter().chain(of_payload).min()
+    }
+
+    pub(super) fn packet_bytes(&self) -> Option<u32> {
+        nearest(self.wanted_packet_bytes()?, &PACKET_BYTES).try_into().ok()
+    }
+
+    /// Each as `NAME=VALUE`. A value outside Walser's range gets a note.
+    pub(super) fn settings(&self, notes: &mut Vec<String>) -> Vec<String> {
+        let mut settings = Vec::new();
+        for (name, wanted, range) in [
+            ("mqtt.max.connections", self.connections, CONNECTIONS),
+            ("mqtt.max.inflight", self.in_flight, IN_FLIGHT),
+            ("mqtt.max.packet.bytes", self.wanted_packet_bytes(), PACKET_BYTES),
+        ] {
+            let Some(wanted) = wanted else { continue };
+            let value = nearest(wanted, &range);
+            if value != wanted {
+                notes.push(format!("{name} cannot be {wanted}, so it becomes {value}"));
+            }
+            settings.push(format!("{name}={value}"));
+        }
+        settings
+    }
+}
+
+fn nearest(wanted: u64, range: &RangeInclusive<u64>) -> u64 {
+    wanted.clamp(*range.start(), *range.end())
+}
+
+/// Leaves out the addresses that another one covers, because a node cannot bind both.
+pub(super) fn bindable(addresses: &[String]) -> Vec<&str> {
+    let mut kept = Vec::new();
+    for address in addresses {
+        let (host, port) = address.rsplit_once(':').unwrap_or_default();
+        let has_other =
+            |other: &str| host != other && addresses.contains(&format!("{other}:{port}"));
+        let is_covered = has_other("[::]") || (!host.starts_with('[') && has_other("0.0.0.0"));
+
+        if !is_covered && !kept.contains(&address.as_str()) {
+            kept.push(address.as_str());
+        }
+    }
+    kept
+}

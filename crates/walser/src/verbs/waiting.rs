@@ -1,0 +1,131 @@
+//! Shows whose messages wait, before a command drops them. The counts are those of `walser backlog`.
+//!
+//! The lines go to standard error and ask nothing, so scripts keep working. A broker without that view adds no line.
+
+use std::time::Duration;
+
+use insight::backlog::Wanted;
+use insight::request::InsightRequest;
+use insight::{Backlog, Listing};
+use serde::de::DeserializeOwned;
+
+use super::recover::Node;
+use crate::cli::remote::Remote;
+use crate::output::{self, thousands};
+
+/// A node that hangs must not hold up the command that repairs it.
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const READERS_MAX: usize = 100_000;
+const LINES_MAX: usize = 20;
+
+/// Asks for a view that only adds to a command's output. `None` if the broker lacks it, refuses it or takes too long.
+#[env::boxed(?Send)]
+pub(super) async fn ask<T: DeserializeOwned>(
+    remote: &Remote,
+    request: InsightRequest,
+) -> Option<T> {
+    let asking = async { Node::reach(remote).await.ok()?.administer(request).await.ok() };
+    let answer = env::clock::timeout(ANSWER_WITHIN, asking).await;
+    if answer.is_none() {
+        eprintln!(
+            "warning: a node does not answer in time, so the affected consumers and users are not listed"
+        );
+    }
+    answer.flatten()
+}
+
+/// The consumers that the user may see, those with the longest backlog first.
+#[derive(Default)]
+pub(super) struct Readers(pub(super) Vec<Backlog>);
+
+impl Readers {
+    async fn list(remote: &Remote, wanted: Wanted) -> Readers {
+        let request = InsightRequest::Backlog(Wanted { limit: Some(READERS_MAX), ..wanted });
+        let Some(listing) = ask::<Listing<Backlog>>(remote, request).await else {
+            return Readers::default();
+        };
+        if !listing.missing_nodes.is_empty() {
+            eprintln!("warning: a node does not answer, so some consumers may not be listed");
+        }
+        Readers(listing.items)
+    }
+
+    pub(super) async fn all(remote: &Remote) -> Readers {
+        Readers::list(remote, Wanted::default()).await
+    }
+
+    pub(super) async fn of_topic(remote: &Remote, topic: &str) -> Readers {
+        Readers::list(remote, Wanted { topic: Some(topic.to_owned()), ..Wanted::default() }).await
+    }
+
+    /// The backlogs of one reader, in all its topics. `group` stands for both kinds of groups.
+    pub(super) async fn named(remote: &Remote, kind: &str, name: &str) -> Readers {
+        let similar =
+            Readers::list(remote, Wanted { q: name.to_owned(), ..Wanted::default() }).await;
+        similar.filter(|it| it.reader == name && it.kind.ends_with(kind))
+    }
+
+    pub(super) fn filter(mut self, is_wanted: impl FnMut(&Backlog) -> bool) -> Readers {
+        self.0.retain(is_wanted);
+        self
+    }
+
+    /// Leaves out the readers for which nothing waits.
+    pub(super) fn with_messages(self) -> Readers {
+        self.filter(|it| it.waiting != Some(0) || it.in_flight > Some(0) || it.delayed > 0)
+    }
+
+    /// A line for each reader, up to a limit.
+    pub(super) fn lines(&self) -> Vec<String> {
+        shortened(Vec::from_iter(self.0.iter().map(line)))
+    }
+
+    /// Prints the readers below a heading, if there are any.
+    pub(super) fn warn(&self, heading: &str) {
+        warn(heading, Vec::from_iter(self.0.iter().map(line)));
+    }
+}
+
+/// Prints lines below a heading, if there are any.
+pub(super) fn warn(heading: &str, lines: Vec<String>) {
+    if !lines.is_empty() {
+        eprintln!("warning: {}:", output::harmless(heading));
+    }
+    for line in shortened(lines) {
+        eprintln!("  {}", output::harmless(&line));
+    }
+}
+
+fn shortened(mut lines: Vec<String>) -> Vec<String> {
+    if lines.len() > LINES_MAX {
+        let more = lines.split_off(LINES_MAX).len();
+        lines.push(format!("and {more} more"));
+    }
+    lines
+}
+
+/// Such as `queue 'invoices' on topic invoices: 12 waiting, 1 in flight, 2 connected`.
+fn line(backlog: &Backlog) -> String {
+    let mut counts = vec![match backlog.waiting {
+        Some(count) if backlog.estimated => {
+            format!("up to {} waiting", thousands(count.unsigned_abs()))
+        }
+        Some(count) => format!("{} waiting", thousands(count.unsigned_abs())),
+        None => "an unknown number waiting".to_owned(),
+    }];
+    for (count, what) in
+        [(backlog.in_flight.unwrap_or(0), "in flight"), (backlog.delayed, "delayed")]
+    {
+        counts.extend((count > 0).then(|| format!("{} {what}", thousands(count.unsigned_abs()))));
+    }
+    counts.extend(backlog.consumers.map(|count| format!("{count} connected")));
+
+    let topic =
+        backlog.topic.as_ref().map(|topic| format!(" on topic {topic}")).unwrap_or_default();
+    format!(
+        "{} '{}'{topic}: {}",
+        backlog.kind,
+        output::harmless(&backlog.reader),
+        counts.join(", ")
+    )
+}
