@@ -10,6 +10,7 @@ import argparse
 import hashlib
 import json
 import os
+import shutil
 import subprocess
 import sys
 import time
@@ -39,7 +40,8 @@ class Walser(brokers.Broker):
         self.binary = binary
 
     def command(self):
-        return [str(self.binary), *super().command()[1:]]
+        # The source has a SCRAM credential, so the import counts as secured.
+        return [str(self.binary), *super().command()[1:], "--insecure"]
 
 
 def options():
@@ -248,6 +250,21 @@ def imported(chosen, source, data, *more):
     )
 
 
+def stays_secured(chosen, source):
+    """The import of a source with credentials advises `--secure`, and does not start without logins."""
+    data = WORK / "secured"
+    shutil.rmtree(data, ignore_errors=True)
+    importing = [chosen.binary, "import", "--from", source, "--data-dir", data]
+    advice = subprocess.run(importing, capture_output=True, text=True, check=True).stdout.splitlines()[-1]
+    if not advice.endswith(f"start --data-dir {data} --secure"):
+        raise Fault(f"the advice has no logins: {advice}")
+
+    starting = [chosen.binary, "start", "--data-dir", data, "--set", "listeners=PLAINTEXT://127.0.0.1:0"]
+    refused = subprocess.run(starting, capture_output=True, text=True, check=False, timeout=STEP_SECONDS_MAX)
+    if "is secured" not in refused.stderr:
+        raise Fault(f"a start without logins was not refused: {refused.stderr}")
+
+
 def write_more(bootstrap, before):
     """Writes to every partition; the new records must follow the old ones."""
     from confluent_kafka import Producer
@@ -321,6 +338,7 @@ def check(chosen):
             raise Fault("nothing is said about the SCRAM credential")
         if digest(kafka.data) != source:
             raise Fault("the import changed Kafka's files")
+        stays_secured(chosen, kafka.data)
 
         walser.start()
         problems = differences(before, everything(walser.bootstrap))

@@ -59,6 +59,18 @@ def mosquitto_options(site: Site) -> None:
             expect(f"whether anybody gets in with {line}", client.recv(4) == b"\x20\x02\x00\x00", is_open)
 
 
+def forgotten_secure(site: Site) -> None:
+    """The printed options without `--secure` do not open a listener for other machines."""
+    site.start()
+    (site.work / "users").write_text(f"sensor:$7$101${'A' * 16}${'A' * 86}==\n")
+    line = import_mosquitto(site, "listener 1883\npassword_file users").replace("--secure", "")
+    site.brokers.stop()
+
+    # In a network of its own, because it binds all addresses.
+    command = ["unshare", "--map-root-user", "--net", "sh", "-c", f"ip link set lo up && exec {line}"]
+    says(subprocess.run(command, capture_output=True, text=True, check=False, timeout=PATIENCE_SECONDS / 4).stderr, "--secure")
+
+
 def mosquitto_size(site: Site) -> None:
     """An imported size limit applies to the topics that exist and to later ones."""
     size = 2 << 20
@@ -104,7 +116,7 @@ def new_addresses(site: Site) -> None:
         node.log.unlink()
         node.spawn()
     until("the advice", lambda: "cannot reach a majority" in site.nodes[0].log.read_text())
-    says(site.nodes[0].log.read_text(), "--join and the new addresses of all")
+    says(site.nodes[0].log.read_text(), "--join and the new addresses of all", "Run: walser start --join")
 
     for node in site.nodes:
         node.join = site.brokers.bootstrap
@@ -112,4 +124,4 @@ def new_addresses(site: Site) -> None:
     says(site.do("topic consume salaries"), "secret")
 
 
-CHECKS: Checks = {mosquitto_options: (1,), mosquitto_size: (1,), restored_cluster: (1,), new_addresses: (3,)}
+CHECKS: Checks = {mosquitto_options: (1,), forgotten_secure: (1,), mosquitto_size: (1,), restored_cluster: (1,), new_addresses: (3,)}

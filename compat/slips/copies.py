@@ -114,6 +114,77 @@ def closed_letters(site: Site) -> None:
     says(site.do("acl test eve read dead"), "yes")
 
 
+def shared_retries(site: Site) -> None:
+    """A retry that returns to its queue brings no denial of the retry queue's other sources along."""
+    site.start_secured()
+    site.user("bob", "--all --topic '*'")
+    site.do("acl deny bob --read --queue pay")
+    admin = site.channel()
+    admin.queue_declare("retry", durable=True, arguments=RETRY)
+    admin.queue_bind("retry", "amq.fanout")
+    for name in ("pay", "mail"):
+        admin.queue_declare(name, durable=True, arguments={"x-dead-letter-exchange": "amq.fanout"})
+        admin.basic_publish("", name, name.encode())
+        admin.basic_reject(admin.basic_get(name)[0].delivery_tag, requeue=False)
+
+    until("both retries", lambda: [site.depth("pay"), site.depth("mail")] == [(1, 0)] * 2)
+    expect("the retried message", site.channel("bob").basic_get("mail")[2], b"mail")
+
+
+def redeclared_queue(site: Site) -> None:
+    """A retry keeps the denial of its first queue if the queue that it returns to was declared anew."""
+    site.start_secured()
+    site.user("eve", "--read --topic '*'")
+    site.do("acl deny eve --read --topic pay")
+    admin = site.channel()
+    for name, target in (("pay", "work"), ("work", "retry"), ("retry", "work")):
+        admin.queue_declare(name, durable=True, arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": target})
+
+    def reject(queue: str, target: str) -> None:
+        admin.basic_reject(admin.basic_get(queue)[0].delivery_tag, requeue=False)
+        until(f"the letter in {target}", lambda: site.depth(target) == (1, 0))
+
+    admin.basic_publish("", "pay", b"secret")
+    reject("pay", "work")
+    reject("work", "retry")
+    admin.queue_delete("work")
+    admin.queue_declare("work", durable=True)
+    reject("retry", "work")
+    says(site.attempt("acl test eve read work").stdout, "no: deny User:eve read on topic pay")
+
+
+def mirrored_letters(site: Site) -> None:
+    """A mirror with ACLs closes dead letters as its source does."""
+    source = Site(site.work / "source", 1, site.cleanup)
+    authority = source.start_secured()
+    source.user("eve", "--read --topic '*'")
+    source.do("acl deny eve --read --topic pay")
+    source.user("ann", "--read --topic '*'")
+    source.do("acl deny ann --read --topic staff")
+    source.do("topic create dead")
+    admin = source.channel()
+    admin.queue_declare("dead", durable=True)
+    admin.queue_declare("pay", durable=True, arguments=RETRY | {"x-dead-letter-routing-key": "dead"})
+    admin.basic_publish("", "pay", b"secret")
+    until("the letter", lambda: source.depth("dead") == (1, 0))
+
+    sources = site.work / "sources"
+    sources.mkdir()
+    site.nodes[0].settings["mirror.sources.dir"] = str(sources)
+    site.start_secured()
+    (sources / "old.properties").write_text(
+        f"bootstrap.servers={source.brokers.bootstrap}\nsecurity.protocol=SASL_SSL\nsasl.mechanism=PLAIN\nssl.truststore.type=PEM\n"
+        f'ssl.truststore.location={authority}\nsasl.jaas.config=PlainLoginModule required username="admin" password="{PASSWORD}";\n')
+    site.do("mirror create old --topics dead --acls")
+    until("the ACLs", lambda: "eve" in site.do("acl list"))
+    says(site.attempt("acl test eve read dead").stdout, "no: deny User:eve read on topic pay")
+
+    admin.queue_declare("staff", durable=True, arguments=RETRY | {"x-dead-letter-routing-key": "dead"})
+    admin.basic_publish("", "staff", b"salaries")
+    until("the mirrored letter", lambda: "salaries" in site.attempt("topic consume dead").stdout)
+    says(site.attempt("acl test ann read dead").stdout, "no: deny User:ann read on topic staff")
+
+
 def shared_names(site: Site) -> None:
     """Denials of either protocol apply where MQTT meets `amq.topic`."""
     site.start_secured()
@@ -130,4 +201,5 @@ def shared_names(site: Site) -> None:
     expect("the copies", [eve.basic_get("tap")[2] for _ in range(2)], [b"open", None])
 
 
-CHECKS: Checks = {later_queue: (1, 3), later_denial: (1, 3), expiring_queue: (1,), closed_letters: (1, 3), shared_names: (1, 3)}
+CHECKS: Checks = {later_queue: (1, 3), later_denial: (1, 3), expiring_queue: (1,), closed_letters: (1, 3), shared_names: (1, 3),
+                  shared_retries: (1,), redeclared_queue: (1,), mirrored_letters: (1,)}

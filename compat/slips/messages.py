@@ -16,15 +16,15 @@ from slips.site import Checks, Site, says
 
 def forgotten_settings(site: Site) -> None:
     """A start without an MQTT rule or a long retention keeps both."""
-    site.start({"mqtt.rules": "plant/=sensors,home/=homes", "log.retention.hours": "-1"})
+    site.start({"mqtt.rules": "plant/=sensors,home/=homes", "log.retention.hours": "-1", "log.retention.hold": "true"})
     site.device("archive", wanted="plant/#")[0].disconnect()
     site.device("sensor")[0].publish("plant/7", b"waits", qos=1).wait_for_publish()
 
     for node in site.nodes:
         node.settings["mqtt.rules"] = "home/=homes"
-        del node.settings["log.retention.hours"]
+        del node.settings["log.retention.hours"], node.settings["log.retention.hold"]
     site.restart()
-    says(site.do("cluster status"), "mqtt.rules", "log.retention.ms of node 1", "the cluster's value '-1'")
+    says(site.do("cluster status"), "mqtt.rules", "log.retention.ms of node 1", "the cluster's value '-1'", "Retention deletes nothing")
     says(site.do("config set mqtt.rules=home/=homes --dry-run"), "mqtt-session 'archive' on topic sensors")
     _, payloads = site.device("archive")
     expect("the waiting messages", until("a message", lambda: payloads), [b"waits"])
@@ -97,7 +97,7 @@ def previews(site: Site) -> None:
     """Each command that can drop messages names their consumer and their number."""
     site.start()
     site.channel().queue_declare("invoices", durable=True)
-    says(site.do("topic delete invoices --dry-run"), "queue 'invoices'", "0 waiting")
+    says(site.attempt("topic delete invoices --dry-run").stdout, "would delete queue invoices")
     site.do("topic produce invoices", "a\nb\nc\n")
     site.do("group seek audit invoices --to start")
     until("the backlog", lambda: site.do("topic describe invoices").count("3 waiting") == 2)
@@ -106,9 +106,12 @@ def previews(site: Site) -> None:
     definitions.write_text(json.dumps({"queues": [], "policies": [{"name": "p", "pattern": "^inv", "definition": {"max-length": 1}}]}))
     for line in ("topic delete invoices --dry-run", "topic trim invoices --all --dry-run", f"amqp import {definitions} --dry-run",
                  "config set --topic invoices cleanup.policy=compact --dry-run", "topic alter invoices --config retention.ms=1h",
+                 "topic alter invoices --config retention.ms=1 --dry-run", "amqp queue purge invoices --dry-run",
+                 "amqp queue delete invoices --dry-run", "amqp policy set none ^inv max-length=0 --dry-run",
                  "amqp policy set short ^inv max-length=5"):
         says(site.do(line), "queue 'invoices' on topic invoices: 3 waiting")
-    for line in ("group seek audit --to end --dry-run", "config set log.retention.ms=1000 --dry-run", "group delete audit"):
+    for line in ("group seek audit --to end --dry-run", "config set log.retention.ms=1000 --dry-run", "group delete audit --dry-run",
+                 "group delete audit"):
         says(site.do(line), "group 'audit' on topic invoices: 3 waiting")
 
     expect("whether a longer retention warns", "warning" in site.do("topic alter invoices --config retention.ms=2h"), False)

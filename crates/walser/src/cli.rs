@@ -22,6 +22,7 @@ mod mqtt;
 mod notify;
 #[cfg(feature = "outbox")]
 pub(crate) mod outbox;
+pub(crate) mod preview;
 mod rates;
 #[cfg_attr(not(feature = "registry"), path = "cli/no_registry.rs")]
 mod registry;

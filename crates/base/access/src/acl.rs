@@ -314,13 +314,18 @@ impl Acls {
                 _ => self.denying(principal, address, Action::Read, Resource::topic(source)),
             })?;
 
-        let exemption = format!("{COPIES}{target}");
-        let is_exempt = self.covering(Resource::topic(&exemption)).any(|acl| {
+        (!self.exempt_from_sources(principal, address, target)).then_some(denial)
+    }
+
+    /// Whether a rule on `@copies:TOPIC` lets a principal read the copies in a topic, whatever their sources allow.
+    #[must_use]
+    pub fn exempt_from_sources(&self, principal: &str, address: IpAddr, topic: &str) -> bool {
+        let name = format!("{COPIES}{topic}");
+        self.covering(Resource::topic(&name)).any(|acl| {
             acl.allows
                 && acl.name.starts_with(COPIES)
                 && acl.applies(principal, address, Action::Read)
-        });
-        (!is_exempt).then_some(denial)
+        })
     }
 
     /// Whether any rule denies a principal anything.

@@ -45,7 +45,8 @@ impl Copies {
         found
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&String, &BTreeSet<String>)> {
+    /// Each topic that holds copies, with its direct sources.
+    pub fn iter(&self) -> impl Iterator<Item = (&String, &BTreeSet<String>)> {
         self.sources.iter()
     }
 

@@ -319,7 +319,7 @@ impl Policy {
             }
             Change::MarkSecured => self.is_secured = true,
             Change::AddCopy { source, target } => {
-                Arc::make_mut(&mut self.acls).add_copy(source, target)
+                Arc::make_mut(&mut self.acls).add_copy(source, target);
             }
             Change::SetBirth(user, birth) => {
                 Arc::make_mut(&mut self.incarnations).entry(user.clone()).or_default().birth =

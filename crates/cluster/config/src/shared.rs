@@ -73,6 +73,8 @@ impl BrokerConfig {
             // A running node cannot follow such a setting. It keeps at least as much as the cluster may agree on next.
             let value = match key.update {
                 Update::Restart => keeps.most(&[shared, &own]).unwrap_or(shared),
+                // One node can hold its retention before the others have agreed.
+                Update::Live if name == "log.retention.hold" && own == "true" => &own,
                 Update::Live => shared,
             };
             if value != own {

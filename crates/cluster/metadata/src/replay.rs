@@ -202,7 +202,7 @@ impl Image {
             }
             MetadataRecord::AgreedSettings(values) => self.agreed = Arc::new(values.clone()),
             MetadataRecord::DeletedName(name) => {
-                Arc::make_mut(&mut self.deleted_names).push_back(name.as_str().into())
+                Arc::make_mut(&mut self.deleted_names).push_back(name.as_str().into());
             }
             MetadataRecord::DeletedTopic { id } => self.remember_deleted(*id),
             MetadataRecord::Service { node, service } => self.set_service(*node, *service),

@@ -32,7 +32,7 @@ pub enum Keeps {
 }
 
 /// The settings. `log.retention.ms` stands for those in minutes and hours too.
-pub const SHARED_SETTINGS: [(&str, Keeps); 21] = [
+pub const SHARED_SETTINGS: [(&str, Keeps); 22] = [
     ("errors.deadletterqueue.topic.name.prefix", Keeps::Frequent),
     ("group.share.delivery.count.limit", Keeps::Highest),
     ("group.share.max.delivery.count.limit", Keeps::Highest),
@@ -43,6 +43,7 @@ pub const SHARED_SETTINGS: [(&str, Keeps); 21] = [
     ("log.durability", Keeps::Word("fsync")),
     ("log.message.timestamp.type", Keeps::Frequent),
     ("log.retention.bytes", Keeps::Highest),
+    ("log.retention.hold", Keeps::Word("true")),
     ("log.retention.ms", Keeps::Highest),
     ("min.insync.replicas", Keeps::Highest),
     ("mqtt.max.retained.bytes", Keeps::Highest),
@@ -158,7 +159,7 @@ pub(crate) fn announce(image: &Image, node: NodeId, values: &SharedValues) -> Ve
 
             let is_meant = match image.brokers().all(|it| lacks_it(it.id)) {
                 true => keeps_more && !matches!(keeps, Keeps::Frequent),
-                false => is_edited || keeps_more || (was_left_out && !lacks_it(node)),
+                false => keeps_more || ((is_edited || was_left_out) && !lacks_it(node)),
             };
             all.iter().all(|value| *value == most)
                 && is_meant

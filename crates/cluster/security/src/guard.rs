@@ -57,6 +57,8 @@ pub struct Guard {
     /// What the node's certificate has to name.
     hosts: Vec<String>,
     members: Members,
+    /// Whether other machines can reach an MQTT listener.
+    has_public_mqtt: bool,
     /// For front ends that speak TLS on a node without a certificate.
     throwaway: OnceLock<Result<Arc<rustls::ServerConfig>, SetupError>>,
     policy: ArcSwap<Policy>,
@@ -121,6 +123,7 @@ impl Guard {
             env: env.clone(),
             hosts: hosts(broker),
             members: Members::new(broker),
+            has_public_mqtt: broker.public_addresses().iter().any(|it| it.starts_with("mqtt ")),
             throwaway: OnceLock::new(),
             policy: ArcSwap::default(),
             revocations: Revocations::default(),
@@ -145,12 +148,9 @@ impl Guard {
     /// Releases before 0.5.0 left no mark in the policy. Their folders have an audit log, or a certificate beside users.
     pub fn check_logins_kept(&self, policy: &Policy) -> Result<(), SetupError> {
         if self.drops_logins(policy) && !self.config.may_drop_logins {
-            return Err(SetupError(format!(
-                "this cluster is secured (users: {}, ACLs: {}), but this start has no login, so every client could read and \
-                 change everything; start it with its usual settings or with --secure, or add --insecure to open it",
-                policy.users().len(),
-                policy.acls().iter().count()
-            )));
+            let reason = "this cluster is secured, but this start has no login, so every client could read and change \
+                          everything; start it with its usual settings or with --secure, or add --insecure to open it";
+            return Err(SetupError(reason.to_owned()));
         }
         Ok(())
     }
@@ -161,7 +161,14 @@ impl Guard {
         let disk = &self.env.disk;
         let had_certificate = || !policy.users().is_empty() && disk.exists(&self.folder.node());
         let had_checks = || self.is_open() && disk.exists(&self.folder.audit_log());
-        !self.config.has_login() && (policy.is_secured() || had_checks() || had_certificate())
+        // The options that `walser mqtt import` prints must not open what Mosquitto had closed.
+        let opens_mosquitto = || {
+            let mut imported =
+                policy.users().values().filter_map(|hashes| hashes.get(&access::Hash::Imported));
+            self.has_public_mqtt && imported.any(|credential| credential.to_rabbitmq().is_none())
+        };
+        !self.config.has_login()
+            && (policy.is_secured() || opens_mosquitto() || had_checks() || had_certificate())
     }
 
     /// Writes the node's folder. `address` is where other nodes reach this one.

@@ -1,5 +1,7 @@
 //! What stays in force for a user name without its password, and which ACLs reach a topic through copies.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use broker::access::{Action, Resource, principal_of};
 use broker::topology::Route;
 use gateway::{Agent, Result};
@@ -7,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backlog;
 use crate::nodes::{Ask, Told, ask_all};
+use crate::protocol::Backlog;
 
 /// What outlasts the deletion of a user, and applies to a new user with that name. Each entry is a line for a person.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -17,7 +20,7 @@ pub struct UserRemains {
     /// Its other logins, its routes, and the messages that it may have scheduled.
     pub effects: Vec<String>,
     /// Its sessions with waiting messages, which end with it.
-    pub sessions: Vec<crate::Backlog>,
+    pub sessions: Vec<Backlog>,
 }
 
 /// The rights that name a user.
@@ -53,7 +56,7 @@ pub async fn remains_of(agent: &Agent, user: &str) -> Result<UserRemains> {
     Ok(UserRemains { rights, effects, sessions: sessions(agent, principal).await })
 }
 
-async fn sessions(agent: &Agent, principal: String) -> Vec<crate::Backlog> {
+async fn sessions(agent: &Agent, principal: String) -> Vec<Backlog> {
     if !agent.gateway().image().knows(broker::Level::PROVENANCE) {
         return Vec::new();
     }
@@ -120,9 +123,16 @@ async fn scheduled(agent: &Agent, principal: &str) -> Result<Vec<String>> {
     Ok(lines)
 }
 
-/// The topics whose read denials apply to this one, because it holds copies of their messages.
-pub fn sources_of(agent: &Agent, topic: &str) -> Result<Vec<String>> {
+/// Each topic that holds copies, with the topics whose read denials apply to it for that reason.
+pub type Copies = BTreeMap<String, BTreeSet<String>>;
+
+/// The copies of the cluster. A caller who may see the ACLs may see these.
+pub fn copies(agent: &Agent) -> Result<Copies> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
     let policy = agent.gateway().guard().policy();
-    Ok(policy.acls().copies().sources_of(topic).into_iter().map(str::to_owned).collect())
+    let copies = policy.acls().copies();
+
+    let sources_of =
+        |target: &str| copies.sources_of(target).into_iter().map(str::to_owned).collect();
+    Ok(copies.iter().map(|(target, _)| (target.clone(), sources_of(target))).collect())
 }

@@ -186,7 +186,7 @@ const MIRROR_STALLED: Problem = (
 const UNPROTECTED: Problem = (
     "unprotected",
     Warning,
-    "Restart the node with TLS and a login.",
+    "Restart the node with TLS and a login. On loopback, that takes --secure.",
     Some("walser start --listen ADDRESS"),
 );
 const CERTIFICATE: Problem = (
@@ -393,6 +393,12 @@ fn security(agent: &Agent, survey: &Survey, findings: &mut Findings) {
         findings.add(
             UNPROTECTED,
             format!("Anyone who reaches {listener} can read and delete everything."),
+        );
+    }
+    if guard.policy().is_secured() && !agent.gateway().config().security.has_login() {
+        findings.add(
+            UNPROTECTED,
+            "This cluster was secured, and this node runs without logins.".to_owned(),
         );
     }
     for certificate in guard.certificates() {

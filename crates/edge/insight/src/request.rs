@@ -35,8 +35,8 @@ pub enum InsightRequest {
     Rights(String),
     /// [`access::remains_of`]
     Remains(String),
-    /// [`access::sources_of`]
-    Sources(String),
+    /// [`access::copies`]
+    Copies,
 }
 
 impl AdminRequest for InsightRequest {
@@ -53,7 +53,7 @@ impl AdminRequest for InsightRequest {
             InsightRequest::Drops(wanted) => json(&drops::list(&agent, wanted).await),
             InsightRequest::Rights(user) => json(&access::rights_of(&agent, &user)),
             InsightRequest::Remains(user) => json(&access::remains_of(&agent, &user).await),
-            InsightRequest::Sources(topic) => json(&access::sources_of(&agent, &topic)),
+            InsightRequest::Copies => json(&access::copies(&agent)),
             InsightRequest::Check => json(&health::check(&agent).await),
             InsightRequest::CanStop(node) => json(&health::can_stop(&agent, node).await),
             InsightRequest::Receive(token, next) => {

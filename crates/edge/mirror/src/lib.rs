@@ -5,6 +5,7 @@
 //! docs/design/mirrors.md has the reasons.
 
 mod admin;
+mod copy_sources;
 mod copying;
 mod driver;
 mod following;

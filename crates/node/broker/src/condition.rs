@@ -183,6 +183,14 @@ impl Condition {
         condition
     }
 
+    /// Advises the command that loses nothing, because the other nodes have probably moved too.
+    pub(crate) fn after_move(mut self) -> Condition {
+        for problem in self.problems.iter_mut().filter(|it| it.id == "no_majority") {
+            problem.command = Some("walser start --join HOST:PORT,HOST:PORT,...".to_owned());
+        }
+        self
+    }
+
     /// A node that looks for its cluster.
     pub(crate) fn of_empty(obstacles: &BTreeMap<String, String>) -> Condition {
         let waits = obstacles

@@ -56,8 +56,24 @@ impl Waiting {
         match self.stage() {
             Stage::Begun => Condition::of_empty(&Default::default()),
             Stage::Seeking(seeker) => Condition::of_empty(&seeker.obstacles()),
+            Stage::Open(node, quorum) if self.has_moved(node, &quorum) => {
+                Condition::of_starting(node, &quorum).after_move()
+            }
             Stage::Open(node, quorum) => Condition::of_starting(node, &quorum),
         }
+    }
+
+    /// Whether the node has none of the addresses under which its cluster knows it, and no list of the others.
+    fn has_moved(&self, node: NodeId, quorum: &Quorum) -> bool {
+        let config = &self.0.config;
+        let is_kept = |known: &metadata::Endpoint| {
+            config
+                .advertised_listeners
+                .iter()
+                .any(|it| it.host == known.host && it.port == known.port)
+        };
+        config.cluster_join.is_empty()
+            && quorum.image().broker(node).is_some_and(|it| !it.endpoints.iter().any(is_kept))
     }
 
     /// Recognizes other nodes.

@@ -48,9 +48,9 @@ pub(crate) enum PolicyVerb {
     /// List the policies.
     List(HostsArgs),
     /// Add a policy, or replace it. It changes the existing queues too.
-    Set(SetPolicyArgs),
+    Set(super::preview::Previewed<SetPolicyArgs>),
     /// Delete a policy.
-    Delete(NameArgs),
+    Delete(super::preview::Previewed<NameArgs>),
 }
 
 #[derive(Args, Debug)]
@@ -75,9 +75,9 @@ pub(crate) enum QueueVerb {
     /// Declare a durable queue. On the name of an existing topic, it reads that topic.
     Declare(DeclareQueueArgs),
     /// Drop the messages that wait for a consumer.
-    Purge(NameArgs),
+    Purge(super::preview::Previewed<NameArgs>),
     /// Delete a queue with its messages. A topic that existed before the queue stays.
-    Delete(NameArgs),
+    Delete(super::preview::Previewed<NameArgs>),
 }
 
 #[derive(Debug, Subcommand)]

@@ -24,7 +24,7 @@ pub(crate) enum GroupVerb {
     ///
     /// The groups must have no members, so stop their consumers first.
     #[command(visible_alias = "rm")]
-    Delete(DeleteGroupsArgs),
+    Delete(super::preview::Previewed<DeleteGroupsArgs>),
 }
 
 #[derive(Args, Debug)]

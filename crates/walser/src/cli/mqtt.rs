@@ -17,7 +17,7 @@ pub(crate) enum MqttVerb {
     /// End the connection of a client. Its will is published, and it may connect again.
     Disconnect(ClientArgs),
     /// End the connection and the session of a client. It loses its subscriptions and what waits for it.
-    Forget(ClientArgs),
+    Forget(super::preview::Previewed<ClientArgs>),
     /// Publish one message.
     Publish(PublishArgs),
     /// Print the retained and the new messages of a filter.

@@ -124,9 +124,10 @@ async fn remove(args: &RuleArgs) -> Result<(), Failure> {
             denials,
         );
     }
-    if !acls.is_empty() {
-        admin.remove_acls(&acls).await?;
+    if acls.is_empty() {
+        return Err(Failure::not_found("nothing was removed"));
     }
+    admin.remove_acls(&acls).await?;
     print(&acls, &args.of.remote, "removed\n")
 }
 
@@ -178,10 +179,12 @@ async fn test(args: &TestAclArgs) -> Result<(), Failure> {
         .as_ref()
         .map_or(Resource::CLUSTER, |(kind, name)| Resource { kind: *kind, name });
     if args.action == Action::Read && resource.kind == ResourceKind::Topic {
-        let request = insight::request::InsightRequest::Sources(resource.name.to_owned());
-        let sources: Vec<String> =
+        let request = insight::request::InsightRequest::Copies;
+        let copies: insight::access::Copies =
             super::waiting::ask(&args.of.remote, request).await.unwrap_or_default();
-        sources.iter().for_each(|source| acls.add_copy(source, resource.name));
+        for (target, sources) in copies {
+            sources.iter().for_each(|source| acls.add_copy(source, &target));
+        }
     }
     let address = args.host.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
     let principal = principal_of(&args.of.name);

@@ -14,6 +14,7 @@ use crate::cli::amqp::{
     AmqpVerb, BindArgs, ExchangeVerb, HostVerb, HostsArgs, ImportDefinitionsArgs, ListQueuesArgs,
     NameArgs, PolicyVerb, QueueVerb, SetPolicyArgs,
 };
+use crate::cli::preview::Previewed;
 use crate::cli::remote::Remote;
 use crate::failure::Failure;
 use crate::output::{self, Rows};
@@ -67,10 +68,18 @@ pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
             };
             change(&of.remote, AmqpRequest::DeclareQueue(queue), "declared").await
         }
-        AmqpVerb::Queue(QueueVerb::Purge(NameArgs { name, of })) => {
+        AmqpVerb::Queue(QueueVerb::Purge(it) | QueueVerb::Delete(it)) if it.dry_run => {
+            let topic = amqp::naming::topic_of(&it.args.of.vhost, &it.args.name);
+            Readers::of_topic(&it.args.of.remote, &topic)
+                .await
+                .warn("this can drop the messages of");
+            super::waiting::stops(it.dry_run);
+            Ok(())
+        }
+        AmqpVerb::Queue(QueueVerb::Purge(Previewed { args: NameArgs { name, of }, .. })) => {
             drop_messages(&of.remote, AmqpRequest::Purge(of.vhost, name), "purged").await
         }
-        AmqpVerb::Queue(QueueVerb::Delete(NameArgs { name, of })) => {
+        AmqpVerb::Queue(QueueVerb::Delete(Previewed { args: NameArgs { name, of }, .. })) => {
             drop_messages(&of.remote, AmqpRequest::DeleteQueue(of.vhost, name), "deleted").await
         }
         AmqpVerb::Exchange(ExchangeVerb::Declare(args)) => {
@@ -320,13 +329,9 @@ async fn policy(verb: PolicyVerb) -> Result<(), Failure> {
             }
             Ok(rows.print(remote.output)?)
         }
-        PolicyVerb::Set(SetPolicyArgs {
-            policy: NameArgs { name, of },
-            pattern,
-            keys,
-            apply_to,
-            priority,
-        }) => {
+        PolicyVerb::Set(Previewed { args, dry_run }) => {
+            let SetPolicyArgs { policy: NameArgs { name, of }, pattern, keys, apply_to, priority } =
+                args;
             let policy = PolicyDefinition {
                 vhost: of.vhost,
                 name,
@@ -349,9 +354,12 @@ async fn policy(verb: PolicyVerb) -> Result<(), Failure> {
                 }
             }
             warn_of_limits(&of.remote, std::slice::from_ref(&policy)).await;
+            if super::waiting::stops(dry_run) {
+                return Ok(());
+            }
             change(&of.remote, AmqpRequest::SetPolicy(policy), "set").await
         }
-        PolicyVerb::Delete(NameArgs { name, of }) => {
+        PolicyVerb::Delete(Previewed { args: NameArgs { name, of }, dry_run }) => {
             let listing = AmqpRequest::Policies(Some(of.vhost.clone()));
             let known: Vec<PolicyDefinition> =
                 Node::reach(&of.remote).await?.administer(listing).await.unwrap_or_default();
@@ -362,6 +370,9 @@ async fn policy(verb: PolicyVerb) -> Result<(), Failure> {
                 let readers =
                     Readers::all(&of.remote).await.filter(|it| covers(policy, it)).with_messages();
                 readers.warn("without the policy's dead-letter exchange, messages that expire or are rejected from now on are dropped in");
+            }
+            if super::waiting::stops(dry_run) {
+                return Ok(());
             }
             change(&of.remote, AmqpRequest::DeletePolicy(of.vhost, name), "deleted").await
         }

@@ -15,6 +15,7 @@ use self::standing::{Standing, standing, unknown};
 use super::topic::delete::print_deleted;
 use super::topics::offsets;
 use super::{connect, similar};
+use crate::cli::preview::Previewed;
 use crate::cli::{
     DeleteGroupsArgs, DescribeGroupsArgs, GroupVerb, ListGroupsArgs, Move, OutputFormat, Position,
     SeekArgs,
@@ -29,7 +30,7 @@ pub(crate) async fn run(verb: GroupVerb) -> Result<(), Failure> {
         GroupVerb::Describe(args) => describe(&args).await,
         GroupVerb::Lag(args) => lag::run(&args).await,
         GroupVerb::Seek(args) => seek(&args).await,
-        GroupVerb::Delete(args) => delete(&args).await,
+        GroupVerb::Delete(Previewed { args, dry_run }) => delete(&args, dry_run).await,
     }
 }
 
@@ -296,7 +297,7 @@ async fn positions(
     Ok(moves)
 }
 
-async fn delete(args: &DeleteGroupsArgs) -> Result<(), Failure> {
+async fn delete(args: &DeleteGroupsArgs, dry_run: bool) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let admin = Admin::new(&cluster);
     let mut deleted = Vec::new();
@@ -306,6 +307,12 @@ async fn delete(args: &DeleteGroupsArgs) -> Result<(), Failure> {
             .await
             .with_messages()
             .warn("a new group with this name may skip the messages of");
+    }
+    if super::waiting::stops(dry_run) {
+        return Ok(());
+    }
+
+    for name in &args.names {
         match admin.delete_group(name).await {
             Ok(()) => deleted.push(name.as_str()),
             Err(error) if error.code() == Some(ErrorCode::NonEmptyGroup) => {

@@ -9,6 +9,7 @@ use mqtt::machine::{Branch, Census, Kept, Page, Subscription, Summary};
 use serde_json::{Value, json};
 
 use super::recover::Node;
+use crate::cli::preview::Previewed;
 use crate::cli::remote::Remote;
 use crate::cli::{ClientArgs, ListClientsArgs, MqttVerb, RetainedArgs, TreeArgs};
 use crate::failure::Failure;
@@ -26,10 +27,13 @@ pub(crate) async fn run(verb: MqttVerb) -> Result<(), Failure> {
         MqttVerb::Disconnect(args) => {
             change(&args.remote, MqttRequest::Disconnect(args.client), "disconnected").await
         }
-        MqttVerb::Forget(args) => {
+        MqttVerb::Forget(Previewed { args, dry_run }) => {
             crate::verbs::waiting::Readers::named(&args.remote, "mqtt-session", &args.client)
                 .await
                 .warn("this drops the messages of");
+            if super::waiting::stops(dry_run) {
+                return Ok(());
+            }
             change(&args.remote, MqttRequest::Delete(args.client), "forgotten").await
         }
         MqttVerb::Publish(args) => {

@@ -15,6 +15,7 @@ use serde_json::json;
 use wire::ErrorCode;
 
 use super::{config, connect, consume, produce, similar};
+use crate::cli::preview::Previewed;
 use crate::cli::{
     AlterTopicArgs, Assignment, CreateTopicArgs, ListTopicsArgs, OutputFormat, TopicVerb,
 };
@@ -27,7 +28,7 @@ pub(crate) async fn run(verb: TopicVerb) -> Result<(), Failure> {
         TopicVerb::Create(args) => create(&args).await,
         TopicVerb::List(args) => list(&args).await,
         TopicVerb::Describe(args) => describe::run(&args).await,
-        TopicVerb::Alter(args) => alter(&args).await,
+        TopicVerb::Alter(Previewed { args, dry_run }) => alter(&args, dry_run).await,
         TopicVerb::Delete(args) => delete::run(&args).await,
         TopicVerb::Trim(args) => trim::run(&args).await,
         TopicVerb::Produce(args) => produce::run(&args).await,
@@ -123,7 +124,7 @@ async fn list(args: &ListTopicsArgs) -> Result<(), Failure> {
     Ok(rows.print(args.remote.output)?)
 }
 
-async fn alter(args: &AlterTopicArgs) -> Result<(), Failure> {
+async fn alter(args: &AlterTopicArgs, dry_run: bool) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let admin = Admin::new(&cluster);
     let name = &args.name;
@@ -146,8 +147,12 @@ async fn alter(args: &AlterTopicArgs) -> Result<(), Failure> {
     if !changes.is_empty() {
         let resource = ConfigResource::topic(name.as_str());
         config::risks::warn(&args.remote, &cluster, &resource, &changes).await;
-        admin.alter_configs(&resource, &changes, false).await?;
+        admin.alter_configs(&resource, &changes, dry_run).await?;
     }
+    if super::waiting::stops(dry_run) {
+        return Ok(());
+    }
+
     if let Some(factor) = args.replication_factor {
         super::balance::wish(&args.remote, broker::Wish::Factor(name.clone(), factor)).await?;
         done.push(format!("replication factor {factor}"));

@@ -11,6 +11,7 @@ use insight::request::InsightRequest;
 use serde_json::json;
 
 use super::{connect, credentials, waiting};
+use crate::cli::preview::Previewed;
 use crate::cli::remote::Remote;
 use crate::cli::{Credentials, OutputFormat, PasswordArgs, UserArgs, UserVerb};
 use crate::failure::Failure;
@@ -25,7 +26,7 @@ pub(crate) async fn run(verb: UserVerb) -> Result<(), Failure> {
         UserVerb::Create(args) => set_password(&args, true, false).await,
         UserVerb::Password { args, disconnect } => set_password(&args, false, disconnect).await,
         UserVerb::List(remote) => list(&remote).await,
-        UserVerb::Delete(args) => delete(&args).await,
+        UserVerb::Delete(Previewed { args, dry_run }) => delete(&args, dry_run).await,
         UserVerb::Key(args) => key(&args).await,
     }
 }
@@ -81,7 +82,7 @@ async fn list(remote: &Remote) -> Result<(), Failure> {
     Ok(rows.print(remote.output)?)
 }
 
-async fn delete(UserArgs { name, remote }: &UserArgs) -> Result<(), Failure> {
+async fn delete(UserArgs { name, remote }: &UserArgs, dry_run: bool) -> Result<(), Failure> {
     let admin = Admin::new(&connect(remote).await?);
     let hashes = admin.users().await?.remove(name).ok_or_else(|| unknown(name))?;
 
@@ -94,6 +95,9 @@ async fn delete(UserArgs { name, remote }: &UserArgs) -> Result<(), Failure> {
         remains.rights,
     );
     waiting::warn("these still act for the user", remains.effects);
+    if waiting::stops(dry_run) {
+        return Ok(());
+    }
 
     for hash in hashes {
         admin.set_password(name, hash, None).await?;

@@ -96,6 +96,14 @@ pub(super) fn warn(heading: &str, lines: Vec<String>) {
     }
 }
 
+/// Whether a command ends after its warnings.
+pub(super) fn stops(is_dry_run: bool) -> bool {
+    if is_dry_run {
+        eprintln!("nothing was changed: --dry-run");
+    }
+    is_dry_run
+}
+
 fn shortened(mut lines: Vec<String>) -> Vec<String> {
     if lines.len() > LINES_MAX {
         let more = lines.split_off(LINES_MAX).len();

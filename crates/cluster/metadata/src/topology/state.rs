@@ -272,7 +272,7 @@ impl Topology {
                 self.follow_policy(name, None);
             }
             Change::SetAuthor(route, Some(author)) => {
-                _ = self.authors.insert(route.clone(), author.clone())
+                _ = self.authors.insert(route.clone(), author.clone());
             }
             Change::SetAuthor(route, None) => _ = self.authors.remove(route),
             Change::KeepLetters(topic, partition, end) => {

@@ -131,6 +131,7 @@ fn decide<'a>(
             action == Action::Read
                 && resource.kind == ResourceKind::Topic
                 && acls.copies().sources_of(resource.name).into_iter().any(is_closed)
+                && !acls.exempt_from_sources(principal, address, resource.name)
         };
 
         if config.allows_without_acl && !acls.cover(resource) && !needs_rule && !has_closed_source()

@@ -13,6 +13,7 @@ use wire::messages::fetch::PartitionData;
 
 use super::lane::{Lane, Mark};
 use super::link::{self, refused};
+use crate::copy_sources;
 use crate::limits::{FETCH_BYTES_MAX, FETCH_BYTES_MIN, FETCH_WAIT, TRIM_DELAY};
 use crate::planted::is_off;
 
@@ -81,6 +82,22 @@ pub(super) async fn run(mut lanes: Vec<Lane>, rate: Option<u64>) -> (Vec<Lane>, 
     if mirror.is_some_and(|it| it.stage == Stage::Paused) {
         return (lanes, 0);
     }
+
+    // The first dead letter of a denied topic must not be readable here before that denial applies to it.
+    let has_records = answers
+        .iter()
+        .flatten()
+        .any(|answer| answer.records.as_ref().is_some_and(|it| !it.is_empty()));
+    if let Some(mirror) = mirror
+        && has_records
+        && mirror.choice.acls
+        && image.policy().acls().iter().any(|acl| !acl.allows)
+        && let Err(problem) = copy_sources::follow(&mirrors, mirror, &connection).await
+    {
+        lanes.iter_mut().for_each(|it| it.fail(&problem));
+        return (lanes, 0);
+    }
+
     for (lane, answer) in lanes.iter_mut().zip(answers) {
         let Some(answer) = answer else { continue };
         bytes += answer.records.as_ref().map_or(0, |it| it.len() as u64);

@@ -8,6 +8,7 @@ use broker::access::{Acl, Change, Policy, ResourceKind};
 use metadata::mirrors::MirrorChange;
 
 use super::round::{Round, Text};
+use crate::copy_sources;
 
 pub(crate) fn is_copied(rule: &Acl) -> bool {
     matches!(rule.kind, ResourceKind::Topic | ResourceKind::Group | ResourceKind::TransactionalId)
@@ -38,6 +39,8 @@ pub(super) async fn follow(round: &Round<'_>) -> Result<Vec<String>, String> {
     let copying = async {
         let theirs =
             BTreeSet::from_iter(round.theirs().acls().await.text()?.into_iter().filter(is_copied));
+        let connection = round.source.cluster.any().await.text()?;
+        copy_sources::follow(round.mirrors, round.mirror, &connection).await?;
         let (image, guard) = (round.image(), &round.mirrors.remote.guard);
         let own = &image.mirror(round.name).unwrap_or(round.mirror).acls;
         let (wanted, refused) = usable(theirs, own, image.policy());

@@ -186,7 +186,7 @@ pub(crate) async fn write(
 /// Applies the read denials of a queue to the queues that get its letters.
 async fn protect_copies(routing: &Routing, source: &Queue, round: &Round) -> gateway::Result<()> {
     let topic = |queue: &Queue| topic_of(&queue.declared.name.host, &queue.declared.name.local);
-    for (target, _) in round.parts.values() {
+    for target in round.first_visits.values() {
         routing.node().protect_copies(&topic(source), &topic(target)).await?;
     }
     Ok(())
@@ -210,6 +210,11 @@ pub(crate) async fn of_overflow(routing: &Arc<Routing>, refused: Vec<(Arc<Queue>
             let full = std::mem::take(&mut round);
             if protect_copies(routing, &queue, &full).await.is_ok() {
                 full.store(routing.clone()).await;
+            } else {
+                Dropped::count_refused(
+                    full.batch.record_count().unsigned_abs() as usize,
+                    &queue.declared.name,
+                );
             }
         }
     }
@@ -293,9 +298,31 @@ fn add(
         _ => round.add(&letter, now, &properties, origin),
     };
     round.send_to(number, &image, &targets, key);
+    let first_visits = targets
+        .iter()
+        .filter(|target| !is_return(&image, deaths(headers.table()).take(own_deaths), target));
+    round.first_visits.extend(first_visits.map(|&target| (target.id, target.clone())));
     crate::metrics::DEAD_LETTERS
         .fetch_add(owed.is_empty().into(), std::sync::atomic::Ordering::Relaxed);
     Outcome::Added(number)
+}
+
+/// Whether a letter returns to a queue that it has left, and so shows nobody anything new. That does not hold if the queue
+/// was declared anew, and has lost the denials of the queues that the letter had passed before.
+fn is_return<'a>(
+    image: &broker::Image,
+    deaths: impl Iterator<Item = Table<'a>>,
+    target: &Queue,
+) -> bool {
+    let name = &target.declared.name;
+    let mut queues = deaths.filter_map(|death| death.get("queue")?.as_text());
+    if !queues.any(|queue| *queue == *name.local) {
+        return false;
+    }
+
+    let sources = image.policy().acls().copies().sources_of(&topic_of(&name.host, &name.local));
+    queues
+        .all(|earlier| *earlier == *name.local || sources.contains(&*topic_of(&name.host, earlier)))
 }
 
 /// The entries of `x-death`, the newest first.

@@ -33,6 +33,8 @@ pub(crate) struct Round {
     pub delayed: Vec<i32>,
     /// A queue with a rejecting limit takes the records although it is full.
     pub exceeds_limits: bool,
+    /// The queues that get a dead letter whose message they have not had before, by id.
+    pub first_visits: BTreeMap<u64, Arc<Queue>>,
     /// `None` for the node's own messages, which do not wait for room on a disk.
     flow: Option<Flow>,
 }
@@ -167,6 +169,7 @@ impl Default for Round {
             copies: 0,
             delayed: Vec::new(),
             exceeds_limits: false,
+            first_visits: BTreeMap::new(),
             flow: None,
         }
     }

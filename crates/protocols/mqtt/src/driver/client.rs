@@ -81,7 +81,7 @@ impl ShardClient {
     pub(crate) async fn topic_of(&self, rule: &Rule) -> Result<Arc<TopicImage>> {
         let config = self.node().config();
         let is_raised = config.mqtt.packet_bytes_max > crate::limits::USUAL_PACKET_BYTES_MAX;
-        let batch_bytes = crate::batch_bytes_for(config.mqtt.packet_bytes_max);
+        let batch_bytes = crate::limits::batch_bytes_for(config.mqtt.packet_bytes_max);
         let needs_room = is_raised && batch_bytes > config.topic_defaults.log.max_message_bytes;
         let limit = needs_room.then(|| ("max.message.bytes".to_owned(), batch_bytes.to_string()));
 

@@ -30,7 +30,15 @@ async fn check(client: &ShardClient, topic: TopicId, number: i32) -> Option<()> 
 
     let barrier = client.barrier(&[mapped]).await.ok()?;
     let &(_, end) = barrier.first()?;
-    client.ask_all(Request::after(barrier)).await.ok()?;
+    if let Err(error) = client.ask_all(Request::after(barrier)).await {
+        tracing::warn!(
+            topic = &*known.name,
+            partition = number,
+            error = error.message,
+            "retention waits until __mqtt_state has stored the retained messages"
+        );
+        return None;
+    }
 
     client.drivers.retained.note((topic, number), epoch, Offset(end));
     Some(())

@@ -28,7 +28,7 @@ impl Limits {
             // Each listener has its own, and Walser has one for all.
             "max_connections" => {
                 self.connections =
-                    self.connections.into_iter().chain(number).reduce(u64::saturating_add)
+                    self.connections.into_iter().chain(number).reduce(u64::saturating_add);
             }
             "max_inflight_messages" => self.in_flight = number,
             "max_packet_size" => self.packet_bytes = number,

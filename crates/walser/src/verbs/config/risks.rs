@@ -54,14 +54,16 @@ pub(crate) async fn warn(
                     && it.topic.as_deref().is_some_and(|topic| unmapped.contains(&topic))
             }
             _ if key.starts_with("mqtt.") => it.kind.starts_with("mqtt-"),
+            _ if *key == "log.retention.hold" => it.topic.is_some(),
             // The default retention spares what waits in AMQP queues.
             _ => it.topic.is_some() && it.kind != "queue",
         };
+        let old = entry.value.as_deref().unwrap_or_default();
         Readers::all(remote)
             .await
             .filter(is_affected)
             .with_messages()
-            .warn(&format!("this change of {key} can drop messages of"));
+            .warn(&format!("changing {key} from '{old}' can drop messages of"));
     }
 }
 

@@ -9,6 +9,9 @@ use crate::output;
 use crate::verbs::waiting::Readers;
 use crate::verbs::{agrees, connect, similar, topics};
 
+const LOSS: &str =
+    "these consumers lose their messages, and a queue is deleted with its topic and its bindings";
+
 pub(super) async fn run(args: &DeleteTopicsArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let names = match &args.prefix {
@@ -18,9 +21,9 @@ pub(super) async fn run(args: &DeleteTopicsArgs) -> Result<(), Failure> {
     let readers = Readers::all(&args.remote)
         .await
         .filter(|it| it.topic.as_ref().is_some_and(|topic| names.contains(topic)));
-    readers.warn("these consumers lose their messages, and a queue is deleted with its topic and its bindings");
+    readers.warn(LOSS);
     if args.dry_run {
-        return preview(&cluster, &names, args.remote.output).await;
+        return preview(&cluster, &names, &readers, args.remote.output).await;
     }
     if args.prefix.is_some() && !args.yes {
         confirm(&names)?;
@@ -47,16 +50,26 @@ async fn beginning_with(cluster: &Cluster, prefix: &str) -> Result<Vec<String>, 
     Ok(topics.iter().map(|topic| topic.name.to_string()).collect())
 }
 
-async fn preview(cluster: &Cluster, names: &[String], format: OutputFormat) -> Result<(), Failure> {
+async fn preview(
+    cluster: &Cluster,
+    names: &[String],
+    readers: &Readers,
+    format: OutputFormat,
+) -> Result<(), Failure> {
     let mut text = String::new();
     for name in names {
         topics::existing(cluster, name).await?;
         text.push_str(&format!("would delete topic {name}\n"));
     }
-    match format {
-        OutputFormat::Json => Ok(output::print_json(&json!({ "would_delete": names }))?),
-        OutputFormat::Table => Ok(output::print(&text)?),
+    for queue in readers.0.iter().filter(|reader| reader.kind.ends_with("queue")) {
+        text.push_str(&format!("would delete queue {}\n", queue.reader.escape_debug()));
     }
+
+    let mut document = json!({ "would_delete": names });
+    if !readers.0.is_empty() {
+        document["readers"] = json!(readers.0);
+    }
+    Ok(output::report(format, &document, &text)?)
 }
 
 fn confirm(names: &[String]) -> Result<(), Failure> {
