@@ -171,8 +171,14 @@ pub(crate) const QUICKSTART: Step = Step {
 const SLIPS: Step = Step {
     name: "slips",
     about: "forgotten options, denials on the broker's own writes, and printed advice, on one node",
-    needs: &[&PYTHON],
+    needs: &[&PYTHON, &IP],
     run: || scripts(&[("compat/slips/run.py", "--nodes 1")]),
+};
+const SIMULATION: Step = Step {
+    name: "sim",
+    about: "a whole cluster under simulated faults: each seed of sim/seeds.txt, twice",
+    needs: &[],
+    run: || crate::sim::run(&[]),
 };
 pub(crate) const GUIDE: Step = Step {
     name: "guide",
@@ -190,7 +196,7 @@ const WAITING: [&Step; 8] =
     [&CLIENTS, &KILLS, &QUICKSTART, &GUIDE, &HTTP, &MQTT, &SCHEMAS, &CONTRACT];
 const ISOLATED: [&Step; 9] =
     [&ROCKETMQ, &QUEUES, &NATS, &NOTIFY, &REMOTING, &OUTBOX, &TIERS, &MIRROR, &SLIPS];
-const COMPUTING: [&Step; 3] = [&CLIPPY, &PYTHON_LINTS, &CONSOLE];
+const COMPUTING: [&Step; 4] = [&CLIPPY, &PYTHON_LINTS, &CONSOLE, &SIMULATION];
 
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     let mut first = FIRST.to_vec();

@@ -22,6 +22,7 @@ mod programs;
 mod python;
 mod release;
 mod reliability;
+mod sim;
 mod site;
 mod steps;
 mod tidy;
@@ -53,6 +54,11 @@ const VERBS: &[Verb] = &[
         name: "compat",
         about: "real clients against the release binary; writes docs/compatibility.md",
         run: compat::run,
+    },
+    Verb {
+        name: "sim",
+        about: "a whole cluster with faults under virtual time, from a seed",
+        run: sim::run,
     },
     Verb {
         name: "bench",

@@ -54,10 +54,10 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("ledger", &["deadlines", "templates", "share"]),
     ("registry", &["share"]),
     ("config", &["records", "names", "log", "access", "metadata"]),
-    ("security", &["env", "activity", "forms", "access", "config"]),
+    ("security", &["env", "activity", "forms", "access", "metadata", "config"]),
     ("bucket", &["env", "config", "security"]),
     ("archive", &["env", "records", "log", "bucket"]),
-    ("replicas", &["env", "activity", "records", "log", "share", "metadata", "replication", "coordinators", "registry", "config", "security", "bucket", "archive"]),
+    ("replicas", &["env", "activity", "records", "log", "share", "access", "metadata", "replication", "coordinators", "registry", "config", "security", "bucket", "archive"]),
     ("drivers", &["env", "activity", "records", "access", "security", "log", "metadata", "replication", "coordinators", "config", "replicas"]),
     ("broker", &["env", "activity", "records", "log", "access", "metadata", "replication", "config", "security", "bucket", "replicas", "drivers"]),
     ("monitor", &["env", "forms", "broker", "wire"]),
@@ -85,6 +85,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("lines", &["env", "records", "broker", "listeners", "gateway", "walser"]),
     ("services", &["deadlines", "env", "subjects", "actors", "config", "security"]),
     ("bench", &["env", "records", "wire", "metadata"]),
+    ("sim", &["env", "records", "client", "broker", "walser"]),
     ("xtask", &[]),
 ];
 
@@ -308,7 +309,8 @@ fn architecture(text: &str, files: &[String], sources: &[(String, String)]) -> V
 
 /// `log.rs`, `crates/base/log`, `log/src/log.rs`; not `application/json`, `--key=a/b` or `/metrics`.
 fn is_path(name: &str) -> bool {
-    let top = ["bench", "crates", "compat", "docs", "examples", "fuzz", "packaging", "xtask"];
+    let top =
+        ["bench", "crates", "compat", "docs", "examples", "fuzz", "packaging", "sim", "xtask"];
     let plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
     plain
         && (name.ends_with(".rs")

@@ -92,8 +92,16 @@ pub async fn serve(
     config: BrokerConfig,
     stop: impl Future<Output = ()>,
 ) -> Result<Option<Running>, StartError> {
+    serve_on(Env::system(), config, stop).await
+}
+
+/// Like [`serve`], on any machine, such as a simulated one.
+pub async fn serve_on(
+    env: Env,
+    config: BrokerConfig,
+    stop: impl Future<Output = ()>,
+) -> Result<Option<Running>, StartError> {
     check_protocols(&config)?;
-    let env = Env::system();
     let mut sockets = Vec::new();
     let mut addresses = Vec::new();
     for listener in &config.listeners {
@@ -337,6 +345,9 @@ impl Running {
                     .to_owned(),
             },
             reason = self.broker.membership().halted() => StartError::Halted(reason),
+            reason = self.broker.env().supervisor.failed() => {
+                StartError::System(format!("this node stops, because {reason}; start it again, and report this"))
+            }
         }
     }
 

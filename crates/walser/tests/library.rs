@@ -70,3 +70,19 @@ fn wrong_settings_fail_the_start() {
         assert!(error.to_string().contains(cause), "{error}");
     }
 }
+
+#[tokio::test]
+async fn a_panic_in_a_part_ends_the_node_with_its_reason() {
+    let mut settings = broker::config::Settings::new();
+    settings.set_flag("log.dirs=/data").unwrap();
+    let config = broker::config::BrokerConfig::from_settings(settings).unwrap();
+    let starting =
+        walser::serve::serve_on(env::sim::Sim::new(1).env(), config, std::future::pending());
+    let running = Box::pin(starting).await.unwrap().unwrap();
+
+    running.gateway().remote().spawn(async { panic!("a broken driver") });
+    let failure = env::clock::timeout(Duration::from_secs(30), running.failed())
+        .await
+        .expect("the node runs on");
+    assert!(failure.to_string().contains("a broken driver"), "{failure}");
+}

@@ -272,8 +272,14 @@ const STEPS: &[&Step] = &[
     &Step {
         name: "slips",
         about: "forgotten options, denials on the broker's own writes, and printed advice, on one node and on three",
-        needs: &[&PYTHON],
+        needs: &[&PYTHON, &IP],
         run: || crate::python::build_and_run("compat/slips/run.py", &[], &[]),
+    },
+    &Step {
+        name: "sim",
+        about: "a whole cluster under simulated faults, one seed after another for ten minutes",
+        needs: &[],
+        run: || crate::sim::run(&words("--minutes 10")),
     },
     &Step {
         name: "pairs",

@@ -5,8 +5,7 @@
 //! moves only when told to, and its random numbers come from a seed. A failure found in a test can
 //! therefore be replayed.
 //!
-//! Deliberately absent: threads, except for how much one yields to others ([`thread`]), and
-//! any knowledge of what is written or sent.
+//! Deliberately absent: any knowledge of what is written or sent.
 
 mod backoff;
 pub mod clock;
@@ -15,7 +14,9 @@ mod machine;
 pub mod net;
 mod os;
 pub mod random;
+pub mod scheduler;
 pub mod sim;
+mod supervisor;
 mod task;
 pub mod thread;
 pub mod timings;
@@ -32,4 +33,5 @@ pub use machine::Env;
 pub use net::network::Net;
 pub use os::refuse_huge_pages;
 pub use random::Random;
+pub use supervisor::Supervisor;
 pub use task::{Blocking, JoinSet, blocking, spawn};

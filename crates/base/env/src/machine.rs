@@ -7,6 +7,7 @@ use crate::disk::Disk;
 use crate::disk::system::SystemDisk;
 use crate::net::network::Net;
 use crate::random::{self, Random};
+use crate::supervisor::Supervisor;
 
 /// The machine as seen by the other crates. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -19,6 +20,8 @@ pub struct Env {
     pub net: Net,
     /// Random bytes.
     pub random: Arc<dyn Random>,
+    /// Watches the threads and tasks that a node needs.
+    pub supervisor: Supervisor,
 }
 
 impl Env {
@@ -30,6 +33,7 @@ impl Env {
             disk: Arc::new(SystemDisk::default()),
             net: Net::system(),
             random: Arc::new(random::SystemRandom),
+            supervisor: Supervisor::default(),
         }
     }
 }

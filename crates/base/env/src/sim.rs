@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use crate::machine::Env;
 use crate::net::network::Net;
 use crate::random::Random;
+use crate::supervisor::Supervisor;
 
 /// A simulated machine in memory.
 #[derive(Clone, Debug)]
@@ -51,6 +52,7 @@ impl Sim {
             disk: Arc::new(self.disk.of_process()),
             net: Net::Simulated(self.net.clone()),
             random: self.random.clone(),
+            supervisor: Supervisor::default(),
         }
     }
 }

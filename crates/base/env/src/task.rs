@@ -7,12 +7,14 @@
 
 use std::any::Any;
 use std::marker::PhantomData;
+use std::panic::Location;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use tokio::task::{AbortHandle, JoinError, JoinHandle};
 
-type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+use crate::scheduler;
+use crate::supervisor::{Supervisor, Task};
 
 /// A result of any type.
 type Erased = Box<dyn Any + Send>;
@@ -45,19 +47,27 @@ impl<T: 'static> Future for Blocking<T> {
 // Inlining would compile tokio's code in each crate again.
 #[inline(never)]
 fn start_blocking(work: Box<dyn FnOnce() -> Erased + Send>) -> JoinHandle<Erased> {
-    tokio::task::spawn_blocking(work)
+    let Some(scheduler) = scheduler::installed() else { return tokio::task::spawn_blocking(work) };
+
+    let (done, result) = tokio::sync::oneshot::channel();
+    let thread = scheduler.spawn(Box::new(|| _ = done.send(work())));
+    spawn(async {
+        thread.await;
+        result.await.expect("the blocking work has panicked")
+    })
 }
 
 /// Tasks that are aborted when the set is dropped. The methods behave like those of [`tokio::task::JoinSet`].
 #[derive(Debug)]
 pub struct JoinSet<T> {
     tasks: tokio::task::JoinSet<Erased>,
+    supervisor: Option<Supervisor>,
     result: PhantomData<fn(T) -> T>,
 }
 
 impl<T> Default for JoinSet<T> {
     fn default() -> JoinSet<T> {
-        JoinSet { tasks: tokio::task::JoinSet::new(), result: PhantomData }
+        JoinSet { tasks: tokio::task::JoinSet::new(), supervisor: None, result: PhantomData }
     }
 }
 
@@ -68,13 +78,25 @@ impl<T: Send + 'static> JoinSet<T> {
         JoinSet::default()
     }
 
+    /// An empty set of tasks that the node needs.
+    #[must_use]
+    pub fn supervised(supervisor: &Supervisor) -> JoinSet<T> {
+        JoinSet { supervisor: Some(supervisor.clone()), ..JoinSet::default() }
+    }
+
     /// Starts a task.
+    #[track_caller]
     pub fn spawn(&mut self, task: impl Future<Output = T> + Send + 'static) -> AbortHandle {
         self.spawn_boxed(Box::pin(task))
     }
 
+    #[track_caller]
     fn spawn_boxed(&mut self, task: Task<T>) -> AbortHandle {
-        start_in(&mut self.tasks, Box::pin(async { Box::new(task.await) as Erased }))
+        let mut task: Task<Erased> = Box::pin(async { Box::new(task.await) as Erased });
+        if let Some(supervisor) = &self.supervisor {
+            task = supervisor.supervise(task, Location::caller());
+        }
+        start_in(&mut self.tasks, task)
     }
 
     /// The number of tasks whose results have not been taken.

@@ -118,6 +118,12 @@ impl std::fmt::Debug for LogDir {
 }
 
 impl LogDir {
+    /// Watches the threads and tasks that work on this directory.
+    #[must_use]
+    pub fn supervisor(&self) -> &env::Supervisor {
+        &self.env.supervisor
+    }
+
     /// Opens a log directory. Initializes it if it is empty or missing, with a random cluster id.
     pub fn open(env: &Env, path: &Path, node_id: i32) -> Result<LogDir, LogDirError> {
         LogDir::open_in_cluster(env, path, node_id, None)

@@ -18,8 +18,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
-use std::thread::JoinHandle;
 
+use env::thread::Thread;
 use parking_lot::Mutex;
 use thiserror::Error;
 
@@ -70,7 +70,7 @@ struct Shared {
     syncs: Queue,
     /// Additional threads that sync segments. One is started when more logs wait than threads are
     /// idle.
-    helpers: Mutex<Vec<JoinHandle<()>>>,
+    helpers: Mutex<Vec<Thread>>,
     background: Background,
     /// Logs whose sync has to wait for disk space or a file descriptor. The key is the log's
     /// address, so that each is listed once.
@@ -106,7 +106,7 @@ pub struct ThreadError {
 #[derive(Debug)]
 pub struct Syncer {
     shared: Arc<Shared>,
-    threads: Mutex<Vec<JoinHandle<()>>>,
+    threads: Mutex<Vec<Thread>>,
 }
 
 impl Syncer {
@@ -116,15 +116,14 @@ impl Syncer {
         dir: Arc<LogDir>,
         notifier: impl Notifier + 'static,
     ) -> Result<Syncer, ThreadError> {
-        Syncer::start_with(dir, notifier, |name, work| {
-            std::thread::Builder::new().name(name).spawn(work)
-        })
+        let supervisor = dir.supervisor().clone();
+        Syncer::start_with(dir, notifier, |name, work| supervisor.spawn_thread(name, work))
     }
 
     fn start_with(
         dir: Arc<LogDir>,
         notifier: impl Notifier + 'static,
-        mut spawn: impl FnMut(String, Box<dyn FnOnce() + Send>) -> io::Result<JoinHandle<()>>,
+        mut spawn: impl FnMut(String, Box<dyn FnOnce() + Send>) -> io::Result<Thread>,
     ) -> Result<Syncer, ThreadError> {
         let shared = Arc::new(Shared {
             dir,
@@ -187,19 +186,14 @@ impl Syncer {
     pub fn stop(&self) {
         self.shared.commits.stop();
         self.shared.background.stop();
-        let own = std::thread::current().id();
+
         // The committer starts helpers, so it is joined first. A helper that an append starts after
         // this point ends by itself.
         for threads in [&self.threads, &self.shared.helpers] {
             loop {
                 let thread = threads.lock().pop();
                 let Some(thread) = thread else { break };
-                // One of these threads may have dropped the last reference. It cannot join itself,
-                // and ends by itself.
-                if thread.thread().id() != own {
-                    // If the thread panicked, the panic hook has reported it.
-                    let _ = thread.join();
-                }
+                thread.join();
             }
         }
     }
@@ -211,8 +205,18 @@ impl Drop for Syncer {
     }
 }
 
+/// Ends the syncing threads when the committer ends, also by a panic.
+struct StopSyncs<'a>(&'a Shared);
+
+impl Drop for StopSyncs<'_> {
+    fn drop(&mut self) {
+        self.0.syncs.stop();
+    }
+}
+
 impl Shared {
     fn commit(self: &Arc<Shared>) {
+        let _stop_syncs = StopSyncs(self);
         let mut piece = Piece::default();
         while let Some(logs) = self.commits.all() {
             // Cleared before the commit begins, so that a later append queues its log again.
@@ -239,7 +243,6 @@ impl Shared {
             self.notifier.notify(SyncResults(results));
             self.background.note_commit(&self.dir, &mut piece);
         }
-        self.syncs.stop();
     }
 
     fn sync(&self) {
@@ -272,7 +275,7 @@ impl Shared {
         }
         let shared = self.clone();
         let thread =
-            std::thread::Builder::new().name(format!("sync-{number}")).spawn(move || shared.sync());
+            self.dir.supervisor().spawn_thread(format!("sync-{number}"), move || shared.sync());
         match thread {
             Ok(thread) => helpers.push(thread),
             Err(error) => tracing::debug!(%error, "cannot start another sync thread"),

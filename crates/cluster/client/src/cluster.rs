@@ -199,7 +199,16 @@ impl Cluster {
             return Ok(connection.clone());
         }
         *slot = None;
-        let connection = Connection::connect(&self.inner.env, address, &self.inner.options).await?;
+        let connection =
+            match Connection::connect(&self.inner.env, address, &self.inner.options).await {
+                // Once the cluster has answered, this is a node that has died during the handshake.
+                Err(ClientError::NotKafka { address, reason })
+                    if !self.inner.known.lock().info.brokers.is_empty() =>
+                {
+                    return Err(ClientError::ConnectionLost { address, reason });
+                }
+                outcome => outcome?,
+            };
         *slot = Some(connection.clone());
         Ok(connection)
     }

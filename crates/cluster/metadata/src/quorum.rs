@@ -121,7 +121,7 @@ struct Inner {
 struct Running {
     controller: JoinHandle<()>,
     tasks: JoinHandle<()>,
-    writer: std::thread::JoinHandle<()>,
+    writer: env::thread::Thread,
 }
 
 /// What a node has to do before it can serve.
@@ -312,8 +312,8 @@ impl Quorum {
         });
         let controller = Controller { node: node.clone(), writer: opened.writer.clone() };
         let running = Running {
-            controller: env::spawn(controller.run(submissions)),
-            tasks: env::spawn(tasks::run(node.clone())),
+            controller: node.env.supervisor.spawn(controller.run(submissions)),
+            tasks: node.env.supervisor.spawn(tasks::run(node.clone())),
             writer: opened.thread,
         };
         Ok(Quorum {
@@ -540,9 +540,7 @@ impl Quorum {
         self.leave().await;
         let _ = self.inner.writer.run(|done| Job::Stop { done }).await;
         // The thread has replied to `Stop` and is about to exit.
-        if running.writer.join().is_err() {
-            tracing::warn!("the metadata log's thread panicked");
-        }
+        running.writer.join();
         // openraft does not wait for a snapshot in progress.
         node.snapshots.close().await;
         node.published.close();

@@ -81,7 +81,7 @@ impl Remote {
             drivers: router.here.drivers.clone(),
             reads: [const { Semaphore::const_new(CATCH_UP_READS_MAX) }; 2],
             creating: tokio::sync::Mutex::new(()),
-            tasks: Mutex::new(Some(JoinSet::new())),
+            tasks: Mutex::new(Some(JoinSet::supervised(&router.here.replicas.node.env.supervisor))),
             router,
         }
     }
@@ -104,7 +104,8 @@ impl Remote {
         self.node().env.clock.wall_ms()
     }
 
-    /// Runs a task until it ends or the gateway stops.
+    /// Runs a task until it ends or the gateway stops. A panic in it stops the node.
+    #[track_caller]
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> Option<AbortHandle> {
         let mut tasks = self.tasks.lock();
         let tasks = tasks.as_mut()?;

@@ -155,7 +155,7 @@ impl Broker {
             membership: Arc::new(Membership::new(replicas.clone())),
             inbox: Inbox::default(),
             connections: activity::Connections::new(node.env.clone()),
-            tasks: Mutex::default(),
+            tasks: Mutex::new(JoinSet::supervised(&node.env.supervisor)),
             node,
             guard,
             replicas,
@@ -218,7 +218,7 @@ impl Broker {
                 broker.node.applied.send_replace(image.version());
             });
             if let Err(error) = done.await {
-                tracing::error!(%error, "cannot apply a metadata change");
+                self.node.env.supervisor.fail(format!("cannot apply a metadata change: {error}"));
             }
         }
     }

@@ -7,10 +7,10 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use env::Env;
+use env::thread::Thread;
 use log::{Candidate, Cleaner, CompactionConfig, LogDir, Round};
 use parking_lot::Mutex;
 use replication::{PartitionId, Storage};
@@ -23,7 +23,7 @@ use config::BrokerConfig;
 #[derive(Debug)]
 pub struct Cleaners {
     shared: Arc<Shared>,
-    threads: Mutex<Vec<JoinHandle<()>>>,
+    threads: Mutex<Vec<Thread>>,
 }
 
 #[derive(Debug)]
@@ -64,8 +64,7 @@ impl Cleaners {
         self.shared.stop.stop();
         let threads = std::mem::take(&mut *self.threads.lock());
         for thread in threads {
-            // The panic hook has already reported a panic.
-            let _ = thread.join();
+            thread.join();
         }
     }
 }
@@ -76,10 +75,10 @@ pub fn start(cleaners: &Cleaners, replicas: &Arc<Replicas>) {
     if !config.log_cleaner_enable {
         return;
     }
+    let supervisor = &replicas.node.env.supervisor;
     let start = |n: usize| {
         let (shared, replicas) = (cleaners.shared.clone(), Arc::downgrade(replicas));
-        let thread = std::thread::Builder::new().name(format!("cleaner-{n}"));
-        match thread.spawn(move || run(&shared, &replicas)) {
+        match supervisor.spawn_thread(format!("cleaner-{n}"), move || run(&shared, &replicas)) {
             Ok(thread) => Some(thread),
             Err(error) => {
                 tracing::error!(%error, "cannot start a cleaner thread; restart the broker");

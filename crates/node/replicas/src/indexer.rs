@@ -5,9 +5,9 @@
 //! reached yet.
 
 use std::sync::{Arc, Weak};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
+use env::thread::Thread;
 use parking_lot::Mutex;
 use replication::Partition;
 
@@ -21,15 +21,15 @@ const LOOKS_EVERY: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub struct Indexer {
     stop: Arc<Stop>,
-    thread: Mutex<Option<JoinHandle<()>>>,
+    thread: Mutex<Option<Thread>>,
 }
 
 impl Indexer {
     /// Starts the thread.
     pub fn start(&self, replicas: &Arc<Replicas>) {
+        let supervisor = &replicas.node.env.supervisor;
         let (stop, replicas) = (self.stop.clone(), Arc::downgrade(replicas));
-        let thread = std::thread::Builder::new().name("key-index".to_owned());
-        match thread.spawn(move || run(&stop, &replicas)) {
+        match supervisor.spawn_thread("key-index".to_owned(), move || run(&stop, &replicas)) {
             Ok(thread) => *self.thread.lock() = Some(thread),
             Err(error) => tracing::error!(%error, "keys are not indexed; restart the broker"),
         }
@@ -38,8 +38,8 @@ impl Indexer {
     /// Stops the thread and waits for it.
     pub fn stop(&self) {
         self.stop.stop();
-        // The panic hook has already reported a panic.
-        let _ = self.thread.lock().take().map(JoinHandle::join);
+        let thread = self.thread.lock().take();
+        thread.into_iter().for_each(Thread::join);
     }
 }
 

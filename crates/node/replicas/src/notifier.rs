@@ -13,9 +13,9 @@ pub(crate) struct ToWorkers(UnboundedSender<SyncResults>);
 
 impl ToWorkers {
     /// Starts the task on the current runtime.
-    pub fn start() -> ToWorkers {
+    pub fn start(supervisor: &env::Supervisor) -> ToWorkers {
         let (sender, inbox) = unbounded_channel();
-        env::spawn(tell(inbox));
+        supervisor.spawn(tell(inbox));
         ToWorkers(sender)
     }
 }

@@ -221,9 +221,7 @@ pub fn delete_records(
         {
             let trimming =
                 crate::tiers::submit(node, Tier::Trim(crate::tiers::led(partition), to.0));
-            tokio::runtime::Handle::current()
-                .block_on(trimming)
-                .map_err(OffsetRefusal::Unavailable)?;
+            env::thread::block_on(trimming).map_err(OffsetRefusal::Unavailable)?;
         }
         match log.advance_log_start(to) {
             // The log was closed as idle in the meantime.

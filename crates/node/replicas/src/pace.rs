@@ -7,8 +7,9 @@
 use std::time::Duration;
 
 use env::Env;
+use env::thread::Condvar;
 use log::{LogDir, Pace};
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 
 /// The longest wait after a step because of appends.
 const YIELD_MAX: Duration = Duration::from_millis(100);

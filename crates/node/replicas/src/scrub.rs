@@ -5,10 +5,10 @@
 //! log that is closed is opened for the check and closed again.
 
 use std::sync::{Arc, Weak};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use env::Env;
+use env::thread::Thread;
 use log::{LogDir, LogError, Pace, ScrubError, Scrubbed, Scrubber};
 use parking_lot::Mutex;
 use replication::{Partition, Storage};
@@ -28,7 +28,7 @@ const CHOSEN: usize = 1000;
 pub struct Scrub {
     /// One for each log directory, in the same order, so that no disk waits for another.
     directories: Vec<Arc<Shared>>,
-    threads: Mutex<Vec<JoinHandle<()>>>,
+    threads: Mutex<Vec<Thread>>,
 }
 
 #[derive(Debug)]
@@ -56,8 +56,7 @@ impl Scrub {
             return;
         }
         for thread in threads {
-            // A panic there was reported by the panic hook; there is nothing to add.
-            let _ = thread.join();
+            thread.join();
         }
         for (shared, _) in
             self.directories.iter().zip(dirs).filter(|(_, dir)| dir.fenced().is_none())
@@ -69,10 +68,10 @@ impl Scrub {
 
 /// Starts the threads.
 pub fn start(scrub: &Scrub, replicas: &Arc<Replicas>) {
+    let supervisor = &replicas.node.env.supervisor;
     let start = |(n, shared): (usize, &Arc<Shared>)| {
         let (shared, weak) = (shared.clone(), Arc::downgrade(replicas));
-        let thread = std::thread::Builder::new().name(format!("scrub-{n}"));
-        match thread.spawn(move || run(&shared, &weak, n)) {
+        match supervisor.spawn_thread(format!("scrub-{n}"), move || run(&shared, &weak, n)) {
             Ok(thread) => Some(thread),
             Err(error) => {
                 tracing::error!(%error, "records are not checked for damage; restart the broker");

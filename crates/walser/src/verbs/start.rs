@@ -33,7 +33,8 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
     let config = configuration(args, &env)?;
     crate::logging::set_json(config.logs_json());
     warn_of(&config);
-    runtime(&config)?.block_on(async {
+    let runtime = runtime(&config)?;
+    let outcome = runtime.block_on(async {
         let data = config.log_dirs.clone();
         // Listen for signals before the broker is ready, so that every later stop is a clean one.
         let mut signals = StopSignals::listen()?;
@@ -61,7 +62,13 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
         let (program, bootstrap) = (output::program(), bootstrap(&running));
         output::print(&format!("next       {program} topic create hello{bootstrap}\n"))?;
         until_stopped(running, signals).await
-    })
+    });
+
+    if outcome.is_err() {
+        // Other threads may wait for the part that has failed.
+        runtime.shutdown_timeout(std::time::Duration::from_secs(5));
+    }
+    outcome
 }
 
 /// Adds what to do to the message of a failed start.

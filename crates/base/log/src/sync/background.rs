@@ -14,7 +14,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use parking_lot::{Condvar, Mutex};
+use env::thread::Condvar;
+use parking_lot::Mutex;
 
 use crate::journal::JournalLevel;
 use crate::log::Log;
@@ -144,7 +145,9 @@ impl Background {
         loop {
             let mut due = self.due.lock();
             due.is_checkpointing = false;
-            self.changed.wait_while(&mut due, |due| due.tasks.is_empty() && !due.stopping);
+            while due.tasks.is_empty() && !due.stopping {
+                self.changed.wait(&mut due);
+            }
             if due.stopping {
                 return;
             }

@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use parking_lot::{Condvar, Mutex};
+use env::thread::Condvar;
+use parking_lot::Mutex;
 
 use crate::log::Log;
 

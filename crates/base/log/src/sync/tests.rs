@@ -175,7 +175,7 @@ fn a_syncer_does_not_start_without_all_its_threads() {
                 work();
                 ended.lock().push(name);
             };
-            std::thread::Builder::new().spawn(work)
+            env::Supervisor::default().spawn_thread("test".to_owned(), work)
         });
         let error = without.unwrap_err();
         assert_eq!(error.name, name);
@@ -228,4 +228,27 @@ fn repeated_checkpoint_failures_are_reported_once() {
         syncer.shared.background.make_checkpoint(&bench.dir);
         assert!(errors::take().is_empty());
     }
+}
+
+#[test]
+fn a_stop_returns_after_the_committer_has_panicked() {
+    #[derive(Debug)]
+    struct Panics;
+    impl Notifier for Panics {
+        fn notify(&self, _: SyncResults) {
+            panic!("planted");
+        }
+    }
+
+    let bench = Bench::new(LogConfig::default());
+    bench.append(&["a"]);
+    let syncer = Syncer::start(bench.dir.clone(), Panics).unwrap();
+    syncer.request(&bench.log);
+
+    let (stopped, has_stopped) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        syncer.stop();
+        stopped.send(())
+    });
+    has_stopped.recv_timeout(std::time::Duration::from_secs(30)).expect("the stop hangs");
 }

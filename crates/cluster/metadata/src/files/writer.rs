@@ -17,11 +17,11 @@ use std::io::{self, IoSlice};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::thread::JoinHandle;
+use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
 use env::disk::{Disk, File, OpenMode};
+use env::thread::{Receiver, Sender, Thread, channel};
 use openraft::storage::LogFlushed;
 use tokio::sync::oneshot;
 
@@ -112,11 +112,11 @@ pub(crate) struct Files {
 pub(crate) const KEEP_ALL: u64 = u64::MAX;
 
 /// Starts the writer thread.
-pub(crate) fn start(files: Files) -> io::Result<(Writer, JoinHandle<()>)> {
+pub(crate) fn start(supervisor: &env::Supervisor, files: Files) -> io::Result<(Writer, Thread)> {
     let (jobs, queue) = channel();
     let (ahead, stopping) = (Ahead::default(), Arc::new(AtomicBool::new(false)));
     let writer = Writer { jobs, ahead: ahead.clone(), stopping: stopping.clone() };
-    let thread = std::thread::Builder::new().name("metadata-log".to_owned()).spawn(move || {
+    let thread = supervisor.spawn_thread("metadata-log".to_owned(), move || {
         let work = Work {
             files,
             open: None,
@@ -163,7 +163,7 @@ impl Work {
                 }
             }
         }
-        queue.recv().ok()
+        queue.recv_timeout(Duration::MAX).ok()
     }
 
     fn run(mut self, queue: &Receiver<Job>) {

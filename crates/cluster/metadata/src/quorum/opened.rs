@@ -32,7 +32,7 @@ pub(super) struct Opened {
     pub(super) published: Arc<Published>,
     pub(super) snapshots: Arc<Snapshots>,
     pub(super) writer: Writer,
-    pub(super) thread: std::thread::JoinHandle<()>,
+    pub(super) thread: env::thread::Thread,
     pub(super) grown: Arc<AtomicU64>,
     /// Whether this node is alone; see [`super::Quorum::is_alone`].
     pub(super) alone: Arc<AtomicBool>,
@@ -56,13 +56,16 @@ impl Opened {
 
         let keep_from = Arc::new(AtomicU64::new(kept_from.unwrap_or(KEEP_ALL)));
         let grown = Arc::new(AtomicU64::new(0));
-        let (writer, thread) = writer::start(writer::Files {
-            disk: env.disk.clone(),
-            dir: dir.to_owned(),
-            segments: log.segments.clone(),
-            segment_bytes: config.segment_bytes.min(SEGMENT_BYTES_MAX),
-            keep_from: keep_from.clone(),
-        })
+        let (writer, thread) = writer::start(
+            &env.supervisor,
+            writer::Files {
+                disk: env.disk.clone(),
+                dir: dir.to_owned(),
+                segments: log.segments.clone(),
+                segment_bytes: config.segment_bytes.min(SEGMENT_BYTES_MAX),
+                keep_from: keep_from.clone(),
+            },
+        )
         .map_err(FileError::io(dir))?;
 
         let newest = snapshot.as_ref().map(|snapshot| (snapshot.meta(), None));

@@ -283,6 +283,13 @@ impl Partition {
         let mut state = self.state.lock();
         let (step, moved) =
             state.replica.answered(log, (place.offset, place.last_epoch), leader, may_lose);
+        if let Step::Truncate(to) = step {
+            assert!(
+                to >= state.replica.high_watermark(),
+                "{:?} would cut committed records at {to}",
+                self.id
+            );
+        }
         let woken = self.publish(&mut state, moved);
         drop(state);
         woken.wake();

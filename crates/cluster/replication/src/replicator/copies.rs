@@ -35,6 +35,8 @@ pub(super) struct Copies {
     /// Positions to name when the throttle allows it, in turn.
     throttled: VecDeque<Key>,
     forgotten: Vec<Key>,
+    /// Positions that were named while a fetch waited.
+    named_meanwhile: BTreeSet<Key>,
     replicator: Arc<Replicator>,
 }
 
@@ -63,6 +65,7 @@ impl Copies {
             syncing: BTreeSet::new(),
             postponed: BTreeSet::new(),
             forgotten: Vec::new(),
+            named_meanwhile: BTreeSet::new(),
             throttled: VecDeque::new(),
             replicator,
         }
@@ -114,6 +117,7 @@ impl Copies {
         self.syncing.clear();
         self.postponed.clear();
         self.forgotten.clear();
+        self.named_meanwhile.clear();
         self.throttled.clear();
     }
 
@@ -185,8 +189,8 @@ impl Copies {
                 };
                 from_disk.into_iter().map(name).collect::<Vec<_>>()
             });
-            // The runtime is stopping if there is an error.
-            for (key, naming) in read.await.unwrap_or_default() {
+
+            for (key, naming) in self.results_of(read).await {
                 self.note_naming(key, naming, &mut places);
             }
         }
@@ -218,6 +222,24 @@ impl Copies {
             }
             Naming::Gone => self.forget(key),
         }
+    }
+
+    /// Notes positions that go over the second connection.
+    pub fn name_meanwhile(&mut self, places: &[ReplicaPlace]) {
+        self.named_meanwhile.extend(places.iter().map(|place| (place.topic_id, place.partition)));
+    }
+
+    /// Applies the answer to the fetch that has waited. If a position was named meanwhile, a divergence may be that of
+    /// the earlier one. The leader is then asked again.
+    pub async fn apply_awaited(&mut self, mut answer: ReplicaFetched) {
+        let named_meanwhile = std::mem::take(&mut self.named_meanwhile);
+        let outdated = answer.parts.extract_if(.., |part| {
+            part.outcome.as_ref().is_ok_and(|records| records.diverging.is_some())
+                && named_meanwhile.contains(&(part.topic_id, part.partition))
+        });
+        self.unnamed.extend(outdated.map(|part| (part.topic_id, part.partition)));
+
+        self.apply(answer).await;
     }
 
     /// Does what the leader's answer demands.
@@ -262,10 +284,23 @@ impl Copies {
             };
             from_disk.into_iter().map(copy).collect::<Vec<_>>()
         });
-        // The runtime is stopping if there is an error.
-        for (key, copied, piece) in copied.await.unwrap_or_default() {
+
+        for (key, copied, piece) in self.results_of(copied).await {
             self.note_copied(key, copied, piece);
         }
+    }
+
+    /// Empty if the runtime is stopping, or if the work has panicked, which stops the node.
+    async fn results_of<T: 'static>(&self, work: env::Blocking<Vec<T>>) -> Vec<T> {
+        work.await.unwrap_or_else(|error| {
+            if error.is_panic() {
+                self.replicator
+                    .env
+                    .supervisor
+                    .fail(format!("cannot copy from node {}: {error}", self.leader));
+            }
+            Vec::new()
+        })
     }
 
     fn note_copied(&mut self, key: Key, copied: Copied, piece: Piece) {

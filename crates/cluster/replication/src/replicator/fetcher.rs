@@ -97,7 +97,8 @@ impl Replicator {
         }
         let inbox = Mutex::new((!state.is_stopped).then(Vec::new));
         let fetcher = Arc::new(Fetcher { leader, inbox, wake: Notify::new() });
-        let task = (!state.is_stopped).then(|| env::spawn(fetcher.clone().run(self.clone())));
+        let task = (!state.is_stopped)
+            .then(|| self.env.supervisor.spawn(fetcher.clone().run(self.clone())));
         state.by_leader.insert(leader, (fetcher.clone(), task));
         fetcher
     }
@@ -230,6 +231,9 @@ impl Fetcher {
                 forgotten,
             };
             if dialog.session_id == 0 || (waiting.is_some() && has_names) {
+                if waiting.is_some() {
+                    copies.name_meanwhile(&fetch.places);
+                }
                 let answer = dialog.say(replicator, fetch).await?;
                 copies.apply(answer).await;
                 continue;
@@ -253,7 +257,7 @@ impl Fetcher {
             tokio::select! {
                 answer = answer => {
                     waiting = None;
-                    copies.apply(answer?).await;
+                    copies.apply_awaited(answer?).await;
                 }
                 () = self.wake.notified() => {}
                 () = async { env::clock::sleep(throttled_for.unwrap_or_default()).await }, if throttled_for.is_some() => {}

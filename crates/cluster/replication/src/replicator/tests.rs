@@ -45,6 +45,8 @@ struct Node {
     is_cut_off: AtomicBool,
     /// Positions that followers named here.
     places: AtomicUsize,
+    /// Replaces the answer to the next fetch during which a position is named here.
+    late_answer: Mutex<Option<ReplicaPart>>,
 }
 
 #[derive(Debug, Default)]
@@ -99,11 +101,16 @@ impl Link for Wire {
             let broken = || ReplicaFetchError::Client(lost("node".to_owned()));
             let node = wire.ends().ok_or_else(broken)?;
             node.places.fetch_add(fetch.places.len(), Ordering::Relaxed);
+            let named = node.places.load(Ordering::Relaxed);
             let partitions = node.partitions.lock().clone();
             let find = |topic, index| partitions.get(&index).filter(|_| topic == TOPIC).cloned();
             let answer = node.replicator.serve(fetch, find).await;
             wire.ends().ok_or_else(broken)?;
             let answer = answer.map_err(|_| ReplicaFetchError::SessionLost)?;
+            let was_overtaken = node.places.load(Ordering::Relaxed) > named;
+            if let Some(late) = node.late_answer.lock().take_if(|_| was_overtaken) {
+                return Ok(ReplicaFetched { session_id: answer.session_id, parts: vec![late] });
+            }
             let parts = answer.parts.into_iter().map(|part| ReplicaPart {
                 topic_id: part.topic.0,
                 partition: part.partition,
@@ -205,6 +212,7 @@ impl Node {
             replicator: Replicator::with_network(env, NodeId(id), socket),
             partitions: Mutex::default(),
             is_cut_off: AtomicBool::new(false),
+            late_answer: Mutex::default(),
             places: AtomicUsize::new(0),
         });
         wires.0.lock().insert(id.to_string(), Arc::downgrade(&node));
@@ -483,5 +491,37 @@ async fn a_follower_takes_no_batches_of_an_epoch_that_it_does_not_know() {
     };
     follower.copy(&place, &answer, Wait::ForDisk);
     assert_eq!(follower.log().unwrap().log_end(), Offset::ZERO);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_late_divergence_does_not_apply_to_a_newer_position() {
+    let mut cluster = Cluster::new(1);
+    let nodes = cluster.nodes.clone();
+    nodes[2].is_cut_off.store(true, Ordering::Release);
+    cluster.elect(0, &[0, 1]);
+    let first = nodes[0].append(0, "first").unwrap();
+    until("the commit", || nodes[1].partition(0).high_watermark() == first.acknowledged_at).await;
+
+    let diverged = ReplicaRecords {
+        high_watermark: Offset::ZERO,
+        log_start: Offset::ZERO,
+        diverging: Some((first.epoch, Offset::ZERO)),
+        batches: Bytes::new(),
+    };
+    *nodes[0].late_answer.lock() =
+        Some(ReplicaPart { topic_id: TOPIC.0, partition: 0, outcome: Ok(diverged) });
+    let fetcher = nodes[1].replicator.fetcher(NodeId(0));
+    until("the late answer", || {
+        fetcher.notice(&nodes[1].partition(0));
+        nodes[0].late_answer.lock().is_none()
+    })
+    .await;
+
+    let second = nodes[0].append(0, "second").unwrap();
+    assert_eq!(outcome(&nodes[0].partition(0), &second).await, Ok(()));
+    let disputes =
+        env::clock::timeout(Duration::from_millis(50), nodes[1].replicator.disputes()).await;
+    assert_eq!(disputes, None, "the follower accuses a healthy leader");
     cluster.stop().await;
 }

@@ -1,0 +1,36 @@
+//! Lets a simulation decide when each thread runs. A broker in production has no scheduler.
+
+use std::pin::{Pin, pin};
+use std::sync::OnceLock;
+
+/// Runs one thread at a time.
+pub trait Scheduler: Sync {
+    /// Prepares a thread for `work`. It runs while the returned future is polled, and that future ends with it.
+    fn spawn(&self, work: Box<dyn FnOnce() + Send>) -> Pin<Box<dyn Future<Output = ()> + Send>>;
+
+    /// Whether the calling thread comes from [`Scheduler::spawn`].
+    fn owns_this_thread(&self) -> bool;
+
+    /// Lets others run until `future` has ended. Only the scheduler's own threads call this.
+    fn block_on(&self, future: Pin<&mut dyn Future<Output = ()>>);
+}
+
+static SCHEDULER: OnceLock<&dyn Scheduler> = OnceLock::new();
+
+/// Hands all later threads and blocking work of this process to a scheduler. Only the first call counts.
+pub fn install(scheduler: &'static dyn Scheduler) {
+    SCHEDULER.get_or_init(|| scheduler);
+}
+
+#[inline]
+pub(crate) fn installed() -> Option<&'static dyn Scheduler> {
+    SCHEDULER.get().copied()
+}
+
+impl dyn Scheduler {
+    pub(crate) fn wait<T>(&self, future: impl Future<Output = T>) -> T {
+        let mut output = None;
+        self.block_on(pin!(async { output = Some(future.await) }));
+        output.expect("a scheduler polls a future to its end")
+    }
+}

@@ -1,0 +1,107 @@
+//! Notices when a part of a node panics, so that the node stops instead of running on without it.
+//!
+//! Tasks of connections are not supervised: a panic there ends only that connection.
+
+use std::any::Any;
+use std::future::poll_fn;
+use std::io;
+use std::panic::{AssertUnwindSafe, Location, catch_unwind, resume_unwind};
+use std::pin::Pin;
+
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use crate::thread::Thread;
+
+pub(crate) type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// Keeps the first failure of a node. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct Supervisor {
+    failure: watch::Sender<Option<String>>,
+}
+
+impl Supervisor {
+    /// Records that the node cannot go on.
+    pub fn fail(&self, reason: String) {
+        self.failure.send_modify(|first| _ = first.get_or_insert(reason));
+    }
+
+    /// Waits for the first failure, and returns its reason.
+    pub async fn failed(&self) -> String {
+        let mut changes = self.failure.subscribe();
+        let failure = changes.wait_for(Option::is_some).await;
+        failure.ok().and_then(|reason| reason.clone()).unwrap_or_default()
+    }
+
+    /// Starts a task that the node needs.
+    #[track_caller]
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+        tokio::spawn(self.supervise(Box::pin(task), Location::caller()))
+    }
+
+    /// Starts a thread that the node needs.
+    pub fn spawn_thread(
+        &self,
+        name: String,
+        work: impl FnOnce() + Send + 'static,
+    ) -> io::Result<Thread> {
+        let supervisor = self.clone();
+        let part = format!("the thread {name}");
+        let supervised = move || {
+            if let Err(panic) = catch_unwind(AssertUnwindSafe(work)) {
+                supervisor.note_panic(&part, &*panic);
+            }
+        };
+        Thread::spawn(name, Box::new(supervised))
+    }
+
+    pub(crate) fn supervise<T: 'static>(
+        &self,
+        mut task: Task<T>,
+        origin: &'static Location<'static>,
+    ) -> Task<T> {
+        let supervisor = self.clone();
+        Box::pin(poll_fn(move |context| {
+            catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(context))).unwrap_or_else(|panic| {
+                supervisor.note_panic(&format!("the task from {origin}"), &*panic);
+                resume_unwind(panic)
+            })
+        }))
+    }
+
+    fn note_panic(&self, part: &str, panic: &(dyn Any + Send)) {
+        let formatted = panic.downcast_ref::<String>().map(String::as_str);
+        let message = formatted.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
+        self.fail(format!("{part} has panicked: {message}"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Supervisor;
+    use crate::JoinSet;
+
+    #[tokio::test]
+    async fn the_first_panic_is_the_reason() {
+        let supervisor = Supervisor::default();
+        supervisor.spawn_thread("commit".to_owned(), || panic!("first")).unwrap().join();
+        supervisor.spawn(async { panic!("second") }).await.unwrap_err();
+
+        assert_eq!(supervisor.failed().await, "the thread commit has panicked: first");
+    }
+
+    #[tokio::test]
+    async fn a_task_that_ends_or_is_aborted_is_no_failure() {
+        let supervisor = Supervisor::default();
+        let mut tasks = JoinSet::supervised(&supervisor);
+        tasks.spawn(async {});
+        tasks.spawn(std::future::pending());
+        tasks.join_next().await;
+        tasks.shutdown().await;
+
+        tasks.spawn(async { panic!("broken") });
+        let reason = supervisor.failed().await;
+        assert!(reason.contains("supervisor.rs") && reason.ends_with("broken"), "{reason}");
+    }
+}

@@ -1,0 +1,126 @@
+//! What has happened in a run: its lines, its counters, and the hash that shows whether two runs are the same.
+//!
+//! A panic or an ERROR line of any node fails the run.
+
+use std::collections::BTreeMap;
+use std::fmt::{Debug, Write};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
+use parking_lot::Mutex;
+use tracing::field::Field;
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
+use tracing_subscriber::util::SubscriberInitExt;
+
+/// Rare paths, each with a part of the line that a node logs there.
+const PATHS: [(&str, &str); 4] = [
+    ("elections", "stands for election"),
+    ("replays", "journal replayed"),
+    ("takeovers", "others take over its partitions"),
+    ("truncations", "removed records that the leader does not have"),
+];
+
+#[derive(Default)]
+struct History {
+    is_printed: bool,
+    now: Duration,
+    /// The host that runs.
+    host: usize,
+    hash: DefaultHasher,
+    counters: BTreeMap<&'static str, u64>,
+}
+
+static HISTORY: LazyLock<Mutex<History>> = LazyLock::new(Mutex::default);
+
+pub(crate) fn begin(is_printed: bool) {
+    HISTORY.lock().is_printed = is_printed;
+
+    let filter = std::env::var("WALSER_LOG").unwrap_or_else(|_| "info".to_owned());
+    let filter: Targets = format!("openraft=off,{filter}").parse().expect("WALSER_LOG is a filter");
+    tracing_subscriber::registry().with(filter).with(Lines).init();
+
+    let usual = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        usual(panic);
+        end(Err(anyhow!("{panic}")));
+    }));
+}
+
+/// Prints the verdict as the last line, and ends the process.
+pub(crate) fn end(verdict: Result<()>) -> ! {
+    let History { now, hash, counters, .. } = &*HISTORY.lock();
+    if let Err(error) = verdict {
+        println!(
+            "failed at {:.3} s: {}",
+            now.as_secs_f64(),
+            format!("{error:#}").replace('\n', " ")
+        );
+        std::process::exit(1);
+    }
+
+    let counts = Vec::from_iter(counters.iter().map(|(name, count)| format!("{name}={count}")));
+    println!(
+        "passed with hash {:016x}: seconds={} {}",
+        hash.finish(),
+        now.as_secs(),
+        counts.join(" ")
+    );
+    std::process::exit(0);
+}
+
+/// Notes which host runs from now on.
+pub(crate) fn switch_to(host: usize, now: Duration) {
+    let mut history = HISTORY.lock();
+    history.host = host;
+    history.now = now;
+}
+
+pub(crate) fn running_host() -> usize {
+    HISTORY.lock().host
+}
+
+pub(crate) fn note(line: &str) {
+    let History { is_printed, now, host, .. } = *HISTORY.lock();
+    if is_printed {
+        println!("{:8.3} {host} {line}", now.as_secs_f64());
+    }
+}
+
+pub(crate) fn count(name: &'static str) {
+    *HISTORY.lock().counters.entry(name).or_default() += 1;
+}
+
+/// Adds something to the hash, with the time.
+pub(crate) fn digest(what: impl Hash) {
+    let History { now, hash, .. } = &mut *HISTORY.lock();
+    now.hash(hash);
+    what.hash(hash);
+}
+
+/// Takes the log of all nodes.
+struct Lines;
+
+impl<S: Subscriber> Layer<S> for Lines {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        let level = *event.metadata().level();
+        let mut line = level.to_string();
+        event.record(&mut |field: &Field, value: &dyn Debug| {
+            _ = match field.name() {
+                "message" => write!(line, " {value:?}"),
+                name => write!(line, " {name}={value:?}"),
+            };
+        });
+        note(&line);
+
+        if let Some((path, _)) = PATHS.iter().find(|(_, text)| line.contains(text)) {
+            count(path);
+        }
+        if level == Level::ERROR {
+            end(Err(anyhow!("node {} has logged: {line}", running_host())));
+        }
+    }
+}

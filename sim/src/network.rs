@@ -1,0 +1,171 @@
+//! The links between hosts, with delays, short reads, resets and cuts in one direction.
+//!
+//! Each process has a network of its own, in which this file listens at the addresses of all other hosts. A task then carries the
+//! bytes of each connection to the network of its target. A cut holds bytes back, as TCP does. Host 0 has the clients.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use env::JoinSet;
+use env::clock::sleep;
+use env::net::{Listener, Stream};
+use env::sim::SimNet;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use crate::{dice, history};
+
+pub(crate) const CLIENTS: usize = 0;
+
+pub(crate) const KAFKA_PORT: u16 = 9092;
+pub(crate) const MQTT_PORT: u16 = 1883;
+pub(crate) const STOMP_PORT: u16 = 61613;
+
+const CHUNK_BYTES: usize = 64 << 10;
+
+pub(crate) fn address(host: usize, port: u16) -> SocketAddr {
+    ([127, 0, 1, host as u8], port).into()
+}
+
+/// One direction between two hosts.
+#[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Link {
+    pub from: usize,
+    pub to: usize,
+}
+
+impl Link {
+    fn back(self) -> Link {
+        Link { from: self.to, to: self.from }
+    }
+}
+
+/// How well a link works. Faults can overlap, so they are counted.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Quality {
+    pub cuts: u32,
+    /// Each adds random delays, so connections overtake each other.
+    pub slowdowns: u64,
+    /// A connection ends when this changes.
+    pub resets: u64,
+}
+
+pub(crate) struct Network {
+    runtime: Handle,
+    /// The network of each running process.
+    processes: BTreeMap<usize, Arc<SimNet>>,
+    qualities: BTreeMap<Link, watch::Sender<Quality>>,
+    /// Dropping these ends the connections that `from` has opened, and refuses new ones.
+    acceptors: BTreeMap<Link, JoinSet<()>>,
+}
+
+impl Network {
+    pub(crate) fn new(runtime: Handle) -> Network {
+        Network {
+            runtime,
+            processes: BTreeMap::new(),
+            qualities: BTreeMap::new(),
+            acceptors: BTreeMap::new(),
+        }
+    }
+
+    /// Connects a new process with all others. A tick has to pass after the host's last [`Network::detach`].
+    pub(crate) fn attach(&mut self, host: usize, net: Arc<SimNet>) -> io::Result<()> {
+        let others = Vec::from_iter(self.processes.keys().copied());
+        self.processes.insert(host, net);
+
+        for other in others {
+            let link = Link { from: host, to: other };
+            self.open(link)?;
+            self.open(link.back())?;
+        }
+        Ok(())
+    }
+
+    /// Tells all others that a host's process is gone.
+    pub(crate) fn detach(&mut self, host: usize) {
+        self.processes.remove(&host);
+        self.acceptors.retain(|link, _| link.from != host && link.to != host);
+    }
+
+    pub(crate) fn change(&mut self, link: Link, change: impl FnOnce(&mut Quality)) {
+        self.qualities.entry(link).or_default().send_modify(change);
+    }
+
+    fn open(&mut self, link: Link) -> io::Result<()> {
+        let route = Route {
+            link,
+            target: self.processes[&link.to].clone(),
+            there: self.qualities.entry(link).or_default().subscribe(),
+            back: self.qualities.entry(link.back()).or_default().subscribe(),
+        };
+
+        let _entered = self.runtime.enter();
+        for port in [KAFKA_PORT, MQTT_PORT, STOMP_PORT] {
+            let listener =
+                Listener::Simulated(self.processes[&link.from].listen(address(link.to, port))?);
+            self.acceptors.entry(link).or_default().spawn(route.clone().accept(listener, port));
+        }
+        Ok(())
+    }
+}
+
+/// The way from one process to another.
+#[derive(Clone)]
+struct Route {
+    link: Link,
+    target: Arc<SimNet>,
+    there: watch::Receiver<Quality>,
+    back: watch::Receiver<Quality>,
+}
+
+impl Route {
+    async fn accept(self, mut listener: Listener, port: u16) {
+        let mut connections = JoinSet::new();
+        while let Ok((stream, _)) = listener.accept().await {
+            while connections.try_join_next().is_some() {}
+            connections.spawn(self.clone().carry(stream, port));
+        }
+    }
+
+    async fn carry(mut self, near: Stream, port: u16) {
+        _ = self.there.wait_for(|quality| quality.cuts == 0).await;
+        let Ok(far) = self.target.connect(address(self.link.to, port)) else { return };
+
+        let (from_near, to_near) = split(near);
+        let (from_far, to_far) = split(Stream::Simulated(far));
+        let there = copy(self.link, self.there.clone(), from_near, to_far);
+        let back = copy(self.link.back(), self.back, from_far, to_near);
+        let resets = self.there.borrow().resets;
+        tokio::select! {
+            _ = async { tokio::try_join!(there, back) } => {}
+            _ = self.there.wait_for(|quality| quality.resets != resets) => {}
+        }
+    }
+}
+
+async fn copy(
+    link: Link,
+    mut quality: watch::Receiver<Quality>,
+    mut source: ReadHalf<Stream>,
+    mut target: WriteHalf<Stream>,
+) -> io::Result<()> {
+    let mut buffer = vec![0; CHUNK_BYTES];
+    loop {
+        let wanted = if dice::one_in(50) { 1 + dice::below(16) } else { CHUNK_BYTES };
+        let count = source.read(&mut buffer[..wanted]).await?;
+
+        let slowdowns = quality.borrow().slowdowns;
+        sleep(dice::ms(0..=1 + slowdowns * dice::pick(&[0, 0, 20, 500]))).await;
+        _ = quality.wait_for(|quality| quality.cuts == 0).await;
+
+        history::digest((link, &buffer[..count]));
+        if count == 0 {
+            return target.shutdown().await;
+        }
+        target.write_all(&buffer[..count]).await?;
+    }
+}
