@@ -89,7 +89,7 @@ async fn stand(node: &Arc<Node>, standing: Standing) -> bool {
         return false;
     }
     env::clock::sleep(node.contact.lease()).await;
-    if !node.folder.may_vote() {
+    if !node.folder.may_vote() || !is_current(node, standing).await {
         return false;
     }
     let vote = Ballot { term: standing.term + 1, node: node.id, committed: false };
@@ -102,6 +102,15 @@ async fn stand(node: &Arc<Node>, standing: Standing) -> bool {
         "this node stands for election as leader of the cluster metadata"
     );
     node.raft.trigger().elect().await.is_ok()
+}
+
+/// Whether this node is still in the same term, and does not lead. openraft reports a win only once the vote is stored,
+/// so a node with a slow disk would otherwise stand against itself.
+async fn is_current(node: &Node, standing: Standing) -> bool {
+    let asked = node.raft.with_raft_state(move |state| {
+        state.vote_ref().leader_id().term == standing.term && !state.server_state.is_leader()
+    });
+    asked.await.unwrap_or(false)
 }
 
 /// Asks all voters, and returns whether a majority agrees, this node included.

@@ -20,7 +20,7 @@ use openraft::{OptionalSend, Snapshot};
 
 use super::messages::{Appended, Ballot, Message, Place, Reply};
 use super::peers::{AskError, Lane, Peers};
-use super::types::{LogId, Types, Vote, Voter};
+use super::types::{LogId, NOBODY, Types, Vote, Voter};
 use crate::files::segment;
 use crate::ids::NodeId;
 use crate::limits::MESSAGE_BYTES;
@@ -75,14 +75,24 @@ fn unexpected() -> Unreachable {
     Unreachable::new(&AskError::Refused("the answer does not fit the request".to_owned()))
 }
 
+/// The vote in an answer, as openraft may see it. A node collects votes before openraft stands, so a voter can hold a
+/// later vote for this very node. openraft would adopt that vote and go on leading without having won its term.
+fn answered_vote(own: Ballot, theirs: Ballot) -> Vote {
+    if theirs.node == own.node && theirs.term > own.term {
+        return Vote::new(theirs.term, NOBODY);
+    }
+    Vote::from(theirs)
+}
+
 impl RaftNetwork<Types> for Link {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, Refused<RaftError<NodeId>>> {
+        let own = Ballot::from(&request.vote);
         let message = Message::Append {
-            vote: Ballot::from(&request.vote),
+            vote: own,
             previous: request.prev_log_id.map(Place::from),
             committed: request.leader_commit.map(Place::from),
         };
@@ -96,7 +106,9 @@ impl RaftNetwork<Types> for Link {
                 Appended::All => AppendEntriesResponse::Success,
                 Appended::UpTo(id) => AppendEntriesResponse::PartialSuccess(id.map(LogId::from)),
                 Appended::Conflict => AppendEntriesResponse::Conflict,
-                Appended::HigherVote(vote) => AppendEntriesResponse::HigherVote(Vote::from(vote)),
+                Appended::HigherVote(vote) => {
+                    AppendEntriesResponse::HigherVote(answered_vote(own, vote))
+                }
             }),
             _ => Err(unexpected().into()),
         }
@@ -140,7 +152,7 @@ impl RaftNetwork<Types> for Link {
                 }
                 position += u64::try_from(piece.len()).unwrap_or(0);
             }
-            Ok(SnapshotResponse::new(Vote::from(newest)))
+            Ok(SnapshotResponse::new(answered_vote(Ballot::from(&vote), newest)))
         };
         tokio::select! {
             sent = send => sent.map_err(StreamingError::Unreachable),
@@ -155,8 +167,8 @@ impl RaftNetwork<Types> for Link {
     ) -> Result<VoteResponse<NodeId>, Refused<RaftError<NodeId>>> {
         let (vote, last) = (Ballot::from(&request.vote), request.last_log_id.map(Place::from));
         match self.ask(Message::Vote { vote, last }, &[], STORE_WITHIN).await? {
-            Reply::Voted { vote, granted, last } => {
-                Ok(VoteResponse::new(Vote::from(vote), last.map(LogId::from), granted))
+            Reply::Voted { vote: theirs, granted, last } => {
+                Ok(VoteResponse::new(answered_vote(vote, theirs), last.map(LogId::from), granted))
             }
             _ => Err(unexpected().into()),
         }

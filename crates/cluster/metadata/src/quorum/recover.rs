@@ -17,7 +17,7 @@ use super::error::QuorumError;
 use super::messages::{Message, Reply};
 use super::node::Node;
 use super::peers::{Lane, voter};
-use super::types::{Batch, Entry, LogId, Membership, Types, Vote, log_id};
+use super::types::{Batch, Entry, LogId, Membership, NOBODY, Types, Vote, log_id};
 use crate::files::entry::records_len;
 use crate::ids::NodeId;
 use crate::limits::ENTRY_BYTES_MAX;
@@ -25,9 +25,6 @@ use crate::node_list::NodeList;
 
 /// How long a node may take to show that it has survived.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
-
-/// The leader in whose name the entries are appended. No node has this id.
-const NOBODY: NodeId = NodeId(-1);
 
 /// What is left of a cluster without a majority.
 #[derive(Clone, Debug, PartialEq, Eq)]

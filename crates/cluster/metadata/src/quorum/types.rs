@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 use crate::ids::NodeId;
 use crate::record::MetadataRecord;
 
+/// The leader of a term that no node leads, such as that of a recovery.
+pub(super) const NOBODY: NodeId = NodeId(-1);
+
 openraft::declare_raft_types!(
     /// openraft's type configuration.
     pub(crate) Types:

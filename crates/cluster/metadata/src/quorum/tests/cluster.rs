@@ -83,6 +83,32 @@ async fn a_copied_cluster_protects_the_bucket_before_its_leader_has_registered()
     stop_all(nodes).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_meets_a_later_vote_for_itself_steps_down() {
+    let cluster = TestCluster::new("later-vote", 3);
+    let nodes = three(&cluster).await;
+    let leader = agreed_leader(&nodes).await;
+    let follower = &nodes.iter().find(|it| it.id != leader).unwrap().quorum.inner;
+    let later = follower.node.standing().term + 1;
+
+    // The leader's lease would refuse a request for a vote. An append that does not fit stores the vote all the same.
+    let request = openraft::raft::AppendEntriesRequest {
+        vote: openraft::Vote::new(later, leader),
+        prev_log_id: Some(crate::quorum::types::log_id(later, leader, 1_000_000)),
+        entries: Vec::new(),
+        leader_commit: None,
+    };
+    follower.raft.append_entries(request).await.unwrap();
+
+    until("an elected leader", || {
+        let mut standings = nodes.iter().map(|it| it.quorum.inner.node.standing());
+        standings.all(|it| it.term > later && it.leader.is_some())
+    })
+    .await;
+    create_topic(&nodes[0].quorum, "t").await;
+    stop_all(nodes).await;
+}
+
 async fn stop_all(nodes: impl IntoIterator<Item = TestNode>) {
     for node in nodes {
         node.stop().await;
