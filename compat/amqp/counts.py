@@ -168,7 +168,7 @@ def quorum_priorities(lab: Lab, scene: Scene) -> None:
     scene.holds(queue, "X Y a b c")
     [listed] = (it for it in lab.walser("amqp", "queues") if it["name"] == queue)
     expect("the arguments", listed["arguments"], {"x-queue-type": "quorum"})
-    unordered = scene.queue(queue_type="quorum", max_priority=0)
+    unordered = scene.queue("unordered", queue_type="quorum", max_priority=0)
     for body, priority in (("a", 0), ("X", 9)):
         scene.send(unordered, body, priority=priority)
     scene.holds(unordered, "a X")

@@ -62,7 +62,7 @@ async fn compare_one(running: Arc<Running>, number: i32, expected: Vec<Vec<u8>>)
     // The balancer may move the replica away meanwhile.
     while next < expected.len() && !partition.is_retired() {
         if let Ok(window) = replicas
-            .read_entries(&partition, Offset(next.try_into().unwrap()), Isolation::Uncommitted)
+            .read_entries(&partition, Offset(next.try_into()?), Isolation::Uncommitted)
             .await
         {
             for (entry, value) in window.entries.iter().zip(&expected[next..]) {

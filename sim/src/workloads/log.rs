@@ -57,8 +57,8 @@ impl LogHistory {
     fn receive(&self, record: &ConsumedRecord) {
         let mut partition = self.partitions[record.partition.unsigned_abs() as usize].lock();
         assert_eq!(
-            record.offset.0,
-            i64::try_from(partition.read.len()).unwrap(),
+            usize::try_from(record.offset.0),
+            Ok(partition.read.len()),
             "the offsets of partition {} jump",
             record.partition
         );
@@ -104,7 +104,7 @@ async fn run(env: Env, bootstrap: String, log: Arc<LogHistory>) -> Result<()> {
     let connect = || Cluster::connect(&env, &bootstrap, options.clone());
 
     let cluster = connect().await?;
-    let count = i32::try_from(log.partitions.len()).unwrap();
+    let count = i32::try_from(log.partitions.len())?;
     let topic = NewTopic {
         name: TOPIC.to_owned(),
         partitions: Some(count),
