@@ -100,7 +100,11 @@ async fn a_leader_that_meets_a_later_vote_for_itself_steps_down() {
     };
     follower.raft.append_entries(request).await.unwrap();
 
+    let old_leader = &nodes.iter().find(|it| it.id == leader).unwrap().quorum.inner;
     until("an elected leader", || {
+        let vote = old_leader.raft.metrics().borrow().vote;
+        assert_ne!(vote, openraft::Vote::new(later, leader), "it has not won this term");
+
         let mut standings = nodes.iter().map(|it| it.quorum.inner.node.standing());
         standings.all(|it| it.term > later && it.leader.is_some())
     })
