@@ -11,7 +11,7 @@ pub trait Scheduler: Sync {
     /// Whether the calling thread comes from [`Scheduler::spawn`].
     fn owns_this_thread(&self) -> bool;
 
-    /// Lets others run until `future` has ended. Only the scheduler's own threads call this.
+    /// Yields to other threads until `future` has ended. Only the scheduler's own threads call this.
     fn block_on(&self, future: Pin<&mut dyn Future<Output = ()>>);
 }
 
