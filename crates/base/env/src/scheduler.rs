@@ -1,4 +1,4 @@
-//! Lets a simulation decide when each thread runs. A broker in production has no scheduler.
+//! The scheduler of a simulation decides when each thread runs. A broker in production has no scheduler.
 
 use std::pin::{Pin, pin};
 use std::sync::OnceLock;
