@@ -54,7 +54,7 @@ impl Admin {
     /// A topic with its partitions, read from the cluster and not from the cache.
     #[env::boxed]
     pub async fn describe_topic(&self, name: &str) -> Result<Arc<Topic>, ClientError> {
-        self.cluster.forget_topic(name);
+        self.cluster.uncache_topic(name);
         self.cluster.topic(name).await
     }
 

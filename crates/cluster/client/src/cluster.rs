@@ -8,6 +8,8 @@
 //! Locks: `known` and `slots` are held for map operations only, never across an await. A slot's own
 //! lock is held while its connection opens, so that many callers open only one.
 
+mod rotation;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +20,7 @@ use wire::messages::find_coordinator::FindCoordinatorRequest;
 use wire::messages::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
 use wire::{ErrorCode, Request, Str};
 
+use self::rotation::Rotation;
 use crate::bootstrap;
 use crate::connection::Connection;
 use crate::error::ClientError;
@@ -50,6 +53,7 @@ struct Known {
     info: ClusterInfo,
     topics: HashMap<Arc<str>, CachedTopic>,
     coordinators: HashMap<(CoordinatorKind, String), i32>,
+    rotation: Rotation,
 }
 
 #[derive(Debug)]
@@ -129,9 +133,11 @@ impl Cluster {
 
     /// A connection to any node.
     pub async fn any(&self) -> Result<Connection, ClientError> {
-        let known: Vec<_> = {
+        let known = {
             let known = self.inner.known.lock();
-            known.info.brokers.iter().map(crate::metadata::Broker::address).collect()
+            known
+                .rotation
+                .order(known.info.brokers.iter().map(crate::metadata::Broker::address).collect())
         };
         let mut failure = ClientError::Resolve {
             address: self.inner.bootstrap.join(","),
@@ -198,7 +204,10 @@ impl Cluster {
         if let Some(connection) = slot.as_ref().filter(|connection| !connection.is_lost()) {
             return Ok(connection.clone());
         }
-        *slot = None;
+        if slot.take().is_some() {
+            // An isolated node closes its connections, so that its clients look for the new leaders.
+            self.forget(|known| known.topics.clear());
+        }
         let connection =
             match Connection::connect(&self.inner.env, address, &self.inner.options).await {
                 // Once the cluster has answered, this is a node that has died during the handshake.
@@ -248,12 +257,23 @@ impl Cluster {
 
     /// Removes a topic from the cache because its metadata is stale.
     pub fn forget_topic(&self, name: &str) {
+        self.forget(|known| _ = known.topics.remove(name));
+    }
+
+    /// Removes a topic from the cache, although nothing suggests that the node's metadata is stale.
+    pub(crate) fn uncache_topic(&self, name: &str) {
         self.inner.known.lock().topics.remove(name);
     }
 
     /// Removes a coordinator from the cache because another node may have taken over.
     pub fn forget_coordinator(&self, kind: CoordinatorKind, key: &str) {
-        self.inner.known.lock().coordinators.remove(&(kind, key.to_owned()));
+        self.forget(|known| _ = known.coordinators.remove(&(kind, key.to_owned())));
+    }
+
+    fn forget(&self, remove: impl FnOnce(&mut Known)) {
+        let mut known = self.inner.known.lock();
+        remove(&mut known);
+        known.rotation.note_stale(self.inner.env.clock.monotonic());
     }
 
     async fn lookup(&self, name: &str, create: bool) -> Result<Arc<Topic>, ClientError> {

@@ -85,7 +85,7 @@ impl Admin {
                 })
             })
             .await;
-        self.cluster.forget_topic(&topic.name);
+        self.cluster.uncache_topic(&topic.name);
         created
     }
 
@@ -116,7 +116,7 @@ impl Admin {
                 check::<DeleteTopicsRequest>(result.error_code, message, || subject(name))
             })
             .await;
-        self.cluster.forget_topic(name);
+        self.cluster.uncache_topic(name);
         deleted
     }
 
@@ -142,7 +142,7 @@ impl Admin {
                 check::<CreatePartitionsRequest>(result.error_code, message, || subject(name))
             })
             .await;
-        self.cluster.forget_topic(name);
+        self.cluster.uncache_topic(name);
         created
     }
 

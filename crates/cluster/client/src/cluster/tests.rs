@@ -112,3 +112,26 @@ async fn a_broken_connection_is_made_anew() {
     cluster.topic("t").await.unwrap();
     assert_eq!(broker.count(ApiKey::ApiVersions), 2, "a second connection");
 }
+
+#[tokio::test]
+async fn a_lost_connection_makes_the_client_look_for_new_leaders() {
+    let broker = FakeBroker::start().await;
+    broker.create_topic("t", 1);
+    let cluster = cluster(&broker).await;
+    cluster.topic("t").await.unwrap();
+
+    broker.fail_next(ApiKey::InitProducerId, Fault::LoseAnswer);
+    cluster.new_producer().await.unwrap_err();
+    cluster.node(0).await.unwrap();
+    assert_eq!(cluster.cached("t"), None);
+}
+
+#[test]
+fn only_metadata_that_stays_stale_makes_the_client_ask_another_node() {
+    let mut rotation = Rotation::default();
+    let firsts = [0, 10, 20, 1_000, 5_000, 9_000, 9_010].map(|ms| {
+        rotation.note_stale(Duration::from_millis(ms));
+        rotation.order(vec![1, 2])[0]
+    });
+    assert_eq!(firsts, [1, 1, 1, 2, 2, 2, 1]);
+}

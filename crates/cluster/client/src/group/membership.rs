@@ -222,7 +222,7 @@ impl Membership {
                 continue;
             }
             // The number of partitions may have changed since it was cached.
-            self.identity.cluster.forget_topic(topic);
+            self.identity.cluster.uncache_topic(topic);
             match self.identity.cluster.topic(topic).await {
                 Ok(found) => counts.insert(topic.clone(), found.partitions.len()),
                 // A topic that does not exist has no partitions yet.
