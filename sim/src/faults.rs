@@ -1,172 +1,197 @@
-//! Breaks things at random times, and heals each a little later. Each seed has its own mix and its own pace.
+//! Decides when faults begin and end. Each seed has its own pace.
 
-use std::sync::atomic::Ordering;
+mod damage;
+mod fault;
+
 use std::time::Duration;
 
 use anyhow::Result;
-use env::sim::CrashLoss;
 
-use crate::network::{CLIENTS, Link};
+use self::fault::Fault;
+use crate::plan::Site;
 use crate::world::World;
-use crate::{dice, history, replicas, threads};
+use crate::{dice, replicas};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+pub(crate) enum Kind {
+    /// The node stops in order, and is killed if that takes too long.
+    Stop,
     /// The process dies, and its kernel closes its connections.
     Kill,
-    /// The host falls silent, and loses unsynced writes.
+    /// The host falls silent, and loses unsynced writes. Half of these cuts interrupt a write or a sync.
     PowerCut,
     /// A power cut of all hosts.
     Blackout,
-    /// A kill after which the node has an empty disk. A run has at most one.
-    Wipe,
     Freeze,
-    SlowDisk,
-    /// One node's wall clock jumps. A run has at most one such node.
+    /// The wall clock jumps.
     WrongClock,
+    /// A kill after which the node has an empty disk.
+    Wipe,
+    /// A kill after which the node has a snapshot of its disk from before the first fault.
+    Restore,
+    SlowDisk,
+    HungDisk,
+    FullDisk,
+    /// A write or a sync fails. The operator then restarts the machine.
+    DiskError,
+    /// A bit flips in a stored batch.
+    Damage,
+    BucketOutage,
     /// The node reaches no other node. Clients still reach it.
     Isolation,
     OneWayCut,
     SlowLinks,
     Reset,
+    Join,
+    Drain,
 }
 
-const KINDS: [Kind; 11] = [
-    Kind::Kill,
-    Kind::PowerCut,
-    Kind::Blackout,
-    Kind::Wipe,
-    Kind::Freeze,
-    Kind::SlowDisk,
-    Kind::WrongClock,
-    Kind::Isolation,
-    Kind::OneWayCut,
-    Kind::SlowLinks,
-    Kind::Reset,
-];
+impl Kind {
+    pub(crate) const ALL: [Kind; 20] = [
+        Kind::Stop,
+        Kind::Kill,
+        Kind::PowerCut,
+        Kind::Blackout,
+        Kind::Freeze,
+        Kind::WrongClock,
+        Kind::Wipe,
+        Kind::Restore,
+        Kind::SlowDisk,
+        Kind::HungDisk,
+        Kind::FullDisk,
+        Kind::DiskError,
+        Kind::Damage,
+        Kind::BucketOutage,
+        Kind::Isolation,
+        Kind::OneWayCut,
+        Kind::SlowLinks,
+        Kind::Reset,
+        Kind::Join,
+        Kind::Drain,
+    ];
 
-struct Fault {
-    kind: Kind,
-    node: usize,
-    links: Vec<Link>,
-    ends_at: Duration,
+    /// A run has at most one such fault, and only when all replicas are in sync.
+    fn destroys_data(self) -> bool {
+        matches!(self, Kind::Wipe | Kind::Restore | Kind::Damage)
+    }
+
+    fn ends_process(self) -> bool {
+        matches!(
+            self,
+            Kind::Stop | Kind::Kill | Kind::PowerCut | Kind::Wipe | Kind::Restore | Kind::DiskError
+        )
+    }
+
+    /// Whether the other nodes have to serve all clients while this fault lasts.
+    fn is_tolerated(self) -> bool {
+        matches!(
+            self,
+            Kind::Stop
+                | Kind::Kill
+                | Kind::PowerCut
+                | Kind::DiskError
+                | Kind::Freeze
+                | Kind::Isolation
+        )
+    }
 }
 
 pub(crate) struct Faults {
     mix: Vec<Kind>,
     pause_ms_max: u64,
     active: Vec<Fault>,
+    /// A node has lost data or is new, so the others may not be able to spare another.
+    has_weak_node: bool,
 }
 
 impl Faults {
-    pub(crate) fn choose() -> Faults {
-        let mut mix = Vec::from_iter(KINDS.into_iter().filter(|_| dice::one_in(2)));
-        mix.push(dice::pick(&[Kind::Kill, Kind::PowerCut, Kind::Freeze, Kind::Isolation]));
-        history::note(&format!("the faults are {mix:?}"));
-        Faults { mix, pause_ms_max: dice::pick(&[1_000, 2_000, 4_000]), active: Vec::new() }
+    pub(crate) fn new(world: &mut World) -> Faults {
+        let mix = world.plan.faults.clone();
+        if mix.contains(&Kind::Restore) {
+            world.hosts.values_mut().for_each(crate::host::Host::take_snapshot);
+        }
+        Faults {
+            mix,
+            pause_ms_max: dice::pick(&[500, 1_000, 2_000, 4_000]),
+            active: Vec::new(),
+            has_weak_node: false,
+        }
     }
 
-    /// Begins faults for some time. Returns when all are healed.
-    pub(crate) fn run(mut self, world: &mut World, time: Duration) -> Result<()> {
+    /// Begins and heals faults for some time.
+    pub(crate) fn run(&mut self, world: &mut World, time: Duration) -> Result<()> {
         let end = world.now() + time;
-        let mut next = world.now();
+        let mut next = world.now() + dice::ms(0..=self.pause_ms_max);
 
-        while world.now() < end || !self.active.is_empty() {
+        while world.now() < end {
             let now = world.now();
-            if (next..end).contains(&now) {
-                self.begin(world, dice::pick(&self.mix), 1 + dice::below(world.hosts.len()));
+            if next <= now {
+                let node = dice::pick(&Vec::from_iter(world.hosts.keys().copied()));
+                self.begin(world, dice::pick(&self.mix), node)?;
                 next = now + dice::ms(0..=self.pause_ms_max);
             }
-            for fault in self.active.extract_if(.., |fault| fault.ends_at <= now) {
-                fault.heal(world)?;
-            }
-            world.run_for(dice::ms(1..=10));
+            self.heal(world, |fault| fault.ends_at <= now)?;
+            world.run_for(dice::ms(1..=10))?;
         }
         Ok(())
     }
 
-    fn begin(&mut self, world: &mut World, kind: Kind, node: usize) {
-        let size = world.hosts.len();
-        match kind {
-            Kind::Blackout => {
-                return (1..=size).for_each(|node| self.begin(world, Kind::PowerCut, node));
-            }
-            Kind::Kill | Kind::PowerCut if world.host(node).process.is_none() => return,
-            Kind::Wipe if !self.active.is_empty() || !replicas::are_in_sync(world) => return,
-            Kind::Wipe | Kind::WrongClock => self.mix.retain(|other| *other != kind),
-            _ => {}
-        }
+    /// Heals all faults but one that the cluster has to tolerate. Returns whether there is such a fault.
+    pub(crate) fn heal_majority(&mut self, world: &mut World) -> Result<bool> {
+        let lasting = self
+            .active
+            .iter()
+            .position(|fault| fault.kind.is_tolerated() && Site::of(fault.node) == Site::Main);
+        let lasting = lasting.filter(|_| !self.has_weak_node).map(|at| self.active.remove(at));
 
-        let others = (CLIENTS..=size).filter(|other| *other != node);
-        let mut links =
-            Vec::from_iter(others.flat_map(|other| {
-                [Link { from: node, to: other }, Link { from: other, to: node }]
-            }));
-        match kind {
-            Kind::Isolation => links.retain(|link| link.from != CLIENTS && link.to != CLIENTS),
-            Kind::OneWayCut | Kind::Reset => links.retain(|_| dice::one_in(3)),
-            Kind::SlowLinks => {}
-            _ => links.clear(),
-        }
-
-        let time = dice::ms(20..=dice::pick(&[300, 3_000, 3_000, 10_000]));
-        let shown = Vec::from_iter(links.iter().map(|link| format!("{}>{}", link.from, link.to)));
-        history::note(&format!("FAULT {kind:?} of node {node} for {time:?} {}", shown.join(" ")));
-        history::count("faults");
-
-        let fault = Fault { kind, node, links, ends_at: world.now() + time };
-        fault.apply(world);
-        self.active.push(fault);
-    }
-}
-
-impl Fault {
-    fn apply(&self, world: &mut World) {
-        let host = world.host(self.node);
-        match self.kind {
-            Kind::Kill | Kind::Wipe => {
-                host.kill(CrashLoss::Nothing);
-                world.network.detach(self.node);
-            }
-            Kind::PowerCut | Kind::Blackout => {
-                host.kill(dice::pick(&[CrashLoss::Everything, CrashLoss::Random(dice::number())]));
-            }
-            Kind::Freeze => host.freezes += 1,
-            Kind::SlowDisk => threads::slow_down(self.node, Some(dice::pick(&[50, 500]))),
-            Kind::WrongClock => host.clock.error_ms.store(
-                dice::pick(&[-3_600_000, -2_000, 2_000, 30 * 86_400_000]),
-                Ordering::Relaxed,
-            ),
-            Kind::Isolation | Kind::OneWayCut => {
-                self.change_links(world, |quality| quality.cuts += 1);
-            }
-            Kind::SlowLinks => self.change_links(world, |quality| quality.slowdowns += 1),
-            Kind::Reset => self.change_links(world, |quality| quality.resets += 1),
-        }
+        self.heal_all(world)?;
+        self.active.extend(lasting);
+        Ok(!self.active.is_empty())
     }
 
-    fn heal(&self, world: &mut World) -> Result<()> {
-        history::note(&format!("HEAL {:?} of node {}", self.kind, self.node));
-        let host = world.host(self.node);
-        match self.kind {
-            Kind::Kill | Kind::PowerCut | Kind::Blackout => world.start(self.node)?,
-            Kind::Wipe => {
-                host.wipe();
-                world.start(self.node)?;
-            }
-            Kind::Freeze => host.freezes -= 1,
-            Kind::SlowDisk => threads::slow_down(self.node, None),
-            Kind::WrongClock => host.clock.error_ms.store(0, Ordering::Relaxed),
-            Kind::Isolation | Kind::OneWayCut => {
-                self.change_links(world, |quality| quality.cuts -= 1);
-            }
-            Kind::SlowLinks => self.change_links(world, |quality| quality.slowdowns -= 1),
-            Kind::Reset => {}
+    pub(crate) fn heal_all(&mut self, world: &mut World) -> Result<()> {
+        self.heal(world, |_| true)
+    }
+
+    fn heal(&mut self, world: &mut World, is_due: impl Fn(&Fault) -> bool) -> Result<()> {
+        self.active.extract_if(.., |fault| is_due(fault)).try_for_each(|fault| fault.heal(world))
+    }
+
+    fn begin(&mut self, world: &mut World, kind: Kind, node: usize) -> Result<()> {
+        if kind == Kind::Blackout {
+            let nodes = Vec::from_iter(world.hosts.keys().copied());
+            return nodes.into_iter().try_for_each(|node| self.begin(world, Kind::PowerCut, node));
+        }
+        if !self.allows(world, kind, node) {
+            return Ok(());
+        }
+
+        if kind.destroys_data() {
+            self.mix.retain(|other| !other.destroys_data());
+        }
+        if matches!(kind, Kind::WrongClock | Kind::Join) {
+            self.mix.retain(|other| *other != kind);
+        }
+        self.has_weak_node |= kind.destroys_data() || kind == Kind::Join;
+
+        // Faults last about as long as the pauses between them, so the cluster also gets to work.
+        let time = dice::ms(20..=self.pause_ms_max * dice::pick(&[1, 4, 4, 16]) / 4);
+        self.active.push(Fault::begin(world, kind, node, time)?);
+
+        if kind == Kind::Restore {
+            // Only running nodes can tell that a disk was rolled back.
+            world.run_for(time)?;
+            self.heal_all(world)?;
+            world.run_until("the restored node is in sync", replicas::check_in_sync)?;
         }
         Ok(())
     }
 
-    fn change_links(&self, world: &mut World, change: fn(&mut crate::network::Quality)) {
-        self.links.iter().for_each(|link| world.network.change(*link, change));
+    fn allows(&self, world: &World, kind: Kind, node: usize) -> bool {
+        if kind.destroys_data() {
+            return self.active.is_empty() && replicas::check_in_sync(world).is_ok();
+        }
+        let clashes = |other: Kind| other == kind || (other.ends_process() && kind.ends_process());
+        !self.active.iter().any(|fault| fault.node == node && clashes(fault.kind))
     }
 }

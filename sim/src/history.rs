@@ -1,14 +1,16 @@
 //! What has happened in a run: its lines, its counters, and the hash that shows whether two runs are the same.
 //!
-//! A panic or an ERROR line of any node fails the run.
+//! Any panic fails the run.
 
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Write};
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::path::Path;
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
+use broker::METADATA_DIR;
 use parking_lot::Mutex;
 use tracing::field::Field;
 use tracing::{Event, Level, Subscriber};
@@ -16,12 +18,25 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
+use crate::mounts::VOLUME_IS_DOWN;
+
 /// Rare paths, each with a part of the line that a node logs there.
-const PATHS: [(&str, &str); 4] = [
+const PATHS: &[(&str, &str)] = &[
+    ("moves", "the balancer moves replicas"),
+    ("old_folders", "is an old copy"),
+    ("promotions", "the mirror is promoted"),
+    ("repairs", "repaired damaged records"),
     ("elections", "stands for election"),
     ("replays", "journal replayed"),
     ("takeovers", "others take over its partitions"),
     ("truncations", "removed records that the leader does not have"),
+];
+
+/// Rare paths that log nothing, each with parts of the name that a file gets there.
+const FILES: &[(&str, &[&str])] = &[
+    ("compactions", &[".log.swap"]),
+    ("snapshots", &[METADATA_DIR, ".snapshot"]),
+    ("uploads", &["/bucket/", ".batches"]),
 ];
 
 #[derive(Default)]
@@ -30,6 +45,8 @@ struct History {
     now: Duration,
     /// The host that runs.
     host: usize,
+    /// The first ERROR line of its tick.
+    error: Option<String>,
     hash: DefaultHasher,
     counters: BTreeMap<&'static str, u64>,
 }
@@ -90,6 +107,21 @@ pub(crate) fn note(line: &str) {
     }
 }
 
+pub(crate) fn take_error() -> Option<String> {
+    HISTORY.lock().error.take()
+}
+
+/// Notes that a file has got a new name.
+pub(crate) fn note_file(path: &Path) {
+    let path = path.to_string_lossy();
+    tracing::trace!("{path} is in place");
+    if let Some((name, _)) =
+        FILES.iter().find(|(_, parts)| parts.iter().all(|part| path.contains(part)))
+    {
+        count(name);
+    }
+}
+
 pub(crate) fn count(name: &'static str) {
     *HISTORY.lock().counters.entry(name).or_default() += 1;
 }
@@ -119,8 +151,8 @@ impl<S: Subscriber> Layer<S> for Lines {
         if let Some((path, _)) = PATHS.iter().find(|(_, text)| line.contains(text)) {
             count(path);
         }
-        if level == Level::ERROR {
-            end(Err(anyhow!("node {} has logged: {line}", running_host())));
+        if level == Level::ERROR && !line.contains(VOLUME_IS_DOWN) {
+            HISTORY.lock().error.get_or_insert(line);
         }
     }
 }

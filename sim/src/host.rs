@@ -1,22 +1,25 @@
 //! A machine with a disk and a clock, and the broker process on it.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, bail};
 use broker::config::BrokerConfig;
 use env::clock::sleep;
+use env::disk::Disk;
 use env::sim::{CrashLoss, SimClock, SimDisk, SimNet, SimRandom};
 use env::{Clock, Env, Net, Supervisor};
-use parking_lot::Mutex;
+use gateway::Gateway;
 use tokio::runtime::{Builder, Runtime};
-use walser::serve::{Running, serve_on};
+use tokio::sync::Notify;
+use walser::serve::{StartError, serve_on};
 
+use crate::mounts::{Mounts, SharedVolume};
 use crate::{dice, history};
 
-/// The step of virtual time, which is the resolution of tokio's timer.
-pub(crate) const TICK: Duration = Duration::from_millis(1);
+/// That of tokio's timer.
+const RESOLUTION: Duration = Duration::from_millis(1);
 
 /// A runtime whose time moves only in [`Process::tick`].
 pub(crate) struct Process {
@@ -28,14 +31,14 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    pub(crate) fn new(clock: Arc<dyn Clock>, disk: SimDisk) -> Result<Process> {
+    pub(crate) fn new(clock: Arc<dyn Clock>, disk: Arc<dyn Disk>) -> Result<Process> {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build()?;
         let net = Arc::new(SimNet::default());
         let now = clock.monotonic();
 
         let env = Env {
             clock,
-            disk: Arc::new(disk),
+            disk,
             net: Net::Simulated(net.clone()),
             random: Arc::new(SimRandom::new(dice::number())),
             supervisor: Supervisor::default(),
@@ -43,15 +46,15 @@ impl Process {
         Ok(Process { runtime, net, env, now })
     }
 
-    /// Runs all that is due up to `now`. After a freeze, the missed time passes at once.
+    /// Runs all that is due up to `now`. The time since the last tick passes at once.
     pub(crate) fn tick(&mut self, now: Duration) {
-        let missed = now.saturating_sub(self.now + TICK);
+        let missed = now.saturating_sub(self.now + RESOLUTION);
         self.now = now;
         self.runtime.block_on(async {
             if !missed.is_zero() {
                 tokio::time::advance(missed).await;
             }
-            sleep(TICK).await;
+            sleep(RESOLUTION).await;
         });
     }
 }
@@ -77,49 +80,89 @@ pub(crate) struct Host {
     pub clock: Arc<HostClock>,
     pub disk: SimDisk,
     pub process: Option<Process>,
-    pub freezes: u32,
+    pub is_frozen: bool,
+    /// Its disk has been full or faulty, so its node may log errors.
+    pub has_bad_disk: bool,
+    snapshot: Option<SimDisk>,
     config: BrokerConfig,
-    /// Set once the broker is ready.
-    running: Arc<Mutex<Option<Arc<Running>>>>,
+    broker: Arc<BrokerState>,
+}
+
+/// What a broker's task shares with its host.
+#[derive(Default)]
+struct BrokerState {
+    /// Set once it is ready.
+    gateway: OnceLock<Arc<Gateway>>,
+    stop: Notify,
+    exit: OnceLock<Result<(), StartError>>,
+}
+
+/// How a process has ended during a tick.
+pub(crate) enum End {
+    Exit,
+    /// The host was without power for a part of the tick, so nothing that it has sent may arrive.
+    PowerLoss,
 }
 
 impl Host {
     pub(crate) fn new(world: &Arc<SimClock>, config: BrokerConfig) -> Host {
-        let clock = Arc::new(HostClock { world: world.clone(), error_ms: AtomicI64::new(0) });
         Host {
-            clock,
+            clock: Arc::new(HostClock { world: world.clone(), error_ms: AtomicI64::new(0) }),
             disk: SimDisk::with_clock(world.clone()),
             process: None,
-            freezes: 0,
+            is_frozen: false,
+            has_bad_disk: false,
+            snapshot: None,
             config,
-            running: Arc::default(),
+            broker: Arc::default(),
         }
     }
 
-    pub(crate) fn running(&self) -> Option<Arc<Running>> {
-        self.running.lock().clone()
+    pub(crate) fn gateway(&self) -> Option<&Arc<Gateway>> {
+        self.broker.gateway.get()
     }
 
-    /// Starts the broker, and returns its network. A broker that fails ends the run.
-    pub(crate) fn start(&mut self) -> Result<Arc<SimNet>> {
-        let process = Process::new(self.clock.clone(), self.disk.of_process())?;
-        let starting =
-            Box::pin(serve_on(process.env.clone(), self.config.clone(), std::future::pending()));
+    /// Starts the broker, and returns its network.
+    pub(crate) fn start(&mut self, shared: Arc<SharedVolume>) -> Result<Arc<SimNet>> {
+        let mounts = Mounts { own: self.disk.of_process(), shared };
+        let process = Process::new(self.clock.clone(), Arc::new(mounts))?;
 
-        let slot = self.running.clone();
-        process.runtime.spawn(async move {
-            let failure = match starting.await {
-                Ok(None) => return,
-                Ok(Some(running)) => {
-                    history::note("the node is ready");
-                    let running = slot.lock().insert(Arc::new(running)).clone();
-                    running.failed().await
-                }
-                Err(failure) => failure,
-            };
-            history::end(Err(anyhow!("node {} has stopped: {failure}", history::running_host())));
-        });
+        let broker = self.broker.clone();
+        let serving = Box::pin(serve(process.env.clone(), self.config.clone(), broker.clone()));
+        process.runtime.spawn(async move { _ = broker.exit.set(serving.await) });
         Ok(self.process.insert(process).net.clone())
+    }
+
+    /// Fails if the broker logs an error or gives up, without a fault that explains it.
+    pub(crate) fn tick(&mut self, now: Duration) -> Result<Option<End>> {
+        let Some(process) = self.process.as_mut().filter(|_| !self.is_frozen) else {
+            return Ok(None);
+        };
+        process.tick(now);
+
+        let error = history::take_error();
+        if self.disk.stopped() {
+            history::note("the power fails");
+            self.cut_power();
+            return Ok(Some(End::PowerLoss));
+        }
+        if let Some(line) = error.filter(|_| !self.has_bad_disk) {
+            bail!("{line}");
+        }
+
+        match self.broker.exit.get() {
+            None => return Ok(None),
+            Some(Err(reason)) if self.disk.faults_delivered() == 0 => {
+                bail!("it has stopped: {reason}")
+            }
+            Some(exit) => history::note(&format!("the node exits with {exit:?}")),
+        }
+        self.kill(CrashLoss::Nothing);
+        Ok(Some(End::Exit))
+    }
+
+    pub(crate) fn ask_to_stop(&self) {
+        self.broker.stop.notify_one();
     }
 
     /// Ends the process. It is leaked, because a killed process runs no destructor.
@@ -127,11 +170,42 @@ impl Host {
         history::digest(self.disk.changes());
         self.disk.crash(loss);
         std::mem::forget(self.process.take());
-        self.running = Arc::default();
+        std::mem::forget(std::mem::take(&mut self.broker));
+    }
+
+    pub(crate) fn cut_power(&mut self) {
+        self.kill(dice::pick(&[CrashLoss::Everything, CrashLoss::Random(dice::number())]));
+        self.disk.forget_pages();
     }
 
     /// Replaces the disk of a host that does not run by an empty one.
     pub(crate) fn wipe(&mut self) {
         self.disk = SimDisk::with_clock(self.clock.world.clone());
+    }
+
+    pub(crate) fn take_snapshot(&mut self) {
+        self.snapshot.insert(self.disk.duplicate()).crash(CrashLoss::Random(dice::number()));
+    }
+
+    /// Rolls back the disk of a host that does not run.
+    pub(crate) fn restore(&mut self) {
+        if let Some(snapshot) = self.snapshot.take() {
+            self.disk = snapshot;
+        }
+    }
+}
+
+/// Does what `walser start` does.
+async fn serve(env: Env, config: BrokerConfig, state: Arc<BrokerState>) -> Result<(), StartError> {
+    let Some(running) = serve_on(env, config, state.stop.notified()).await? else { return Ok(()) };
+    history::note("the node is ready");
+    _ = state.gateway.set(running.gateway().clone());
+
+    tokio::select! {
+        failure = running.failed() => {
+            std::mem::forget(running);
+            Err(failure)
+        }
+        () = state.stop.notified() => running.stop().await,
     }
 }

@@ -7,7 +7,9 @@ mod dice;
 mod faults;
 mod history;
 mod host;
+mod mounts;
 mod network;
+mod plan;
 mod replicas;
 mod threads;
 mod workloads;
@@ -18,15 +20,18 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use crate::faults::Faults;
-use crate::workloads::Workloads;
+use crate::plan::Plan;
+use crate::threads::OneAtATime;
+use crate::workloads::Clients;
 use crate::world::World;
 
-const FAULTY_TIME: Duration = Duration::from_secs(20);
+const FAULTY_TIME: Duration = Duration::from_secs(15);
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() {
     history::begin(std::env::args().any(|argument| argument == "--history"));
-    env::scheduler::install(&threads::OneAtATime);
-
     history::end(run());
 }
 
@@ -34,21 +39,30 @@ fn run() -> Result<()> {
     let seed = std::env::var("WALSER_SIM_SEED").context("run this with 'cargo xtask sim'")?;
     dice::seed(seed.parse()?);
 
+    let plan = Box::leak(Box::new(Plan::choose()));
+    history::note(&format!("{plan:?}"));
+    env::scheduler::install(Box::leak(Box::new(OneAtATime {
+        has_tiny_limits: plan.has_tiny_limits,
+    })));
+
     // Dropping the world would run destructors whose errors hide the verdict.
-    let world = Box::leak(Box::new(World::new(dice::pick(&[3, 3, 3, 4, 5]))?));
-    world.run_until("the cluster has formed", replicas::are_in_sync)?;
-    let workloads = Workloads::start(world);
-    world.run_until("all workloads run", |_| workloads.have_progressed())?;
+    let world = Box::leak(Box::new(World::new(plan)?));
+    world.plan.founders().try_for_each(|node| world.add(node))?;
+    world.run_until("the cluster has formed", replicas::check_in_sync)?;
+    let clients = Clients::start(world);
+    clients.demand_progress(world, "all workloads run")?;
 
-    Faults::choose().run(world, FAULTY_TIME)?;
+    let mut faults = Faults::new(world);
+    faults.run(world, FAULTY_TIME)?;
+    if faults.heal_majority(world)? {
+        clients.demand_progress(world, "the majority serves all workloads")?;
+        history::count("majorities");
+        faults.heal_all(world)?;
+    }
 
-    workloads.forget_progress();
-    world.run_until("all workloads run again", |_| workloads.have_progressed())?;
-    workloads.stop_writing();
-    world
-        .run_until("all confirmed messages have arrived", |_| workloads.missing().is_empty())
-        .with_context(|| workloads.missing())?;
-
-    world.run_until("all replicas are in sync", replicas::are_in_sync)?;
-    replicas::compare(world, &workloads.log)
+    clients.demand_progress(world, "all workloads run again")?;
+    clients.finish(world)?;
+    world.run_until("all replicas are in sync and equal", replicas::check_equal)?;
+    world.hosts.values().for_each(|host| history::digest(host.disk.changes()));
+    Ok(())
 }

@@ -8,6 +8,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use broker::config::Protocol;
 use env::JoinSet;
 use env::clock::sleep;
 use env::net::{Listener, Stream};
@@ -21,10 +22,8 @@ use crate::{dice, history};
 pub(crate) const CLIENTS: usize = 0;
 
 pub(crate) const KAFKA_PORT: u16 = 9092;
-pub(crate) const MQTT_PORT: u16 = 1883;
-pub(crate) const STOMP_PORT: u16 = 61613;
 
-const CHUNK_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 8 << 10;
 
 pub(crate) fn address(host: usize, port: u16) -> SocketAddr {
     ([127, 0, 1, host as u8], port).into()
@@ -51,6 +50,14 @@ pub(crate) struct Quality {
     pub slowdowns: u64,
     /// A connection ends when this changes.
     pub resets: u64,
+    /// The sender has lost its power.
+    is_muted: bool,
+}
+
+impl Quality {
+    fn is_open(&self) -> bool {
+        self.cuts == 0 && !self.is_muted
+    }
 }
 
 pub(crate) struct Network {
@@ -74,6 +81,7 @@ impl Network {
 
     /// Connects a new process with all others. A tick has to pass after the host's last [`Network::detach`].
     pub(crate) fn attach(&mut self, host: usize, net: Arc<SimNet>) -> io::Result<()> {
+        self.set_muted(host, false);
         let others = Vec::from_iter(self.processes.keys().copied());
         self.processes.insert(host, net);
 
@@ -91,6 +99,17 @@ impl Network {
         self.acceptors.retain(|link, _| link.from != host && link.to != host);
     }
 
+    /// Holds back all that a host's process has sent, until [`Network::detach`] drops it.
+    pub(crate) fn mute(&mut self, host: usize) {
+        self.set_muted(host, true);
+    }
+
+    fn set_muted(&self, host: usize, is_muted: bool) {
+        for (_, quality) in self.qualities.iter().filter(|(link, _)| link.from == host) {
+            quality.send_modify(|quality| quality.is_muted = is_muted);
+        }
+    }
+
     pub(crate) fn change(&mut self, link: Link, change: impl FnOnce(&mut Quality)) {
         self.qualities.entry(link).or_default().send_modify(change);
     }
@@ -104,7 +123,9 @@ impl Network {
         };
 
         let _entered = self.runtime.enter();
-        for port in [KAFKA_PORT, MQTT_PORT, STOMP_PORT] {
+        let for_clients =
+            Protocol::ALL.iter().filter(|_| link.from == CLIENTS).map(|protocol| protocol.port);
+        for port in for_clients.chain([KAFKA_PORT]) {
             let listener =
                 Listener::Simulated(self.processes[&link.from].listen(address(link.to, port))?);
             self.acceptors.entry(link).or_default().spawn(route.clone().accept(listener, port));
@@ -132,7 +153,7 @@ impl Route {
     }
 
     async fn carry(mut self, near: Stream, port: u16) {
-        _ = self.there.wait_for(|quality| quality.cuts == 0).await;
+        _ = self.there.wait_for(Quality::is_open).await;
         let Ok(far) = self.target.connect(address(self.link.to, port)) else { return };
 
         let (from_near, to_near) = split(near);
@@ -160,7 +181,7 @@ async fn copy(
 
         let slowdowns = quality.borrow().slowdowns;
         sleep(dice::ms(0..=1 + slowdowns * dice::pick(&[0, 0, 20, 500]))).await;
-        _ = quality.wait_for(|quality| quality.cuts == 0).await;
+        _ = quality.wait_for(Quality::is_open).await;
 
         history::digest((link, &buffer[..count]));
         if count == 0 {

@@ -1,81 +1,117 @@
 //! Looks into the nodes, to check what no client can see.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::ops::Range;
 
 use anyhow::{Context, Result, ensure};
-use broker::TopicRef;
-use broker::read::Isolation;
-use env::clock::sleep;
+use broker::Partition;
 use records::Offset;
-use walser::serve::Running;
 
-use crate::history;
-use crate::host::TICK;
-use crate::workloads::log::{LogHistory, TOPIC};
+use crate::plan::Site;
 use crate::world::World;
 
-/// Whether each node is ready, and sees all nodes alive and all partitions with three replicas in sync.
-pub(crate) fn are_in_sync(world: &World) -> bool {
-    world.hosts.values().all(|host| {
-        let Some(running) = host.running() else { return false };
-        let image = running.gateway().image();
-        let mut partitions = image.topics().flat_map(|topic| topic.partitions.iter());
+/// Checks that each node is ready, and sees all nodes alive and all partitions with three replicas in sync.
+pub(crate) fn check_in_sync(world: &World) -> Result<()> {
+    for (node, host) in &world.hosts {
+        let gateway = host.gateway().with_context(|| format!("node {node} is not ready"))?;
+        let image = gateway.image();
 
-        image.brokers().filter(|node| !node.fenced).count() == world.hosts.len()
-            && running.gateway().remote().node().quorum_status().voters.len() >= 3
-            && partitions.all(|partition| {
-                partition.leader.is_some()
+        let size = world.hosts.keys().filter(|other| Site::of(**other) == Site::of(*node)).count();
+        let alive = image.brokers().filter(|broker| !broker.fenced).count();
+        let voters = gateway.remote().node().quorum_status().voters.len();
+        ensure!(
+            alive == size && voters >= 3,
+            "node {node} sees {alive} live nodes and {voters} voters"
+        );
+
+        for topic in image.topics() {
+            for partition in topic.partitions.iter() {
+                let is_whole = partition.leader.is_some()
                     && partition.replicas.len() == 3
-                    && partition.isr.len() == 3
-            })
-    })
-}
-
-/// Checks that each replica has exactly the records that the consumer has read.
-pub(crate) fn compare(world: &mut World, log: &LogHistory) -> Result<()> {
-    let mut checks = Vec::new();
-    for host in world.hosts.values() {
-        history::digest(host.disk.changes());
-        let running = host.running().context("a node is not ready")?;
-        let process = host.process.as_ref().context("a node does not run")?;
-
-        for (number, expected) in (0..).zip(log.read()) {
-            let comparing = compare_one(running.clone(), number, expected);
-            checks.push(process.runtime.spawn(async {
-                if let Err(error) = comparing.await {
-                    history::end(Err(error));
-                }
-            }));
-        }
-    }
-    world.run_until("all replicas are equal", |_| checks.iter().all(|check| check.is_finished()))
-}
-
-async fn compare_one(running: Arc<Running>, number: i32, expected: Vec<Vec<u8>>) -> Result<()> {
-    let replicas = &running.gateway().remote().replicas;
-    let Ok(topic) = replicas.topic(TopicRef::Name(TOPIC)) else { return Ok(()) };
-    let Some(partition) = topic.partitions().into_iter().find(|it| it.id().index == number) else {
-        return Ok(());
-    };
-
-    let mut next = 0;
-    // The balancer may move the replica away meanwhile.
-    while next < expected.len() && !partition.is_retired() {
-        if let Ok(window) = replicas
-            .read_entries(&partition, Offset(next.try_into()?), Isolation::Uncommitted)
-            .await
-        {
-            for (entry, value) in window.entries.iter().zip(&expected[next..]) {
-                ensure!(
-                    entry.record().value == Some(value),
-                    "node {} has another record at offset {next} of partition {number}",
-                    replicas.node.id
-                );
-                next += 1;
+                    && partition.isr.len() == 3;
+                ensure!(is_whole, "node {node} sees in {}: {partition:?}", topic.name);
             }
         }
-        sleep(TICK).await;
     }
-    history::count("replicas");
     Ok(())
+}
+
+/// Checks that no replica of any topic is damaged, and that all have the same committed records.
+pub(crate) fn check_equal(world: &World) -> Result<()> {
+    check_in_sync(world)?;
+
+    let mut partitions = BTreeMap::<_, Vec<Replica>>::new();
+    for (node, host) in &world.hosts {
+        let gateway = host.gateway().context("a node is not ready")?;
+        let _entered = host.process.as_ref().map(|process| process.runtime.enter());
+
+        for partition in
+            gateway.remote().replicas.topics.topics().iter().flat_map(|topic| topic.partitions())
+        {
+            let name = format!("{}-{}", partition.id().topic, partition.id().index);
+            let replica = Replica::read(*node, &partition)
+                .with_context(|| format!("{name} on node {node}"))?;
+
+            let others = partitions.entry(partition.id().clone()).or_default();
+            others.iter().try_for_each(|other| replica.compare(other)).context(name)?;
+            others.push(replica);
+        }
+    }
+    Ok(())
+}
+
+struct Replica {
+    node: usize,
+    offsets: Range<Offset>,
+    is_compacted: bool,
+    /// A hash of each record with its leader epoch.
+    records: BTreeMap<Offset, u64>,
+}
+
+impl Replica {
+    fn read(node: usize, partition: &std::sync::Arc<Partition>) -> Result<Replica> {
+        let log = partition.log()?;
+        let offsets = log.log_start()..partition.high_watermark();
+        let hasher = BuildHasherDefault::<DefaultHasher>::default();
+
+        let mut records = BTreeMap::new();
+        let mut next = offsets.start;
+        while next < offsets.end {
+            let bytes = log.read(next, offsets.end, 1 << 20, true)?.load()?;
+            next = next.next();
+            for batch in records::batches(&bytes) {
+                let batch = batch?;
+                batch.check_crc()?;
+                for record in batch.records(&batch.uncompressed_records(1 << 20)?) {
+                    let record = record?;
+                    let offset = batch.header.base_offset.plus(record.offset_delta.into());
+                    records.insert(
+                        offset,
+                        hasher.hash_one((batch.header.leader_epoch, record.key, record.value)),
+                    );
+                }
+                next = batch.header.next_offset();
+            }
+        }
+        Ok(Replica { node, offsets, is_compacted: partition.config().cleanup.compact, records })
+    }
+
+    fn compare(&self, other: &Replica) -> Result<()> {
+        let nodes = format!("the nodes {} and {}", self.node, other.node);
+        for offset in (self.offsets.start.0..self.offsets.end.0)
+            .map(Offset)
+            .filter(|it| other.offsets.contains(it))
+        {
+            match (self.records.get(&offset), other.records.get(&offset)) {
+                (Some(one), Some(other)) => {
+                    assert_eq!(one, other, "{nodes} differ at offset {offset}")
+                }
+                (None, None) => {}
+                _ => ensure!(self.is_compacted, "only one of {nodes} has offset {offset}"),
+            }
+        }
+        ensure!(self.offsets.end == other.offsets.end, "{nodes} have other high watermarks");
+        Ok(())
+    }
 }

@@ -8,30 +8,39 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::task::{Context, Wake, Waker};
 
 use env::clock::sleep;
 use env::scheduler::Scheduler;
 use parking_lot::{Condvar, Mutex};
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use crate::{dice, history};
 
 /// The longest delay of a turn on a healthy host.
 const USUAL_DELAY_MS_MAX: u64 = 2;
 
-/// The longest delay on each slow host.
-static DELAYS_MS_MAX: Mutex<BTreeMap<usize, u64>> = Mutex::new(BTreeMap::new());
+/// By host.
+static SPEEDS: Mutex<BTreeMap<usize, watch::Sender<Speed>>> = Mutex::new(BTreeMap::new());
+
+/// Threads without a job. A run has thousands of jobs.
+static IDLE: Mutex<Vec<mpsc::Sender<Job>>> = Mutex::new(Vec::new());
 
 thread_local! {
     static OWN: RefCell<Option<Arc<Turns>>> = const { RefCell::new(None) };
 }
 
-/// `None` makes the host healthy again.
-pub(crate) fn slow_down(host: usize, delay_ms_max: Option<u64>) {
-    DELAYS_MS_MAX.lock().insert(host, delay_ms_max.unwrap_or(USUAL_DELAY_MS_MAX));
+/// How fast the disk of a host is.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Speed {
+    pub extra_ms_max: u64,
+    pub is_hung: bool,
+}
+
+pub(crate) fn change(host: usize, change: impl FnOnce(&mut Speed)) {
+    SPEEDS.lock().entry(host).or_default().send_modify(change);
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -70,7 +79,9 @@ impl Wake for Turns {
     }
 }
 
-pub(crate) struct OneAtATime;
+pub(crate) struct OneAtATime {
+    pub has_tiny_limits: bool,
+}
 
 impl Scheduler for OneAtATime {
     fn spawn(&self, work: Box<dyn FnOnce() + Send>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
@@ -78,15 +89,20 @@ impl Scheduler for OneAtATime {
             let turns = Arc::new(Turns::default());
             delay().await;
             turns.set(State::Running);
-            let thread = start(turns.clone(), work);
+            let thread = IDLE.lock().pop().unwrap_or_else(start_thread);
+            _ = thread.send(Job { runtime: Handle::current(), turns: turns.clone(), work });
 
             while turns.wait_while(State::Running) == State::Waiting {
                 turns.woken.notified().await;
                 delay().await;
                 turns.set(State::Running);
             }
-            _ = thread.join();
+            IDLE.lock().push(thread);
         })
+    }
+
+    fn has_tiny_limits(&self) -> bool {
+        self.has_tiny_limits
     }
 
     fn owns_this_thread(&self) -> bool {
@@ -104,18 +120,30 @@ impl Scheduler for OneAtATime {
     }
 }
 
-fn start(turns: Arc<Turns>, work: Box<dyn FnOnce() + Send>) -> std::thread::JoinHandle<()> {
-    let runtime = Handle::current();
-    std::thread::spawn(move || {
-        // For the node's virtual time.
-        let _entered = runtime.enter();
-        OWN.set(Some(turns.clone()));
-        work();
-        turns.set(State::Done);
-    })
+struct Job {
+    /// For the node's virtual time.
+    runtime: Handle,
+    turns: Arc<Turns>,
+    work: Box<dyn FnOnce() + Send>,
+}
+
+fn start_thread() -> mpsc::Sender<Job> {
+    let (sender, jobs) = mpsc::channel();
+    std::thread::spawn(|| {
+        for Job { runtime, turns, work } in jobs {
+            let _entered = runtime.enter();
+            OWN.set(Some(turns.clone()));
+            work();
+            turns.set(State::Done);
+        }
+    });
+    sender
 }
 
 async fn delay() {
-    let ms_max = DELAYS_MS_MAX.lock().get(&history::running_host()).copied();
-    sleep(dice::ms(0..=ms_max.unwrap_or(USUAL_DELAY_MS_MAX))).await;
+    let mut speed = SPEEDS.lock().entry(history::running_host()).or_default().subscribe();
+    let ms_max = USUAL_DELAY_MS_MAX + speed.borrow().extra_ms_max;
+
+    sleep(dice::ms(0..=ms_max)).await;
+    _ = speed.wait_for(|speed| !speed.is_hung).await;
 }

@@ -1,47 +1,50 @@
 //! All hosts with their network and their clients, and the loop that moves their time.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, ensure};
-use broker::config::{BrokerConfig, Settings};
+use anyhow::{Context, Result};
 use env::Clock;
-use env::sim::{SimClock, SimDisk};
+use env::disk::Disk;
+use env::sim::{CrashLoss, SimClock, SimDisk};
 
-use crate::host::{Host, Process, TICK};
-use crate::network::{CLIENTS, KAFKA_PORT, Network, address};
-use crate::{dice, history};
+use crate::history;
+use crate::host::{End, Host, Process};
+use crate::mounts::SharedVolume;
+use crate::network::{CLIENTS, Network};
+use crate::plan::{Plan, SHARED_DIR, SOURCE, Site};
 
 /// What a healthy cluster has not done after this time, it never does.
 const PATIENCE: Duration = Duration::from_secs(120);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 pub(crate) struct World {
+    pub plan: &'static Plan,
     clock: Arc<SimClock>,
     /// By node id.
     pub hosts: BTreeMap<usize, Host>,
     /// It also runs the network.
     pub clients: Process,
     pub network: Network,
+    pub shared: Arc<SharedVolume>,
 }
 
 impl World {
-    /// Starts so many nodes.
-    pub(crate) fn new(size: usize) -> Result<World> {
+    pub(crate) fn new(plan: &'static Plan) -> Result<World> {
         let clock = Arc::new(SimClock::default());
-        let clients = Process::new(clock.clone(), SimDisk::new())?;
+        let clients = Process::new(clock.clone(), Arc::new(SimDisk::new()))?;
         let mut network = Network::new(clients.runtime.handle().clone());
         network.attach(CLIENTS, clients.net.clone())?;
 
-        let shared = shared_settings(size);
-        history::note(&shared.join(" "));
-        let mut world = World { clock, hosts: BTreeMap::new(), clients, network };
-        for node in 1..=size {
-            world.hosts.insert(node, Host::new(&world.clock, config_of(node, &shared)?));
-            world.start(node)?;
-        }
-        Ok(world)
+        let shared = Arc::new(SharedVolume::default());
+        let disk: &dyn Disk = &shared.disk;
+        let source = format!("bootstrap.servers={}", plan.bootstrap(Site::Main));
+        disk.create_dir_all(Path::new(SHARED_DIR))?;
+        disk.replace(Path::new(&format!("{SHARED_DIR}/{SOURCE}.properties")), source.as_bytes())?;
+
+        Ok(World { plan, clock, hosts: BTreeMap::new(), clients, network, shared })
     }
 
     pub(crate) fn now(&self) -> Duration {
@@ -52,75 +55,67 @@ impl World {
         self.hosts.get_mut(&node).expect("the node exists")
     }
 
+    /// Starts a node on a new host.
+    pub(crate) fn add(&mut self, node: usize) -> Result<()> {
+        self.hosts.insert(node, Host::new(&self.clock, self.plan.config_of(node)?));
+        self.start(node)
+    }
+
     /// Starts a node that does not run.
     pub(crate) fn start(&mut self, node: usize) -> Result<()> {
         self.network.detach(node);
-        self.run_for(TICK);
+        self.run_for(self.plan.tick)?;
 
-        let net = self.host(node).start()?;
+        let shared = self.shared.clone();
+        let net = self.host(node).start(shared)?;
         Ok(self.network.attach(node, net)?)
     }
 
-    pub(crate) fn run_for(&mut self, time: Duration) {
+    /// Ends a process. Its kernel closes its connections.
+    pub(crate) fn kill(&mut self, node: usize) {
+        self.host(node).kill(CrashLoss::Nothing);
+        self.network.detach(node);
+    }
+
+    pub(crate) fn run_for(&mut self, time: Duration) -> Result<()> {
         let end = self.now() + time;
         while self.now() < end {
-            self.clock.advance(TICK);
+            self.clock.advance(self.plan.tick);
             let now = self.now();
 
             // Nodes meet only through the network, so their order within a tick does not matter.
             for (node, host) in &mut self.hosts {
-                if let Some(process) = host.process.as_mut().filter(|_| host.freezes == 0) {
-                    history::switch_to(*node, now);
-                    process.tick(now);
+                history::switch_to(*node, now);
+                match host.tick(now).with_context(|| format!("node {node}"))? {
+                    Some(End::Exit) => self.network.detach(*node),
+                    Some(End::PowerLoss) => self.network.mute(*node),
+                    None => {}
                 }
             }
             history::switch_to(CLIENTS, now);
             self.clients.tick(now);
         }
+        Ok(())
     }
 
+    /// `check` says what is still missing.
     pub(crate) fn run_until(
         &mut self,
         goal: &str,
-        is_reached: impl Fn(&World) -> bool,
+        check: impl Fn(&World) -> Result<()>,
     ) -> Result<()> {
         let end = self.now() + PATIENCE;
-        while !is_reached(self) {
-            ensure!(self.now() < end, "waited in vain until {goal}");
-            self.run_for(LOOK_EVERY);
+        loop {
+            self.run_for(LOOK_EVERY)?;
+            match check(self) {
+                Ok(()) => break,
+                Err(missing) if self.now() >= end => {
+                    return Err(missing.context(format!("waited in vain until {goal}")));
+                }
+                Err(_) => {}
+            }
         }
         history::note(goal);
         Ok(())
     }
-}
-
-/// The Kafka listeners of all nodes.
-pub(crate) fn bootstrap(size: usize) -> String {
-    Vec::from_iter((1..=size).map(|node| address(node, KAFKA_PORT).to_string())).join(",")
-}
-
-/// Short times make rare paths frequent.
-fn shared_settings(size: usize) -> Vec<String> {
-    vec![
-        format!("cluster.join={}", bootstrap(size)),
-        format!("log.roll.ms={}", dice::pick(&[500, 5_000, 3_600_000])),
-        format!("replica.lag.time.max.ms={}", dice::pick(&[2_000, 10_000])),
-        format!("mqtt.state.topic.num.partitions={}", dice::pick(&[1, 3])),
-        format!("share.coordinator.state.topic.num.partitions={}", dice::pick(&[1, 3])),
-        "offsets.topic.num.partitions=1".to_owned(),
-        "log.dirs=/data".to_owned(),
-        "protocols=mqtt,stomp".to_owned(),
-        "http.listeners=".to_owned(),
-        "rocketmq.listeners=".to_owned(),
-    ]
-}
-
-fn config_of(node: usize, shared: &[String]) -> Result<BrokerConfig> {
-    let own =
-        [format!("node.id={node}"), format!("listeners=PLAINTEXT://{}", address(node, KAFKA_PORT))];
-    let mut settings = Settings::new();
-    for setting in own.iter().chain(shared) {
-        settings.set_flag(setting)?;
-    }
-    BrokerConfig::from_settings(settings).map_err(|errors| anyhow!("{errors:?}"))
 }

@@ -3,21 +3,24 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
-use std::time::{Duration, Instant};
+use std::sync::mpsc;
+use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::{ci, tidy};
 
 const HELP: &str = "\
-cargo xtask sim [--seed N | --minutes N [--from SEED] [--twice]]
+cargo xtask sim [--seed N | (--seeds N | --minutes N) [--from SEED] [--twice]] [--debug]
 
-Without options, it runs each seed of sim/seeds.txt twice.
+Without options, it runs each seed of sim/seeds.txt twice, in the build of the tests.
 
   --seed N      prints the history of one seed; WALSER_LOG adds lines
-  --minutes N   runs one seed after another, and prints the command for each failure
+  --seeds N     runs so many seeds on all cores, and prints the command for each failure
+  --minutes N   does the same for some time
   --from SEED   the first of those; the default is 1
-  --twice       runs each twice, and demands the same hash";
+  --twice       runs each twice, and demands the same hash
+  --debug       uses the build of the tests instead of an optimized one";
 
 /// A run that takes so much real time hangs.
 const SECONDS_MAX: &str = "300";
@@ -25,9 +28,11 @@ const SECONDS_MAX: &str = "300";
 #[derive(Default)]
 struct Options {
     seed: Option<u64>,
+    seeds: Option<u64>,
     minutes: Option<u64>,
     from: Option<u64>,
     is_repeated: bool,
+    is_debug: bool,
 }
 
 #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
@@ -43,6 +48,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
         };
         match argument.as_str() {
             "--seed" => options.seed = Some(number()?),
+            "--seeds" => options.seeds = Some(number()?),
+            "--debug" => options.is_debug = true,
             "--minutes" => options.minutes = Some(number()?),
             "--from" => options.from = Some(number()?),
             "--twice" => options.is_repeated = true,
@@ -54,15 +61,26 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
         }
     }
 
-    let simulator = Simulator::build()?;
+    let is_series = options.seeds.or(options.minutes).is_some();
+    ensure!(!is_series || options.seed.is_none(), "--seed runs one seed; --from begins a series");
+    ensure!(
+        is_series || (options.from.is_none() && !options.is_repeated),
+        "--from and --twice need --seeds or --minutes"
+    );
+
     let has_passed = if let Some(seed) = options.seed {
-        simulator.command(seed).arg("--history").status()?.success()
-    } else if let Some(minutes) = options.minutes {
-        let end = Instant::now() + Duration::from_mins(minutes);
-        let seeds = (options.from.unwrap_or(1)..).take_while(|_| Instant::now() < end);
+        Simulator::build(options.is_debug)?.command(seed).arg("--history").status()?.success()
+    } else if is_series {
+        let simulator = Simulator::build(options.is_debug)?;
+        let begun = Instant::now();
+        let seeds = (options.from.unwrap_or(1)..=u64::MAX)
+            .take(options.seeds.unwrap_or(u64::MAX).try_into()?)
+            .take_while(|_| {
+                options.minutes.is_none_or(|most| begun.elapsed().as_secs() / 60 < most)
+            });
         simulator.run_all(seeds, options.is_repeated)?
     } else {
-        simulator.run_all(fixed_seeds()?, true)?
+        Simulator::build(true)?.run_all(fixed_seeds()?.into_iter(), true)?
     };
     Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -79,21 +97,24 @@ struct Simulator {
 }
 
 impl Simulator {
-    fn build() -> Result<Simulator> {
+    fn build(is_debug: bool) -> Result<Simulator> {
         let root = tidy::root()?;
+        let profile = if is_debug { "dev" } else { "sim" };
+        let folder = root.join("target").join(if is_debug { "debug" } else { "sim" });
         ensure!(
-            ci::cargo(&["build", "--quiet", "--package", "walser-sim"])? == ExitCode::SUCCESS,
+            ci::cargo(&["build", "--profile", profile, "--package", "walser-sim"])?
+                == ExitCode::SUCCESS,
             "the simulator does not build"
         );
 
-        let library = root.join("target/debug/seeded.so");
+        let library = folder.join("seeded.so");
         let compiled = Command::new("cc")
             .args(["-shared", "-fPIC", "-o"])
             .arg(&library)
             .arg(root.join("sim/seeded.c"))
             .status();
         ensure!(compiled.context("cannot start cc")?.success(), "sim/seeded.c does not compile");
-        Ok(Simulator { program: root.join("target/debug/walser-sim"), library })
+        Ok(Simulator { program: folder.join("walser-sim"), library })
     }
 
     fn command(&self, seed: u64) -> Command {
@@ -110,31 +131,65 @@ impl Simulator {
         Ok(last.unwrap_or_else(|| format!("hung or crashed, with {}", output.status)))
     }
 
-    /// Prints each failure, and the sums of the counters. Returns whether all seeds have passed.
-    fn run_all(&self, seeds: impl IntoIterator<Item = u64>, is_repeated: bool) -> Result<bool> {
-        let mut sums = BTreeMap::<String, u64>::new();
-        let mut passed = 0;
-        let mut failed = 0;
-
-        for seed in seeds {
-            let mut verdict = self.verdict(seed)?;
-            if is_repeated && self.verdict(seed)? != verdict {
-                verdict = format!("two runs differ; the first {verdict}");
-            }
-            if !verdict.starts_with("passed") {
-                println!("cargo xtask sim --seed {seed}    # {verdict}");
-                failed += 1;
-                continue;
-            }
-
-            passed += 1;
-            for (name, count) in verdict.split(' ').filter_map(|word| word.split_once('=')) {
-                *sums.entry(name.to_owned()).or_default() += count.parse::<u64>()?;
-            }
+    fn judge(&self, seed: u64, is_repeated: bool) -> Result<String> {
+        let verdict = self.verdict(seed)?;
+        if is_repeated && self.verdict(seed)? != verdict {
+            return Ok(format!("two runs differ; the first {verdict}"));
         }
+        Ok(verdict)
+    }
 
+    /// Prints each failure, and the sums of the counters. Returns whether all seeds have passed.
+    fn run_all(&self, mut seeds: impl Iterator<Item = u64>, is_repeated: bool) -> Result<bool> {
+        let cores = std::thread::available_parallelism()?.get();
+        let (sender, verdicts) = mpsc::channel();
+        let mut tally = Tally::default();
+        let mut running = 0;
+
+        std::thread::scope(|scope| {
+            loop {
+                for seed in seeds.by_ref().take(cores - running) {
+                    let sender = sender.clone();
+                    scope.spawn(move || sender.send((seed, self.judge(seed, is_repeated))));
+                    running += 1;
+                }
+                if running == 0 {
+                    return anyhow::Ok(());
+                }
+
+                let (seed, verdict) = verdicts.recv()?;
+                running -= 1;
+                tally.add(seed, &verdict?)?;
+            }
+        })?;
+
+        let Tally { passed, failed, sums } = tally;
         let sums = Vec::from_iter(sums.iter().map(|(name, sum)| format!("{name}={sum}")));
         println!("{passed} seeds passed, {failed} failed: {}", sums.join(" "));
         Ok(passed > 0 && failed == 0)
+    }
+}
+
+#[derive(Default)]
+struct Tally {
+    passed: u64,
+    failed: u64,
+    /// The counters of the seeds that have passed.
+    sums: BTreeMap<String, u64>,
+}
+
+impl Tally {
+    fn add(&mut self, seed: u64, verdict: &str) -> Result<()> {
+        if !verdict.starts_with("passed") {
+            println!("cargo xtask sim --seed {seed}    # {verdict}");
+            self.failed += 1;
+            return Ok(());
+        }
+
+        self.passed += 1;
+        for (name, count) in verdict.split(' ').filter_map(|word| word.split_once('=')) {
+            *self.sums.entry(name.to_owned()).or_default() += count.parse::<u64>()?;
+        }
+        Ok(())
     }
 }

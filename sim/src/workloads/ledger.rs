@@ -1,14 +1,24 @@
-//! Numbers the messages of a workload, and checks the rule of every protocol: what is confirmed arrives, and nothing is made up.
+//! Numbers the messages of a workload, and checks the contract's rules of delivery.
+//!
+//! A confirmed message arrives. One that was never sent, or never committed, does not. A transaction arrives whole or not at all.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
+use anyhow::{Result, ensure};
 use parking_lot::Mutex;
 
 use crate::history;
 
-pub(crate) struct Ledger {
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Promise {
+    AtLeastOnce,
+    Once,
+    OnceInOrder,
+}
+
+pub(super) struct Ledger {
     name: &'static str,
+    promise: Promise,
     state: Mutex<State>,
 }
 
@@ -17,18 +27,20 @@ struct State {
     sent: u64,
     confirmed: BTreeSet<u64>,
     received: BTreeSet<u64>,
+    uncommitted: BTreeSet<u64>,
+    transactions: Vec<Vec<u64>>,
     /// Only later messages count as progress.
     progress_after: u64,
     is_closed: bool,
 }
 
 impl Ledger {
-    pub(crate) fn new(name: &'static str) -> Arc<Ledger> {
-        Arc::new(Ledger { name, state: Mutex::default() })
+    pub(super) fn new(name: &'static str, promise: Promise) -> Ledger {
+        Ledger { name, promise, state: Mutex::default() }
     }
 
     /// The number of the next message, which is also its body. `None` once the workload should stop writing.
-    pub(crate) fn next(&self) -> Option<u64> {
+    pub(super) fn next(&self) -> Option<u64> {
         let mut state = self.state.lock();
         (!state.is_closed).then(|| {
             state.sent += 1;
@@ -36,40 +48,99 @@ impl Ledger {
         })
     }
 
-    pub(crate) fn confirm(&self, number: u64) {
+    /// The messages of the next transaction. They must not arrive before [`Ledger::allow`].
+    pub(super) fn next_transaction(&self, count: usize) -> Option<Vec<u64>> {
+        let numbers: Vec<u64> = (0..count).map(|_| self.next()).collect::<Option<_>>()?;
+        self.forbid(&numbers);
+        self.state.lock().transactions.push(numbers.clone());
+        Some(numbers)
+    }
+
+    /// Notes that the client asks to commit these messages.
+    pub(super) fn allow(&self, numbers: &[u64]) {
+        self.state.lock().uncommitted.retain(|number| !numbers.contains(number));
+    }
+
+    /// Notes that these messages are not committed.
+    pub(super) fn forbid(&self, numbers: &[u64]) {
+        let mut state = self.state.lock();
+        let has_arrived = numbers.iter().any(|number| state.received.contains(number));
+        assert!(!has_arrived, "{} has rolled back {numbers:?} after a delivery", self.name);
+        state.uncommitted.extend(numbers);
+    }
+
+    pub(super) fn confirm(&self, number: u64) {
         history::count(self.name);
+        tracing::debug!("{} confirms {number}", self.name);
         self.state.lock().confirmed.insert(number);
     }
 
-    /// Returns the message's number if it has arrived for the first time.
-    pub(crate) fn receive(&self, body: &[u8]) -> Option<u64> {
+    pub(super) fn is_confirmed(&self, number: u64) -> bool {
+        self.state.lock().confirmed.contains(&number)
+    }
+
+    /// Returns the message's number.
+    pub(super) fn receive(&self, body: &[u8]) -> u64 {
+        let name = self.name;
         let mut state = self.state.lock();
         let text = String::from_utf8_lossy(body);
         let number = text.parse().ok().filter(|number| (1..=state.sent).contains(number));
         let Some(number) = number else {
-            panic!("{} has delivered {text:?}, which nobody has sent", self.name)
+            panic!("{name} has delivered {text:?}, which nobody has sent")
         };
-        state.received.insert(number).then_some(number)
+        tracing::debug!("{name} delivers {number}");
+
+        let last = state.received.last().copied().unwrap_or(0);
+        let is_new = state.received.insert(number);
+        assert!(
+            !state.uncommitted.contains(&number),
+            "{name} has delivered {number} without a commit"
+        );
+        assert!(
+            is_new || self.promise == Promise::AtLeastOnce,
+            "{name} has delivered {number} twice"
+        );
+        assert!(
+            number > last || self.promise != Promise::OnceInOrder,
+            "{name} has delivered {number} after {last}"
+        );
+        number
     }
 
-    /// Whether a new message is confirmed, and one has arrived.
-    pub(crate) fn has_progressed(&self) -> bool {
-        let state = self.state.lock();
-        state.confirmed.last().min(state.received.last()) > Some(&state.progress_after)
-    }
-
-    pub(crate) fn forget_progress(&self) {
+    pub(super) fn forget_progress(&self) {
         let mut state = self.state.lock();
         state.progress_after = state.sent;
     }
 
-    pub(crate) fn close(&self) {
+    pub(super) fn check_progress(&self) -> Result<()> {
+        let state = self.state.lock();
+        let before = Some(&state.progress_after);
+        ensure!(state.confirmed.last() > before, "{} confirms nothing", self.name);
+        ensure!(state.received.last() > before, "{} delivers nothing", self.name);
+        Ok(())
+    }
+
+    pub(super) fn close(&self) {
         self.state.lock().is_closed = true;
     }
 
-    pub(crate) fn missing(&self) -> Option<String> {
+    pub(super) fn is_closed(&self) -> bool {
+        self.state.lock().is_closed
+    }
+
+    pub(super) fn check_complete(&self) -> Result<()> {
         let state = self.state.lock();
-        let first = Vec::from_iter(state.confirmed.difference(&state.received).take(10));
-        (!first.is_empty()).then(|| format!("{} lacks the messages {first:?}", self.name))
+        let missing = Vec::from_iter(state.confirmed.difference(&state.received).take(10));
+        ensure!(missing.is_empty(), "{} lacks the messages {missing:?}", self.name);
+
+        for numbers in &state.transactions {
+            let arrived = numbers.iter().filter(|number| state.received.contains(number)).count();
+            ensure!(
+                arrived == 0 || arrived == numbers.len(),
+                "{} has only a part of {numbers:?}",
+                self.name
+            );
+        }
+        Ok(())
     }
 }

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use env::Net;
+use broker::config::Protocol;
 use env::clock::{sleep, timeout};
 use env::net::Stream;
-use tokio::io::BufReader;
+use tokio::io::{AsyncReadExt, BufReader};
 
+use super::Clients;
 use crate::network::address;
 use crate::{dice, history};
 
@@ -15,33 +16,49 @@ pub(super) type Line = BufReader<Stream>;
 
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-#[derive(Clone)]
-pub(super) struct Dialer {
-    pub net: Net,
-    pub size: usize,
-}
-
-impl Dialer {
+impl Clients {
     /// Runs `session` on one connection after another, until it succeeds.
-    pub(super) async fn repeat<F: Future<Output = Result<()>>>(
+    pub(super) async fn dial<F: Future<Output = Result<()>>>(
         &self,
         client: &str,
-        port: u16,
+        protocol: Protocol,
         session: impl Fn(Line) -> F,
     ) {
-        loop {
-            let node = 1 + dice::below(self.size);
-            if let Ok(stream) = self.net.connect(address(node, port)).await {
-                match session(BufReader::new(stream)).await {
-                    Ok(()) => return,
-                    Err(error) => history::note(&format!("{client} leaves node {node}: {error:#}")),
-                }
-            }
-            sleep(dice::ms(10..=300)).await;
+        retry(client, || async {
+            let node = 1 + dice::below(self.plan.size);
+            let stream = self.env.net.connect(address(node, protocol.port)).await?;
+            tracing::debug!("{client} connects to node {node}");
+            session(BufReader::new(stream)).await.with_context(|| format!("node {node}"))
+        })
+        .await;
+    }
+}
+
+/// Repeats an attempt until it succeeds.
+pub(super) async fn retry<T, F: Future<Output = Result<T>>>(
+    client: &str,
+    attempt: impl Fn() -> F,
+) -> T {
+    loop {
+        match attempt().await {
+            Ok(outcome) => return outcome,
+            Err(error) => history::note(&format!("{client} tries again: {error:#}")),
         }
+        sleep(dice::ms(10..=300)).await;
     }
 }
 
 pub(super) async fn in_time<T>(reading: impl Future<Output = std::io::Result<T>>) -> Result<T> {
     Ok(timeout(SILENCE_MAX, reading).await.context("it is silent")??)
+}
+
+pub(super) async fn read_bytes(line: &mut Line, count: usize) -> Result<Vec<u8>> {
+    let mut bytes = vec![0; count];
+    in_time(line.read_exact(&mut bytes)).await?;
+    Ok(bytes)
+}
+
+/// The time between two messages. Some come in bursts.
+pub(super) async fn pause() {
+    sleep(dice::ms(0..=dice::pick(&[5, 600]))).await;
 }

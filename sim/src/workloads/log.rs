@@ -1,191 +1,154 @@
-//! Kafka: an idempotent producer for each partition, one with `acks=1` that makes logs diverge, and a consumer.
+//! Kafka: an idempotent producer for each partition, one with `acks=1` that makes logs diverge, and consumers.
 //!
-//! Each confirmed record has to arrive once, in its order, and at the offset that its producer was told.
+//! Each confirmed record has to arrive once and in its order. Producers and consumers have to agree on the record at each offset.
+//! One consumer begins only at the end of the run, so with tiers it reads from the bucket. Another reads from the mirror.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Result;
-use client::{
-    Acks, Admin, ClientOptions, Cluster, ConfigChange, ConfigResource, ConsumedRecord, Consumer,
-    ConsumerOptions, NewRecord, NewTopic, OffsetSpec, Producer, ProducerOptions,
-};
-use env::Env;
+use client::{Acks, Admin, ConfigChange, ConfigResource, NewRecord, Producer, ProducerOptions};
 use env::clock::sleep;
 use parking_lot::Mutex;
 use records::Offset;
 
-use super::ledger::Ledger;
-use crate::{dice, history};
+use super::kafka::{self, POLL_WAIT};
+use super::ledger::{Ledger, Promise};
+use super::line::pause;
+use super::{Clients, leak, mirror, spawn};
+use crate::dice;
+use crate::plan::Site;
 
-pub(crate) const TOPIC: &str = "orders";
+const TOPIC: &str = "orders";
 
 /// Begins the values that may be lost or repeated.
 const UNSAFE: &str = "acks=1 ";
 
-pub(crate) struct LogHistory {
-    pub(super) ledger: Arc<Ledger>,
-    partitions: Vec<Mutex<PartitionHistory>>,
+struct Partition {
+    number: i32,
+    ledger: &'static Ledger,
+    /// The value at each offset, as some client has learnt it first.
+    values: Mutex<BTreeMap<Offset, Vec<u8>>>,
 }
 
-#[derive(Default)]
-struct PartitionHistory {
-    /// All values that the consumer has read, by offset.
-    read: Vec<Vec<u8>>,
-    last_read: u64,
-    /// The offset of each number, as the producer or the consumer has learnt it first.
-    offsets: BTreeMap<u64, Offset>,
-}
+impl Partition {
+    fn place(&self, offset: Offset, value: &[u8]) {
+        let is_same = self.values.lock().entry(offset).or_insert_with(|| value.to_vec()) == value;
+        assert!(is_same, "partition {} has had two records at offset {offset}", self.number);
+    }
 
-impl PartitionHistory {
-    fn place(&mut self, number: u64, offset: Offset) {
-        assert_eq!(
-            *self.offsets.entry(number).or_insert(offset),
-            offset,
-            "record {number} is not where it was confirmed"
-        );
+    fn ends_before(&self, offset: Offset) -> bool {
+        self.ledger.is_closed() && self.values.lock().range(offset..).next().is_none()
     }
 }
 
-impl LogHistory {
-    /// The values of each partition.
-    pub(crate) fn read(&self) -> Vec<Vec<Vec<u8>>> {
-        self.partitions.iter().map(|partition| partition.lock().read.clone()).collect()
+pub(super) async fn run(clients: &'static Clients) -> Result<()> {
+    let count = dice::pick(&[1, 3, 6]);
+    let partitions = leak(Vec::from_iter((0..count).map(|number| Partition {
+        number,
+        ledger: clients.ledger("kafka", Promise::OnceInOrder),
+        values: Mutex::default(),
+    })));
+    let cluster = clients.create_topic(TOPIC, count, &[]).await?;
+
+    if dice::one_in(3) {
+        clients.create_topic("idle", 3, &[]).await?;
     }
-
-    fn receive(&self, record: &ConsumedRecord) {
-        let mut partition = self.partitions[record.partition.unsigned_abs() as usize].lock();
-        assert_eq!(
-            usize::try_from(record.offset.0),
-            Ok(partition.read.len()),
-            "the offsets of partition {} jump",
-            record.partition
-        );
-        let value = record.value.as_deref().unwrap_or_default();
-        partition.read.push(value.to_vec());
-        if value.starts_with(UNSAFE.as_bytes()) {
-            return;
-        }
-
-        let Some(number) = self.ledger.receive(value) else { panic!("{record:?} is stored twice") };
-        assert!(
-            number > partition.last_read,
-            "{record:?} comes after record {}",
-            partition.last_read
-        );
-        partition.last_read = number;
-        partition.place(number, record.offset);
-    }
-}
-
-pub(super) fn start(env: Env, bootstrap: String) -> Arc<LogHistory> {
-    let partitions = (0..dice::pick(&[1, 3, 6])).map(|_| Mutex::default()).collect();
-    let log = Arc::new(LogHistory { ledger: Ledger::new("kafka"), partitions });
-    spawn_client(run(env, bootstrap, log.clone()));
-    log
-}
-
-/// A client that gives up ends the run.
-fn spawn_client(client: impl Future<Output = Result<()>> + Send + 'static) {
-    env::spawn(async {
-        if let Err(error) = client.await {
-            history::end(Err(error.context("a Kafka client has given up")));
-        }
-    });
-}
-
-async fn run(env: Env, bootstrap: String, log: Arc<LogHistory>) -> Result<()> {
-    let options = ClientOptions {
-        connect_timeout: Duration::from_secs(2),
-        request_timeout: Duration::from_secs(4),
-        ..ClientOptions::named("sim")
-    };
-    let connect = || Cluster::connect(&env, &bootstrap, options.clone());
-
-    let cluster = connect().await?;
-    let count = i32::try_from(log.partitions.len())?;
-    let topic = NewTopic {
-        name: TOPIC.to_owned(),
-        partitions: Some(count),
-        replication_factor: Some(3),
-        configs: Default::default(),
-    };
-    Admin::new(&cluster).create_topic(&topic, false).await?;
-    cluster.topic_or_create(TOPIC).await?;
-
-    for partition in 0..count {
-        spawn_client(produce(connect().await?, log.clone(), partition));
-    }
-    if dice::one_in(2) {
-        spawn_client(produce_unsafely(connect().await?, count));
-    }
-    if dice::one_in(2) {
-        spawn_client(reconfigure(connect().await?));
-    }
-
-    let mut consumer = Consumer::new(&cluster, ConsumerOptions::default());
-    consumer.assign_topic(TOPIC, OffsetSpec::Exact(Offset::ZERO)).await?;
-    loop {
-        match consumer.poll(Duration::from_millis(500)).await {
-            Ok(records) => records.iter().for_each(|record| log.receive(record)),
-            Err(error) => history::note(&format!("Kafka's consumer tries again: {error}")),
-        }
-        sleep(dice::ms(1..=100)).await;
-    }
-}
-
-async fn produce(cluster: Cluster, log: Arc<LogHistory>, partition: i32) -> Result<()> {
-    let options = ProducerOptions {
-        delivery_timeout: Duration::from_secs(600),
-        ..ProducerOptions::default()
-    };
-    let producer = Producer::new(&cluster, options);
-
-    while let Some(number) = log.ledger.next() {
-        let record = NewRecord::new(TOPIC, number.to_string()).to_partition(partition);
-        let delivery = match producer.send(record).await {
-            // It has found no node in time.
-            Err(error) if error.is_retriable() => {
-                sleep(dice::ms(100..=500)).await;
-                continue;
-            }
-            outcome => outcome?,
-        };
-        let own = log.clone();
-        spawn_client(async move {
-            if let Some(offset) = delivery.wait().await?.offset {
-                own.partitions[partition.unsigned_abs() as usize].lock().place(number, offset);
-            }
-            own.ledger.confirm(number);
+    if clients.plan.has_mirror {
+        mirror::create(clients).await?;
+        clients.spawn_finite("the mirror", async {
+            compare(clients, Site::Mirror, partitions).await;
+            mirror::promote(clients).await;
             Ok(())
         });
-        sleep(dice::ms(1..=dice::pick(&[5, 300 * log.partitions.len() as u64]))).await;
+    }
+    for partition in partitions {
+        clients.spawn_finite("a producer", produce(clients, partition, count));
+    }
+    if dice::one_in(2) {
+        spawn(produce_unsafely(clients, partitions));
+    }
+    if dice::one_in(3) {
+        spawn(reconfigure(clients, partitions[0].ledger));
+    }
+    clients.spawn_finite("the late consumer", async {
+        while !partitions[0].ledger.is_closed() {
+            sleep(POLL_WAIT).await;
+        }
+        compare(clients, Site::Main, partitions).await;
+        Ok(())
+    });
+
+    let mut consumer = kafka::consumer(&cluster, TOPIC).await;
+    loop {
+        for record in kafka::poll(&mut consumer).await {
+            let partition = &partitions[usize::try_from(record.partition)?];
+            let value = kafka::body(&record);
+            partition.place(record.offset, value);
+            if !value.starts_with(UNSAFE.as_bytes()) {
+                partition.ledger.receive(value);
+            }
+        }
+    }
+}
+
+/// Reads every offset, up to the last that any client knows when the producers have stopped.
+async fn compare(clients: &Clients, site: Site, partitions: &[Partition]) {
+    let mut consumer = kafka::consumer(&clients.connect(site).await, TOPIC).await;
+    let mut next = vec![Offset::ZERO; partitions.len()];
+
+    while !partitions.iter().zip(&next).all(|(partition, next)| partition.ends_before(*next)) {
+        for record in kafka::poll(&mut consumer).await {
+            let number = record.partition.unsigned_abs() as usize;
+            assert_eq!(
+                record.offset, next[number],
+                "the offsets of partition {number} jump at {site:?}"
+            );
+            partitions[number].place(record.offset, kafka::body(&record));
+            next[number] = record.offset.next();
+        }
+    }
+}
+
+async fn produce(clients: &Clients, partition: &'static Partition, producers: i32) -> Result<()> {
+    let producer = clients.producer().await;
+
+    while let Some(number) = partition.ledger.next() {
+        let record = NewRecord::new(TOPIC, number.to_string()).to_partition(partition.number);
+        let delivery = kafka::send(&producer, record).await;
+        spawn(async move {
+            if let Some(offset) = delivery.wait().await?.offset {
+                partition.place(offset, number.to_string().as_bytes());
+            }
+            partition.ledger.confirm(number);
+            Ok(())
+        });
+        sleep(dice::ms(1..=dice::pick(&[5, 400 * u64::try_from(producers)?]))).await;
     }
     Ok(producer.flush().await?)
 }
 
-async fn produce_unsafely(cluster: Cluster, count: i32) -> Result<()> {
+async fn produce_unsafely(clients: &Clients, partitions: &[Partition]) -> Result<()> {
     let options =
         ProducerOptions { acks: Acks::Leader, idempotent: false, ..ProducerOptions::default() };
-    let producer = Producer::new(&cluster, options);
-    loop {
-        for partition in 0..count {
-            _ = producer
-                .send(
-                    NewRecord::new(TOPIC, format!("{UNSAFE}{}", dice::number()))
-                        .to_partition(partition),
-                )
-                .await;
+    let producer = Producer::new(&clients.connect(Site::Main).await, options);
+
+    while !partitions[0].ledger.is_closed() {
+        for partition in partitions {
+            // A large record bypasses the journal.
+            let padding = " ".repeat(if dice::one_in(50) { 40_000 } else { 0 });
+            let value = format!("{UNSAFE}{}{padding}", dice::number());
+            _ = producer.send(NewRecord::new(TOPIC, value).to_partition(partition.number)).await;
         }
-        sleep(dice::ms(1..=400)).await;
+        pause().await;
     }
+    Ok(())
 }
 
 /// Changes settings that must not affect the records, as an operator would.
-async fn reconfigure(cluster: Cluster) -> Result<()> {
-    let admin = Admin::new(&cluster);
-    loop {
+async fn reconfigure(clients: &Clients, ledger: &Ledger) -> Result<()> {
+    let admin = Admin::new(&clients.connect(Site::Main).await);
+
+    while !ledger.is_closed() {
         let (name, values) = dice::pick(&[
             ("leader.replication.throttled.replicas", ["*", ""]),
             ("follower.replication.throttled.replicas", ["*", ""]),
@@ -193,6 +156,7 @@ async fn reconfigure(cluster: Cluster) -> Result<()> {
         ]);
         let change = ConfigChange::Set(dice::pick(&values).to_owned());
         _ = admin.alter_configs(&ConfigResource::topic(TOPIC), &[(name, change)], false).await;
-        sleep(dice::ms(1..=400)).await;
+        pause().await;
     }
+    Ok(())
 }

@@ -1,26 +1,23 @@
 //! A durable queue of AMQP, through STOMP: a publisher with receipts, and two consumers that acknowledge.
 
-use std::sync::Arc;
-
 use anyhow::{Context, Result, ensure};
-use env::clock::sleep;
+use broker::config::Protocol;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
 
-use super::ledger::Ledger;
-use super::line::{Dialer, Line, in_time};
+use super::Clients;
+use super::ledger::{Ledger, Promise};
+use super::line::{Line, in_time, pause};
 use crate::dice;
-use crate::network::STOMP_PORT;
 
-pub(super) fn start(dialer: Dialer) -> Arc<Ledger> {
-    let ledger = Ledger::new("stomp");
-    let own = ledger.clone();
-    env::spawn(async move {
-        let publisher = dialer.repeat("STOMP's publisher", STOMP_PORT, |line| publish(line, &own));
-        let consumer =
-            || dialer.repeat("a consumer of STOMP", STOMP_PORT, |line| consume(line, &own));
-        tokio::join!(publisher, consumer(), consumer());
-    });
-    ledger
+pub(super) async fn run(clients: &'static Clients) -> Result<()> {
+    let ledger = clients.ledger("stomp", Promise::AtLeastOnce);
+    let publisher =
+        clients.dial("STOMP's publisher", Protocol::STOMP, |line| publish(line, ledger));
+    let consumer =
+        || clients.dial("a consumer of STOMP", Protocol::STOMP, |line| consume(line, ledger));
+
+    tokio::join!(publisher, consumer(), consumer());
+    Ok(())
 }
 
 async fn publish(mut line: Line, ledger: &Ledger) -> Result<()> {
@@ -33,7 +30,7 @@ async fn publish(mut line: Line, ledger: &Ledger) -> Result<()> {
         read(&mut line, "RECEIPT").await?;
 
         ledger.confirm(number);
-        sleep(dice::ms(0..=200)).await;
+        pause().await;
     }
     Ok(())
 }

@@ -13,6 +13,9 @@ pub trait Scheduler: Sync {
 
     /// Yields to other threads until `future` has ended. Only the scheduler's own threads call this.
     fn block_on(&self, future: Pin<&mut dyn Future<Output = ()>>);
+
+    /// Whether this run takes the tiny value of each [`limit`].
+    fn has_tiny_limits(&self) -> bool;
 }
 
 static SCHEDULER: OnceLock<&dyn Scheduler> = OnceLock::new();
@@ -20,6 +23,12 @@ static SCHEDULER: OnceLock<&dyn Scheduler> = OnceLock::new();
 /// Hands all later threads and blocking work of this process to a scheduler. Only the first call counts.
 pub fn install(scheduler: &'static dyn Scheduler) {
     SCHEDULER.get_or_init(|| scheduler);
+}
+
+/// A limit that has no setting. Some simulated runs take `tiny`, so that a light load reaches it.
+#[must_use]
+pub fn limit<T>(usual: T, tiny: T) -> T {
+    if installed().is_some_and(Scheduler::has_tiny_limits) { tiny } else { usual }
 }
 
 #[inline]

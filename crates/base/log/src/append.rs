@@ -195,6 +195,9 @@ impl Log {
         let (Some(first), Some(last)) = (block.batches.first(), block.batches.last()) else {
             return Ok(true);
         };
+        assert!(first.last >= self.log_end(), "{} would repeat an offset", self.dir().display());
+        assert!(last.last >= first.last, "the offsets of {} would fall", self.dir().display());
+
         let end = last.last.next();
         let position = writer.active.extent().size;
         self.reserve(writer, config, position, block.size)?;

@@ -93,7 +93,7 @@ pub struct JournalConfig {
 impl Default for JournalConfig {
     fn default() -> JournalConfig {
         JournalConfig {
-            file_bytes: 16 << 20,
+            file_bytes: env::scheduler::limit(16 << 20, 256 << 10),
             partition_bytes_max: PARTITION_BYTES_MAX,
             unmarked_bytes_max: 16 << 20,
         }

@@ -173,7 +173,11 @@ impl Syncer {
         let dir = &self.shared.dir;
         let full = dir.is_full() && dir.fenced().is_none();
         let starved = std::mem::take(&mut *self.shared.starved.lock());
-        for starved in starved.into_values() {
+        let mut starved = Vec::from_iter(starved.into_values());
+        // The keys are addresses, whose order no simulation could repeat.
+        starved.sort_by(|one, other| one.log.dir().cmp(other.log.dir()));
+
+        for starved in starved {
             if full && starved.of_room {
                 self.shared.keep_starved(starved);
             } else {

@@ -321,6 +321,7 @@ impl Partition {
             let before = state.replica.epoch();
             let moved = state.replica.assign(image, ends);
             let epoch = state.replica.epoch();
+            assert!(epoch >= before, "the leader epoch of {:?} would fall", self.id);
             self.leader_epoch.store(epoch.0, Ordering::Release);
             *leading = match state.replica.role() {
                 Role::Leader(leader) => Some(Leading {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU16, Ordering};
 
 use parking_lot::Mutex;
 use tokio::io::{DuplexStream, duplex};
@@ -15,6 +16,8 @@ const PIPE_BYTES: usize = 64 * 1024;
 #[derive(Debug, Default)]
 pub struct SimNet {
     listeners: Mutex<BTreeMap<SocketAddr, mpsc::UnboundedSender<(DuplexStream, SocketAddr)>>>,
+    /// Each connection comes from another port, because servers tell their clients apart by it.
+    last_port: AtomicU16,
 }
 
 /// The listener at an address.
@@ -49,7 +52,8 @@ impl SimNet {
             return Err(io::ErrorKind::ConnectionRefused.into());
         };
         let (ours, theirs) = duplex(PIPE_BYTES);
-        let peer = SocketAddr::from(([127, 0, 0, 1], 1));
+        let port = self.last_port.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
+        let peer = SocketAddr::from(([127, 0, 0, 1], port));
         listener.send((theirs, peer)).map_err(|_| io::ErrorKind::ConnectionRefused)?;
         Ok(ours)
     }

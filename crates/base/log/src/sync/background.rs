@@ -14,6 +14,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
+use env::scheduler::limit;
 use env::thread::Condvar;
 use parking_lot::Mutex;
 
@@ -86,13 +87,14 @@ impl Piece {
     /// Begins the next piece if this one is complete. Returns the tasks that this makes due.
     fn complete(&mut self, dir: &LogDir, level: JournalLevel) -> Tasks {
         let mut tasks = Tasks { fill: level.is_short, ..Tasks::default() };
-        if level.written - self.from < PIECE_BYTES && level.held <= CHECKPOINT_AT_BYTES_MIN {
+        let least = limit(CHECKPOINT_AT_BYTES_MIN, PIECE_BYTES);
+        if level.written - self.from < PIECE_BYTES && level.held <= least {
             return tasks;
         }
         let (logs, catalogue) = (dir.open_count() as u64, dir.catalogue_len() as u64);
         let worthwhile = (logs * PIECE_BYTES).max(catalogue * CHECKPOINT_AT_CATALOGUES);
         tasks.checkpoint =
-            level.held > worthwhile.clamp(CHECKPOINT_AT_BYTES_MIN, CHECKPOINT_AT_BYTES_MAX);
+            level.held > worthwhile.clamp(least, limit(CHECKPOINT_AT_BYTES_MAX, least));
         if level.written - self.from >= PIECE_BYTES {
             let bytes = level.written - std::mem::replace(&mut self.from, level.written);
             let (fullest, log) = std::mem::take(&mut self.fullest);

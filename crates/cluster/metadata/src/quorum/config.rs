@@ -57,10 +57,10 @@ impl Default for QuorumConfig {
         QuorumConfig {
             cluster_id: None,
             features: BTreeMap::new(),
-            snapshot_entries: SNAPSHOT_ENTRIES,
+            snapshot_entries: env::scheduler::limit(SNAPSHOT_ENTRIES, 20),
             snapshot_log_bytes: SNAPSHOT_LOG_BYTES,
-            entries_behind_snapshot: ENTRIES_BEHIND_SNAPSHOT,
-            segment_bytes: SEGMENT_BYTES_MAX,
+            entries_behind_snapshot: env::scheduler::limit(ENTRIES_BEHIND_SNAPSHOT, 3),
+            segment_bytes: env::scheduler::limit(SEGMENT_BYTES_MAX, 8 << 10),
             address: None,
             node_listener: String::new(),
             join: Vec::new(),

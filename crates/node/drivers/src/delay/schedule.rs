@@ -216,7 +216,7 @@ impl Schedule {
             return Ok(None);
         }
         let marked = self.marked;
-        if self.bytes_since_snapshot >= SNAPSHOT_EACH_BYTES {
+        if self.bytes_since_snapshot >= env::scheduler::limit(SNAPSHOT_EACH_BYTES, 2 << 10) {
             self.append(&snapshot_batch(&self.timers, now)?)?;
             self.bytes_since_snapshot = 0;
         }

@@ -67,7 +67,7 @@ impl Queues {
         let (started, to_run) = mpsc::unbounded_channel();
         let coordinator = Coordinator::new(
             env,
-            (CHECKPOINT_BYTES_MIN, node.clone()),
+            (env::scheduler::limit(CHECKPOINT_BYTES_MIN, 2 << 10), node.clone()),
             commit_timeout,
             quorum,
             tasks,

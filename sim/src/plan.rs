@@ -1,0 +1,135 @@
+//! What a seed chooses before its run: the nodes, their settings, the workloads and the kinds of fault.
+//!
+//! Each seed takes only a few of each, because a rare bug often needs the absence of something.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
+use broker::config::{BrokerConfig, Settings};
+
+use crate::dice;
+use crate::faults::Kind;
+use crate::network::{KAFKA_PORT, address};
+use crate::workloads::Workload;
+
+pub(crate) const DATA_DIR: &str = "/data";
+/// All hosts share this folder. It has the bucket, and the address of the mirror's source.
+pub(crate) const SHARED_DIR: &str = "/shared";
+/// The name of the mirror, and of its source.
+pub(crate) const SOURCE: &str = "main";
+
+const MIRROR_NODES: RangeInclusive<usize> = 7..=9;
+
+/// Each setting with its choices. Short times make rare paths frequent.
+const SETTINGS: &[(&str, &[i64])] = &[
+    ("group.initial.rebalance.delay.ms", &[0]),
+    ("group.min.session.timeout.ms", &[1_000]),
+    ("group.share.delivery.count.limit", &[25]),
+    ("group.share.max.delivery.count.limit", &[25]),
+    ("group.share.min.record.lock.duration.ms", &[1_000]),
+    ("group.share.record.lock.duration.ms", &[2_000]),
+    ("log.cleaner.backoff.ms", &[500, 15_000]),
+    ("log.cleaner.dedupe.buffer.size", &[1 << 20]),
+    ("log.flush.offset.checkpoint.interval.ms", &[1_000, 60_000]),
+    ("log.retention.check.interval.ms", &[1_000]),
+    ("log.roll.ms", &[500, 5_000, 3_600_000]),
+    ("log.segment.delete.delay.ms", &[0, 60_000]),
+    ("mqtt.state.topic.num.partitions", &[1, 3]),
+    ("offsets.topic.num.partitions", &[1, 2]),
+    ("remote.log.manager.task.interval.ms", &[500]),
+    ("replica.lag.time.max.ms", &[2_000, 10_000]),
+    ("rocketmq.transaction.check.interval.ms", &[2_000]),
+    ("service.state.topic.num.partitions", &[1, 2]),
+    ("share.coordinator.state.topic.num.partitions", &[1, 3]),
+    ("transaction.state.log.num.partitions", &[1, 2]),
+];
+
+/// One of the two clusters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Site {
+    Main,
+    Mirror,
+}
+
+impl Site {
+    pub(crate) fn of(node: usize) -> Site {
+        if MIRROR_NODES.contains(&node) { Site::Mirror } else { Site::Main }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Plan {
+    /// The nodes that found the main cluster.
+    pub size: usize,
+    pub workloads: Vec<Workload>,
+    pub faults: Vec<Kind>,
+    pub has_tiers: bool,
+    pub has_mirror: bool,
+    pub has_tiny_limits: bool,
+    /// The step of virtual time. Each message and each turn of a thread takes about one, so a long step widens races.
+    pub tick: Duration,
+    settings: Vec<String>,
+}
+
+impl Plan {
+    pub(crate) fn choose() -> Plan {
+        let has_tiers = dice::one_in(6);
+        let mut faults = Vec::from_iter(Kind::ALL.into_iter().filter(|_| dice::one_in(3)));
+        faults.retain(|kind| has_tiers || *kind != Kind::BucketOutage);
+        faults.push(dice::pick(&[Kind::Kill, Kind::PowerCut, Kind::Freeze, Kind::Isolation]));
+
+        Plan {
+            size: dice::pick(&[3, 3, 3, 3, 4, 5]),
+            workloads: Workload::ALL.into_iter().filter(|_| dice::one_in(6)).collect(),
+            faults,
+            has_tiers,
+            has_mirror: dice::one_in(12),
+            has_tiny_limits: !dice::one_in(4),
+            tick: Duration::from_millis(dice::pick(&[1, 4, 4, 8, 8])),
+            settings: SETTINGS
+                .iter()
+                .map(|(name, values)| format!("{name}={}", dice::pick(values)))
+                .collect(),
+        }
+    }
+
+    pub(crate) fn founders(&self) -> impl Iterator<Item = usize> {
+        (1..=self.size).chain(MIRROR_NODES.filter(|_| self.has_mirror))
+    }
+
+    /// The Kafka listeners of a cluster's founders.
+    pub(crate) fn bootstrap(&self, site: Site) -> String {
+        let nodes = self.founders().filter(|node| Site::of(*node) == site);
+        Vec::from_iter(nodes.map(|node| address(node, KAFKA_PORT).to_string())).join(",")
+    }
+
+    pub(crate) fn config_of(&self, node: usize) -> Result<BrokerConfig> {
+        let protocols = Vec::from_iter(self.workloads.iter().map(|workload| workload.protocol()));
+        let mut own = vec![
+            format!("node.id={node}"),
+            format!("listeners=PLAINTEXT://{}", address(node, KAFKA_PORT)),
+            format!("cluster.join={}", self.bootstrap(Site::of(node))),
+            format!("log.dirs={DATA_DIR}"),
+            format!("protocols={}", protocols.join(",")),
+            "http.listeners=".to_owned(),
+            "rocketmq.listeners=".to_owned(),
+        ];
+        match Site::of(node) {
+            Site::Mirror => own.push(format!("mirror.sources.dir={SHARED_DIR}")),
+            Site::Main if self.has_tiers => {
+                own.push(format!("remote.storage.url=file://{SHARED_DIR}/bucket"))
+            }
+            Site::Main => {}
+        }
+        if self.faults.contains(&Kind::Damage) {
+            own.push("log.scrub.interval.ms=5000".to_owned());
+        }
+
+        let mut settings = Settings::new();
+        for setting in own.iter().chain(&self.settings) {
+            settings.set_flag(setting)?;
+        }
+        BrokerConfig::from_settings(settings).map_err(|errors| anyhow!("{errors:?}"))
+    }
+}
