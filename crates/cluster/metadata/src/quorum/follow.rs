@@ -93,10 +93,15 @@ async fn stand(node: &Arc<Node>, standing: Standing) -> bool {
         return false;
     }
     let vote = Ballot { term: standing.term + 1, node: node.id, committed: false };
-    let granted = |reply: &Reply| matches!(reply, Reply::Voted { granted: true, .. });
-    if !majority(node, Lane::Log, &Message::Vote { vote, last }, VOTE_WITHIN, granted).await {
+    // Only an election raises this node's term. So a later vote must not prevent one, or the node with the longest log
+    // could stay behind in terms for ever.
+    let has_stored = |reply: &Reply| matches!(reply, Reply::Voted { granted, vote: theirs, .. } if *granted || *theirs > vote);
+    if !majority(node, Lane::Log, &Message::Vote { vote, last }, VOTE_WITHIN, has_stored).await
+        || !is_current(node, standing).await
+    {
         return false;
     }
+
     tracing::info!(
         term = vote.term,
         "this node stands for election as leader of the cluster metadata"

@@ -113,6 +113,29 @@ async fn a_leader_that_meets_a_later_vote_for_itself_steps_down() {
     stop_all(nodes).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_nodes_elect_a_leader_if_one_has_the_longer_log_and_one_the_later_term() {
+    let cluster = TestCluster::new("later-term", 3);
+    let mut nodes = three(&cluster).await;
+    let leader = agreed_leader(&nodes).await;
+    let leader = nodes.remove(nodes.iter().position(|node| node.id == leader).unwrap());
+
+    let behind = &nodes[0];
+    cluster.cut.lock().extend([behind.id]);
+    create_topic(&leader.quorum, "t").await;
+    leader.kill_and_wait().await;
+
+    let later = behind.quorum.inner.node.standing().term + 3;
+    for _ in 0..3 {
+        behind.quorum.inner.raft.trigger().elect().await.unwrap();
+    }
+    until("a later term", || behind.quorum.inner.node.standing().term >= later).await;
+    cluster.cut.lock().clear();
+
+    until("a leader", || nodes[1].quorum.inner.node.standing().leads).await;
+    stop_all(nodes).await;
+}
+
 async fn stop_all(nodes: impl IntoIterator<Item = TestNode>) {
     for node in nodes {
         node.stop().await;
