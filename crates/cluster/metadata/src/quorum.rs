@@ -52,6 +52,7 @@ mod recover;
 mod seek;
 mod sessions;
 mod snapshots_in;
+mod stall;
 mod state_machine;
 mod status;
 mod tasks;

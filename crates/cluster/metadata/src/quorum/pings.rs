@@ -9,6 +9,7 @@ use super::messages::{Ballot, Message, Ping, Reply, body};
 use super::node::Node;
 use super::peers::{AskError, Lane};
 use super::sessions::Sessions;
+use super::stall::Stall;
 use super::status::{MemberStatus, Reach};
 use crate::ids::NodeId;
 
@@ -44,8 +45,13 @@ impl Sessions {
 /// Pings one node for as long as this node leads in `own`'s term.
 pub(super) async fn keep(node: Arc<Node>, peer: NodeId, own: Ballot) {
     node.sessions.begin(peer, node.contact.now());
+    // A new leader may not have replayed all that is committed. Its own image must not count as up to date then.
+    let inherited = node.last_entry().map_or(0, |last| last.index);
+    let mut stall = Stall::default();
+
     loop {
-        let (sent, version) = (node.contact.now(), node.published.image().version());
+        let sent = node.contact.now();
+        let version = node.published.image().version().max(inherited);
         let ping = Ping {
             term: own.term,
             echo: node.sessions.echo(peer, majority_at(&node)),
@@ -59,6 +65,13 @@ pub(super) async fn keep(node: Arc<Node>, peer: NodeId, own: Ballot) {
         }
         match reply {
             Ok(Reply::Pong(pong) | Reply::TimedPong(pong, _)) => {
+                // Its answers do not count until it is fenced, so its contact ends first.
+                if is_stalled(&node, peer, &mut stall, pong.version) {
+                    let _ = node.raft.trigger().heartbeat().await;
+                    env::clock::sleep(PING_EVERY).await;
+                    continue;
+                }
+
                 let is_first =
                     node.sessions.get(peer).is_some_and(|session| session.answer.is_none());
                 let counted = Some(own).filter(|_| node.peers.reach(peer) == Reach::Answers);
@@ -87,6 +100,14 @@ pub(super) async fn keep(node: Arc<Node>, peer: NodeId, own: Ballot) {
             }
         }
     }
+}
+
+/// Whether a node has to be fenced although it answers.
+fn is_stalled(node: &Node, peer: NodeId, stall: &mut Stall, version: u64) -> bool {
+    let image = node.published.image();
+    stall.observe(version, image.version(), node.contact.now())
+        && image.is_alive(peer)
+        && !node.contact.is_lost()
 }
 
 /// When a majority of the voters last followed this leader.

@@ -2,7 +2,7 @@
 //!
 //! A node is gone if its connection closes and its address refuses a new one. Otherwise it may be silent
 //! for [`SESSION_SILENCE`]. Pings have a connection of their own and are answered from memory, so a slow
-//! disk does not look like a lost node.
+//! disk does not look like a lost node. A node that takes no metadata at all counts as silent ([`super::stall`]).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
