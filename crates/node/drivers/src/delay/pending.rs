@@ -172,7 +172,8 @@ impl Delays {
                     Ok(None) => drop(schedule.note(Note::Ended(origin, End::RolledBack), None)?),
                     // It stays open, because another replica may be intact.
                     Err(error) => {
-                        walk::report(partition, origin..origin.next(), &error.to_string());
+                        let id = partition.id();
+tracing::error!(topic = %id.topic, partition = id.index, %origin, %error, "cannot read a half message; its check waits");
                     }
                 }
             }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use coordinators::delay::{Hidden, Timer, Unreadable, each_hidden, has_hidden};
-use log::ReadError;
+use log::{Log, ReadError, Slice, Wait};
 use records::{Batch, BatchHeader, Offset, Record, batches};
 use replication::Partition;
 
@@ -57,8 +57,22 @@ pub(super) fn entry(partition: &Arc<Partition>, offset: Offset) -> Result<Option
     if !(log.log_start()..log.log_end()).contains(&offset) {
         return Ok(None);
     }
-    let stored = log.read(offset, Offset::MAX, 0, true)?.load()?;
+    let found = read(partition, &log, offset..Offset::MAX, 0);
+    let stored = found.inspect_err(|error| _ = partition.awaits_repair(error))?.load()?;
     unpack(&stored, offset).map(Some).ok_or(Setback::Gap(offset))
+}
+
+/// Reads at least one batch. It checks even the newest, because a record that is skipped here is never delivered.
+fn read(
+    partition: &Partition,
+    log: &Log,
+    offsets: Range<Offset>,
+    bytes_max: usize,
+) -> Result<Slice, ReadError> {
+    let from = offsets.start;
+    let can_be_repaired = partition.replica_count() > 1;
+    let slice = log.try_read(offsets, (bytes_max, true), Wait::ForDisk, can_be_repaired)?;
+    Ok(slice.unwrap_or_else(|| Slice::empty(from)))
 }
 
 /// The record of a batch at an offset.
@@ -87,7 +101,7 @@ fn open(partition: &Partition, batch: &Batch<'_>, visit: impl FnMut(Hidden<'_>))
     }
 }
 
-pub(super) fn report(partition: &Partition, offsets: Range<Offset>, error: &str) {
+fn report(partition: &Partition, offsets: Range<Offset>, error: &str) {
     tracing::error!(
         topic = %partition.id().topic, partition = partition.id().index,
         first = %offsets.start, end = %offsets.end, error,
@@ -115,9 +129,12 @@ pub(super) fn walk_within(
     let mut at = range.start;
     while at < range.end && *bytes_left > 0 {
         let log = partition.log()?;
-        let slice = match replicas::read::read_own(partition, &log, at..range.end, CHUNK_BYTES) {
+        let found = match read(partition, &log, at..range.end, CHUNK_BYTES) {
             // The range ends inside this batch.
-            Ok(slice) if slice.is_empty() => log.read(at, Offset::MAX, 0, true)?,
+            Ok(slice) if slice.is_empty() => read(partition, &log, at..Offset::MAX, 0),
+            other => other,
+        };
+        let slice = match found {
             // The next round finds it repaired.
             Err(error) if partition.awaits_repair(&error) => {
                 return Err(error.into());
