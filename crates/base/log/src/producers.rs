@@ -11,6 +11,7 @@
 //!
 //! [`transactions`] has the rules for transactional batches and end markers.
 
+mod inheritance;
 mod transactions;
 pub(crate) mod verification;
 

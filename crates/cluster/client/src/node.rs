@@ -93,9 +93,9 @@ pub struct ReplicaRecords {
     /// The first offset of the leader's log.
     pub log_start: Offset,
     /// Set if the follower's log ends with records that the leader does not have: the newest epoch that
-    /// both know, and its end in the leader's log. There are no batches then.
+    /// both know, and its end in the leader's log. There are no records then.
     pub diverging: Option<(LeaderEpoch, Offset)>,
-    /// Whole batches.
+    /// Whole batches. A follower that has to begin at the log start gets one with the leader's producers instead.
     pub batches: Bytes,
 }
 

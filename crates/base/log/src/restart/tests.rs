@@ -155,3 +155,29 @@ fn without_resources_a_restart_is_refused_or_finished_later() {
         }
     }
 }
+
+#[test]
+fn a_follower_that_begins_at_its_leaders_start_recognizes_earlier_batches() {
+    let leader = Bench::new(config());
+    let batches = [0, 1, 2].map(|sequence| {
+        let builder = leader.builder(&["v"]).producer(
+            records::ProducerId(7),
+            records::ProducerEpoch(0),
+            sequence,
+        );
+        builder.build().unwrap()
+    });
+    for batch in &batches {
+        leader.produce(batch).unwrap();
+    }
+    assert_eq!(leader.log.producers_below(Offset::ZERO), None);
+
+    let follower = Bench::new(config());
+    follower.log.restart_at(Offset(2)).unwrap();
+    follower.log.inherit_producers(&leader.log.producers_below(Offset(2)).unwrap()).unwrap();
+    let follower = crash(follower, CrashLoss::Everything);
+
+    let outcomes = batches
+        .map(|batch| follower.produce(&batch).map(|info| (info.first.0, info.duplicate)).unwrap());
+    assert_eq!(outcomes, [(0, true), (1, true), (2, false)]);
+}

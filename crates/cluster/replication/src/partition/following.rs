@@ -258,7 +258,11 @@ impl Partition {
             topic = %self.id.topic, partition = self.id.index, from = %place.offset,
             to = %log.log_end(), "removed records that the leader does not have"
         );
-        self.note_cut(&log).map(|()| Copied::Moved)
+        self.note_cut(&log)?;
+        if matches!(step, Step::Restart(at) if at == answer.log_start) {
+            log.inherit_producers(&answer.batches)?;
+        }
+        Ok(Copied::Moved)
     }
 
     /// Moves the high watermark into a log that was truncated or has started anew.

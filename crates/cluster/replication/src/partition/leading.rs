@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use client::ReplicaPlace;
-use log::{Log, LogError, ReadError, Slice, Wait};
+use log::{Log, LogError, ReadError, Region, Slice, Wait};
 use metadata::{IsrChange, NodeId, Refusal};
 use records::{LeaderEpoch, Offset};
 
@@ -261,7 +261,14 @@ impl Partition {
         };
         let log_start = log.as_ref().map_or_else(|| self.local_start(), |log| log.log_start());
         let empty = |high_watermark, diverging| {
-            let slice = Slice::empty(place.offset);
+            let mut slice = Slice::empty(place.offset);
+            // Such a follower begins anew at the log start.
+            if let Some(log) = log.as_ref().filter(|_| place.offset <= log_start) {
+                slice.regions.extend(log.producers_below(log_start).map(Region::of));
+            }
+            if slice.len() > share.bytes_max && !share.at_least_one {
+                return Ok(Reply::NoRoom);
+            }
             Ok(Reply::Part(Ok(AnswerRecords { slice, high_watermark, log_start, diverging })))
         };
         let has_more = || self.start_for(&place, log_start) < log_start;
@@ -445,7 +452,8 @@ impl Partition {
             return state.is_watched;
         };
         let moved = state.replica.tick(now, lag_max, log_end);
-        self.fresh_from.store(state.replica.high_watermark().0, Ordering::Relaxed);
+        // Not the high watermark, which would never pass a batch that the followers refuse as damaged.
+        self.fresh_from.store(log_end.0, Ordering::Relaxed);
         let woken = self.publish(&mut state, moved);
         self.want_change_if_due(&mut state);
         let Role::Leader(leader) = state.replica.role() else { return false };

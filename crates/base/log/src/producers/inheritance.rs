@@ -1,0 +1,74 @@
+//! Passes the producers of deleted records from a leader to a follower that begins at the leader's log start.
+//!
+//! The follower never sees those batches. As a later leader, it would store a repeated one again.
+//!
+//! The state travels as the only record of a batch that ends just before the log start. A follower that does not expect it skips
+//! it, like any batch that it has already.
+
+use bytes::Bytes;
+use records::{Batch, BatchBuilder, Codec, Offset, Timestamp};
+
+use super::{Producer, Producers};
+use crate::error::LogError;
+use crate::log::Log;
+use crate::{files, names};
+
+/// Only the newest producers travel. This leaves room for all idempotency keys.
+const PRODUCERS_MAX: usize = 2 * super::KEYS_REMEMBERED;
+
+impl Log {
+    /// The remembered batches below `start`, for [`Log::inherit_producers`]. `None` if there are none.
+    #[must_use]
+    pub fn producers_below(&self, start: Offset) -> Option<Bytes> {
+        let producers = self.writer.lock().producers.below(start);
+        if producers.is_empty() {
+            return None;
+        }
+
+        let mut batch = BatchBuilder::new(Codec::None).base_offset(start - 1);
+        batch.push(Timestamp(0), None, Some(&producers.encode()), &[]).build().ok()
+    }
+
+    /// Stores the result of a leader's [`Log::producers_below`] in a log that was just restarted. Ignores any other batches.
+    pub fn inherit_producers(&self, batches: &[u8]) -> Result<(), LogError> {
+        let mut writer = self.writer.lock();
+        self.check_open()?;
+
+        let start = self.log_start();
+        let Some(snapshot) = snapshot_in(batches, start).filter(|_| start == self.log_end()) else {
+            return Ok(());
+        };
+        let Ok(mut producers) = Producers::decode(snapshot, self.env.clock.wall_ms()) else {
+            return Ok(());
+        };
+        producers.void_verifications();
+        writer.producers = producers;
+
+        let path = self.dir.join(names::segment_file(start, names::SNAPSHOT));
+        files::replace(&*self.env.disk, &path, snapshot)
+    }
+}
+
+fn snapshot_in(batches: &[u8], start: Offset) -> Option<&[u8]> {
+    let batch = Batch::parse(batches).ok().filter(|batch| batch.header.next_offset() == start)?;
+    batch.records(batch.record_section()).next()?.ok()?.value
+}
+
+impl Producers {
+    /// Leaves out transactions, because the follower learns of those from the records that it copies.
+    fn below(&self, start: Offset) -> Producers {
+        let mut kept = Vec::new();
+        for (id, producer) in &self.table {
+            if producer.batches.front().is_some_and(|batch| batch.last_offset < start) {
+                let mut earlier =
+                    Producer { coordinator_epoch: None, txn_start: None, ..producer.clone() };
+                earlier.batches.retain(|batch| batch.last_offset < start);
+                kept.push((*id, earlier));
+            }
+        }
+
+        kept.sort_by_key(|(_, producer)| producer.batches.back().map(|batch| batch.last_offset));
+        let table = kept.into_iter().rev().take(PRODUCERS_MAX).collect();
+        Producers { table, era: self.era, ..Producers::default() }
+    }
+}
