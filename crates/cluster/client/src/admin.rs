@@ -120,8 +120,12 @@ impl Admin {
                     self.cluster.forget_coordinator(crate::cluster::CoordinatorKind::Group, group);
                 }
                 // Another node may be the controller now.
-                Answerer::Controller => drop(self.cluster.refresh().await),
-                Answerer::Any | Answerer::Node(_) => {}
+                Answerer::Controller => {
+                    self.cluster.doubt_metadata();
+                    drop(self.cluster.refresh().await);
+                }
+                Answerer::Any => self.cluster.doubt_metadata(),
+                Answerer::Node(_) => {}
             }
             if !backoff.wait().await {
                 return Err(error);

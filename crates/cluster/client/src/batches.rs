@@ -53,7 +53,9 @@ impl Cluster {
         let response = self.any().await?.send(&request).await?;
         let api = InitProducerIdRequest::KEY.name();
         let code = ErrorCode::from_wire(response.error_code);
-        code.ok().map_err(|code| ClientError::broker(api, "this client", code, None))?;
+        code.ok()
+            .inspect_err(|_| self.doubt_metadata())
+            .map_err(|code| ClientError::broker(api, "this client", code, None))?;
         Ok((ProducerId(response.producer_id), ProducerEpoch(response.producer_epoch)))
     }
 

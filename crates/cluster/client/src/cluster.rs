@@ -133,19 +133,30 @@ impl Cluster {
 
     /// A connection to any node.
     pub async fn any(&self) -> Result<Connection, ClientError> {
-        let known = {
+        let addresses = {
             let known = self.inner.known.lock();
-            known
-                .rotation
-                .order(known.info.brokers.iter().map(crate::metadata::Broker::address).collect())
+            let mut addresses =
+                Vec::from_iter(known.info.brokers.iter().map(crate::metadata::Broker::address));
+            // An isolated node may list no other.
+            for address in &self.inner.bootstrap {
+                if !addresses.contains(address) {
+                    addresses.push(address.clone());
+                }
+            }
+            known.rotation.order(addresses)
         };
         let mut failure = ClientError::Resolve {
             address: self.inner.bootstrap.join(","),
             reason: "no address is given".to_owned(),
         };
-        for address in known.iter().chain(&self.inner.bootstrap) {
+        for (place, address) in addresses.iter().enumerate() {
             match self.at(address).await {
-                Ok(connection) => return Ok(connection),
+                Ok(connection) => {
+                    if place > 0 {
+                        self.doubt_metadata();
+                    }
+                    return Ok(connection);
+                }
                 Err(error) => failure = error,
             }
         }
@@ -206,7 +217,8 @@ impl Cluster {
         }
         if slot.take().is_some() {
             // An isolated node closes its connections, so that its clients look for the new leaders.
-            self.forget(|known| known.topics.clear());
+            self.inner.known.lock().topics.clear();
+            self.doubt_metadata();
         }
         let connection =
             match Connection::connect(&self.inner.env, address, &self.inner.options).await {
@@ -257,23 +269,24 @@ impl Cluster {
 
     /// Removes a topic from the cache because its metadata is stale.
     pub fn forget_topic(&self, name: &str) {
-        self.forget(|known| _ = known.topics.remove(name));
+        self.uncache_topic(name);
+        self.doubt_metadata();
     }
 
     /// Removes a topic from the cache, although nothing suggests that the node's metadata is stale.
-    pub(crate) fn uncache_topic(&self, name: &str) {
+    pub fn uncache_topic(&self, name: &str) {
         self.inner.known.lock().topics.remove(name);
     }
 
     /// Removes a coordinator from the cache because another node may have taken over.
     pub fn forget_coordinator(&self, kind: CoordinatorKind, key: &str) {
-        self.forget(|known| _ = known.coordinators.remove(&(kind, key.to_owned())));
+        self.inner.known.lock().coordinators.remove(&(kind, key.to_owned()));
+        self.doubt_metadata();
     }
 
-    fn forget(&self, remove: impl FnOnce(&mut Known)) {
-        let mut known = self.inner.known.lock();
-        remove(&mut known);
-        known.rotation.note_stale(self.inner.env.clock.monotonic());
+    /// Notes a failure that stale metadata would explain. After a few, [`Cluster::any`] returns another node.
+    pub(crate) fn doubt_metadata(&self) {
+        self.inner.known.lock().rotation.note_stale(self.inner.env.clock.monotonic());
     }
 
     async fn lookup(&self, name: &str, create: bool) -> Result<Arc<Topic>, ClientError> {

@@ -291,7 +291,7 @@ impl Reader {
     }
 
     async fn read_metadata(&mut self) -> Result<(), ExportError> {
-        self.cluster.forget_topic(&self.topic.name);
+        self.cluster.uncache_topic(&self.topic.name);
         let topic = match self.cluster.topic(&self.topic.name).await {
             Err(error @ ClientError::UnknownTopic { .. }) => {
                 let until = self.unknown_until.get_or_insert(Deadline::after(UNKNOWN_TOPIC_FOR));

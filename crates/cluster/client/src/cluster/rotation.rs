@@ -9,6 +9,9 @@ use std::time::Duration;
 const STALE_COUNT: u32 = 3;
 const STALE_FOR: Duration = Duration::from_secs(1);
 
+/// Longer than [`STALE_COUNT`] requests that time out.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(300);
+
 #[derive(Debug, Default)]
 pub(super) struct Rotation {
     turns: usize,
@@ -19,6 +22,9 @@ pub(super) struct Rotation {
 
 impl Rotation {
     pub(super) fn note_stale(&mut self, now: Duration) {
+        if self.stale_since.take_if(|since| now > *since + FORGOTTEN_AFTER).is_some() {
+            self.stale_count = 0;
+        }
         let since = *self.stale_since.get_or_insert(now);
         self.stale_count = self.stale_count.saturating_add(1);
 
