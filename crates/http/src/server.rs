@@ -83,7 +83,7 @@ impl Server {
         };
         listeners::Backlog::prepare(&listener);
         let table = self.app.gateway.connections().clone();
-        self.app.tasks.spawn(async move {
+        self.app.tasks.spawn_supervised(&self.app.gateway.env().supervisor, async move {
             listeners::accept(&mut listener, (&counts, Some(&table)), serve).await
         });
     }

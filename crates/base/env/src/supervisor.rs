@@ -46,17 +46,39 @@ impl Supervisor {
         name: String,
         work: impl FnOnce() + Send + 'static,
     ) -> io::Result<Thread> {
+        let work = self.supervise_work(format!("the thread {name}"), work);
+        Thread::spawn(name, Box::new(work))
+    }
+
+    /// Starts blocking work that the node needs, and that nobody waits for.
+    #[track_caller]
+    pub fn spawn_blocking(&self, work: impl FnOnce() + Send + 'static) {
+        crate::blocking(self.supervise_work(format!("the work from {}", Location::caller()), work));
+    }
+
+    /// Asserts an invariant of durable state. Its breach stops the node, even if a connection has met it.
+    #[inline]
+    #[track_caller]
+    pub fn assert(&self, holds: bool, breach: impl FnOnce() -> String) {
+        if !holds {
+            let breach = breach();
+            self.fail(breach.clone());
+            panic!("{breach}");
+        }
+    }
+
+    fn supervise_work<W: FnOnce()>(&self, part: String, work: W) -> impl FnOnce() + use<W> {
         let supervisor = self.clone();
-        let part = format!("the thread {name}");
-        let supervised = move || {
+        move || {
             if let Err(panic) = catch_unwind(AssertUnwindSafe(work)) {
                 supervisor.note_panic(&part, &*panic);
             }
-        };
-        Thread::spawn(name, Box::new(supervised))
+        }
     }
 
-    pub(crate) fn supervise<T: 'static>(
+    /// Wraps a task that the node needs, for a caller that starts it in its own way.
+    #[must_use]
+    pub fn supervise<T: 'static>(
         &self,
         mut task: Task<T>,
         origin: &'static Location<'static>,
@@ -89,6 +111,23 @@ mod tests {
         supervisor.spawn(async { panic!("second") }).await.unwrap_err();
 
         assert_eq!(supervisor.failed().await, "the thread commit has panicked: first");
+    }
+
+    #[tokio::test]
+    async fn blocking_work_that_panics_is_a_failure() {
+        let supervisor = Supervisor::default();
+        supervisor.spawn_blocking(|| panic!("broken"));
+        assert!(supervisor.failed().await.ends_with("has panicked: broken"));
+    }
+
+    #[tokio::test]
+    async fn an_assertion_stops_the_node_from_a_task_that_is_not_supervised() {
+        let supervisor = Supervisor::default();
+        supervisor.assert(true, || "nothing".to_owned());
+
+        let own = supervisor.clone();
+        crate::spawn(async move { own.assert(false, || "broken".to_owned()) }).await.unwrap_err();
+        assert_eq!(supervisor.failed().await, "broken");
     }
 
     #[tokio::test]

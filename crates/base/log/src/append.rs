@@ -195,8 +195,10 @@ impl Log {
         let (Some(first), Some(last)) = (block.batches.first(), block.batches.last()) else {
             return Ok(true);
         };
-        assert!(first.last >= self.log_end(), "{} would repeat an offset", self.dir().display());
-        assert!(last.last >= first.last, "the offsets of {} would fall", self.dir().display());
+        let offsets_rise = self.log_end() <= first.last && first.last <= last.last;
+        self.env
+            .supervisor
+            .assert(offsets_rise, || format!("{} would repeat an offset", self.dir().display()));
 
         let end = last.last.next();
         let position = writer.active.extent().size;

@@ -266,7 +266,7 @@ impl Link {
         let mut outboxes = self.outboxes.lock();
         let outbox = outboxes.entry(node).or_insert_with(|| {
             let (frames, waiting) = mpsc::unbounded_channel();
-            env::spawn(carry(Arc::downgrade(self), node, waiting));
+            self.node.env.supervisor.spawn(carry(Arc::downgrade(self), node, waiting));
             Outbox {
                 frames,
                 room: Arc::new(Semaphore::new(RELAY_BYTES_MAX)),

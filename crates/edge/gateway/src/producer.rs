@@ -193,7 +193,12 @@ impl Lane {
     fn wake(self: &Arc<Lane>, state: &mut State) {
         if !state.waiting.is_empty() && !state.is_collected && state.busy < BATCHES_IN_FLIGHT_MAX {
             (state.busy, state.is_collected) = (state.busy + 1, true);
-            env::spawn(self.clone().carry(state.idle.pop().flatten()));
+            self.router
+                .here
+                .node
+                .env
+                .supervisor
+                .spawn(self.clone().carry(state.idle.pop().flatten()));
         }
     }
 

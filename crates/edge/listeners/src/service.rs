@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use broker::activity::Connections;
+use env::Supervisor;
 use env::net::{Listener, Stream};
 
 use crate::accept::accept;
@@ -17,6 +18,7 @@ pub type Serving = (Pin<Box<dyn Future<Output = ()> + Send>>, Option<security::C
 
 /// Accepts connections until it is closed, and ends them when it stops.
 pub struct Service {
+    supervisor: Supervisor,
     tasks: Tasks,
     counts: Arc<Counts>,
     table: Arc<Connections>,
@@ -26,8 +28,14 @@ pub struct Service {
 impl Service {
     /// It does not listen yet.
     #[must_use]
-    pub fn new(counts: Arc<Counts>, table: &Arc<Connections>) -> Service {
-        Service { tasks: Tasks::default(), counts, table: table.clone(), is_closed: Arc::default() }
+    pub fn new(counts: Arc<Counts>, table: &Arc<Connections>, supervisor: Supervisor) -> Service {
+        Service {
+            supervisor,
+            tasks: Tasks::default(),
+            counts,
+            table: table.clone(),
+            is_closed: Arc::default(),
+        }
     }
 
     /// Its open connections.
@@ -59,8 +67,9 @@ impl Service {
         };
         crate::backlog::Backlog::prepare(&listener);
         let table = self.table.clone();
-        self.tasks
-            .spawn(async move { accept(&mut listener, (&counts, Some(&table)), serve).await });
+        self.tasks.spawn_supervised(&self.supervisor, async move {
+            accept(&mut listener, (&counts, Some(&table)), serve).await
+        });
     }
 
     /// Takes no further connection.

@@ -1,7 +1,9 @@
 //! The tasks of a front end, which all end when it stops.
 
+use std::panic::Location;
 use std::time::Duration;
 
+use env::Supervisor;
 use tokio::sync::watch;
 
 /// How long a stop waits for the connections to end. They do not finish their requests.
@@ -15,6 +17,18 @@ impl Tasks {
     /// Runs a task until it ends or all stop.
     pub fn spawn<T>(&self, task: impl Future<Output = T> + Send + 'static) {
         self.spawn_boxed(Box::pin(async { drop(task.await) }));
+    }
+
+    /// Like [`Tasks::spawn`], for a task that the front end needs. Its panic stops the node.
+    #[track_caller]
+    pub fn spawn_supervised<T>(
+        &self,
+        supervisor: &Supervisor,
+        task: impl Future<Output = T> + Send + 'static,
+    ) {
+        self.spawn_boxed(
+            supervisor.supervise(Box::pin(async { drop(task.await) }), Location::caller()),
+        );
     }
 
     fn spawn_boxed(&self, task: std::pin::Pin<Box<dyn Future<Output = ()> + Send>>) {

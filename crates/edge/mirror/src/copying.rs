@@ -58,7 +58,8 @@ struct Copying {
 
 pub(crate) async fn run(mirrors: Arc<Mirrors>, name: String) {
     let mut applied = mirrors.node().applied.subscribe();
-    let (idle, busy, asked, tasks, connects_at, paid_until) = Default::default();
+    let tasks = JoinSet::supervised(&mirrors.node().env.supervisor);
+    let (idle, busy, asked, connects_at, paid_until) = Default::default();
     let mut it = Copying {
         mirrors,
         name,

@@ -19,7 +19,7 @@ pub(crate) async fn run(mirrors: Arc<Mirrors>) {
         mirrors.problems.lock().retain(|(name, _), _| image.mirror(name).is_some());
         for key in wanted {
             running.entry(key).or_insert_with_key(|(name, _)| {
-                let mut tasks = JoinSet::new();
+                let mut tasks = JoinSet::supervised(&mirrors.node().env.supervisor);
                 tasks.spawn(copying::run(mirrors.clone(), name.clone()));
                 tasks.spawn(following::run(mirrors.clone(), name.clone()));
                 tasks

@@ -192,7 +192,7 @@ impl Broker {
         tasks.spawn(full_disk::watch(replicas.clone(), upkeep.clone(), observer.clone()));
         tasks.spawn(flush::run(Arc::downgrade(replicas), self.applier.flush_changed.clone()));
         let recovering = replicas.clone();
-        env::blocking(move || recovering.recover());
+        node.env.supervisor.spawn_blocking(move || recovering.recover());
         cleaner::start(&self.applier.cleaners, replicas);
         scrub::start(&self.scrub, replicas);
         self.indexer.start(replicas);

@@ -32,7 +32,8 @@ pub(crate) struct Vetting {
 
 impl Vetting {
     pub fn new(replicas: Arc<Replicas>) -> Vetting {
-        let (tasks, running, intact) = Default::default();
+        let tasks = JoinSet::supervised(&replicas.node.env.supervisor);
+        let (running, intact) = Default::default();
         Vetting { replicas, turns: Arc::new(Semaphore::new(AT_ONCE)), tasks, running, intact }
     }
 

@@ -36,6 +36,9 @@ use replicas::append::acknowledged;
 /// How long timers wait while their partition cannot take records.
 const ROOM_PAUSE: Duration = Duration::from_millis(200);
 
+/// How long the timers of a loaded shard wait if too few replicas are in sync.
+const REPLICAS_PAUSE: Duration = Duration::from_secs(1);
+
 /// All shards that this broker coordinates.
 #[derive(Debug)]
 pub struct Coordinator<M: Machine> {
@@ -206,7 +209,7 @@ impl<M: Machine> Coordinator<M> {
 
     fn load(self: &Arc<Self>, shard: Arc<Shard<M>>) {
         let coordinator = self.clone();
-        env::blocking(move || {
+        self.env.supervisor.spawn_blocking(move || {
             if shard.partition.log().is_err_and(|error| error.is_full()) {
                 // Tried again by `retry_loads`.
                 shard.state.lock().stale = true;
@@ -221,6 +224,11 @@ impl<M: Machine> Coordinator<M> {
                     }
                     state.appended = end;
                     state.deadline = machine.deadline();
+                    if shard.partition.lacks_replicas() {
+                        // A timer that is due would fail to write, and so cause the next load at once.
+                        let later = coordinator.env.clock.monotonic() + REPLICAS_PAUSE;
+                        state.deadline = state.deadline.map(|due| due.max(later));
+                    }
                     state.machine = Some(machine);
                     coordinator.sooner.notify_one();
                 }

@@ -47,7 +47,8 @@ enum Ending {
 
 /// Repairs the replicas of this node that report damage. Runs until the task is aborted.
 pub async fn run(replicas: Arc<Replicas>) {
-    let (mut tasks, mut busy) = (JoinSet::new(), BTreeMap::<_, Arc<Notify>>::new());
+    let mut tasks = JoinSet::supervised(&replicas.node.env.supervisor);
+    let mut busy = BTreeMap::<_, Arc<Notify>>::new();
     let turns = Arc::new(Semaphore::new(AT_ONCE));
     loop {
         tokio::select! {

@@ -18,9 +18,14 @@ use crate::{v1, v091};
 /// A front end that does not listen yet. `open_files_max` is the limit of the process.
 #[must_use]
 pub fn service(gateway: Arc<Gateway>, open_files_max: usize) -> Service {
+    let supervisor = gateway.env().supervisor.clone();
     let table = gateway.connections().clone();
     let limits = move |_| Limits::of_queue_clients(&gateway.config(), open_files_max);
-    Service::new(Counts::new("amqp", limits, Some(&crate::metrics::AMQP_CONNECTIONS)), &table)
+    Service::new(
+        Counts::new("amqp", limits, Some(&crate::metrics::AMQP_CONNECTIONS)),
+        &table,
+        supervisor,
+    )
 }
 
 /// Serves the connections of a listener until the service stops.

@@ -57,7 +57,7 @@ impl Server {
         let serve =
             move |stream, peer, place| serve(tasks.hold(), shared.clone(), stream, peer, place);
         let table = self.shared.broker.connections().clone();
-        self.tasks.spawn(async move {
+        self.tasks.spawn_supervised(&self.shared.broker.env().supervisor, async move {
             listeners::accept(&mut listener, (&counts, Some(&table)), serve).await
         });
     }

@@ -56,8 +56,8 @@ impl Server {
             Tasks::default(),
             Counts::new("rocketmq", move |_| Limits::of(&gateway.config()), None),
         );
-        tasks.spawn(sessions::keep(shared.clone()));
-        tasks.spawn(guests::keep(shared.clone()));
+        tasks.spawn_supervised(&shared.gateway.env().supervisor, sessions::keep(shared.clone()));
+        tasks.spawn_supervised(&shared.gateway.env().supervisor, guests::keep(shared.clone()));
         Server { shared, tasks, counts }
     }
 
@@ -73,7 +73,7 @@ impl Server {
         };
         Backlog::prepare(&listener);
         let table = self.shared.gateway.connections().clone();
-        self.tasks.spawn(async move {
+        self.tasks.spawn_supervised(&self.shared.gateway.env().supervisor, async move {
             listeners::accept(&mut listener, (&counts, Some(&table)), serve).await
         });
     }

@@ -34,9 +34,9 @@ pub(super) async fn lead(node: Arc<Node>, standing: Standing, old_leader: Option
     let heard = begun.saturating_sub(VOTER_SILENCE);
     node.sessions.restart(old_leader.map(|old| (old, heard)));
     let own = Ballot { term: standing.term, node: node.id, committed: true };
-    let mut pings = JoinSet::new();
+    let mut pings = JoinSet::supervised(&node.env.supervisor);
     let mut pinged = BTreeMap::new();
-    let mut work = JoinSet::new();
+    let mut work = JoinSet::supervised(&node.env.supervisor);
     let (mut fencing, mut changing, mut searching) = (BTreeSet::new(), false, false);
     let mut tended = Tended { at: begun, version: 0, now: false };
     loop {

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use openraft::error::Fatal;
+
 use super::follow::{follow, search};
 use super::lead::lead;
 use super::node::{Node, Standing};
@@ -44,6 +46,10 @@ pub(super) async fn run(node: Arc<Node>) {
     tokio::select! {
         () = do_duty(node.clone()) => {}
         () = keep_folder(&node) => {}
+    }
+
+    if let Err(Fatal::Panicked) = node.raft.with_raft_state(|_| ()).await {
+        node.env.supervisor.fail("the task of the metadata quorum has panicked".to_owned());
     }
 }
 

@@ -114,7 +114,7 @@ impl Replicator {
         };
         if is_first {
             let replicator = self.clone();
-            env::spawn(async move {
+            self.env.supervisor.spawn(async move {
                 env::clock::sleep(RETRY_AFTER).await;
                 let later = std::mem::take(&mut replicator.changes.lists.lock().later);
                 later.iter().for_each(|partition| partition.review_in_sync());
@@ -139,7 +139,7 @@ impl Replicator {
         };
         if starts {
             let replicator = Arc::downgrade(self);
-            env::spawn(async move {
+            self.env.supervisor.spawn(async move {
                 loop {
                     env::clock::sleep(CHECK_EACH).await;
                     let Some(replicator) = replicator.upgrade() else { return };

@@ -104,7 +104,7 @@ impl Delays {
                     requests: Arc::default(),
                     next_check: i64::MAX.into(),
                 });
-                let mut task = JoinSet::new();
+                let mut task = JoinSet::supervised(&self.shared.env.supervisor);
                 task.spawn(lane.clone().run());
                 Running { lane, _task: task }
             });

@@ -139,7 +139,7 @@ impl Queues {
     /// Runs all tasks of queues, as long as the broker runs.
     pub(crate) async fn run_queues(self: Arc<Queues>) {
         let Some((mut groups, mut checkpoints)) = self.inboxes.lock().take() else { return };
-        let mut running = JoinSet::new();
+        let mut running = JoinSet::supervised(&self.node.env.supervisor);
         let starting = async {
             loop {
                 tokio::select! {

@@ -128,7 +128,7 @@ impl Transactions {
     pub(crate) async fn end_transactions(self: Arc<Transactions>) {
         let Some(mut endings) = self.endings.lock().take() else { return };
         // They end with this task.
-        let mut running = JoinSet::new();
+        let mut running = JoinSet::supervised(&self.node.env.supervisor);
         loop {
             tokio::select! {
                 due = endings.recv() => match due {

@@ -35,7 +35,7 @@ impl Server {
                 open_files_max,
             )
         };
-        tasks.spawn(patrol(gateway.clone()));
+        tasks.spawn_supervised(&gateway.env().supervisor, patrol(gateway.clone()));
         let counts = Counts::new("mqtt", limits, Some(&crate::metrics::CONNECTIONS));
         Server { gateway, tasks, counts, is_stopping: Arc::default() }
     }
@@ -58,7 +58,7 @@ impl Server {
         };
         listeners::Backlog::prepare(&listener);
         let table = self.gateway.connections().clone();
-        self.tasks.spawn(async move {
+        self.tasks.spawn_supervised(&self.gateway.env().supervisor, async move {
             listeners::accept(&mut listener, (&counts, Some(&table)), serve).await
         });
     }

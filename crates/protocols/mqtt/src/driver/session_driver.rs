@@ -30,7 +30,7 @@ pub(crate) async fn run(remote: Arc<ShardClient>) {
         }
     };
     let working = async {
-        let mut jobs = JoinSet::new();
+        let mut jobs = JoinSet::supervised(&remote.node().env.supervisor);
         while let Some(job) = sessions.next_job().await {
             while jobs.try_join_next().is_some() {}
             if jobs.len() >= CHORES_MAX {
@@ -47,7 +47,7 @@ pub(crate) async fn run(remote: Arc<ShardClient>) {
 
 /// Returns when the node leads no shard.
 async fn patrol(remote: &Arc<ShardClient>) {
-    let mut scans = JoinSet::new();
+    let mut scans = JoinSet::supervised(&remote.node().env.supervisor);
     let (mut scanned, mut wanted) =
         (HashMap::<_, AbortHandle>::new(), remote.scan_wanted.subscribe());
     while remote.sessions.leads() {

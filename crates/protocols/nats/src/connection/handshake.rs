@@ -61,6 +61,7 @@ impl Server {
             service: Service::new(
                 Counts::new("nats", limits, Some(&crate::metrics::CONNECTIONS)),
                 gateway.connections(),
+                gateway.env().supervisor.clone(),
             ),
             gateway,
             id,

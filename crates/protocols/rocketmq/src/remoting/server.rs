@@ -29,7 +29,11 @@ impl RemotingServer {
         let driver = gateway.part::<Driver>();
         driver.checkers.lock().push(Arc::<Directory>::downgrade(&directory));
         let _ = driver.audience.set(Arc::<Directory>::downgrade(&directory));
-        let service = Service::new(directory.connections.clone(), gateway.connections());
+        let service = Service::new(
+            directory.connections.clone(),
+            gateway.connections(),
+            gateway.env().supervisor.clone(),
+        );
         RemotingServer { directory, service }
     }
 
