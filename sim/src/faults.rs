@@ -3,14 +3,12 @@
 mod damage;
 mod fault;
 
-use std::time::Duration;
-
 use anyhow::Result;
 
 use self::fault::Fault;
 use crate::plan::Site;
 use crate::world::World;
-use crate::{dice, replicas};
+use crate::{dice, history, replicas};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -78,7 +76,13 @@ impl Kind {
     fn ends_process(self) -> bool {
         matches!(
             self,
-            Kind::Stop | Kind::Kill | Kind::PowerCut | Kind::Wipe | Kind::Restore | Kind::DiskError
+            Kind::Stop
+                | Kind::Kill
+                | Kind::PowerCut
+                | Kind::Blackout
+                | Kind::Wipe
+                | Kind::Restore
+                | Kind::DiskError
         )
     }
 
@@ -89,6 +93,8 @@ impl Kind {
             Kind::Stop
                 | Kind::Kill
                 | Kind::PowerCut
+                | Kind::Blackout
+                | Kind::FullDisk
                 | Kind::DiskError
                 | Kind::Freeze
                 | Kind::Isolation
@@ -110,24 +116,21 @@ impl Faults {
         if mix.contains(&Kind::Restore) {
             world.hosts.values_mut().for_each(crate::host::Host::take_snapshot);
         }
-        Faults {
-            mix,
-            pause_ms_max: dice::pick(&[500, 1_000, 2_000, 4_000]),
-            active: Vec::new(),
-            has_weak_node: false,
-        }
+
+        let pause_ms_max = world.plan.faulty_time.as_secs() * dice::pick(&[50, 100, 200, 400]);
+        Faults { mix, pause_ms_max, active: Vec::new(), has_weak_node: false }
     }
 
     /// Begins and heals faults for some time.
-    pub(crate) fn run(&mut self, world: &mut World, time: Duration) -> Result<()> {
-        let end = world.now() + time;
+    pub(crate) fn run(&mut self, world: &mut World) -> Result<()> {
+        let end = world.now() + world.plan.faulty_time;
         let mut next = world.now() + dice::ms(0..=self.pause_ms_max);
 
         while world.now() < end {
             let now = world.now();
             if next <= now {
                 let node = dice::pick(&Vec::from_iter(world.hosts.keys().copied()));
-                self.begin(world, dice::pick(&self.mix), node)?;
+                self.begin_one(world, dice::pick(&self.mix), node)?;
                 next = now + dice::ms(0..=self.pause_ms_max);
             }
             self.heal(world, |fault| fault.ends_at <= now)?;
@@ -157,15 +160,17 @@ impl Faults {
         self.active.extract_if(.., |fault| is_due(fault)).try_for_each(|fault| fault.heal(world))
     }
 
-    fn begin(&mut self, world: &mut World, kind: Kind, node: usize) -> Result<()> {
-        if kind == Kind::Blackout {
-            let nodes = Vec::from_iter(world.hosts.keys().copied());
-            return nodes.into_iter().try_for_each(|node| self.begin(world, Kind::PowerCut, node));
+    fn begin_one(&mut self, world: &mut World, kind: Kind, node: usize) -> Result<()> {
+        let struck =
+            world.hosts.keys().copied().filter(|other| *other == node || kind == Kind::Blackout);
+        let struck = Vec::from_iter(struck.filter(|node| self.allows(world, kind, *node)));
+        if !struck.is_empty() {
+            history::count("faults");
         }
-        if !self.allows(world, kind, node) {
-            return Ok(());
-        }
+        struck.into_iter().try_for_each(|node| self.begin(world, kind, node))
+    }
 
+    fn begin(&mut self, world: &mut World, kind: Kind, node: usize) -> Result<()> {
         if kind.destroys_data() {
             self.mix.retain(|other| !other.destroys_data());
         }
@@ -174,8 +179,15 @@ impl Faults {
         }
         self.has_weak_node |= kind.destroys_data() || kind == Kind::Join;
 
-        // Faults last about as long as the pauses between them, so the cluster also gets to work.
-        let time = dice::ms(20..=self.pause_ms_max * dice::pick(&[1, 4, 4, 16]) / 4);
+        // Most faults last about as long as the pauses between them, so the cluster also gets to work.
+        let time = dice::ms(
+            20..=dice::pick(&[
+                self.pause_ms_max / 4,
+                self.pause_ms_max,
+                3_000,
+                self.pause_ms_max * 4,
+            ]),
+        );
         self.active.push(Fault::begin(world, kind, node, time)?);
 
         if kind == Kind::Restore {
@@ -183,6 +195,7 @@ impl Faults {
             world.run_for(time)?;
             self.heal_all(world)?;
             world.run_until("the restored node is in sync", replicas::check_in_sync)?;
+            self.has_weak_node = world.plan.faults.contains(&Kind::Join);
         }
         Ok(())
     }
@@ -191,6 +204,11 @@ impl Faults {
         if kind.destroys_data() {
             return self.active.is_empty() && replicas::check_in_sync(world).is_ok();
         }
+        // A node cannot create its data directory on a full disk.
+        if kind == Kind::FullDisk && self.has_weak_node && world.hosts[&node].gateway().is_none() {
+            return false;
+        }
+
         let clashes = |other: Kind| other == kind || (other.ends_process() && kind.ends_process());
         !self.active.iter().any(|fault| fault.node == node && clashes(fault.kind))
     }

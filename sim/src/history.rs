@@ -2,9 +2,10 @@
 //!
 //! Any panic fails the run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Debug, Write};
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io::Write as _;
 use std::path::Path;
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -18,13 +19,10 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::mounts::VOLUME_IS_DOWN;
-
 /// Rare paths, each with a part of the line that a node logs there.
 const PATHS: &[(&str, &str)] = &[
     ("moves", "the balancer moves replicas"),
-    ("old_folders", "is an old copy"),
-    ("promotions", "the mirror is promoted"),
+    ("old_folders", "this folder is older"),
     ("repairs", "repaired damaged records"),
     ("elections", "stands for election"),
     ("replays", "journal replayed"),
@@ -39,14 +37,24 @@ const FILES: &[(&str, &[&str])] = &[
     ("uploads", &["/bucket/", ".batches"]),
 ];
 
+/// Parts of the ERROR lines that one bad disk does not excuse.
+const LOSSES: &[&str] = &[
+    "are not delivered",
+    "the leader lacks",
+    "the leader does not have",
+    "of a coordinator are damaged",
+    "has its id",
+];
+
 #[derive(Default)]
 struct History {
     is_printed: bool,
     now: Duration,
     /// The host that runs.
     host: usize,
-    /// The first ERROR line of its tick.
+    /// The worst ERROR line of its tick.
     error: Option<String>,
+    excused: BTreeSet<&'static str>,
     hash: DefaultHasher,
     counters: BTreeMap<&'static str, u64>,
 }
@@ -103,8 +111,24 @@ pub(crate) fn running_host() -> usize {
 pub(crate) fn note(line: &str) {
     let History { is_printed, now, host, .. } = *HISTORY.lock();
     if is_printed {
-        println!("{:8.3} {host} {line}", now.as_secs_f64());
+        print(&format!("{:8.3} {host} {line}", now.as_secs_f64()));
     }
+}
+
+/// A reader such as `head` may have gone.
+fn print(line: &str) {
+    if writeln!(std::io::stdout(), "{line}").is_err() {
+        std::process::exit(1);
+    }
+}
+
+/// Allows every node to log an error with this text, from now on.
+pub(crate) fn excuse(text: &'static str) {
+    HISTORY.lock().excused.insert(text);
+}
+
+pub(crate) fn reports_loss(line: &str) -> bool {
+    LOSSES.iter().any(|part| line.contains(part))
 }
 
 pub(crate) fn take_error() -> Option<String> {
@@ -151,8 +175,11 @@ impl<S: Subscriber> Layer<S> for Lines {
         if let Some((path, _)) = PATHS.iter().find(|(_, text)| line.contains(text)) {
             count(path);
         }
-        if level == Level::ERROR && !line.contains(VOLUME_IS_DOWN) {
-            HISTORY.lock().error.get_or_insert(line);
+        if level == Level::ERROR && !HISTORY.lock().excused.iter().any(|text| line.contains(text)) {
+            let error = &mut HISTORY.lock().error;
+            if error.is_none() || reports_loss(&line) {
+                *error = Some(line);
+            }
         }
     }
 }

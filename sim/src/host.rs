@@ -1,5 +1,6 @@
 //! A machine with a disk and a clock, and the broker process on it.
 
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -16,6 +17,7 @@ use tokio::sync::Notify;
 use walser::serve::{StartError, serve_on};
 
 use crate::mounts::{Mounts, SharedVolume};
+use crate::plan::DATA_DIR;
 use crate::{dice, history};
 
 /// That of tokio's timer.
@@ -81,8 +83,10 @@ pub(crate) struct Host {
     pub disk: SimDisk,
     pub process: Option<Process>,
     pub is_frozen: bool,
-    /// Its disk has been full or faulty, so its node may log errors.
+    /// Its disk has been full or faulty, so its node may log errors, but no loss.
     pub has_bad_disk: bool,
+    /// A crash of the simulated disk forgets its faults, but a full disk stays full.
+    pub is_full: bool,
     snapshot: Option<SimDisk>,
     config: BrokerConfig,
     broker: Arc<BrokerState>,
@@ -112,6 +116,7 @@ impl Host {
             process: None,
             is_frozen: false,
             has_bad_disk: false,
+            is_full: false,
             snapshot: None,
             config,
             broker: Arc::default(),
@@ -146,7 +151,7 @@ impl Host {
             self.cut_power();
             return Ok(Some(End::PowerLoss));
         }
-        if let Some(line) = error.filter(|_| !self.has_bad_disk) {
+        if let Some(line) = error.filter(|line| !self.has_bad_disk || history::reports_loss(line)) {
             bail!("{line}");
         }
 
@@ -169,6 +174,10 @@ impl Host {
     pub(crate) fn kill(&mut self, loss: CrashLoss) {
         history::digest(self.disk.changes());
         self.disk.crash(loss);
+        if self.is_full {
+            self.disk.limit_space(0);
+        }
+
         std::mem::forget(self.process.take());
         std::mem::forget(std::mem::take(&mut self.broker));
     }
@@ -181,6 +190,24 @@ impl Host {
     /// Replaces the disk of a host that does not run by an empty one.
     pub(crate) fn wipe(&mut self) {
         self.disk = SimDisk::with_clock(self.clock.world.clone());
+    }
+
+    /// All files of its data directory.
+    pub(crate) fn files(&self) -> Result<Vec<PathBuf>> {
+        let mut files = Vec::new();
+        let mut folders = vec![PathBuf::from(DATA_DIR)];
+
+        while let Some(folder) = folders.pop() {
+            for entry in self.disk.read_dir(&folder)? {
+                let list = if entry.is_dir { &mut folders } else { &mut files };
+                list.push(folder.join(entry.name));
+            }
+        }
+        Ok(files)
+    }
+
+    pub(crate) fn read(&self, path: &Path) -> Result<Vec<u8>> {
+        Ok((&self.disk as &dyn Disk).read(path, u64::MAX)?)
     }
 
     pub(crate) fn take_snapshot(&mut self) {

@@ -15,8 +15,6 @@ mod threads;
 mod workloads;
 mod world;
 
-use std::time::Duration;
-
 use anyhow::{Context, Result};
 
 use crate::faults::Faults;
@@ -24,8 +22,6 @@ use crate::plan::Plan;
 use crate::threads::OneAtATime;
 use crate::workloads::Clients;
 use crate::world::World;
-
-const FAULTY_TIME: Duration = Duration::from_secs(15);
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -53,7 +49,7 @@ fn run() -> Result<()> {
     clients.demand_progress(world, "all workloads run")?;
 
     let mut faults = Faults::new(world);
-    faults.run(world, FAULTY_TIME)?;
+    faults.run(world)?;
     if faults.heal_majority(world)? {
         clients.demand_progress(world, "the majority serves all workloads")?;
         history::count("majorities");
@@ -63,6 +59,11 @@ fn run() -> Result<()> {
     clients.demand_progress(world, "all workloads run again")?;
     clients.finish(world)?;
     world.run_until("all replicas are in sync and equal", replicas::check_equal)?;
-    world.hosts.values().for_each(|host| history::digest(host.disk.changes()));
+
+    for host in world.hosts.values() {
+        for path in host.files()? {
+            history::digest(host.read(&path)?);
+        }
+    }
     Ok(())
 }

@@ -69,6 +69,8 @@ pub(crate) struct Plan {
     pub has_tiny_limits: bool,
     /// The step of virtual time. Each message and each turn of a thread takes about one, so a long step widens races.
     pub tick: Duration,
+    /// Most runs are short, because a later fault often frees what an earlier one has left stuck.
+    pub faulty_time: Duration,
     settings: Vec<String>,
 }
 
@@ -87,6 +89,7 @@ impl Plan {
             has_mirror: dice::one_in(12),
             has_tiny_limits: !dice::one_in(4),
             tick: Duration::from_millis(dice::pick(&[1, 4, 4, 8, 8])),
+            faulty_time: Duration::from_secs(dice::pick(&[2, 3, 4, 6, 15])),
             settings: SETTINGS
                 .iter()
                 .map(|(name, values)| format!("{name}={}", dice::pick(values)))
@@ -98,10 +101,14 @@ impl Plan {
         (1..=self.size).chain(MIRROR_NODES.filter(|_| self.has_mirror))
     }
 
-    /// The Kafka listeners of a cluster's founders.
+    /// The Kafka listeners of a cluster's founders. Any of them may come first.
     pub(crate) fn bootstrap(&self, site: Site) -> String {
         let nodes = self.founders().filter(|node| Site::of(*node) == site);
-        Vec::from_iter(nodes.map(|node| address(node, KAFKA_PORT).to_string())).join(",")
+        let mut addresses = Vec::from_iter(nodes.map(|node| address(node, KAFKA_PORT).to_string()));
+
+        let first = dice::below(addresses.len());
+        addresses.rotate_left(first);
+        addresses.join(",")
     }
 
     pub(crate) fn config_of(&self, node: usize) -> Result<BrokerConfig> {

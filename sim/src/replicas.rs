@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use broker::Partition;
 use records::Offset;
 
+use crate::history;
 use crate::plan::Site;
 use crate::world::World;
 
@@ -35,6 +36,20 @@ pub(crate) fn check_in_sync(world: &World) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Adds to the history what each node knows of the partitions that cannot take records.
+pub(crate) fn note_unhealthy(world: &World) {
+    for (node, host) in &world.hosts {
+        let Some(image) = host.gateway().map(|gateway| gateway.image()) else { continue };
+        for topic in image.topics() {
+            for partition in
+                topic.partitions.iter().filter(|it| it.leader.is_none() || it.isr.len() < 2)
+            {
+                history::note(&format!("node {node} sees in {}: {partition:?}", topic.name));
+            }
+        }
+    }
 }
 
 /// Checks that no replica of any topic is damaged, and that all have the same committed records.
@@ -67,6 +82,8 @@ struct Replica {
     is_compacted: bool,
     /// A hash of each record with its leader epoch.
     records: BTreeMap<Offset, u64>,
+    /// The last offset of each key that is not deleted. Compaction must not change this.
+    latest: BTreeMap<Option<Vec<u8>>, Offset>,
 }
 
 impl Replica {
@@ -76,6 +93,7 @@ impl Replica {
         let hasher = BuildHasherDefault::<DefaultHasher>::default();
 
         let mut records = BTreeMap::new();
+        let mut latest = BTreeMap::new();
         let mut next = offsets.start;
         while next < offsets.end {
             let bytes = log.read(next, offsets.end, 1 << 20, true)?.load()?;
@@ -90,11 +108,23 @@ impl Replica {
                         offset,
                         hasher.hash_one((batch.header.leader_epoch, record.key, record.value)),
                     );
+
+                    let key = record.key.map(<[u8]>::to_vec);
+                    match record.value {
+                        Some(_) => latest.insert(key, offset),
+                        None => latest.remove(&key),
+                    };
                 }
                 next = batch.header.next_offset();
             }
         }
-        Ok(Replica { node, offsets, is_compacted: partition.config().cleanup.compact, records })
+        Ok(Replica {
+            node,
+            offsets,
+            is_compacted: partition.config().cleanup.compact,
+            records,
+            latest,
+        })
     }
 
     fn compare(&self, other: &Replica) -> Result<()> {
@@ -112,6 +142,7 @@ impl Replica {
             }
         }
         ensure!(self.offsets.end == other.offsets.end, "{nodes} have other high watermarks");
+        ensure!(!self.is_compacted || self.latest == other.latest, "{nodes} have other keys");
         Ok(())
     }
 }

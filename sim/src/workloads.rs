@@ -130,6 +130,13 @@ impl Clients {
         ledger
     }
 
+    /// For a client from [`Clients::spawn_finite`].
+    async fn until_others_have_finished(&self) {
+        while self.finite.lock().iter().filter(|(_, task)| !task.is_finished()).count() > 1 {
+            line::pause().await;
+        }
+    }
+
     /// Starts a client that has to end before the run does.
     fn spawn_finite(
         &self,

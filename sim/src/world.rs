@@ -10,11 +10,11 @@ use env::Clock;
 use env::disk::Disk;
 use env::sim::{CrashLoss, SimClock, SimDisk};
 
-use crate::history;
 use crate::host::{End, Host, Process};
 use crate::mounts::SharedVolume;
 use crate::network::{CLIENTS, Network};
 use crate::plan::{Plan, SHARED_DIR, SOURCE, Site};
+use crate::{history, replicas};
 
 /// What a healthy cluster has not done after this time, it never does.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -110,6 +110,7 @@ impl World {
             match check(self) {
                 Ok(()) => break,
                 Err(missing) if self.now() >= end => {
+                    replicas::note_unhealthy(self);
                     return Err(missing.context(format!("waited in vain until {goal}")));
                 }
                 Err(_) => {}

@@ -25,6 +25,10 @@ Without options, it runs each seed of sim/seeds.txt twice, in the build of the t
 /// A run that takes so much real time hangs.
 const SECONDS_MAX: &str = "300";
 
+/// The counters of the workloads and rare paths that the fixed seeds have to reach.
+const REACHED: &str = "actors amqp delays groups half_messages kafka mqtt1 mqtt2 shares stomp transactions \
+    aborts compactions majorities promotions repairs snapshots takeovers truncations uploads";
+
 #[derive(Default)]
 struct Options {
     seed: Option<u64>,
@@ -78,9 +82,23 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
             .take_while(|_| {
                 options.minutes.is_none_or(|most| begun.elapsed().as_secs() / 60 < most)
             });
-        simulator.run_all(seeds, options.is_repeated)?
+        let tally = simulator.run_all(seeds, options.is_repeated)?;
+        println!(
+            "{} s on {} cores",
+            begun.elapsed().as_secs(),
+            std::thread::available_parallelism()?
+        );
+        tally.has_passed()
     } else {
-        Simulator::build(true)?.run_all(fixed_seeds()?.into_iter(), true)?
+        let tally = Simulator::build(true)?.run_all(fixed_seeds()?.into_iter(), true)?;
+        let missed = Vec::from_iter(
+            REACHED.split_whitespace().filter(|name| !tally.sums.contains_key(*name)),
+        );
+        ensure!(
+            missed.is_empty() || !tally.has_passed(),
+            "no seed of sim/seeds.txt reaches {missed:?}; add one"
+        );
+        tally.has_passed()
     };
     Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -139,8 +157,8 @@ impl Simulator {
         Ok(verdict)
     }
 
-    /// Prints each failure, and the sums of the counters. Returns whether all seeds have passed.
-    fn run_all(&self, mut seeds: impl Iterator<Item = u64>, is_repeated: bool) -> Result<bool> {
+    /// Prints each failure, and the sums of the counters.
+    fn run_all(&self, mut seeds: impl Iterator<Item = u64>, is_repeated: bool) -> Result<Tally> {
         let cores = std::thread::available_parallelism()?.get();
         let (sender, verdicts) = mpsc::channel();
         let mut tally = Tally::default();
@@ -163,10 +181,10 @@ impl Simulator {
             }
         })?;
 
-        let Tally { passed, failed, sums } = tally;
+        let Tally { passed, failed, sums } = &tally;
         let sums = Vec::from_iter(sums.iter().map(|(name, sum)| format!("{name}={sum}")));
         println!("{passed} seeds passed, {failed} failed: {}", sums.join(" "));
-        Ok(passed > 0 && failed == 0)
+        Ok(tally)
     }
 }
 
@@ -179,6 +197,10 @@ struct Tally {
 }
 
 impl Tally {
+    fn has_passed(&self) -> bool {
+        self.passed > 0 && self.failed == 0
+    }
+
     fn add(&mut self, seed: u64, verdict: &str) -> Result<()> {
         if !verdict.starts_with("passed") {
             println!("cargo xtask sim --seed {seed}    # {verdict}");

@@ -1,48 +1,40 @@
-//! Flips a bit in the records of a stored batch, of any topic.
-
-use std::path::{Path, PathBuf};
+//! Flips a bit in a stored batch, of any topic. The newest batch of a segment is hit most, because a leader trusts it.
 
 use anyhow::Result;
 use broker::METADATA_DIR;
-use env::disk::Disk;
-use env::sim::SimDisk;
-use records::HEADER_LEN;
 
-use crate::plan::DATA_DIR;
+use crate::host::Host;
 use crate::{dice, history};
 
-pub(super) fn flip_bit(disk: &SimDisk) -> Result<()> {
-    let mut targets = Vec::new();
-    for path in segments(disk)? {
-        let bytes = (disk as &dyn Disk).read(&path, u64::MAX)?;
-        let mut start = 0;
-        for batch in records::batches(&bytes).map_while(Result::ok) {
-            if !batch.record_section().is_empty() {
-                targets.push((
-                    path.clone(),
-                    start + HEADER_LEN + dice::below(batch.record_section().len()),
-                ));
-            }
-            start += batch.bytes.len();
+/// A batch has its offset, its length and its leader epoch before this position. No checksum covers them.
+const CHECKED_FROM: usize = 16;
+
+pub(super) fn flip_bit(host: &Host) -> Result<()> {
+    let mut segments = Vec::new();
+    for path in host.files()? {
+        if path.extension().is_some_and(|it| it == "log")
+            && !path.iter().any(|part| part == METADATA_DIR)
+        {
+            segments.extend(choose_position(&host.read(&path)?).map(|position| (path, position)));
         }
     }
 
-    if !targets.is_empty() {
-        let (path, position) = &targets[dice::below(targets.len())];
+    if !segments.is_empty() {
+        let (path, position) = &segments[dice::below(segments.len())];
         history::note(&format!("a bit flips at {position} of {}", path.display()));
-        disk.flip_bit(path, *position as u64, dice::below(8).try_into()?);
+        history::excuse("the leader sent batches that cannot be appended");
+        host.disk.flip_bit(path, *position as u64, dice::below(8).try_into()?);
     }
     Ok(())
 }
 
-fn segments(disk: &SimDisk) -> Result<Vec<PathBuf>> {
-    let mut segments = Vec::new();
-    for entry in disk.read_dir(Path::new(DATA_DIR))? {
-        if entry.is_dir && entry.name != METADATA_DIR {
-            let folder = Path::new(DATA_DIR).join(entry.name);
-            segments.extend(disk.read_dir(&folder)?.into_iter().map(|file| folder.join(file.name)));
-        }
-    }
-    segments.retain(|path| path.extension().is_some_and(|it| it == "log"));
-    Ok(segments)
+fn choose_position(segment: &[u8]) -> Option<usize> {
+    let sizes = Vec::from_iter(
+        records::batches(segment).map_while(Result::ok).map(|batch| batch.bytes.len()),
+    );
+    let newest = sizes.len().checked_sub(1)?;
+    let chosen = dice::pick(&[newest, dice::below(sizes.len())]);
+
+    let start: usize = sizes[..chosen].iter().sum();
+    Some(start + CHECKED_FROM + dice::below(sizes[chosen] - CHECKED_FROM))
 }

@@ -9,6 +9,7 @@ use broker::{NodeId, Service, Wish};
 use client::{ClientOptions, Cluster};
 
 use super::{Kind, damage};
+use crate::mounts::VOLUME_IS_DOWN;
 use crate::network::{CLIENTS, Link, Quality};
 use crate::plan::Site;
 use crate::world::World;
@@ -40,14 +41,16 @@ impl Fault {
             }));
         match kind {
             Kind::Isolation => links.retain(|link| link.from != CLIENTS && link.to != CLIENTS),
-            Kind::OneWayCut | Kind::Reset => links.retain(|_| dice::one_in(3)),
+            Kind::OneWayCut | Kind::Reset => {
+                let certain = dice::pick(&links);
+                links.retain(|link| *link == certain || dice::one_in(4));
+            }
             Kind::SlowLinks => {}
             _ => links.clear(),
         }
 
         let shown = Vec::from_iter(links.iter().map(|link| format!("{}>{}", link.from, link.to)));
         history::note(&format!("FAULT {kind:?} of node {node} for {time:?} {}", shown.join(" ")));
-        history::count("faults");
 
         let fault = Fault { kind, node, links, ends_at: world.now() + time };
         fault.apply(world)?;
@@ -73,10 +76,16 @@ impl Fault {
                 threads::change(self.node, |speed| speed.extra_ms_max = dice::pick(&[50, 500]))
             }
             Kind::HungDisk => threads::change(self.node, |speed| speed.is_hung = true),
-            Kind::FullDisk => host.disk.fill_at(1 + dice::number() % CHANGES_MAX),
+            Kind::FullDisk => {
+                host.is_full = true;
+                host.disk.fill_at(1 + dice::number() % CHANGES_MAX);
+            }
             Kind::DiskError => host.disk.fail_change(1 + dice::number() % CHANGES_MAX),
-            Kind::Damage => damage::flip_bit(&host.disk)?,
-            Kind::BucketOutage => world.shared.is_down.store(true, Ordering::Relaxed),
+            Kind::Damage => damage::flip_bit(host)?,
+            Kind::BucketOutage => {
+                history::excuse(VOLUME_IS_DOWN);
+                world.shared.is_down.store(true, Ordering::Relaxed);
+            }
             Kind::Isolation | Kind::OneWayCut => {
                 self.change_links(world, |quality| quality.cuts += 1)
             }
@@ -101,7 +110,10 @@ impl Fault {
             Kind::WrongClock => host.clock.error_ms.store(0, Ordering::Relaxed),
             Kind::SlowDisk => threads::change(self.node, |speed| speed.extra_ms_max = 0),
             Kind::HungDisk => threads::change(self.node, |speed| speed.is_hung = false),
-            Kind::FullDisk => host.disk.free_space(),
+            Kind::FullDisk => {
+                host.is_full = false;
+                host.disk.free_space();
+            }
             Kind::BucketOutage => world.shared.is_down.store(false, Ordering::Relaxed),
             Kind::Isolation | Kind::OneWayCut => {
                 self.change_links(world, |quality| quality.cuts -= 1)

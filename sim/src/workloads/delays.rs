@@ -7,6 +7,7 @@ use super::ledger::Promise;
 use super::{Clients, kafka};
 use crate::dice;
 use crate::faults::Kind;
+use crate::plan::Site;
 
 const TOPIC: &str = "reminders";
 
@@ -22,6 +23,9 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
         NewRecord { headers: vec![header], ..NewRecord::new(TOPIC, body).with_key(due) }
     });
 
+    clients.spawn_rereader(Site::Main, TOPIC, ledger);
+
+    // A node needs a moment to notice that its clock is wrong, and a majority to compare it with.
     let may_be_early = clients.plan.faults.contains(&Kind::WrongClock);
     let mut consumer = kafka::consumer(&cluster, TOPIC).await;
     loop {

@@ -8,6 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::ledger::{Ledger, Promise};
 use super::line::{Line, in_time, pause, read_bytes};
 use super::{Clients, kafka};
+use crate::plan::Site;
 use crate::{dice, history};
 
 const TOPIC: &str = "transfers";
@@ -28,6 +29,7 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     env::spawn(clients.dial("RocketMQ's producer", Protocol::ROCKETMQ_REMOTING, move |line| {
         Producer { line, ledger, undecided: None }.run()
     }));
+    clients.spawn_rereader(Site::Main, TOPIC, ledger);
     kafka::consume(&cluster, TOPIC, ledger).await
 }
 

@@ -1,5 +1,6 @@
 //! What the workloads on Kafka's protocol have in common.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
@@ -59,6 +60,28 @@ impl Clients {
         Admin::new(&cluster).create_topic(&topic, false).await?;
         cluster.topic_or_create(name).await?;
         Ok(cluster)
+    }
+
+    /// Starts a consumer that reads a topic again at the end of the run. It has to get what the first one got.
+    pub(super) fn spawn_rereader(
+        &'static self,
+        site: Site,
+        topic: &'static str,
+        ledger: &'static Ledger,
+    ) {
+        self.spawn_finite("the second consumer", async move {
+            ledger.until_closed().await;
+            let mut consumer = consumer(&self.connect(site).await, topic).await;
+            let mut read = BTreeSet::new();
+
+            while ledger.check_complete().is_err() || !ledger.has_delivered_exactly(&read) {
+                for record in poll(&mut consumer).await {
+                    let number: u64 = str::from_utf8(body(&record))?.parse()?;
+                    assert!(read.insert(number), "{topic} has {number} twice at {site:?}");
+                }
+            }
+            Ok(())
+        });
     }
 
     /// An idempotent producer that outlasts every fault.

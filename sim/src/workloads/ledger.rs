@@ -3,8 +3,10 @@
 //! A confirmed message arrives. One that was never sent, or never committed, does not. A transaction arrives whole or not at all.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use env::clock::sleep;
 use parking_lot::Mutex;
 
 use crate::history;
@@ -126,6 +128,16 @@ impl Ledger {
 
     pub(super) fn is_closed(&self) -> bool {
         self.state.lock().is_closed
+    }
+
+    pub(super) async fn until_closed(&self) {
+        while !self.is_closed() {
+            sleep(Duration::from_millis(200)).await;
+        }
+    }
+
+    pub(super) fn has_delivered_exactly(&self, numbers: &BTreeSet<u64>) -> bool {
+        self.state.lock().received == *numbers
     }
 
     pub(super) fn check_complete(&self) -> Result<()> {

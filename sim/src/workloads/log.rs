@@ -11,7 +11,7 @@ use env::clock::sleep;
 use parking_lot::Mutex;
 use records::Offset;
 
-use super::kafka::{self, POLL_WAIT};
+use super::kafka;
 use super::ledger::{Ledger, Promise};
 use super::line::pause;
 use super::{Clients, leak, mirror, spawn};
@@ -57,6 +57,8 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
         mirror::create(clients).await?;
         clients.spawn_finite("the mirror", async {
             compare(clients, Site::Mirror, partitions).await;
+            // A promotion would leave out what the source takes later.
+            clients.until_others_have_finished().await;
             mirror::promote(clients).await;
             Ok(())
         });
@@ -71,9 +73,7 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
         spawn(reconfigure(clients, partitions[0].ledger));
     }
     clients.spawn_finite("the late consumer", async {
-        while !partitions[0].ledger.is_closed() {
-            sleep(POLL_WAIT).await;
-        }
+        partitions[0].ledger.until_closed().await;
         compare(clients, Site::Main, partitions).await;
         Ok(())
     });

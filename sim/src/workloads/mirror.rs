@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 
 use super::Clients;
 use super::line::retry;
+use crate::history;
 use crate::plan::{SOURCE, Site};
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
@@ -30,6 +31,7 @@ pub(super) async fn promote(clients: &Clients) {
         Ok(())
     })
     .await;
+    history::count("promotions");
 }
 
 async fn ask<T: DeserializeOwned>(clients: &Clients, request: MirrorRequest) -> Result<T> {

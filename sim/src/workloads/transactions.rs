@@ -37,6 +37,11 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
             Ok(())
         });
     }
+
+    clients.spawn_rereader(Site::Main, TOPIC, ledger);
+    if clients.plan.has_mirror {
+        clients.spawn_rereader(Site::Mirror, TOPIC, ledger);
+    }
     kafka::consume(&cluster, TOPIC, ledger).await
 }
 
