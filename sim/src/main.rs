@@ -49,6 +49,7 @@ fn run() -> Result<()> {
     clients.demand_progress(world, "all workloads run")?;
 
     let mut faults = Faults::new(world);
+    world.network.lose_packets(world.plan.loses_one_in);
     faults.run(world)?;
     if faults.heal_majority(world)? {
         clients.demand_progress(world, "the majority serves all workloads")?;
@@ -57,6 +58,7 @@ fn run() -> Result<()> {
     }
 
     clients.demand_progress(world, "all workloads run again")?;
+    world.network.lose_packets(None);
     clients.finish(world)?;
     world.run_until("all replicas are in sync and equal", replicas::check_equal)?;
 

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use broker::config::Protocol;
@@ -23,6 +24,7 @@ pub(crate) const CLIENTS: usize = 0;
 
 pub(crate) const KAFKA_PORT: u16 = 9092;
 
+const RETRANSMISSION_MS: RangeInclusive<u64> = 200..=800;
 const CHUNK_BYTES: usize = 8 << 10;
 
 pub(crate) fn address(host: usize, port: u16) -> SocketAddr {
@@ -50,6 +52,8 @@ pub(crate) struct Quality {
     pub slowdowns: u64,
     /// A connection ends when this changes.
     pub resets: u64,
+    /// One in so many packets is lost. That delays its connection alone, and sometimes ends it.
+    loses_one_in: Option<usize>,
     /// The sender has lost its power.
     is_muted: bool,
 }
@@ -107,6 +111,15 @@ impl Network {
     fn set_muted(&self, host: usize, is_muted: bool) {
         for (_, quality) in self.qualities.iter().filter(|(link, _)| link.from == host) {
             quality.send_modify(|quality| quality.is_muted = is_muted);
+        }
+    }
+
+    /// Sets the packet loss between all nodes.
+    pub(crate) fn lose_packets(&mut self, one_in: Option<usize>) {
+        for (_, quality) in
+            self.qualities.iter().filter(|(link, _)| link.from != CLIENTS && link.to != CLIENTS)
+        {
+            quality.send_modify(|quality| quality.loses_one_in = one_in);
         }
     }
 
@@ -179,7 +192,13 @@ async fn copy(
         let wanted = if dice::one_in(50) { 1 + dice::below(16) } else { CHUNK_BYTES };
         let count = source.read(&mut buffer[..wanted]).await?;
 
-        let slowdowns = quality.borrow().slowdowns;
+        let Quality { slowdowns, loses_one_in, .. } = *quality.borrow();
+        if loses_one_in.is_some_and(dice::one_in) {
+            sleep(dice::ms(RETRANSMISSION_MS)).await;
+            if dice::one_in(3) {
+                return Err(io::ErrorKind::ConnectionReset.into());
+            }
+        }
         sleep(dice::ms(0..=1 + slowdowns * dice::pick(&[0, 0, 20, 500]))).await;
         _ = quality.wait_for(Quality::is_open).await;
 

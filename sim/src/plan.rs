@@ -37,7 +37,7 @@ const SETTINGS: &[(&str, &[i64])] = &[
     ("log.segment.delete.delay.ms", &[0, 60_000]),
     ("mqtt.state.topic.num.partitions", &[1, 3]),
     ("offsets.topic.num.partitions", &[1, 2]),
-    ("remote.log.manager.task.interval.ms", &[500]),
+    ("remote.log.manager.task.interval.ms", &[100, 500]),
     ("replica.lag.time.max.ms", &[2_000, 10_000]),
     ("rocketmq.transaction.check.interval.ms", &[2_000]),
     ("service.state.topic.num.partitions", &[1, 2]),
@@ -71,12 +71,14 @@ pub(crate) struct Plan {
     pub tick: Duration,
     /// Most runs are short, because a later fault often frees what an earlier one has left stuck.
     pub faulty_time: Duration,
+    /// Packet loss between nodes, which outlasts the other faults.
+    pub loses_one_in: Option<usize>,
     settings: Vec<String>,
 }
 
 impl Plan {
     pub(crate) fn choose() -> Plan {
-        let has_tiers = dice::one_in(6);
+        let has_tiers = dice::one_in(4);
         let mut faults = Vec::from_iter(Kind::ALL.into_iter().filter(|_| dice::one_in(3)));
         faults.retain(|kind| has_tiers || *kind != Kind::BucketOutage);
         faults.push(dice::pick(&[Kind::Kill, Kind::PowerCut, Kind::Freeze, Kind::Isolation]));
@@ -90,6 +92,7 @@ impl Plan {
             has_tiny_limits: !dice::one_in(4),
             tick: Duration::from_millis(dice::pick(&[1, 4, 4, 8, 8])),
             faulty_time: Duration::from_secs(dice::pick(&[2, 3, 4, 6, 15])),
+            loses_one_in: dice::pick(&[None, None, Some(100), Some(25), Some(10)]),
             settings: SETTINGS
                 .iter()
                 .map(|(name, values)| format!("{name}={}", dice::pick(values)))

@@ -44,7 +44,7 @@ impl Clients {
         let tiered = [
             ("remote.storage.enable", "true"),
             ("local.retention.ms", "1000"),
-            ("segment.ms", "1000"),
+            ("segment.ms", dice::pick(&["200", "1000"])),
         ];
         let unjournaled = dice::one_in(4).then_some(&("journal.enable", "false"));
         let settings =

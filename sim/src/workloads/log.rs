@@ -69,7 +69,7 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     if dice::one_in(2) {
         spawn(produce_unsafely(clients, partitions));
     }
-    if dice::one_in(3) {
+    if dice::one_in(2) {
         spawn(reconfigure(clients, partitions[0].ledger));
     }
     clients.spawn_finite("the late consumer", async {
