@@ -134,7 +134,7 @@ impl Cluster {
     /// A connection to any node.
     pub async fn any(&self) -> Result<Connection, ClientError> {
         let addresses = {
-            let known = self.inner.known.lock();
+            let mut known = self.inner.known.lock();
             let mut addresses =
                 Vec::from_iter(known.info.brokers.iter().map(crate::metadata::Broker::address));
             // An isolated node may list no other.
@@ -153,7 +153,7 @@ impl Cluster {
             match self.at(address).await {
                 Ok(connection) => {
                     if place > 0 {
-                        self.doubt_metadata();
+                        self.inner.known.lock().rotation.choose(address);
                     }
                     return Ok(connection);
                 }
@@ -284,7 +284,7 @@ impl Cluster {
         self.doubt_metadata();
     }
 
-    /// Notes a failure that stale metadata would explain. After a few, [`Cluster::any`] returns another node.
+    /// Notes a failure that stale metadata would explain. If they go on, [`Cluster::any`] returns another node.
     pub(crate) fn doubt_metadata(&self) {
         self.inner.known.lock().rotation.note_stale(self.inner.env.clock.monotonic());
     }

@@ -3,40 +3,44 @@
 //! A client stays with one node, so that it sees its own changes. It moves on if the metadata keeps proving stale, because a node
 //! that is cut off from its cluster names the old leaders for ever.
 
+use std::ops::Range;
 use std::time::Duration;
 
-/// The client moves on after so many stale entries, if they have also taken [`STALE_FOR`].
-const STALE_COUNT: u32 = 3;
-const STALE_FOR: Duration = Duration::from_secs(1);
+/// The client moves on after failures for this long. A failover is over long before, and the next node may be the one that has failed.
+const STALE_FOR: Duration = Duration::from_secs(10);
 
-/// Longer than [`STALE_COUNT`] requests that time out.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(300);
+/// Failures that are further apart have different causes.
+const GAP_MAX: Duration = Duration::from_secs(8);
 
 #[derive(Debug, Default)]
 pub(super) struct Rotation {
-    turns: usize,
-    stale_count: u32,
-    /// The monotonic time of the first stale entry since the last turn.
-    stale_since: Option<Duration>,
+    /// The address that the client has moved to. Before that, it asks the first node.
+    chosen: Option<String>,
+    /// The monotonic times of the first and the last of the current failures.
+    failures: Option<Range<Duration>>,
 }
 
 impl Rotation {
     pub(super) fn note_stale(&mut self, now: Duration) {
-        if self.stale_since.take_if(|since| now > *since + FORGOTTEN_AFTER).is_some() {
-            self.stale_count = 0;
-        }
-        let since = *self.stale_since.get_or_insert(now);
-        self.stale_count = self.stale_count.saturating_add(1);
+        let earlier = self.failures.take().filter(|failures| now <= failures.end + GAP_MAX);
+        self.failures = Some(earlier.map_or(now, |failures| failures.start)..now);
+    }
 
-        if self.stale_count >= STALE_COUNT && now >= since + STALE_FOR {
-            *self = Rotation { turns: self.turns.wrapping_add(1), ..Rotation::default() };
-        }
+    pub(super) fn choose(&mut self, address: &str) {
+        self.chosen = Some(address.to_owned());
     }
 
     /// The order in which to try the nodes.
-    pub(super) fn order<T>(&self, mut nodes: Vec<T>) -> Vec<T> {
-        let first = self.turns.checked_rem(nodes.len()).unwrap_or(0);
-        nodes.rotate_left(first);
-        nodes
+    pub(super) fn order(&mut self, mut addresses: Vec<String>) -> Vec<String> {
+        let current = addresses.iter().position(|address| Some(address) == self.chosen.as_ref());
+        addresses.rotate_left(current.unwrap_or(0));
+
+        let is_due =
+            self.failures.take_if(|failures| failures.end >= failures.start + STALE_FOR).is_some();
+        if is_due && let Some(next) = addresses.get(1) {
+            self.choose(next);
+            addresses.rotate_left(1);
+        }
+        addresses
     }
 }

@@ -129,9 +129,9 @@ async fn a_lost_connection_makes_the_client_look_for_new_leaders() {
 #[test]
 fn only_metadata_that_stays_stale_makes_the_client_ask_another_node() {
     let mut rotation = Rotation::default();
-    let firsts = [0, 10, 20, 1_000, 5_000, 9_000, 9_010, 10_000, 20_000, 900_000].map(|ms| {
-        rotation.note_stale(Duration::from_millis(ms));
-        rotation.order(vec![1, 2])[0]
+    let firsts = [0, 2, 60, 65, 70, 71, 76, 81].map(|seconds| {
+        rotation.note_stale(Duration::from_secs(seconds));
+        rotation.order(vec!["a".to_owned(), "b".to_owned()]).remove(0)
     });
-    assert_eq!(firsts, [1, 1, 1, 2, 2, 2, 1, 1, 1, 1]);
+    assert_eq!(firsts, ["a", "a", "a", "a", "b", "b", "b", "a"]);
 }
