@@ -1,5 +1,6 @@
 //! Three nodes of the built binary as one cluster.
 
+use std::io::IoSlice;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -8,11 +9,12 @@ use client::{
     TopicPartition,
 };
 use env::clock::{sleep, timeout};
+use env::disk::OpenMode;
 use records::Offset;
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use wire::ErrorCode;
 
-use crate::support::{Broker, Sandbox};
+use crate::support::{Broker, Sandbox, disk};
 
 const GROUP: &str = "g";
 
@@ -32,7 +34,7 @@ struct Three {
     nodes: [Broker; 3],
     cluster: Cluster,
     admin: Admin,
-    _homes: [Sandbox; 3],
+    homes: [Sandbox; 3],
 }
 
 impl Three {
@@ -48,7 +50,7 @@ impl Three {
         let cluster =
             Cluster::connect(&env::Env::system(), &bootstrap, options).await.expect("a connection");
         let admin = Admin::new(&cluster);
-        let three = Three { nodes, cluster, admin, _homes: homes };
+        let three = Three { nodes, cluster, admin, homes };
         three.commit(5).await.expect("the commit is stored");
         three
     }
@@ -140,6 +142,30 @@ async fn a_node_whose_disk_fails_leaves_its_partitions_to_the_others() {
     let status = others[1].json(&["cluster", "status"]);
     assert_eq!(status["nodes"][0]["state"], "down");
     assert_eq!(status["nodes"][1]["version"], env!("CARGO_PKG_VERSION"));
+}
+
+#[tokio::test]
+async fn a_delayed_record_that_is_damaged_in_its_first_second_is_repaired_and_delivered() {
+    let three = Three::start(ClientOptions::named("test")).await;
+    let node = &three.nodes[0];
+    node.out(&["topic", "create", "d", "--partitions", "1", "--config", "delivery.delay=true"]);
+    let leader = three.cluster.topic_or_create("d").await.unwrap().partitions[0].leader.unwrap();
+    let segment =
+        three.homes[usize::try_from(leader).unwrap() - 1].path("data/d-0/00000000000000000000.log");
+
+    // A leader checks all reads until a second after its first record.
+    node.out_with(&["topic", "produce", "d"], "first\n");
+    sleep(Duration::from_millis(2_100)).await;
+    let file = disk().open(&segment, OpenMode::Write).unwrap();
+    let in_next_record = file.len().unwrap() + 67;
+
+    let delayed = r#"{"value": "later", "headers": {"walser-deliver-after": "500"}}"#;
+    node.out_with(&["topic", "produce", "d", "--json"], delayed);
+    file.write_all_at(&[IoSlice::new(b"!")], in_next_record).unwrap();
+
+    sleep(Duration::from_secs(2)).await;
+    let read = node.out(&["topic", "consume", "d", "--from", "start", "--follow", "--max", "2"]);
+    assert_eq!(read, "first\nlater\n");
 }
 
 async fn committed(admin: &Admin) -> Option<i64> {

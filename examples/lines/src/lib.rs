@@ -34,7 +34,8 @@ pub fn attach(gateway: &Gateway) {
 #[must_use]
 pub fn listen(gateway: Arc<Gateway>, listener: Listener, tls: Tls) -> Service {
     let limits = Limits::of(&gateway.config());
-    let service = Service::new(Counts::new("lines", move |_| limits, None), gateway.connections());
+    let service = Service::new(Counts::new("lines", move |_| limits, None), gateway.connections())
+        .supervised_by(gateway.env().supervisor.clone());
     service.listen(listener, move |stream, peer| {
         connection::open(gateway.clone(), (stream, peer), tls)
     });

@@ -28,14 +28,20 @@ pub struct Service {
 impl Service {
     /// It does not listen yet.
     #[must_use]
-    pub fn new(counts: Arc<Counts>, table: &Arc<Connections>, supervisor: Supervisor) -> Service {
+    pub fn new(counts: Arc<Counts>, table: &Arc<Connections>) -> Service {
         Service {
-            supervisor,
+            supervisor: Supervisor::default(),
             tasks: Tasks::default(),
             counts,
             table: table.clone(),
             is_closed: Arc::default(),
         }
+    }
+
+    /// Makes a panic in one of its accept loops stop the node.
+    #[must_use]
+    pub fn supervised_by(self, supervisor: Supervisor) -> Service {
+        Service { supervisor, ..self }
     }
 
     /// Its open connections.

@@ -29,11 +29,8 @@ pub fn service(gateway: Arc<Gateway>, open_files_max: usize) -> Service {
     let supervisor = gateway.env().supervisor.clone();
     let table = gateway.connections().clone();
     let limits = move |_| Limits::of_queue_clients(&gateway.config(), open_files_max);
-    Service::new(
-        Counts::new("stomp", limits, Some(&crate::metrics::STOMP_CONNECTIONS)),
-        &table,
-        supervisor,
-    )
+    Service::new(Counts::new("stomp", limits, Some(&crate::metrics::STOMP_CONNECTIONS)), &table)
+        .supervised_by(supervisor)
 }
 
 /// Serves the connections of a listener until the service stops.

@@ -61,8 +61,8 @@ impl Server {
             service: Service::new(
                 Counts::new("nats", limits, Some(&crate::metrics::CONNECTIONS)),
                 gateway.connections(),
-                gateway.env().supervisor.clone(),
-            ),
+            )
+            .supervised_by(gateway.env().supervisor.clone()),
             gateway,
             id,
         }

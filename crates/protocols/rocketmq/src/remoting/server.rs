@@ -29,11 +29,8 @@ impl RemotingServer {
         let driver = gateway.part::<Driver>();
         driver.checkers.lock().push(Arc::<Directory>::downgrade(&directory));
         let _ = driver.audience.set(Arc::<Directory>::downgrade(&directory));
-        let service = Service::new(
-            directory.connections.clone(),
-            gateway.connections(),
-            gateway.env().supervisor.clone(),
-        );
+        let service = Service::new(directory.connections.clone(), gateway.connections())
+            .supervised_by(gateway.env().supervisor.clone());
         RemotingServer { directory, service }
     }
 
