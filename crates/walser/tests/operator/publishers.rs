@@ -96,8 +96,8 @@ fn a_full_disk_holds_publishers_back_for_longer_than_a_call_may_take() {
     until("its exclusive queue goes", || fleet.run(1, "topic describe own").code != 0);
     nats.send("PUB events 4\r\nnats\r\n");
     devices.iter_mut().for_each(|(qos, it)| it.post(*qos, "name", &format!("qos{qos}")));
-    // A connection whose own message is held still consumes.
-    stomp.send("SEND\ndestination:/queue/q\n\nstomp\0SUBSCRIBE\nid:1\ndestination:/queue/q\n\n\0");
+    // A connection whose own message is held still consumes. It acknowledges nothing, or the queue would delete its messages.
+    stomp.send("SEND\ndestination:/queue/q\n\nstomp\0SUBSCRIBE\nid:1\nack:client\ndestination:/queue/q\n\n\0");
     stomp.expect("before");
     let _devices = devices.map(|(_, it)| it.subscribe("other"));
     env::thread::rest(Duration::from_secs(31));
