@@ -128,7 +128,7 @@ impl Plan {
         match Site::of(node) {
             Site::Mirror => own.push(format!("mirror.sources.dir={SHARED_DIR}")),
             Site::Main if self.has_tiers => {
-                own.push(format!("remote.storage.url=file://{SHARED_DIR}/bucket"))
+                own.push(format!("remote.storage.url=file://{SHARED_DIR}/bucket"));
             }
             Site::Main => {}
         }

@@ -135,7 +135,7 @@ impl Replica {
         {
             match (self.records.get(&offset), other.records.get(&offset)) {
                 (Some(one), Some(other)) => {
-                    assert_eq!(one, other, "{nodes} differ at offset {offset}")
+                    assert_eq!(one, other, "{nodes} differ at offset {offset}");
                 }
                 (None, None) => {}
                 _ => ensure!(self.is_compacted, "only one of {nodes} has offset {offset}"),

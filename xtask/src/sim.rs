@@ -112,6 +112,7 @@ struct Simulator {
     program: PathBuf,
     /// Seeds the random numbers of the standard library.
     library: PathBuf,
+    is_debug: bool,
 }
 
 impl Simulator {
@@ -132,7 +133,7 @@ impl Simulator {
             .arg(root.join("sim/seeded.c"))
             .status();
         ensure!(compiled.context("cannot start cc")?.success(), "sim/seeded.c does not compile");
-        Ok(Simulator { program: folder.join("walser-sim"), library })
+        Ok(Simulator { program: folder.join("walser-sim"), library, is_debug })
     }
 
     fn command(&self, seed: u64) -> Command {
@@ -177,7 +178,11 @@ impl Simulator {
 
                 let (seed, verdict) = verdicts.recv()?;
                 running -= 1;
-                tally.add(seed, &verdict?)?;
+                let verdict = verdict?;
+                if !tally.add(&verdict)? {
+                    let build = if self.is_debug { " --debug" } else { "" };
+                    println!("cargo xtask sim --seed {seed}{build}    # {verdict}");
+                }
             }
         })?;
 
@@ -201,17 +206,17 @@ impl Tally {
         self.passed > 0 && self.failed == 0
     }
 
-    fn add(&mut self, seed: u64, verdict: &str) -> Result<()> {
+    /// Returns whether the seed has passed.
+    fn add(&mut self, verdict: &str) -> Result<bool> {
         if !verdict.starts_with("passed") {
-            println!("cargo xtask sim --seed {seed}    # {verdict}");
             self.failed += 1;
-            return Ok(());
+            return Ok(false);
         }
 
         self.passed += 1;
         for (name, count) in verdict.split(' ').filter_map(|word| word.split_once('=')) {
             *self.sums.entry(name.to_owned()).or_default() += count.parse::<u64>()?;
         }
-        Ok(())
+        Ok(true)
     }
 }

@@ -85,7 +85,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("lines", &["env", "records", "broker", "listeners", "gateway", "walser"]),
     ("services", &["deadlines", "env", "subjects", "actors", "config", "security"]),
     ("bench", &["env", "records", "wire", "metadata"]),
-    ("sim", &["env", "records", "client", "broker", "walser"]),
+    ("sim", &["env", "records", "subjects", "wire", "client", "broker", "gateway", "mirror", "walser"]),
     ("xtask", &[]),
 ];
 

@@ -65,15 +65,15 @@ impl Fault {
             Kind::Stop => host.ask_to_stop(),
             Kind::Kill | Kind::Wipe | Kind::Restore => world.kill(self.node),
             Kind::PowerCut if dice::one_in(2) => {
-                host.disk.stop_at(1 + dice::number() % CHANGES_MAX)
+                host.disk.stop_at(1 + dice::number() % CHANGES_MAX);
             }
             Kind::PowerCut | Kind::Blackout => host.cut_power(),
             Kind::Freeze => host.is_frozen = true,
             Kind::WrongClock => {
-                host.clock.error_ms.store(dice::pick(&CLOCK_ERRORS_MS), Ordering::Relaxed)
+                host.clock.error_ms.store(dice::pick(&CLOCK_ERRORS_MS), Ordering::Relaxed);
             }
             Kind::SlowDisk => {
-                threads::change(self.node, |speed| speed.extra_ms_max = dice::pick(&[50, 500]))
+                threads::change(self.node, |speed| speed.extra_ms_max = dice::pick(&[50, 500]));
             }
             Kind::HungDisk => threads::change(self.node, |speed| speed.is_hung = true),
             Kind::FullDisk => {
@@ -87,7 +87,7 @@ impl Fault {
                 world.shared.is_down.store(true, Ordering::Relaxed);
             }
             Kind::Isolation | Kind::OneWayCut => {
-                self.change_links(world, |quality| quality.cuts += 1)
+                self.change_links(world, |quality| quality.cuts += 1);
             }
             Kind::SlowLinks => self.change_links(world, |quality| quality.slowdowns += 1),
             Kind::Reset => self.change_links(world, |quality| quality.resets += 1),
@@ -116,7 +116,7 @@ impl Fault {
             }
             Kind::BucketOutage => world.shared.is_down.store(false, Ordering::Relaxed),
             Kind::Isolation | Kind::OneWayCut => {
-                self.change_links(world, |quality| quality.cuts -= 1)
+                self.change_links(world, |quality| quality.cuts -= 1);
             }
             Kind::SlowLinks => self.change_links(world, |quality| quality.slowdowns -= 1),
             Kind::Drain => self.ask_to_serve(world, Service::Serving)?,

@@ -50,12 +50,6 @@ impl Supervisor {
         Thread::spawn(name, Box::new(work))
     }
 
-    /// Starts blocking work that the node needs, and that nobody waits for.
-    #[track_caller]
-    pub fn spawn_blocking(&self, work: impl FnOnce() + Send + 'static) {
-        crate::blocking(self.supervise_work(format!("the work from {}", Location::caller()), work));
-    }
-
     /// Asserts an invariant of durable state. Its breach stops the node, even if a connection has met it.
     #[inline]
     #[track_caller]
@@ -67,7 +61,11 @@ impl Supervisor {
         }
     }
 
-    fn supervise_work<W: FnOnce()>(&self, part: String, work: W) -> impl FnOnce() + use<W> {
+    pub(crate) fn supervise_work<W: FnOnce()>(
+        &self,
+        part: String,
+        work: W,
+    ) -> impl FnOnce() + use<W> {
         let supervisor = self.clone();
         move || {
             if let Err(panic) = catch_unwind(AssertUnwindSafe(work)) {

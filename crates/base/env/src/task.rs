@@ -29,6 +29,14 @@ pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) ->
     Blocking { work: start_blocking(Box::new(|| Box::new(work()))), result: PhantomData }
 }
 
+impl Supervisor {
+    /// Starts blocking work that the node needs, and that nobody waits for.
+    #[track_caller]
+    pub fn spawn_blocking(&self, work: impl FnOnce() + Send + 'static) {
+        blocking(self.supervise_work(format!("the work from {}", Location::caller()), work));
+    }
+}
+
 /// The result of [`blocking`]. It is an error if the work panics, or if the runtime ends before the work begins.
 #[derive(Debug)]
 pub struct Blocking<T> {
