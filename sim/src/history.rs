@@ -79,21 +79,21 @@ pub(crate) fn begin(is_printed: bool) {
 pub(crate) fn end(verdict: Result<()>) -> ! {
     let History { now, hash, counters, .. } = &*HISTORY.lock();
     if let Err(error) = verdict {
-        println!(
+        print(&format!(
             "failed at {:.3} s: {}",
             now.as_secs_f64(),
             format!("{error:#}").replace('\n', " ")
-        );
+        ));
         std::process::exit(1);
     }
 
     let counts = Vec::from_iter(counters.iter().map(|(name, count)| format!("{name}={count}")));
-    println!(
+    print(&format!(
         "passed with hash {:016x}: seconds={} {}",
         hash.finish(),
         now.as_secs(),
         counts.join(" ")
-    );
+    ));
     std::process::exit(0);
 }
 
