@@ -3,7 +3,7 @@
 //!
 //! A repeated batch is recognized by its sequence numbers and answered with the offsets of the
 //! first attempt. The state depends only on the batches in the log, so recovery replays them on top
-//! of the last snapshot. Snapshots only shorten that replay.
+//! of the last snapshot. Only a snapshot knows the producers of deleted batches; see [`inheritance`].
 //!
 //! The snapshot file has Kafka's format, version 1, which holds the last batch of each producer.
 //! Our file adds the four batches before it at the end, where Kafka does not read. So a clean

@@ -85,7 +85,7 @@ struct Seen {
     heard: Duration,
     /// Whether no process listens at its address any more.
     gone: bool,
-    /// The leader's newest image when it last pinged.
+    /// See [`Contact::leader_version`].
     version: Option<u64>,
     /// The same at the first fresh ping since contact was lost.
     missed: Option<u64>,
@@ -227,7 +227,7 @@ impl Contact {
         (heard + LEADER_SILENCE).saturating_sub(self.now())
     }
 
-    /// The version of the leader's image when it last pinged.
+    /// The version in the last ping: that of the leader's image, or the end of the log that a new leader still replays.
     pub(super) fn leader_version(&self) -> Option<u64> {
         self.leader.lock().version
     }

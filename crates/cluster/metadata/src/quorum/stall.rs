@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-/// Far longer than the slowest sync of a busy disk.
+/// Several seconds, so that one slow sync fences no node.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
 
 /// What a leader has seen of one node.

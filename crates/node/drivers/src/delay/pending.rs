@@ -173,7 +173,13 @@ impl Delays {
                     // It stays open, because another replica may be intact.
                     Err(error) => {
                         let id = partition.id();
-tracing::error!(topic = %id.topic, partition = id.index, %origin, %error, "cannot read a half message; its check waits");
+                        tracing::error!(
+                            topic = %id.topic,
+                            partition = id.index,
+                            %origin,
+                            %error,
+                            "cannot read a half message; its check waits"
+                        );
                     }
                 }
             }
