@@ -232,6 +232,8 @@ impl<M: Machine> Coordinator<M> {
                     state.machine = Some(machine);
                     coordinator.sooner.notify_one();
                 }
+                // The node stops, or the partition has another leader.
+                Err(_) if !shard.is_still_led() => {}
                 Err(error) => tracing::error!(
                     topic = M::TOPIC,
                     partition = shard.partition.id().index,
@@ -523,6 +525,13 @@ impl<M: Machine> Shard<M> {
         if let Some(machine) = &self.state.lock().machine {
             look(machine);
         }
+    }
+
+    /// May open the log.
+    fn is_still_led(&self) -> bool {
+        self.partition.is_leader()
+            && self.partition.leader_epoch() == self.epoch
+            && !matches!(self.partition.log(), Err(log::LogError::Closed))
     }
 
     /// Sends everyone to the new coordinator.
