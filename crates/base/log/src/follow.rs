@@ -46,7 +46,9 @@ impl Log {
         };
         if log_start == log_end && copied.first().is_some_and(begins_inside) {
             let first = copied.first().map_or(log_end, |batch| batch.header.base_offset);
+            let inherited = self.producers_below(first).unwrap_or_default();
             self.restart_at(first)?;
+            self.inherit_producers(&inherited)?;
             let info = self.append_copied(bytes, &copied)?;
             self.advance_log_start(log_start)?;
             return Ok(AppendInfo { log_start, ..info });

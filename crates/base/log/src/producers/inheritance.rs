@@ -20,9 +20,13 @@ impl Log {
     /// The remembered batches below `start`, for [`Log::inherit_producers`]. `None` if there are none.
     #[must_use]
     pub fn producers_below(&self, start: Offset) -> Option<Bytes> {
-        let producers = self.writer.lock().producers.below(start);
+        let mut producers = self.writer.lock().producers.below(start);
         if producers.is_empty() {
             return None;
+        }
+        // The follower has to notice the end of a mirror when it copies the records after it.
+        if let Some(epoch) = self.epoch_of(start) {
+            producers.era = epoch.era();
         }
 
         let mut batch = BatchBuilder::new(Codec::None).base_offset(start - 1);

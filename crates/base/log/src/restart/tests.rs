@@ -181,3 +181,55 @@ fn a_follower_that_begins_at_its_leaders_start_recognizes_earlier_batches() {
         .map(|batch| follower.produce(&batch).map(|info| (info.first.0, info.duplicate)).unwrap());
     assert_eq!(outcomes, [(0, true), (1, true), (2, false)]);
 }
+
+/// A leader with a batch of two records from each of these producers, in these epochs.
+fn leader_with(batches: &[(records::ProducerId, records::LeaderEpoch)]) -> Bench {
+    let leader = Bench::new(config());
+    for (producer, epoch) in batches {
+        leader.log.begin_epoch(*epoch).unwrap();
+        crate::testing::produce(&leader.log, &first_batch_of(&leader, *producer), *epoch).unwrap();
+    }
+    leader
+}
+
+fn first_batch_of(bench: &Bench, producer: records::ProducerId) -> bytes::Bytes {
+    bench.builder(&["a", "b"]).producer(producer, records::ProducerEpoch(0), 0).build().unwrap()
+}
+
+/// Whether a follower that has copied from `start` on takes a producer's first batch for a duplicate.
+fn heir_knows(leader: &Bench, start: Offset, producer: records::ProducerId) -> bool {
+    let follower = Bench::new(config());
+    follower.log.restart_at(start).unwrap();
+    follower.log.inherit_producers(&leader.log.producers_below(start).unwrap()).unwrap();
+    while follower.log.log_end() < leader.log.log_end() {
+        let slice = leader.log.read(follower.log.log_end(), Offset::MAX, 1 << 20, true).unwrap();
+        follower.log.append_as_follower(&slice.load().unwrap()).unwrap();
+    }
+
+    let epoch = leader.log.latest_epoch().unwrap();
+    crate::testing::produce(&follower.log, &first_batch_of(leader, producer), epoch)
+        .unwrap()
+        .duplicate
+}
+
+#[test]
+fn a_start_inside_a_batch_keeps_the_inherited_producers() {
+    let leader = leader_with(&[7, 8].map(|id| (records::ProducerId(id), records::LeaderEpoch(0))));
+    assert!(heir_knows(&leader, Offset(3), records::ProducerId(7)));
+}
+
+#[test]
+fn a_new_follower_of_a_promoted_mirror_forgets_the_producers_of_the_source() {
+    let gateway = records::ProducerId(i64::MAX);
+    let of_source = records::ProducerId(7);
+    let mirrored = records::LeaderEpoch(0);
+    let promoted = records::LeaderEpoch(i32::MAX / 2);
+
+    let leader = leader_with(&[
+        (gateway, mirrored),
+        (of_source, mirrored),
+        (records::ProducerId(8), promoted),
+    ]);
+    assert!(heir_knows(&leader, Offset(2), gateway));
+    assert!(!heir_knows(&leader, Offset(2), of_source), "a new producer's batch would be lost");
+}

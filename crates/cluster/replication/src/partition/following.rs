@@ -256,7 +256,7 @@ impl Partition {
         }
         tracing::info!(
             topic = %self.id.topic, partition = self.id.index, from = %place.offset,
-            to = %log.log_end(), "removed records that the leader does not have"
+            to = %log.log_end(), "{}", match log.log_end() < place.offset { true => "removed records that the leader does not have", false => "this replica begins again at the leader's log start" }
         );
         self.note_cut(&log)?;
         if matches!(step, Step::Restart(at) if at == answer.log_start) {
@@ -307,6 +307,9 @@ impl Partition {
         epoch: LeaderEpoch,
     ) -> Result<Copied, LogError> {
         log.touch();
+        if log.log_start() == log.log_end() {
+            log.inherit_producers(batches)?;
+        }
         let batches = missing(batches, log.log_end());
         if batches.is_empty() {
             return Ok(Copied::Moved);

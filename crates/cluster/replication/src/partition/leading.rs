@@ -305,7 +305,13 @@ impl Partition {
         };
         match log.try_read(place.offset..log_end, size, wait, self.is_read_checked(place.offset)) {
             Ok(Some(slice)) if slice.is_empty() => Ok(Reply::NoRoom),
-            Ok(Some(slice)) => {
+            Ok(Some(mut slice)) => {
+                // An empty follower may have missed them, or lost them in a crash.
+                if place.offset == place.log_start
+                    && let Some(producers) = log.producers_below(place.offset)
+                {
+                    slice.regions.insert(0, Region::of(producers));
+                }
                 if let Some(known) = throttled {
                     throttle.charge(
                         cost(slice.len(), slice.next - place.offset, high_watermark - known),
