@@ -146,7 +146,7 @@ impl Host {
         process.tick(now);
 
         let error = history::take_error();
-        if self.disk.stopped() {
+        if self.disk.stopped() && !error.as_deref().is_some_and(history::reports_loss) {
             history::note("the power fails");
             self.cut_power();
             return Ok(Some(End::PowerLoss));

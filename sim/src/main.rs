@@ -62,6 +62,7 @@ fn run() -> Result<()> {
     clients.finish(world)?;
     world.run_until("all replicas are in sync and equal", replicas::check_equal)?;
 
+    world.stop_all()?;
     for host in world.hosts.values() {
         for path in host.files()? {
             history::digest(host.read(&path)?);

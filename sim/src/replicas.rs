@@ -106,7 +106,12 @@ impl Replica {
                     let offset = batch.header.base_offset.plus(record.offset_delta.into());
                     records.insert(
                         offset,
-                        hasher.hash_one((batch.header.leader_epoch, record.key, record.value)),
+                        hasher.hash_one((
+                            batch.header.leader_epoch,
+                            batch.header.producer_id,
+                            record.key,
+                            record.value,
+                        )),
                     );
 
                     let key = record.key.map(<[u8]>::to_vec);

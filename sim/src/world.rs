@@ -71,6 +71,17 @@ impl World {
         Ok(self.network.attach(node, net)?)
     }
 
+    /// Demands that each node stops in order.
+    pub(crate) fn stop_all(&mut self) -> Result<()> {
+        self.hosts.values().for_each(Host::ask_to_stop);
+        self.run_until("all nodes have stopped", |world| {
+            match world.hosts.iter().find(|(_, host)| host.process.is_some()) {
+                Some((node, _)) => anyhow::bail!("node {node} still runs"),
+                None => Ok(()),
+            }
+        })
+    }
+
     /// Ends a process. Its kernel closes its connections.
     pub(crate) fn kill(&mut self, node: usize) {
         self.host(node).kill(CrashLoss::Nothing);
