@@ -130,6 +130,11 @@ impl Producers {
         }
     }
 
+    pub(crate) fn begins_transaction(&self, header: &BatchHeader) -> bool {
+        header.attributes.is_transactional()
+            && header.producer_id.and_then(|id| self.table.get(&id)?.txn_start).is_none()
+    }
+
     /// Checks the epoch and the sequence numbers of a batch without changing the state.
     pub(crate) fn admit(
         &self,

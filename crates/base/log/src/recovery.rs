@@ -171,7 +171,16 @@ impl Log {
         let is_start_decided = opening.name_start(&names, first.base, log_start)?;
         opening.settle_quarantine(&segments, log_start, log_end)?;
         let epochs = opening.load_epochs(&names, &segments, log_start, log_end)?;
-        let (producers, transactions) = opening.load_producers(&segments, (log_start, log_end))?;
+        let (producers, transactions) = loop {
+            match opening.load_producers(&segments, (log_start, log_end)) {
+                Err(LogError::Damaged { path, .. })
+                    if opening.finds_more_damage(&segments, &path)? =>
+                {
+                    opening.settle_quarantine(&segments, log_start, log_end)?;
+                }
+                loaded => break loaded?,
+            }
+        };
         let Opening { clean, recovery_point, durable, .. } = opening;
         // Nothing exists before the log start that could be lost.
         let mark = |unclean: Offset| if clean { log_end } else { unclean }.max(log_start);

@@ -13,6 +13,7 @@ use crate::segment::{Segment, Warm};
 use crate::transactions::aborted::Entry;
 use crate::transactions::ongoing::Ongoing;
 use crate::validate::marker_of;
+use crate::walk;
 
 /// The state of producers and transactions at one point of a pass over the batches.
 #[derive(Debug, Default)]
@@ -82,7 +83,8 @@ pub(crate) fn each_header(
     Ok(())
 }
 
-/// Applies the batches from `from` up to `end` (exclusive).
+/// Applies the batches from `from` up to `end` (exclusive). Those that begin or end a transaction are checked, because
+/// a later repair of their bytes would not correct the state.
 pub(crate) fn replay(
     disk: &dyn Disk,
     warm: &Mutex<Warm>,
@@ -97,13 +99,18 @@ pub(crate) fn replay(
             return Ok(());
         }
         let mut marker = None;
-        if header.attributes.is_control() {
+        if header.attributes.is_control() || state.producers.begins_transaction(header) {
             let mut bytes = vec![0; header.size_in_bytes()];
             segment
                 .file(disk, warm)?
                 .read_exact_at(&mut bytes, u64::from(position))
                 .map_err(|error| LogError::io(&segment.path(), "read", error))?;
-            marker = records::Batch::parse(&bytes).ok().and_then(|batch| marker_of(&batch));
+            let checked =
+                records::Batch::parse(&bytes).and_then(|batch| batch.check_crc().map(|()| batch));
+            let batch = checked.map_err(|error| {
+                walk::damaged(position, &error).in_file(&segment.path(), header.base_offset)
+            })?;
+            marker = header.attributes.is_control().then(|| marker_of(&batch)).flatten();
         }
         state.enter(header, marker, now);
         Ok(())

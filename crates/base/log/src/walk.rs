@@ -189,7 +189,7 @@ fn size_of_batch(header: &BatchHeader, position: u32, left: u32) -> Result<u32, 
     }
 }
 
-fn damaged(position: u32, error: &BatchError) -> WalkError {
+pub(crate) fn damaged(position: u32, error: &BatchError) -> WalkError {
     WalkError::Damaged { position, what: error.to_string() }
 }
 

@@ -179,6 +179,26 @@ impl Opening<'_> {
         Ok(())
     }
 
+    /// Examines a segment that was loaded without a check. Returns whether it has new damage, which readers now skip.
+    pub(super) fn finds_more_damage(
+        &mut self,
+        segments: &[Arc<Segment>],
+        path: &std::path::Path,
+    ) -> Result<bool, LogError> {
+        let Some(segment) = segments.iter().find(|segment| segment.path().as_path() == path) else {
+            return Ok(false);
+        };
+        let extent = segment.extent();
+
+        self.found.clear();
+        self.examine(
+            &Found { base: segment.base, path: path.to_owned(), size: extent.size },
+            Some(extent.next),
+        )?;
+        segment.set_holes(self.quarantine.holes(segment.base));
+        Ok(!self.found.is_empty())
+    }
+
     /// Adds a range for records that are missing from the files.
     fn add_missing(
         &mut self,

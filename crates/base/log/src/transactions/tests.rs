@@ -485,3 +485,36 @@ fn compaction_keeps_the_list_for_records_that_it_did_not_reach() {
         assert_eq!(aborted(&bench.log, 0, 12), found, "{story}, after a crash");
     }
 }
+
+#[test]
+fn recovery_believes_no_damaged_beginning_or_end_of_a_transaction() {
+    const PRODUCER_ID_END: u64 = 50;
+    const MARKER_TYPE: u64 = 69;
+    let marker_at = batch(1, 0, 0, true).len() as u64;
+
+    for position in [PRODUCER_ID_END, marker_at + PRODUCER_ID_END, marker_at + MARKER_TYPE] {
+        // A replay of the journal would repair the bit.
+        let bench = Bench::new(LogConfig {
+            uses_journal: false,
+            segment_ms: 1 << 60,
+            ..LogConfig::default()
+        });
+        write(&bench.log, 1, 0);
+        end(&bench.log, 1, true);
+        bench.log.sync().unwrap();
+        bench.dir.rest_again(&bench.log);
+        bench.dir.checkpoint().unwrap();
+        bench.sim.disk.remove_file(Path::new("/data/t-0/00000000000000000002.snapshot")).unwrap();
+        bench.sim.disk.crash(CrashLoss::Nothing);
+        assert!(bench.sim.disk.flip_bit(
+            Path::new("/data/t-0/00000000000000000000.log"),
+            position,
+            0
+        ));
+
+        let dir = LogDir::open(&bench.sim.env(), Path::new("/data"), 1).unwrap();
+        let log = dir.open_log("t", 0, TOPIC, LogConfig::default()).unwrap();
+        assert!(log.doubts_transactions(), "byte {position}");
+        assert_eq!(aborted(&log, 0, 2), [], "byte {position}");
+    }
+}
