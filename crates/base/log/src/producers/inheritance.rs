@@ -33,13 +33,14 @@ impl Log {
         batch.push(Timestamp(0), None, Some(&producers.encode()), &[]).build().ok()
     }
 
-    /// Stores the result of a leader's [`Log::producers_below`] in a log that was just restarted. Ignores any other batches.
+    /// Stores the result of a leader's [`Log::producers_below`] in a log without records and producers. Ignores any other batches.
     pub fn inherit_producers(&self, batches: &[u8]) -> Result<(), LogError> {
         let mut writer = self.writer.lock();
         self.check_open()?;
 
         let start = self.log_start();
-        let Some(snapshot) = snapshot_in(batches, start).filter(|_| start == self.log_end()) else {
+        let is_blank = start == self.log_end() && writer.producers.is_empty();
+        let Some(snapshot) = snapshot_in(batches, start).filter(|_| is_blank) else {
             return Ok(());
         };
         let Ok(mut producers) = Producers::decode(snapshot, self.env.clock.wall_ms()) else {

@@ -233,3 +233,15 @@ fn a_new_follower_of_a_promoted_mirror_forgets_the_producers_of_the_source() {
     assert!(heir_knows(&leader, Offset(2), gateway));
     assert!(!heir_knows(&leader, Offset(2), of_source), "a new producer's batch would be lost");
 }
+
+#[test]
+fn a_log_that_was_only_trimmed_keeps_its_own_producers() {
+    let [leader, follower] =
+        [7, 8].map(|id| leader_with(&[(records::ProducerId(id), records::LeaderEpoch(0))]));
+    follower.log.advance_log_start(Offset(2)).unwrap();
+    follower.log.inherit_producers(&leader.log.producers_below(Offset(2)).unwrap()).unwrap();
+
+    assert!(
+        follower.produce(&first_batch_of(&follower, records::ProducerId(8))).unwrap().duplicate
+    );
+}
