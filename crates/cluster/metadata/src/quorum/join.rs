@@ -52,7 +52,10 @@ pub(super) fn admit(node: &Node, wanted: Option<NodeId>) -> Reply {
 
 /// Picks an id for a new node, or checks the one that its operator chose.
 fn choose_id(node: &Node, wanted: Option<NodeId>) -> Reply {
-    if !node.leads() {
+    // A new leader may not have replayed the cluster's id yet, or the ids that are in use.
+    let replayed = node.raft.data_metrics().borrow().last_applied;
+    let is_current = replayed.is_some_and(|last| last.leader_id.term == node.standing().term);
+    if !node.leads() || !is_current || node.published.image().cluster_id().is_empty() {
         return Reply::Leader(node.known_leader());
     }
     let image = node.published.image();

@@ -453,3 +453,20 @@ async fn misdirected_messages_are_refused() {
     }
     node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_admits_no_node_before_it_knows_its_cluster() {
+    use crate::quorum::messages::Reply;
+
+    let cluster = TestCluster::new("early-admission", 1);
+    let founder = cluster.open(1, &[]).await;
+    let node = founder.quorum.inner.node.clone();
+    let voters =
+        std::collections::BTreeMap::from([(founder.id, crate::quorum::types::Voter::default())]);
+    node.raft.initialize(voters).await.unwrap();
+    until("it leads", || node.leads()).await;
+
+    let reply = crate::quorum::join::enrol(&node, None, "new:9092", crate::level::Levels::OWN);
+    founder.stop().await;
+    assert!(matches!(reply, Reply::Leader(_)), "{reply:?}");
+}
