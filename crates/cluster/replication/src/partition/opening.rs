@@ -145,7 +145,8 @@ impl Partition {
         self.log.load_full().filter(|log| !log.is_closed())
     }
 
-    /// Log start and high watermark of a closed log. `None` if the log is open, or was not recovered yet.
+    /// Log start and high watermark of a closed log. `None` if the log is open, was not recovered yet, or has
+    /// records after its high watermark. So the second offset is also the log end.
     #[must_use]
     pub fn at_rest(&self) -> Option<(Offset, Offset)> {
         if self.log.load().is_some() {
@@ -157,7 +158,16 @@ impl Partition {
             }
             self.known.store(true, Ordering::Release);
         }
-        Some((self.log_start(), self.high_watermark()))
+
+        let high_watermark = self.high_watermark();
+        // After a restart, the high watermark stays behind until the followers have fetched.
+        let is_behind = self.replica_count() > 1
+            && self
+                .storage
+                .dir
+                .resting(self.id.topic_id.0, self.id.index)
+                .is_some_and(|log| high_watermark < log.log_end);
+        (!is_behind).then(|| (self.log_start(), high_watermark))
     }
 
     /// Whether some offsets are markers of transactions. It opens no log, so it knows nothing of one that was never open.
