@@ -228,7 +228,13 @@ impl Tiers {
         let retained = self.retain(job, &folder).await;
         let swept = self.sweep(job, &folder).await;
         repaired?;
-        job.has_more = self.upload(job, &folder).await?;
+        job.has_more = match self.upload(job, &folder).await {
+            // The next leader deletes what this one has stored too late.
+            Err(error) if self.node().may_be_deposed() || led(&job.partition) != job.led => {
+                return Err(Setback::Passing(error.to_string()));
+            }
+            outcome => outcome?,
+        };
         retained.and(swept)
     }
 
