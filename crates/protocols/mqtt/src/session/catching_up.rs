@@ -135,6 +135,10 @@ impl Session {
                 self.inbox.move_to(partition, from, true);
                 let room = self.agent.room(&mapped.rule.topic);
                 let read = Spawned::new(async move {
+                    // The result would be dropped, and the next read would begin at once.
+                    if fanout.is_in_doubt(partition) {
+                        sleep(RETRY_PAUSE).await;
+                    }
                     let read = || async {
                         let _turn = fanout.remote.turn(mapped.id, from).await;
                         fanout.remote.read(mapped.id, from, READ_WAIT).await
