@@ -6,7 +6,7 @@ from typing import Any
 
 from servers import Lab, drain, send, take
 
-from harness.lab import expect
+from harness.lab import expect, until
 
 
 def declare_delayed(channel: Any) -> None:
@@ -76,6 +76,22 @@ def lasting_delays(lab: Lab) -> None:
     expect("the rest", drain(channel, "due"), [])
 
 
+def delays_free_the_disk(lab: Lab) -> None:
+    """A waiting message does not keep the acknowledged ones behind it on disk, and still arrives once."""
+    channel = lab.open().channel()
+    declare_delayed(channel)
+    lab.walser("topic", "alter", "due", "--config", f"segment.bytes={1 << 20}")
+    delay(channel, "tomorrow", 86_400_000)
+    due = delay(channel, "soon", 15_000)
+    for _ in range(10):
+        send(channel, "later", "a.b", "x" * 400_000)
+        take(channel, "due")
+
+    until("the first segment is gone", lambda: not any((it.data / "due-0" / f"{0:020}.log").exists() for it in lab.nodes))
+    arrives(channel, "soon", 15_000, due)
+    expect("the rest", drain(channel, "due"), [])
+
+
 def hashing(lab: Lab) -> None:
     """Each key has one queue, at every node and after a restart. Weights count, and a lost queue moves only its own keys."""
     server = lab.open()
@@ -112,4 +128,4 @@ def hashing(lab: Lab) -> None:
            {"one": set(), "two": set(first["two"]), "heavy": set()})
 
 
-ALL = (delays, lasting_delays, hashing)
+ALL = (delays, lasting_delays, delays_free_the_disk, hashing)

@@ -238,6 +238,13 @@ impl Log {
             .sum()
     }
 
+    /// The size in bytes of the segments that a log start of `start` would free.
+    #[must_use]
+    pub fn size_below(&self, start: Offset) -> u64 {
+        let first_kept = self.segments.load().iter().map(|it| it.base).rfind(|base| *base <= start);
+        self.size_of_segments(Offset::ZERO..first_kept.unwrap_or_default())
+    }
+
     /// The base offset of the active segment.
     #[must_use]
     pub fn active_segment(&self) -> Offset {

@@ -10,7 +10,6 @@ use metadata::TopicId;
 use metadata::internal::InternalTopic;
 use parking_lot::RwLock;
 use records::{LeaderEpoch, Offset};
-use replicas::offsets::OffsetRefusal;
 use replicas::{Observer, Replicas, Topic, TopicRef};
 use replication::Partition;
 
@@ -129,16 +128,17 @@ impl Drivers {
     /// Deletes the records below an offset in the background, as far as none of them waits for its delivery. A later call
     /// makes up for a failure.
     pub fn trim(&self, partition: Arc<Partition>, end: Offset) {
-        let (replicas, delays) = (self.replicas.clone(), self.delays.clone());
-        let trim = move || match delays.trim(&partition, end.min(partition.high_watermark())) {
-            Err(OffsetRefusal::Undelivered { first }) => delays.trim(&partition, first),
-            outcome => outcome,
-        };
+        const PAUSE: std::time::Duration = std::time::Duration::from_secs(1);
+
+        let replicas = self.replicas.clone();
+        let delays = self.delays.clone();
+        let trim = move || delays.trim(&partition, end.min(partition.high_watermark()));
         env::spawn(async move {
-            while replicas.holds_trims() {
-                env::clock::sleep(std::time::Duration::from_secs(1)).await;
+            while replicas.holds_trims()
+                || matches!(replicas.cold_reads.run(trim.clone()).await, Ok(Ok(true)))
+            {
+                env::clock::sleep(PAUSE).await;
             }
-            drop(replicas.cold_reads.run(trim).await);
         });
     }
 

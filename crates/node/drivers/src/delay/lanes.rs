@@ -132,15 +132,31 @@ impl Delays {
         Ok(start)
     }
 
-    /// The same for records that their queue is done with.
+    /// The same for records that their queue is done with, up to the first that waits. Waiting records move to the end of the
+    /// log if they keep a segment alive. Returns whether some are moving, so that a later call deletes more.
     pub(crate) fn trim(
         &self,
         partition: &Arc<Partition>,
         end: Offset,
-    ) -> Result<Offset, OffsetRefusal> {
-        delete_records(&self.replicas.node, partition, true, Some(end), |end| {
-            self.check_deletion(partition, end)
-        })
+    ) -> Result<bool, OffsetRefusal> {
+        let check = |end| self.check_deletion(partition, end);
+        let delete = |end| delete_records(&self.replicas.node, partition, true, Some(end), check);
+        let first = match delete(end) {
+            Err(OffsetRefusal::Undelivered { first }) => first,
+            outcome => return outcome.map(|_| false),
+        };
+        delete(first)?;
+
+        let log = partition.log()?;
+        let gain = log.size_below(end).saturating_sub(log.size_below(first));
+        let Some(lane) = self.lane(partition).filter(|_| gain > 0) else { return Ok(false) };
+        let is_moving = lane.schedule.lock().as_mut().is_some_and(|schedule| {
+            schedule.plan_move(end, gain)
+                || schedule.has_unacknowledged_move()
+                || schedule.floor() > first
+        });
+        lane.wanted.notify_one();
+        Ok(is_moving)
     }
 
     /// Ends all tasks.

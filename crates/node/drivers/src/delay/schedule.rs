@@ -200,9 +200,13 @@ impl Schedule {
     /// every round of retention.
     pub fn plan_move(&mut self, end: Offset, bytes: u64) -> bool {
         if self.timers.bytes_below(end) <= SMALL_MOVE_BYTES.max(bytes / 2) {
-            self.move_below = end.min(self.timers.scanned());
+            self.move_below = self.move_below.max(end.min(self.timers.scanned()));
         }
         self.has_to_move()
+    }
+
+    pub fn has_unacknowledged_move(&self) -> bool {
+        self.floor < self.move_below
     }
 
     fn has_to_move(&self) -> bool {
