@@ -9,10 +9,11 @@ use anyhow::Result;
 use crate::ci::words;
 use crate::python;
 
-/// Each run in its full size. `--plant` proves that the check sees a fault.
+/// Each run in its full size. The simulation tries many more orders of faults, so these need only cover real clients and kernels.
+/// `--plant` proves that the check sees a fault.
 const FULL: [&str; 12] = [
-    "--minutes 60 --rate 100 --join all",
-    "--minutes 60 --rate 100 --join first --tiered",
+    "--minutes 20 --rate 100 --join all",
+    "--minutes 20 --rate 100 --join first --tiered",
     "--minutes 30 --rate 100 --join first --nodes 5 --tls",
     "--minutes 10 --rate 100 --join all --grow-to 6",
     "--minutes 0.2 --only kill --plant lost-partition",

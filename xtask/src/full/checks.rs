@@ -413,7 +413,7 @@ const STEPS: &[&Step] = &[
     },
     &Step {
         name: "chaos",
-        about: "a cluster of three under faults for an hour (root, Linux)",
+        about: "clusters of real processes under faults (root, Linux)",
         needs: &[&PYTHON, &IP],
         run: chaos::full,
     },
