@@ -243,6 +243,14 @@ def failed_second_disk(scene: Scene) -> Trouble:
     yield from fail_disk(scene, 1)
 
 
+@cause("DiskSlow NodeDemoted", "ClusterProblem UnderReplicated NoController")
+def slow_disk(scene: Scene) -> Trouble:
+    """The syncs of one node take 100 ms."""
+    scene.nodes[-1].suffer(Faults(sync_ms=100))
+    yield None
+    scene.nodes[-1].suffer(Faults())
+
+
 @cause("BucketFails", "ClusterProblem")
 def unmounted_bucket(scene: Scene) -> Trouble:
     """The directory of a tiered topic is gone."""

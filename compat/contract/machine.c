@@ -22,6 +22,9 @@ struct faults {
     int64_t dead_device;
     /* A planted bug: from the start, the process holds so many bytes, and a thread of it never sleeps. */
     int64_t wasted_bytes;
+    /* Each sync takes so much longer, and so does each read that has to reach the disk. */
+    int64_t sync_ms;
+    int64_t read_ms;
 };
 
 static struct faults none;
@@ -60,14 +63,33 @@ static int is_dead(int fd) {
     return 1;
 }
 
+/* It ends early if the fault heals. */
+static void wait_for(volatile int64_t *ms) {
+    for (int64_t waited = 0; waited < *ms; waited += 10) usleep(1000 * (*ms - waited < 10 ? *ms % 10 : 10));
+}
+
+#define SYNC(name) \
+    int name(int fd) { \
+        REAL(name); \
+        wait_for(&faults->sync_ms); \
+        return is_dead(fd) ? -1 : real(fd); \
+    }
+
+SYNC(fsync)
+SYNC(fdatasync)
+
+ssize_t pread64(int fd, void *bytes, size_t len, off64_t at) {
+    REAL(pread64);
+    if (faults->read_ms && fcntl(fd, F_GETFL) & O_DIRECT) wait_for(&faults->read_ms);
+    return real(fd, bytes, len, at);
+}
+
 #define FAILING(type, name, parameters, arguments) \
     type name parameters { \
         REAL(name); \
         return is_dead(fd) ? -1 : real arguments; \
     }
 
-FAILING(int, fsync, (int fd), (fd))
-FAILING(int, fdatasync, (int fd), (fd))
 FAILING(ssize_t, write, (int fd, const void *bytes, size_t len), (fd, bytes, len))
 FAILING(ssize_t, pwrite, (int fd, const void *bytes, size_t len, off_t at), (fd, bytes, len, at))
 FAILING(ssize_t, pwrite64, (int fd, const void *bytes, size_t len, off64_t at), (fd, bytes, len, at))

@@ -48,6 +48,8 @@ class Faults(NamedTuple):
     clock_seconds: int = 0
     dead_device: int = 0
     wasted_bytes: int = 0
+    sync_ms: int = 0
+    read_ms: int = 0
 
 
 class Machine(Node):
@@ -84,7 +86,7 @@ class Machine(Node):
     def suffer(self, faults: Faults) -> None:
         """Replaces the faults of its machine, also while it runs."""
         with open(self._faults, "r+b") as file:
-            file.write(struct.pack("3q", *faults))
+            file.write(struct.pack(f"{len(faults)}q", *faults))
 
     def web(self, request: str, body: Any = None) -> Any:
         """The answer of its HTTP API; raises OSError."""

@@ -94,6 +94,8 @@ impl Kind {
                 | Kind::Kill
                 | Kind::PowerCut
                 | Kind::Blackout
+                | Kind::HungDisk
+                | Kind::SlowDisk
                 | Kind::FullDisk
                 | Kind::DiskError
                 | Kind::Freeze

@@ -21,6 +21,8 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 /// Rare paths, each with a part of the line that a node logs there.
 const PATHS: &[(&str, &str)] = &[
+    ("demotions", "and is demoted"),
+    ("hung_disks", "has sent its clients to"),
     ("moves", "the balancer moves replicas"),
     ("old_folders", "this folder is older"),
     ("repairs", "repaired damaged records"),

@@ -23,6 +23,7 @@ const MIRROR_NODES: RangeInclusive<usize> = 7..=9;
 
 /// Each setting with its choices. Short times make rare paths frequent.
 const SETTINGS: &[(&str, &[i64])] = &[
+    ("crash.recovery.wait.ms", &[0, 3_000, 10_000]),
     ("group.initial.rebalance.delay.ms", &[0]),
     ("group.min.session.timeout.ms", &[1_000]),
     ("group.share.delivery.count.limit", &[25]),

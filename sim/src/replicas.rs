@@ -80,6 +80,7 @@ struct Replica {
     node: usize,
     offsets: Range<Offset>,
     is_compacted: bool,
+    last_stable: Offset,
     /// A hash of each record with its leader epoch.
     records: BTreeMap<Offset, u64>,
     /// The last offset of each key that is not deleted. Compaction must not change this.
@@ -127,6 +128,7 @@ impl Replica {
             node,
             offsets,
             is_compacted: partition.config().cleanup.compact,
+            last_stable: partition.last_stable(),
             records,
             latest,
         })
@@ -147,6 +149,7 @@ impl Replica {
             }
         }
         ensure!(self.offsets.end == other.offsets.end, "{nodes} have other high watermarks");
+        ensure!(self.last_stable == other.last_stable, "{nodes} have other open transactions");
         ensure!(!self.is_compacted || self.latest == other.latest, "{nodes} have other keys");
         Ok(())
     }

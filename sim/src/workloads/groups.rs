@@ -15,6 +15,9 @@ use crate::dice;
 use crate::plan::Site;
 
 const TOPIC: &str = "clicks";
+/// The committer's topic has this many records. After a crash, the broker may take an offset back that is beyond them.
+const COUNTED: &str = "counted";
+const COUNTED_RECORDS: i64 = 200;
 
 /// The client may have sent a slower commit twice.
 const ONE_ATTEMPT_MAX: Duration = Duration::from_millis(100);
@@ -23,6 +26,12 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     let ledger = clients.ledger("groups", Promise::AtLeastOnce);
     let commits = clients.ledger("commits", Promise::AtLeastOnce);
     let cluster = clients.create_topic(TOPIC, 2, &[]).await?;
+    clients.create_topic(COUNTED, 1, &[]).await?;
+    let producer = clients.producer().await;
+    for _ in 0..COUNTED_RECORDS {
+        drop(kafka::send(&producer, NewRecord::new(COUNTED, "")).await);
+    }
+    producer.close().await?;
 
     clients.spawn_producer(ledger, |body| NewRecord::new(TOPIC, body.clone()).with_key(body));
     clients
@@ -59,8 +68,8 @@ async fn commit(cluster: Cluster, other: Cluster, ledger: &Ledger) -> Result<()>
     let mut may_return = BTreeSet::new();
 
     while let Some(number) = ledger.next() {
-        let offset = Offset(number.try_into()?);
-        let commit = [(TopicPartition::new(TOPIC, 0), offset)];
+        let offset = Offset(COUNTED_RECORDS.min(number.try_into()?));
+        let commit = [(TopicPartition::new(COUNTED, 0), offset)];
         let begun = clock.monotonic();
         retry("the committer", || async { Ok(admin.set_group_offsets("counter", &commit).await?) })
             .await;

@@ -10,6 +10,7 @@
 mod backoff;
 pub mod clock;
 pub mod disk;
+pub mod latency;
 mod machine;
 pub mod net;
 mod os;

@@ -180,6 +180,7 @@ pub(crate) struct Journal {
     fence: Arc<OnceLock<LogError>>,
     room: Arc<Room>,
     pub budget: Arc<DiskBudget>,
+    pub latency: Arc<env::latency::DiskLatency>,
 }
 
 impl Journal {
@@ -242,6 +243,7 @@ impl Journal {
             fence,
             room,
             budget: Arc::default(),
+            latency: Arc::default(),
         };
         Ok((journal, replayed))
     }

@@ -3,12 +3,39 @@
 use std::time::Duration;
 
 use env::Env;
+use env::latency::Latency;
+
+/// When a piece of work ended, and how long it took.
+pub(crate) struct Timing {
+    pub took: Duration,
+    pub ended_at: Duration,
+}
 
 /// Does the work, and returns how long it took.
 pub(crate) fn timed<T>(env: &Env, name: &'static str, work: impl FnOnce() -> T) -> (T, Duration) {
+    let (done, timing) = watched(env, name, None, work);
+    (done, timing.took)
+}
+
+/// The same for work that counts towards the latency of its disk.
+pub(crate) fn watched<T>(
+    env: &Env,
+    name: &'static str,
+    latency: Option<&Latency>,
+    work: impl FnOnce() -> T,
+) -> (T, Timing) {
     let began = env.clock.monotonic();
+    if let Some(latency) = latency {
+        latency.begin(began);
+    }
+
     let done = work();
-    let took = env.clock.monotonic().saturating_sub(began);
+
+    let ended_at = env.clock.monotonic();
+    let took = ended_at.saturating_sub(began);
+    if let Some(latency) = latency {
+        latency.end(took, ended_at);
+    }
     tracing::trace!(target: "timeline", work = %name, took_us = took.as_micros());
-    (done, took)
+    (done, Timing { took, ended_at })
 }

@@ -36,6 +36,8 @@ pub struct BrokerConfig {
     pub node_listener: String,
     /// `replica.lag.time.max.ms`.
     pub replica_lag_time_max_ms: u64,
+    /// When the cluster goes on without a node.
+    pub slow_nodes: crate::slow_nodes::SlowNodeConfig,
     /// `replica.alter.log.dirs.io.max.bytes.per.second`.
     pub move_bytes_per_second: f64,
     /// `broker.rack`.
@@ -250,6 +252,7 @@ impl BrokerConfig {
             mirror_sources_dir: read.text("mirror.sources.dir").filter(|it| !it.is_empty()),
             node_listener,
             replica_lag_time_max_ms: read.ms("replica.lag.time.max.ms"),
+            slow_nodes: crate::slow_nodes::SlowNodeConfig::read(read),
             move_bytes_per_second: read
                 .parsed::<f64>("replica.alter.log.dirs.io.max.bytes.per.second")
                 .max(65_536.0),

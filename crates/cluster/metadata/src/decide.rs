@@ -11,6 +11,7 @@ mod changes;
 mod checks;
 mod configs;
 pub(crate) mod defaults;
+mod demotions;
 mod directories;
 mod draft;
 mod elections;

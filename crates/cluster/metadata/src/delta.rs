@@ -108,7 +108,9 @@ impl Delta {
             }
         }
         for node in &touched.brokers {
-            if before.broker(*node) != after.broker(*node) {
+            if before.broker(*node) != after.broker(*node)
+                || before.demotion(*node) != after.demotion(*node)
+            {
                 delta.brokers_changed.push(*node);
             }
         }

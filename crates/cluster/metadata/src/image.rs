@@ -63,6 +63,7 @@ pub struct Image {
     pub(crate) ailing: Arc<BTreeMap<NodeId, Vec<Uuid>>>,
     /// Each list is sorted.
     pub(crate) damaged: Arc<BTreeMap<NodeId, Vec<(TopicId, i32)>>>,
+    pub(crate) demotions: Arc<BTreeMap<NodeId, crate::latencies::Symptom>>,
     pub(crate) balancing: Balancing,
     pub(crate) features: Arc<BTreeMap<String, i16>>,
     pub(crate) policy: Arc<Policy>,
@@ -313,6 +314,9 @@ impl Image {
         }
         for (&node, replicas) in self.damaged.iter() {
             records.push(MetadataRecord::Damaged { node, replicas: replicas.clone() });
+        }
+        for (&node, &symptom) in self.demotions.iter() {
+            records.push(MetadataRecord::Demotion { node, symptom: Some(symptom) });
         }
         if self.balancing != Balancing::default() {
             records.push(MetadataRecord::Balancing(self.balancing));

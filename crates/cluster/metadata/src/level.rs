@@ -25,8 +25,10 @@ impl Level {
     /// The metadata remembers that the cluster is secured, the sources of copies, the authors of routes, erased end users, kept
     /// dead letters and the names of deleted topics.
     pub const PROVENANCE: Level = Level(7);
+    /// Nodes report their latencies, and the controller demotes a slow one.
+    pub const LATENCIES: Level = Level(8);
     /// The highest level that this release knows.
-    pub const NEWEST: Level = Level::PROVENANCE;
+    pub const NEWEST: Level = Level::LATENCIES;
 }
 
 impl std::fmt::Display for Level {

@@ -91,3 +91,6 @@ pub const ARGUMENTS_BYTES_MAX: usize = 1_024;
 
 /// Mirrors of a cluster. Each has connections from all nodes to its source.
 pub const MIRRORS_MAX: usize = 64;
+
+/// A slow replica stays in sync unless so many others are, and `min.insync.replicas`.
+pub const IN_SYNC_WITHOUT_DEMOTED_MIN: usize = 2;

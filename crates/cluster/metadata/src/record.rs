@@ -296,6 +296,13 @@ pub enum MetadataRecord {
     },
     /// A topic with this name was deleted. Only snapshots have this record, from [`Level::PROVENANCE`] on.
     DeletedName(String),
+    /// A slow node is demoted, or is back in service.
+    Demotion {
+        /// The node.
+        node: NodeId,
+        /// `None` ends the demotion.
+        symptom: Option<crate::latencies::Symptom>,
+    },
 }
 
 /// Bytes that this broker cannot read as a record.
@@ -331,6 +338,7 @@ impl MetadataRecord {
             | MetadataRecord::Losses { .. }
             | MetadataRecord::Ailing { .. }
             | MetadataRecord::Damaged { .. }
+            | MetadataRecord::Demotion { .. }
             | MetadataRecord::StartSettings { .. }
             | MetadataRecord::AgreedSettings(_)
             | MetadataRecord::Directories { .. } => true,

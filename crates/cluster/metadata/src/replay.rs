@@ -42,6 +42,14 @@ impl Image {
         }
     }
 
+    /// The same image, in which a node counts as down. Its partitions have no new leaders.
+    #[must_use]
+    pub fn with_fenced(&self, node: NodeId) -> Image {
+        let mut image = self.clone();
+        Arc::make_mut(&mut image.brokers).entry(node).and_modify(|broker| broker.fenced = true);
+        image
+    }
+
     /// Applies the records of one log entry. Returns the new image and what changed.
     pub fn try_apply(&self, records: &[MetadataRecord]) -> Result<(Image, Delta), ReplayError> {
         let mut next = self.clone();
@@ -315,6 +323,13 @@ impl Image {
                 self.set_service(*node, Service::Serving);
                 self.set_ailing(*node, &[]);
                 self.set_damaged(*node, Vec::new());
+                Arc::make_mut(&mut self.demotions).remove(node);
+            }
+            MetadataRecord::Demotion { node, symptom } => {
+                touched.brokers.insert(*node);
+                let demotions = Arc::make_mut(&mut self.demotions);
+                demotions.remove(node);
+                demotions.extend(symptom.map(|symptom| (*node, symptom)));
             }
             MetadataRecord::FenceBroker { node } => self.fence(*node, true, touched)?,
             MetadataRecord::UnfenceBroker { node } => self.fence(*node, false, touched)?,

@@ -45,7 +45,8 @@ pub struct Safety {
 }
 
 /// The first and the last leader epoch whose log may lack records that readers had seen: after an unclean election, or
-/// after a crash of the last complete replica of a relaxed topic. Both are 0 if there was none since [`crate::Level::CONTRACT`].
+/// after a crash of the last complete replica of a relaxed topic, or when a crashed replica has waited in vain for a second.
+/// Both are 0 if there was none since [`crate::Level::CONTRACT`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Losses {
     first: i32,

@@ -113,6 +113,8 @@ pub enum Steer {
     Dismiss(NodeId),
     /// A process, with its broker epoch, tells of its replicas.
     Report(NodeId, i64, Trouble),
+    /// The quorum's leader demotes a slow node, or ends that.
+    Demote(NodeId, Option<crate::latencies::Symptom>),
 }
 
 /// What keeps replicas of a node from their work.

@@ -233,6 +233,13 @@ impl Replica {
         self.high_watermark
     }
 
+    /// Whether enough replicas are in sync to go on without a slow one.
+    #[must_use]
+    pub fn can_spare_demoted(&self) -> bool {
+        let needed = self.min_in_sync.max(metadata::limits::IN_SYNC_WITHOUT_DEMOTED_MIN);
+        matches!(&self.role, Role::Leader(leader) if leader.in_sync() >= needed && !leader.is_held_up())
+    }
+
     /// Sets `min.insync.replicas`. Returns the high watermark if it moved.
     pub fn set_min_in_sync(&mut self, count: usize) -> Option<Offset> {
         self.min_in_sync = count;

@@ -51,6 +51,8 @@ pub struct Peer {
     pub epoch: i64,
     /// Whether it is registered and not fenced.
     pub alive: bool,
+    /// Whether it is so slow that it joins only the in-sync sets that need it.
+    pub is_demoted: bool,
 }
 
 /// What the metadata says about nodes.
@@ -171,9 +173,11 @@ impl Replicator {
     }
 
     /// Whether a node may join in-sync sets: the process with this epoch is alive.
-    pub(crate) fn is_eligible(&self, node: NodeId, epoch: i64) -> bool {
+    pub(crate) fn is_eligible(&self, node: NodeId, epoch: i64, takes_demoted: bool) -> bool {
         let nodes = self.nodes.load();
-        nodes.peers.get(&node).is_some_and(|peer| peer.alive && peer.epoch == epoch)
+        nodes.peers.get(&node).is_some_and(|peer| {
+            peer.alive && peer.epoch == epoch && (takes_demoted || !peer.is_demoted)
+        })
     }
 
     /// Whether a process with this broker epoch was replaced by another one.

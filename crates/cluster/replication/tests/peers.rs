@@ -159,7 +159,10 @@ impl Scene {
             }
         });
         let replicator = Replicator::new(env.clone(), NodeId(1));
-        replicator.set_nodes(0, BTreeMap::from([(OTHER, Peer { address, epoch: 0, alive: true })]));
+        replicator.set_nodes(
+            0,
+            BTreeMap::from([(OTHER, Peer { address, epoch: 0, alive: true, is_demoted: false })]),
+        );
         Scene { peers: Arc::new(Peers::new(env, NodeId(1), replicator)), has_recovered, accepted }
     }
 

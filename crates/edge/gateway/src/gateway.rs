@@ -159,6 +159,12 @@ impl Gateway {
         self.broker.cluster().condition()
     }
 
+    /// What slows this node down, if anything does.
+    #[must_use]
+    pub fn slowness(&self) -> Option<broker::Problem> {
+        self.broker.cluster().own_slowness()
+    }
+
     /// The leader and the voters of the metadata quorum.
     #[must_use]
     pub fn quorum_status(&self) -> QuorumStatus {
@@ -219,6 +225,7 @@ impl Gateway {
     pub fn obstacle(&self) -> Option<&'static str> {
         let has_no_disk = self.broker.log_dirs().dirs().all(|it| it.fenced().is_some());
         let obstacles = [
+            (self.broker.member().quorum.is_cut_off_by_hung_disk(), "A disk of the node hangs."),
             (self.broker.member().is_cut_off(), "The node cannot reach a majority of the cluster."),
             (!self.image().is_alive(self.node()), "The cluster has not admitted the node."),
             (has_no_disk, "All log directories have failed."),

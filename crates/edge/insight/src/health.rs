@@ -272,6 +272,11 @@ fn nodes(agent: &Agent, survey: &Survey, findings: &mut Findings) {
     let image = agent.gateway().image();
     findings.0.extend(agent.gateway().condition().problems.into_iter().map(Finding::from));
     for node in image.brokers() {
+        // A node with a hung disk still runs, and has a finding of its own.
+        if agent.gateway().remote().node().quorum.reports_hung_disk(node.id) {
+            continue;
+        }
+
         if node.fenced {
             findings.add(NODE_DOWN, format!("Node {} is down.", node.id));
         } else if image.service(node.id) == broker::Service::Drained {

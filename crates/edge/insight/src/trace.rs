@@ -97,15 +97,15 @@ pub async fn follow(agent: &Agent, wanted: Wanted) -> Result<Trace> {
         )
     });
     let answers: Vec<_> = stream::iter(Vec::from_iter(asking)).buffered(AT_ONCE).collect().await;
-    let missing_nodes =
-        BTreeSet::from_iter(answers.iter().flat_map(|it| &it.1).copied()).into_iter().collect();
     let done = answers.iter().flat_map(|it| &it.0).filter(|it| it.state == State::Done);
     let letter_topics = BTreeSet::from_iter(done.flat_map(|it| &it.reader.letter_topics));
     let mut letters =
         Vec::from_iter(found.iter().filter_map(|(topic, it)| letter_in(&topic.name, it)));
     let reading = read_letters(agent, letter_topics, &found, &mut letters);
     let complete = timeout(SEARCH_TIME, reading).await.is_some() && complete;
-    let (drops, _) = drops::of_visible_topics(agent).await;
+    let (drops, silent) = drops::of_visible_topics(agent).await;
+    let missing = answers.iter().flat_map(|it| &it.1).copied().chain(silent);
+    let missing_nodes = BTreeSet::from_iter(missing).into_iter().collect();
     let mut items = Vec::new();
     for ((topic, stored), (standings, _)) in found.iter().zip(answers) {
         let place = Event {

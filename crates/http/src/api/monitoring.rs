@@ -51,9 +51,13 @@ pub(crate) async fn live(_: Call, (): ()) -> Result<Response> {
 
 pub(crate) async fn ready(call: Call, (): ()) -> Result<Response> {
     let leaving = call.app.is_leaving.load(Ordering::Relaxed).then_some("The node is stopping.");
-    match leaving.or_else(|| call.gateway().obstacle()) {
-        Some(reason) => Err(Code::Unavailable.says(reason)),
-        None => live(call, ()).await,
+    match (call.gateway().slowness(), leaving.or_else(|| call.gateway().obstacle())) {
+        (Some(hung), Some(_)) if hung.is_critical => Err(Code::Unavailable.says(hung.summary)),
+        (_, Some(reason)) => Err(Code::Unavailable.says(reason)),
+        (Some(slow), None) => {
+            Ok(typed("text/plain", format!("ok\nwarning: {}\n", slow.summary).into()))
+        }
+        (None, None) => live(call, ()).await,
     }
 }
 

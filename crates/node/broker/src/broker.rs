@@ -36,6 +36,7 @@ use crate::configs::Settings;
 use crate::inbox::Inbox;
 use crate::membership::Membership;
 use crate::policy::Accounts;
+use crate::recovery::waits::SecondReplicaWaits;
 use replicas::registration::{Registered, announce_when_possible, register};
 
 /// A running node. Its parts hold handles to each other, and never to it.
@@ -73,6 +74,8 @@ impl Broker {
     pub(crate) async fn start_now(opened: Opened) -> Result<Arc<Broker>, StartError> {
         let Opened { env, config, endpoints, claimed, quorum, guard, bucket } = opened;
         let known_before = quorum.image();
+        let waits = SecondReplicaWaits::new(&known_before);
+        let _probes = crate::disk_probes::while_starting(&env, &quorum, &config);
         quorum.ready().await?;
         let changes = quorum.watch();
         let joined = tokio::select! {
@@ -110,7 +113,7 @@ impl Broker {
         })
         .await;
         opened.map_err(|error| StartError::Registration(error.to_string()))?;
-        broker.spawn(changes);
+        broker.spawn(changes, waits);
         // From here on, it can lead partitions.
         if !is_alone
             && node.submit(Operation::UnfenceBroker { node: node.id, epoch }).await.is_err()
@@ -166,7 +169,7 @@ impl Broker {
     }
 
     /// Starts the work that happens by itself.
-    fn spawn(self: &Arc<Broker>, changes: Watch) {
+    fn spawn(self: &Arc<Broker>, changes: Watch, waits: SecondReplicaWaits) {
         let (mut tasks, Applier { node, replicas, observer, upkeep, .. }) =
             (self.tasks.lock(), &*self.applier);
         tasks.spawn(self.clone().follow_metadata(changes));
@@ -175,7 +178,7 @@ impl Broker {
         tasks.spawn(self.marks.clone().report_disputes());
         tasks.spawn(self.marks.clone().keep_high_watermarks());
         tasks.spawn(self.marks.clone().settle_compacted());
-        tasks.spawn(self.cluster.clone().elect_when_allowed());
+        tasks.spawn(self.cluster.clone().elect_when_allowed(waits));
         tasks.spawn(crate::balancer::run(self.cluster.clone()));
         tasks.spawn(replicas.clone().watch_disks());
         tasks.spawn(replicas.clone().watch_followers());
@@ -185,6 +188,7 @@ impl Broker {
         tasks.spawn(announce_when_possible(node.clone()));
         tasks.spawn(self.membership.clone().stay_admitted());
         tasks.spawn(self.applier.moves.clone().move_replicas());
+        crate::disk_probes::spawn(&mut tasks, replicas, self.connections.clone());
         self.drivers.spawn(&mut tasks);
         let rounds =
             Upkeep { node: node.clone(), replicas: replicas.clone(), observer: observer.clone() };

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
 
+mod slow_nodes;
 mod tiers;
 
 /// The state of the cluster, as one node sees it.
@@ -30,6 +31,9 @@ pub struct Condition {
     pub version: Option<u16>,
     /// Without a majority: the nodes that it does not hear from.
     pub silent: Vec<i32>,
+    /// The nodes that the cluster counts as down.
+    #[serde(default)]
+    pub down: Vec<i32>,
     /// The nodes that are drained or leaving.
     #[serde(default)]
     pub services: BTreeMap<i32, metadata::Service>,
@@ -84,6 +88,7 @@ impl Cluster {
     pub fn condition(&self) -> Condition {
         let (image, status) = (self.node.image(), self.node.quorum.status());
         let mut condition = Condition::of(self.node.id, &self.node.quorum, &status);
+        condition.problems.extend(self.slow_nodes(&image));
         if condition.has_majority {
             // Without a majority, the image may be long out of date.
             condition.problems.extend(partitions(&image));
@@ -142,7 +147,9 @@ impl Condition {
         let is_silent = |peer: &&PeerStatus| {
             !has_majority && matches!(peer.reach, Reach::Silent | Reach::Refuses(_))
         };
-        let mut problems = Vec::from_iter((!has_majority).then(|| no_majority(status)));
+        let mut problems = Vec::from_iter(
+            (!has_majority && !quorum.is_cut_off_by_hung_disk()).then(|| no_majority(status)),
+        );
         problems.extend(status.stranger.as_ref().map(|address| {
             critical(
                 "other_cluster",
@@ -158,6 +165,7 @@ impl Condition {
             is_upgraded: image.is_upgraded(),
             version: Some(image.level().0),
             silent: status.peers.iter().filter(is_silent).map(|peer| peer.node.0).collect(),
+            down: image.brokers().filter(|it| it.fenced).map(|it| it.id.0).collect(),
             services: image
                 .brokers()
                 .map(|it| (it.id.0, image.service(it.id)))
@@ -257,7 +265,9 @@ impl Leaderless {
             let is_member = |node: &NodeId| image.broker(*node).is_some();
             let awaits_all =
                 partition.safety.awaits_longest && partition.complete().next().is_none();
-            let awaited: Vec<NodeId> = match awaits_all {
+            let awaits_others =
+                image.lacks_second_replica(partition) && partition.complete().count() == 1;
+            let awaited: Vec<NodeId> = match awaits_all || awaits_others {
                 true => partition.replicas.iter().copied().filter(is_member).collect(),
                 false => partition.complete().filter(is_member).collect(),
             };
@@ -361,7 +371,8 @@ fn not_upgraded(image: &Image) -> Option<Problem> {
             "has no shared settings yet: each leader deletes by its own"
         }
         level if level < Level::MIRRORS => "has no tiered topics yet",
-        level if level < Level::NEWEST => "does not apply denials to dead letters yet",
+        level if level < Level::PROVENANCE => "does not apply denials to dead letters yet",
+        level if level < Level::NEWEST => "does not notice slow nodes yet",
         _ => return None,
     };
     Some(warning(

@@ -9,6 +9,7 @@ mod broker;
 mod cluster;
 mod condition;
 mod configs;
+mod disk_probes;
 mod inbox;
 mod membership;
 mod messages;

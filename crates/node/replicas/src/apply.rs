@@ -142,6 +142,7 @@ impl Applier {
         }
         self.replicas.replicator.set_rates(config.balance.send_rate, config.balance.receive_rate);
         self.replicas.replicator.set_checks_reads(config.balance.checks_reads);
+        self.node.quorum.set_latency_limits(config.slow_nodes.limits);
         self.replicas.topics.expect_of_broker(&config);
         self.node.config.store(Arc::new(config));
         for error in errors {
@@ -255,7 +256,15 @@ impl Applier {
                 let named = broker.endpoints.iter().find(|endpoint| endpoint.name == *listener);
                 let endpoint = named.or(broker.endpoints.first())?;
                 let address = crate::node::address(endpoint);
-                Some((broker.id, Peer { address, epoch: broker.epoch, alive: !broker.fenced }))
+                Some((
+                    broker.id,
+                    Peer {
+                        address,
+                        epoch: broker.epoch,
+                        alive: !broker.fenced,
+                        is_demoted: image.demotion(broker.id).is_some(),
+                    },
+                ))
             });
         self.replicas.replicator.set_nodes(own_epoch, peers.collect());
     }

@@ -72,6 +72,11 @@ async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
         Condition { is_waiting: true, .. } => {
             Err(Failure::failed("the node waits for its cluster"))
         }
+        Condition { has_majority: false, problems, .. }
+            if problems.iter().all(|it| it.id != "no_majority") =>
+        {
+            Err(Failure::failed("the node serves no clients"))
+        }
         Condition { has_majority: false, .. } => {
             Err(Failure::failed("the node reaches no majority"))
         }

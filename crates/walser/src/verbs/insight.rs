@@ -256,6 +256,14 @@ pub(super) async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
     let (remote, wanted) =
         (&args.span.remote, trace::Wanted { id: args.id.clone(), topic: args.topic.clone() });
     let found: trace::Trace = ask(remote, InsightRequest::Trace(wanted)).await?;
+    if !found.complete && found.items.is_empty() {
+        let mut failure = Failure::failed("the search is incomplete, so the message may be stored");
+        failure
+            .lines
+            .extend(found.missing_nodes.iter().map(|node| format!("node {node} does not answer")));
+        failure.lines.push("a partition has no leader, or the time ran out; see 'walser cluster status', or narrow the search with --topic".to_owned());
+        return Err(failure);
+    }
     if !found.complete {
         eprintln!("warning: there may be more matches; --topic narrows the search");
     }
@@ -308,10 +316,10 @@ pub(super) async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
 #[env::boxed(?Send)]
 pub(super) async fn check(args: &CheckArgs) -> Result<(), Failure> {
     let until = Deadline::after(Duration::from_secs(args.wait));
-    let (good, problems) = loop {
-        let outcome = problems(args).await;
+    let Verdict { good, problems, warnings } = loop {
+        let outcome = judge(args).await;
         let may_change = match &outcome {
-            Ok((_, problems)) => !problems.is_empty(),
+            Ok(verdict) => !verdict.problems.is_empty(),
             Err(failure) => {
                 matches!(failure.meaning, ExitMeaning::Failed | ExitMeaning::Unreachable)
             }
@@ -321,11 +329,17 @@ pub(super) async fn check(args: &CheckArgs) -> Result<(), Failure> {
         }
         sleep(CHECK_PERIOD).await;
     };
+
+    if args.remote.output == OutputFormat::Table {
+        for warning in &warnings {
+            eprintln!("warning: {}", output::harmless(warning));
+        }
+    }
     let lines = problems.iter().map(|it| format!("problem: {}\n", output::harmless(it)));
     let text = if problems.is_empty() { format!("{good}\n") } else { lines.collect() };
     output::report(
         args.remote.output,
-        &json!({ "ok": problems.is_empty(), "problems": problems }),
+        &json!({ "ok": problems.is_empty(), "problems": problems, "warnings": warnings }),
         &text,
     )?;
     match (problems.is_empty(), args.can_stop) {
@@ -335,24 +349,42 @@ pub(super) async fn check(args: &CheckArgs) -> Result<(), Failure> {
     }
 }
 
-/// What to say if all is well, and the problems.
-async fn problems(args: &CheckArgs) -> Result<(String, Vec<String>), Failure> {
+#[derive(Default)]
+struct Verdict {
+    /// What to say if there is no problem.
+    good: String,
+    problems: Vec<String>,
+    /// Nodes that are down or slow. They do not change the exit code, which rollouts wait for.
+    warnings: Vec<String>,
+}
+
+async fn judge(args: &CheckArgs) -> Result<Verdict, Failure> {
     let node = Node::reach(&args.remote).await?;
+    let condition = node.condition().await;
+    let is_hung = |problem: &broker::Problem| problem.id == "hung_disk" && problem.is_critical;
     // Such a node answers nothing else, or only after a long wait.
-    if let Some(condition) = node.condition().await.filter(|it| it.is_waiting || !it.has_majority) {
+    if let Some(condition) = condition.as_ref().filter(|it| {
+        it.is_waiting
+            || !it.has_majority
+            || (args.can_stop.is_none() && it.problems.iter().any(is_hung))
+    }) {
         let all = condition.problems.iter().map(ToString::to_string);
         let fallback =
             condition.problems.is_empty().then(|| "The node waits for its cluster.".to_owned());
-        return Ok((String::new(), all.chain(fallback).collect()));
+        return Ok(Verdict { problems: all.chain(fallback).collect(), ..Verdict::default() });
     }
+
+    let condition = condition.unwrap_or_default();
+    let down = condition.down.iter().map(|id| format!("Node {id} is down."));
+    let slow = condition.problems.iter().filter(|it| ["hung_disk", "slow_node"].contains(&&*it.id));
+    let warnings = down.chain(slow.map(ToString::to_string)).collect();
+
     if let Some(asked) = args.can_stop {
-        let (id, reasons): (i32, _) =
+        let (id, problems): (i32, _) =
             node.administer_within(InsightRequest::CanStop(asked), VIEW_WITHIN).await?;
-        return Ok((format!("node {id} can stop"), reasons));
+        return Ok(Verdict { good: format!("node {id} can stop"), problems, warnings });
     }
     let findings: Vec<Finding> = node.administer_within(InsightRequest::Check, VIEW_WITHIN).await?;
-    Ok((
-        "every partition takes records".to_owned(),
-        findings.iter().map(ToString::to_string).collect(),
-    ))
+    let problems = findings.iter().map(ToString::to_string).collect();
+    Ok(Verdict { good: "every partition takes records".to_owned(), problems, warnings })
 }

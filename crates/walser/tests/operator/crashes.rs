@@ -72,3 +72,63 @@ fn an_old_disk_beside_that_of_the_metadata_does_not_lead() {
     fleet.out(first, "topic recover t --yes");
     fleet.until_holds(first, "t", 0..20);
 }
+
+/// Node 3 was away while the others stored the records 10 to 19. It runs again beside node 1, which has lost them.
+fn back_from_a_snapshot_beside_a_node_that_is_behind(settings: &str) -> Fleet {
+    let mut fleet = three(settings);
+    fleet.stop(3);
+    fleet.until_in_sync(1, &[1, 2]);
+    fleet.freeze(1, |fleet| fleet.back_up(1));
+    fleet.write(1, "t", 10..20);
+    // Node 2 saves its high watermark meanwhile.
+    env::thread::rest(std::time::Duration::from_secs(3));
+    fleet.kill(&[1, 2]);
+    fleet.restore_unnoticed(1);
+
+    fleet.start(&[1, 3]);
+    env::thread::rest(std::time::Duration::from_secs(2));
+    until("it waits for node 2", || {
+        fleet.problem(1, "offline").is_some_and(|it| it.contains("node 2"))
+    });
+    fleet
+}
+
+#[test]
+fn a_crashed_replica_waits_for_a_second_one() {
+    for settings in ["", "--config min.insync.replicas=1"] {
+        let mut fleet = back_from_a_snapshot_beside_a_node_that_is_behind(settings);
+        fleet.start(&[2]);
+        fleet.until_holds(1, "t", 0..20);
+    }
+}
+
+#[test]
+fn a_longer_history_that_appears_after_the_wait_is_set_aside() {
+    let mut fleet = back_from_a_snapshot_beside_a_node_that_is_behind("");
+    fleet.out(1, "config set crash.recovery.wait.ms=100");
+    fleet.write(1, "t", 100..101);
+
+    fleet.start(&[2]);
+    fleet.until_whole(1, 3);
+    fleet.until_holds(2, "t", (0..10).chain([100]));
+    assert!(fleet.set_aside(2).contains("19"));
+}
+
+#[test]
+fn check_and_trace_name_a_dead_node() {
+    let mut fleet = three("");
+    fleet.kill(&[3]);
+    until("the check passes, and names it", || {
+        let checked = fleet.run(1, "cluster check");
+        checked.code == 0 && checked.err.contains("Node 3 is down")
+    });
+
+    fleet.out(1, "topic create single --partitions 2 --replication-factor 1");
+    fleet.kill(&[2]);
+    let traced = fleet.run(1, "message trace order-7 --topic single");
+    assert!(
+        traced.err.contains("may be stored") && traced.err.contains("node 2"),
+        "{}",
+        traced.err
+    );
+}

@@ -16,7 +16,7 @@ use super::entry::{HEADER_LEN, Header};
 use super::member::Member;
 use super::{Group, Journal, Pending, Writer};
 use crate::error::{self, LogError};
-use crate::timeline::timed;
+use crate::timeline::{Timing, watched};
 
 /// The buffer of a commit is kept for the next one, unless it is larger than this and the entry
 /// filled less than 1/`SPARE_PART` of it.
@@ -71,8 +71,10 @@ impl Journal {
     }
 
     fn commit_group(&self, writer: &mut Writer, mut group: Group) -> Result<(), LogError> {
-        let (written, took) =
-            timed(&self.env, "commit", || self.write_entry(writer, &mut group.pending));
+        let (written, Timing { took, ended_at }) =
+            watched(&self.env, "commit", Some(&self.latency.syncs), || {
+                self.write_entry(writer, &mut group.pending)
+            });
         match written {
             Ok(grown) => self.room.take(grown),
             Err(error) if error.is_passing() => {
@@ -95,7 +97,7 @@ impl Journal {
         }
         let bytes = u64::try_from(group.pending.body.len()).unwrap_or(0);
         writer.written += bytes;
-        self.budget.note_synced(bytes, took, self.env.clock.monotonic());
+        self.budget.note_synced(bytes, took, ended_at);
         self.budget.note_commit(took);
         if group.pending.needs_proof {
             self.proof.add();

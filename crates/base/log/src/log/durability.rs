@@ -22,7 +22,7 @@ use crate::error::LogError;
 use crate::files;
 use crate::index;
 use crate::names;
-use crate::timeline::timed;
+use crate::timeline::{Timing, watched};
 use crate::transactions::aborted::IndexFile;
 
 /// What a sync will make durable.
@@ -79,10 +79,14 @@ impl Log {
     /// torn.
     pub(crate) fn sync_unjournaled(&self) -> Result<Offset, LogError> {
         let bytes = self.writer.lock().unsynced.unjournaled.bytes;
-        let (end, took) = timed(&self.env, "segment", || self.sync());
+        // Nobody waits for the large syncs of a relaxed topic.
+        let awaited = self.journal.as_ref().filter(|_| self.acknowledges_synced());
+        let latency = awaited.map(|joined| &joined.journal.latency.syncs);
+        let (end, Timing { took, ended_at }) =
+            watched(&self.env, "segment", latency, || self.sync());
         let end = end?;
         if let Some(joined) = &self.journal {
-            joined.journal.budget.note_synced(bytes, took, self.env.clock.monotonic());
+            joined.journal.budget.note_synced(bytes, took, ended_at);
             let mut writer = self.writer.lock();
             let unjournaled = &mut writer.unsynced.unjournaled;
             if joined.is_mark_due(unjournaled.unmarked_bytes) {

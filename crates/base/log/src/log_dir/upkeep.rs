@@ -80,6 +80,12 @@ impl LogDir {
         &self.journal.budget
     }
 
+    /// How quickly its disk answers.
+    #[must_use]
+    pub fn latency(&self) -> &Arc<env::latency::DiskLatency> {
+        &self.journal.latency
+    }
+
     pub(crate) fn journal_level(&self) -> JournalLevel {
         self.journal.level()
     }

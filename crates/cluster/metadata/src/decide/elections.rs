@@ -121,6 +121,9 @@ fn force_one(
     match choice.extends {
         Some(node) if partition.complete().any(|complete| complete == node) => {
             (next.safety.awaits_longest, next.safety.compared_epoch) = (false, next.leader_epoch.0);
+            if image.lacks_second_replica(partition) {
+                next.safety.losses = next.safety.losses.and(next.leader_epoch.0);
+            }
         }
         Some(_) => return Err(Refusal::EligibleLeadersNotAvailable),
         None => next.safety = next.safety.forced(next.leader_epoch, Offset(choice.log_end)),

@@ -30,6 +30,11 @@ pub(super) fn steer(draft: &mut Draft, steer: &Steer) -> Result<(), Refusal> {
             draft.write(records);
             draft.view().relieve(*node)
         }
+        Steer::Demote(node, symptom) => {
+            image.broker(*node).ok_or(Refusal::UnknownBroker { node: *node })?;
+            draft.write(vec![MetadataRecord::Demotion { node: *node, symptom: *symptom }]);
+            draft.view().relieve(*node)
+        }
         Steer::SetFactor(name, factor) => set_factor(view, name, *factor)?,
         Steer::Pause(is_paused) => set(image, Balancing { is_paused: *is_paused, ..balancing }),
         Steer::Begin(round) => begin(view, *round),

@@ -17,7 +17,11 @@ use crate::record::MetadataRecord;
 use crate::steering::Placing;
 
 pub(super) fn tend(view @ View { image, .. }: View<'_>) -> Vec<MetadataRecord> {
-    let mut records = Vec::new();
+    let mut records = super::demotions::shrink_in_sync_sets(view);
+    if !records.is_empty() {
+        return records;
+    }
+
     let mut everywhere = Loads::of(image);
     let mut within = Loads::default();
     let is_evening = image.balancing().round.is_some() && !image.balancing().is_paused;

@@ -3,14 +3,17 @@
 use uuid::Uuid;
 
 use super::Image;
-use super::topic::TopicImage;
+use super::topic::{PartitionImage, TopicImage};
 use crate::ids::{NodeId, TopicId};
+use crate::latencies::Symptom;
 use crate::steering::{Balancing, Service};
 
 /// How little a replica wants to lead. An in-sync replica that is less reluctant takes over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reluctance {
     None,
+    /// Its node is slow.
+    Demoted,
     /// Its node is drained or leaving.
     Drained,
     /// Its readers would wait.
@@ -44,6 +47,12 @@ impl Image {
         self.damaged(node).binary_search(&(topic, partition)).is_ok()
     }
 
+    /// Why a node is demoted, if it is.
+    #[must_use]
+    pub fn demotion(&self, node: NodeId) -> Option<Symptom> {
+        self.demotions.get(&node).copied()
+    }
+
     /// The state of the balancer.
     #[must_use]
     pub fn balancing(&self) -> Balancing {
@@ -65,7 +74,28 @@ impl Image {
         match self.service(node) {
             _ if is_ailing => Reluctance::Ailing,
             Service::Drained | Service::Leaving => Reluctance::Drained,
+            Service::Serving if self.demotion(node).is_some() => Reluctance::Demoted,
             Service::Serving => Reluctance::None,
+        }
+    }
+
+    /// Whether only one complete replica is back after a crash, while a node is down that could show its disk to be rolled back.
+    #[must_use]
+    pub fn lacks_second_replica(&self, partition: &PartitionImage) -> bool {
+        let is_down = |node: NodeId| self.broker(node).is_some_and(|broker| broker.fenced);
+        // A relaxed topic has promised nothing for a crash.
+        let expects_loss = partition.safety.last_loss() > partition.leader_epoch;
+        if !partition.safety.awaits_longest
+            || expects_loss
+            || partition.complete().filter(|node| self.is_alive(*node)).count() != 1
+        {
+            return false;
+        }
+
+        match partition.complete().count() {
+            // With a minimum of one in-sync replica, those that crashed with it are no longer eligible.
+            1 => partition.replicas.iter().copied().any(is_down),
+            _ => partition.complete().any(is_down),
         }
     }
 

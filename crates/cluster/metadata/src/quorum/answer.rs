@@ -137,6 +137,13 @@ async fn act(node: &Arc<Node>, envelope: &Envelope, body: &[u8]) -> Result<Reply
             Reply::Noted
         }
         Message::Ping(ping) => pong(node, from, ping, body).await?,
+        Message::Latencies(theirs) => {
+            let now = node.contact.now();
+            if let Some(from) = from {
+                node.readings.heard(from, *theirs, now);
+            }
+            Reply::Latencies(node.readings.own(now))
+        }
         Message::Canvass { last } => Reply::WouldElect(would_elect(node, from, *last)),
         Message::Vote { vote, last } => {
             let request = VoteRequest::new(Vote::from(*vote), last.map(LogId::from));

@@ -46,6 +46,10 @@ pub(super) async fn follow(node: Arc<Node>, standing: Standing) {
             }
             None => {}
         }
+        if node.is_unfit_to_lead() {
+            // It still stands if nobody else wins, because it may have the longest log.
+            env::clock::sleep(ELECTION_WAIT).await;
+        }
         let mut pause = RETRY;
         while standing.leader.is_none() || node.contact.leader_lost(LEADER_SILENCE) {
             if standing.is_voter && node.folder.may_vote() && stand(&node, standing).await {

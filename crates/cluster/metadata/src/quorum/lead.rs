@@ -9,6 +9,7 @@ use env::JoinSet;
 use openraft::ChangeMembers;
 
 use super::contact::{PING_EVERY, SESSION_SILENCE, VOTER_SILENCE};
+use super::demote;
 use super::follow::search;
 use super::members::{Member, wanted_voters};
 use super::messages::Ballot;
@@ -35,6 +36,8 @@ pub(super) async fn lead(node: Arc<Node>, standing: Standing, old_leader: Option
     node.sessions.restart(old_leader.map(|old| (old, heard)));
     let own = Ballot { term: standing.term, node: node.id, committed: true };
     let mut pings = JoinSet::supervised(&node.env.supervisor);
+    pings.spawn(demote::demote_outliers(node.clone()));
+    pings.spawn(demote::make_way_if_unfit(node.clone()));
     let mut pinged = BTreeMap::new();
     let mut work = JoinSet::supervised(&node.env.supervisor);
     let (mut fencing, mut changing, mut searching) = (BTreeSet::new(), false, false);
@@ -170,7 +173,8 @@ fn lost_brokers(node: &Node) -> Vec<(NodeId, i64)> {
 }
 
 async fn fence(node: &Node, lost: NodeId, epoch: i64) {
-    tracing::warn!(node = %lost, "this node does not answer; others take over its partitions");
+    let fault = if node.reports_stall(lost) { "has a hung disk" } else { "does not answer" };
+    tracing::warn!(node = %lost, "this node {fault}; others take over its partitions");
     if let Err(error) = node.decide(Operation::FenceBroker { node: lost, epoch }).await {
         tracing::warn!(node = %lost, %error, "cannot fence the node yet");
         env::clock::sleep(PING_EVERY).await;

@@ -19,6 +19,7 @@ use super::folder::Stamp;
 use super::status::MemberStatus;
 use super::types::{LogId, Vote};
 use crate::ids::NodeId;
+use crate::latencies::Latencies;
 use crate::level::{Level, Levels};
 use crate::operation::{Operation, Outcome};
 use crate::safety::Identity;
@@ -67,6 +68,8 @@ pub(super) enum Message {
     Seek { node: Option<NodeId> },
     /// Asks what a node has left of the cluster. Changes nothing.
     Probe,
+    /// Those of the sender, for a voter. From [`Level::LATENCIES`] on.
+    Latencies(Latencies),
 }
 
 impl Message {
@@ -108,6 +111,8 @@ pub(super) enum Reply {
     Probed { last: Option<Place>, has_leader: bool, may_vote: bool },
     /// To a `Ping` with a body.
     TimedPong(Pong, Reading),
+    /// To `Latencies`: those of the voter.
+    Latencies(Latencies),
 }
 
 /// A sign of life of the leader.

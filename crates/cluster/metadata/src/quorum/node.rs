@@ -16,6 +16,7 @@ use super::folder::Folder;
 use super::messages::Place;
 use super::peers::Peers;
 use super::published::Published;
+use super::readings::Readings;
 use super::sessions::Sessions;
 use super::state_machine::Snapshots;
 use super::status::{PeerStatus, QuorumStatus};
@@ -44,6 +45,7 @@ pub(super) struct Node {
     pub(super) clock: Arc<crate::quorum::clocks::ClusterClock>,
     /// The leader's view of the other nodes; unused on others.
     pub(super) sessions: Sessions,
+    pub(super) readings: Readings,
     /// Whether no other node is or was a member.
     pub(super) alone: Arc<AtomicBool>,
     /// Wakes the node's task when it turns out not to be alone without a change of the members.

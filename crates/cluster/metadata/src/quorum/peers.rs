@@ -33,9 +33,11 @@ pub(super) enum Lane {
     Log,
     /// Operations, which wait for a majority.
     Operations,
+    /// Reports, whose round trips are timed.
+    Latencies,
 }
 
-const LANES: usize = 3;
+const LANES: usize = 4;
 
 /// Why there is no reply.
 #[derive(Debug, thiserror::Error)]
@@ -343,11 +345,12 @@ impl Peers {
 
     fn line(&self, node: NodeId, lane: Lane) -> Arc<Line> {
         let mut known = self.known.lock();
-        let [pulse, log, operations] = &known.entry(node).or_default().lanes;
+        let [pulse, log, operations, latencies] = &known.entry(node).or_default().lanes;
         match lane {
             Lane::Pulse => pulse.clone(),
             Lane::Log => log.clone(),
             Lane::Operations => operations.clone(),
+            Lane::Latencies => latencies.clone(),
         }
     }
 

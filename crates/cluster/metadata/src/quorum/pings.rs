@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::contact::{PING_EVERY, SESSION_SILENCE};
+use super::contact::{PING_EVERY, SESSION_SILENCE, VOTER_SILENCE};
 use super::members;
 use super::messages::{Ballot, Message, Ping, Reply, body};
 use super::node::Node;
@@ -51,6 +51,11 @@ pub(super) async fn keep(node: Arc<Node>, peer: NodeId, own: Ballot) {
 
     loop {
         let sent = node.contact.now();
+        if node.sessions.is_paused(sent) {
+            env::clock::sleep(PING_EVERY / 4).await;
+            continue;
+        }
+
         let version = node.published.image().version().max(inherited);
         let ping = Ping {
             term: own.term,
@@ -102,19 +107,31 @@ pub(super) async fn keep(node: Arc<Node>, peer: NodeId, own: Ballot) {
     }
 }
 
-/// Whether a node has to be fenced although it answers.
+/// Whether a node has to be fenced, or stay so, although it answers.
 fn is_stalled(node: &Node, peer: NodeId, stall: &mut Stall, version: u64) -> bool {
     let image = node.published.image();
-    stall.observe(version, image.version(), node.contact.now())
-        && image.is_alive(peer)
-        && !node.contact.is_lost()
+    let takes_no_metadata = stall.observe(version, image.version(), node.contact.now());
+    node.is_hung(peer)
+        || (takes_no_metadata && image.is_alive(peer) && has_majority_without(node, peer))
+}
+
+/// Whether the other voters that follow this leader are a majority.
+pub(super) fn has_majority_without(node: &Node, left_out: NodeId) -> bool {
+    majority_among(node, |voter| voter != left_out)
+        .is_some_and(|at| node.contact.now() < at + VOTER_SILENCE)
 }
 
 /// When a majority of the voters last followed this leader.
 pub(super) fn majority_at(node: &Node) -> Option<Duration> {
+    majority_among(node, |_| true)
+}
+
+fn majority_among(node: &Node, counts: impl Fn(NodeId) -> bool) -> Option<Duration> {
     let members = node.raft.server_metrics().borrow().membership_config.clone();
     let now = node.contact.now();
     members::majority_at(members.membership().get_joint_config(), |voter| {
-        if voter == node.id { Some(now) } else { node.sessions.get(voter)?.followed() }
+        let followed =
+            if voter == node.id { Some(now) } else { node.sessions.get(voter)?.followed() };
+        followed.filter(|_| counts(voter))
     })
 }

@@ -2,7 +2,7 @@
 //!
 //! A node is gone if its connection closes and its address refuses a new one. Otherwise it may be silent
 //! for [`SESSION_SILENCE`]. Pings have a connection of their own and are answered from memory, so a slow
-//! disk does not look like a lost node. A node that takes no metadata at all counts as silent ([`super::stall`]).
+//! disk does not look like a lost node. A node counts as silent if it reports a hung disk, or takes no metadata ([`super::stall`]).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,6 +20,8 @@ pub(super) struct Sessions {
     all: Mutex<BTreeMap<NodeId, Session>>,
     /// Wakes the leader's task when a node is gone or back.
     pub(super) changed: Notify,
+    /// The leader sends no pings before this time.
+    paused_until: Mutex<Duration>,
 }
 
 /// A session with one node. Times are on the leader's clock.
@@ -66,6 +68,18 @@ impl Sessions {
 
     pub(super) fn get(&self, node: NodeId) -> Option<Session> {
         self.all.lock().get(&node).copied()
+    }
+
+    /// Stops the pings. The nodes cannot answer meanwhile, so that time does not count as their silence.
+    pub(super) fn pause_until(&self, end: Duration) {
+        *self.paused_until.lock() = end;
+        for session in self.all.lock().values_mut() {
+            session.heard = end;
+        }
+    }
+
+    pub(super) fn is_paused(&self, now: Duration) -> bool {
+        now < *self.paused_until.lock()
     }
 
     /// Starts a session with a node that has none.

@@ -22,7 +22,7 @@ pub struct QuorumStatus {
     pub voters: Vec<MemberStatus>,
     /// The nodes that follow without a vote.
     pub observers: Vec<MemberStatus>,
-    /// The other members, as this node hears them itself. Nodes call each other only while they have no leader.
+    /// The other members, as this node hears them itself. While there is a leader, two observers do not call each other.
     pub peers: Vec<PeerStatus>,
     /// How far this node can rely on its folder.
     pub trust: Trust,

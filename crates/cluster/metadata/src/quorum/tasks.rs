@@ -46,6 +46,7 @@ pub(super) async fn run(node: Arc<Node>) {
     tokio::select! {
         () = do_duty(node.clone()) => {}
         () = keep_folder(&node) => {}
+        () = super::monitor::run(node.clone()) => {}
     }
 
     if let Err(Fatal::Panicked) = node.raft.with_raft_state(|_| ()).await {

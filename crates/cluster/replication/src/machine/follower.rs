@@ -16,7 +16,7 @@ pub struct Follower {
     told: Offset,
     /// Everything below this offset is held.
     held: Offset,
-    /// See [`Safety::forced_epoch`]. Zero if this replica has been in sync since, and has nothing left to give up.
+    /// See [`Safety::last_loss`]. Zero if this replica has been in sync since, and has nothing left to give up.
     forced_epoch: LeaderEpoch,
     /// See [`Safety::settled`]. Zero once this log is known to have missed nothing.
     settled: Offset,
@@ -64,7 +64,11 @@ impl Follower {
             leader,
             told: high_watermark,
             held,
-            forced_epoch: if is_complete { LeaderEpoch(0) } else { safety.forced_epoch() },
+            forced_epoch: if is_complete {
+                LeaderEpoch(0)
+            } else {
+                safety.forced_epoch().max(safety.last_loss())
+            },
             settled: safety.settled(),
         }
     }

@@ -308,6 +308,7 @@ impl Partition {
             Ok(Some(mut slice)) => {
                 // An empty follower may have missed them, or lost them in a crash.
                 if place.offset == place.log_start
+                    && !self.has_in_sync(session.node())
                     && let Some(producers) = log.producers_below(place.offset)
                 {
                     slice.regions.insert(0, Region::of(producers));
@@ -373,7 +374,7 @@ impl Partition {
                 node: session.node(),
                 node_epoch: session.node_epoch(),
                 offset: place.offset,
-                is_alive: self.replicator.is_eligible(session.node(), session.node_epoch()),
+                is_alive: self.may_join(state)(session.node(), session.node_epoch()),
                 starts_later: place.log_start > log_start,
             };
             moved = state.replica.fetched(fetched, log_end).or(moved);
@@ -470,11 +471,18 @@ impl Partition {
         goes_on
     }
 
+    /// Tells whether a node, in a broker epoch, may join the in-sync set.
+    fn may_join<'a>(&'a self, state: &State) -> impl Fn(NodeId, i64) -> bool + use<'a> {
+        let takes_demoted = self.is_moving() || !state.replica.can_spare_demoted();
+        move |node, epoch| self.replicator.is_eligible(node, epoch, takes_demoted)
+    }
+
     /// The change to ask the controller for.
     pub(crate) fn take_change(&self) -> Option<IsrChange> {
         let mut state = self.state.lock();
         state.is_change_due = false;
-        let members = state.replica.ask(|node, epoch| self.replicator.is_eligible(node, epoch))?;
+        let may_join = self.may_join(&state);
+        let members = state.replica.ask(may_join)?;
         let own = self.replicator.own_member();
         Some(IsrChange {
             topic: self.id.topic_id,
@@ -520,9 +528,7 @@ impl Partition {
     }
 
     fn want_change_if_due(self: &Arc<Partition>, state: &mut State) {
-        if !state.is_change_due
-            && state.replica.wants_change(|node, epoch| self.replicator.is_eligible(node, epoch))
-        {
+        if !state.is_change_due && state.replica.wants_change(self.may_join(state)) {
             state.is_change_due = true;
             self.replicator.want_change(self);
         }

@@ -145,7 +145,12 @@ impl Cluster {
         let wires = Arc::new(Wires::default());
         let nodes: Vec<Arc<Node>> = (0..3).map(|id| Node::new(id, &wires)).collect();
         let peers: BTreeMap<NodeId, Peer> = (0..3)
-            .map(|id| (NodeId(id), Peer { address: id.to_string(), epoch: 0, alive: true }))
+            .map(|id| {
+                (
+                    NodeId(id),
+                    Peer { address: id.to_string(), epoch: 0, alive: true, is_demoted: false },
+                )
+            })
             .collect();
         let all = [NodeId(0), NodeId(1), NodeId(2)];
         let image = PartitionImage {
@@ -523,5 +528,21 @@ async fn a_late_divergence_does_not_apply_to_a_newer_position() {
     let disputes =
         env::clock::timeout(Duration::from_millis(50), nodes[1].replicator.disputes()).await;
     assert_eq!(disputes, None, "the follower accuses a healthy leader");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_closed_log_with_records_after_its_high_watermark_does_not_pass_for_empty() {
+    let cluster = Cluster::new(1);
+    let leader = cluster.nodes[0].clone();
+    leader.is_cut_off.store(true, Ordering::Release);
+    leader.append(0, "not committed").unwrap();
+
+    until("the log is closed", || {
+        leader.storage.dir.rest_unused();
+        leader.partition(0).open_log().is_none()
+    })
+    .await;
+    assert_eq!(leader.partition(0).at_rest(), None);
     cluster.stop().await;
 }

@@ -16,6 +16,7 @@ use metadata::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::waits::SecondReplicaWaits;
 use crate::cluster::Cluster;
 use crate::cluster::Elected;
 use crate::questions::{Choice, Question};
@@ -355,7 +356,10 @@ impl Cluster {
             let running =
                 peers.iter().filter(|peer| matches!(peer.reach, Reach::Answers | Reach::CatchesUp));
             let mut running = running.map(|peer| peer.node).chain([self.node.id]);
-            if running.all(|node| image.broker(node).is_none_or(|it| !it.fenced)) {
+            if running.all(|node| {
+                image.broker(node).is_none_or(|it| !it.fenced)
+                    || self.node.quorum.reports_hung_disk(node)
+            }) {
                 return;
             }
             env::clock::sleep(STARTED_EVERY).await;
@@ -363,9 +367,9 @@ impl Cluster {
     }
 
     /// While this node leads the quorum, holds the elections that lose nothing, or that a person has allowed in advance.
-    pub(crate) async fn elect_when_allowed(self: Arc<Cluster>) {
+    pub(crate) async fn elect_when_allowed(self: Arc<Cluster>, mut waits: SecondReplicaWaits) {
         let defaults = defaults(&self.node.config_at_start, self.node.id);
-        let is_due = |image: &Image, topic: &TopicImage, _, partition: &PartitionImage| {
+        let may_compare = |image: &Image, topic: &TopicImage, partition: &PartitionImage| {
             let is_alive = |node: NodeId| image.is_alive(node);
             let mut replicas = partition.replicas.iter().copied();
             if partition.safety.awaits_longest && partition.complete().next().is_none() {
@@ -375,11 +379,22 @@ impl Cluster {
                 || (defaults.allows_unclean(image, topic) && replicas.any(is_alive))
         };
         let mut applied = self.node.applied.subscribe();
+
         loop {
             let image = self.node.image();
             let leads = image.controller() == Some(self.node.id)
                 && image.is_upgraded()
                 && !self.node.quorum.is_alone();
+            let patience = self.node.config().slow_nodes.crash_recovery_wait;
+            let now = self.node.env.clock.monotonic();
+            waits.update(&image, now, |topic| leads && !defaults.allows_unclean(&image, topic));
+            let is_due = |image: &Image, topic: &TopicImage, number, partition: &PartitionImage| {
+                let has_to_wait = waits.is_alone(image, (topic.id, number), partition)
+                    && !defaults.allows_unclean(image, topic)
+                    && waits.waited((topic.id, number), now) < patience;
+                !has_to_wait && may_compare(image, topic, partition)
+            };
+
             let has_due = |topic: &Arc<TopicImage>| {
                 let mut leaderless =
                     (0..).zip(&topic.partitions).filter(|(_, it)| it.leader.is_none());
@@ -399,7 +414,7 @@ impl Cluster {
             if let Err(error) = self.force(&elections).await {
                 tracing::debug!(%error, "cannot hold unclean elections yet");
             }
-            if plans.is_empty() && applied.changed().await.is_err() {
+            if plans.is_empty() && waits.is_empty() && applied.changed().await.is_err() {
                 return;
             }
             env::clock::sleep(LOOK_EVERY).await;

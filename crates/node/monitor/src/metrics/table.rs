@@ -125,6 +125,12 @@ pub(super) static CLUSTER: &[Metric] = &[
             "A disk is almost full. Lower the retention of large topics, or add space."),
     gauge("walser_disk_used_bytes", "Size of the segments in a log directory.", |it, out| it.disks(out, |disk| Some(disk.used_bytes)))
         .panel("Stored", "instance, dir"),
+    gauge("walser_disk_sync_seconds", "Recent time of a sync in a log directory, or how long its disk has not answered.", sync_times)
+        .panel("Sync time of each disk", "instance, dir")
+        .alert(["WalserDiskSlow", "warning", "$ > 0.04", "5m"], "A disk is slow or hangs. Check the volume and its IOPS limit."),
+    gauge("walser_node_demoted", "1 while this node is demoted, because it is much slower than the others.",
+        |it, out| out.one(it.broker.image().demotion(it.broker.node()).is_some()))
+        .alert(["WalserNodeDemoted", "warning", "$ > 0", "5m"], "The cluster works around a slow node. 'walser cluster check' names the cause."),
     gauge("walser_disks_failed", "Log directories that have failed.",
         |it, out| out.one(it.node(|node| node.disks.iter().filter(|disk| disk.error.is_some()).count())))
         .strimzi("kafka_log_logmanager_offlinelogdirectorycount")
@@ -230,6 +236,16 @@ fn http_responses(_: &Scrape, out: &mut Samples<'_>) {
 fn cpu_time(scrape: &Scrape, out: &mut Samples<'_>) {
     if let Some(seconds) = scrape.cpu_seconds() {
         out.write(&[], &|encoder| encoder.encode_counter::<NoLabelSet, _, u64>(&seconds, None));
+    }
+}
+
+fn sync_times(scrape: &Scrape, out: &mut Samples<'_>) {
+    let now = scrape.broker.env().clock.monotonic();
+    for dir in scrape.broker.log_dirs().dirs() {
+        let seconds = dir.latency().average(now).max(dir.latency().stalled_for(now)).as_secs_f64();
+        out.write(&[("dir", &dir.path().to_string_lossy())], &|encoder| {
+            encoder.encode_gauge(&seconds)
+        });
     }
 }
 

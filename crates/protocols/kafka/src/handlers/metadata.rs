@@ -172,6 +172,11 @@ fn answer(
     not_created: &NotCreated,
 ) -> Answer {
     let broker = &shared.broker;
+    // Such a node cannot store that it is fenced. Without it in the list, a client asks another node next.
+    let corrected =
+        broker.member().quorum.is_cut_off_by_hung_disk().then(|| image.with_fenced(broker.node()));
+    let image = corrected.as_ref().unwrap_or(image);
+
     let topics = match asked {
         Asked::All => image.topics().map(|topic| describe(broker, image, topic, terms)).collect(),
         Asked::These(these) => {

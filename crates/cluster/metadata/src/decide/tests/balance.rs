@@ -445,3 +445,30 @@ fn a_new_factor_can_be_taken_back_before_the_copy_ends() {
         assert_eq!(farm.replicas().iter().sum::<u64>(), u64::from(factor));
     }
 }
+
+#[test]
+fn a_demoted_node_leaves_only_the_in_sync_sets_that_can_spare_it() {
+    let mut farm = Farm::new(&["", "", ""]);
+    farm.create(manual("one", &[(0, &[1])]), MIB);
+    farm.create(manual("two", &[(0, &[1, 2])]), MIB);
+    farm.create(manual("three", &[(0, &[1, 2, 3])]), MIB);
+    let configs = strings(&[("min.insync.replicas", "3")]);
+    farm.create(NewTopic { configs, ..manual("strict", &[(0, &[1, 2, 3])]) }, MIB);
+
+    farm.steer(Steer::Demote(NodeId(1), Some(crate::Symptom::SlowDisk))).unwrap();
+    farm.cluster.run(&Operation::Tend);
+    farm.cluster.run(&Operation::Tend);
+    for (name, leader, in_sync) in [("one", 1, 1), ("two", 2, 2), ("three", 2, 2), ("strict", 2, 3)]
+    {
+        let partition = farm.cluster.topic(name).partition(0).unwrap().clone();
+        assert_eq!(
+            (partition.leader, partition.isr.len()),
+            (Some(NodeId(leader)), in_sync),
+            "{name}"
+        );
+    }
+
+    farm.steer(Steer::Demote(NodeId(1), None)).unwrap();
+    farm.settle();
+    assert_eq!(farm.leaders(), [4, 0, 0]);
+}

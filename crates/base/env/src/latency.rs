@@ -1,0 +1,118 @@
+//! The recent latency of one kind of operation. A cluster compares these figures to find a slow node.
+//!
+//! All times are those of the monotonic clock. The lock is held for a few instructions.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+const SAMPLES: usize = 12;
+/// The average takes only so many of the quickest samples, so that a single pause does not count.
+const SAMPLES_COUNTED: u32 = 9;
+/// Older samples say nothing about the present.
+const VALID_FOR: Duration = Duration::from_secs(10);
+
+/// The last operations, and those that are under way.
+#[derive(Debug, Default)]
+pub struct Latency(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    samples: [Duration; SAMPLES],
+    oldest: usize,
+    under_way: usize,
+    /// When an operation last ended, or the first one after a pause began.
+    progress_at: Duration,
+}
+
+/// The latencies of one disk.
+#[derive(Debug, Default)]
+pub struct DiskLatency {
+    /// The syncs that acknowledgements wait for.
+    pub syncs: Latency,
+    /// A small write, sync and read, which costs the same on every node. A node that is alone makes none.
+    pub probes: Latency,
+}
+
+impl Latency {
+    /// An operation begins. [`Latency::end`] has to follow.
+    pub fn begin(&self, now: Duration) {
+        let mut state = self.0.lock();
+        if state.under_way == 0 {
+            state.progress_at = now;
+        }
+        state.under_way += 1;
+    }
+
+    /// An operation has ended. A caller that needs no [`Latency::stalled_for`] may leave out its beginning.
+    pub fn end(&self, took: Duration, now: Duration) {
+        let state = &mut *self.0.lock();
+        state.samples[state.oldest] = took;
+        state.oldest = (state.oldest + 1) % SAMPLES;
+        state.under_way = state.under_way.saturating_sub(1);
+        state.progress_at = now;
+    }
+
+    /// How long operations have been under way without any of them ending.
+    #[must_use]
+    pub fn stalled_for(&self, now: Duration) -> Duration {
+        let state = self.0.lock();
+        if state.under_way == 0 { Duration::ZERO } else { now.saturating_sub(state.progress_at) }
+    }
+
+    /// The trimmed mean of the last operations; `None` if there were none lately. It rises from zero.
+    #[must_use]
+    pub fn average(&self, now: Duration) -> Option<Duration> {
+        let State { mut samples, progress_at, .. } = *self.0.lock();
+        samples.sort_unstable();
+
+        let sum: Duration = samples.iter().take(SAMPLES_COUNTED as usize).sum();
+        (!progress_at.is_zero() && now < progress_at + VALID_FOR).then(|| sum / SAMPLES_COUNTED)
+    }
+}
+
+impl DiskLatency {
+    /// How long the disk has not answered.
+    #[must_use]
+    pub fn stalled_for(&self, now: Duration) -> Duration {
+        self.syncs.stalled_for(now).max(self.probes.stalled_for(now))
+    }
+
+    /// How long a sync takes. Probes come first, because the other syncs depend on the load.
+    #[must_use]
+    pub fn average(&self, now: Duration) -> Duration {
+        self.probes.average(now).or_else(|| self.syncs.average(now)).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn a_few_pauses_do_not_change_the_average() {
+        let latency = Latency::default();
+        assert_eq!(latency.average(SECOND), None);
+
+        for ms in [2, 2, 900, 2, 2, 2, 900, 900, 2, 2, 2, 2] {
+            latency.end(Duration::from_millis(ms), SECOND);
+        }
+        assert_eq!(latency.average(SECOND), Some(Duration::from_millis(2)));
+        assert_eq!(latency.average(SECOND + VALID_FOR), None);
+    }
+
+    #[test]
+    fn a_stall_lasts_from_the_last_progress() {
+        let latency = Latency::default();
+        latency.begin(SECOND);
+        latency.begin(2 * SECOND);
+        assert_eq!(latency.stalled_for(4 * SECOND), 3 * SECOND);
+
+        latency.end(SECOND, 4 * SECOND);
+        assert_eq!(latency.stalled_for(5 * SECOND), SECOND);
+        latency.end(SECOND, 5 * SECOND);
+        assert_eq!(latency.stalled_for(9 * SECOND), Duration::ZERO);
+    }
+}

@@ -1,0 +1,49 @@
+//! Takes the followers of demoted nodes out of the in-sync sets that can spare them.
+//!
+//! A leader takes such a follower back only if it needs it. That rule is looser than this one, so the two do not fight.
+
+use super::changes::View;
+use crate::image::steering::Reluctance;
+use crate::image::topic::{PartitionImage, TopicImage};
+use crate::limits::IN_SYNC_WITHOUT_DEMOTED_MIN;
+use crate::record::MetadataRecord;
+
+pub(super) fn shrink_in_sync_sets(view: View<'_>) -> Vec<MetadataRecord> {
+    let mut records = Vec::new();
+    if view.image.demotions.is_empty() {
+        return records;
+    }
+
+    for topic in view.image.topics_by_id() {
+        for (number, partition) in (0..).zip(&topic.partitions) {
+            if let Some(next) = without_demoted(view, topic, number, partition) {
+                records.extend(view.change((topic, number), next, None));
+            }
+        }
+    }
+    records
+}
+
+fn without_demoted(
+    view: View<'_>,
+    topic: &TopicImage,
+    number: i32,
+    partition: &PartitionImage,
+) -> Option<PartitionImage> {
+    let leader = partition.leader?;
+    let members = || partition.isr.iter().copied();
+    // A move ends only when its new replicas are in sync.
+    if members().all(|node| view.image.demotion(node).is_none())
+        || topic.reassignments.contains_key(&number)
+    {
+        return None;
+    }
+
+    let healthy =
+        members().filter(|node| view.reluctance((topic, number), *node) == Reluctance::None);
+    let needed =
+        view.defaults.min_in_sync(view.image, topic, number).max(IN_SYNC_WITHOUT_DEMOTED_MIN);
+    let staying = members().filter(|node| *node == leader || view.image.demotion(*node).is_none());
+    (healthy.count() >= needed)
+        .then(|| PartitionImage { isr: staying.collect(), ..partition.clone() })
+}

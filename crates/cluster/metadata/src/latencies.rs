@@ -1,0 +1,77 @@
+//! What each node measures of itself, and what can be wrong with it.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// The latencies of one node, or the limits for them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Latencies {
+    /// How long one of its disks has not answered.
+    pub stall: Duration,
+    /// A sync of its slowest disk.
+    pub sync: Duration,
+    /// How late its timers fire.
+    pub timer: Duration,
+    /// A round trip to the voter that answers it most quickly.
+    pub round_trip: Duration,
+}
+
+/// Why a node is slow. The order of the variants is part of the metadata's format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Symptom {
+    /// See [`Latencies::stall`].
+    HungDisk,
+    /// See [`Latencies::sync`].
+    SlowDisk,
+    /// See [`Latencies::timer`].
+    StarvedProcess,
+    /// See [`Latencies::round_trip`].
+    SlowNetwork,
+}
+
+impl Latencies {
+    /// The figure that shows a symptom.
+    #[must_use]
+    pub fn of(&self, symptom: Symptom) -> Duration {
+        match symptom {
+            Symptom::HungDisk => self.stall,
+            Symptom::SlowDisk => self.sync,
+            Symptom::StarvedProcess => self.timer,
+            Symptom::SlowNetwork => self.round_trip,
+        }
+    }
+
+    /// The symptoms whose figures reach their limits. A limit of zero is off. A cause comes before its effects.
+    pub fn symptoms(self, limits: Latencies) -> impl Iterator<Item = Symptom> {
+        [Symptom::HungDisk, Symptom::StarvedProcess, Symptom::SlowDisk, Symptom::SlowNetwork]
+            .into_iter()
+            .filter(move |it| !limits.of(*it).is_zero() && self.of(*it) >= limits.of(*it))
+    }
+
+    /// Whether a disk hangs.
+    #[must_use]
+    pub fn is_hung(self, limits: Latencies) -> bool {
+        self.symptoms(limits).next() == Some(Symptom::HungDisk)
+    }
+
+    pub(crate) fn doubled(self) -> Latencies {
+        Latencies {
+            stall: self.stall.saturating_mul(2),
+            sync: self.sync.saturating_mul(2),
+            timer: self.timer.saturating_mul(2),
+            round_trip: self.round_trip.saturating_mul(2),
+        }
+    }
+}
+
+impl std::fmt::Display for Symptom {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Symptom::HungDisk => "a hung disk",
+            Symptom::SlowDisk => "a slow disk",
+            Symptom::StarvedProcess => "too little CPU time",
+            Symptom::SlowNetwork => "a slow or lossy network",
+        })
+    }
+}

@@ -1,0 +1,82 @@
+//! Names the nodes that are slow or hung, with the cause and what the cluster does about it.
+
+use metadata::{Image, Latencies, NodeId, Symptom};
+
+use super::{Problem, warning};
+use crate::cluster::Cluster;
+
+impl Cluster {
+    pub(super) fn slow_nodes(&self, image: &Image) -> Vec<Problem> {
+        image.brokers().filter_map(|broker| self.slowness_of(image, broker.id)).collect()
+    }
+
+    /// What slows this node down, if anything does.
+    #[must_use]
+    pub fn own_slowness(&self) -> Option<Problem> {
+        self.slowness_of(&self.node.image(), self.node.id)
+    }
+
+    fn slowness_of(&self, image: &Image, node: NodeId) -> Option<Problem> {
+        let latencies = self.node.quorum.latencies_of(node).unwrap_or_default();
+        let limits = self.node.config().slow_nodes.limits;
+        let limits = if image.demotion(node).is_some() { limits } else { for_busy_machine(limits) };
+        let Some(symptom) = latencies.symptoms(limits).next() else {
+            let earlier = image.demotion(node)?;
+            let summary = format!("Node {node} is demoted, because it had {earlier}.");
+            return Some(warning(
+                "slow_node",
+                summary,
+                "It returns by itself when it has been well for a while.",
+            ));
+        };
+
+        let is_hung = symptom == Symptom::HungDisk;
+        let is_left_out = !image.is_alive(node)
+            || (node == self.node.id && self.node.quorum.is_cut_off_by_hung_disk());
+        let effect = match image.demotion(node) {
+            _ if is_left_out => "It serves no clients.",
+            Some(_) => "It is demoted, so it leads and is in sync only where it is needed.",
+            None => "Writes to its partitions wait for it.",
+        };
+        let summary =
+            format!("Node {node} has {symptom}: {}. {effect}", evidence(symptom, latencies));
+        let problem =
+            warning(if is_hung { "hung_disk" } else { "slow_node" }, summary, advice(symptom));
+        Some(Problem { is_critical: is_hung && (!is_left_out || node == self.node.id), ..problem })
+    }
+}
+
+/// Without a comparison to other nodes, a warning needs more than a busy machine shows.
+fn for_busy_machine(limits: Latencies) -> Latencies {
+    Latencies {
+        stall: limits.stall,
+        sync: 2 * limits.sync,
+        timer: 5 * limits.timer,
+        round_trip: 5 * limits.round_trip,
+    }
+}
+
+fn evidence(symptom: Symptom, latencies: Latencies) -> String {
+    let time = latencies.of(symptom);
+    match symptom {
+        Symptom::HungDisk => format!("it has not answered for {:.1} s", time.as_secs_f64()),
+        Symptom::SlowDisk => format!("a sync takes {} ms", time.as_millis()),
+        Symptom::StarvedProcess => format!("its timers are {} ms late", time.as_millis()),
+        Symptom::SlowNetwork => format!("a round trip takes {} ms", time.as_millis()),
+    }
+}
+
+fn advice(symptom: Symptom) -> &'static str {
+    match symptom {
+        Symptom::HungDisk => {
+            "Check its volumes and the kernel's log. The node goes on when the disk answers."
+        }
+        Symptom::SlowDisk => {
+            "Check the disk and its IOPS limit. If this time is normal, raise slow.node.sync.ms."
+        }
+        Symptom::StarvedProcess => "Check its CPU limit, its load and whether it swaps.",
+        Symptom::SlowNetwork => {
+            "Check its links. If this time is normal, raise slow.node.delay.ms."
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Times a small write, sync and read on each disk of a cluster's node. That also shows a bad disk that has no load, and
+//! the recovery of one. A node that is alone makes no probes.
+//!
+//! The file's content means nothing. A failed probe counts like any other, because the log reports full and failed disks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, IoSlice};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use activity::Connections;
+use config::BrokerConfig;
+use env::clock::sleep;
+use env::disk::{OpenMode, PAGE_BYTES};
+use env::latency::DiskLatency;
+use env::{Env, JoinSet};
+use metadata::Quorum;
+use replicas::{Node, Replicas};
+
+const FILE_NAME: &str = ".probe";
+const PROBE_EVERY: Duration = Duration::from_millis(400);
+/// How often a node looks whether its hung disk has cut it off.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+
+pub(crate) fn spawn(tasks: &mut JoinSet<()>, replicas: &Replicas, connections: Arc<Connections>) {
+    let node = &replicas.node;
+    let mut disks = BTreeMap::from_iter(
+        replicas.log_dirs.dirs().map(|dir| (dir.path().to_owned(), dir.latency().clone())),
+    );
+    disks.entry(node.config_at_start.metadata_log_dir.clone()).or_default();
+
+    for (dir, latency) in disks {
+        let probe = Probe {
+            env: node.env.clone(),
+            path: dir.join(FILE_NAME),
+            mode: OpenMode::Direct,
+            latency,
+        };
+        // Nothing waits for a failed directory, however slowly it answers.
+        let log_dir = replicas.log_dirs.dirs().find(|it| it.path() == dir).cloned();
+        let has_failed = move || log_dir.as_ref().is_some_and(|it| it.fenced().is_some());
+        tasks.spawn(probe.repeat(node.quorum.clone(), has_failed));
+    }
+    tasks.spawn(disconnect_clients_when_hung(node.clone(), connections));
+}
+
+/// Probes until the result is dropped. A starting node may lead the quorum already, and its last process still has its roles.
+/// It creates no file, because nobody has checked the directories yet.
+pub(crate) fn while_starting(env: &Env, quorum: &Quorum, config: &BrokerConfig) -> JoinSet<()> {
+    quorum.set_latency_limits(config.slow_nodes.limits);
+
+    let mut tasks = JoinSet::supervised(&env.supervisor);
+    for dir in BTreeSet::from_iter(config.log_dirs.iter().chain([&config.metadata_log_dir])) {
+        let probe = Probe {
+            env: env.clone(),
+            path: dir.join(FILE_NAME),
+            mode: OpenMode::Write,
+            latency: Arc::default(),
+        };
+        tasks.spawn(probe.repeat(quorum.clone(), || false));
+    }
+    tasks
+}
+
+#[derive(Clone)]
+struct Probe {
+    env: Env,
+    path: PathBuf,
+    mode: OpenMode,
+    latency: Arc<DiskLatency>,
+}
+
+impl Probe {
+    async fn repeat(self, quorum: Quorum, is_over: impl Fn() -> bool) {
+        quorum.monitor_disk(self.latency.clone());
+        quorum.until_in_cluster().await;
+
+        while !is_over() {
+            sleep(PROBE_EVERY).await;
+            let probe = self.clone();
+            let began = self.env.clock.monotonic();
+            self.latency.probes.begin(began);
+            _ = env::blocking(move || {
+                _ = probe.run();
+                let now = probe.env.clock.monotonic();
+                probe.latency.probes.end(now.saturating_sub(began), now);
+            })
+            .await;
+        }
+    }
+
+    fn run(&self) -> io::Result<()> {
+        let mut memory = [0; 2 * PAGE_BYTES];
+        let start = memory.as_ptr().align_offset(PAGE_BYTES);
+        let page = &mut memory[start..][..PAGE_BYTES];
+
+        let file = self.env.disk.open(&self.path, self.mode)?;
+        file.write_all_at(&[IoSlice::new(page)], 0)?;
+        file.sync_data()?;
+        self.env.disk.open(&self.path, OpenMode::Read)?.read_exact_uncached(page, 0)
+    }
+}
+
+/// Requests that wait for the disk get no answer. Their clients would look for another node only after a timeout.
+async fn disconnect_clients_when_hung(node: Arc<Node>, connections: Arc<Connections>) {
+    node.quorum.until_in_cluster().await;
+    loop {
+        while !node.quorum.is_cut_off_by_hung_disk() {
+            sleep(LOOK_EVERY).await;
+        }
+
+        for connection in connections.all() {
+            _ = connections.close(connection.number);
+        }
+        tracing::warn!("a disk of this node hangs, so it has sent its clients to the other nodes");
+
+        while node.is_cut_off() {
+            sleep(LOOK_EVERY).await;
+        }
+    }
+}
