@@ -72,10 +72,20 @@ pub(crate) struct Opened {
 
 impl Broker {
     pub(crate) async fn start_now(opened: Opened) -> Result<Arc<Broker>, StartError> {
+        let mut probes =
+            crate::disk_probes::while_starting(&opened.env, &opened.quorum, &opened.config);
+        let started = Broker::register_and_open(opened).await;
+        if started.is_err() {
+            probes.shutdown().await;
+        }
+        started
+    }
+
+    async fn register_and_open(opened: Opened) -> Result<Arc<Broker>, StartError> {
         let Opened { env, config, endpoints, claimed, quorum, guard, bucket } = opened;
         let known_before = quorum.image();
         let waits = SecondReplicaWaits::new(&known_before);
-        let _probes = crate::disk_probes::while_starting(&env, &quorum, &config);
+
         quorum.ready().await?;
         let changes = quorum.watch();
         let joined = tokio::select! {

@@ -179,7 +179,15 @@ impl Condition {
     pub(crate) fn of_starting(node: NodeId, quorum: &Quorum) -> Condition {
         let mut condition =
             Condition { is_waiting: true, ..Condition::of(node, quorum, &quorum.status()) };
-        if condition.has_majority {
+        if quorum.reports_hung_disk(node) {
+            let summary = format!("Node {node} has a hung disk, and cannot finish its start.");
+            condition.problems.push(critical(
+                "hung_disk",
+                summary,
+                slow_nodes::advice(metadata::Symptom::HungDisk),
+                None,
+            ));
+        } else if condition.has_majority {
             let summary = "This node is catching up with the cluster's metadata.".to_owned();
             condition.problems.push(critical(
                 "starting",
@@ -297,6 +305,12 @@ fn partitions(image: &Image) -> Vec<Problem> {
             "Start the nodes that have their records. If these are gone for good, recover the partitions, which may lose records.",
             recover,
         ));
+    }
+    let mut all = image.topics().flat_map(|topic| &topic.partitions);
+    if all.any(|it| it.leader.is_none() && image.lacks_second_replica(it)) {
+        problems.push(warning("crash_wait",
+"After a crash, some partitions wait for a second replica.".to_owned(),
+"They go on without it after crash.recovery.wait.ms. Raise that setting if a disk was rolled back to a snapshot."));
     }
     if unsafe_count > 0 {
         problems.push(critical(

@@ -66,7 +66,7 @@ fn evidence(symptom: Symptom, latencies: Latencies) -> String {
     }
 }
 
-fn advice(symptom: Symptom) -> &'static str {
+pub(super) fn advice(symptom: Symptom) -> &'static str {
     match symptom {
         Symptom::HungDisk => {
             "Check its volumes and the kernel's log. The node goes on when the disk answers."
