@@ -15,6 +15,9 @@ use crate::cluster::Cluster;
 mod slow_nodes;
 mod tiers;
 
+const HUNG_DISK_ADVICE: &str =
+    "Check its volumes and the kernel's log. The node goes on when the disk answers.";
+
 /// The state of the cluster, as one node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Condition {
@@ -181,12 +184,7 @@ impl Condition {
             Condition { is_waiting: true, ..Condition::of(node, quorum, &quorum.status()) };
         if quorum.reports_hung_disk(node) {
             let summary = format!("Node {node} has a hung disk, and cannot finish its start.");
-            condition.problems.push(critical(
-                "hung_disk",
-                summary,
-                slow_nodes::advice(metadata::Symptom::HungDisk),
-                None,
-            ));
+            condition.problems.push(critical("hung_disk", summary, HUNG_DISK_ADVICE, None));
         } else if condition.has_majority {
             let summary = "This node is catching up with the cluster's metadata.".to_owned();
             condition.problems.push(critical(
@@ -308,9 +306,11 @@ fn partitions(image: &Image) -> Vec<Problem> {
     }
     let mut all = image.topics().flat_map(|topic| &topic.partitions);
     if all.any(|it| it.leader.is_none() && image.lacks_second_replica(it)) {
-        problems.push(warning("crash_wait",
-"After a crash, some partitions wait for a second replica.".to_owned(),
-"They go on without it after crash.recovery.wait.ms. Raise that setting if a disk was rolled back to a snapshot."));
+        problems.push(warning(
+            "crash_wait",
+            "After a crash, some partitions wait for a second replica.".to_owned(),
+            "They go on without it after crash.recovery.wait.ms. Raise that setting if a disk was rolled back to a snapshot.",
+        ));
     }
     if unsafe_count > 0 {
         problems.push(critical(

@@ -254,9 +254,14 @@ impl Partition {
                 return copied;
             }
         }
+        let what = match log.log_end() < place.offset {
+            true => "removed records that the leader does not have",
+            false => "this replica begins again at the leader's log start",
+        };
         tracing::info!(
             topic = %self.id.topic, partition = self.id.index, from = %place.offset,
-            to = %log.log_end(), "{}", match log.log_end() < place.offset { true => "removed records that the leader does not have", false => "this replica begins again at the leader's log start" }
+            to = %log.log_end(),
+            "{what}"
         );
         self.note_cut(&log)?;
         if matches!(step, Step::Restart(at) if at == answer.log_start) {

@@ -2,7 +2,7 @@
 
 use metadata::{Image, Latencies, NodeId, Symptom};
 
-use super::{Problem, warning};
+use super::{HUNG_DISK_ADVICE, Problem, warning};
 use crate::cluster::Cluster;
 
 impl Cluster {
@@ -66,11 +66,9 @@ fn evidence(symptom: Symptom, latencies: Latencies) -> String {
     }
 }
 
-pub(super) fn advice(symptom: Symptom) -> &'static str {
+fn advice(symptom: Symptom) -> &'static str {
     match symptom {
-        Symptom::HungDisk => {
-            "Check its volumes and the kernel's log. The node goes on when the disk answers."
-        }
+        Symptom::HungDisk => HUNG_DISK_ADVICE,
         Symptom::SlowDisk => {
             "Check the disk and its IOPS limit. If this time is normal, raise slow.node.sync.ms."
         }
