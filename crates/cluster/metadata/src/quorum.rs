@@ -9,7 +9,7 @@
 //! | `controller`, `forward` | carry out operations here, or have the leader do it |
 //! | `tasks`, `lead`, `follow` | what a node does by itself |
 //! | `sessions`, `contact`, `members` | who is there, and who votes |
-//! | `monitor`, `readings`, `outliers`, `demote` | which nodes are slow, and what the leader does about them |
+//! | `monitor`, `readings`, `outliers`, `demote`, `slow_nodes` | which nodes are slow, and what the leader does about them |
 //! | `clocks` | the time that the majority has |
 //! | `seek`, `join`, `begin` | how a node finds or founds its cluster, becomes a member, and gets ready |
 //! | `folder`, `recover` | whether a folder is old or foreign, and what a person can do without a majority |
@@ -56,6 +56,7 @@ mod readings;
 mod recover;
 mod seek;
 mod sessions;
+mod slow_nodes;
 mod snapshots_in;
 mod stall;
 mod state_machine;
@@ -89,7 +90,6 @@ pub use crate::files::incarnation::Trust;
 use crate::files::writer::{Job, Writer};
 use crate::ids::NodeId;
 use crate::image::Image;
-use crate::latencies::Latencies;
 use crate::limits::OPERATIONS_WAITING_MAX;
 use crate::operation::{Loss, Operation, Outcome};
 use contact::{Contact, ISOLATED_AFTER};
@@ -579,47 +579,12 @@ impl Drop for Inner {
 }
 
 impl Quorum {
-    /// Whether this node has been cut off for so long that its clients should look for another one.
+    /// Whether the clients of this node should look for another one: it has been cut off for long, or by a hung disk.
     #[must_use]
     pub fn is_isolated(&self) -> bool {
         self.inner.node.contact.is_lost()
             && (self.inner.node.contact.is_lost_for(ISOLATED_AFTER)
                 || self.is_cut_off_by_hung_disk())
-    }
-
-    /// Whether the other nodes go on without this one, because one of its disks hangs. Its image may not say so.
-    #[must_use]
-    pub fn is_cut_off_by_hung_disk(&self) -> bool {
-        let node = &self.inner.node;
-        node.contact.is_lost() && node.is_hung(node.id)
-    }
-
-    /// Whether a node says that one of its disks hangs.
-    #[must_use]
-    pub fn reports_hung_disk(&self, node: NodeId) -> bool {
-        self.inner.node.reports_stall(node)
-    }
-
-    /// Returns when this node is not alone.
-    #[env::boxed]
-    pub async fn until_in_cluster(&self) {
-        self.inner.node.until_in_cluster().await;
-    }
-
-    /// Adds a disk to the latencies of this node.
-    pub fn monitor_disk(&self, disk: Arc<env::latency::DiskLatency>) {
-        self.inner.node.readings.disks.lock().push(disk);
-    }
-
-    /// Sets the latencies from which a node counts as slow.
-    pub fn set_latency_limits(&self, limits: Latencies) {
-        *self.inner.node.readings.limits.lock() = limits;
-    }
-
-    /// The recent latencies of a node. An observer knows only those of the voters and its own.
-    #[must_use]
-    pub fn latencies_of(&self, node: NodeId) -> Option<Latencies> {
-        self.inner.node.latencies_of(node)
     }
 
     /// Keeps a node that was cut off in that state until it has also applied what it has missed.

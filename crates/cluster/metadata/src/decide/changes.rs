@@ -4,7 +4,7 @@
 //! rely on its own settings for that: it commits nothing while the metadata names an eligible replica. So every member
 //! of the ISR and every eligible replica holds all committed records.
 //!
-//! Every change also passes the lead from a replica that is drained or cannot write to one that is in sync.
+//! Every change also passes the lead from a replica that is demoted, drained or unable to write to one that is in sync.
 
 use records::LeaderEpoch;
 

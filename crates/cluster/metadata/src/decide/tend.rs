@@ -1,5 +1,5 @@
 //! What the controller does by itself, a little at a time: the end of moves, replicas for topics that
-//! have too few, and an even spread of leaders.
+//! have too few, in-sync sets without demoted nodes, and an even spread of leaders.
 //!
 //! It converges, because each change of a preferred leader evens out their numbers: first within a
 //! topic, then over all topics. A broker that is down keeps its share, so that a restart moves

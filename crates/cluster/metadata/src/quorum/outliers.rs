@@ -84,10 +84,10 @@ impl Comparison {
 
 /// What one leader remembers of the nodes.
 #[derive(Debug, Default)]
-pub(super) struct Outliers(BTreeMap<NodeId, Course>);
+pub(super) struct Outliers(BTreeMap<NodeId, History>);
 
 #[derive(Debug)]
-struct Course {
+struct History {
     is_outlier: bool,
     since: Duration,
     is_demoted: bool,
@@ -109,29 +109,29 @@ impl Outliers {
 
         for report in &all.reports {
             let symptom = all.symptom_of(report);
-            let course = self.0.entry(report.node).or_insert(Course {
+            let history = self.0.entry(report.node).or_insert(History {
                 is_outlier: false,
                 since: now,
                 is_demoted: report.is_demoted,
                 probation: first_probation,
             });
-            if std::mem::replace(&mut course.is_outlier, symptom.is_some()) != course.is_outlier {
-                course.since = now;
+            if std::mem::replace(&mut history.is_outlier, symptom.is_some()) != history.is_outlier {
+                history.since = now;
             }
 
-            let lasted = now.saturating_sub(course.since);
-            let was_demoted = std::mem::replace(&mut course.is_demoted, report.is_demoted);
+            let lasted = now.saturating_sub(history.since);
+            let was_demoted = std::mem::replace(&mut history.is_demoted, report.is_demoted);
             if was_demoted && !report.is_demoted && all.can_spare(report, |_| true) {
-                course.probation = PROBATION_MAX.min(2 * course.probation);
-            } else if !course.is_outlier && lasted > 2 * PROBATION_MAX {
-                course.probation = first_probation;
+                history.probation = PROBATION_MAX.min(2 * history.probation);
+            } else if !history.is_outlier && lasted > 2 * PROBATION_MAX {
+                history.probation = first_probation;
             }
 
             let is_due = match symptom {
                 Some(_) => !report.is_demoted && lasted >= DEMOTE_AFTER,
                 None => {
                     report.is_demoted
-                        && (lasted >= course.probation || !all.can_spare(report, |_| true))
+                        && (lasted >= history.probation || !all.can_spare(report, |_| true))
                 }
             };
             verdict = verdict.or(is_due.then_some(Verdict { node: report.node, symptom }));
