@@ -195,7 +195,8 @@ async fn copy(
         let Quality { slowdowns, loses_one_in, .. } = *quality.borrow();
         if loses_one_in.is_some_and(dice::one_in) {
             sleep(dice::ms(RETRANSMISSION_MS)).await;
-            if dice::one_in(3) {
+            // Once for each message. With a chance for each chunk, only one megabyte in 77 would arrive.
+            if count < wanted && dice::one_in(3) {
                 return Err(io::ErrorKind::ConnectionReset.into());
             }
         }

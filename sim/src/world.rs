@@ -18,8 +18,6 @@ use crate::{history, replicas};
 
 /// What a healthy cluster has not done after this time, it never does.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Packet loss ends after this part of a wait. With its resets, a fetch of a megabyte would never arrive.
-const LOSSY_TIME_MAX: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 pub(crate) struct World {
@@ -118,7 +116,6 @@ impl World {
         check: impl Fn(&World) -> Result<()>,
     ) -> Result<()> {
         let end = self.now() + PATIENCE;
-        let lossy_end = self.now() + LOSSY_TIME_MAX;
         loop {
             self.run_for(LOOK_EVERY)?;
             match check(self) {
@@ -127,7 +124,6 @@ impl World {
                     replicas::note_unhealthy(self);
                     return Err(missing.context(format!("waited in vain until {goal}")));
                 }
-                Err(_) if self.now() >= lossy_end => self.network.lose_packets(None),
                 Err(_) => {}
             }
         }

@@ -37,7 +37,11 @@ impl NameChange {
 
 impl NameChange {
     fn is_inside(&self, dir: &Path) -> bool {
-        let inside = |path: &PathBuf| path != dir && path.starts_with(dir);
+        let dir = dir.as_os_str().as_encoded_bytes();
+        let dir = dir.strip_suffix(b"/").unwrap_or(dir);
+        let inside = |path: &PathBuf| {
+            matches!(path.as_os_str().as_encoded_bytes().strip_prefix(dir), Some([b'/', _, ..]))
+        };
         match self {
             NameChange::Create(path, _) | NameChange::Remove(path) => inside(path),
             NameChange::Rename(from, to) => inside(from) && inside(to),
@@ -99,7 +103,9 @@ fn take_tree(table: &mut Table, path: &Path) -> Table {
     let is_inside =
         |name: &OsString| name.as_encoded_bytes().starts_with(inside.as_encoded_bytes());
     let from = path.as_os_str().to_owned();
-    table.extract_if(from.., |name, _| name == path.as_os_str() || is_inside(name)).collect()
+    let mut end = inside.clone();
+    end.push(char::MAX.encode_utf8(&mut [0; 4]));
+    table.extract_if(from..end, |name, _| name == path.as_os_str() || is_inside(name)).collect()
 }
 
 fn change(table: &mut Table, change: &NameChange) {
