@@ -142,8 +142,8 @@ pub struct Log {
     pub(crate) suspects: Option<Arc<Suspects>>,
     /// A read has reported damage that was none, so reads no longer rely on the list of epochs.
     pub(crate) doubts_epochs: AtomicBool,
-    /// The damage at its opening. Its producers and transactions may lack what those batches say.
-    pub(crate) opened_with: Option<Arc<Quarantine>>,
+    /// The damage when it last replayed its batches, at its opening or a truncation. Its producers and transactions may lack what those batches say.
+    pub(crate) replayed_with: ArcSwapOption<Quarantine>,
     /// See [`Log::is_start_decided`].
     pub(crate) is_start_decided: AtomicBool,
 }
@@ -362,8 +362,8 @@ impl Log {
             || !self.doomed.lock().is_empty()
             || self.compaction.is_running()
             || self.awaits_indexing()
-// Only an open log shows that a transaction holds its readers back.
-|| self.first_open_transaction().is_some()
+            // Only an open log shows that a transaction holds its readers back.
+            || self.first_open_transaction().is_some()
             || self.has_deletable()
     }
 

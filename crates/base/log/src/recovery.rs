@@ -241,7 +241,7 @@ impl Log {
             compaction: CompactionState::default(),
             keys: Keys::found(&names, log_end),
             doubts_epochs: AtomicBool::new(false),
-            opened_with: quarantine.clone(),
+            replayed_with: quarantine.clone().into(),
             is_start_decided: AtomicBool::new(is_start_decided),
             quarantine: ArcSwapOption::new(quarantine),
             suspects: state.suspects,

@@ -21,6 +21,7 @@ use crate::files;
 use crate::index::{Index, relative};
 use crate::log::{Log, Writer};
 use crate::names;
+use crate::pace::FullSpeed;
 use crate::producers::Producers;
 use crate::quarantine::Quarantine;
 use crate::rescan::{Replayed, can_resume, replay};
@@ -54,6 +55,17 @@ impl Log {
     /// compaction left nothing right before `to`. Removes nothing if the log already ends at or
     /// before `to`. Fails if `to` is before the log start.
     pub fn truncate_to(&self, to: Offset) -> Result<(), LogError> {
+        loop {
+            let result = self.truncate_unless_damaged(to);
+            let Err(LogError::Damaged { path, .. }) = &result else { return result };
+            // The next attempt skips what is quarantined.
+            if !self.scrub_file(path, &FullSpeed).is_ok_and(|done| done.found > 0) {
+                return self.fencing(result);
+            }
+        }
+    }
+
+    fn truncate_unless_damaged(&self, to: Offset) -> Result<(), LogError> {
         let _one_at_a_time = self.syncing.lock();
         self.check_open()?;
         let (log_start, log_end) = (self.log_start(), self.log_end());
@@ -71,13 +83,17 @@ impl Log {
         // After this, no sync has to write files for segments that are removed now.
         self.sync_locked()?;
         let mut writer = self.writer.lock();
-        let prepared = self.prepare_truncation(to);
+        let prepared = match self.prepare_truncation(to) {
+            Err(damaged @ LogError::Damaged { .. }) => return Err(damaged),
+            prepared => prepared,
+        };
         let Some(cut) = self.fenced_unless_passing(prepared)? else { return Ok(()) };
         if cut.end < log_start {
             // The log starts inside a batch or a gap, and nothing is left after its start.
             return self.restart(writer, log_start);
         }
         self.lower_ends(&mut writer, cut.end)?;
+        self.replayed_with.store(self.quarantine.load_full());
         self.fencing(self.truncate_files(&mut writer, cut))
     }
 

@@ -114,16 +114,17 @@ impl Log {
         Ok(Repaired::Wholly)
     }
 
-    /// Whether the log may have missed the end of a transaction, because it was opened with damage that is still there.
+    /// Whether the log may have missed the end of a transaction, because it was replayed with damage that is still there.
     #[must_use]
     pub fn doubts_transactions(&self) -> bool {
-        self.opened_with.is_some()
+        self.replayed_with.load().is_some()
             && self.damages().iter().any(|it| it.end > it.first.max(self.log_start()))
     }
 
-    /// Whether a part of the range was already damaged when the log was opened.
+    /// Whether a part of the range was already damaged when the log was replayed.
     fn has_missed(&self, damage: &Damage) -> bool {
-        let mut missed = self.opened_with.iter().flat_map(|it| it.ranges());
+        let replayed_with = self.replayed_with.load();
+        let mut missed = replayed_with.iter().flat_map(|it| it.ranges());
         missed.any(|it| it.first < damage.end && damage.first < it.end)
     }
 }

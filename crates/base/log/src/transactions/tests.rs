@@ -518,3 +518,23 @@ fn recovery_believes_no_damaged_beginning_or_end_of_a_transaction() {
         assert_eq!(aborted(&log, 0, 2), [], "byte {position}");
     }
 }
+
+#[test]
+fn a_truncation_quarantines_a_damaged_transaction_and_goes_on() {
+    let marker_at = batch(1, 0, 0, true).len() as u64;
+
+    for position in [marker_at - 2, marker_at + 69] {
+        let bench = Bench::new(LogConfig { segment_ms: 1 << 60, ..LogConfig::default() });
+        write(&bench.log, 1, 0);
+        end(&bench.log, 1, true);
+        write(&bench.log, 2, 0);
+        write(&bench.log, 2, 1);
+        bench.log.sync().unwrap();
+        let path = Path::new("/data/t-0/00000000000000000000.log");
+        assert!(bench.sim.disk.flip_bit(path, position, 0));
+
+        bench.log.truncate_to(Offset(3)).unwrap();
+        assert_eq!(bench.log.log_end(), Offset(3));
+        assert!(bench.log.doubts_transactions(), "byte {position}");
+    }
+}
