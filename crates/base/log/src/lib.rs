@@ -82,7 +82,7 @@ pub use log_dir::resting::Resting;
 pub use log_dir::transfer::{Transfer, Transferred};
 pub use log_dir::watermarks::Watermarks;
 pub use lookup::TimedOffset;
-pub use names::REPLACES_LOST;
+pub use names::{PROBE, REPLACES_LOST};
 pub use pace::{FullSpeed, Pace};
 pub use producers::verification::Verification;
 pub use producers::{ProducedBatch, ProducerEntry, Producers, SnapshotError};

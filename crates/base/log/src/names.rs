@@ -160,6 +160,12 @@ pub(crate) const META: &str = "meta.properties";
 /// An operator creates this file in an empty directory that replaces a lost log directory.
 pub const REPLACES_LOST: &str = ".replaces-lost";
 
+/// Holds space back for a full disk.
+pub(crate) const BALLAST: &str = ".ballast";
+
+/// The node writes and reads this file to measure the disk.
+pub const PROBE: &str = ".probe";
+
 /// The file with the state of every partition.
 pub(crate) const CATALOGUE: &str = "catalogue";
 

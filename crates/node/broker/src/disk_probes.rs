@@ -18,7 +18,6 @@ use env::{Env, JoinSet};
 use metadata::Quorum;
 use replicas::{Node, Replicas};
 
-const FILE_NAME: &str = ".probe";
 const PROBE_EVERY: Duration = Duration::from_millis(400);
 /// How often a node looks whether its hung disk has cut it off.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -33,7 +32,7 @@ pub(crate) fn spawn(tasks: &mut JoinSet<()>, replicas: &Replicas, connections: A
     for (dir, latency) in disks {
         let probe = Probe {
             env: node.env.clone(),
-            path: dir.join(FILE_NAME),
+            path: dir.join(log::PROBE),
             mode: OpenMode::Direct,
             latency,
         };
@@ -54,7 +53,7 @@ pub(crate) fn while_starting(env: &Env, quorum: &Quorum, config: &BrokerConfig) 
     for dir in BTreeSet::from_iter(config.log_dirs.iter().chain([&config.metadata_log_dir])) {
         let probe = Probe {
             env: env.clone(),
-            path: dir.join(FILE_NAME),
+            path: dir.join(log::PROBE),
             mode: OpenMode::Write,
             latency: Arc::default(),
         };

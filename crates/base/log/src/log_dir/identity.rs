@@ -212,8 +212,9 @@ fn check_ours(disk: &dyn Disk, path: &Path) -> Result<Option<()>, LogDirError> {
         return Err(LogDirError::ForeignKafka { path: path.to_owned() });
     }
     let entries = disk.read_dir(path).map_err(|source| unwritable(path, source))?;
-    // Files left by an interrupted first start of ours, and files that file systems create.
-    let harmless = [LOCK, REPLACES_LOST, "meta.properties.tmp", "lost+found"];
+    // Files left by an interrupted first start of ours or by `rm *`, and files that file systems create.
+    let harmless =
+        [LOCK, REPLACES_LOST, names::BALLAST, names::PROBE, "meta.properties.tmp", "lost+found"];
     let found: Vec<String> = entries
         .into_iter()
         .map(|entry| entry.name)

@@ -504,3 +504,15 @@ fn opening_a_log_in_a_fenced_directory_changes_nothing() {
     }
     assert!(!left.iter().any(|path| sim.disk.exists(path)));
 }
+
+#[test]
+fn a_directory_with_only_our_hidden_files_counts_as_empty() {
+    let bench = crate::testing::Bench::new(LogConfig::default());
+    let env = bench.sim.env();
+    let path = Path::new("/emptied");
+    env.disk.create_dir_all(path).unwrap();
+    for name in [".ballast", ".probe"] {
+        env.disk.replace(&path.join(name), b"left").unwrap();
+    }
+    LogDir::open(&env, path, 1).unwrap();
+}

@@ -15,8 +15,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use env::Disk;
 use env::disk::{OpenMode, Space};
 
-/// Name of the file.
-const BALLAST: &str = ".ballast";
+use crate::names::BALLAST;
+
 /// The size of the file,
 const BYTES_MAX: u64 = 16 << 20;
 /// but never more than the size of the disk divided by this.
