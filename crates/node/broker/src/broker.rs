@@ -32,11 +32,11 @@ use replicas::{ColdReads, Node, Replicas, StartError, Topic, TopicRef, flush, fu
 use security::Guard;
 
 use crate::cluster::Cluster;
+use crate::complete_at_start::Start;
 use crate::configs::Settings;
 use crate::inbox::Inbox;
 use crate::membership::Membership;
 use crate::policy::Accounts;
-use crate::recovery::waits::SecondReplicaWaits;
 use replicas::registration::{Registered, announce_when_possible, register};
 
 /// A running node. Its parts hold handles to each other, and never to it.
@@ -84,9 +84,10 @@ impl Broker {
     async fn register_and_open(opened: Opened) -> Result<Arc<Broker>, StartError> {
         let Opened { env, config, endpoints, claimed, quorum, guard, bucket } = opened;
         let known_before = quorum.image();
-        let waits = SecondReplicaWaits::new(&known_before);
+        let started_at = env.clock.monotonic();
 
         quorum.ready().await?;
+        let start = Start::new(started_at, env.clock.monotonic(), &quorum.image());
         let changes = quorum.watch();
         let joined = tokio::select! {
             joined = register(&env, &quorum, &config, (claimed, endpoints)) => joined,
@@ -110,7 +111,7 @@ impl Broker {
             );
         }
         let node = Arc::new(Node::new(env, quorum, config));
-        let broker = Arc::new(Broker::assemble(node.clone(), guard, log_dirs, bucket));
+        let broker = Arc::new(Broker::assemble(node.clone(), guard, log_dirs, bucket, start));
         if is_doubted {
             broker.replicas.replicator.doubt_folder();
         }
@@ -123,7 +124,7 @@ impl Broker {
         })
         .await;
         opened.map_err(|error| StartError::Registration(error.to_string()))?;
-        broker.spawn(changes, waits);
+        broker.spawn(changes);
         // From here on, it can lead partitions.
         if !is_alone
             && node.submit(Operation::UnfenceBroker { node: node.id, epoch }).await.is_err()
@@ -140,6 +141,7 @@ impl Broker {
         guard: Arc<Guard>,
         log_dirs: LogDirs,
         bucket: Option<Bucket>,
+        start: Start,
     ) -> Broker {
         let cleaners = Arc::new(Cleaners::new(&node.env, log_dirs.dirs()));
         let scrub = Scrub::new(&node.env, log_dirs.dirs());
@@ -164,6 +166,7 @@ impl Broker {
                 replicas: replicas.clone(),
                 tiers: Arc::new(Tiers::new(replicas.clone(), drivers.clone())),
                 down_since: Mutex::default(),
+                start,
             }),
             membership: Arc::new(Membership::new(replicas.clone())),
             inbox: Inbox::default(),
@@ -179,7 +182,7 @@ impl Broker {
     }
 
     /// Starts the work that happens by itself.
-    fn spawn(self: &Arc<Broker>, changes: Watch, waits: SecondReplicaWaits) {
+    fn spawn(self: &Arc<Broker>, changes: Watch) {
         let (mut tasks, Applier { node, replicas, observer, upkeep, .. }) =
             (self.tasks.lock(), &*self.applier);
         tasks.spawn(self.clone().follow_metadata(changes));
@@ -188,7 +191,7 @@ impl Broker {
         tasks.spawn(self.marks.clone().report_disputes());
         tasks.spawn(self.marks.clone().keep_high_watermarks());
         tasks.spawn(self.marks.clone().settle_compacted());
-        tasks.spawn(self.cluster.clone().elect_when_allowed(waits));
+        tasks.spawn(self.cluster.clone().elect_when_allowed());
         tasks.spawn(crate::balancer::run(self.cluster.clone()));
         tasks.spawn(replicas.clone().watch_disks());
         tasks.spawn(replicas.clone().watch_followers());

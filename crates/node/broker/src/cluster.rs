@@ -9,6 +9,8 @@ use metadata::{NewReplicas, NodeId, Operation, Outcome, Refusal, TopicId};
 use replicas::error::QuorumUnavailable;
 use replicas::{Node, Replicas};
 
+use crate::complete_at_start::{Start, StartReport};
+
 /// The result of an election, for each partition.
 pub type Elected = Vec<(TopicId, i32, Result<(), Refusal>)>;
 
@@ -20,9 +22,14 @@ pub struct Cluster {
     pub(crate) tiers: Arc<replicas::tiers::Tiers>,
     /// Since when this node has known each other one to be down, on the monotonic clock.
     pub(crate) down_since: parking_lot::Mutex<BTreeMap<NodeId, std::time::Duration>>,
+    pub(crate) start: Start,
 }
 
 impl Cluster {
+    pub(crate) fn start_report(&self) -> StartReport {
+        self.start.report(self.node.env.clock.monotonic())
+    }
+
     /// Sets feature levels that have passed [`Feature::check_update`].
     #[env::boxed]
     pub async fn update_features(

@@ -7,6 +7,7 @@ mod balance;
 mod balancer;
 mod broker;
 mod cluster;
+mod complete_at_start;
 mod condition;
 mod configs;
 mod disk_probes;

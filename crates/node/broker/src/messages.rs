@@ -110,6 +110,7 @@ async fn answer(node: &NodeMessages, message: &[u8]) -> Vec<u8> {
             }
             Question::Drivers(question) => json(&running()?.drivers().answer(question).await),
             Question::Bucket => json(&Ok(running()?.cluster().bucket_problems())),
+            Question::Start => json(&Ok(running()?.cluster().start_report())),
             Question::Saved => json(&asked()?.saved().await),
             Question::PlanPartitions { topic } => {
                 json(&running()?.cluster().plan_partitions(topic.as_deref()).await)

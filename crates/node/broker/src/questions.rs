@@ -55,6 +55,8 @@ pub enum Question {
     Bucket,
     /// Between nodes: the saved high watermarks, and whether the folder has lost records.
     Saved,
+    /// Between nodes: which replicas were complete when the node started.
+    Start,
     /// Between nodes: what their drivers ask each other.
     #[serde(untagged)]
     Drivers(DriverQuestion),

@@ -3,4 +3,4 @@
 
 pub(crate) mod cluster;
 pub(crate) mod longest;
-pub(crate) mod waits;
+mod waits;

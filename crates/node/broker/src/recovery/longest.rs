@@ -367,7 +367,7 @@ impl Cluster {
     }
 
     /// While this node leads the quorum, holds the elections that lose nothing, or that a person has allowed in advance.
-    pub(crate) async fn elect_when_allowed(self: Arc<Cluster>, mut waits: SecondReplicaWaits) {
+    pub(crate) async fn elect_when_allowed(self: Arc<Cluster>) {
         let defaults = defaults(&self.node.config_at_start, self.node.id);
         let may_compare = |image: &Image, topic: &TopicImage, partition: &PartitionImage| {
             let is_alive = |node: NodeId| image.is_alive(node);
@@ -379,6 +379,7 @@ impl Cluster {
                 || (defaults.allows_unclean(image, topic) && replicas.any(is_alive))
         };
         let mut applied = self.node.applied.subscribe();
+        let mut waits = SecondReplicaWaits::default();
 
         loop {
             let image = self.node.image();
@@ -388,6 +389,8 @@ impl Cluster {
             let patience = self.node.config().slow_nodes.crash_recovery_wait;
             let now = self.node.env.clock.monotonic();
             waits.update(&image, now, |topic| leads && !defaults.allows_unclean(&image, topic));
+            waits.ask_for_starts(&self, &image).await;
+
             let is_due = |image: &Image, topic: &TopicImage, number, partition: &PartitionImage| {
                 let has_to_wait = waits.is_alone(image, (topic.id, number), partition)
                     && !defaults.allows_unclean(image, topic)

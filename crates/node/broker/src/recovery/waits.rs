@@ -1,39 +1,43 @@
 //! How long each partition has waited for a second complete replica after a crash. A new controller begins at zero.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use metadata::{Image, NodeId, PartitionImage, TopicId, TopicImage};
+use futures_util::future::join_all;
+use metadata::{Image, NodeId, PartitionImage, TopicImage};
+use replicas::asking::ask;
 
-type Key = (TopicId, i32);
+use crate::cluster::Cluster;
+use crate::complete_at_start::{Key, StartReport, was_complete_since_start};
+use crate::questions::Question;
 
-pub(crate) struct SecondReplicaWaits {
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct SecondReplicaWaits {
     since: BTreeMap<Key, Duration>,
-    /// The replicas that were out of sync when this node last stopped.
-    behind: BTreeSet<(Key, NodeId)>,
+    /// Of the live nodes, while a partition waits.
+    starts: BTreeMap<NodeId, StartReport>,
+    /// The broker epochs in which they were asked.
+    epochs: BTreeMap<NodeId, i64>,
 }
 
 impl SecondReplicaWaits {
-    /// `known_before` is the image in this node's files.
-    pub(crate) fn new(known_before: &Image) -> SecondReplicaWaits {
-        let mut behind = BTreeSet::new();
-        for topic in known_before.topics() {
-            for (number, partition) in (0..).zip(&topic.partitions) {
-                let nodes = partition.replicas.iter().filter(|node| !partition.isr.contains(node));
-                behind.extend(nodes.map(|node| ((topic.id, number), *node)));
-            }
-        }
-        SecondReplicaWaits { since: BTreeMap::new(), behind }
-    }
-
-    /// Whether only one of the replicas that were in sync at the crash is back. With a minimum of one in-sync replica, the
-    /// metadata has forgotten the others by now.
+    /// Whether only one of the replicas that were complete at the crash is back.
     pub(super) fn is_alone(&self, image: &Image, key: Key, partition: &PartitionImage) -> bool {
-        let is_back =
-            |node: &&NodeId| image.is_alive(**node) && !self.behind.contains(&(key, **node));
-        image.lacks_second_replica(partition)
-            && (partition.complete().count() > 1
-                || partition.replicas.iter().filter(is_back).count() < 2)
+        if !image.lacks_second_replica(partition) {
+            return false;
+        }
+
+        let is_back = |node: &NodeId| {
+            image
+                .broker(*node)
+                .is_some_and(|it| !it.fenced && self.epochs.get(node) == Some(&it.epoch))
+        };
+        let Some(first) = partition.complete().find(is_back) else { return true };
+        let mut others =
+            partition.replicas.iter().copied().filter(|node| *node != first && is_back(node));
+        !others.any(|second| was_complete_since_start(&self.starts, key, first, second))
     }
 
     pub(super) fn update(
@@ -46,11 +50,32 @@ impl SecondReplicaWaits {
         for topic in image.topics().filter(|topic| may_wait(topic)) {
             for (number, partition) in (0..).zip(&topic.partitions) {
                 let key = (topic.id, number);
-                if partition.leader.is_none() && self.is_alone(image, key, partition) {
+                if partition.leader.is_none() && image.lacks_second_replica(partition) {
                     self.since.insert(key, before.get(&key).copied().unwrap_or(now));
                 }
             }
         }
+    }
+
+    /// Asks all live nodes at once, so that their times compare.
+    pub(super) async fn ask_for_starts(&mut self, cluster: &Cluster, image: &Image) {
+        let asked = image.brokers().filter(|it| !it.fenced && !self.since.is_empty());
+        let epochs: BTreeMap<NodeId, i64> = asked.map(|it| (it.id, it.epoch)).collect();
+        if epochs == self.epochs && self.starts.len() == epochs.len() {
+            return;
+        }
+
+        let asking = epochs.keys().copied().map(async |node| {
+            let report = match node == cluster.node.id {
+                true => cluster.start_report(),
+                false => {
+                    ask(&cluster.node.quorum, node, &Question::Start, ANSWER_WITHIN).await.ok()?
+                }
+            };
+            Some((node, report))
+        });
+        self.starts = join_all(Vec::from_iter(asking)).await.into_iter().flatten().collect();
+        self.epochs = epochs;
     }
 
     pub(super) fn waited(&self, partition: Key, now: Duration) -> Duration {

@@ -1,0 +1,93 @@
+//! Which replicas were complete when a node started.
+//!
+//! After a crash of all, the nodes report one by one, and the first ones leave the complete replicas. Still, such a replica has all
+//! that was committed before the others started. So it can show that one of their disks was rolled back.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use metadata::{Image, NodeId, TopicId};
+use serde::{Deserialize, Serialize};
+
+pub(crate) type Key = (TopicId, i32);
+
+/// No node crashes, gets an old disk and starts again within this time. It covers the delays of the reports.
+const ROLLBACK_TIME_MIN: Duration = Duration::from_secs(1);
+
+/// What a node saw in the current metadata, before it reported its own crash.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Start {
+    /// The times are on the node's monotonic clock.
+    started_at: Duration,
+    seen_at: Duration,
+    incomplete: BTreeSet<(Key, NodeId)>,
+}
+
+/// A node's [`Start`], with the time on its clock.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct StartReport {
+    start: Start,
+    now: Duration,
+}
+
+impl Start {
+    pub(crate) fn new(started_at: Duration, seen_at: Duration, image: &Image) -> Start {
+        let mut incomplete = BTreeSet::new();
+        for topic in image.topics() {
+            for (number, partition) in (0..).zip(&topic.partitions) {
+                let is_incomplete = |node: &&NodeId| partition.complete().all(|it| it != **node);
+                let nodes = partition.replicas.iter().filter(is_incomplete);
+                incomplete.extend(nodes.map(|node| ((topic.id, number), *node)));
+            }
+        }
+        Start { started_at, seen_at, incomplete }
+    }
+
+    pub(crate) fn report(&self, now: Duration) -> StartReport {
+        StartReport { start: self.clone(), now }
+    }
+}
+
+/// Whether `second` was complete at some time since the process of `first` started.
+pub(crate) fn was_complete_since_start(
+    reports: &BTreeMap<NodeId, StartReport>,
+    partition: Key,
+    first: NodeId,
+    second: NodeId,
+) -> bool {
+    let Some(own) = reports.get(&first) else { return false };
+    let uptime = own.now.saturating_sub(own.start.started_at);
+
+    reports.values().any(|StartReport { start, now }| {
+        now.saturating_sub(start.seen_at) <= uptime + ROLLBACK_TIME_MIN
+            && !start.incomplete.contains(&(partition, second))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Node 1 has run for 10 seconds, and node 2 for `uptime`. Each has seen node 2 complete, or not.
+    fn counts_node_2(uptime: u64, is_complete_for: [bool; 2]) -> bool {
+        let key = (TopicId::default(), 0);
+        let report = |uptime, is_complete: bool| {
+            let incomplete = BTreeSet::from_iter((!is_complete).then_some((key, NodeId(2))));
+            let start = Start { started_at: Duration::ZERO, seen_at: Duration::ZERO, incomplete };
+            start.report(Duration::from_secs(uptime))
+        };
+        let reports = BTreeMap::from([
+            (NodeId(1), report(10, is_complete_for[0])),
+            (NodeId(2), report(uptime, is_complete_for[1])),
+        ]);
+        was_complete_since_start(&reports, key, NodeId(1), NodeId(2))
+    }
+
+    #[test]
+    fn only_a_replica_that_was_complete_since_the_first_started_counts() {
+        assert!(counts_node_2(10, [false, true]), "it only reported its crash earlier");
+        assert!(counts_node_2(2, [true, false]), "it only started later");
+        assert!(!counts_node_2(10, [false, false]), "it was behind before the crash");
+        assert!(!counts_node_2(60, [false, true]), "it fell behind after its own start");
+    }
+}
