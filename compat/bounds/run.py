@@ -8,7 +8,7 @@ from pathlib import Path
 
 sys.path[0] = str(Path(__file__).resolve().parents[1])
 
-from bounds import crowd, holders, memory, rights, shares, sizes, texts
+from bounds import churn, crowd, holders, memory, rights, shares, sizes, texts
 from harness import brokers
 
 
@@ -22,7 +22,7 @@ def main() -> int:
     brokers.Broker.binary = chosen.binary
     checks: dict[str, Callable[[], str]] = {"sizes": sizes.check, "texts": texts.check, "rights": rights.check}
     if not chosen.quick:
-        checks |= {"holders": holders.check, "shares": shares.check}
+        checks |= {"holders": holders.check, "shares": shares.check, "churn": partial(churn.check, 100_000)}
         # It shows how much the two latencies differ without any crowd.
         checks["unread none"] = partial(memory.check, [], 0, 16)
         checks |= {f"unread {it}": partial(memory.check, [it], 200, 16) for it in crowd.KINDS}

@@ -12,6 +12,8 @@
 //! This module has no threads, no pauses and no settings of the broker, and does not know which
 //! logs there are.
 
+mod quiet;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,9 +23,10 @@ use parking_lot::Mutex;
 use records::Offset;
 use uuid::Uuid;
 
+use self::quiet::QuietRuns;
 use crate::checkpoint::{self, Key};
 use crate::compact::plan::Cleanable;
-use crate::compact::{Compacted, CompactionConfig};
+use crate::compact::{Compacted, CompactionConfig, Occasion};
 use crate::error::{CompactionError, LogError};
 use crate::files;
 use crate::log::Log;
@@ -46,7 +49,7 @@ pub struct Candidate {
     /// The high watermark. Records from this offset on are not compacted.
     pub limit: Offset,
     /// Whether the active segment is sealed as soon as most of the log is dirty, and not only when
-    /// it is full. If the disk is short of space, this applies to all logs.
+    /// it is full. If the disk is short of space, this applies to all logs. Such a log is also compacted when it is quiet.
     pub is_sealed_early: bool,
 }
 
@@ -59,6 +62,18 @@ impl Candidate {
             return self.log.cleanable(self.limit);
         }
         Ok(plan)
+    }
+
+    fn compact(
+        &self,
+        occasion: Occasion,
+        config: &CompactionConfig,
+        pace: &dyn Pace,
+    ) -> Result<Option<Compacted>, CompactionError> {
+        if occasion == Occasion::QuietLog {
+            self.log.seal_if_cleanable(&self.log.cleanable(self.limit)?)?;
+        }
+        self.log.compact_for(occasion, self.limit, config, pace)
     }
 }
 
@@ -79,6 +94,15 @@ struct State {
     running: BTreeSet<Key>,
     /// Logs that cannot be compacted. The topic id tells whether the topic was created again since.
     uncleanable: BTreeMap<Key, Uuid>,
+    quiet: BTreeMap<Key, QuietRuns>,
+}
+
+/// A log that is due.
+struct Due {
+    key: Key,
+    candidate: Candidate,
+    occasion: Occasion,
+    dirty_ratio: f64,
 }
 
 /// Compacts the logs of a log directory.
@@ -129,8 +153,10 @@ impl Cleaner {
         config: &CompactionConfig,
         pace: &dyn Pace,
     ) -> Round {
-        let Some((key, chosen)) = self.choose(candidates) else { return Round::Nothing };
-        let result = chosen.log.compact(chosen.limit, config, pace);
+        let Some(Due { key, candidate: chosen, occasion, .. }) = self.choose(candidates) else {
+            return Round::Nothing;
+        };
+        let result = chosen.compact(occasion, config, pace);
         let is_skippable =
             result.as_ref().is_err_and(|error| is_quarantined(&chosen.log, error, pace));
         // A topic that was deleted meanwhile must leave nothing behind. A fenced log directory has
@@ -138,6 +164,13 @@ impl Cleaner {
         let is_in_use = chosen.log.check_open().is_ok();
         let mut state = self.state.lock();
         state.running.remove(&key);
+        if let Some(quiet) = state.quiet.get_mut(&key) {
+            quiet.note_run(
+                occasion == Occasion::QuietLog && result.is_ok(),
+                self.env.clock.monotonic(),
+            );
+        }
+
         match result {
             Ok(done) => {
                 let known = chosen.log.cleaned_end().filter(|_| is_in_use);
@@ -188,8 +221,8 @@ impl Cleaner {
 
     /// Chooses the log with the largest share of dirty bytes among those that are due, and marks it
     /// as running.
-    fn choose(&self, candidates: Vec<Candidate>) -> Option<(Key, Candidate)> {
-        let mut best: Option<(f64, Key, Candidate)> = None;
+    fn choose(&self, candidates: Vec<Candidate>) -> Option<Due> {
+        let mut best: Option<Due> = None;
         for candidate in candidates {
             let key = (candidate.topic.to_string(), candidate.partition);
             if !self.is_available(&key, &candidate.log) {
@@ -206,16 +239,25 @@ impl Cleaner {
                     continue;
                 }
             };
-            let ratio = Cleanable::dirty_ratio(&plan);
-            if plan.is_due(candidate.log.dirty_ratio_min())
-                && best.as_ref().is_none_or(|(known, ..)| ratio > *known)
-            {
-                best = Some((ratio, key, candidate));
+            let is_quiet = candidate.is_sealed_early && self.is_due_as_quiet(&key, &candidate.log);
+            let occasion = match plan.is_due(candidate.log.dirty_ratio_min()) {
+                true => Occasion::NewRecords,
+                false if is_quiet => Occasion::QuietLog,
+                false => continue,
+            };
+            let dirty_ratio = plan.dirty_ratio();
+            if best.as_ref().is_none_or(|known| dirty_ratio > known.dirty_ratio) {
+                best = Some(Due { key, candidate, occasion, dirty_ratio });
             }
         }
-        let (_, key, candidate) = best?;
         // Another thread may have chosen it meanwhile.
-        self.state.lock().running.insert(key.clone()).then_some((key, candidate))
+        best.filter(|due| self.state.lock().running.insert(due.key.clone()))
+    }
+
+    fn is_due_as_quiet(&self, key: &Key, log: &Log) -> bool {
+        let now = self.env.clock.monotonic();
+        let mut state = self.state.lock();
+        state.quiet.entry(key.clone()).or_insert_with(|| QuietRuns::new(now)).is_due(log, now)
     }
 
     /// Whether a log can be chosen. If the log was just opened, tells it how far it was compacted.

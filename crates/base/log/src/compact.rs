@@ -67,6 +67,14 @@ impl Default for CompactionConfig {
     }
 }
 
+/// Why a run takes place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Occasion {
+    NewRecords,
+    /// Such a run needs no dirty part, because tombstones may have expired.
+    QuietLog,
+}
+
 /// The result of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Compacted {
@@ -107,6 +115,11 @@ impl Log {
         self.compaction.marks_kept_from.store(offset.0, Ordering::Release);
     }
 
+    /// Tombstones below this offset may expire.
+    pub(crate) fn expirable_end(&self) -> Offset {
+        self.log_end().min(Offset(self.compaction.marks_kept_from.load(Ordering::Acquire)))
+    }
+
     /// Compacts the log below `limit`, as far as the key map has room. Returns `None` if there is
     /// nothing to do.
     pub fn compact(
@@ -115,9 +128,19 @@ impl Log {
         config: &CompactionConfig,
         pace: &dyn Pace,
     ) -> Result<Option<Compacted>, CompactionError> {
+        self.compact_for(Occasion::NewRecords, limit, config, pace)
+    }
+
+    pub(crate) fn compact_for(
+        &self,
+        occasion: Occasion,
+        limit: Offset,
+        config: &CompactionConfig,
+        pace: &dyn Pace,
+    ) -> Result<Option<Compacted>, CompactionError> {
         let _one_at_a_time = self.compaction.running.lock();
         self.check_open()?;
-        let compacted = self.compact_locked(limit, config, pace);
+        let compacted = self.compact_locked(occasion, limit, config, pace);
         // By now nothing holds on to the replaced segments.
         self.fencing(self.remove_due())?;
         compacted
@@ -125,13 +148,19 @@ impl Log {
 
     fn compact_locked(
         &self,
+        occasion: Occasion,
         limit: Offset,
         config: &CompactionConfig,
         pace: &dyn Pace,
     ) -> Result<Option<Compacted>, CompactionError> {
         let limit = limit.min(self.durable_end());
         let mut plan = self.cleanable(limit)?;
-        if plan.first_uncleanable <= plan.first_dirty {
+        let first_dirty = plan.first_dirty;
+        let is_needless = |end: Offset| match occasion {
+            Occasion::NewRecords => end <= first_dirty,
+            Occasion::QuietLog => end < first_dirty || end > limit,
+        };
+        if is_needless(plan.first_uncleanable) {
             return Ok(None);
         }
         let all = self.segments.load_full();
@@ -152,7 +181,7 @@ impl Log {
         let segments = segments.get(..end).unwrap_or_default();
         let Some(last) = segments.last() else { return Ok(None) };
         plan.first_uncleanable = plan.first_uncleanable.min(last.extent().next);
-        if plan.first_uncleanable <= plan.first_dirty {
+        if is_needless(plan.first_uncleanable) {
             return Ok(None);
         }
         if self.quarantine.load().is_some() && !self.is_free_of_transactions(segments) {
@@ -163,7 +192,7 @@ impl Log {
         let map = self
             .fill_map(segments, &plan, config, &aborted, &mut meter)
             .map_err(|error| self.unless_changed(segments, error))?;
-        if map.end() <= plan.first_dirty {
+        if is_needless(map.end()) {
             return Ok(None);
         }
 

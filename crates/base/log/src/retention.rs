@@ -19,10 +19,13 @@ use crate::log::{Doomed, Log};
 use crate::names;
 use crate::segment::Segment;
 
+/// A smaller active segment is not rolled for the sake of its trimmed records.
+const TRIMMED_SEGMENT_BYTES_MIN: u32 = 64 << 10;
+
 /// The result of applying retention.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RetentionReport {
-    /// Whether the active segment was rolled because of its age.
+    /// Whether the active segment was rolled.
     pub rolled: bool,
     /// The number of segments that were removed from the log.
     pub segments_deleted: usize,
@@ -76,7 +79,9 @@ impl Log {
                 .and_then(|it| u64::try_from(self.env.clock.wall_ms().saturating_sub(it.0)).ok());
             let is_overdue = config.cleanup.compact && age > Some(config.max_compaction_lag_ms);
             if writer.active.extent().size > 0
-                && (is_overdue || self.is_old(&writer, &config, None))
+                && (is_overdue
+                    || self.is_active_segment_mostly_trimmed()
+                    || self.is_old(&writer, &config, None))
             {
                 self.roll(&mut writer, self.log_end())?;
                 report.rolled = true;
@@ -113,7 +118,18 @@ impl Log {
     pub(crate) fn has_deletable(&self) -> bool {
         let deletable =
             self.deletable(&self.segments.load(), &self.config.load(), self.durable_end());
-        !matches!(deletable, Ok(0))
+        !matches!(deletable, Ok(0)) || self.is_active_segment_mostly_trimmed()
+    }
+
+    /// Such a segment is rolled. Otherwise the newest records would keep it on the disk until it is full.
+    fn is_active_segment_mostly_trimmed(&self) -> bool {
+        let start = self.log_start();
+        !self.is_short_of_room()
+            && self.segments.load().last().is_some_and(|active| {
+                let extent = active.extent();
+                extent.size >= TRIMMED_SEGMENT_BYTES_MIN
+                    && start - active.base > extent.next - start
+            })
     }
 
     /// The number of segments at the front that can be deleted.

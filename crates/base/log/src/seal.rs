@@ -36,6 +36,16 @@ impl Log {
         }
     }
 
+    /// Seals the active segment whatever its size, unless an earlier one cannot be compacted yet.
+    pub(crate) fn seal_if_cleanable(&self, plan: &Cleanable) -> Result<(), LogError> {
+        let mut writer = self.writer.lock();
+        self.check_open()?;
+        if writer.active.extent().size > 0 && plan.first_uncleanable >= writer.active.base {
+            self.roll(&mut writer, self.log_end())?;
+        }
+        Ok(())
+    }
+
     /// Seals the active segment if that makes the log due for compaction. `plan` says what can be
     /// compacted now. Returns whether the segment was sealed.
     pub(crate) fn seal_if_dirty(&self, plan: &Cleanable) -> Result<bool, LogError> {

@@ -10,6 +10,7 @@ use metadata::TopicId;
 use metadata::internal::InternalTopic;
 use parking_lot::RwLock;
 use records::{LeaderEpoch, Offset};
+use replicas::offsets::OffsetRefusal;
 use replicas::{Observer, Replicas, Topic, TopicRef};
 use replication::Partition;
 
@@ -125,19 +126,33 @@ impl Drivers {
         self.coordinators.read().iter().find(|it| it.runs_on(topic)).cloned()
     }
 
-    /// Deletes the records below an offset in the background, as far as none of them waits for its delivery. A later call
-    /// makes up for a failure.
+    /// Deletes the records below an offset in the background, as far as none of them waits for its delivery. It tries again
+    /// for a while after a failure, because a drained queue makes no later call.
     pub fn trim(&self, partition: Arc<Partition>, end: Offset) {
         const PAUSE: std::time::Duration = std::time::Duration::from_secs(1);
+        const FAILURES_MAX: u32 = 10;
 
         let replicas = self.replicas.clone();
         let delays = self.delays.clone();
-        let trim = move || delays.trim(&partition, end.min(partition.high_watermark()));
+        let epoch = partition.leader_epoch();
+        // In a later epoch, the offsets may be those of other records.
+        let trim = move || match partition.leader_epoch() == epoch {
+            true => delays.trim(&partition, end.min(partition.high_watermark())),
+            false => Ok(false),
+        };
         env::spawn(async move {
-            while replicas.holds_trims()
-                || matches!(replicas.cold_reads.run(trim.clone()).await, Ok(Ok(true)))
-            {
-                env::clock::sleep(PAUSE).await;
+            let mut failures = 0;
+            while failures < FAILURES_MAX {
+                if !replicas.holds_trims() {
+                    match replicas.cold_reads.run(trim.clone()).await {
+                        Ok(Ok(true)) => {}
+                        Ok(Ok(false) | Err(OffsetRefusal::Log(LogError::Closed))) | Err(_) => {
+                            return;
+                        }
+                        Ok(Err(_)) => failures += 1,
+                    }
+                }
+                env::clock::sleep(PAUSE * (1 + failures)).await;
             }
         });
     }

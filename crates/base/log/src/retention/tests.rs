@@ -142,3 +142,15 @@ fn a_quiet_log_is_rolled_for_an_overdue_compaction_however_recently_it_was_opene
         );
     }
 }
+
+#[test]
+fn the_newest_record_does_not_keep_a_trimmed_segment_for_ever() {
+    let bench = Bench::new(LogConfig::default());
+    for count in [1_500, 1] {
+        (0..count).for_each(|_| append(&bench.log, bench.now()));
+        bench.log.advance_log_start(bench.log.log_end() - 1).unwrap();
+        assert!(bench.log.has_deletable());
+        bench.log.apply_retention().unwrap();
+    }
+    assert!(bench.log.size_bytes() < 1_000, "{} bytes", bench.log.size_bytes());
+}

@@ -112,3 +112,39 @@ fn at_most_one_segment_is_sealed_after_an_open_transaction() {
     });
     assert_eq!(bench.log.segment_count(), 2);
 }
+
+#[test]
+fn a_quiet_log_loses_deleted_values_and_then_the_tombstones_that_no_replica_needs() {
+    let bench = Bench::new(config());
+    let cleaner = Cleaner::open(&bench.sim.env(), &bench.dir);
+    let offsets_after_days = |days| {
+        for _ in 0..days {
+            bench.sim.clock.advance(std::time::Duration::from_secs(86_401));
+            clean(&cleaner, &bench.log, true);
+        }
+        let bytes =
+            bench.log.read(Offset(0), Offset::MAX, usize::MAX, true).unwrap().load().unwrap();
+        let headers = records::batches(&bytes).map(|batch| batch.unwrap().header);
+        Vec::from_iter(headers.filter(|it| it.record_count > 0).map(|it| it.base_offset.0))
+    };
+
+    put(&bench, 0);
+    put(&bench, 1);
+    let mut tombstone = BatchBuilder::new(Codec::None);
+    tombstone.push(bench.now(), Some(b"1"), None, &[]);
+    bench
+        .log
+        .append_as_leader(&tombstone.build().unwrap(), LeaderEpoch(0), Origin::Coordinator)
+        .unwrap();
+    bench.log.sync().unwrap();
+    bench.log.keep_marks_from(Offset(2));
+    assert!(!clean(&cleaner, &bench.log, true));
+
+    assert_eq!(offsets_after_days(5), [0, 2]);
+    bench.log.keep_marks_from(Offset(3));
+    assert_eq!(offsets_after_days(2), [0]);
+
+    let before = bench.sim.disk.changes();
+    offsets_after_days(2);
+    assert_eq!(bench.sim.disk.changes(), before, "the runs end");
+}

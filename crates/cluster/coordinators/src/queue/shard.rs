@@ -42,11 +42,14 @@ pub struct StateEffects {
     pub records: Vec<CoordinatorRecord>,
     /// The answer for each queue. It is released once these records and all earlier ones are committed.
     pub outcomes: Vec<StateOutcome>,
-    /// The records end with a checkpoint. Once they are committed, the log before them is not needed.
-    pub is_checkpoint: bool,
+    /// The last so many records are a checkpoint. Once they are committed, the log before them is not needed.
+    pub checkpoint: Option<usize>,
     /// A queue was not created, because the shard is full or its group has its share.
     pub has_met_limit: bool,
 }
+
+/// A sweep writes no checkpoint for less.
+const SWEPT_BYTES_MIN: usize = 16 << 10;
 
 type Key = (Arc<str>, QueueId);
 
@@ -59,6 +62,8 @@ pub struct StateShard {
     /// The bytes written since the last checkpoint.
     written: usize,
     checkpoint_bytes_min: usize,
+    /// The last checkpoint shares a segment with much that it has replaced. Only another checkpoint frees that segment.
+    checkpoint_keeps_segment: bool,
     /// Grows with every queue that is created and every record that is replayed.
     sequence: i64,
     /// The rules that say which groups have one share.
@@ -142,25 +147,39 @@ impl StateShard {
         }
         effects.has_met_limit = std::mem::take(&mut self.has_met_limit);
         self.written += weight(&effects.records);
-        // Checkpoints take at most a fifth of what is written.
-        if !effects.records.is_empty()
-            && self.written > self.checkpoint_bytes_min.max(4 * self.bytes)
-        {
-            effects
-                .records
-                .extend(self.queues.iter_mut().flat_map(|(key, it)| it.snapshot(key, wall)));
-            (self.written, effects.is_checkpoint) = (0, true);
+        if !effects.records.is_empty() && self.has_written(self.checkpoint_bytes_min) {
+            self.checkpoint(wall, &mut effects);
         }
         effects
     }
 
-    /// Deletes the queues of topics that do not exist any more.
-    pub fn retain_topics(&mut self, exists: impl Fn([u8; 16]) -> bool) -> StateEffects {
+    /// Deletes the queues of topics that do not exist any more, and lets a quiet log shrink.
+    pub fn sweep(&mut self, wall: Timestamp, exists: impl Fn([u8; 16]) -> bool) -> StateEffects {
         let mut effects = StateEffects::default();
         let gone: Vec<Key> =
             self.queues.keys().filter(|key| !exists(key.1.topic)).cloned().collect();
         gone.iter().for_each(|key| self.delete(key, &mut effects.records));
+
+        self.written += weight(&effects.records);
+        if self.has_written(SWEPT_BYTES_MIN) || self.checkpoint_keeps_segment {
+            self.checkpoint(wall, &mut effects);
+        }
         effects
+    }
+
+    /// Whether a checkpoint would replace at least `bytes_min`, and four times its own size.
+    fn has_written(&self, bytes_min: usize) -> bool {
+        self.written > bytes_min.max(4 * self.bytes)
+    }
+
+    fn checkpoint(&mut self, wall: Timestamp, effects: &mut StateEffects) {
+        let before = effects.records.len();
+        effects.records.extend(self.queues.iter_mut().flat_map(|(key, it)| it.snapshot(key, wall)));
+        effects.checkpoint = Some(effects.records.len() - before);
+
+        self.checkpoint_keeps_segment =
+            self.has_written(SWEPT_BYTES_MIN) && !self.queues.is_empty();
+        self.written = 0;
     }
 
     /// The queues of a topic, each with its partition and with how many of the offsets that `held` names for that partition

@@ -48,12 +48,16 @@ impl Store {
     fn ask_as(&mut self, name: &str, operation: StateOperation, state: QueueState) -> StateOutcome {
         let request =
             StateRequest { group: name.into(), operation, queues: vec![(state, self.partitions)] };
-        let mut effects = self.shard.handle(Timestamp(5), request);
-        if effects.is_checkpoint {
-            self.log.clear();
-        }
+        let effects = self.shard.handle(Timestamp(5), request);
+        self.append(effects).remove(0)
+    }
+
+    fn append(&mut self, effects: super::StateEffects) -> Vec<StateOutcome> {
         self.log.extend(effects.records);
-        effects.outcomes.remove(0)
+        if let Some(count) = effects.checkpoint {
+            self.log.drain(..self.log.len() - count);
+        }
+        effects.outcomes
     }
 
     fn open(&mut self, epoch: i32) -> StateOutcome {

@@ -80,8 +80,8 @@ impl Machine for StateShard {
 }
 
 pub(super) fn step(effects: StateEffects, token: Option<Token>) -> Step<StateShard> {
-    let StateEffects { records, outcomes, is_checkpoint, .. } = effects;
-    let checkpoint = i64::try_from(records.len()).ok().filter(|_| is_checkpoint).map(Checkpoint);
+    let StateEffects { records, outcomes, checkpoint, .. } = effects;
+    let checkpoint = checkpoint.and_then(|count| i64::try_from(count).ok()).map(Checkpoint);
     let replies = Vec::from_iter(token.map(|token| (token, outcomes)));
     Step { records, transaction: None, replies, barrier: true, tasks: Vec::from_iter(checkpoint) }
 }

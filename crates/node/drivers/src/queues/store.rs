@@ -19,8 +19,11 @@ use replicas::append::acknowledged;
 use replicas::offsets::delete_records;
 use replicas::topics::SHARE_STATE_TOPIC;
 
-/// How often the state of deleted topics is removed. Nobody sees it meanwhile.
-const SWEEP_PERIOD: Duration = Duration::from_secs(300);
+/// Sweeps follow `log.retention.check.interval.ms` up to this time. Nobody sees the state of a deleted topic meanwhile.
+const SWEEP_PERIOD_MAX: Duration = Duration::from_secs(300);
+
+/// They take this much longer, so that retention rolls the segment between two checkpoints.
+const SWEEP_DELAY: Duration = Duration::from_secs(10);
 
 impl Queues {
     /// A group's partition of the state topic; `None` if the topic does not exist yet.
@@ -153,15 +156,14 @@ impl Queues {
     /// Removes the state of deleted topics, as long as the broker runs.
     pub(super) async fn sweep_queues(&self) {
         loop {
-            env::clock::sleep(SWEEP_PERIOD).await;
+            let period = Duration::from_millis(self.node.config().log_retention_check_interval_ms);
+            env::clock::sleep(period.min(SWEEP_PERIOD_MAX) + SWEEP_DELAY).await;
+
             for shard in self.coordinator.shards() {
-                self.coordinator.change(&shard, |machine, _, _| {
+                self.coordinator.change(&shard, |machine, _, wall| {
                     // Taken under the shard's lock, so it has every topic that the shard has seen.
                     let image = self.node.image();
-                    step(
-                        machine.retain_topics(|id| image.topic_by_id(topic_id(id)).is_some()),
-                        None,
-                    )
+                    step(machine.sweep(wall, |id| image.topic_by_id(topic_id(id)).is_some()), None)
                 });
             }
         }

@@ -1,9 +1,9 @@
 //! The stored state: fencing, checkpoints, new partitions, and how ranges merge.
 
 use proptest::prelude::*;
-use records::Offset;
 use records::delivery::StateOperation::{Delete, Open, Reset, Summarize, Write};
 use records::delivery::{Progress, QueueId, QueueState, StateError};
+use records::{Offset, Timestamp};
 
 use super::{ID, Store};
 use crate::queue::ledger::Ledger;
@@ -50,8 +50,8 @@ fn checkpoints_keep_the_log_short_and_idle_queues_until_their_topic_is_gone() {
     }
     store.crash();
     assert_eq!(store.ask(Summarize, idle.clone()).unwrap().start, idle.start);
-    assert_eq!(store.shard.retain_topics(|_| true).records, []);
-    store.log.extend(store.shard.retain_topics(|_| false).records);
+    assert_eq!(store.shard.sweep(Timestamp(5), |_| true).records, []);
+    store.log.extend(store.shard.sweep(Timestamp(5), |_| false).records);
     store.crash();
     assert_eq!(store.ask(Summarize, idle).unwrap().start, None);
 }
@@ -116,4 +116,21 @@ fn more_ranges_than_a_record_holds_outlast_a_crash_within_a_checkpoint() {
         store.crash();
         assert!(store.ask_as(&name, Open, QueueState::of(ID)).unwrap().ranges == ranges);
     }
+}
+
+#[test]
+fn a_sweep_leaves_only_the_queues_that_exist() {
+    let mut store = Store { shard: super::StateShard::new(8 << 20), ..Store::new() };
+    store.ask(Reset, QueueState::of(ID).starting_at(77)).unwrap();
+    for topic in (1..1_000u128).map(u128::to_be_bytes) {
+        store.ask(Reset, QueueState::of(QueueId { topic, ..ID })).unwrap();
+    }
+
+    for checkpoint in [Some(1), Some(1), None] {
+        let effects = store.shard.sweep(Timestamp(5), |topic| topic == ID.topic);
+        assert_eq!(effects.checkpoint, checkpoint);
+        store.append(effects);
+    }
+    store.crash();
+    assert_eq!(store.ask(Summarize, QueueState::of(ID)).unwrap().start, Some(Offset(77)));
 }
