@@ -114,6 +114,13 @@ impl Delta {
                 delta.brokers_changed.push(*node);
             }
         }
+        for node in after.demotions.keys() {
+            if before.is_kept_out_of_sync(*node) != after.is_kept_out_of_sync(*node)
+                && !delta.brokers_changed.contains(node)
+            {
+                delta.brokers_changed.push(*node);
+            }
+        }
         let may_differ = !touched.brokers.is_empty() || !Arc::ptr_eq(&before.agreed, &after.agreed);
         let differs =
             |(key, _): &(&str, _)| before.shared_setting(key) != after.shared_setting(key);

@@ -262,7 +262,7 @@ impl Applier {
                         address,
                         epoch: broker.epoch,
                         alive: !broker.fenced,
-                        is_demoted: image.demotion(broker.id).is_some(),
+                        is_demoted: image.is_kept_out_of_sync(broker.id),
                     },
                 ))
             });

@@ -3,6 +3,7 @@
 //! A leader takes such a follower back only if it needs it. That rule is looser than this one, so the two do not fight.
 
 use super::changes::View;
+use crate::ids::NodeId;
 use crate::image::steering::Reluctance;
 use crate::image::topic::{PartitionImage, TopicImage};
 use crate::limits::IN_SYNC_WITHOUT_DEMOTED_MIN;
@@ -10,13 +11,15 @@ use crate::record::MetadataRecord;
 
 pub(super) fn shrink_in_sync_sets(view: View<'_>) -> Vec<MetadataRecord> {
     let mut records = Vec::new();
-    if view.image.demotions.is_empty() {
+    let demoted = view.image.demotions.keys().copied();
+    let kept_out = Vec::from_iter(demoted.filter(|node| view.image.is_kept_out_of_sync(*node)));
+    if kept_out.is_empty() {
         return records;
     }
 
     for topic in view.image.topics_by_id() {
         for (number, partition) in (0..).zip(&topic.partitions) {
-            if let Some(next) = without_demoted(view, topic, number, partition) {
+            if let Some(next) = without(&kept_out, view, topic, number, partition) {
                 records.extend(view.change((topic, number), next, None));
             }
         }
@@ -24,7 +27,8 @@ pub(super) fn shrink_in_sync_sets(view: View<'_>) -> Vec<MetadataRecord> {
     records
 }
 
-fn without_demoted(
+fn without(
+    kept_out: &[NodeId],
     view: View<'_>,
     topic: &TopicImage,
     number: i32,
@@ -33,8 +37,7 @@ fn without_demoted(
     let leader = partition.leader?;
     let members = || partition.isr.iter().copied();
     // A move ends only when its new replicas are in sync.
-    if members().all(|node| view.image.demotion(node).is_none())
-        || topic.reassignments.contains_key(&number)
+    if members().all(|node| !kept_out.contains(&node)) || topic.reassignments.contains_key(&number)
     {
         return None;
     }
@@ -43,7 +46,7 @@ fn without_demoted(
         members().filter(|node| view.reluctance((topic, number), *node) == Reluctance::None);
     let needed =
         view.defaults.min_in_sync(view.image, topic, number).max(IN_SYNC_WITHOUT_DEMOTED_MIN);
-    let staying = members().filter(|node| *node == leader || view.image.demotion(*node).is_none());
+    let staying = members().filter(|node| *node == leader || !kept_out.contains(node));
     (healthy.count() >= needed)
         .then(|| PartitionImage { isr: staying.collect(), ..partition.clone() })
 }

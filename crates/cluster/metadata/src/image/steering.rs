@@ -53,6 +53,24 @@ impl Image {
         self.demotions.get(&node).copied()
     }
 
+    /// Whether a node is demoted, and stays out of the in-sync sets that have enough members without it. It does not while
+    /// another live node is about to stop or has a bad disk. With two racks, it may have the only copies of its site.
+    #[must_use]
+    pub fn is_kept_out_of_sync(&self, node: NodeId) -> bool {
+        let needs_relief = |other: NodeId| {
+            self.service(other) == Service::Drained
+                || !self.ailing(other).is_empty()
+                || !self.damaged(other).is_empty()
+        };
+        self.demotion(node).is_some()
+            && !self.brokers().any(|it| it.id != node && !it.fenced && needs_relief(it.id))
+            && std::collections::BTreeSet::from_iter(
+                self.brokers().filter_map(|it| it.rack.as_ref()),
+            )
+            .len()
+                != 2
+    }
+
     /// The state of the balancer.
     #[must_use]
     pub fn balancing(&self) -> Balancing {

@@ -111,8 +111,21 @@ pub(super) async fn keep(node: Arc<Node>, peer: NodeId, own: Ballot) {
 fn is_stalled(node: &Node, peer: NodeId, stall: &mut Stall, version: u64) -> bool {
     let image = node.published.image();
     let takes_no_metadata = stall.observe(version, image.version(), node.contact.now());
-    node.is_hung(peer)
+    (node.is_hung(peer) && !is_needed_beside_wiped_voter(node, peer))
         || (takes_no_metadata && image.is_alive(peer) && has_majority_without(node, peer))
+}
+
+/// A voter that has lost its data reports quick disks, but cannot confirm a leader yet.
+fn is_needed_beside_wiped_voter(node: &Node, peer: NodeId) -> bool {
+    let answers_without_vote = |other: NodeId| {
+        other != peer
+            && node.is_voter(other)
+            && node
+                .sessions
+                .get(other)
+                .is_some_and(|it| it.answer.is_some() && it.followed.is_none())
+    };
+    node.others().into_iter().any(answers_without_vote) && !has_majority_without(node, peer)
 }
 
 /// Whether the other voters that follow this leader are a majority.

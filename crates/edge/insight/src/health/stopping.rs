@@ -53,5 +53,13 @@ pub async fn can_stop(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<Stri
     reasons.extend(
         (others > 0).then(|| format!("Other partitions that would lack replicas: {others}.")),
     );
+
+    let demoted = image.brokers().find(|it| stays(it.id) && image.is_kept_out_of_sync(it.id));
+    if let Some(demoted) = demoted.filter(|_| !reasons.is_empty()) {
+        reasons.push(format!(
+            "Node {} is demoted. 'walser cluster drain {node}' brings it back in sync.",
+            demoted.id
+        ));
+    }
     Ok((node.0, reasons))
 }

@@ -472,3 +472,29 @@ fn a_demoted_node_leaves_only_the_in_sync_sets_that_can_spare_it() {
     farm.settle();
     assert_eq!(farm.leaders(), [4, 0, 0]);
 }
+
+#[test]
+fn a_demoted_node_stays_in_sync_beside_a_drained_one_and_with_two_racks() {
+    let cases = [
+        ([""; 5], false, 2),
+        ([""; 5], true, 3),
+        (["west", "east", "east", "east", "east"], false, 3),
+    ];
+    for (racks, is_one_drained, in_sync) in cases {
+        let mut farm = Farm::new(&racks);
+        farm.create(manual("t", &[(0, &[1, 2, 3])]), MIB);
+        if is_one_drained {
+            farm.steer(Steer::Serve(NodeId(4), Service::Drained)).unwrap();
+        }
+
+        farm.steer(Steer::Demote(NodeId(1), Some(crate::Symptom::SlowDisk))).unwrap();
+        farm.cluster.run(&Operation::Tend);
+        farm.cluster.run(&Operation::Tend);
+        let partition = farm.cluster.topic("t").partition(0).unwrap().clone();
+        assert_eq!(
+            (partition.leader, partition.isr.len()),
+            (Some(NodeId(2)), in_sync),
+            "{racks:?}"
+        );
+    }
+}
