@@ -137,11 +137,12 @@ impl Fanout {
         }
         self.used.notify_one();
         let start = |mapped: &Mapped| {
-            let end = mark_of(ends, mapped.id)?;
+            let end = mark_of(ends, mapped.id);
+            // Also without an end, because a session saves its offsets with the epoch of their feed.
             if !state.feeds.contains_key(&mapped.id) {
-                self.start(&mut state, mapped, end);
+                self.start(&mut state, mapped, end.unwrap_or(UNKNOWN));
             }
-            Some((mapped.id, end.max(state.position(mapped.id).unwrap_or(0))))
+            Some((mapped.id, end?.max(state.position(mapped.id).unwrap_or(0))))
         };
         partitions.iter().filter_map(start).collect()
     }
