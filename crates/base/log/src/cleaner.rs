@@ -165,8 +165,11 @@ impl Cleaner {
         let mut state = self.state.lock();
         state.running.remove(&key);
         if let Some(quiet) = state.quiet.get_mut(&key) {
+            let is_through =
+                chosen.log.cleaned_end().unwrap_or_default().max(chosen.log.log_start())
+                    >= chosen.log.log_end();
             quiet.note_run(
-                occasion == Occasion::QuietLog && result.is_ok(),
+                occasion == Occasion::QuietLog && result.is_ok() && is_through,
                 self.env.clock.monotonic(),
             );
         }
@@ -174,7 +177,12 @@ impl Cleaner {
         match result {
             Ok(done) => {
                 let known = chosen.log.cleaned_end().filter(|_| is_in_use);
-                state.ends.extend(known.map(|end| (key, end)));
+                if chosen.log.has_skipped_damage() {
+                    // After its next opening, all of the log counts as dirty.
+                    state.ends.remove(&key);
+                } else {
+                    state.ends.extend(known.map(|end| (key, end)));
+                }
                 drop(state);
                 self.save();
                 done.map_or(Round::Nothing, |done| Round::Done(chosen, done))

@@ -14,7 +14,7 @@
 //! - A record is removed only if there is a later one with the same key, if it is a tombstone or
 //!   marker past its delete horizon, or if its transaction was aborted. Segments are replaced in
 //!   order, so at any moment the log is a history that a consumer may have seen.
-//! - Tombstones and markers stay from [`Log::keep_marks_from`] on.
+//! - Tombstones and markers stay from [`Log::keep_marks_from`] on, and behind a damaged segment.
 //!
 //! A run stops when it finds damaged data, before it replaces the affected segments.
 //!
@@ -32,7 +32,7 @@ pub(crate) mod swap;
 mod transactions;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicI64, Ordering};
 
 use parking_lot::Mutex;
 use records::{Offset, Timestamp};
@@ -113,6 +113,11 @@ impl Log {
     /// replica may still need them. Also holds for a run that is under way.
     pub fn keep_marks_from(&self, offset: Offset) {
         self.compaction.marks_kept_from.store(offset.0, Ordering::Release);
+    }
+
+    /// Whether the next run has to begin at the log start once no segment is damaged.
+    pub(crate) fn has_skipped_damage(&self) -> bool {
+        self.compaction.has_skipped.load(Ordering::Acquire)
     }
 
     /// Tombstones below this offset may expire.
@@ -199,6 +204,8 @@ impl Log {
         let settings = self.config();
         let now = Timestamp(self.env.clock.wall_ms());
         let retention = i64::try_from(settings.delete_retention_ms).unwrap_or(i64::MAX);
+        let all_marks = AtomicI64::new(0);
+        let mut has_skipped = self.has_skipped_damage() && first_dirty > log_start;
         let mut filter = Filter {
             map: &map,
             transactions: Transactions::from(&aborted, Offset::ZERO),
@@ -217,7 +224,12 @@ impl Log {
             if group.iter().any(|segment| segment.has_holes()) {
                 // Leave damaged segments alone, so that somebody can still try to recover records
                 // from them.
+                has_skipped = true;
                 continue;
+            }
+            if has_skipped {
+                // Without its tombstone, a value in a skipped segment would come back.
+                filter.marks_kept_from = &all_marks;
             }
             let cleaned = self
                 .rewrite(group, &aborted, &mut filter, &settings, &mut meter)
@@ -231,6 +243,7 @@ impl Log {
         done.end = map.end();
         done.bytes_read = meter.read;
         self.set_cleaned_end(done.end);
+        self.compaction.has_skipped.store(has_skipped, Ordering::Release);
         Ok(Some(done))
     }
 

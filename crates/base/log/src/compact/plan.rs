@@ -55,7 +55,8 @@ impl Log {
         let segments = self.segments.load_full();
         let Some((active, sealed)) = segments.split_last() else { return Err(LogError::Closed) };
 
-        let known = self.cleaned_end().filter(|end| *end <= self.log_end());
+        let is_repaired = self.has_skipped_damage() && !sealed.iter().any(|it| it.has_holes());
+        let known = self.cleaned_end().filter(|end| *end <= self.log_end() && !is_repaired);
         let first_dirty = known.unwrap_or(log_start).max(log_start);
         let open_transaction = self.first_open_transaction().unwrap_or(Offset::MAX);
         let bound = limit.min(self.durable_end()).min(open_transaction).min(active.base);

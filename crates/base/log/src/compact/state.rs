@@ -1,6 +1,6 @@
 //! What a log remembers about its compaction between runs.
 
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use records::Offset;
@@ -15,6 +15,8 @@ pub(crate) struct CompactionState {
     pub(super) free_of_transactions: AtomicI64,
     /// Tombstones and markers stay from this offset on.
     pub(super) marks_kept_from: AtomicI64,
+    /// A run has skipped a damaged segment, which may still have records that later ones replace.
+    pub(crate) has_skipped: AtomicBool,
     /// Makes the names of replaced files unique.
     replaced: AtomicU64,
     pub(super) running: Mutex<()>,
@@ -26,6 +28,7 @@ impl Default for CompactionState {
             cleaned_end: AtomicI64::new(-1),
             free_of_transactions: AtomicI64::new(0),
             marks_kept_from: AtomicI64::new(i64::MAX),
+            has_skipped: AtomicBool::new(false),
             replaced: AtomicU64::new(0),
             running: Mutex::new(()),
         }

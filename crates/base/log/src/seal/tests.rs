@@ -113,30 +113,61 @@ fn at_most_one_segment_is_sealed_after_an_open_transaction() {
     assert_eq!(bench.log.segment_count(), 2);
 }
 
-#[test]
-fn a_quiet_log_loses_deleted_values_and_then_the_tombstones_that_no_replica_needs() {
-    let bench = Bench::new(config());
-    let cleaner = Cleaner::open(&bench.sim.env(), &bench.dir);
-    let offsets_after_days = |days| {
-        for _ in 0..days {
-            bench.sim.clock.advance(std::time::Duration::from_secs(86_401));
-            clean(&cleaner, &bench.log, true);
-        }
-        let bytes =
-            bench.log.read(Offset(0), Offset::MAX, usize::MAX, true).unwrap().load().unwrap();
-        let headers = records::batches(&bytes).map(|batch| batch.unwrap().header);
-        Vec::from_iter(headers.filter(|it| it.record_count > 0).map(|it| it.base_offset.0))
-    };
-
-    put(&bench, 0);
-    put(&bench, 1);
+fn delete(bench: &Bench, key: &[u8]) {
     let mut tombstone = BatchBuilder::new(Codec::None);
-    tombstone.push(bench.now(), Some(b"1"), None, &[]);
+    tombstone.push(bench.now(), Some(key), None, &[]);
     bench
         .log
         .append_as_leader(&tombstone.build().unwrap(), LeaderEpoch(0), Origin::Coordinator)
         .unwrap();
     bench.log.sync().unwrap();
+}
+
+/// The offsets that can be read after so many days, each with one round of the cleaner.
+fn offsets_after(days: usize, bench: &Bench, cleaner: &Cleaner) -> Vec<i64> {
+    for _ in 0..days {
+        bench.sim.clock.advance(std::time::Duration::from_secs(86_401));
+        clean(cleaner, &bench.log, true);
+    }
+    let has_record = |offset: &i64| {
+        let Ok(read) = bench.log.read(Offset(*offset), Offset(offset + 1), usize::MAX, true) else {
+            return false;
+        };
+        let bytes = read.load().unwrap();
+        records::batches(&bytes)
+            .flatten()
+            .any(|it| it.header.base_offset.0 == *offset && it.header.record_count > 0)
+    };
+    (0..bench.log.log_end().0).filter(has_record).collect()
+}
+
+#[test]
+fn a_value_in_a_damaged_segment_never_outlives_its_tombstone() {
+    let bench = Bench::new(config());
+    let cleaner = Cleaner::open(&bench.sim.env(), &bench.dir);
+    (0..3).for_each(|key| put(&bench, key));
+    assert_eq!(offsets_after(2, &bench, &cleaner), [0, 1, 2]);
+    delete(&bench, b"2");
+
+    let intact = bench.log.read(Offset(0), Offset(1), usize::MAX, true).unwrap().load().unwrap();
+    assert!(bench.sim.disk.flip_bit("/data/t-0/00000000000000000000.log".as_ref(), 100, 0));
+    bench.log.scrub(&FullSpeed).unwrap();
+    assert_eq!(offsets_after(4, &bench, &cleaner), [1, 2, 3]);
+
+    let mut repair = crate::Repair::of(bench.log.damages().remove(0));
+    assert_eq!(bench.log.repair(&mut repair, &intact).unwrap(), crate::Repaired::Wholly);
+    assert_eq!(offsets_after(1, &bench, &cleaner), [0, 1]);
+}
+
+#[test]
+fn a_quiet_log_loses_deleted_values_and_then_the_tombstones_that_no_replica_needs() {
+    let bench = Bench::new(config());
+    let cleaner = Cleaner::open(&bench.sim.env(), &bench.dir);
+    let offsets_after_days = |days| offsets_after(days, &bench, &cleaner);
+
+    put(&bench, 0);
+    put(&bench, 1);
+    delete(&bench, b"1");
     bench.log.keep_marks_from(Offset(2));
     assert!(!clean(&cleaner, &bench.log, true));
 
