@@ -87,19 +87,20 @@ impl Broker {
         let started_at = env.clock.monotonic();
 
         quorum.ready().await?;
-        let start = Start::new(started_at, env.clock.monotonic(), &quorum.image());
+        let mut start = Start::new(started_at, env.clock.monotonic(), &quorum.image());
         let changes = quorum.watch();
         let joined = tokio::select! {
             joined = register(&env, &quorum, &config, (claimed, endpoints)) => joined,
             halted = quorum.halted() => Err(halted.into()),
         };
-        let Registered { log_dirs, epoch, is_doubted, is_alone } = match joined {
+        let Registered { log_dirs, epoch, is_doubted, is_intact, is_alone } = match joined {
             Ok(joined) => joined,
             Err(error) => {
                 quorum.shutdown().await;
                 return Err(error);
             }
         };
+        start.is_intact = is_intact;
         // A node that has just joined or caught up learns only now that its cluster is secured.
         if let Err(error) = guard.check_logins_kept(quorum.image().policy()) {
             quorum.shutdown().await;

@@ -21,6 +21,8 @@ pub(crate) struct Start {
     started_at: Duration,
     seen_at: Duration,
     incomplete: BTreeSet<(Key, NodeId)>,
+    /// Whether it then found all its disks as it had left them.
+    pub(crate) is_intact: bool,
 }
 
 /// A node's [`Start`], with the time on its clock.
@@ -40,7 +42,7 @@ impl Start {
                 incomplete.extend(nodes.map(|node| ((topic.id, number), *node)));
             }
         }
-        Start { started_at, seen_at, incomplete }
+        Start { started_at, seen_at, incomplete, is_intact: false }
     }
 
     pub(crate) fn report(&self, now: Duration) -> StartReport {
@@ -58,10 +60,11 @@ pub(crate) fn was_complete_since_start(
     let Some(own) = reports.get(&first) else { return false };
     let uptime = own.now.saturating_sub(own.start.started_at);
 
-    reports.values().any(|StartReport { start, now }| {
-        now.saturating_sub(start.seen_at) <= uptime + ROLLBACK_TIME_MIN
-            && !start.incomplete.contains(&(partition, second))
-    })
+    reports.get(&second).is_some_and(|it| it.start.is_intact)
+        && reports.values().any(|StartReport { start, now }| {
+            now.saturating_sub(start.seen_at) <= uptime + ROLLBACK_TIME_MIN
+                && !start.incomplete.contains(&(partition, second))
+        })
 }
 
 #[cfg(test)]
@@ -69,11 +72,16 @@ mod tests {
     use super::*;
 
     /// Node 1 has run for 10 seconds, and node 2 for `uptime`. Each has seen node 2 complete, or not.
-    fn counts_node_2(uptime: u64, is_complete_for: [bool; 2]) -> bool {
+    fn counts_node_2(uptime: u64, is_complete_for: [bool; 2], is_intact: bool) -> bool {
         let key = (TopicId::default(), 0);
         let report = |uptime, is_complete: bool| {
             let incomplete = BTreeSet::from_iter((!is_complete).then_some((key, NodeId(2))));
-            let start = Start { started_at: Duration::ZERO, seen_at: Duration::ZERO, incomplete };
+            let start = Start {
+                started_at: Duration::ZERO,
+                seen_at: Duration::ZERO,
+                incomplete,
+                is_intact,
+            };
             start.report(Duration::from_secs(uptime))
         };
         let reports = BTreeMap::from([
@@ -85,9 +93,10 @@ mod tests {
 
     #[test]
     fn only_a_replica_that_was_complete_since_the_first_started_counts() {
-        assert!(counts_node_2(10, [false, true]), "it only reported its crash earlier");
-        assert!(counts_node_2(2, [true, false]), "it only started later");
-        assert!(!counts_node_2(10, [false, false]), "it was behind before the crash");
-        assert!(!counts_node_2(60, [false, true]), "it fell behind after its own start");
+        assert!(counts_node_2(10, [false, true], true), "it only reported its crash earlier");
+        assert!(counts_node_2(2, [true, false], true), "it only started later");
+        assert!(!counts_node_2(10, [false, false], true), "it was behind before the crash");
+        assert!(!counts_node_2(60, [false, true], true), "it fell behind after its own start");
+        assert!(!counts_node_2(10, [true, true], false), "its disk was replaced");
     }
 }

@@ -31,6 +31,8 @@ pub struct Registered {
     pub epoch: i64,
     /// Whether the folder is an old or unsure copy, or a new one.
     pub is_doubted: bool,
+    /// Whether no disk is known to be old, replaced or gone.
+    pub is_intact: bool,
     /// Whether the node leads at once. Any other has to catch up first.
     pub is_alone: bool,
 }
@@ -116,7 +118,12 @@ pub async fn register(
             tracing::warn!(%error, "cannot record the use of the log directories, so an old copy of one may go unnoticed");
         }
     }
-    Ok(Registered { log_dirs, epoch, is_doubted, is_alone })
+
+    let is_kept = |id: Uuid| {
+        directories.all.iter().any(|it| it.id == id) && !directories.replaced.contains(&id)
+    };
+    let is_intact = !is_doubted && image.directories(node).iter().all(|it| is_kept(it.id));
+    Ok(Registered { log_dirs, epoch, is_doubted, is_intact, is_alone })
 }
 
 /// Tells the controller with which shared settings this node has started, and that it demands logins. Returns whether it knows both.

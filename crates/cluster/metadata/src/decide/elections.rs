@@ -121,6 +121,8 @@ fn force_one(
     match choice.extends {
         Some(node) if partition.complete().any(|complete| complete == node) => {
             (next.safety.awaits_longest, next.safety.compared_epoch) = (false, next.leader_epoch.0);
+            // Only a log that was rolled back ends earlier.
+            next.safety.settled = next.safety.settled.min(choice.log_end);
             if image.lacks_second_replica(partition) {
                 next.safety.losses = next.safety.losses.and(next.leader_epoch.0);
             }

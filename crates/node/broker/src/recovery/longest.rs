@@ -408,8 +408,15 @@ impl Cluster {
                 self.until_started().await;
                 plans = self.survey(is_due).await;
             }
-            let elections =
-                plans.iter().filter_map(|plan| Some((plan, plan.force(plan.longest())?)));
+            // A second replica that cannot open its log shows nothing.
+            let is_compared = |plan: &&PartitionPlan| {
+                plan.holders().count() > 1
+                    || !waits.is_waiting((plan.of.topic, plan.of.partition), now, patience)
+            };
+            let elections = plans
+                .iter()
+                .filter(is_compared)
+                .filter_map(|plan| Some((plan, plan.force(plan.longest())?)));
             // A complete replica that cannot open its log is a case for a person.
             let elections: Vec<_> = elections
                 .filter(|(plan, it)| plan.complete.is_empty() || it.extends.is_some())

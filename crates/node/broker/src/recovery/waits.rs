@@ -29,6 +29,11 @@ impl SecondReplicaWaits {
             return false;
         }
 
+        // No node has seen the new replica of a move at its start.
+        if image.topic_by_id(key.0).is_some_and(|it| it.reassignments.contains_key(&key.1)) {
+            return true;
+        }
+
         let is_back = |node: &NodeId| {
             image
                 .broker(*node)
@@ -80,6 +85,10 @@ impl SecondReplicaWaits {
 
     pub(super) fn waited(&self, partition: Key, now: Duration) -> Duration {
         self.since.get(&partition).map_or(Duration::ZERO, |since| now.saturating_sub(*since))
+    }
+
+    pub(super) fn is_waiting(&self, partition: Key, now: Duration, patience: Duration) -> bool {
+        self.since.contains_key(&partition) && self.waited(partition, now) < patience
     }
 
     pub(super) fn is_empty(&self) -> bool {
