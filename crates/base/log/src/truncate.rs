@@ -19,6 +19,7 @@ use records::{Offset, Timestamp};
 use crate::error::LogError;
 use crate::files;
 use crate::index::{Index, relative};
+use crate::log::damage::ScrubError;
 use crate::log::{Log, Writer};
 use crate::names;
 use crate::pace::FullSpeed;
@@ -56,10 +57,14 @@ impl Log {
     /// before `to`. Fails if `to` is before the log start.
     pub fn truncate_to(&self, to: Offset) -> Result<(), LogError> {
         loop {
+            let known = self.damages();
             let result = self.truncate_unless_damaged(to);
             let Err(LogError::Damaged { path, .. }) = &result else { return result };
             // The next attempt skips what is quarantined.
-            if !self.scrub_file(path, &FullSpeed).is_ok_and(|done| done.found > 0) {
+            if let Err(ScrubError::Storage(error)) = self.scrub_file(path, &FullSpeed) {
+                return self.fenced_unless_passing(Err(error));
+            }
+            if self.damages() == known {
                 return self.fencing(result);
             }
         }

@@ -245,7 +245,12 @@ impl Partition {
             Step::GiveUp(at) if at < log.log_start() || self.may_be_compacted(&log, at) => {
                 log.restart_at(at.min(answer.log_start))?;
             }
-            Step::Truncate(to) | Step::GiveUp(to) => log.truncate_to(to)?,
+            Step::Truncate(to) | Step::GiveUp(to) => {
+                log.truncate_to(to)?;
+                if log.doubts_transactions() {
+                    self.report_damage();
+                }
+            }
             Step::Restart(at) if answer.high_watermark == KEEP_A_COPY => log.restart_at(at)?,
             Step::Restart(at) => log.restart_at(at).and_then(|()| log.advance_log_start(at))?,
             Step::Append | Step::KeepCommitted(_) | Step::Ignore => {

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordinators::queue::limits::RANGES_MAX;
-use coordinators::queue::{StateRequest, keyed};
+use coordinators::queue::{StateRequest, StateShard, keyed};
 use records::LeaderEpoch;
 use records::delivery::{QueueId, QueueState, StateError, StateOperation, StateOutcome};
 
 use super::machine::{Checkpoint, step};
 use super::table::Queues;
 use super::terms::topic_id;
-use crate::coordinator::Due;
+use crate::coordinator::{Due, Machine};
 use crate::positions::last_state_recovery;
 use replicas::append::acknowledged;
 use replicas::offsets::delete_records;
@@ -160,6 +160,12 @@ impl Queues {
             env::clock::sleep(period.min(SWEEP_PERIOD_MAX) + SWEEP_DELAY).await;
 
             for shard in self.coordinator.shards() {
+                // After a refused append, the whole shard has to be replayed.
+                if shard.partition().lacks_replicas()
+                    || !StateShard::has_room(shard.partition(), None)
+                {
+                    continue;
+                }
                 self.coordinator.change(&shard, |machine, _, wall| {
                     // Taken under the shard's lock, so it has every topic that the shard has seen.
                     let image = self.node.image();
