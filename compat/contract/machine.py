@@ -51,6 +51,12 @@ class Faults(NamedTuple):
     sync_ms: int = 0
     read_ms: int = 0
 
+    def save(self, path: Path) -> None:
+        """Overwrites the file in place, because a process may have mapped it."""
+        path.touch()
+        with open(path, "r+b") as file:
+            file.write(struct.pack(f"{len(self)}q", *self))
+
 
 class Machine(Node):
     """One broker."""
@@ -67,7 +73,6 @@ class Machine(Node):
         channels.write_text(f"[{HOOK}]\n" + "".join(f"{key} = {json.dumps(value)}\n" for key, value in CHANNEL.items()), encoding="utf-8")
         self.settings |= SETTINGS | {"notify.channels.file": str(channels)}
         self._faults = work / "faults"
-        self._faults.touch()
         self.suffer(Faults())
 
     def command(self) -> list[str]:
@@ -85,8 +90,7 @@ class Machine(Node):
 
     def suffer(self, faults: Faults) -> None:
         """Replaces the faults of its machine, also while it runs."""
-        with open(self._faults, "r+b") as file:
-            file.write(struct.pack(f"{len(faults)}q", *faults))
+        faults.save(self._faults)
 
     def web(self, request: str, body: Any = None) -> Any:
         """The answer of its HTTP API; raises OSError."""

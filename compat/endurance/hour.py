@@ -1,6 +1,7 @@
 """Three nodes take ten billion records a day, while retention deletes and one node after the other is killed."""
 
 import json
+import os
 import statistics
 import struct
 import zlib
@@ -16,6 +17,14 @@ RATE, PARTITIONS, WARM_SECONDS, DOWN_SECONDS = 116_000, 12, 60, 10
 TOPIC_SETTINGS = ("min.insync.replicas=2", f"retention.bytes={200 << 20}", f"segment.bytes={64 << 20}")
 PANELS = {"acknowledged": "acknowledged a second", "ack_p99_ms": "p99 of each second, ms", "memory": "memory of a node, MB",
           "disk": "disk of a node, GB"}
+
+
+def cpu_so_far(servers: Servers) -> Figures:
+    """Seconds of CPU time. They show whether the nodes, the clients, the disk or the host hold a run back."""
+    names = ("user", "nice", "system", "idle", "iowait", "irq", "softirq", "steal")
+    ticks = zip(names, Path("/proc/stat").read_text().split()[1:], strict=False)
+    machine = {f"cpu_{name}": int(count) / os.sysconf("SC_CLK_TCK") for name, count in ticks}
+    return machine | {f"cpu_node_{at}": publishing.cpu_seconds(it.process.pid) for at, it in enumerate(servers.nodes, 1) if it.process}
 
 
 def run(name: str, seconds: int, kill_each: int) -> tuple[Figures, list[Figures]]:
@@ -34,7 +43,7 @@ def run(name: str, seconds: int, kill_each: int) -> tuple[Figures, list[Figures]
                 continue
             if not series:
                 cpu -= sum(publishing.cpu_seconds(it.process.pid) for it in servers.nodes)
-            series.append(line | {"memory": servers.megabytes_in_memory(), "disk": servers.gigabytes_on_disk()})
+            series.append(line | cpu_so_far(servers) | {"memory": servers.megabytes_in_memory(), "disk": servers.gigabytes_on_disk()})
             turn, since = divmod(int(line["second"]) - kill_each // 2, kill_each)
             node = servers.nodes[turn % 3]
             if turn >= 0 and since == 0 and line["second"] + 2 * DOWN_SECONDS < seconds:

@@ -16,10 +16,11 @@ sys.path.append(str(Path(__file__).resolve().parents[1]))
 import hour
 from servers import HERE, NAMES, WORK, Figures, Servers
 
-from harness import brokers, install, publishing
+from harness import brokers, install, publishing, rabbitmq
 from harness.lab import expect
 
-PARTS = ("hour", "paper", "backlog")
+PARTS = ("hour", "paper", "backlog", "slow-nodes")
+PEERS = {"Kafka": "Apache Kafka 4.4.0", "RabbitMQ": f"RabbitMQ {rabbitmq.VERSION}"}
 # The records of a run, by the records in a batch.
 PAPER_RECORDS = {50: 10_000_000, 1: 1_000_000}
 BACKLOG_RECORDS, BACKLOG_BYTES = 300_000_000, 100
@@ -80,6 +81,11 @@ def backlog(name: str, count: int) -> dict[str, str]:
 
 def measure(part: str, names: list[str], scale: float, plots: Path) -> publishing.Table:
     """Runs one part."""
+    if part == "slow-nodes":
+        # Its clients are installed only now.
+        import slow_nodes
+
+        return slow_nodes.table(names)
     if part == "paper":
         return paper(names, scale)
     if part == "backlog":
@@ -96,19 +102,26 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="cargo xtask bench --endurance", description=__doc__)
     parser.add_argument("--binary", type=Path, default=brokers.Broker.binary, help="the walser to measure")
     parser.add_argument("part", choices=PARTS)
-    parser.add_argument("--server", nargs="+", choices=NAMES, default=list(NAMES))
+    parser.add_argument("--server", nargs="+", choices=["Walser", *PEERS], help="the default is all that the part knows")
     parser.add_argument("--scale", type=float, default=1, help="multiplies the minutes and the numbers of records")
     options = parser.parse_args()
+    known = [*NAMES, "RabbitMQ"] if options.part == "slow-nodes" else list(NAMES)
+    options.server = options.server or known
+    if not set(options.server) <= set(known):
+        parser.error(f"this part runs only {' and '.join(known)}")
+
     tools = install.python_tool("endurance", HERE / "requirements.txt").ready()
     if Path(sys.prefix) != tools:
         os.execv(tools / "bin/python", [str(tools / "bin/python"), *sys.argv])
     install.kafka()
+    if "RabbitMQ" in options.server:
+        rabbitmq.isolate()
     brokers.Broker.binary = options.binary.resolve()
     is_whole = options.scale == 1 and "Walser" in options.server
     broken = publishing.obstacles(brokers.Broker.binary, publishing.REPEATS, is_warm=True) if is_whole else ["it is not whole"]
     if is_whole and broken:
         sys.exit(f"This run could not be published: {'; '.join(broken)}.")
-    measured = publishing.circumstances(*["Apache Kafka 4.4.0"] * ("Kafka" in options.server), has_java=True)
+    measured = publishing.circumstances(*(PEERS[it] for it in options.server if it in PEERS), has_java=True)
     with install.alone("endurance"):
         table = measure(options.part, options.server, options.scale, WORK if broken else publishing.PAGES)
     publishing.publish(options.part, [table], measured, broken)

@@ -3,7 +3,7 @@
 import json
 import shutil
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
@@ -41,7 +41,7 @@ class Kafka(brokers.KafkaBroker):
 class Servers:
     """Running nodes. `cleanup` ends them."""
 
-    def __init__(self, name: str, count: int, cleanup: ExitStack) -> None:
+    def __init__(self, name: str, count: int, cleanup: ExitStack, environments: Sequence[dict[str, str]] = ()) -> None:
         self.name, self.cleanup = name, cleanup
         kind = Kafka if name == "Kafka" else brokers.Broker
         self.nodes: list[Any] = [kind(WORK / f"node-{number}", SETTINGS) for number in range(1, count + 1)]
@@ -49,6 +49,7 @@ class Servers:
         for number, node in enumerate(self.nodes, 1):
             cleanup.callback(shutil.rmtree, node.data, ignore_errors=True)
             cleanup.callback(node.kill)
+            node.variables = environments[number - 1] if environments else {}
             if name == "Kafka":
                 voters = ",".join(f"{at}@127.0.0.1:{it.controller_port}" for at, it in enumerate(self.nodes, 1))
                 node.settings |= {"node.id": number, "controller.quorum.voters": voters, "offsets.topic.replication.factor": count}

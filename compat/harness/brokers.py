@@ -75,6 +75,8 @@ class Broker:
         self.port = free_port()
         # NAME://HOST:PORT, if it has one.
         self.second_listener = ""
+        # Variables besides those of this process.
+        self.variables = {}
         self.settings = dict(SETTINGS if settings is None else settings)
         self.process = None
         shutil.rmtree(work, ignore_errors=True)
@@ -103,6 +105,7 @@ class Broker:
         with open(self.log, "ab") as log:
             self.process = subprocess.Popen(
                 self.command(), stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=self.is_apart,
+                env=os.environ | self.variables,
             )
 
     def start(self):
