@@ -122,8 +122,6 @@ pub(crate) struct Late {
     pub page: Option<(VecDeque<Kept>, Option<String>)>,
     pub next_page: Option<Spawned<Result<Page>>>,
     pub doubts: Vec<Doubt>,
-    /// The epochs up to which the session looks for cuts by itself, because their feeds lag.
-    pub checked: crate::machine::Epochs,
 }
 
 /// A partition that may have lost its end since the session was stored.

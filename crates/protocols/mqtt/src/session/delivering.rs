@@ -161,12 +161,7 @@ impl Session {
             }
             return Poll::Ready(None);
         }
-        self.late.take_if(|it| {
-            it.read.is_none()
-                && it.backlog.is_empty()
-                && it.doubts.is_empty()
-                && it.checked.is_empty()
-        });
+        self.late.take_if(|it| it.read.is_none() && it.backlog.is_empty() && it.doubts.is_empty());
         // A partition may have fallen behind since it was looked at.
         let is_reading = self.late.as_ref().is_some_and(|it| it.read.is_some());
         match self.inbox.listen() || (!is_reading && self.next_behind().is_some()) {

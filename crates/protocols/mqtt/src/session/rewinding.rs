@@ -2,7 +2,6 @@
 //!
 //! The offsets of a connected session have the epoch of their feed, which tells the inbox of a cut. A session that comes back
 //! has stored epochs. If one of them is in doubt, the session asks for its end, and reads nothing of that partition meanwhile.
-//! A feed may learn of an earlier cut only afterwards. The session ignores that one, or it would repeat messages of QoS 2.
 
 use std::collections::BTreeMap;
 use std::task::{Context, Poll};
@@ -25,14 +24,11 @@ impl Session {
     /// Asks for the ends of those stored epochs that are in doubt.
     pub(crate) fn doubt(&mut self, partitions: &[Mapped], stored: &Epochs) {
         for partition in partitions.iter().map(|it| it.id) {
+            let is_doubted = |it: &i32| self.remote().renew(partition, *it).is_none();
             let undated = || mapping::undated_epoch(self.remote().node(), partition);
-            let Some(epoch) = mark_of(stored, partition).or_else(undated) else { continue };
-            let current = self.remote().epoch(partition);
-            self.late.get_or_insert_default().checked.push((partition, current));
-            if self.remote().renew(partition, epoch).is_some() {
+            let Some(epoch) = mark_of(stored, partition).or_else(undated).filter(is_doubted) else {
                 continue;
-            }
-
+            };
             let remote = self.remote().clone();
             let end = Spawned::new(async move {
                 while let Some(mapped) = mapping::find(remote.node(), partition) {
@@ -45,22 +41,11 @@ impl Session {
             });
             self.late.get_or_insert_default().doubts.push(Doubt { partition, epoch, end });
         }
-
-        // Any other feed has told its cuts by now.
-        let ids = partitions.iter().map(|it| it.id);
-        let lagging = Vec::from_iter(ids.filter(|it| self.agent.fanout.is_in_doubt(*it)));
-        self.take_cuts();
-        if let Some(late) = &mut self.late {
-            late.checked.retain(|it| lagging.contains(&it.0));
-        }
     }
 
     /// The epochs for a save. They are read before its offsets, because one that is too old only repeats messages.
     pub(crate) fn epochs(&self) -> Epochs {
         let mut all: BTreeMap<_, _> = self.agent.fanout.epochs(|prefix| self.reaches(prefix));
-        for (partition, checked) in self.late.iter().flat_map(|it| &it.checked) {
-            all.entry(*partition).and_modify(|epoch| *epoch = *checked.max(epoch));
-        }
         all.extend(self.late.iter().flat_map(|it| &it.doubts).map(|it| (it.partition, it.epoch)));
         all.into_iter().collect()
     }
@@ -86,14 +71,6 @@ impl Session {
     /// Takes the cuts that the feeds have found.
     pub(crate) fn take_cuts(&mut self) {
         for (partition, end) in self.inbox.take_cuts() {
-            let checked = self
-                .late
-                .as_mut()
-                .and_then(|late| late.checked.extract_if(.., |it| it.0 == partition).next());
-            if checked.is_some_and(|(_, epoch)| self.remote().renew(partition, epoch).is_some()) {
-                continue;
-            }
-
             self.rewind(partition, end);
             self.distrust_backlog(partition, end);
         }

@@ -242,11 +242,6 @@ new.insert(subscription.text());
             .await
             .and_then(Result::ok)
             .unwrap_or_default();
-        let is_unknown =
-            |(id, epoch): &(gateway::PartitionId, i32)| *epoch > fanout.remote.epoch(*id);
-        if progress.epochs.iter().any(is_unknown) {
-            fanout.remote.node().catch_up().await;
-        }
         let partitions = reached();
         backlog.retain(|it| partitions.binary_search_by_key(&it.partition, |it| it.id).is_ok());
         let is_reached = |id| partitions.binary_search_by_key(&id, |it| it.id).is_ok();
