@@ -14,7 +14,7 @@
 //! - A record is removed only if there is a later one with the same key, if it is a tombstone or
 //!   marker past its delete horizon, or if its transaction was aborted. Segments are replaced in
 //!   order, so at any moment the log is a history that a consumer may have seen.
-//! - Tombstones and markers stay from [`Log::keep_marks_from`] on, and behind a damaged segment.
+//! - Tombstones and markers stay from [`Log::keep_marks_from`] on, and while a segment is damaged.
 //!
 //! A run stops when it finds damaged data, before it replaces the affected segments.
 //!
@@ -193,6 +193,8 @@ impl Log {
             // The marker of an aborted transaction may be damaged.
             return Ok(None);
         }
+        // The map lacks the keys in a hole, even if a repair ends during the run.
+        let had_holes = segments.iter().any(|segment| segment.has_holes());
         let mut meter = Meter { pace, waiting: 0, read: 0 };
         let map = self
             .fill_map(segments, &plan, config, &aborted, &mut meter)
@@ -205,7 +207,7 @@ impl Log {
         let now = Timestamp(self.env.clock.wall_ms());
         let retention = i64::try_from(settings.delete_retention_ms).unwrap_or(i64::MAX);
         let all_marks = AtomicI64::new(0);
-        let mut has_skipped = self.has_skipped_damage() && first_dirty > log_start;
+        let mut has_skipped = had_holes || (self.has_skipped_damage() && first_dirty > log_start);
         let mut filter = Filter {
             map: &map,
             transactions: Transactions::from(&aborted, Offset::ZERO),

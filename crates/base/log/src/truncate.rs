@@ -61,7 +61,9 @@ impl Log {
             let result = self.truncate_unless_damaged(to);
             let Err(LogError::Damaged { path, .. }) = &result else { return result };
             // The next attempt skips what is quarantined.
-            if let Err(ScrubError::Storage(error)) = self.scrub_file(path, &FullSpeed) {
+            let scrubbed = self.scrub_file(path, &FullSpeed);
+            self.check_open()?;
+            if let Err(ScrubError::Storage(error)) = scrubbed {
                 return self.fenced_unless_passing(Err(error));
             }
             if self.damages() == known {

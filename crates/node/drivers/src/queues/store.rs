@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordinators::queue::limits::RANGES_MAX;
-use coordinators::queue::{StateRequest, StateShard, keyed};
+use coordinators::queue::{StateRequest, keyed};
 use records::LeaderEpoch;
 use records::delivery::{QueueId, QueueState, StateError, StateOperation, StateOutcome};
 
 use super::machine::{Checkpoint, step};
 use super::table::Queues;
 use super::terms::topic_id;
-use crate::coordinator::{Due, Machine};
+use crate::coordinator::Due;
 use crate::positions::last_state_recovery;
 use replicas::append::acknowledged;
 use replicas::offsets::delete_records;
@@ -161,9 +161,7 @@ impl Queues {
 
             for shard in self.coordinator.shards() {
                 // After a refused append, the whole shard has to be replayed.
-                if shard.partition().lacks_replicas()
-                    || !StateShard::has_room(shard.partition(), None)
-                {
+                if shard.partition().lacks_replicas() {
                     continue;
                 }
                 self.coordinator.change(&shard, |machine, _, wall| {
