@@ -294,18 +294,24 @@ fn partitions(image: &Image) -> Vec<Problem> {
     let single = all.filter(|it| it.replicas.len() > 1 && it.complete().count() == 1).count();
     let recover = Some("walser topic recover");
     let mut problems = Vec::new();
+    let mut all = image.topics().flat_map(|topic| &topic.partitions);
+    let is_after_crash = all.any(|it| it.leader.is_none() && image.lacks_second_replica(it));
     if waiting_count > 0 {
+        let limit = if is_after_crash {
+            " Some go on by themselves after crash.recovery.wait.ms."
+        } else {
+            ""
+        };
         let nodes: Vec<String> = awaited.iter().map(|node| format!("node {node}")).collect();
         let nodes = if nodes.is_empty() { "their replicas".to_owned() } else { nodes.join(" or ") };
         problems.push(critical(
             "offline",
-            format!("Partitions without a leader: {waiting_count}, including those of internal topics. They wait for {nodes}."),
+            format!("Partitions without a leader: {waiting_count}, including those of internal topics. They wait for {nodes}.{limit}"),
             "Start the nodes that have their records. If these are gone for good, recover the partitions, which may lose records.",
             recover,
         ));
     }
-    let mut all = image.topics().flat_map(|topic| &topic.partitions);
-    if all.any(|it| it.leader.is_none() && image.lacks_second_replica(it)) {
+    if is_after_crash {
         problems.push(warning(
             "crash_wait",
             "After a crash, some partitions wait for a second replica.".to_owned(),

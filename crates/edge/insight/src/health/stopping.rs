@@ -57,7 +57,7 @@ pub async fn can_stop(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<Stri
     let demoted = image.brokers().find(|it| stays(it.id) && image.is_kept_out_of_sync(it.id));
     if let Some(demoted) = demoted.filter(|_| !reasons.is_empty()) {
         reasons.push(format!(
-            "Node {} is demoted. 'walser cluster drain {node}' brings it back in sync.",
+            "Node {} is demoted. If these partitions lack it, run 'walser cluster drain {node}', and check again with --wait.",
             demoted.id
         ));
     }
