@@ -13,11 +13,13 @@ from bounds.frames import sized
 from bounds.node import Node, until
 
 CLIENTS = 16
-# Seconds in place of the defaults' minutes and days.
+# Seconds in place of the defaults' minutes and days. The lag also says how often the cleaner sees a closed log.
 SETTINGS: dict[str, object] = {"log.retention.check.interval.ms": 5_000, "log.cleaner.backoff.ms": 1_000,
-                               "log.cleaner.delete.retention.ms": 60_000, "log.segment.delete.delay.ms": 0}
+                               "log.cleaner.delete.retention.ms": 60_000, "log.segment.delete.delay.ms": 0,
+                               "log.cleaner.min.compaction.lag.ms": 10_000}
 SHRINK_SECONDS_MAX = 300
-TOPIC_BYTES_MAX = 2_000_000
+# Each of 50 partitions may keep a trimmed segment of 64 KiB, and 16 KiB of records that are not worth a checkpoint.
+TOPIC_BYTES_MAX = 50 * (80 << 10)
 
 
 def queue(node: Node, name: str) -> None:

@@ -177,8 +177,7 @@ impl StateShard {
         effects.records.extend(self.queues.iter_mut().flat_map(|(key, it)| it.snapshot(key, wall)));
         effects.checkpoint = Some(effects.records.len() - before);
 
-        self.checkpoint_keeps_segment =
-            self.has_written(SWEPT_BYTES_MIN) && !self.queues.is_empty();
+        self.checkpoint_keeps_segment = self.has_written(SWEPT_BYTES_MIN);
         self.written = 0;
     }
 
