@@ -49,7 +49,8 @@ pub struct Candidate {
     /// The high watermark. Records from this offset on are not compacted.
     pub limit: Offset,
     /// Whether the active segment is sealed as soon as most of the log is dirty, and not only when
-    /// it is full. If the disk is short of space, this applies to all logs. Such a log is also compacted when it is quiet.
+    /// it is full. If the disk is short of space, this applies to all logs. Only a log with this flag
+    /// is also compacted when it is quiet.
     pub is_sealed_early: bool,
 }
 

@@ -48,7 +48,7 @@ impl Log {
         self.apply_retention_up_to(limit)
     }
 
-    /// Rolls the active segment if it is too old. Then deletes whole segments that end at or before
+    /// Rolls the active segment if it is too old or mostly trimmed. Then deletes whole segments that end at or before
     /// `limit` if they are too old, exceed the size limit or end before the log start. Also removes
     /// files of segments that were deleted earlier.
     pub fn apply_retention_up_to(&self, limit: Offset) -> Result<RetentionReport, LogError> {

@@ -408,7 +408,7 @@ impl Cluster {
                 self.until_started().await;
                 plans = self.survey(is_due).await;
             }
-            // A second replica that cannot open its log shows nothing.
+            // A wait does not end for a second replica that cannot open its log.
             let is_compared = |plan: &&PartitionPlan| {
                 plan.holders().count() > 1
                     || !waits.is_waiting((plan.of.topic, plan.of.partition), now, patience)
