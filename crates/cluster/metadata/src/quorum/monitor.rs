@@ -18,7 +18,8 @@ use crate::latencies::Latencies;
 use crate::level::Level;
 use crate::steering::Service;
 
-const REPORT_EVERY: Duration = Duration::from_millis(500);
+/// On average.
+const REPORT_EVERY: Duration = Duration::from_millis(400);
 
 impl Node {
     /// Those of a node that has lately reported, or of this one.
@@ -89,8 +90,8 @@ pub(super) async fn run(node: Arc<Node>) {
             }
         }
 
-        // Not a fixed time, which could keep step with a CPU quota.
-        let pause = REPORT_EVERY.saturating_sub(node.jitter(REPORT_EVERY / 5));
+        // With less jitter, the timer could keep step with a CPU quota.
+        let pause = REPORT_EVERY / 2 + node.jitter(REPORT_EVERY);
         let due = node.contact.now() + pause;
         sleep(pause).await;
         let now = node.contact.now();
