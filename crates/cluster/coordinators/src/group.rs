@@ -238,7 +238,8 @@ impl Group {
         member_id: &str,
         instance_id: Option<&str>,
     ) -> Result<(), GroupError> {
-        if let Some(instance_id) = instance_id {
+        // After a session timeout, librdkafka sends an empty member id. Nobody has replaced that member, and fencing would end it.
+        if let Some(instance_id) = instance_id.filter(|_| !member_id.is_empty()) {
             let current = self.statics.get(instance_id).ok_or(GroupError::UnknownMemberId)?;
             if **current != *member_id {
                 return Err(GroupError::FencedInstanceId);
