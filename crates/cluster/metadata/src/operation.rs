@@ -243,6 +243,7 @@ pub struct ForcedLeader {
     /// The newest epoch in the log of any replica. After a recovery, the metadata may not know it.
     pub last_epoch: i32,
     /// A complete replica whose whole log the leader has. The election is then a clean one.
+    /// `None` also if that replica has crashed, and the second one, which could rule out a rollback, cannot open its log.
     pub extends: Option<NodeId>,
 }
 

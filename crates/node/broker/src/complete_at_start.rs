@@ -21,6 +21,9 @@ pub(crate) struct Start {
     started_at: Duration,
     seen_at: Duration,
     incomplete: BTreeSet<(Key, NodeId)>,
+    /// The epoch of each node's last registration. Empty in the report of an earlier release.
+    #[serde(default)]
+    broker_epochs: BTreeMap<NodeId, i64>,
     /// Whether it then found all its disks as it had left them.
     pub(crate) is_intact: bool,
 }
@@ -42,7 +45,8 @@ impl Start {
                 incomplete.extend(nodes.map(|node| ((topic.id, number), *node)));
             }
         }
-        Start { started_at, seen_at, incomplete, is_intact: false }
+        let broker_epochs = image.brokers().map(|it| (it.id, it.epoch)).collect();
+        Start { started_at, seen_at, incomplete, broker_epochs, is_intact: false }
     }
 
     pub(crate) fn report(&self, now: Duration) -> StartReport {
@@ -60,9 +64,14 @@ pub(crate) fn was_complete_since_start(
     let Some(own) = reports.get(&first) else { return false };
     let uptime = own.now.saturating_sub(own.start.started_at);
 
-    reports.get(&second).is_some_and(|it| it.start.is_intact)
+    // `is_intact` covers only the last restart. The disk that a node saw before an earlier restart may be gone.
+    let Some(other) = reports.get(&second) else { return false };
+    let intact_since = other.start.broker_epochs.get(&second);
+
+    other.start.is_intact
         && reports.values().any(|StartReport { start, now }| {
             now.saturating_sub(start.seen_at) <= uptime + ROLLBACK_TIME_MIN
+                && start.broker_epochs.get(&second) >= intact_since
                 && !start.incomplete.contains(&(partition, second))
         })
 }
@@ -80,6 +89,7 @@ mod tests {
                 started_at: Duration::ZERO,
                 seen_at: Duration::ZERO,
                 incomplete,
+                broker_epochs: BTreeMap::new(),
                 is_intact,
             };
             start.report(Duration::from_secs(uptime))
@@ -98,5 +108,25 @@ mod tests {
         assert!(!counts_node_2(10, [false, false], true), "it was behind before the crash");
         assert!(!counts_node_2(60, [false, true], true), "it fell behind after its own start");
         assert!(!counts_node_2(10, [true, true], false), "its disk was replaced");
+    }
+
+    #[test]
+    fn a_second_restart_does_not_hide_a_replaced_disk() {
+        let key = (TopicId::default(), 0);
+        let report = |epoch: i64, is_complete: bool| {
+            let mut start = Start::new(Duration::ZERO, Duration::ZERO, &Image::default());
+            start.is_intact = true;
+            start.broker_epochs.insert(NodeId(2), epoch);
+            start.incomplete.extend((!is_complete).then_some((key, NodeId(2))));
+            start.report(Duration::ZERO)
+        };
+        let counts_after = |epoch: i64| {
+            let reports =
+                BTreeMap::from([(NodeId(1), report(7, true)), (NodeId(2), report(epoch, false))]);
+            was_complete_since_start(&reports, key, NodeId(1), NodeId(2))
+        };
+
+        assert!(counts_after(7), "it follows the process that node 1 saw");
+        assert!(!counts_after(8), "another process ran in between");
     }
 }

@@ -109,7 +109,9 @@ impl View<'_> {
         lost: Option<NodeId>,
     ) -> NodeList {
         let is_forced = next.safety.forced_epoch != before.safety.forced_epoch;
-        if !self.image.is_upgraded() || is_forced {
+        // After a comparison, the other complete replicas still have all committed records.
+        let is_compared = next.safety.compared_epoch == next.safety.forced_epoch;
+        if !self.image.is_upgraded() || (is_forced && !is_compared) {
             return NodeList::default();
         }
         let lost = lost.filter(|_| !is_planted(Mutant::LostReplicaStaysEligible));

@@ -128,7 +128,13 @@ fn force_one(
             }
         }
         Some(_) => return Err(Refusal::EligibleLeadersNotAvailable),
-        None => next.safety = next.safety.forced(next.leader_epoch, Offset(choice.log_end)),
+        None => {
+            next.safety = next.safety.forced(next.leader_epoch, Offset(choice.log_end));
+            // A crashed replica goes on without a second one. It lacks records only if its disk was rolled back.
+            if partition.awaits_comparison() && partition.complete().any(|node| node == leader) {
+                next.safety.compared_epoch = next.leader_epoch.0;
+            }
+        }
     }
     records.extend(view.change((topic, number), next, None));
     Ok(records)

@@ -100,12 +100,25 @@ impl Image {
     /// Whether only one complete replica is back after a crash, while a node is down that could show its disk to be rolled back.
     #[must_use]
     pub fn lacks_second_replica(&self, partition: &PartitionImage) -> bool {
-        let is_down = |node: NodeId| self.broker(node).is_some_and(|broker| broker.fenced);
+        self.lacks_second_replica_without(partition, &[])
+    }
+
+    /// The same if the replicas on the `absent` nodes count as down, because they have not shown their logs.
+    #[must_use]
+    pub fn lacks_second_replica_without(
+        &self,
+        partition: &PartitionImage,
+        absent: &[NodeId],
+    ) -> bool {
+        let is_down = |node: NodeId| {
+            self.broker(node).is_some_and(|broker| broker.fenced || absent.contains(&node))
+        };
+        let is_back = |node: &NodeId| self.is_alive(*node) && !absent.contains(node);
         // A relaxed topic has promised nothing for a crash.
         let expects_loss = partition.safety.last_loss() > partition.leader_epoch;
         if !partition.safety.awaits_longest
             || expects_loss
-            || partition.complete().filter(|node| self.is_alive(*node)).count() != 1
+            || partition.complete().filter(is_back).count() != 1
         {
             return false;
         }

@@ -1,6 +1,6 @@
 //! Elections by comparison: asks the live replicas of a partition without a leader what they hold, and elects the longest log.
 //!
-//! That happens by itself after a crash of all complete replicas, where it loses nothing. It also does for topics with
+//! That happens by itself after a crash of all complete replicas, where it loses nothing if two are back. It also does for topics with
 //! `unclean.leader.election.enable` and after a recovery of the cluster, and else on request. No replica is elected while a live one has not answered.
 
 use std::collections::BTreeMap;
@@ -122,8 +122,13 @@ impl PartitionPlan {
     /// A complete replica whose whole log `leader` has.
     fn extended_by(&self, leader: NodeId) -> Option<NodeId> {
         let mut complete = self.holders().filter(|(node, ..)| self.complete.contains(node));
+        // An empty log has no epoch to compare. Below its end, a deposed leader may have records that were never committed.
+        let has_committed = |end: i64| {
+            self.complete.contains(&leader)
+                || self.holders().any(|(node, .., committed)| node == leader && committed >= end)
+        };
         let is_extended = |&(node, epoch, end, _): &(NodeId, i32, i64, i64)| {
-            self.common_end(leader, node, epoch) == Some(end)
+            self.common_end(leader, node, epoch) == Some(end) && (epoch >= 0 || has_committed(end))
         };
         complete.find(is_extended).map(|(node, ..)| node)
     }
@@ -154,6 +159,54 @@ impl PartitionPlan {
         let last_epoch = self.holders().map(|(_, epoch, ..)| epoch).max().unwrap_or(-1);
         let extends = leader.and_then(|leader| self.extended_by(leader));
         Some(ForcedLeader { of: self.of, leader, log_end, last_epoch, extends })
+    }
+
+    /// The replicas that have not shown their logs.
+    fn absent(&self) -> Vec<NodeId> {
+        let absent =
+            self.replicas.iter().filter(|(_, state)| !matches!(state, ReplicaState::Holds { .. }));
+        absent.map(|(node, _)| *node).collect()
+    }
+
+    /// The election that a person has asked for. See [`ForcedLeader::extends`] for when it is unclean.
+    fn force_on_request(&self, image: &Image, leader: Option<NodeId>) -> Option<ForcedLeader> {
+        let partition = image.topic_by_id(self.of.topic)?.partition(self.of.partition)?;
+        let mut election = self.force(leader)?;
+        // A replica that has returned since the survey has to be asked too.
+        if self
+            .replicas
+            .iter()
+            .any(|(node, state)| *state == ReplicaState::Down && image.is_alive(*node))
+        {
+            return None;
+        }
+        if image.lacks_second_replica_without(partition, &self.absent())
+            && !image.lacks_second_replica(partition)
+        {
+            election.extends = None;
+        }
+        Some(election)
+    }
+
+    /// The election that nobody has asked for. Without a second replica it needs `is_wait_over`.
+    fn force_unasked(
+        &self,
+        image: &Image,
+        waits: &SecondReplicaWaits,
+        is_wait_over: bool,
+    ) -> Option<ForcedLeader> {
+        let partition = image.topic_by_id(self.of.topic)?.partition(self.of.partition)?;
+        let election = self.force(self.longest())?;
+        // A complete replica that cannot open its log is a case for a person.
+        if !self.complete.is_empty() && election.extends.is_none() {
+            return None;
+        }
+
+        let key = (self.of.topic, self.of.partition);
+        if waits.is_alone(image, key, partition, &self.absent()) {
+            return self.force_on_request(image, election.leader).filter(|_| is_wait_over);
+        }
+        Some(election)
     }
 }
 
@@ -291,9 +344,10 @@ impl Cluster {
             .map(|it| ((it.0, it.1), &mut it.2))
             .collect();
         let plans = self.survey(|_, topic, number, _| open.contains_key(&(topic.id, number))).await;
+        let image = self.node.image();
         let elections: Vec<_> = plans
             .iter()
-            .filter_map(|plan| Some((plan, plan.force(Some(plan.longest()?))?)))
+            .filter_map(|plan| Some((plan, plan.force_on_request(&image, Some(plan.longest()?))?)))
             .collect();
         for (topic, number, result) in self.force(&elections).await? {
             open.entry((topic, number)).and_modify(|known| **known = result);
@@ -331,9 +385,10 @@ impl Cluster {
         }
         let plans =
             self.survey(|_, topic, number, _| chosen.contains_key(&(topic.id, number))).await;
+        let image = self.node.image();
         let elections = plans.iter().filter_map(|plan| {
             let choice = chosen.get(&key(&plan.of)).filter(|choice| choice.of == plan.of)?;
-            Some((plan, plan.force(choice.leader)?))
+            Some((plan, plan.force_on_request(&image, choice.leader)?))
         });
         let results =
             self.force(&elections.collect::<Vec<_>>()).await.map_err(|error| error.to_string())?;
@@ -391,10 +446,13 @@ impl Cluster {
             waits.update(&image, now, |topic| leads && !defaults.allows_unclean(&image, topic));
             waits.ask_for_starts(&self, &image).await;
 
+            let is_wait_over = |image: &Image, topic: &TopicImage, number: i32| {
+                defaults.allows_unclean(image, topic)
+                    || waits.waited((topic.id, number), now) >= patience
+            };
             let is_due = |image: &Image, topic: &TopicImage, number, partition: &PartitionImage| {
-                let has_to_wait = waits.is_alone(image, (topic.id, number), partition)
-                    && !defaults.allows_unclean(image, topic)
-                    && waits.waited((topic.id, number), now) < patience;
+                let has_to_wait = waits.is_alone(image, (topic.id, number), partition, &[])
+                    && !is_wait_over(image, topic, number);
                 !has_to_wait && may_compare(image, topic, partition)
             };
 
@@ -408,19 +466,14 @@ impl Cluster {
                 self.until_started().await;
                 plans = self.survey(is_due).await;
             }
-            // A wait does not end for a second replica that cannot open its log.
-            let is_compared = |plan: &&PartitionPlan| {
-                plan.holders().count() > 1
-                    || !waits.is_waiting((plan.of.topic, plan.of.partition), now, patience)
-            };
-            let elections = plans
-                .iter()
-                .filter(is_compared)
-                .filter_map(|plan| Some((plan, plan.force(plan.longest())?)));
-            // A complete replica that cannot open its log is a case for a person.
-            let elections: Vec<_> = elections
-                .filter(|(plan, it)| plan.complete.is_empty() || it.extends.is_some())
-                .collect();
+
+            let image = self.node.image();
+            let mut elections = Vec::new();
+            for plan in &plans {
+                let Some(topic) = image.topic_by_id(plan.of.topic) else { continue };
+                let is_over = is_wait_over(&image, topic, plan.of.partition);
+                elections.extend(plan.force_unasked(&image, &waits, is_over).map(|it| (plan, it)));
+            }
             if let Err(error) = self.force(&elections).await {
                 tracing::debug!(%error, "cannot hold unclean elections yet");
             }
@@ -434,6 +487,8 @@ impl Cluster {
 
 #[cfg(test)]
 mod tests {
+    use metadata::{MetadataRecord, Safety};
+
     use super::*;
 
     /// Replicas on the nodes 1, 2 and so on: the ends of their epochs, and what they know to be committed.
@@ -476,6 +531,68 @@ mod tests {
         let plan = PartitionPlan { complete: vec![NodeId(1)], ..plan(&logs) };
         let elected = plan.force(plan.longest()).expect("an election");
         assert_eq!((elected.leader, elected.extends), (Some(NodeId(2)), Some(NodeId(1))));
+    }
+
+    #[test]
+    fn only_a_log_that_is_committed_as_far_extends_an_empty_one() {
+        let leader = |committed: i64| {
+            let logs: [(&[(i32, i64)], i64); 2] = [(&[(-1, 100)], 100), (&[(1, 120)], committed)];
+            PartitionPlan { complete: vec![NodeId(1)], ..plan(&logs) }.longest()
+        };
+        assert_eq!(leader(50), Some(NodeId(1)), "node 2 may be a deposed leader");
+        assert_eq!(leader(100), Some(NodeId(2)), "node 1 may have been rolled back");
+    }
+
+    /// Three nodes are back after a crash. The replicas on the nodes 1 and 2 are complete.
+    fn image_after_crash() -> Image {
+        let topic = TopicId::default();
+        let nodes = [1, 2, 3].map(NodeId);
+        let mut safety = Safety::default();
+        safety.awaits_longest = true;
+        safety.eligible = [NodeId(2)].into();
+
+        let mut entries = Vec::from(nodes.map(|node| MetadataRecord::RegisterBroker {
+            node,
+            epoch: 1,
+            incarnation: uuid::Uuid::nil(),
+            endpoints: Vec::new(),
+            rack: None,
+            fenced: false,
+        }));
+        entries.extend([
+            MetadataRecord::Topic { id: topic, name: "t".to_owned(), internal: false },
+            MetadataRecord::Partition {
+                topic,
+                partition: 0,
+                leader: None,
+                leader_epoch: records::LeaderEpoch(9),
+                partition_epoch: 0,
+                replicas: nodes.into_iter().collect(),
+                isr: [NodeId(1)].into(),
+            },
+            MetadataRecord::Safety { topic, partition: 0, safety },
+        ]);
+        Image::default().apply(&entries).0
+    }
+
+    #[test]
+    fn an_offline_replica_is_awaited_and_the_election_without_it_is_unclean() {
+        let image = image_after_crash();
+        let mut waits = SecondReplicaWaits::default();
+        waits.update(&image, Duration::ZERO, |_| true);
+        assert!(!waits.is_empty(), "the time runs although all nodes are alive");
+
+        let logs: [(&[(i32, i64)], i64); 3] = [(&[(1, 100)], 0), (&[(1, 200)], 0), (&[(1, 50)], 0)];
+        let mut plan = PartitionPlan { complete: vec![NodeId(1), NodeId(2)], ..plan(&logs) };
+        let compared = plan.force_unasked(&image, &waits, false).expect("an election");
+        assert_eq!(compared.extends, Some(NodeId(1)));
+
+        plan.replicas[1] = (NodeId(2), ReplicaState::Offline);
+        assert_eq!(plan.force_unasked(&image, &waits, false), None);
+
+        let alone = plan.force_unasked(&image, &waits, true).expect("an election");
+        assert_eq!((alone.leader, alone.extends), (Some(NodeId(1)), None));
+        assert_eq!(plan.force_on_request(&image, alone.leader), Some(alone));
     }
 
     #[test]

@@ -15,17 +15,30 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct SecondReplicaWaits {
-    since: BTreeMap<Key, Duration>,
+    since: BTreeMap<Key, Wait>,
     /// Of the live nodes, while a partition waits.
     starts: BTreeMap<NodeId, StartReport>,
     /// The broker epochs in which they were asked.
     epochs: BTreeMap<NodeId, i64>,
 }
 
+#[derive(Debug)]
+struct Wait {
+    since: Duration,
+    /// The complete replicas whose nodes were alive at the last look.
+    alive: usize,
+}
+
 impl SecondReplicaWaits {
-    /// Whether only one of the replicas that were complete at the crash is back.
-    pub(super) fn is_alone(&self, image: &Image, key: Key, partition: &PartitionImage) -> bool {
-        if !image.lacks_second_replica(partition) {
+    /// Whether only one of the replicas that were complete at the crash is back. Those on `absent` nodes are not.
+    pub(super) fn is_alone(
+        &self,
+        image: &Image,
+        key: Key,
+        partition: &PartitionImage,
+        absent: &[NodeId],
+    ) -> bool {
+        if !image.lacks_second_replica_without(partition, absent) {
             return false;
         }
 
@@ -35,9 +48,10 @@ impl SecondReplicaWaits {
         }
 
         let is_back = |node: &NodeId| {
-            image
-                .broker(*node)
-                .is_some_and(|it| !it.fenced && self.epochs.get(node) == Some(&it.epoch))
+            !absent.contains(node)
+                && image
+                    .broker(*node)
+                    .is_some_and(|it| !it.fenced && self.epochs.get(node) == Some(&it.epoch))
         };
         let Some(first) = partition.complete().find(is_back) else { return true };
         let mut others =
@@ -55,8 +69,16 @@ impl SecondReplicaWaits {
         for topic in image.topics().filter(|topic| may_wait(topic)) {
             for (number, partition) in (0..).zip(&topic.partitions) {
                 let key = (topic.id, number);
-                if partition.leader.is_none() && image.lacks_second_replica(partition) {
-                    self.since.insert(key, before.get(&key).copied().unwrap_or(now));
+                // The time also runs while a second node is alive, because it may fail to open its log.
+                if partition.leader.is_none()
+                    && partition.safety.awaits_longest
+                    && partition.complete().any(|node| image.is_alive(node))
+                {
+                    // It begins again when a second node dies, which may only have been slow to answer.
+                    let alive = partition.complete().filter(|node| image.is_alive(*node)).count();
+                    let known = before.get(&key).filter(|wait| wait.alive <= alive);
+                    self.since
+                        .insert(key, Wait { since: known.map_or(now, |wait| wait.since), alive });
                 }
             }
         }
@@ -84,11 +106,7 @@ impl SecondReplicaWaits {
     }
 
     pub(super) fn waited(&self, partition: Key, now: Duration) -> Duration {
-        self.since.get(&partition).map_or(Duration::ZERO, |since| now.saturating_sub(*since))
-    }
-
-    pub(super) fn is_waiting(&self, partition: Key, now: Duration, patience: Duration) -> bool {
-        self.since.contains_key(&partition) && self.waited(partition, now) < patience
+        self.since.get(&partition).map_or(Duration::ZERO, |wait| now.saturating_sub(wait.since))
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -2,7 +2,7 @@
 //! by itself.
 
 use super::*;
-use crate::NodeList;
+use crate::{ForcedLeader, Led, Loss, NodeList};
 
 impl Cluster {
     fn fence(&mut self, node: i32) {
@@ -378,4 +378,29 @@ fn a_partition_gets_its_third_replica_only_when_two_are_in_sync() {
     cluster.run(&Operation::UnfenceBroker { node: NodeId(2), epoch: second });
     cluster.tend();
     assert_eq!(cluster.topic("t").partition(0).unwrap().isr.len(), 3);
+}
+
+#[test]
+fn an_unclean_election_of_a_crashed_replica_leaves_the_second_eligible() {
+    let mut cluster = Cluster::new(3);
+    cluster.run(&Operation::Upgrade(Level::NEWEST));
+    let configs = strings(&[("min.insync.replicas", "2")]);
+    let topic = cluster.create(NewTopic { configs, ..manual("t", &[(0, &[1, 2, 3])]) }).unwrap().id;
+    for node in [3, 2, 1].map(NodeId) {
+        let previous = cluster.image.broker(node).map(|it| it.epoch);
+        let loss = Loss::Crash { is_relaxed: false };
+        cluster.run(&Operation::ReportLoss { node, previous, loss });
+    }
+    cluster.unfence(1);
+
+    let leader_epoch = cluster.topic("t").partition(0).unwrap().leader_epoch.0;
+    let of = Led { topic, partition: 0, leader_epoch };
+    let choice =
+        ForcedLeader { of, leader: Some(NodeId(1)), log_end: 0, last_epoch: 0, extends: None };
+    cluster.run(&Operation::ForceLeaders(vec![choice]));
+
+    let partition = cluster.topic("t").partition(0).unwrap();
+    assert_eq!(partition.safety.forced_epoch(), partition.leader_epoch);
+    assert_eq!(partition.safety.last_loss(), partition.leader_epoch);
+    assert_eq!(Vec::from_iter(partition.complete()), [NodeId(1), NodeId(2)]);
 }
