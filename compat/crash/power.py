@@ -157,6 +157,9 @@ def run(chosen, work, disks):
         while done < chosen.cycles and not found:
             # Starts empty every few cuts, so that the small disk does not fill up.
             shutil.rmtree(node.data, ignore_errors=True)
+            if not chosen.plant:
+                # Every other time, the disk is so slow that commits overlap.
+                node.environment = {} if node.environment else {"LD_PRELOAD": str(lab.shim()), "FAULT_SLOW": "1"}
             node.start()
             connection = lab.connect(node)
             connection.create("power", PARTITIONS, [("segment.bytes", "2097152")])

@@ -10,6 +10,8 @@
  * report success, and their writes always go to the page cache. The page cache stands for the cache of a disk, which
  * loses what was not synced.
  *
+ * FAULT_SLOW: if it is set, each sync and each direct write first waits for 1 to 5 ms. So commits overlap, and end in any order.
+ *
  * A failed write has written half of its data, like a torn write. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -87,6 +89,10 @@ static int is_lie(int fd) {
     return is_below(path) && strcmp(path + len - strlen(lie), lie) == 0;
 }
 
+static void dawdle(void) {
+    if (getenv("FAULT_SLOW")) usleep(1000 + rand() % 4000);
+}
+
 #define REAL(type, name, ...) \
     static type (*real)(__VA_ARGS__); \
     if (!real) real = (type (*)(__VA_ARGS__))dlsym(RTLD_NEXT, #name)
@@ -121,6 +127,7 @@ PWRITE(pwrite64)
     ssize_t name(int fd, const struct iovec *parts, int count, off_t at) { \
         REAL(ssize_t, name, int, const struct iovec *, int, off_t); \
         if (due_fd(#name, fd, 0)) return half(fd, parts, at); \
+        if (getenv("FAULT_SLOW") && fcntl(fd, F_GETFL) & O_DIRECT) dawdle(); \
         return real(fd, parts, count, at); \
     }
 PWRITEV(pwritev)
@@ -130,6 +137,7 @@ PWRITEV(pwritev64)
     int name(int fd) { \
         REAL(int, name, int); \
         if (due_fd(#name, fd, 1)) return -1; \
+        dawdle(); \
         return is_lie(fd) ? 0 : real(fd); \
     }
 SYNC(fsync)

@@ -10,6 +10,7 @@
 mod backoff;
 pub mod clock;
 pub mod disk;
+mod event;
 pub mod latency;
 mod machine;
 pub mod net;
@@ -30,6 +31,7 @@ pub use disk::{Disk, File};
 /// Without it, every crate that awaits the function compiles it again, with all that it awaits. So it belongs on large
 /// functions that other crates call. It costs one allocation for each call.
 pub use env_macros::boxed;
+pub use event::Event;
 pub use machine::Env;
 pub use net::network::Net;
 pub use os::refuse_huge_pages;

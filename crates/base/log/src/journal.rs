@@ -11,13 +11,13 @@
 //! journal too, or synced. Large batches are not worth writing twice. They bypass the journal, and
 //! so does everything after them until they are synced (see `Log::write`).
 //!
-//! One commit runs at a time ([`commit`]). Meanwhile, a file may be filled with zeros in advance
+//! Several commits can be under way ([`commit`]). Meanwhile, a file may be filled with zeros in advance
 //! ([`filling`]).
 //!
-//! Locks: `writer` (held by the committing thread until the entry is synced), then `pending` (held
-//! for a copy into memory, never for I/O).
+//! Locks: `writer` (held while a commit begins or ends), then `pending` (held for a copy into memory,
+//! never for I/O).
 //!
-//! What a crash leaves: the files of the ring, in which the last entry may be torn. The catalogue
+//! What a crash leaves: the files of the ring, in which the last entries may be torn. The catalogue
 //! has the number of the first entry that is needed ([`crate::catalogue`]).
 
 mod buffer;
@@ -25,6 +25,7 @@ pub(crate) mod chain;
 mod commit;
 mod entry;
 mod filling;
+pub(crate) mod group;
 pub(crate) mod joined;
 mod member;
 mod proof;
@@ -32,21 +33,24 @@ mod replay;
 mod rewrite;
 pub(crate) mod ring;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
+use env::thread::Condvar;
 use env::{Disk, Env};
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 use records::Offset;
 use uuid::Uuid;
 
 use self::buffer::Buffer;
 use self::chain::Chain;
 use self::entry::{ENTRY_MAX, HEADER_LEN, Record};
+use self::group::{Group, Pending, Written};
 use self::member::Member;
 use self::proof::Proof;
 use self::replay::Replayed;
@@ -60,9 +64,8 @@ use crate::room::Room;
 /// The journal's directory within the log directory.
 pub(crate) const DIR_NAME: &str = "journal";
 
-/// Size of a definition without the topic's name.
-const DEFINITION_LEN: usize = 1 + 4 + 16 + 4 + 2;
-
+/// With so many commits under way, an append waits for about an eighth of a sync at most before its own begins.
+pub(crate) const COMMITS_AT_ONCE: usize = 8;
 /// Space in an entry for records that are added without checking for room: marks and forget
 /// records, a few bytes per partition at a time.
 const UNCOUNTED_MAX: usize = 1 << 20;
@@ -100,22 +103,6 @@ impl Default for JournalConfig {
     }
 }
 
-/// What the next commit writes.
-#[derive(Debug)]
-struct Pending {
-    /// Number of this commit group. The first one is 1.
-    number: u64,
-    body: Buffer,
-    /// The partitions with something in this group, each once.
-    members: Vec<Arc<Member>>,
-    /// Bytes that the definitions of all members would take.
-    definitions: usize,
-    /// The entry has something that a later entry must prove.
-    needs_proof: bool,
-    /// The entry is to prove the ones before it, so it is written even if it has no records.
-    is_proof: bool,
-}
-
 /// Why a partition is marked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reason {
@@ -138,11 +125,21 @@ struct Writer {
     defined: (u64, BTreeSet<u32>),
     /// Zeros are being written ahead of the entries.
     is_filling: bool,
-    /// An empty buffer for the next commit.
-    spare: Buffer,
-    /// A group that was not written because the disk was full, or because there was no file
-    /// descriptor for another file. It is written before all later ones.
-    stuck: Option<Group>,
+    /// The entries before `next` that do not count yet. Each is `None` until the disk has finished it.
+    under_way: VecDeque<Option<Written>>,
+    /// The entry under way begins or grows a file.
+    is_growing: bool,
+    /// How many threads wait until no commit is under way.
+    draining: usize,
+    /// The number of the last group that counts.
+    durable_group: u64,
+    /// How long the last commits took.
+    times: [Duration; 8],
+    /// Empty buffers for the next commits.
+    spares: Vec<Buffer>,
+    /// The groups that were not written because the disk was full, or because there was no file
+    /// descriptor. They are written before all later ones.
+    stuck: VecDeque<Group>,
 }
 
 /// How full the journal is.
@@ -156,13 +153,6 @@ pub(crate) struct JournalLevel {
     pub is_short: bool,
 }
 
-/// A commit group that is being written, and the offsets at which its members end.
-#[derive(Debug)]
-struct Group {
-    pending: Pending,
-    ends: Vec<i64>,
-}
-
 /// The journal of a log directory.
 #[derive(Debug)]
 pub(crate) struct Journal {
@@ -172,8 +162,8 @@ pub(crate) struct Journal {
     life: u64,
     config: JournalConfig,
     writer: Mutex<Writer>,
-    /// Notified when a filling has ended.
-    filled: Condvar,
+    /// Notified when a commit, a filling or a drain has ended.
+    changed: Condvar,
     pending: Mutex<Pending>,
     proof: Proof,
     members: AtomicU32,
@@ -226,8 +216,13 @@ impl Journal {
             written: 0,
             defined: (0, BTreeSet::new()),
             is_filling: false,
-            spare: Buffer::default(),
-            stuck: None,
+            under_way: VecDeque::new(),
+            is_growing: false,
+            draining: 0,
+            durable_group: 0,
+            times: Default::default(),
+            spares: Vec::new(),
+            stuck: VecDeque::new(),
         };
         let journal = Journal {
             env: env.clone(),
@@ -236,7 +231,7 @@ impl Journal {
             life: env.random.next_u64(),
             config,
             writer: Mutex::new(writer),
-            filled: Condvar::new(),
+            changed: Condvar::default(),
             pending: Mutex::new(Pending::empty(1, Buffer::default())),
             proof: Proof::default(),
             members: AtomicU32::new(0),
@@ -392,7 +387,7 @@ impl Journal {
     /// Frees the buffers that are kept for the next commit. They are seldom needed soon, because
     /// proof entries are mostly written when the journal is idle.
     fn free_buffers(&self) {
-        self.writer.lock().spare = Buffer::default();
+        self.writer.lock().spares.clear();
         let mut pending = self.pending.lock();
         if pending.body.is_empty() {
             pending.body = Buffer::default();
@@ -437,8 +432,16 @@ impl Journal {
     /// and those after it can be read without the earlier ones.
     pub(crate) fn next_entry(&self) -> u64 {
         let mut writer = self.writer.lock();
+        writer.draining += 1;
+        while writer.under_way.iter().any(Option::is_none) {
+            self.changed.wait(&mut writer);
+        }
+        writer.draining -= 1;
+        self.changed.notify_all();
+
         writer.defined.1.clear();
-        writer.next
+        // Entries that failed for good are still listed.
+        writer.next - writer.under_way.len() as u64
     }
 
     /// Notes that the catalogue needs no entry before `start`, so that their files can be reused.
@@ -454,37 +457,6 @@ impl Journal {
             written: writer.written,
             is_short: !writer.is_filling && writer.ring.is_short() && !self.room.is_full(),
         }
-    }
-}
-
-impl Pending {
-    fn empty(number: u64, body: Buffer) -> Pending {
-        let members = Vec::new();
-        Pending { number, body, members, definitions: 0, needs_proof: false, is_proof: false }
-    }
-
-    fn add_member(&mut self, member: &Arc<Member>) {
-        if member.group.swap(self.number, Ordering::Relaxed) != self.number {
-            member.bytes.store(0, Ordering::Relaxed);
-            self.members.push(member.clone());
-            self.definitions += DEFINITION_LEN + member.topic.len();
-        }
-    }
-
-    /// Size of the partition's batches in this group.
-    fn bytes_of(&self, member: &Member) -> usize {
-        let is_in = member.group.load(Ordering::Relaxed) == self.number;
-        if is_in { member.bytes.load(Ordering::Relaxed) } else { 0 }
-    }
-
-    /// The largest size that this group can have as an entry.
-    fn len_max(&self) -> u64 {
-        u64::try_from(HEADER_LEN + self.definitions + self.body.len()).unwrap_or(u64::MAX)
-    }
-
-    fn has_room(&self, most: usize, len: usize, member: &Member) -> bool {
-        let definitions = self.definitions + DEFINITION_LEN + member.topic.len();
-        self.body.len() + len + definitions <= most
     }
 }
 

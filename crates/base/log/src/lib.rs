@@ -71,6 +71,8 @@ pub use epochs::Epochs;
 pub use error::{AppendError, CompactionError, LogError, ReadError, RecordFault};
 pub use journal::JournalConfig;
 #[cfg(feature = "test-support")]
+pub use journal::group::Commit;
+#[cfg(feature = "test-support")]
 pub use journal::ring::{Filled, Gap};
 pub use keys::lookup::{Direction, Lookup};
 pub use log::damage::{ScrubError, Scrubbed};

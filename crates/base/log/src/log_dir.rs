@@ -118,10 +118,10 @@ impl std::fmt::Debug for LogDir {
 }
 
 impl LogDir {
-    /// Watches the threads and tasks that work on this directory.
+    /// The machine that it is on.
     #[must_use]
-    pub fn supervisor(&self) -> &env::Supervisor {
-        &self.env.supervisor
+    pub fn env(&self) -> &Env {
+        &self.env
     }
 
     /// Opens a log directory. Initializes it if it is empty or missing, with a random cluster id.
@@ -412,6 +412,25 @@ impl LogDir {
     /// Makes everything durable that was added to the journal so far.
     pub(crate) fn commit(&self) -> Result<(), LogError> {
         self.journal.commit()
+    }
+
+    /// The time that the quickest of the last few commits took.
+    pub(crate) fn commit_time(&self) -> std::time::Duration {
+        self.journal.commit_time()
+    }
+
+    /// The first step of a commit, so that tests can have several under way. Returns `None` if none can begin now.
+    #[cfg(feature = "test-support")]
+    pub fn begin_commit(&self) -> Result<Option<crate::journal::group::Commit>, LogError> {
+        self.journal.begin_commit()
+    }
+
+    /// Writes and syncs the entry of a commit, and raises the durable ends of all logs as far as that allows.
+    #[cfg(feature = "test-support")]
+    pub fn finish_commit(&self, commit: crate::journal::group::Commit) -> Result<(), LogError> {
+        self.journal.finish_commit(commit)?;
+        self.open_logs().iter().for_each(|log| _ = log.take_committed());
+        Ok(())
     }
 
     /// Whether the next commit has to wait until a part of the journal is filled with zeros.

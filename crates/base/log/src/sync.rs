@@ -4,7 +4,8 @@
 //! committer, takes all queued logs, commits the journal once for all of them and passes on the
 //! [`SyncResults`]. Appends that arrive meanwhile are part of the next commit. A log that receives
 //! too much for the journal is queued for the threads that sync segments. Their number grows with
-//! the number of such logs that wait at the same time, up to a limit.
+//! the number of such logs that wait at the same time, up to a limit. On a slow disk, several
+//! committers take turns ([`commits`]).
 //!
 //! The threads that serve connections do none of this. They only tell the listeners: a [`Notifier`]
 //! can pass them all results of a commit together, which wakes a thread once and not once per log.
@@ -12,6 +13,7 @@
 //! One more thread works in the [`background`].
 
 mod background;
+mod commits;
 mod queue;
 
 use std::collections::BTreeMap;
@@ -24,9 +26,11 @@ use parking_lot::Mutex;
 use thiserror::Error;
 
 use self::background::{Background, Piece};
+use self::commits::Commits;
 use self::queue::Queue;
 use crate::append::AppendInfo;
 use crate::error::LogError;
+use crate::journal::COMMITS_AT_ONCE;
 use crate::log::Log;
 use crate::log_dir::LogDir;
 
@@ -65,7 +69,8 @@ struct Shared {
     dir: Arc<LogDir>,
     notifier: Box<dyn Notifier>,
     /// Logs whose appends become durable with the next commit of the journal.
-    commits: Queue,
+    commits: Commits,
+    piece: Mutex<Piece>,
     /// Logs whose segments must be synced.
     syncs: Queue,
     /// Additional threads that sync segments. One is started when more logs wait than threads are
@@ -116,7 +121,7 @@ impl Syncer {
         dir: Arc<LogDir>,
         notifier: impl Notifier + 'static,
     ) -> Result<Syncer, ThreadError> {
-        let supervisor = dir.supervisor().clone();
+        let supervisor = dir.env().supervisor.clone();
         Syncer::start_with(dir, notifier, |name, work| supervisor.spawn_thread(name, work))
     }
 
@@ -128,7 +133,8 @@ impl Syncer {
         let shared = Arc::new(Shared {
             dir,
             notifier: Box::new(notifier),
-            commits: Queue::default(),
+            commits: Commits::default(),
+            piece: Mutex::default(),
             syncs: Queue::default(),
             helpers: Mutex::default(),
             background: Background::default(),
@@ -136,7 +142,7 @@ impl Syncer {
         });
         // If a thread cannot be started, dropping this ends the others.
         let syncer = Syncer { shared, threads: Mutex::default() };
-        let committing: Work = Box::new(|shared| shared.commit());
+        let committing: Work = Box::new(|shared| shared.run_committers());
         let background: Work = Box::new(|shared| shared.background.run(&shared.dir));
         let syncing: Work = Box::new(|shared| shared.sync());
         for (name, work) in
@@ -152,11 +158,27 @@ impl Syncer {
 
     /// Queues a log after an append, unless it is already queued.
     pub fn appended(&self, log: &Arc<Log>, info: &AppendInfo) {
+        if self.enqueue(log, info) {
+            self.wake();
+        }
+    }
+
+    /// Like [`Syncer::appended`], for several appends that should share a commit. Returns whether [`Syncer::wake`] has to follow.
+    pub fn enqueue(&self, log: &Arc<Log>, info: &AppendInfo) -> bool {
+        if log.queued.swap(true, Ordering::AcqRel) {
+            return false;
+        }
         if info.is_journaled {
-            self.request(log);
-        } else if !log.queued.swap(true, Ordering::AcqRel) {
+            self.shared.commits.push(log.clone());
+        } else {
             self.shared.sync_segments_of(log.clone());
         }
+        info.is_journaled
+    }
+
+    /// Begins a commit for the queued logs.
+    pub fn wake(&self) {
+        self.shared.commits.wake();
     }
 
     /// Queues a log that has something to sync, unless it is already queued.
@@ -164,6 +186,7 @@ impl Syncer {
         if !log.queued.swap(true, Ordering::AcqRel) {
             self.shared.commits.push(log.clone());
         }
+        self.wake();
     }
 
     /// Queues the logs again whose sync lacked a file descriptor, or disk space that is now
@@ -219,34 +242,58 @@ impl Drop for StopSyncs<'_> {
 }
 
 impl Shared {
-    fn commit(self: &Arc<Shared>) {
+    /// The first committer. It starts the others when the disk turns out to be slow.
+    fn run_committers(self: &Arc<Shared>) {
         let _stop_syncs = StopSyncs(self);
-        let mut piece = Piece::default();
-        while let Some(logs) = self.commits.all() {
-            // Cleared before the commit begins, so that a later append queues its log again.
-            for log in &logs {
-                log.queued.store(false, Ordering::Release);
+        let mut others = None;
+        self.run_committer(|| _ = others.get_or_insert_with(|| self.start_committers()));
+        others.into_iter().flatten().for_each(Thread::join);
+    }
+
+    /// If a thread cannot be started, fewer commits overlap.
+    fn start_committers(self: &Arc<Shared>) -> Vec<Thread> {
+        let start = |number| {
+            let shared = self.clone();
+            let work = move || shared.run_committer(|| {});
+            self.dir.env().supervisor.spawn_thread(format!("commit-{number}"), work).ok()
+        };
+        (1..COMMITS_AT_ONCE).filter_map(start).collect()
+    }
+
+    fn run_committer(self: &Arc<Shared>, mut on_slow_disk: impl FnMut()) {
+        while let Some(logs) = self.commits.begin(&*self.dir.env().clock) {
+            self.commit(logs);
+            if self.commits.end(self.dir.commit_time()) {
+                on_slow_disk();
             }
-            let committed = self.dir.commit();
-            // Nothing is lost if the journal has no room, or no descriptor for its next file. The
-            // segments are synced instead.
-            let passing = committed.as_ref().is_err_and(LogError::is_passing);
-            let failed = committed.as_ref().err().filter(|_| !passing);
-            let mut results = Vec::with_capacity(logs.len());
-            for log in logs {
-                let more = failed.is_none() && {
-                    let is_unjournaled = log.take_committed();
-                    is_unjournaled || (passing && log.log_end() > log.durable_end())
-                };
-                if more && !log.queued.swap(true, Ordering::AcqRel) {
-                    self.sync_segments_of(log.clone());
-                }
-                piece.add(&log);
-                results.push((log, failed.map_or(Ok(()), |error| Err(error.clone()))));
-            }
-            self.notifier.notify(SyncResults(results));
-            self.background.note_commit(&self.dir, &mut piece);
         }
+    }
+
+    fn commit(self: &Arc<Shared>, logs: Vec<Arc<Log>>) {
+        // Cleared before the commit begins, so that a later append queues its log again.
+        for log in &logs {
+            log.queued.store(false, Ordering::Release);
+        }
+        let committed = self.dir.commit();
+        // Nothing is lost if the journal has no room, or no descriptor for its next file. The
+        // segments are synced instead.
+        let passing = committed.as_ref().is_err_and(LogError::is_passing);
+        let failed = committed.as_ref().err().filter(|_| !passing);
+        let mut piece = self.piece.lock();
+        let mut results = Vec::with_capacity(logs.len());
+        for log in logs {
+            let more = failed.is_none() && {
+                let is_unjournaled = log.take_committed();
+                is_unjournaled || (passing && log.log_end() > log.durable_end())
+            };
+            if more && !log.queued.swap(true, Ordering::AcqRel) {
+                self.sync_segments_of(log.clone());
+            }
+            piece.add(&log);
+            results.push((log, failed.map_or(Ok(()), |error| Err(error.clone()))));
+        }
+        self.notifier.notify(SyncResults(results));
+        self.background.note_commit(&self.dir, &mut piece);
     }
 
     fn sync(&self) {
@@ -279,7 +326,7 @@ impl Shared {
         }
         let shared = self.clone();
         let thread =
-            self.dir.supervisor().spawn_thread(format!("sync-{number}"), move || shared.sync());
+            self.dir.env().supervisor.spawn_thread(format!("sync-{number}"), move || shared.sync());
         match thread {
             Ok(thread) => helpers.push(thread),
             Err(error) => tracing::debug!(%error, "cannot start another sync thread"),

@@ -6,6 +6,7 @@ use env::Env;
 use env::latency::Latency;
 
 /// When a piece of work ended, and how long it took.
+#[derive(Debug)]
 pub(crate) struct Timing {
     pub took: Duration,
     pub ended_at: Duration,

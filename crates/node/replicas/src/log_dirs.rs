@@ -286,7 +286,7 @@ fn count(image: &Image, node: NodeId, directory: Uuid, is_home: bool) -> usize {
 fn storage(node: NodeId, dir: LogDir) -> Result<Arc<Storage>, StartError> {
     dir.keep_ballast();
     let dir = Arc::new(dir);
-    let syncer = Syncer::start(dir.clone(), ToWorkers::start(dir.supervisor()))?;
+    let syncer = Syncer::start(dir.clone(), ToWorkers::start(dir.env()))?;
     let partitions = AtomicUsize::new(0);
     Ok(Arc::new(Storage {
         node,

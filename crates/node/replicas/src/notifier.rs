@@ -3,34 +3,57 @@
 //! If the log's own threads did this, each waiting producer would wake a worker thread. Here a commit wakes
 //! one task. That task wakes the others from a worker thread, which only pushes them to a queue.
 
+use std::sync::Arc;
+
+use env::{Env, Event};
 use log::{Notifier, SyncResults};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, error::SendError, unbounded_channel};
 
 /// Sends the results of syncs to the task. The queue stays short: commits follow from appends, which the
 /// same threads make.
 #[derive(Debug)]
-pub(crate) struct ToWorkers(UnboundedSender<SyncResults>);
+pub(crate) struct ToWorkers {
+    /// `None` ends the task.
+    queue: UnboundedSender<Option<SyncResults>>,
+    sent: Arc<Event>,
+}
 
 impl ToWorkers {
     /// Starts the task on the current runtime.
-    pub fn start(supervisor: &env::Supervisor) -> ToWorkers {
-        let (sender, inbox) = unbounded_channel();
-        supervisor.spawn(tell(inbox));
-        ToWorkers(sender)
+    pub fn start(env: &Env) -> ToWorkers {
+        let (queue, inbox) = unbounded_channel();
+        let sent = Arc::new(Event::new(&env.net));
+        env.supervisor.spawn(tell(inbox, sent.clone()));
+        ToWorkers { queue, sent }
+    }
+
+    fn send(&self, results: Option<SyncResults>) {
+        // The runtime has stopped, but the thread that stops the broker may still wait.
+        if let Err(SendError(Some(results))) = self.queue.send(results) {
+            results.tell();
+        }
+        self.sent.notify();
     }
 }
 
 impl Notifier for ToWorkers {
     fn notify(&self, results: SyncResults) {
-        // The runtime has stopped, but the thread that stops the broker may still wait.
-        if let Err(SendError(results)) = self.0.send(results) {
-            results.tell();
-        }
+        self.send(Some(results));
     }
 }
 
-async fn tell(mut inbox: UnboundedReceiver<SyncResults>) {
-    while let Some(results) = inbox.recv().await {
-        results.tell();
+impl Drop for ToWorkers {
+    fn drop(&mut self) {
+        self.send(None);
+    }
+}
+
+async fn tell(mut inbox: UnboundedReceiver<Option<SyncResults>>, sent: Arc<Event>) {
+    while sent.notified().await {
+        while let Ok(next) = inbox.try_recv() {
+            let Some(results) = next else { return };
+            results.tell();
+            tokio::task::coop::consume_budget().await;
+        }
     }
 }

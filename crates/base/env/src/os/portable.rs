@@ -8,7 +8,7 @@
 
 use std::fs::File;
 use std::io::{self, ErrorKind, IoSlice, Read};
-use std::os::fd::BorrowedFd;
+use std::os::fd::{BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::sync::OnceLock;
 use std::time::UNIX_EPOCH;
@@ -18,6 +18,10 @@ use tokio::net::{TcpListener, TcpStream};
 
 /// The bytes that are copied from a file to a socket at a time.
 const COPY_BYTES: usize = 64 * 1024;
+
+pub(crate) fn event_fd() -> io::Result<OwnedFd> {
+    Err(ErrorKind::Unsupported.into())
+}
 
 /// Hands every file and directory below `path` to the drive, and then empties the drive's cache once.
 pub(crate) fn sync_tree(dir: &File, path: &Path) -> io::Result<()> {

@@ -1,9 +1,7 @@
 //! Reads the journal back, in the order in which its entries were written.
 //!
-//! An entry is written only when all entries before it are durable. (In older versions, the one
-//! right before it could still be under way, which the entry then says.) So the chain ends at the
-//! first entry that is not whole, unless a later entry proves that it was durable. Then it is
-//! damaged, and the chain continues after it.
+//! Each entry says how many before it were still under way. The chain ends at the first entry that is not whole, unless
+//! a later entry proves that it was durable. Then it is damaged, and the chain continues after it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -63,6 +61,8 @@ pub(super) struct Chain {
     pub damage: Vec<JournalDamage>,
     /// Number of the next entry to be written.
     pub next: u64,
+    /// The end of the chain in the last file, if whole entries follow that do not count.
+    orphans_from: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -112,12 +112,13 @@ impl JournalFile {
         directory: Uuid,
         wanted: impl FnOnce(&Header) -> bool,
     ) -> Result<Option<Header>, LogError> {
-        let failed = |error| LogError::io(&self.path, "read", error);
         if position + HEADER_LEN as u64 > self.len {
             return Ok(None);
         }
         let mut head = [0; HEADER_LEN];
-        self.file.read_exact_at(&mut head, position).map_err(failed)?;
+        if !self.read(&mut head, position)? {
+            return Ok(None);
+        }
         let Some(header) = Header::parse(&head) else { return Ok(None) };
         let fits = header.directory == directory && position + u64::from(header.len) <= self.len;
         Ok((fits && wanted(&header)).then_some(header))
@@ -145,9 +146,16 @@ impl JournalFile {
     ) -> Result<Option<Header>, LogError> {
         let Some(header) = self.header(position, directory, wanted)? else { return Ok(None) };
         bytes.resize(usize::try_from(header.len).unwrap_or(0), 0);
-        let read = self.file.read_exact_at(bytes, position);
-        read.map_err(|error| LogError::io(&self.path, "read", error))?;
-        Ok(header.is_whole(bytes).then_some(header))
+        Ok((self.read(bytes, position)? && header.is_whole(bytes)).then_some(header))
+    }
+
+    /// Returns false if a commit has truncated the file since it was opened.
+    fn read(&self, bytes: &mut [u8], position: u64) -> Result<bool, LogError> {
+        match self.file.read_exact_at(bytes, position) {
+            Ok(()) => Ok(true),
+            Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Ok(false),
+            Err(error) => Err(LogError::io(&self.path, "read", error)),
+        }
     }
 
     fn load(&self, header: &Header, position: u64) -> Result<Vec<u8>, LogError> {
@@ -274,7 +282,9 @@ impl Chain {
                 file.prefetch(position);
                 // For entries that are not needed any more, the header is enough to find the next
                 // one.
-                let is_next = |header: &Header| header.sequence == next;
+                let is_next = |header: &Header| {
+                    header.sequence == next && (header.behind == 0 || header.life == life)
+                };
                 let is_needed = next >= self.start;
                 let found = match is_needed {
                     true => file.entry_into(&mut bytes, position, directory, is_next)?,
@@ -295,7 +305,12 @@ impl Chain {
                     None if next_file_begins == Some(next) => break,
                     None => match find_later(file, position, next, life, directory)? {
                         None => break,
-                        Some((at, header)) => {
+                        // A file is begun only when all earlier entries are durable.
+                        Some(Later { is_proof: false, .. }) if next_file_begins.is_none() => {
+                            self.orphans_from = Some(position);
+                            break;
+                        }
+                        Some(Later { at, header, .. }) => {
                             self.damage.push(JournalDamage {
                                 path: file.path.clone(),
                                 position,
@@ -349,13 +364,22 @@ impl Chain {
         Ok(())
     }
 
-    /// Syncs the last entry, because its process may have ended before it did. All earlier entries
-    /// were synced before the last one was written.
+    /// Syncs the last entries, because their process may have ended before it did. Removes the entries after a torn one,
+    /// because their numbers will be used again.
     pub fn sync(&self, disk: &dyn Disk) -> Result<(), LogError> {
-        let last = self.entries.last().and_then(|last| self.files.get(last.file));
-        let Some(JournalFile { path, .. }) = last else { return Ok(()) };
-        let synced = disk.open(path, OpenMode::Write).and_then(|file| file.sync_data());
-        synced.map_err(|error| LogError::io(path, "sync", error))
+        let Some(JournalFile { path, .. }) = self.files.last() else { return Ok(()) };
+        let failed = |error| LogError::io(path, "sync", error);
+        let file = disk.open(path, OpenMode::Write).map_err(failed)?;
+
+        if let Some(end) = self.orphans_from {
+            tracing::warn!(
+                file = %path.display(), position = end, entry = self.next,
+                "the journal ends with an incomplete commit; the later ones that overlapped it are removed"
+            );
+
+            file.set_len(end).map_err(failed)?;
+        }
+        file.sync_data().map_err(failed)
     }
 
     /// Reads an entry, with its header, into `bytes`, which must have its length. The entry was
@@ -410,7 +434,8 @@ pub(crate) fn describe(
             described.push((position, Described::Entry(header.to_string(), all.collect())));
             position += header.footprint();
             (next, life) = (next + 1, header.life);
-        } else if let Some((at, header)) = find_later(&file, position, next, life, first.directory)?
+        } else if let Some(Later { at, header, is_proof: true }) =
+            find_later(&file, position, next, life, first.directory)?
         {
             let what = format!("entries {next} to {} are not whole", header.sequence - 1);
             described.push((position, Described::Damage(what)));
@@ -454,27 +479,35 @@ fn check_owner(file: &JournalFile, directory: Uuid) -> Result<(), LogError> {
     Ok(())
 }
 
-/// Searches behind an entry that is not whole for the next one of the same process. Returns it only
-/// if it or a later one proves that the damaged entry was durable.
+/// The first whole entry after one that is not whole.
+struct Later {
+    at: u64,
+    header: Header,
+    /// It or a later one proves that the other entry was durable.
+    is_proof: bool,
+}
+
+/// Searches behind an entry that is not whole for the next one of the same process.
 fn find_later(
     file: &JournalFile,
     position: u64,
     expected: u64,
     life: u64,
     directory: Uuid,
-) -> Result<Option<(u64, Header)>, LogError> {
+) -> Result<Option<Later>, LogError> {
     let mut at = position + ALIGNMENT;
     let mut next = None;
     while at < file.len {
         file.prefetch(at);
         let wanted = |header: &Header| header.sequence > expected && header.life == life;
         if let Some((header, _)) = file.entry(at, directory, wanted)? {
-            let next = *next.get_or_insert((at, header));
+            let first = next.get_or_insert(Later { at, header, is_proof: false });
             if header.proves(expected) {
-                return Ok(Some(next));
+                first.is_proof = true;
+                break;
             }
         }
         at += ALIGNMENT;
     }
-    Ok(None)
+    Ok(next)
 }

@@ -47,8 +47,7 @@ pub(super) struct Header {
     /// Size of the entry with this header, without the padding of its last page.
     pub len: u32,
     /// How many of the entries right before this one were not known to be durable when it was
-    /// written. All earlier ones were. It is always 0 today, but older versions had two commits
-    /// under way and also wrote 1.
+    /// written. All earlier ones were.
     pub behind: u32,
     /// `directory.id` of the log directory that the entry belongs to.
     pub directory: Uuid,

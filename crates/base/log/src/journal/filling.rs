@@ -22,7 +22,8 @@ impl Journal {
         let mut writer = self.writer.lock();
         error::check_fence(&self.fence)?;
         // What is left of a full disk is for data.
-        if writer.is_filling || writer.stuck.is_some() || self.room.is_full() {
+        if writer.is_filling || writer.is_growing || !writer.stuck.is_empty() || self.room.is_full()
+        {
             return Ok(None);
         }
         match writer.ring.gap(&*self.env.disk) {
@@ -39,7 +40,7 @@ impl Journal {
     pub(crate) fn end_filling(&self, filled: Filled) -> Result<bool, LogError> {
         let mut writer = self.writer.lock();
         writer.is_filling = false;
-        self.filled.notify_all();
+        self.changed.notify_all();
         match filled.result {
             Ok(()) => {
                 writer.ring.note_filled(&filled.gap);

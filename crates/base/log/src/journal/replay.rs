@@ -300,8 +300,10 @@ impl<'a> Replay<'a> {
             if let Some(end) = partition.take_end() {
                 let listed = self.catalogue.entry(partition.key, &partition.topic);
                 listed.marks.durable_end = listed.marks.durable_end.max(end);
-                if partition.lacks_room {
+                if partition.lacks_room || end > listed.marks.recovery_point {
                     listed.rest = None;
+                }
+                if partition.lacks_room {
                     self.done.unwritten.insert(partition.key);
                 }
                 self.done.partitions.insert(partition.key);

@@ -35,7 +35,8 @@ const FILL_BYTES: u64 = 128 << 10;
 
 #[derive(Debug)]
 struct Slot {
-    file: Arc<dyn File>,
+    /// See [`Slot::descriptor`].
+    descriptors: Vec<Arc<dyn File>>,
     path: Arc<Path>,
     /// The file holds entries or zeros up to this position.
     filled: u64,
@@ -44,6 +45,17 @@ struct Slot {
 }
 
 impl Slot {
+    /// A descriptor that nobody else uses. The kernel reports a failed write-back once to each descriptor, so of two syncs
+    /// that share one, the wrong one might get the error.
+    fn descriptor(&mut self, disk: &dyn Disk) -> Result<Arc<dyn File>, LogError> {
+        if let Some(free) = self.descriptors.iter().find(|file| Arc::strong_count(file) == 1) {
+            return Ok(free.clone());
+        }
+        let opened = disk.open(&self.path, OpenMode::Direct);
+        let file = opened.map_err(|error| LogError::of_write(&self.path, "open", error))?;
+        Ok(self.descriptors.push_mut(file).clone())
+    }
+
     /// Whether the file has entries from `start` on.
     fn is_needed(&self, start: u64) -> bool {
         self.last.is_some_and(|last| last >= start)
@@ -61,6 +73,8 @@ pub(super) struct Ring {
     position: u64,
     /// Counts how often another file was begun.
     turn: u64,
+    /// Whole entries may follow `position`, whose numbers will be used again.
+    has_orphans: bool,
     /// Number of the first entry that is needed.
     start: u64,
 }
@@ -121,7 +135,7 @@ impl Ring {
             let file = disk.open(&path, OpenMode::Direct).map_err(failed)?;
             let filled = file.len().map_err(failed)? / ALIGNMENT * ALIGNMENT;
             let last = last_entries.get(&path).copied();
-            slots.push(Slot { file, path: path.into(), filled, last });
+            slots.push(Slot { descriptors: vec![file], path: path.into(), filled, last });
         }
         Ok(Ring {
             dir: dir.to_owned(),
@@ -130,6 +144,7 @@ impl Ring {
             current: None,
             position: 0,
             turn: 0,
+            has_orphans: false,
             start,
         })
     }
@@ -152,12 +167,17 @@ impl Ring {
     pub fn exceeds_filled(&self, len: u64) -> bool {
         let end = self.position + entry::footprint(len);
         let current = self.current.and_then(|current| self.slots.get(current));
-        end > self.file_bytes || current.is_none_or(|slot| end > slot.filled)
+        self.position == 0
+            || self.has_orphans
+            || end > self.file_bytes
+            || current.is_none_or(|slot| end > slot.filled)
     }
 
     /// Returns the place for an entry of `len` bytes: after the last entry, or at the beginning of
     /// another file.
     pub fn place(&mut self, disk: &dyn Disk, len: u64) -> Result<Place, LogError> {
+        self.remove_orphans(disk)?;
+
         let end = self.position + entry::footprint(len);
         let number = match self.current {
             Some(current) if end <= self.file_bytes => current,
@@ -166,17 +186,18 @@ impl Ring {
                     Some(slot) => slot,
                     None => self.add_file(disk)?,
                 };
+                self.slots.iter_mut().for_each(|slot| slot.descriptors.truncate(1));
                 self.position = 0;
                 self.turn += 1;
                 self.current = Some(slot);
                 slot
             }
         };
-        let Some(slot) = self.slots.get(number) else { return Err(LogError::Closed) };
+        let Some(slot) = self.slots.get_mut(number) else { return Err(LogError::Closed) };
         Ok(Place {
             turn: self.turn,
             slot: number,
-            file: slot.file.clone(),
+            file: slot.descriptor(disk)?,
             path: slot.path.clone(),
             position: self.position,
             filled: slot.filled,
@@ -184,10 +205,33 @@ impl Ring {
         })
     }
 
-    /// Notes that an entry is durable at the place that was returned last, and that its file has
-    /// grown by `grown` bytes.
+    /// Notes that an entry takes the place that was returned last.
+    pub fn advance(&mut self, entry: Header) {
+        self.position += entry.footprint();
+    }
+
+    /// The next entry goes to this place again.
+    pub fn rewind(&mut self, place: &Place, has_orphans: bool) {
+        self.position = place.position;
+        self.has_orphans = has_orphans;
+    }
+
+    fn remove_orphans(&mut self, disk: &dyn Disk) -> Result<(), LogError> {
+        if self.has_orphans
+            && let Some(slot) = self.current.and_then(|it| self.slots.get_mut(it))
+        {
+            let file = slot.descriptor(disk)?;
+            file.set_len(self.position)
+                .map_err(|error| LogError::of_write(&slot.path, "truncate", error))?;
+            file.sync_data().map_err(|error| LogError::io(&slot.path, "sync", error))?;
+            slot.filled = self.position;
+            self.has_orphans = false;
+        }
+        Ok(())
+    }
+
+    /// Notes that an entry is durable, and that its file has grown by `grown` bytes.
     pub fn note_written(&mut self, place: &Place, entry: Header, grown: u64) {
-        self.position = place.position + entry.footprint();
         if let Some(slot) = self.slots.get_mut(place.slot) {
             slot.last = Some(entry.sequence);
             slot.filled += grown;
@@ -209,10 +253,11 @@ impl Ring {
             Some(number) => number,
             None => self.add_file(disk)?,
         };
-        let Some(slot) = self.slots.get(number) else { return Err(LogError::Closed) };
+        let Some(slot) = self.slots.get_mut(number) else { return Err(LogError::Closed) };
         let len = FILL_BYTES.min(ahead - left).min(self.file_bytes.saturating_sub(slot.filled));
         let len = len / ALIGNMENT * ALIGNMENT;
-        let (file, path) = (slot.file.clone(), slot.path.clone());
+        let file = slot.descriptor(disk)?;
+        let path = slot.path.clone();
         let gap = Gap { slot: number, file, path, position: slot.filled, len };
         Ok((len > 0).then_some(gap))
     }
@@ -255,7 +300,7 @@ impl Ring {
             .open(&path, OpenMode::Direct)
             .map_err(|error| LogError::of_write(&path, "create", error))?;
         files::sync_dir(disk, &self.dir)?;
-        self.slots.push(Slot { file, path: path.into(), filled: 0, last: None });
+        self.slots.push(Slot { descriptors: vec![file], path: path.into(), filled: 0, last: None });
         Ok(self.slots.len() - 1)
     }
 }

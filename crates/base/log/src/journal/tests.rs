@@ -3,6 +3,7 @@
 mod commits;
 mod damage;
 mod filling;
+mod overlap;
 mod proofs;
 mod recovery;
 

@@ -8,14 +8,15 @@
 //! After a crash between the two halves, any part of what was written may be on disk. Only the
 //! second half raises `synced_end`, so recovery does not rely on it.
 
+use std::io::IoSlice;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use env::File;
 use env::disk::OpenMode;
-use records::Offset;
+use records::{BatchHeader, Offset};
 
-use super::unsynced::{Pending, Taken};
+use super::unsynced::{Pending, Taken, Unjournaled};
 use super::{Log, Writer};
 use crate::catalogue::Rest;
 use crate::error::LogError;
@@ -24,6 +25,7 @@ use crate::index;
 use crate::names;
 use crate::timeline::{Timing, watched};
 use crate::transactions::aborted::IndexFile;
+use crate::walk::to_usize;
 
 /// What a sync will make durable.
 #[derive(Debug)]
@@ -70,6 +72,11 @@ impl Log {
     pub fn sync(&self) -> Result<Offset, LogError> {
         let _one_at_a_time = self.syncing.lock();
         self.check_open()?;
+        self.sync_if_needed()
+    }
+
+    /// The caller holds `syncing`.
+    fn sync_if_needed(&self) -> Result<Offset, LogError> {
         // An empty log needs no sync. Its file names are synced with its first record.
         if self.is_unsynced() { self.sync_locked() } else { Ok(self.durable_end()) }
     }
@@ -82,8 +89,15 @@ impl Log {
         // Nobody waits for the large syncs of a relaxed topic.
         let awaited = self.journal.as_ref().filter(|_| self.acknowledges_synced());
         let latency = awaited.map(|joined| &joined.journal.latency.syncs);
-        let (end, Timing { took, ended_at }) =
-            watched(&self.env, "segment", latency, || self.sync());
+        let (end, Timing { took, ended_at }) = watched(&self.env, "segment", latency, || {
+            let _one_at_a_time = self.syncing.lock();
+            self.check_open()?;
+            self.return_to_journal();
+            let end = self.sync_if_needed()?;
+            let unjournaled = &mut self.writer.lock().unsynced.unjournaled;
+            unjournaled.is_steady = unjournaled.end > end;
+            Ok::<_, LogError>(end)
+        });
         let end = end?;
         if let Some(joined) = &self.journal {
             joined.journal.budget.note_synced(bytes, took, ended_at);
@@ -96,6 +110,39 @@ impl Log {
             joined.note_synced();
         }
         Ok(end)
+    }
+
+    /// Copies the appends that wait for a sync of the segment into the journal, if they are few. Later ones may then follow them
+    /// there. Under a steady load some always wait, so one burst would otherwise keep the log out of the journal for good.
+    fn return_to_journal(&self) {
+        let Some(joined) = &self.journal else { return };
+        let mut writer = self.writer.lock();
+        let Unjournaled { bytes, end, is_steady, .. } = writer.unsynced.unjournaled;
+        let may_return = is_steady && self.acknowledges_synced() && self.config.load().uses_journal;
+        if !may_return || bytes == 0 || joined.is_much(bytes) || end != self.log_end() {
+            return;
+        }
+
+        let Ok(len) = u32::try_from(bytes) else { return };
+        let Some(position) = writer.active.extent().size.checked_sub(len) else { return };
+        let mut batches = vec![0; to_usize(len)];
+        let read = writer.file.read_in_memory_at(&mut batches, position.into());
+        let follows_durable =
+            BatchHeader::parse(&batches).is_ok_and(|first| first.base_offset == self.durable_end());
+
+        if read.is_ok_and(|count| count == batches.len())
+            && follows_durable
+            && joined.journal.write(
+                &joined.member,
+                writer.active.base,
+                position,
+                &[IoSlice::new(&batches)],
+                end,
+            )
+        {
+            writer.unsynced.unjournaled.end = self.durable_end();
+            writer.unsynced.unjournaled.bytes = 0;
+        }
     }
 
     /// Records the log's durable end and recovery point in the next journal entry. Does nothing for a closed log,

@@ -64,6 +64,8 @@ pub(crate) struct Unjournaled {
     /// The last sync carried so many of these bytes that the following appends skip the journal,
     /// too.
     pub is_busy: bool,
+    /// More such appends came during the last sync.
+    pub is_steady: bool,
 }
 
 /// Everything that one sync will make durable.

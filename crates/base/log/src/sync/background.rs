@@ -64,7 +64,7 @@ struct Tasks {
     checkpoint: bool,
 }
 
-/// What the committer remembers from one commit to the next.
+/// What the committers remember from one commit to the next.
 #[derive(Debug, Default)]
 pub(super) struct Piece {
     /// The value of [`JournalLevel::written`] when the piece began.

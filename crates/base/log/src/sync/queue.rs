@@ -1,4 +1,4 @@
-//! The logs that wait for a thread of the syncer.
+//! The logs that wait for a sync of their segments.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -36,18 +36,9 @@ impl Queue {
 
     /// Waits for the next log. Returns `None` once the queue is stopped and empty.
     pub fn next(&self) -> Option<Arc<Log>> {
-        self.take(VecDeque::pop_front)
-    }
-
-    /// Like [`Queue::next`], but takes all logs that are waiting.
-    pub fn all(&self) -> Option<VecDeque<Arc<Log>>> {
-        self.take(|logs| Some(std::mem::take(logs)).filter(|logs| !logs.is_empty()))
-    }
-
-    fn take<T>(&self, take: impl Fn(&mut VecDeque<Arc<Log>>) -> Option<T>) -> Option<T> {
         let mut waiting = self.waiting.lock();
         loop {
-            let taken = take(&mut waiting.logs);
+            let taken = waiting.logs.pop_front();
             if taken.is_some() || waiting.stopping {
                 return taken;
             }

@@ -237,6 +237,33 @@ impl Trial {
         Ok(end)
     }
 
+    /// Several commits are under way. The disk finishes them in any order, and the machine may stop in between.
+    pub fn commit_several(&mut self, dir: &LogDir, n: usize) -> Result<(), Stop> {
+        let mut under_way = Vec::new();
+        let mut outcome = (0..2 + self.dice(3)).try_for_each(|_| {
+            self.append(n)?;
+            under_way.extend(self.ok(dir.begin_commit())?);
+            Ok(())
+        });
+        if outcome.is_ok() && self.dice(4) == 0 {
+            self.sim.disk.stop_at(1 + self.dice(8));
+        }
+        self.work.count("overlapping commits", u64::from(under_way.len() > 1));
+
+        while !under_way.is_empty() {
+            let next = usize::try_from(self.dice(under_way.len() as u64)).unwrap();
+            let finished = dir.finish_commit(under_way.remove(next));
+            self.note(|| format!("{n}: commit {next} of those under way: {finished:?}"));
+            outcome = outcome.and_then(|()| self.ok(finished));
+            self.promise(n, self.log(n).durable_end());
+        }
+        outcome?;
+
+        let end = self.commit(n)?;
+        self.committed(n, end);
+        Ok(())
+    }
+
     /// Fills the journal ahead, with a commit either during the write to the disk or after it.
     pub fn fill_ahead(&mut self, dir: &LogDir, n: usize) -> Result<(), Stop> {
         let begun = self.ok(dir.begin_filling())?;

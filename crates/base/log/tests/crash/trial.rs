@@ -287,7 +287,8 @@ impl Trial {
                 self.step_without_room(dir, n)?;
                 continue;
             }
-            match self.dice(30) {
+            match self.dice(32) {
+                30..=31 => self.commit_several(dir, n)?,
                 26..=29 => self.transact(n)?,
                 22..=24 => self.copy(n)?,
                 25 if self.dice(3) == 0 => self.move_to(n)?,

@@ -202,3 +202,27 @@ fn a_file_whose_directory_could_not_be_synced_is_used_by_the_next_commit() {
     }
     assert!(created_in_vain > 0, "no file was created whose directory could not be synced");
 }
+
+#[test]
+fn a_log_returns_to_the_journal_although_appends_always_wait_for_its_sync() {
+    let (sim, dir, log) = started();
+    append(&log, &"x".repeat(3000));
+    let during = log.clone();
+    sim.disk.stall_sync(1, Box::new(move |_| assert!(!append_info(&during, "a").is_journaled)));
+    log.sync_unjournaled().unwrap();
+
+    // The power fails during the next sync of the segment, after a commit.
+    let during = log.clone();
+    let disk = sim.disk.clone();
+    sim.disk.stall_sync(
+        1,
+        Box::new(move |_| {
+            assert!(append_info(&during, "b").is_journaled);
+            journal_of(&during).commit().unwrap();
+            disk.stop_at(1);
+        }),
+    );
+    _ = log.sync_unjournaled();
+    crash(&sim, (dir, log));
+    assert_eq!(records(&opened(&sim))[1..], ["a", "b"]);
+}

@@ -132,8 +132,7 @@ fn damaged_records_that_bypassed_the_journal_are_not_truncated() {
     assert_eq!(damaged(&log), [(0, 1)]);
 }
 
-/// Changes an entry of one page to say that the one before it was still under way. Older versions,
-/// which had two commits under way, wrote such entries.
+/// Changes an entry of one page to say that the one before it was still under way.
 fn mark_previous_as_under_way(disk: &SimDisk, entry: u64) {
     let disk = disk as &dyn Disk;
     let file = disk.open(&first_file(), OpenMode::Write).unwrap();

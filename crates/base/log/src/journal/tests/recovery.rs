@@ -92,3 +92,16 @@ fn the_name_of_an_existing_file_is_synced_before_it_is_used() {
         assert_eq!(found.len(), before + 1, "stopped at {stop}: {found:?}");
     }
 }
+
+#[test]
+fn a_replayed_write_shows_that_a_log_is_no_longer_at_rest() {
+    let (sim, dir, log) = started();
+    commit(&log, "a");
+    dir.close().unwrap();
+    crash(&sim, (dir, log));
+
+    let log = opened(&sim);
+    commit(&log, "b");
+    crash(&sim, log);
+    assert!(open(&sim).is_unrecovered(Uuid::from_u128(1), 0));
+}
