@@ -28,7 +28,7 @@ RELEASES = {it.commit[:7]: it for it in (
     Release("b71702ae61959cea79e6782976e4bdbc04e13ba4", "walser 0.4.0", 6, ("mqtt", "amqp", "nats")),
 )}
 # The version of a cluster whose nodes all run this checkout.
-CLUSTER_VERSION = 8
+CLUSTER_VERSION = 9
 # The newest release from which an upgrade raises that version.
 BEFORE_THIS_VERSION = [name for name, it in RELEASES.items() if it.cluster_version < CLUSTER_VERSION][-1]
 # A build of the broker, on a small machine that may do much else.

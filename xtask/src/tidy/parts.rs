@@ -3,9 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The only crate whose files may form circles. A `Partition` and the `Replicator` hold each other, and call each other
-/// for every batch. A trait between them would hide that, and cost an indirect call.
-const WITH_CIRCLES: &str = "crates/cluster/replication";
+/// In this crate, a module and the files of its folder count as one. Those of `partition` hold the methods of one struct.
+const CHECKED_BY_FOLDER: &str = "crates/cluster/replication";
 
 /// The files of `broker` that build the whole, or answer for it.
 const OF_THE_WHOLE: [&str; 4] = ["broker.rs", "lib.rs", "messages.rs", "starting.rs"];
@@ -47,16 +46,19 @@ const PROTOCOLS: [&str; 6] = ["amqp", "mqtt", "nats", "rocketmq", "stomp", "ledg
 pub(super) fn check(sources: &[(String, String)]) -> Vec<String> {
     let mut complaints = Vec::new();
     let crates = sources.iter().filter_map(|(file, _)| Some(file.split_once("/src/")?.0));
-    for home in
-        BTreeSet::from_iter(crates.filter(|it| it.starts_with("crates/") && *it != WITH_CIRCLES))
-    {
+    for home in BTreeSet::from_iter(crates.filter(|it| it.starts_with("crates/"))) {
         let root = &format!("{home}/src/");
         let files = sources
             .iter()
             .filter(|(file, _)| !file.ends_with("tests.rs") && !file.contains("/tests/"));
         let files =
             files.filter_map(|(file, text)| Some((module(file.strip_prefix(root)?), code(text))));
-        if let Some(circle) = circle(&imports(&files.collect())) {
+        let files = files.collect();
+        let mut imports = imports(&files);
+        if home == CHECKED_BY_FOLDER {
+            imports = by_folder(imports);
+        }
+        if let Some(circle) = circle(&imports) {
             complaints.push(format!(
                 "in {root}, these modules import each other: {}",
                 circle.join(" -> ")
@@ -161,6 +163,21 @@ fn imports(files: &BTreeMap<String, String>) -> BTreeMap<&str, BTreeSet<&str>> {
         targets
     };
     files.iter().map(|(own, code)| (own.as_str(), of_file(own, code))).collect()
+}
+
+/// The imports between the top modules.
+fn by_folder<'a>(
+    imports: BTreeMap<&'a str, BTreeSet<&'a str>>,
+) -> BTreeMap<&'a str, BTreeSet<&'a str>> {
+    let top = |module: &'a str| module.split("::").next().unwrap_or_default();
+    let mut folded: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    for (own, targets) in imports {
+        folded
+            .entry(top(own))
+            .or_default()
+            .extend(targets.into_iter().map(top).filter(|it| *it != top(own)));
+    }
+    folded
 }
 
 /// One circle, if there is any.

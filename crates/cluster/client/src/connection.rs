@@ -14,7 +14,7 @@
 //!
 //! Deliberately not here: retries and the choice of a node. See [`crate::Cluster`].
 
-mod io;
+pub(crate) mod io;
 mod link;
 mod login;
 pub(crate) mod versions;

@@ -49,7 +49,7 @@ pub use group::{GroupConsumer, Subscriber, range_assignment};
 pub use metadata::{Broker, ClusterInfo, Partition, Topic, TopicPartition};
 pub use node::{
     ReplicaFault, ReplicaFetch, ReplicaFetchError, ReplicaFetched, ReplicaPart, ReplicaPlace,
-    ReplicaRecords,
+    ReplicaRecords, open_node_stream,
 };
 pub use offsets::{Isolation, ListedOffset, OffsetSpec};
 pub use options::{ClientOptions, Login, Pipes};

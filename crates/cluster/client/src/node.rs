@@ -1,21 +1,27 @@
 //! Requests that the nodes of a cluster send each other.
 //!
 //! Messages of the metadata quorum travel in Kafka's Envelope, as bytes that only nodes understand.
-//! Followers read from leaders with Fetch, like consumers, but give their node id.
+//! Followers read from leaders over a stream. During an upgrade from a release without streams, they use Fetch like
+//! consumers, but give their node id.
 
+use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use env::Net;
+use env::net::Stream;
 use records::{LeaderEpoch, Offset};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use uuid::Uuid;
-use wire::messages::envelope::EnvelopeRequest;
+use wire::messages::envelope::{EnvelopeRequest, EnvelopeResponse};
 use wire::messages::fetch::{
     FetchPartition, FetchRequest, FetchTopic, FetchableTopicResponse, ForgottenTopic,
     PartitionData, ReplicaState,
 };
-use wire::{ErrorCode, Records};
+use wire::{ErrorCode, Records, frame};
 
 use crate::connection::Connection;
+use crate::connection::io::connect;
 use crate::error::ClientError;
 
 /// The version that every node speaks. Nodes do not offer Envelope to clients, so it is not negotiated.
@@ -63,6 +69,8 @@ pub struct ReplicaPlace {
     pub log_start: Offset,
     /// Soft limit for this partition.
     pub bytes_max: i32,
+    /// On a stream, the follower numbers its positions, and each answer repeats the number. Fetch does not carry it.
+    pub serial: u64,
 }
 
 /// The response to a [`ReplicaFetch`]. Partitions without news are left out.
@@ -106,6 +114,8 @@ pub enum ReplicaFault {
     NotLeader,
     /// The leader's log starts after the follower's position.
     OutOfRange,
+    /// The leader cannot read its log.
+    Storage,
     /// Anything else. The follower tries again later.
     Other(ErrorCode),
 }
@@ -156,6 +166,34 @@ impl Connection {
     /// Returns when the connection is lost.
     pub async fn closed(&self) {
         self.0.link.closed().await;
+    }
+}
+
+/// Opens a connection whose first message switches it to another protocol between nodes. Returns it once the node has agreed.
+pub async fn open_node_stream(
+    net: &Net,
+    address: &str,
+    client_id: &str,
+    message: Vec<u8>,
+) -> io::Result<Stream> {
+    let mut stream = connect(net, address).await.map_err(io::Error::other)?;
+
+    let request = EnvelopeRequest { request_data: message.into(), ..EnvelopeRequest::default() };
+    let encoded = frame::encode_request(ENVELOPE_VERSION, 0, Some(client_id), &request)
+        .map_err(io::Error::other)?;
+    stream.write_all(&encoded.to_bytes().unwrap_or_default()).await?;
+    stream.flush().await?;
+
+    // The response has no data. The bytes after it belong to the other protocol.
+    let len = u8::try_from(stream.read_u32().await?).map_err(io::Error::other)?;
+    let mut response = vec![0; usize::from(len)];
+    stream.read_exact(&mut response).await?;
+    let (_, response) =
+        frame::decode_response::<EnvelopeResponse>(response.into(), ENVELOPE_VERSION)
+            .map_err(io::Error::other)?;
+    match ErrorCode::from_wire(response.error_code).ok() {
+        Ok(()) => Ok(stream),
+        Err(code) => Err(io::Error::other(ClientError::broker("Envelope", address, code, None))),
     }
 }
 
@@ -216,6 +254,7 @@ fn outcome(data: &PartitionData) -> Result<ReplicaRecords, ReplicaFault> {
         | ErrorCode::UnknownLeaderEpoch
         | ErrorCode::UnknownTopicId
         | ErrorCode::UnknownTopicOrPartition => return Err(ReplicaFault::NotLeader),
+        ErrorCode::KafkaStorageError => return Err(ReplicaFault::Storage),
         other => return Err(ReplicaFault::Other(other)),
     }
     let diverging = (data.diverging_epoch.end_offset >= 0).then_some((

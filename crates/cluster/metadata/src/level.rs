@@ -27,8 +27,10 @@ impl Level {
     pub const PROVENANCE: Level = Level(7);
     /// Nodes report their latencies, and the controller demotes a slow one.
     pub const LATENCIES: Level = Level(8);
+    /// Leaders stream records to their followers, and name the partitions that commit nothing.
+    pub const STREAMS: Level = Level(9);
     /// The highest level that this release knows.
-    pub const NEWEST: Level = Level::LATENCIES;
+    pub const NEWEST: Level = Level::STREAMS;
 }
 
 impl std::fmt::Display for Level {

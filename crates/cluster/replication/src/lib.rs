@@ -1,9 +1,8 @@
 //! Replication of partitions: which node has which records, and from when on they count.
 //!
 //! [`machine`] has the rules, without I/O. A [`Partition`] is the replica on this node: it follows the
-//! rules over one [`log::Log`], as leader or follower. The [`Replicator`] has what the partitions of a
-//! node share: the sessions in which followers read from leaders here, and the tasks that copy from
-//! leaders elsewhere.
+//! rules over one [`log::Log`], as leader or follower. The [`Replicator`] has the streams to followers, and the
+//! tasks that copy from leaders. A partition never calls it, but leaves work for it in the [`Context`].
 //!
 //! A partition with one replica is a leader without followers. Its high watermark follows its own
 //! durable end, and the [`Replicator`] does nothing for it.
@@ -18,13 +17,15 @@ mod throttle;
 mod waiters;
 
 pub use client::{NoMember, ReplicaFetch, ReplicaPlace, TransactionMember};
+pub use partition::context::{Context, Peer};
+pub use partition::session::{AnswerFault, AnswerPart, AnswerRecords, Find};
 pub use partition::traffic::Traffic;
 pub use partition::{
     AppendRefusal, Appended, Holding, Partition, PartitionId, Storage, Unacknowledged,
 };
 pub use peers::Peers;
 pub use replicator::{
-    AnswerFault, AnswerPart, AnswerRecords, FollowerAnswer, FollowerRefusal, Peer, Replicator,
+    FollowerAnswer, FollowerRefusal, FollowerStream, OPEN_STREAM, Replicator, Reports, answer_head,
 };
 pub use throttle::Throttled;
 pub use waiters::{Place, Ticket, Waiters};

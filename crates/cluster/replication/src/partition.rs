@@ -18,6 +18,7 @@
 //! Until the log was open once, the high watermark comes from the catalogue, which may be out of date
 //! after a crash. Clients therefore get theirs through [`Partition::log`] or [`Partition::at_rest`].
 
+pub(crate) mod context;
 mod delay;
 mod facts;
 mod following;
@@ -25,11 +26,14 @@ mod leading;
 mod leaving;
 mod mirror;
 mod opening;
+mod reports;
 mod safety;
+pub(crate) mod session;
 mod tiers;
 pub(crate) mod traffic;
 mod transactions;
 mod trouble;
+pub(crate) mod window;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, AtomicUsize, Ordering};
@@ -42,16 +46,16 @@ use metadata::{NodeId, PartitionImage, TopicId};
 use parking_lot::{Mutex, RwLock};
 use records::{LeaderEpoch, Offset};
 
+use self::context::{Context, Inbox};
 use self::leading::Attached;
 use self::opening::Opening;
 use crate::machine::ends::Ends;
 use crate::machine::{self, History as _, Replica, Role};
-use crate::replicator::{Fetcher, Replicator};
 use crate::throttle::Throttled;
 use crate::waiters::Waiters;
 
 pub(crate) use self::following::{Copied, Naming};
-pub(crate) use self::leading::{Reply, Share};
+
 pub use self::safety::Holding;
 
 /// Identifies a partition.
@@ -85,7 +89,7 @@ pub struct Storage {
 pub struct Partition {
     id: PartitionId,
     storage: Arc<Storage>,
-    replicator: Arc<Replicator>,
+    context: Arc<Context>,
     config: ArcSwap<LogConfig>,
     /// The topic has `delivery.delay`.
     delays_delivery: AtomicBool,
@@ -170,11 +174,11 @@ struct State {
     replica: Replica,
     /// The followers that read from here.
     attached: Vec<Attached>,
-    /// Copies from the leader, if that is another node.
-    fetcher: Option<Arc<Fetcher>>,
-    /// The [`Replicator`] checks this partition for replicas that fall behind.
+    /// The inbox of the task that copies from the leader, if that is another node.
+    fetcher: Option<Arc<Inbox>>,
+    /// The replicator checks this partition for replicas that fall behind.
     is_watched: bool,
-    /// The [`Replicator`] will ask for another in-sync set.
+    /// The replicator will ask for another in-sync set.
     is_change_due: bool,
     /// Consumers read from followers, which therefore learn of a new high watermark at once.
     is_read_elsewhere: bool,
@@ -241,18 +245,20 @@ impl Partition {
         storage: Arc<Storage>,
         (config, delays_delivery): (Arc<LogConfig>, bool),
         image: &PartitionImage,
-        replicator: &Arc<Replicator>,
+        context: &Arc<Context>,
     ) -> Arc<Partition> {
         let resting = storage.dir.resting(id.topic_id.0, id.index);
         let (start, end) =
             resting.map_or((Offset::ZERO, Offset::ZERO), |log| (log.log_start, log.log_end));
-        // Without other replicas, everything that is durable is committed.
-        let high_watermark = if image.replicas.len() > 1 { start } else { end };
         let remembered = storage.dir.saved_high_watermark(id.topic_id.0, id.index);
+        // Without other replicas, everything that is durable is committed.
+        let high_watermark =
+            if image.replicas.len() > 1 { remembered.min(end).max(start) } else { end };
+
         let partition = Arc::new(Partition {
             delays_delivery: AtomicBool::new(delays_delivery),
             config: ArcSwap::new(config),
-            replicator: replicator.clone(),
+            context: context.clone(),
             log: ArcSwapOption::empty(),
             opening: Mutex::default(),
             cutting: Mutex::default(),
@@ -262,7 +268,7 @@ impl Partition {
             traffic: traffic::Traffic::default(),
             retired: AtomicBool::new(false),
             may_lose_committed: AtomicBool::new(false),
-            is_doubted: AtomicBool::new(replicator.is_folder_doubted()),
+            is_doubted: AtomicBool::new(context.is_folder_doubted()),
             marks_kept_from: AtomicI64::new(0),
             compared_epoch: AtomicI32::new(0),
             log_start: AtomicI64::new(start.0),
@@ -316,7 +322,10 @@ impl Partition {
         self.protect(image);
         let (has_new_epoch, begun) = {
             let mut leading = self.leading.write();
-            let ends = self.ends();
+            // With an outdated end, a leader would admit a follower that lacks committed records.
+            let was_open = self.log.load().is_some()
+                || self.last_epoch.load(Ordering::Acquire) > UNKNOWN_EPOCH;
+            let ends = self.ends().filter(|_| was_open);
             let mut state = self.state.lock();
             let before = state.replica.epoch();
             let moved = state.replica.assign(image, ends);
@@ -610,12 +619,12 @@ impl Partition {
         let is_urgent = state.is_read_elsewhere;
         state.attached.iter_mut().for_each(|it| it.note_offsets(is_urgent));
         if self.replica_count() > 1 {
-            self.replicator.note_committed();
+            self.context.note_committed();
         }
         self.waiters.take_reached(high_watermark)
     }
 
-    /// How far the log reaches, unless it has to be recovered first.
+    /// How far the log reaches, unless it has to be recovered first. A log that this process has not opened may reach further.
     fn ends(&self) -> Option<Ends> {
         if let Some(log) = self.open_log() {
             return Some(ends_of(&log));
@@ -661,10 +670,7 @@ impl DurableListener for Partition {
         );
         self.waiters.wake_all();
         self.own_waiters.wake_all();
-        let fetcher = self.state.lock().fetcher.clone();
-        if let Some(fetcher) = fetcher {
-            fetcher.wake();
-        }
+        self.wake_fetcher();
     }
 
     fn rested(&self, log: &Log) {
@@ -681,5 +687,6 @@ impl DurableListener for Partition {
         if current.as_deref().is_some_and(|current| std::ptr::eq(current, log)) {
             self.log.compare_and_swap(&*current, None);
         }
+        self.wake_fetcher();
     }
 }

@@ -198,8 +198,11 @@ impl Peers {
 
     /// The pool for the address that the node has now.
     fn pool(&self, route @ (node, _): Route) -> Result<Arc<Pool>, ClientError> {
-        let address =
-            self.replicator.address_of(node).ok_or(ClientError::UnknownNode { node: node.0 })?;
+        let address = self
+            .replicator
+            .context
+            .address_of(node)
+            .ok_or(ClientError::UnknownNode { node: node.0 })?;
         let mut pools = self.pools.lock();
         if let Some(pool) = pools.get(&route).filter(|pool| pool.address == address) {
             return Ok(pool.clone());

@@ -140,6 +140,12 @@ const UNDER_REPLICATED: Problem = (
     "Start the nodes that are down. If all run, check the disks and the network of the followers.",
     STATUS,
 );
+const STUCK: Problem = (
+    "partition_stuck",
+    Critical,
+    "Check the disks of their replicas, and the network between those nodes.",
+    STATUS,
+);
 const NOT_PREFERRED: Problem =
     ("not_preferred", Info, "Elect the preferred leaders once all replicas are in sync.", None);
 const DISK_FAILED: Problem =
@@ -232,7 +238,10 @@ pub async fn show(agent: &Agent) -> Result<Health> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
     let (survey, mut findings) = (agent.gateway().surveyor().survey().await, Findings(Vec::new()));
     CHECKS.iter().for_each(|(_, check)| check(agent, &survey, &mut findings));
-    mixed_groups(agent, &mut findings).await;
+    let (stuck, ()) =
+        futures_util::future::join(stuck_partitions(agent), mixed_groups(agent, &mut findings))
+            .await;
+    stuck.into_iter().for_each(|summary| findings.add(STUCK, summary));
     mirrors(agent, &mut findings).await;
     findings.0.extend(agent.damage().await?.into_iter().map(Finding::from));
     findings.0.sort_by_key(|it| it.severity);
@@ -242,6 +251,30 @@ pub async fn show(agent: &Agent) -> Result<Health> {
         Some(Info) | None => "ok",
     };
     Ok(Health { status, checks: CHECKS.map(|it| it.0).into(), findings: findings.0 })
+}
+
+/// A summary for each leader whose records wait in vain, whatever the metadata says about their replicas.
+async fn stuck_partitions(agent: &Agent) -> Vec<String> {
+    if !agent.gateway().image().knows(broker::Level::STREAMS) {
+        return Vec::new();
+    }
+
+    let mut summaries = Vec::new();
+    for (node, told) in ask_all_within(agent, &Ask::StuckPartitions, SCRAPE_WAIT).await.told {
+        if let Told::StuckPartitions(all) = told
+            && let count @ 1.. = all.len()
+        {
+            let visible =
+                all.iter().find(|(topic, _)| agent.may(Action::Describe, Resource::topic(topic)));
+            let example = visible
+                .map(|(topic, number)| format!(", such as {topic}-{number}"))
+                .unwrap_or_default();
+            summaries.push(format!(
+                "Partitions of node {node} that acknowledge no records: {count}{example}."
+            ));
+        }
+    }
+    summaries
 }
 
 async fn mirrors(agent: &Agent, findings: &mut Findings) {

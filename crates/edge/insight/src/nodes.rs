@@ -35,6 +35,8 @@ pub(crate) enum Ask {
     Delayed,
     /// The readers that end with this principal.
     ReadersOf(String),
+    /// From [`Level::STREAMS`] on.
+    StuckPartitions,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -54,6 +56,8 @@ pub(crate) enum Told {
     Stalled(Vec<String>),
     /// A topic and a count for each partition.
     Delayed(Vec<(String, i64)>),
+    /// The topic and the number of each.
+    StuckPartitions(Vec<(String, i32)>),
 }
 
 impl Rpc for Ask {

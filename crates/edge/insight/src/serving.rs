@@ -40,6 +40,10 @@ pub(crate) async fn answer(here: Arc<Inspector>, ask: Ask) -> Result<Told> {
         Ask::Stalled => {
             Told::Stalled(here.protocols.read().iter().flat_map(|it| it.stalled()).collect())
         }
+        Ask::StuckPartitions => {
+            let stuck = here.remote.replicas.replicator.stuck_partitions();
+            Told::StuckPartitions(stuck.iter().map(|id| (id.topic.to_string(), id.index)).collect())
+        }
         Ask::Heads(places) => Told::Heads(here.led_heads(places).await),
         Ask::Pending(name) => {
             let protocols = here.protocols.read().clone();

@@ -114,7 +114,7 @@ impl Broker {
         let node = Arc::new(Node::new(env, quorum, config));
         let broker = Arc::new(Broker::assemble(node.clone(), guard, log_dirs, bucket, start));
         if is_doubted {
-            broker.replicas.replicator.doubt_folder();
+            broker.replicas.replicator.context.doubt_folder();
         }
         let (image, applier) = (node.image(), broker.applier.clone());
         applier.take_over_configuration(&image);

@@ -63,6 +63,7 @@ pub use replicas::{
 };
 pub use replication::{
     AnswerFault, AnswerPart, AnswerRecords, AppendRefusal, Appended, FollowerAnswer,
-    FollowerRefusal, NoMember, Partition, ReplicaFetch, ReplicaPlace, Storage, Traffic,
+    FollowerRefusal, FollowerStream, NoMember, OPEN_STREAM, Partition, ReplicaFetch, ReplicaPlace,
+    Storage, Traffic, answer_head,
 };
 pub use {access, activity, bucket, config, security};

@@ -45,6 +45,7 @@ impl Applier {
     /// Creates every partition of which this node has a replica according to the image.
     pub fn open_all(&self, image: &Image, known_before: &Image) {
         self.remove_deleted_topics(image, known_before);
+        self.replicas.replicator.set_level(image);
         self.introduce_nodes(image);
         for topic in image.topics() {
             self.open_topic(image, topic);
@@ -108,6 +109,7 @@ impl Applier {
             self.change_partitions(&first.topic, of_topic, &mut switching);
             changed = rest;
         }
+        self.replicas.replicator.set_level(image);
         // After the partitions: a broker that is registered again must not be served in an old epoch.
         if !delta.brokers_changed.is_empty() {
             self.introduce_nodes(image);
@@ -239,7 +241,8 @@ impl Applier {
             return Place::Offline;
         };
         let settings = (log.clone(), config.delivery_delay);
-        let partition = Partition::new(id, storage, settings, image, &self.replicas.replicator);
+        let partition =
+            Partition::new(id, storage, settings, image, &self.replicas.replicator.context);
         partition.set_min_in_sync(config.min_in_sync(topic.factor(index)));
         partition.set_moving(topic.reassignments.contains_key(&index));
         partition.set_throttled(self.throttled(topic, index, config));
@@ -266,6 +269,7 @@ impl Applier {
                     },
                 ))
             });
+
         self.replicas.replicator.set_nodes(own_epoch, peers.collect());
     }
 }

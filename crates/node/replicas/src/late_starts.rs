@@ -23,7 +23,8 @@ const LOOK_SOON: Duration = Duration::from_millis(300);
 /// Runs until the task is aborted. A node that is alone has no timer.
 pub async fn run(replicas: Arc<Replicas>) {
     let (node, mut since) = (&replicas.node, BTreeMap::new());
-    let (mut applied, waiting) = (node.applied.subscribe(), &replicas.replicator.late_start);
+    let (mut applied, waiting) =
+        (node.applied.subscribe(), &replicas.replicator.context.late_start);
     loop {
         // The sender lives as long as `replicas`.
         let _ = applied.wait_for(|_| !node.quorum.is_alone()).await.map(drop);

@@ -52,7 +52,7 @@ pub async fn run(replicas: Arc<Replicas>) {
     let turns = Arc::new(Semaphore::new(AT_ONCE));
     loop {
         tokio::select! {
-            damaged = replicas.replicator.damaged() => for replica in damaged {
+            damaged = replicas.replicator.context.damaged() => for replica in damaged {
                 let id = replica.id().clone();
                 busy.entry(id.clone()).and_modify(|again| again.notify_one()).or_insert_with(|| {
                     let mender = Mender { replicas: replicas.clone(), replica, again: Arc::default() };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use archive::Cache;
 use bucket::Bucket;
 use metadata::{Operation, Outcome};
-use replication::{FollowerAnswer, FollowerRefusal, Peers, ReplicaFetch, Replicator};
+use replication::{Partition, Peers, Replicator};
 
 use crate::budget::Budget;
 use crate::cold_reads::ColdReads;
@@ -129,16 +129,9 @@ impl Replicas {
         self.log_dirs.close();
     }
 
-    /// Serves a follower that reads from partitions of this node.
-    pub async fn serve_follower(
-        &self,
-        fetch: ReplicaFetch,
-    ) -> Result<FollowerAnswer, FollowerRefusal> {
-        // A replica that changes its log directory is looked up again.
-        let find = |topic, number| {
-            self.topics.topic(TopicRef::Id(topic))?.replica(number).filter(|it| !it.is_retired())
-        };
-        self.replicator.serve(fetch, find).await
+    /// The replica that followers read from. One that changes its log directory is looked up again.
+    pub fn served(&self, topic: metadata::TopicId, number: i32) -> Option<Arc<Partition>> {
+        self.topics.topic(TopicRef::Id(topic))?.replica(number).filter(|it| !it.is_retired())
     }
 
     /// Removes the files of deleted topics in the background. Large files take a while, and neither

@@ -87,7 +87,7 @@ impl Replicas {
     /// Reports followers that cannot store records.
     pub async fn watch_followers(self: Arc<Replicas>) {
         loop {
-            self.withdraw(self.replicator.stuck().await).await;
+            self.withdraw(self.replicator.context.stuck().await).await;
             env::clock::sleep(GATHER_FOR).await;
         }
     }

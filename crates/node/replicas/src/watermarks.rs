@@ -36,7 +36,7 @@ impl Marks {
     /// Saves the high watermarks whenever they have moved. Sleeps on a node without replicated partitions.
     pub async fn keep_high_watermarks(self: Arc<Marks>) {
         loop {
-            let cut = self.replicas.replicator.until_committed().await;
+            let cut = self.replicas.replicator.context.until_committed().await;
             self.node.quorum.note_progress();
             let (marks, begun) = (self.clone(), self.node.env.clock.monotonic());
             let save = move || {
@@ -82,7 +82,7 @@ impl Marks {
     /// Tells the controller of leaders that lack records which are committed here.
     pub async fn report_disputes(self: Arc<Marks>) {
         loop {
-            let partitions = self.replicas.replicator.disputes().await;
+            let partitions = self.replicas.replicator.context.disputes().await;
             while self.node.image().is_upgraded() && !partitions.is_empty() {
                 let broker_epoch =
                     self.node.image().broker(self.node.id).map_or(-1, |broker| broker.epoch);

@@ -81,7 +81,7 @@ async fn write(stream: &mut Stream, reply: Reply) -> Option<()> {
     let answer = match reply {
         Reply::Now(answer) => answer,
         Reply::Later(parked) => parked.future.await,
-        Reply::Nothing => return None,
+        Reply::Nothing | Reply::Upgrade(_) => return None,
     };
     for piece in answer.pieces {
         let Piece::Bytes(bytes) = piece else { return None };

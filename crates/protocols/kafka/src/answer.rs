@@ -39,6 +39,8 @@ pub(crate) enum Reply {
     Later(Parked),
     /// The client expects no reply (acks=0).
     Nothing,
+    /// After this reply, the connection is a stream to a follower.
+    Upgrade(Box<(Answer, broker::FollowerStream)>),
 }
 
 impl Answer {

@@ -28,6 +28,7 @@ use self::pipeline::Pipeline;
 use self::watch::{Situation, WaitsFor, Watch};
 use crate::answer::{Answer, Closing, Reply};
 use crate::dispatch::dispatch;
+use crate::follower_stream;
 use crate::input::{BadLength, Input};
 use crate::output::Output;
 use crate::session::Session;
@@ -72,7 +73,21 @@ impl Connection {
 
     /// Serves the connection until it ends.
     pub(crate) async fn serve(mut self) -> Ended {
-        std::future::poll_fn(|context| self.poll(context)).await
+        let follower = match std::future::poll_fn(|context| self.poll(context)).await {
+            Ended::Upgraded(follower) => follower,
+            ended => return ended,
+        };
+
+        self.input.shrink();
+        // Boxed, so that other connections do not pay for its size.
+        let served = Box::pin(follower_stream::serve(
+            &self.shared.broker,
+            &follower,
+            &mut self.stream,
+            &mut self.session,
+        ))
+        .await;
+        served.map_or_else(Ended::Io, |()| Ended::LoggedOut)
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Ended> {
@@ -145,6 +160,11 @@ impl Connection {
                 Ok(Reply::Now(answer)) if self.pipeline.is_empty() => self.queue(answer),
                 Ok(Reply::Now(answer)) => self.pipeline.push(answer),
                 Ok(Reply::Nothing) => {}
+                Ok(Reply::Upgrade(upgrade)) => {
+                    let (answer, follower) = *upgrade;
+                    self.queue(answer);
+                    self.closing = Some(Ended::Upgraded(Box::new(follower)));
+                }
                 Ok(Reply::Later(parked)) => {
                     let is_first = self.pipeline.is_empty();
                     self.pipeline.park(parked);

@@ -13,6 +13,7 @@ mod dispatch;
 mod door;
 mod errors;
 mod fetch_sessions;
+mod follower_stream;
 mod handlers;
 mod holdings;
 mod input;

@@ -126,7 +126,7 @@ fn a_follower_deposes_a_leader_that_lacks_committed_records() {
     fleet.start(&[3]);
     fleet.until_whole(1, 3);
     fleet.write(1, "t", 10..20);
-    // The followers hear of the high watermark with their next fetch, and save it when they stop.
+    // The followers hear of the high watermark with their next answer, and save it when they stop.
     env::thread::rest(Duration::from_secs(1));
     stop_in_order(&mut fleet);
     fleet.restore_unnoticed(3);

@@ -25,7 +25,7 @@ const NATS: u16 = KAFKA + 4;
 const GUARD_PORT: u16 = 20739;
 
 /// The version of a cluster whose nodes all run this build.
-const VERSION: u64 = 8;
+const VERSION: u64 = 9;
 
 /// Begins the lines that change when the scheduled notice is sent or expires.
 const UNTIL_DUE: &str = "until due: ";

@@ -25,7 +25,7 @@ const READ_STEP: usize = 256 * 1024;
 const READ_MIN: usize = 8 * 1024;
 
 /// Connects to the first address of a host that accepts.
-pub(super) async fn connect(net: &Net, address: &str) -> Result<Stream, ClientError> {
+pub(crate) async fn connect(net: &Net, address: &str) -> Result<Stream, ClientError> {
     let resolve = |reason: String| ClientError::Resolve { address: address.to_owned(), reason };
     let found = net.resolve(address).await.map_err(|error| resolve(error.to_string()))?;
     let mut failure = resolve("the name has no address".to_owned());

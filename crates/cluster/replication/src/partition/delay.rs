@@ -24,13 +24,13 @@ impl Partition {
     /// The time on this node's clock.
     #[must_use]
     pub fn now(&self) -> Timestamp {
-        Timestamp(self.replicator.env.clock.wall_ms())
+        Timestamp(self.context.env.clock.wall_ms())
     }
 
     /// The time for a new record. While the clocks disagree, it is the latest, so that the record does not expire early.
     #[must_use]
     pub fn stamp(&self) -> Timestamp {
-        Timestamp(self.replicator.env.clock.latest_ms())
+        Timestamp(self.context.env.clock.latest_ms())
     }
 
     /// Appends copies of delayed records, if `epoch` still lasts. After that epoch, another leader may have

@@ -1,7 +1,6 @@
 //! The follower's side: names this replica's position, and does what the leader's answer demands.
 //!
-//! A position is named only once everything below it is held. So the leader needs no other field to know
-//! what is on stable storage here.
+//! A position is named only once everything below it is held. So it is also an acknowledgement.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -41,6 +40,8 @@ pub(crate) enum Naming {
 /// What became of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Copied {
+    /// The batches were appended, and end here. [`Partition::sync_copied`] has to follow.
+    Appended { end: Offset, last_epoch: LeaderEpoch },
     /// The position has changed and has to be named.
     Moved,
     /// The position is the same.
@@ -65,17 +66,29 @@ impl Partition {
             if leader.is_none() && state.fetcher.is_none() {
                 return;
             }
-            let now = leader.map(|leader| self.replicator.fetcher(leader));
+            let now = leader.map(|leader| self.context.fetcher(leader));
             (std::mem::replace(&mut state.fetcher, now.clone()), now)
         };
         for fetcher in
             before.iter().filter(|it| now.as_ref().is_none_or(|now| !Arc::ptr_eq(now, it)))
         {
-            fetcher.notice(self);
+            fetcher.add(self.clone());
         }
         if let Some(fetcher) = now {
-            fetcher.notice(self);
+            fetcher.add(self.clone());
         }
+    }
+
+    pub(super) fn wake_fetcher(&self) {
+        let fetcher = self.state.lock().fetcher.clone();
+        if let Some(fetcher) = fetcher {
+            fetcher.wake();
+        }
+    }
+
+    /// Begins the commit of the copied batches. All partitions of an answer are copied first, so that they share it.
+    pub(crate) fn sync_copied(&self) {
+        self.storage.syncer.wake();
     }
 
     /// Whether this replica copies `leader`.
@@ -125,6 +138,7 @@ impl Partition {
             last_epoch: tail.last_epoch,
             log_start: tail.log_start,
             bytes_max: PARTITION_BYTES_MAX,
+            serial: 0,
         })
     }
 
@@ -189,11 +203,7 @@ impl Partition {
                      leader. If the partition gets none, run 'walser topic recover'"
                 );
                 let (topic, partition) = (self.id.topic_id, self.id.index);
-                self.replicator.dispute(Led {
-                    topic,
-                    partition,
-                    leader_epoch: place.leader_epoch.0,
-                });
+                self.context.dispute(Led { topic, partition, leader_epoch: place.leader_epoch.0 });
                 return Ok(Copied::Stopped);
             }
             // The first batch may begin before the start of an empty log, which then starts anew.
@@ -285,7 +295,7 @@ impl Partition {
         drop(state);
         woken.wake();
         if high_watermark < before {
-            self.replicator.note_cut(&self.id);
+            self.context.note_cut(&self.id);
             self.lower_saved_high_watermark(high_watermark)?;
         }
         Ok(())
@@ -334,11 +344,12 @@ impl Partition {
             Ok(info) => {
                 self.trace("copied", info.log_end);
                 if log.acknowledges_synced() {
-                    self.storage.syncer.appended(log, &info);
+                    self.storage.syncer.enqueue(log, &info);
                 } else {
                     self.hold(|| log.log_end());
+                    self.wake_fetcher();
                 }
-                Ok(Copied::Moved)
+                Ok(Copied::Appended { end: info.log_end, last_epoch: log.last_epoch() })
             }
             Err(AppendError::Storage(error)) => Err(error),
             Err(error) => {

@@ -13,27 +13,33 @@ use metadata::{IsrChange, NodeId, Refusal};
 use records::{LeaderEpoch, Offset};
 
 use super::opening::Tail;
+use super::session::{AnswerFault, AnswerPart, AnswerRecords, Session, Transport};
 use super::{Partition, State};
 use crate::machine::Role;
 use crate::machine::ends::Ends;
 use crate::machine::history::{Standing, stand};
 use crate::machine::leader::Fetched;
-use crate::replicator::{AnswerFault, AnswerRecords, Session};
 use crate::throttle::cost;
+use crate::waiters::Woken;
 
 /// A follower that reads from this partition.
 #[derive(Debug)]
 pub(super) struct Attached {
-    session: Arc<Session>,
-    place: ReplicaPlace,
-    /// The rules know that the follower is at `place`.
+    pub session: Arc<Session>,
+    /// Where the next batches for the follower begin.
+    pub place: ReplicaPlace,
+    /// The follower holds everything below this offset. Only a [window](super::window) lets `place` pass it.
+    pub held: Offset,
+    /// What was sent since the follower last acknowledged anything.
+    pub sent_bytes: usize,
+    /// The rules know what the follower holds.
     is_counted: bool,
     /// The follower has everything, and gets the next records as soon as there are any.
-    is_waiting: bool,
+    pub is_waiting: bool,
     /// The partition is on the session's list of small news.
     is_quiet_news: bool,
     /// The high watermark and log start that the follower knows.
-    told: (Offset, Offset),
+    pub told: (Offset, Offset),
     /// For the list of small news.
     partition: std::sync::Weak<Partition>,
 }
@@ -42,7 +48,7 @@ pub(super) struct Attached {
 #[derive(Debug)]
 pub(crate) enum Reply {
     /// Records, or why there are none.
-    Part(Result<AnswerRecords, AnswerFault>),
+    Part(AnswerPart),
     /// The follower has everything.
     Nothing,
     /// The follower has to wait for the throttle.
@@ -75,6 +81,10 @@ impl Attached {
 }
 
 impl State {
+    pub(super) fn has_in_sync(&self, node: NodeId) -> bool {
+        matches!(self.replica.role(), Role::Leader(it) if it.has_in_sync(node))
+    }
+
     fn kept_out_by_start(&self) -> Vec<NodeId> {
         let Role::Leader(leader) = self.replica.role() else { return Vec::new() };
         leader.kept_out_by_start().collect()
@@ -84,15 +94,20 @@ impl State {
 impl Partition {
     /// A follower named its position.
     pub(crate) fn attach(self: &Arc<Partition>, session: &Arc<Session>, place: ReplicaPlace) {
+        let mut state = self.state.lock();
         if self.is_retired() {
+            return session.refuse(place);
+        } // A late report of a session that was replaced must not detach its successor.
+        if session.is_over() {
             return;
         }
-        let mut state = self.state.lock();
         let node = session.node();
         let before = state.attached.iter().position(|it| it.session.node() == node);
         let attached = Attached {
             session: session.clone(),
             place,
+            held: place.offset,
+            sent_bytes: 0,
             is_counted: false,
             is_waiting: false,
             is_quiet_news: false,
@@ -103,13 +118,18 @@ impl Partition {
             // Two fetches of a session can overtake each other.
             Some(known)
                 if Arc::ptr_eq(&known.session, session)
-                    && known.place.leader_epoch > place.leader_epoch =>
+                    && (known.place.leader_epoch > place.leader_epoch
+                        || known.place.serial > place.serial) =>
             {
                 return;
             }
             Some(known) if Arc::ptr_eq(&known.session, session) => {
-                let (told, is_quiet_news) = (known.told, known.is_quiet_news);
-                *known = Attached { told, is_quiet_news, ..attached };
+                let mut told = known.told;
+                if session.transport == Transport::Stream {
+                    // The follower drops late answers to its last position, so it has to hear the offsets again.
+                    told.1 = Offset(-1);
+                }
+                *known = Attached { told, is_quiet_news: known.is_quiet_news, ..attached };
             }
             Some(known) => *known = attached,
             None => state.attached.push(attached),
@@ -163,9 +183,12 @@ impl Partition {
             .filter(|known| place.offset < *known)
     }
 
-    /// A follower no longer follows this partition.
-    pub(crate) fn detach(&self, session: &Arc<Session>) {
-        self.state.lock().attached.retain(|it| !Arc::ptr_eq(&it.session, session));
+    /// Forgets a follower, unless it has named a position after `serial`.
+    pub(crate) fn detach(&self, session: &Arc<Session>, serial: u64) {
+        self.state
+            .lock()
+            .attached
+            .retain(|it| !Arc::ptr_eq(&it.session, session) || it.place.serial > serial);
     }
 
     /// Puts the partition on the lists of followers that knew a change before this node: a new epoch, or
@@ -175,7 +198,7 @@ impl Partition {
         let epoch = state.replica.epoch();
         state.attached.retain(|it| it.place.leader_epoch >= epoch || !has_new_epoch);
         for attached in state.attached.iter_mut().filter(|it| it.place.leader_epoch == epoch) {
-            // A follower that does not wait names its next position anyway.
+            // A follower that does not wait reports its next position anyway.
             if has_new_epoch || attached.is_waiting {
                 attached.is_counted = false;
                 attached.session.add_due(self);
@@ -192,7 +215,7 @@ impl Partition {
         }
         if !state.is_watched {
             state.is_watched = true;
-            self.replicator.watch(self);
+            self.context.to_watch.add(self.clone());
         }
     }
 
@@ -203,28 +226,22 @@ impl Partition {
         share: Share,
         wait: Wait,
     ) -> Reply {
-        match self.try_reply(session, share, wait) {
-            Ok(reply) => reply,
-            Err(fault) => {
-                self.detach(session);
-                Reply::Part(Err(fault))
-            }
-        }
+        let Some(place) = self.place_of(session) else { return Reply::Nothing };
+        self.try_reply(session, place, share, wait).unwrap_or_else(|fault| {
+            self.detach(session, place.serial);
+            Reply::Part(AnswerPart { place, outcome: Err(fault) })
+        })
     }
 
     fn try_reply(
         self: &Arc<Partition>,
         session: &Arc<Session>,
+        place: ReplicaPlace,
         share: Share,
         wait: Wait,
     ) -> Result<Reply, AnswerFault> {
-        if self.is_retired() {
-            return Err(AnswerFault::UnknownPartition);
-        }
-        let Some(place) = self.place_of(session) else { return Ok(Reply::Nothing) };
-        let (throttled, throttle) =
-            (self.throttled_since(session, &place), &self.replicator.sending);
-        let now = || self.replicator.env.clock.monotonic();
+        let (throttled, throttle) = (self.throttled_since(session, &place), &self.context.sending);
+        let now = || self.context.env.clock.monotonic();
         if throttled.is_some() && !throttle.wait(now()).is_zero() {
             return Ok(Reply::Throttled);
         }
@@ -269,7 +286,9 @@ impl Partition {
             if slice.len() > share.bytes_max && !share.at_least_one {
                 return Ok(Reply::NoRoom);
             }
-            Ok(Reply::Part(Ok(AnswerRecords { slice, high_watermark, log_start, diverging })))
+            let records =
+                AnswerRecords { slice, high_watermark, log_start, diverging, continues: false };
+            Ok(Reply::Part(AnswerPart { place, outcome: Ok(records) }))
         };
         let has_more = || self.start_for(&place, log_start) < log_start;
         let told =
@@ -320,9 +339,12 @@ impl Partition {
                         now(),
                     );
                 }
-                let (diverging, log_start) = (None, self.start_for(&place, log_start));
-                let records = AnswerRecords { slice, high_watermark, log_start, diverging };
-                Ok(Reply::Part(Ok(records)))
+                let continues =
+                    throttled.is_none() && self.send_ahead(session, &place, &slice, &log);
+                let log_start = self.start_for(&place, log_start);
+                let records =
+                    AnswerRecords { slice, high_watermark, log_start, diverging: None, continues };
+                Ok(Reply::Part(AnswerPart { place, outcome: Ok(records) }))
             }
             Ok(None) => Ok(Reply::NeedsDisk),
             Err(ReadError::Storage(LogError::Closed) | ReadError::OutOfRange { .. }) => {
@@ -365,26 +387,16 @@ impl Partition {
             return None;
         }
         let log_end = log.map_or(place.offset, |log| log.log_end());
-        let (log_start, mut moved) = (self.local_start(), None);
+        let mut woken = Woken::default();
         if state.attached.get(at).is_some_and(|it| !it.is_counted) {
-            if log.is_none() {
-                moved = state.replica.opened(Ends { log_end, held: log_end });
-            }
-            let fetched = Fetched {
-                node: session.node(),
-                node_epoch: session.node_epoch(),
-                offset: place.offset,
-                is_alive: self.may_join(state)(session.node(), session.node_epoch()),
-                starts_later: place.log_start > log_start,
-            };
-            moved = state.replica.fetched(fetched, log_end).or(moved);
-            if fetched.starts_later && !state.kept_out_by_start().is_empty() {
-                self.replicator.late_start.notify_one();
-            }
+            let closed = log.is_none().then_some(Ends { log_end, held: log_end });
+            let moved = closed.and_then(|ends| state.replica.opened(ends));
+            let moved = self.count_held(state, at, log_end).or(moved);
+            woken = self.publish(state, moved);
+            self.review(state);
         }
-        let woken = self.publish(state, moved);
-        self.review(state);
-        let now = (state.replica.high_watermark(), log_start);
+
+        let now = (state.replica.high_watermark(), self.local_start());
         if let Some(attached) = state.attached.get_mut(at) {
             attached.is_counted = true;
             attached.is_waiting = place.offset >= log_end;
@@ -399,8 +411,31 @@ impl Partition {
         Some((log_end, now.0))
     }
 
+    /// Tells the rules what the follower with this index holds. Returns the high watermark if it moved.
+    pub(super) fn count_held(
+        &self,
+        state: &mut State,
+        index: usize,
+        log_end: Offset,
+    ) -> Option<Offset> {
+        let Attached { session, place, held, .. } = state.attached.get(index)?;
+        let fetched = Fetched {
+            node: session.node(),
+            node_epoch: session.node_epoch(),
+            offset: *held,
+            is_alive: self.may_join(state)(session.node(), session.node_epoch()),
+            starts_later: place.log_start > self.local_start(),
+        };
+
+        let moved = state.replica.fetched(fetched, log_end);
+        if fetched.starts_later && !state.kept_out_by_start().is_empty() {
+            self.context.late_start.notify_one();
+        }
+        moved
+    }
+
     fn has_in_sync(&self, node: NodeId) -> bool {
-        matches!(self.state.lock().replica.role(), Role::Leader(it) if it.has_in_sync(node))
+        self.state.lock().has_in_sync(node)
     }
 
     /// The log start that a follower hears, which deletes its records below it.
@@ -413,7 +448,7 @@ impl Partition {
     }
 
     /// The high watermark and the log start, if the follower does not know them yet.
-    pub(crate) fn quiet_reply(&self, session: &Arc<Session>) -> Option<AnswerRecords> {
+    pub(crate) fn quiet_reply(&self, session: &Arc<Session>) -> Option<AnswerPart> {
         let log_start = self.local_start();
         let mut state = self.state.lock();
         let high_watermark = state.replica.high_watermark();
@@ -424,11 +459,18 @@ impl Partition {
             attached.told = (high_watermark, log_start);
             let slice = Slice::empty(attached.place.offset);
             let log_start = self.start_for(&attached.place, log_start);
-            AnswerRecords { slice, high_watermark, log_start, diverging: None }
+            let records = AnswerRecords {
+                slice,
+                high_watermark,
+                log_start,
+                diverging: None,
+                continues: false,
+            };
+            AnswerPart { place: attached.place, outcome: Ok(records) }
         })
     }
 
-    /// Has the [`Replicator`](crate::Replicator) ask for another in-sync set if that is due, and watch
+    /// Has the replicator ask for another in-sync set if that is due, and watch
     /// replicas that are behind. To be called under the lock.
     pub(super) fn review(self: &Arc<Partition>, state: &mut State) {
         let Role::Leader(leader) = state.replica.role() else { return };
@@ -438,8 +480,15 @@ impl Partition {
         self.want_change_if_due(state);
         if !state.is_watched {
             state.is_watched = true;
-            self.replicator.watch(self);
+            self.context.to_watch.add(self.clone());
         }
+    }
+
+    /// Whether records wait for the high watermark, although enough replicas are in sync.
+    pub(crate) fn has_waiting_records(&self) -> bool {
+        let needed = self.min_in_sync.load(Ordering::Relaxed).min(self.replica_count());
+        let takes_records = Partition::admit(*self.leading.read(), needed).is_ok();
+        takes_records && self.ends().is_some_and(|ends| ends.log_end > self.high_watermark())
     }
 
     /// Checks for replicas that fell behind. Returns whether this has to go on.
@@ -464,7 +513,8 @@ impl Partition {
         let woken = self.publish(&mut state, moved);
         self.want_change_if_due(&mut state);
         let Role::Leader(leader) = state.replica.role() else { return false };
-        state.is_watched = !leader.is_settled(log_end);
+        state.is_watched = !leader.is_settled(log_end)
+            || (leader.is_replicated() && state.replica.high_watermark() < log_end);
         let goes_on = state.is_watched;
         drop(state);
         woken.wake();
@@ -474,7 +524,7 @@ impl Partition {
     /// Tells whether a node, in a broker epoch, may join the in-sync set.
     fn may_join<'a>(&'a self, state: &State) -> impl Fn(NodeId, i64) -> bool + use<'a> {
         let takes_demoted = self.is_moving() || !state.replica.can_spare_demoted();
-        move |node, epoch| self.replicator.is_eligible(node, epoch, takes_demoted)
+        move |node, epoch| self.context.is_eligible(node, epoch, takes_demoted)
     }
 
     /// The change to ask the controller for.
@@ -483,7 +533,7 @@ impl Partition {
         state.is_change_due = false;
         let may_join = self.may_join(&state);
         let members = state.replica.ask(may_join)?;
-        let own = self.replicator.own_member();
+        let own = (self.context.node, self.context.own_epoch());
         Some(IsrChange {
             topic: self.id.topic_id,
             partition: self.id.index,
@@ -530,7 +580,7 @@ impl Partition {
     fn want_change_if_due(self: &Arc<Partition>, state: &mut State) {
         if !state.is_change_due && state.replica.wants_change(self.may_join(state)) {
             state.is_change_due = true;
-            self.replicator.want_change(self);
+            self.context.changes.add(self.clone());
         }
     }
 

@@ -64,7 +64,10 @@ impl Partition {
         }
         // Set before tasks are woken: a task that registers afterwards checks the flag.
         self.retired.store(true, Ordering::Release);
-        self.state.lock().attached.clear();
+        let attached = std::mem::take(&mut self.state.lock().attached);
+        for follower in attached {
+            follower.session.refuse(follower.place);
+        }
         self.follow_leader();
         self.waiters.wake_all();
         self.own_waiters.wake_all();

@@ -207,8 +207,9 @@ impl Partition {
             });
         };
         let last_epoch = match last_epoch {
-            _ if resting.log_start == resting.log_end => LeaderEpoch::NONE,
+            // The last process may have reopened the log, and crashed before it listed that in the catalogue.
             UNKNOWN_EPOCH => return None,
+            _ if resting.log_start == resting.log_end => LeaderEpoch::NONE,
             known => LeaderEpoch(known),
         };
         Some(Tail { log_start: resting.log_start, log_end: resting.log_end, last_epoch })

@@ -33,7 +33,7 @@ impl Partition {
         // A replica that is not in sync may be copying a record whose tombstone it has yet to get.
         let kept_from = match image.replicas.len() {
             // Any other node may have an old replica, and be assigned again.
-            1 if !self.replicator.has_peers() => Offset::MAX,
+            1 if !self.context.has_peers() => Offset::MAX,
             _ if image.is_whole() => image.safety.settled(),
             _ => Offset::ZERO,
         };
@@ -70,7 +70,7 @@ impl Partition {
         let leading = *self.leading.read();
         if let Some(leading) = leading.filter(|_| self.replica_count.load(Ordering::Relaxed) > 1) {
             let (topic, partition) = (self.id.topic_id, self.id.index);
-            self.replicator.dispute(Led { topic, partition, leader_epoch: leading.epoch.0 });
+            self.context.dispute(Led { topic, partition, leader_epoch: leading.epoch.0 });
         }
     }
 

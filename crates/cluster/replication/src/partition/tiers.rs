@@ -101,7 +101,7 @@ impl Partition {
             "{why}, so this node does not lead it; repair the disk, and restart the node"
         );
         if image.replicas.len() > 1 {
-            self.replicator.dispute(Led {
+            self.context.dispute(Led {
                 topic: self.id.topic_id,
                 partition: self.id.index,
                 leader_epoch: image.leader_epoch.0,

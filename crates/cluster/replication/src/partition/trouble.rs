@@ -17,14 +17,14 @@ impl Partition {
     pub fn is_read_checked(&self, offset: Offset) -> bool {
         self.replica_count() > 1
             && offset.0 < self.fresh_from.load(Ordering::Relaxed)
-            && self.replicator.checks_reads.load(Ordering::Relaxed)
+            && self.context.checks_reads.load(Ordering::Relaxed)
     }
 
     /// Reports that the log seems to be damaged. Returns whether a reader should wait for a repair.
     pub fn report_damage(self: &Arc<Partition>) -> bool {
         let is_replicated = self.replica_count() > 1;
         if is_replicated {
-            self.replicator.note_damaged(self);
+            self.context.note_damaged(self);
         }
         is_replicated && self.beyond_repair.load(Ordering::Relaxed) != self.damage_digest()
     }
@@ -42,7 +42,7 @@ impl Partition {
     pub fn is_lost(&self, damage: &Damage) -> bool {
         self.replica_count() == 1
             || self
-                .replicator
+                .context
                 .lost
                 .lock()
                 .get(&self.id)
@@ -51,7 +51,7 @@ impl Partition {
 
     /// Sets those ranges.
     pub fn set_lost(&self, ranges: Vec<Range<Offset>>) {
-        let mut lost = self.replicator.lost.lock();
+        let mut lost = self.context.lost.lock();
         match ranges.is_empty() {
             true => lost.remove(&self.id),
             false => lost.insert(self.id.clone(), ranges),
@@ -74,6 +74,6 @@ impl Partition {
     /// Reports that this follower cannot store records, so that its leader need not wait for it.
     pub(super) fn report_stuck(&self) {
         let (topic, partition) = (self.id.topic_id, self.id.index);
-        self.replicator.note_stuck(Led { topic, partition, leader_epoch: self.leader_epoch().0 });
+        self.context.note_stuck(Led { topic, partition, leader_epoch: self.leader_epoch().0 });
     }
 }

@@ -4,64 +4,69 @@
 //! partitions, and exists only while there are any.
 
 use std::collections::HashMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use metadata::{IsrChange, NodeId, Refusal, TopicId};
+use metadata::{IsrChange, Refusal, TopicId};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use records::Offset;
 
 use super::Replicator;
-use crate::partition::Partition;
+use crate::partition::{Partition, PartitionId};
 
 /// How often watched partitions are checked.
 const CHECK_EACH: Duration = Duration::from_secs(1);
 
 /// How long to wait before a change is asked for again.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
+/// A partition is stuck if records wait so long while its high watermark does not move.
+const STUCK_AFTER: Duration = Duration::from_secs(5);
 
 /// Partitions that want another in-sync set.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     lists: Mutex<Lists>,
-    added: Notify,
 }
 
 #[derive(Debug, Default)]
 struct Lists {
-    due: Vec<Arc<Partition>>,
     /// The partitions of the last changes. An update does not remove one, because it need not decide the change.
     asked: HashMap<(TopicId, i32), Weak<Partition>>,
-    /// Partitions to ask about again. A task moves them to `due` after a moment.
+    /// Partitions to ask about again. A task reviews them after a moment.
     later: Vec<Arc<Partition>>,
 }
 
 /// Partitions with replicas that are behind.
 #[derive(Debug, Default)]
-pub(super) struct Watched(Mutex<WatchedState>);
-
-#[derive(Debug, Default)]
-struct WatchedState {
-    partitions: Vec<Arc<Partition>>,
-    /// A task checks them.
-    is_running: bool,
-    is_stopped: bool,
+pub(super) struct Watched {
+    /// Held during a check. No partition takes it.
+    partitions: Mutex<Vec<Progress>>,
+    /// As of the last check.
+    stuck: Mutex<Vec<PartitionId>>,
 }
 
-impl Changes {
-    pub fn stop(&self) {
-        let before = std::mem::take(&mut *self.lists.lock());
-        drop(before);
-    }
+#[derive(Debug)]
+struct Progress {
+    partition: Arc<Partition>,
+    high_watermark: Offset,
+    /// When the high watermark last moved, or no record waited for it.
+    at: Duration,
 }
 
 impl Watched {
-    pub fn stop(&self) {
-        let mut state = self.0.lock();
-        state.is_stopped = true;
-        let partitions = std::mem::take(&mut state.partitions);
-        drop(state);
-        drop(partitions);
+    pub fn clear(&self) {
+        self.partitions.lock().clear();
+    }
+}
+
+impl Progress {
+    fn update(&mut self, now: Duration) {
+        let high_watermark = self.partition.high_watermark();
+        if high_watermark != self.high_watermark || !self.partition.has_waiting_records() {
+            self.high_watermark = high_watermark;
+            self.at = now;
+        }
     }
 }
 
@@ -72,9 +77,8 @@ impl Replicator {
     pub async fn wanted_changes(&self) -> Vec<IsrChange> {
         self.changes.lists.lock().asked = HashMap::new();
         loop {
-            let due = std::mem::take(&mut self.changes.lists.lock().due);
             let mut changes = Vec::new();
-            for partition in due {
+            for partition in self.context.changes.take() {
                 if let Some(change) = partition.take_change() {
                     let key = (change.topic, change.partition);
                     let asked = Arc::downgrade(&partition);
@@ -85,7 +89,7 @@ impl Replicator {
             if !changes.is_empty() {
                 return changes;
             }
-            self.changes.added.notified().await;
+            self.context.changes.woken().await;
         }
     }
 
@@ -101,11 +105,6 @@ impl Replicator {
         }
     }
 
-    pub(crate) fn want_change(&self, partition: &Arc<Partition>) {
-        self.changes.lists.lock().due.push(partition.clone());
-        self.changes.added.notify_one();
-    }
-
     fn want_change_later(self: &Arc<Self>, partition: Arc<Partition>) {
         let is_first = {
             let mut lists = self.changes.lists.lock();
@@ -114,7 +113,7 @@ impl Replicator {
         };
         if is_first {
             let replicator = self.clone();
-            self.env.supervisor.spawn(async move {
+            self.context.env.supervisor.spawn(async move {
                 env::clock::sleep(RETRY_AFTER).await;
                 let later = std::mem::take(&mut replicator.changes.lists.lock().later);
                 later.iter().for_each(|partition| partition.review_in_sync());
@@ -122,48 +121,34 @@ impl Replicator {
         }
     }
 
-    /// The node's broker epoch, for the leader's own entry in an in-sync set.
-    pub(crate) fn own_member(&self) -> (NodeId, i64) {
-        (self.node, self.own_epoch())
+    /// The partitions that this node leads, and that have committed none of their waiting records for some seconds.
+    #[must_use]
+    pub fn stuck_partitions(&self) -> Vec<PartitionId> {
+        self.watched.stuck.lock().clone()
     }
 
-    /// Checks a partition for replicas that fall behind, until there are none.
-    pub(crate) fn watch(self: &Arc<Self>, partition: &Arc<Partition>) {
-        let starts = {
-            let mut watched = self.watched.0.lock();
-            if watched.is_stopped {
-                return;
+    /// Checks partitions for replicas that fall behind, while there are any.
+    pub(super) async fn watch(self: Arc<Self>) {
+        loop {
+            if self.watched.partitions.lock().is_empty() {
+                self.context.to_watch.woken().await;
             }
-            watched.partitions.push(partition.clone());
-            !std::mem::replace(&mut watched.is_running, true)
-        };
-        if starts {
-            let replicator = Arc::downgrade(self);
-            self.env.supervisor.spawn(async move {
-                loop {
-                    env::clock::sleep(CHECK_EACH).await;
-                    let Some(replicator) = replicator.upgrade() else { return };
-                    replicator.check_watched();
-                    let mut watched = replicator.watched.0.lock();
-                    if watched.partitions.is_empty() {
-                        watched.is_running = false;
-                        return;
-                    }
-                }
-            });
+            env::clock::sleep(CHECK_EACH).await;
+            self.check_watched();
         }
     }
 
     /// Checks all watched partitions, and forgets those whose replicas are all in sync.
     pub(super) fn check_watched(&self) {
-        let now = self.env.clock.monotonic();
-        let lag_max = self.lag_max();
-        let partitions = std::mem::take(&mut self.watched.0.lock().partitions);
-        let left = partitions.into_iter().filter(|partition| partition.check(now, lag_max));
-        let left: Vec<_> = left.collect();
-        let mut watched = self.watched.0.lock();
-        if !watched.is_stopped {
-            watched.partitions.extend(left);
-        }
+        let now = self.context.env.clock.monotonic();
+        let lag_max = Duration::from_millis(self.lag_max_ms.load(Ordering::Relaxed));
+        let mut watched = self.watched.partitions.lock();
+        let begin = |partition| Progress { partition, high_watermark: Offset::ZERO, at: now };
+        watched.extend(self.context.to_watch.take().into_iter().map(begin));
+
+        watched.retain(|it| it.partition.check(now, lag_max));
+        watched.iter_mut().for_each(|it| it.update(now));
+        let stuck = watched.iter().filter(|it| now >= it.at + STUCK_AFTER);
+        *self.watched.stuck.lock() = stuck.map(|it| it.partition.id().clone()).collect();
     }
 }

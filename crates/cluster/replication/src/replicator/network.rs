@@ -1,6 +1,7 @@
 //! Connections to leaders. A trait, so that tests connect nodes without sockets.
 
 use std::fmt::Debug;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use client::{
     ClientError, ClientOptions, Connection, ReplicaFetch, ReplicaFetchError, ReplicaFetched,
 };
 use env::Env;
+use env::net::Stream;
 use metadata::{BoxFuture, NodeId};
 
 /// Time limit for a connection. A node that is alive accepts at once.
@@ -18,7 +20,10 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Connects to other nodes.
 pub(crate) trait Network: Debug + Send + Sync {
-    /// Connects to `address`.
+    /// Opens a stream with its first message.
+    fn open_stream(&self, address: String, hello: Vec<u8>) -> BoxFuture<'_, io::Result<Stream>>;
+
+    /// Connects for Fetch.
     fn connect(&self, address: String) -> BoxFuture<'static, Result<Arc<dyn Link>, ClientError>>;
 }
 
@@ -49,6 +54,14 @@ impl Connections {
 }
 
 impl Network for Connections {
+    fn open_stream(&self, address: String, hello: Vec<u8>) -> BoxFuture<'_, io::Result<Stream>> {
+        Box::pin(async move {
+            let opening =
+                client::open_node_stream(&self.env.net, &address, &self.options.client_id, hello);
+            env::clock::timeout(CONNECT_TIMEOUT, opening).await.ok_or(io::ErrorKind::TimedOut)?
+        })
+    }
+
     fn connect(&self, address: String) -> BoxFuture<'static, Result<Arc<dyn Link>, ClientError>> {
         let (env, options) = (self.env.clone(), self.options.clone());
         Box::pin(async move {

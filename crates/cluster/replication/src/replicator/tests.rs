@@ -1,6 +1,10 @@
 //! Nodes with real logs on simulated disks, connected inside the process.
 
+mod streams;
+
 use std::collections::{BTreeMap, HashMap};
+use std::future::poll_fn;
+use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -11,16 +15,19 @@ use client::{
     ClientError, ReplicaFault, ReplicaFetch, ReplicaFetchError, ReplicaFetched, ReplicaPart,
     ReplicaRecords,
 };
+use env::net::Stream;
 use env::sim::Sim;
 use log::{Durability, LogConfig, LogDir, Notifier, Origin, SyncResults, Syncer, Wait};
 use metadata::{BoxFuture, NodeId, PartitionImage, TopicId};
 use parking_lot::Mutex;
 use records::{BatchBuilder, Codec, LeaderEpoch, Offset, Timestamp};
+use tokio::io::AsyncWriteExt;
 use uuid::Uuid;
 
 use super::network::{Link, Network};
-use super::{AnswerFault, Peer, Replicator};
+use super::{OPEN_STREAM, Replicator, answer_head};
 use crate::partition::Naming;
+use crate::{AnswerFault, Peer};
 use crate::{AppendRefusal, Appended, Partition, PartitionId, Storage, Unacknowledged};
 
 const TOPIC: TopicId = TopicId(Uuid::from_u128(7));
@@ -43,7 +50,7 @@ struct Node {
     partitions: Mutex<HashMap<i32, Arc<Partition>>>,
     /// Nobody can reach the node, and it reaches nobody.
     is_cut_off: AtomicBool,
-    /// Positions that followers named here.
+    /// Positions that followers named or acknowledged here.
     places: AtomicUsize,
     /// Replaces the answer to the next fetch during which a position is named here.
     late_answer: Mutex<Option<ReplicaPart>>,
@@ -65,11 +72,23 @@ struct Socket {
     own: String,
 }
 
-impl Network for Socket {
-    fn connect(&self, address: String) -> BoxFuture<'static, Result<Arc<dyn Link>, ClientError>> {
+impl Socket {
+    fn wire_to(&self, address: &str) -> Wire {
         let wires = self.wires.0.lock();
-        let find = |address: &String| wires.get(address).cloned().unwrap_or_default();
-        let wire = Wire { to: find(&address), from: find(&self.own) };
+        let find = |address: &str| wires.get(address).cloned().unwrap_or_default();
+        Wire { to: find(address), from: find(&self.own) }
+    }
+}
+
+impl Network for Socket {
+    fn open_stream(&self, address: String, hello: Vec<u8>) -> BoxFuture<'_, io::Result<Stream>> {
+        let (near, far) = tokio::io::duplex(1 << 16);
+        env::spawn(self.wire_to(&address).serve(hello, Stream::Simulated(far)));
+        Box::pin(async { Ok(Stream::Simulated(near)) })
+    }
+
+    fn connect(&self, address: String) -> BoxFuture<'static, Result<Arc<dyn Link>, ClientError>> {
+        let wire = self.wire_to(&address);
         Box::pin(async move {
             match wire.ends() {
                 Some(_) => Ok(Arc::new(wire) as Arc<dyn Link>),
@@ -84,6 +103,28 @@ fn lost(address: String) -> ClientError {
 }
 
 impl Wire {
+    /// The leader's end of a stream.
+    async fn serve(self, hello: Vec<u8>, mut socket: Stream) -> Option<()> {
+        let node = self.ends()?;
+        let follower = node.replicator.accept_stream(hello.strip_prefix(OPEN_STREAM)?)?;
+        let find = |_, index| {
+            node.places.fetch_add(1, Ordering::Relaxed);
+            node.partitions.lock().get(&index).cloned()
+        };
+        let mut reports = follower.reports();
+        loop {
+            let parts = tokio::select! {
+                _ = poll_fn(|context| reports.poll(context, &mut socket, &find)) => return None,
+                parts = follower.next_answer(&find) => parts.ok()?,
+            };
+            self.ends()?;
+            socket.write_all(&answer_head(&parts).unwrap()).await.ok()?;
+            for records in parts.iter().flat_map(|part| &part.outcome) {
+                socket.write_all(&records.slice.load().unwrap()).await.ok()?;
+            }
+        }
+    }
+
     fn ends(&self) -> Option<Arc<Node>> {
         let (from, to) = (self.from.upgrade()?, self.to.upgrade()?);
         let is_cut = |node: &Node| node.is_cut_off.load(Ordering::Acquire);
@@ -104,7 +145,7 @@ impl Link for Wire {
             let named = node.places.load(Ordering::Relaxed);
             let partitions = node.partitions.lock().clone();
             let find = |topic, index| partitions.get(&index).filter(|_| topic == TOPIC).cloned();
-            let answer = node.replicator.serve(fetch, find).await;
+            let answer = node.replicator.serve(fetch, &find).await;
             wire.ends().ok_or_else(broken)?;
             let answer = answer.map_err(|_| ReplicaFetchError::SessionLost)?;
             let was_overtaken = node.places.load(Ordering::Relaxed) > named;
@@ -112,8 +153,8 @@ impl Link for Wire {
                 return Ok(ReplicaFetched { session_id: answer.session_id, parts: vec![late] });
             }
             let parts = answer.parts.into_iter().map(|part| ReplicaPart {
-                topic_id: part.topic.0,
-                partition: part.partition,
+                topic_id: part.place.topic_id,
+                partition: part.place.partition,
                 outcome: match part.outcome {
                     Ok(records) => Ok(ReplicaRecords {
                         high_watermark: records.high_watermark,
@@ -142,6 +183,14 @@ impl Cluster {
     }
 
     fn with(partitions: usize, durability: Durability) -> Cluster {
+        Cluster::start(partitions, durability, true)
+    }
+
+    fn without_streams() -> Cluster {
+        Cluster::start(1, Durability::Fsync, false)
+    }
+
+    fn start(partitions: usize, durability: Durability, has_streams: bool) -> Cluster {
         let wires = Arc::new(Wires::default());
         let nodes: Vec<Arc<Node>> = (0..3).map(|id| Node::new(id, &wires)).collect();
         let peers: BTreeMap<NodeId, Peer> = (0..3)
@@ -166,6 +215,9 @@ impl Cluster {
         for node in &nodes {
             for index in 0..i32::try_from(partitions).unwrap() {
                 node.create(index, &image, durability);
+            }
+            if has_streams {
+                node.replicator.enable_streams();
             }
             node.replicator.set_nodes(0, peers.clone());
         }
@@ -199,7 +251,10 @@ impl Cluster {
 
 impl Node {
     fn new(id: i32, wires: &Arc<Wires>) -> Arc<Node> {
-        let sim = Sim::new(u64::try_from(id).unwrap());
+        Node::on(Sim::new(u64::try_from(id).unwrap()), id, wires)
+    }
+
+    fn on(sim: Sim, id: i32, wires: &Arc<Wires>) -> Arc<Node> {
         let env = sim.env();
         let dir = Arc::new(LogDir::open(&env, Path::new("/data"), id).unwrap());
         let syncer = Arc::new(Syncer::start(dir.clone(), AtOnce).unwrap());
@@ -228,7 +283,8 @@ impl Node {
         let id = PartitionId { topic_id: TOPIC, topic: "t".into(), index };
         let config = Arc::new(LogConfig { durability, ..LogConfig::default() });
         let storage = self.storage.clone();
-        let partition = Partition::new(id, storage, (config, false), image, &self.replicator);
+        let partition =
+            Partition::new(id, storage, (config, false), image, &self.replicator.context);
         partition.set_min_in_sync(1);
         self.partitions.lock().insert(index, partition);
     }
@@ -397,7 +453,7 @@ async fn a_new_leader_is_followed_at_once() {
         assert_eq!(outcome(&nodes[leader].partition(0), &appended).await, Ok(()));
         fastest = fastest.min(env::Clock::monotonic(&clock));
     }
-    assert!(fastest < super::fetcher::WAIT_MAX / 2, "{fastest:?}");
+    assert!(fastest < super::frames::HEARTBEAT / 2, "{fastest:?}");
     cluster.stop().await;
 }
 
@@ -501,7 +557,7 @@ async fn a_follower_takes_no_batches_of_an_epoch_that_it_does_not_know() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_late_divergence_does_not_apply_to_a_newer_position() {
-    let mut cluster = Cluster::new(1);
+    let mut cluster = Cluster::without_streams();
     let nodes = cluster.nodes.clone();
     nodes[2].is_cut_off.store(true, Ordering::Release);
     cluster.elect(0, &[0, 1]);
@@ -516,9 +572,9 @@ async fn a_late_divergence_does_not_apply_to_a_newer_position() {
     };
     *nodes[0].late_answer.lock() =
         Some(ReplicaPart { topic_id: TOPIC.0, partition: 0, outcome: Ok(diverged) });
-    let fetcher = nodes[1].replicator.fetcher(NodeId(0));
+    let fetcher = nodes[1].replicator.context.fetcher(NodeId(0));
     until("the late answer", || {
-        fetcher.notice(&nodes[1].partition(0));
+        fetcher.add(nodes[1].partition(0));
         nodes[0].late_answer.lock().is_none()
     })
     .await;
@@ -526,7 +582,8 @@ async fn a_late_divergence_does_not_apply_to_a_newer_position() {
     let second = nodes[0].append(0, "second").unwrap();
     assert_eq!(outcome(&nodes[0].partition(0), &second).await, Ok(()));
     let disputes =
-        env::clock::timeout(Duration::from_millis(50), nodes[1].replicator.disputes()).await;
+        env::clock::timeout(Duration::from_millis(50), nodes[1].replicator.context.disputes())
+            .await;
     assert_eq!(disputes, None, "the follower accuses a healthy leader");
     cluster.stop().await;
 }
@@ -545,4 +602,32 @@ async fn a_closed_log_with_records_after_its_high_watermark_does_not_pass_for_em
     .await;
     assert_eq!(leader.partition(0).at_rest(), None);
     cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_log_that_was_reopened_just_before_a_crash_is_longer_than_the_catalogue_says() {
+    let wires = Arc::new(Wires::default());
+    let cluster = Cluster::new(1);
+    let mut image = cluster.images[0].clone();
+    cluster.stop().await;
+
+    let node = Node::new(0, &wires);
+    node.create(0, &image, Durability::Fsync);
+    node.partition(0).log().unwrap();
+    until("the log is closed", || {
+        node.storage.dir.rest_unused();
+        node.partition(0).open_log().is_none()
+    })
+    .await;
+    node.storage.dir.checkpoint().unwrap();
+    // Too large for the journal, whose replay would correct the catalogue.
+    node.append(0, &"x".repeat(50_000)).unwrap();
+    node.storage.syncer.stop();
+    node.sim.disk.crash(env::sim::CrashLoss::Everything);
+
+    let node = Node::on(node.sim.clone(), 0, &wires);
+    image.leader_epoch.0 += 1;
+    node.create(0, &image, Durability::Fsync);
+    assert!(!node.partition(0).knows_high_watermark(), "its epoch begins after the record");
+    assert_eq!(node.partition(0).holding().unwrap().log_end, Offset(1));
 }

@@ -21,4 +21,6 @@ pub(crate) enum Ended {
     Isolated,
     /// The login has ended, or a right that a waiting request needs.
     LoggedOut,
+    /// A follower has turned it into a stream.
+    Upgraded(Box<broker::FollowerStream>),
 }

@@ -27,6 +27,9 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EnvelopeRequest)
         };
         return Reply::Now(call.answer(&response));
     }
+    if let Some(hello) = request.request_data.strip_prefix(broker::OPEN_STREAM) {
+        return open_stream(shared, &call, hello);
+    }
     if request.request_data == monitor::QUESTION {
         let broker = shared.broker.clone();
         return Reply::later(async move {
@@ -38,6 +41,14 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EnvelopeRequest)
         let answer = messages.answer(request.request_data).await;
         call.answer(&response(answer))
     })
+}
+
+fn open_stream(shared: &Shared, call: &Call, hello: &[u8]) -> Reply {
+    let Some(follower) = shared.broker.replicas().replicator.accept_stream(hello) else {
+        let error_code = ErrorCode::StaleBrokerEpoch.number();
+        return Reply::Now(call.answer(&EnvelopeResponse { error_code, ..Default::default() }));
+    };
+    Reply::Upgrade(Box::new((call.answer(&EnvelopeResponse::default()), follower)))
 }
 
 /// The response with the answer of the quorum.

@@ -91,7 +91,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ProduceRequest) 
                 match append_all(&shared, call, request, acks, (&admissions, &refusals)) {
                     Reply::Now(answer) => answer,
                     Reply::Later(parked) => parked.future.await,
-                    Reply::Nothing => Answer::default(),
+                    Reply::Nothing | Reply::Upgrade(_) => Answer::default(),
                 }
             })
         }

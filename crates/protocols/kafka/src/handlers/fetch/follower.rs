@@ -1,9 +1,9 @@
-//! A fetch of a follower: another node of the cluster that copies partitions from this one.
+//! A fetch of a follower: another node of the cluster that copies partitions from this one. Only a cluster with
+//! nodes of an older release uses it; see [`crate::follower_stream`].
 //!
 //! Followers see records above the high watermark, name only the partitions whose position changed, and tell
 //! with their position what they have stored.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,14 +12,13 @@ use broker::{
     AnswerFault, AnswerPart, FollowerAnswer, FollowerRefusal, ReplicaFetch, ReplicaPlace,
 };
 use records::{LeaderEpoch, Offset};
-use smallvec::SmallVec;
+
 use wire::messages::fetch::{
     EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData,
 };
 use wire::{ErrorCode, Records};
 
-use super::pass::{Part, load};
-use super::regions::{copy_max, records};
+use super::regions::{copy_max, pieces_of, records};
 use crate::answer::{Answer, Reply};
 use crate::call::Call;
 use crate::fetch_sessions::IDS_SINCE;
@@ -37,7 +36,8 @@ pub(super) fn handle(shared: &Arc<Shared>, call: Call, request: &FetchRequest, n
     let broker = shared.broker.clone();
     let fetch = translate(request, node);
     Reply::later(async move {
-        let answer = match broker.replicas().serve_follower(fetch).await {
+        let find = |topic, number| broker.replicas().served(topic, number);
+        let answer = match broker.replicas().replicator.serve(fetch, &find).await {
             Ok(answer) => answer,
             Err(FollowerRefusal::SessionNotFound) => {
                 return call.answer(&refused(ErrorCode::FetchSessionIdNotFound));
@@ -46,26 +46,7 @@ pub(super) fn handle(shared: &Arc<Shared>, call: Call, request: &FetchRequest, n
                 return call.answer(&refused(ErrorCode::InvalidFetchSessionEpoch));
             }
         };
-        let copy_max = copy_max(&broker);
-        let loaded = match load_all(&answer, copy_max, None) {
-            Ok(Some(parts)) => Ok((answer, parts)),
-            // Some records are not in memory, and a worker must not wait for the disk.
-            Ok(None) | Err(_) => {
-                let cold_reads = broker.cold_reads().clone();
-                let loading = broker.cold_reads().run(move || {
-                    let parts = load_all(&answer, copy_max, Some(&cold_reads))?;
-                    Ok((answer, parts.unwrap_or_default()))
-                });
-                loading.await.and_then(|loaded| loaded)
-            }
-        };
-        match loaded {
-            Ok((answer, parts)) => respond(&call, answer, parts),
-            Err(error) => {
-                tracing::error!(%error, "cannot read a segment for a follower");
-                Answer::broken()
-            }
-        }
+        respond(&call, answer, copy_max(&broker))
     })
 }
 
@@ -83,6 +64,7 @@ fn translate(request: &FetchRequest, node: i32) -> ReplicaFetch {
             last_epoch: LeaderEpoch(partition.last_fetched_epoch),
             log_start: Offset(partition.log_start_offset),
             bytes_max: partition.partition_max_bytes,
+            serial: 0,
         })
     });
     let forgotten = request
@@ -102,35 +84,12 @@ fn translate(request: &FetchRequest, node: i32) -> ReplicaFetch {
     }
 }
 
-type Parts = SmallVec<[Part; 1]>;
-
-/// Loads the batches of all partitions. Without `cold_reads`, returns `None` instead of waiting for the disk.
-fn load_all(
-    answer: &FollowerAnswer,
-    copy_max: usize,
-    cold_reads: Option<&broker::ColdReads>,
-) -> io::Result<Option<Vec<Parts>>> {
-    let mut cold = 0;
-    let mut all = Vec::with_capacity(answer.parts.len());
-    for part in &answer.parts {
-        let mut parts = Parts::new();
-        let regions = part.outcome.as_ref().map(|found| found.slice.regions.as_slice());
-        for region in regions.unwrap_or_default() {
-            match load(region, copy_max, cold_reads, &mut cold)? {
-                Some(part) => parts.push(part),
-                None => return Ok(None),
-            }
-        }
-        all.push(parts);
-    }
-    Ok(Some(all))
-}
-
-fn respond(call: &Call, answer: FollowerAnswer, parts: Vec<Parts>) -> Answer {
+fn respond(call: &Call, answer: FollowerAnswer, copy_max: usize) -> Answer {
     let mut files = Vec::new();
     let mut responses: Vec<FetchableTopicResponse> = Vec::new();
-    for (part, loaded) in answer.parts.into_iter().zip(parts) {
-        let topic_id = part.topic.0;
+    for part in answer.parts {
+        let topic_id = part.place.topic_id;
+        let loaded = pieces_of(&part, copy_max).collect();
         let data = partition_data(part, records(loaded, &mut files));
         match responses.last_mut().filter(|last| last.topic_id == topic_id) {
             Some(last) => last.partitions.push(data),
@@ -147,7 +106,7 @@ fn respond(call: &Call, answer: FollowerAnswer, parts: Vec<Parts>) -> Answer {
 }
 
 fn partition_data(part: AnswerPart, records: Option<Records>) -> PartitionData {
-    let partition_index = part.partition;
+    let partition_index = part.place.partition;
     match part.outcome {
         Ok(found) => PartitionData {
             partition_index,

@@ -19,7 +19,7 @@ use smallvec::SmallVec;
 
 use super::nearby;
 use crate::fetch_sessions::{Plan, Wanted};
-use crate::output::FilePiece;
+use crate::output::{FilePiece, Piece};
 
 /// The broker cannot see how long a reader writes, so it assumes a disk of 250 MB/s.
 const COPY_NS_PER_BYTE: u64 = 4;
@@ -29,17 +29,11 @@ pub(super) struct Found {
     pub(super) log: Option<Arc<Partition>>,
     pub(super) fetched: Result<Fetched, ReadRefusal>,
     /// The batches, once they are loaded.
-    pub(super) parts: SmallVec<[Part; 1]>,
+    pub(super) parts: SmallVec<[Piece; 1]>,
     /// The follower from which the consumer should read instead.
     pub(super) elsewhere: Option<broker::NodeId>,
     /// Set while its records come from the bucket.
     download: Option<Download>,
-}
-
-/// Loaded batches.
-pub(super) enum Part {
-    Bytes(Bytes),
-    File(FilePiece),
 }
 
 /// The result of a pass over all partitions.
@@ -182,19 +176,19 @@ impl Pass {
 }
 
 /// Loads one region. `None` if that would wait for the disk. `cold` counts the parts read from disk.
-pub(super) fn load(
+fn load(
     region: &Region,
     copy_max: usize,
     cold_reads: Option<&ColdReads>,
     cold: &mut usize,
-) -> io::Result<Option<Part>> {
+) -> io::Result<Option<Piece>> {
     // Only bytes count towards the memory budget.
     if region.len <= copy_max || region.file.is_buffer() {
         let bytes = match cold_reads {
             Some(_) => Some(region.load()?),
             None => region.load_in_memory()?,
         };
-        return Ok(bytes.map(Part::Bytes));
+        return Ok(bytes.map(Piece::Bytes));
     }
     let mut piece = FilePiece { region: region.clone(), in_memory: 0, read: Bytes::new() };
     if region.is_in_memory(COLD_READ_BYTES) {
@@ -203,11 +197,11 @@ pub(super) fn load(
         let Some(cold_reads) = cold_reads else { return Ok(None) };
         *cold += 1;
         if *cold > COLD_PARTS_OF_ANSWER {
-            return Ok(Some(Part::Bytes(Bytes::new())));
+            return Ok(Some(Piece::Bytes(Bytes::new())));
         }
         piece.read = cold_reads.load(region)?;
     }
-    Ok(Some(Part::File(piece)))
+    Ok(Some(Piece::File(piece)))
 }
 
 fn read_partition(

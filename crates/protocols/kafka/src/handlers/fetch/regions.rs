@@ -1,11 +1,11 @@
 //! Decides whether batches are copied into a response, or sent from their file.
 
-use broker::Broker;
+use broker::{AnswerPart, Broker};
+use bytes::Bytes;
 use smallvec::SmallVec;
-use wire::{Piece, Records};
+use wire::Records;
 
-use super::pass::Part;
-use crate::output::FilePiece;
+use crate::output::{FilePiece, Piece};
 
 /// Regions up to this size are copied into the response, which costs less than a system call to send
 /// them from the file. Not while memory is short.
@@ -16,17 +16,30 @@ pub(crate) fn copy_max(broker: &Broker) -> usize {
     if broker.budget().is_crowded() { 0 } else { COPY_BYTES_MAX }
 }
 
+/// All batches of a part for a follower. The send queue reads those that are not in memory.
+pub(crate) fn pieces_of(part: &AnswerPart, copy_max: usize) -> impl Iterator<Item = Piece> {
+    part.outcome.iter().flat_map(|records| &records.slice.regions).map(move |region| {
+        let is_copied = region.len <= copy_max || region.file.is_buffer();
+        match is_copied.then(|| region.load_in_memory()) {
+            Some(Ok(Some(bytes))) => Piece::Bytes(bytes),
+            _ => {
+                Piece::File(FilePiece { region: region.clone(), in_memory: 0, read: Bytes::new() })
+            }
+        }
+    })
+}
+
 /// The records field: bytes, and references to `files`. `None` if there are too many to number.
-pub(super) fn records(parts: SmallVec<[Part; 1]>, files: &mut Vec<FilePiece>) -> Option<Records> {
+pub(super) fn records(parts: SmallVec<[Piece; 1]>, files: &mut Vec<FilePiece>) -> Option<Records> {
     let mut pieces = Vec::with_capacity(parts.len());
     for part in parts {
         pieces.push(match part {
-            Part::Bytes(bytes) => Piece::Bytes(bytes),
-            Part::File(file) => {
+            Piece::Bytes(bytes) => wire::Piece::Bytes(bytes),
+            Piece::File(file) => {
                 let token = u32::try_from(files.len()).ok()?;
                 let len = u32::try_from(file.region.len).ok()?;
                 files.push(file);
-                Piece::External { token, len }
+                wire::Piece::External { token, len }
             }
         });
     }

@@ -277,3 +277,22 @@ async fn strangers_of_one_address_cannot_take_all_connections() {
     silent.pop();
     node.connect_as("app").await;
 }
+
+#[tokio::test]
+async fn only_a_node_of_the_cluster_opens_a_stream() {
+    let node = Node::secured(&[
+        "listener.security.protocol.map=PLAINTEXT:SSL",
+        "ssl.client.auth=required",
+    ])
+    .await;
+    let request_data = [broker::OPEN_STREAM, &[4, 0]].concat().into();
+    let hello = EnvelopeRequest { request_data, ..Default::default() };
+
+    let keys = node.authority().issue_for_client(&node.sim.env(), "app", 1).ok();
+    let response = node.connect_with_tls(keys).await.call(0, &hello).await;
+    assert_eq!(response.error_code, ErrorCode::ClusterAuthorizationFailed.number());
+
+    let mut peer = node.connect_from(&node.broker.guard().env_of_node()).await;
+    let response = peer.call(0, &hello).await;
+    assert_eq!(response.error_code, ErrorCode::StaleBrokerEpoch.number(), "node 2 is no member");
+}

@@ -10,7 +10,7 @@ use metadata::TopicId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::Replicator;
+use super::context::Context;
 use crate::partition::{Partition, PartitionId};
 
 #[derive(Debug, Default)]
@@ -27,7 +27,7 @@ pub(super) struct Reports {
     is_folder_doubted: AtomicBool,
 }
 
-impl Replicator {
+impl Context {
     /// Notes that this node's folder is an old or unsure copy. To be called before any partition is created.
     pub fn doubt_folder(&self) {
         self.reports.is_folder_doubted.store(true, Ordering::Release);

@@ -1,0 +1,313 @@
+//! The messages of a stream between a leader and a follower.
+//!
+//! Each frame has a length of four bytes, and then a message in postcard's encoding. The batches of an answer follow its
+//! message as they are. Fields travel by position, so a change needs a new level of the cluster.
+
+use std::io::{self, ErrorKind};
+use std::pin::pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes, BytesMut};
+use client::{ReplicaFault, ReplicaPart, ReplicaPlace, ReplicaRecords};
+use env::net::Stream;
+use records::{LeaderEpoch, Offset};
+use serde::{Deserialize, Serialize};
+use tokio::io::AsyncReadExt;
+use uuid::Uuid;
+
+use crate::partition::session::{AnswerFault, AnswerPart};
+use crate::partition::window::Ack;
+
+/// Begins the message with which a follower turns a connection into a stream.
+pub const OPEN_STREAM: &[u8] = b"\xff\xffstream1";
+/// The leader answers at least so often. That also brings the high watermarks of idle partitions.
+pub(super) const HEARTBEAT: Duration = Duration::from_millis(500);
+
+const LEN_BYTES: usize = 4;
+/// The room for one read. The buffer grows by at most the second, whatever length a frame declares.
+const READ_BYTES_MIN: usize = 32 << 10;
+const READ_BYTES_MAX: usize = 4 << 20;
+
+/// Follows [`OPEN_STREAM`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct Hello {
+    pub node: i32,
+    pub node_epoch: i64,
+}
+
+/// What a follower sends. The leader applies the fields in this order.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Report {
+    pub acks: Vec<PartitionAck>,
+    pub forgotten: Vec<(Uuid, i32)>,
+    pub positions: Vec<Position>,
+}
+
+/// An [`Ack`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct PartitionAck {
+    pub topic: Uuid,
+    pub partition: i32,
+    serial: u64,
+    held: i64,
+    log_start: i64,
+}
+
+/// A [`ReplicaPlace`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct Position {
+    topic: Uuid,
+    partition: i32,
+    serial: u64,
+    leader_epoch: i32,
+    offset: i64,
+    last_epoch: i32,
+    log_start: i64,
+    bytes_max: i32,
+}
+
+/// An [`AnswerPart`]. A leader's message is a list of these.
+#[derive(Serialize, Deserialize)]
+struct Head {
+    topic: Uuid,
+    partition: i32,
+    serial: u64,
+    from: i64,
+    outcome: Result<Batches, AnswerFault>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Batches {
+    high_watermark: i64,
+    log_start: i64,
+    diverging: Option<(i32, i64)>,
+    continues: bool,
+    len: usize,
+}
+
+/// What a stream says about a part, beyond what Fetch does.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Streamed {
+    pub serial: u64,
+    /// The follower's log has to end here. The batches alone could not show that, because compaction leaves gaps.
+    pub from: Offset,
+    pub continues: bool,
+}
+
+impl Hello {
+    pub fn encode(&self) -> io::Result<Vec<u8>> {
+        postcard::to_extend(self, OPEN_STREAM.to_vec()).map_err(io::Error::other)
+    }
+}
+
+impl Report {
+    pub fn encode(&self) -> io::Result<Vec<u8>> {
+        encode(self, 0)
+    }
+
+    pub fn decode(frame: &[u8]) -> io::Result<Report> {
+        postcard::from_bytes(frame).map_err(io::Error::other)
+    }
+}
+
+impl PartitionAck {
+    pub fn new(place: &ReplicaPlace, ack: Ack) -> PartitionAck {
+        PartitionAck {
+            topic: place.topic_id,
+            partition: place.partition,
+            serial: ack.serial,
+            held: ack.held.0,
+            log_start: ack.log_start.0,
+        }
+    }
+
+    pub fn ack(&self) -> Ack {
+        Ack { serial: self.serial, held: Offset(self.held), log_start: Offset(self.log_start) }
+    }
+}
+
+impl Position {
+    pub fn of(place: &ReplicaPlace) -> Position {
+        Position {
+            topic: place.topic_id,
+            partition: place.partition,
+            serial: place.serial,
+            leader_epoch: place.leader_epoch.0,
+            offset: place.offset.0,
+            last_epoch: place.last_epoch.0,
+            log_start: place.log_start.0,
+            bytes_max: place.bytes_max,
+        }
+    }
+
+    pub fn place(&self) -> ReplicaPlace {
+        ReplicaPlace {
+            topic_id: self.topic,
+            partition: self.partition,
+            serial: self.serial,
+            leader_epoch: LeaderEpoch(self.leader_epoch),
+            offset: Offset(self.offset),
+            last_epoch: LeaderEpoch(self.last_epoch),
+            log_start: Offset(self.log_start),
+            bytes_max: self.bytes_max,
+        }
+    }
+}
+
+impl Head {
+    fn of(AnswerPart { place, outcome }: &AnswerPart) -> Head {
+        let outcome = outcome.as_ref().map_err(|fault| *fault).map(|records| Batches {
+            high_watermark: records.high_watermark.0,
+            log_start: records.log_start.0,
+            diverging: records.diverging.map(|(epoch, end)| (epoch.0, end.0)),
+            continues: records.continues,
+            len: records.slice.len(),
+        });
+        Head {
+            topic: place.topic_id,
+            partition: place.partition,
+            serial: place.serial,
+            from: place.offset.0,
+            outcome,
+        }
+    }
+}
+
+/// The frame of an answer, up to its batches.
+pub fn answer_head(parts: &[AnswerPart]) -> io::Result<Vec<u8>> {
+    let heads = Vec::from_iter(parts.iter().map(Head::of));
+    encode(&heads, heads.iter().flat_map(|head| &head.outcome).map(|batches| batches.len).sum())
+}
+
+fn encode(message: &impl Serialize, following_bytes: usize) -> io::Result<Vec<u8>> {
+    let mut frame = Vec::with_capacity(256);
+    frame.extend([0; LEN_BYTES]);
+    let mut frame = postcard::to_extend(message, frame).map_err(io::Error::other)?;
+
+    let len = u32::try_from(frame.len() - LEN_BYTES + following_bytes).map_err(io::Error::other)?;
+    if let Some(field) = frame.first_chunk_mut() {
+        *field = len.to_be_bytes();
+    }
+    Ok(frame)
+}
+
+pub(super) fn decode_answer(frame: &Bytes) -> io::Result<Vec<(ReplicaPart, Option<Streamed>)>> {
+    let (heads, mut rest) =
+        postcard::take_from_bytes::<Vec<Head>>(frame).map_err(io::Error::other)?;
+    let decode = |head: Head| {
+        let continues = head.outcome.as_ref().is_ok_and(|batches| batches.continues);
+        let outcome = match head.outcome {
+            Ok(batches) => Ok(ReplicaRecords {
+                high_watermark: Offset(batches.high_watermark),
+                log_start: Offset(batches.log_start),
+                diverging: batches.diverging.map(|(epoch, end)| (LeaderEpoch(epoch), Offset(end))),
+                batches: frame
+                    .slice_ref(rest.split_off(..batches.len).ok_or(ErrorKind::InvalidData)?),
+            }),
+            Err(AnswerFault::OutOfRange) => Err(ReplicaFault::OutOfRange),
+            Err(AnswerFault::Storage) => Err(ReplicaFault::Storage),
+            Err(
+                AnswerFault::UnknownPartition
+                | AnswerFault::NotLeader
+                | AnswerFault::FencedEpoch
+                | AnswerFault::UnknownEpoch,
+            ) => Err(ReplicaFault::NotLeader),
+        };
+        let streamed = Streamed { serial: head.serial, from: Offset(head.from), continues };
+        Ok((
+            ReplicaPart { topic_id: head.topic, partition: head.partition, outcome },
+            Some(streamed),
+        ))
+    };
+    heads.into_iter().map(decode).collect()
+}
+
+/// Cuts the bytes of a socket into frames.
+pub(super) struct Frames {
+    buffer: BytesMut,
+    len_max: usize,
+}
+
+impl Frames {
+    pub fn up_to(len_max: usize) -> Frames {
+        Frames { buffer: BytesMut::new(), len_max }
+    }
+
+    pub fn poll_next(
+        &mut self,
+        context: &mut Context<'_>,
+        socket: &mut Stream,
+    ) -> Poll<io::Result<Bytes>> {
+        loop {
+            if let Some(frame) = self.take()? {
+                return Poll::Ready(Ok(frame));
+            }
+            ready!(socket.poll_readable(context))?;
+
+            let missing =
+                self.next_len().map_or(READ_BYTES_MIN, |len| LEN_BYTES + len - self.buffer.len());
+            self.buffer.reserve(missing.min(READ_BYTES_MAX));
+            if ready!(pin!(socket.read_buf(&mut self.buffer)).poll(context))? == 0 {
+                return Poll::Ready(Err(ErrorKind::UnexpectedEof.into()));
+            }
+        }
+    }
+
+    /// The next frame, if all of it has arrived.
+    pub fn take(&mut self) -> io::Result<Option<Bytes>> {
+        let Some(len) = self.next_len() else { return Ok(None) };
+        if len > self.len_max {
+            return Err(ErrorKind::InvalidData.into());
+        }
+        if self.buffer.len() - LEN_BYTES < len {
+            return Ok(None);
+        }
+
+        self.buffer.advance(LEN_BYTES);
+        let frame = self.buffer.split_to(len).freeze();
+        if self.buffer.is_empty() && self.buffer.capacity() > 8 * READ_BYTES_MIN.max(len) {
+            // A large frame has left this.
+            self.buffer = BytesMut::new();
+        }
+        Ok(Some(frame))
+    }
+
+    fn next_len(&self) -> Option<usize> {
+        usize::try_from(u32::from_be_bytes(*self.buffer.first_chunk()?)).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_that_is_cut_is_refused_and_no_changed_byte_panics() {
+        let batches =
+            Batches { high_watermark: 3, log_start: 1, diverging: None, continues: true, len: 5 };
+        let head =
+            Head { topic: Uuid::max(), partition: 2, serial: 9, from: 4, outcome: Ok(batches) };
+        let frame = Bytes::from([&encode(&vec![head], 5).unwrap()[LEN_BYTES..], b"batch"].concat());
+        let (part, _) = decode_answer(&frame).unwrap().remove(0);
+        assert_eq!(part.outcome.unwrap().batches, "batch");
+
+        for at in 0..frame.len() {
+            assert!(decode_answer(&frame.slice(..at)).is_err(), "cut at {at}");
+            for byte in 0..=u8::MAX {
+                let mut changed = frame.to_vec();
+                changed[at] = byte;
+                _ = Report::decode(&changed);
+                _ = decode_answer(&changed.into());
+            }
+        }
+    }
+
+    #[test]
+    fn a_frame_above_the_limit_is_refused_before_it_has_arrived() {
+        let mut frames = Frames::up_to(10);
+        frames.buffer.extend([0, 0, 0, 1, 7, 0, 0, 0, 11]);
+        assert_eq!(frames.take().unwrap().unwrap(), [7][..]);
+        assert!(frames.take().is_err());
+    }
+}

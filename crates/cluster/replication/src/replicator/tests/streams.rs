@@ -1,0 +1,148 @@
+//! The window, acknowledgements and the switch from Fetch.
+
+use super::*;
+use crate::partition::session::{Session, Transport};
+use crate::partition::window::Ack;
+
+/// Stalls the syncs of a node while it lives.
+struct Stall(Arc<Node>);
+
+impl Drop for Stall {
+    fn drop(&mut self) {
+        self.0.sim.disk.stall_syncs(false);
+    }
+}
+
+/// The last follower stalls after the first record.
+async fn with_stalled_follower() -> (Cluster, Stall) {
+    let cluster = Cluster::new(1);
+    let first = cluster.nodes[0].append(0, "first").unwrap();
+    assert_eq!(outcome(&cluster.nodes[0].partition(0), &first).await, Ok(()));
+
+    let stall = Stall(cluster.nodes[2].clone());
+    stall.0.sim.disk.stall_syncs(true);
+    (cluster, stall)
+}
+
+fn log_end(node: &Node) -> Offset {
+    node.partition(0).log().unwrap().log_end()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_copies_during_a_sync_and_acknowledges_after_it() {
+    let (cluster, stall) = with_stalled_follower().await;
+    let leader = &cluster.nodes[0];
+    for _ in 0..5 {
+        leader.append(0, "more").unwrap();
+        until("the copy", || log_end(&stall.0) == log_end(leader)).await;
+    }
+    assert_eq!(leader.partition(0).high_watermark(), Offset(1));
+
+    drop(stall);
+    until("the acknowledgement", || leader.partition(0).high_watermark() == Offset(6)).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_that_acknowledges_nothing_gets_only_its_window() {
+    let (cluster, stall) = with_stalled_follower().await;
+    let leader = &cluster.nodes[0];
+    for _ in 0..10 {
+        leader.append(0, &"x".repeat(1_000_000)).unwrap();
+    }
+    until("the other follower", || log_end(&cluster.nodes[1]) == Offset(11)).await;
+    until("the window", || log_end(&stall.0) >= Offset(6)).await;
+    assert_eq!(log_end(&stall.0), Offset(6), "four megabytes, and the batch that passes them");
+
+    drop(stall);
+    until("the rest", || leader.partition(0).high_watermark() == Offset(11)).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_partition_is_stuck_while_its_records_wait_in_vain() {
+    let (cluster, stall) = with_stalled_follower().await;
+    let leader = &cluster.nodes[0];
+    let stuck_later = || {
+        leader.replicator.check_watched();
+        leader.sim.clock.advance(Duration::from_secs(6));
+        leader.replicator.check_watched();
+        leader.replicator.stuck_partitions().len()
+    };
+    assert_eq!(stuck_later(), 0, "it is only idle");
+
+    let waiting = leader.append(0, "waits").unwrap();
+    assert_eq!(stuck_later(), 1);
+
+    drop(stall);
+    assert_eq!(outcome(&leader.partition(0), &waiting).await, Ok(()));
+    assert_eq!(stuck_later(), 0);
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn an_acknowledgement_counts_only_for_what_was_sent_after_its_position() {
+    let mut cluster = Cluster::new(1);
+    cluster.change(0, |image| image.isr = [NodeId(0), NodeId(1)].into());
+    let leader = &cluster.nodes[0];
+    let partition = leader.partition(0);
+    leader.is_cut_off.store(true, Ordering::Release);
+
+    let Naming::At(place) = cluster.nodes[1].partition(0).name_place(NodeId(0), Wait::ForDisk)
+    else {
+        panic!("no place")
+    };
+    let session = Session::new(NodeId(1), 0, Transport::Stream);
+    partition.attach(&session, client::ReplicaPlace { serial: 7, ..place });
+    leader.append(0, "sent").unwrap();
+    session
+        .answer(&leader.replicator.context, 1 << 20, Some(async {}), &|_, _| None)
+        .await
+        .unwrap();
+    leader.append(0, "not sent").unwrap();
+    log::DurableListener::durable(&*partition, partition.log().unwrap().commit().unwrap());
+
+    for (serial, held, high_watermark) in [(6, 1, 0), (7, 2, 0), (7, 1, 1)] {
+        partition.count_ack(&session, Ack { serial, held: Offset(held), log_start: Offset::ZERO });
+        assert_eq!(
+            partition.high_watermark(),
+            Offset(high_watermark),
+            "{held} after position {serial}"
+        );
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn followers_switch_from_fetch_to_streams_while_records_are_under_way() {
+    let cluster = Cluster::without_streams();
+    let leader = &cluster.nodes[0];
+    for node in &cluster.nodes {
+        leader.append(0, "before").unwrap();
+        node.replicator.enable_streams();
+        let appended = leader.append(0, "after").unwrap();
+        assert_eq!(outcome(&leader.partition(0), &appended).await, Ok(()));
+    }
+    assert!(cluster.nodes.iter().all(|node| node.bytes(0) == leader.bytes(0)));
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_follower_that_names_its_position_again_hears_the_offsets_again() {
+    let cluster = Cluster::new(1);
+    let leader = &cluster.nodes[0];
+    leader.is_cut_off.store(true, Ordering::Release);
+    let Naming::At(place) = cluster.nodes[1].partition(0).name_place(NodeId(0), Wait::ForDisk)
+    else {
+        panic!("no place")
+    };
+
+    let session = Session::new(NodeId(1), 0, Transport::Stream);
+    for serial in 1..=2 {
+        leader.partition(0).attach(&session, client::ReplicaPlace { serial, ..place });
+        let parts =
+            session.answer(&leader.replicator.context, 1 << 20, Some(async {}), &|_, _| None).await;
+        assert_eq!(Vec::from_iter(parts.unwrap().iter().map(|it| it.place.serial)), [serial]);
+    }
+    cluster.stop().await;
+}
