@@ -1,4 +1,4 @@
-//! `walser-bench floor`: runs the floor server for the report.
+//! Runs the floor server for the report, or one load for a script.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
@@ -11,6 +11,13 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 
 #[derive(Parser)]
 enum Verb {
+    /// Apply a workload, and print its outcome as JSON.
+    Load {
+        /// A node of the cluster.
+        address: SocketAddr,
+        /// The workload, as JSON.
+        workload: String,
+    },
     /// Receive, check, write, respond. A lower bound, not a product.
     Floor {
         /// Port on 127.0.0.1.
@@ -37,6 +44,10 @@ enum Verb {
 fn main() -> anyhow::Result<()> {
     let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
     match Verb::parse() {
+        Verb::Load { address, workload } => {
+            let outcome = walser_bench::run(&serde_json::from_str(&workload)?, address)?;
+            serde_json::to_writer(std::io::stdout(), &outcome)?;
+        }
         Verb::Floor { port, dir, follower } => {
             let options =
                 FloorOptions { address: address(port), dir, file_bytes_max: FILE_BYTES_MAX };

@@ -13,14 +13,16 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1]))
 
+import acknowledgements
 import hour
 from servers import HERE, NAMES, WORK, Figures, Servers
 
-from harness import brokers, install, publishing, rabbitmq
+from harness import brokers, install, natsserver, publishing, rabbitmq
 from harness.lab import expect
 
-PARTS = ("hour", "paper", "backlog", "slow-nodes")
-PEERS = {"Kafka": "Apache Kafka 4.4.0", "RabbitMQ": f"RabbitMQ {rabbitmq.VERSION}"}
+PARTS = ("hour", "paper", "backlog", "slow-nodes", "acknowledgements")
+PEERS = {"Kafka": "Apache Kafka 4.4.0", "RabbitMQ": f"RabbitMQ {rabbitmq.VERSION}", "NATS": f"nats-server {natsserver.VERSION}"}
+FURTHER_PEERS = {"slow-nodes": ["RabbitMQ"], "acknowledgements": ["RabbitMQ", "NATS"]}
 # The records of a run, by the records in a batch.
 PAPER_RECORDS = {50: 10_000_000, 1: 1_000_000}
 BACKLOG_RECORDS, BACKLOG_BYTES = 300_000_000, 100
@@ -86,6 +88,8 @@ def measure(part: str, names: list[str], scale: float, plots: Path) -> publishin
         import slow_nodes
 
         return slow_nodes.table(names)
+    if part == "acknowledgements":
+        return acknowledgements.table(names)
     if part == "paper":
         return paper(names, scale)
     if part == "backlog":
@@ -105,7 +109,7 @@ def main() -> None:
     parser.add_argument("--server", nargs="+", choices=["Walser", *PEERS], help="the default is all that the part knows")
     parser.add_argument("--scale", type=float, default=1, help="multiplies the minutes and the numbers of records")
     options = parser.parse_args()
-    known = [*NAMES, "RabbitMQ"] if options.part == "slow-nodes" else list(NAMES)
+    known = [*NAMES, *FURTHER_PEERS.get(options.part, ())]
     options.server = options.server or known
     if not set(options.server) <= set(known):
         parser.error(f"this part runs only {' and '.join(known)}")
@@ -114,6 +118,8 @@ def main() -> None:
     if Path(sys.prefix) != tools:
         os.execv(tools / "bin/python", [str(tools / "bin/python"), *sys.argv])
     install.kafka()
+    if options.part == "acknowledgements":
+        acknowledgements.prepare()
     if "RabbitMQ" in options.server:
         rabbitmq.isolate()
     brokers.Broker.binary = options.binary.resolve()

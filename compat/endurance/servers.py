@@ -41,15 +41,17 @@ class Kafka(brokers.KafkaBroker):
 class Servers:
     """Running nodes. `cleanup` ends them."""
 
-    def __init__(self, name: str, count: int, cleanup: ExitStack, environments: Sequence[dict[str, str]] = ()) -> None:
+    def __init__(self, name: str, count: int, cleanup: ExitStack, environments: Sequence[dict[str, str]] = (), *,
+                 settings: Sequence[dict[str, str]] = (), work: Path = WORK) -> None:
         self.name, self.cleanup = name, cleanup
         kind = Kafka if name == "Kafka" else brokers.Broker
-        self.nodes: list[Any] = [kind(WORK / f"node-{number}", SETTINGS) for number in range(1, count + 1)]
+        self.nodes: list[Any] = [kind(work / f"node-{number}", SETTINGS) for number in range(1, count + 1)]
         self.bootstrap = ",".join(it.bootstrap for it in self.nodes)
         for number, node in enumerate(self.nodes, 1):
             cleanup.callback(shutil.rmtree, node.data, ignore_errors=True)
             cleanup.callback(node.kill)
             node.variables = environments[number - 1] if environments else {}
+            node.settings |= settings[number - 1] if settings else {}
             if name == "Kafka":
                 voters = ",".join(f"{at}@127.0.0.1:{it.controller_port}" for at, it in enumerate(self.nodes, 1))
                 node.settings |= {"node.id": number, "controller.quorum.voters": voters, "offsets.topic.replication.factor": count}

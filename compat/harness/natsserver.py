@@ -1,6 +1,7 @@
 """Installs nats-server and the `nats` tool from the Go module proxy, and starts the server as a peer on loopback."""
 
 import os
+import re
 import shutil
 import subprocess
 from contextlib import ExitStack
@@ -63,3 +64,19 @@ def start(work: Path, cleanup: ExitStack, settings: str = "") -> NatsServer:
 
     until("nats-server", is_ready)
     return NatsServer(ports, process.pid)
+
+
+def start_jetstream(work: Path, cleanup: ExitStack, count: int) -> list[NatsServer]:
+    """Starts a cluster whose streams sync each write."""
+    addresses = [f"127.0.0.1:{free_port()}" for _ in range(count)]
+    routes = ", ".join(f'"nats://{it}"' for it in addresses)
+    folders = [work / f"nats-{number}" for number in range(count)]
+
+    nodes = []
+    for folder, address in zip(folders, addresses, strict=True):
+        settings = [f"server_name: {folder.name}", 'jetstream { store_dir: "data", sync_interval: always }',
+                    f'cluster {{ name: peers, listen: "{address}", routes: [{routes}] }}']
+        nodes.append(start(folder, cleanup, "\n".join(settings)))
+    elected = re.compile("new metadata leader|Self is new JetStream cluster metadata leader")
+    until("JetStream's leader", lambda: all(elected.search((it / "output").read_text()) for it in folders))
+    return nodes

@@ -118,7 +118,7 @@ pub(crate) fn note(line: &str) {
 }
 
 /// A reader such as `head` may have gone.
-fn print(line: &str) {
+pub(crate) fn print(line: &str) {
     if writeln!(std::io::stdout(), "{line}").is_err() {
         std::process::exit(1);
     }

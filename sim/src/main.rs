@@ -11,6 +11,7 @@ mod mounts;
 mod network;
 mod plan;
 mod replicas;
+mod syncs;
 mod threads;
 mod workloads;
 mod world;
@@ -35,7 +36,8 @@ fn run() -> Result<()> {
     let seed = std::env::var("WALSER_SIM_SEED").context("run this with 'cargo xtask sim'")?;
     dice::seed(seed.parse()?);
 
-    let plan = Box::leak(Box::new(Plan::choose()));
+    let counts_syncs = std::env::args().any(|argument| argument == "--syncs");
+    let plan = Box::leak(Box::new(if counts_syncs { Plan::for_syncs() } else { Plan::choose() }));
     history::note(&format!("{plan:?}"));
     env::scheduler::install(Box::leak(Box::new(OneAtATime {
         has_tiny_limits: plan.has_tiny_limits,
@@ -47,6 +49,9 @@ fn run() -> Result<()> {
     world.run_until("the cluster has formed", replicas::check_in_sync)?;
     let clients = Clients::start(world);
     clients.demand_progress(world, "all workloads run")?;
+    if counts_syncs {
+        return syncs::count(world);
+    }
 
     let mut faults = Faults::new(world);
     world.network.lose_packets(world.plan.loses_one_in);

@@ -9,7 +9,8 @@ use env::disk::{DirEntry, Disk, File, Lock, OpenMode, Space};
 use env::sim::SimDisk;
 
 use crate::history;
-use crate::plan::SHARED_DIR;
+use crate::plan::{DATA_DIR, SHARED_DIR};
+use crate::syncs::JournalFile;
 
 pub(crate) const VOLUME_IS_DOWN: &str = "the shared volume is down";
 
@@ -39,7 +40,10 @@ impl Mounts {
 
 impl Disk for Mounts {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        self.of(path)?.open(path, mode)
+        let file = self.of(path)?.open(path, mode)?;
+        let is_journal =
+            mode == OpenMode::Direct && path.starts_with(Path::new(DATA_DIR).join("journal"));
+        Ok(if is_journal { Arc::new(JournalFile(file)) } else { file })
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {

@@ -68,6 +68,7 @@ pub(crate) struct Plan {
     pub has_tiers: bool,
     pub has_mirror: bool,
     pub has_tiny_limits: bool,
+    pub counts_syncs: bool,
     /// The step of virtual time. Each message and each turn of a thread takes about one, so a long step widens races.
     pub tick: Duration,
     /// Most runs are short, because a later fault often frees what an earlier one has left stuck.
@@ -91,6 +92,7 @@ impl Plan {
             has_tiers,
             has_mirror: dice::one_in(12),
             has_tiny_limits: !dice::one_in(4),
+            counts_syncs: false,
             tick: Duration::from_millis(dice::pick(&[1, 4, 4, 8, 8])),
             faulty_time: Duration::from_secs(dice::pick(&[2, 3, 4, 6, 15])),
             loses_one_in: dice::pick(&[None, None, Some(100), Some(25), Some(10)]),
@@ -98,6 +100,26 @@ impl Plan {
                 .iter()
                 .map(|(name, values)| format!("{name}={}", dice::pick(values)))
                 .collect(),
+        }
+    }
+
+    /// All workloads on three healthy nodes; see [`crate::syncs`].
+    pub(crate) fn for_syncs() -> Plan {
+        let calmest =
+            SETTINGS.iter().filter_map(|(name, values)| Some(format!("{name}={}", values.last()?)));
+        Plan {
+            size: 3,
+            workloads: Workload::ALL.into(),
+            faults: Vec::new(),
+            has_tiers: false,
+            has_mirror: false,
+            has_tiny_limits: false,
+            counts_syncs: true,
+            tick: Duration::from_millis(1),
+            faulty_time: Duration::ZERO,
+            loses_one_in: None,
+            // Retention would wait for the lock of a trim that is syncing, and so block the simulator.
+            settings: calmest.filter(|it| !it.starts_with("log.retention")).collect(),
         }
     }
 

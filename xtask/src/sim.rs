@@ -14,6 +14,7 @@ const HELP: &str = "\
 cargo xtask sim [--seed N | (--seeds N | --minutes N) [--from SEED] [--twice]] [--debug]
 
 Without options, it runs each seed of sim/seeds.txt twice, in the build of the tests.
+It also counts the syncs that each acknowledgement waits for.
 
   --seed N      prints the history of one seed; WALSER_LOG adds lines
   --seeds N     runs so many seeds on all cores, and prints the command for each failure
@@ -90,7 +91,11 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
         );
         tally.has_passed()
     } else {
-        let tally = Simulator::build(true)?.run_all(fixed_seeds()?.into_iter(), true)?;
+        let simulator = Simulator::build(true)?;
+        let counted = simulator.command(1).arg("--syncs").status()?;
+        ensure!(counted.success(), "the count of the syncs has failed");
+
+        let tally = simulator.run_all(fixed_seeds()?.into_iter(), true)?;
         let missed = Vec::from_iter(
             REACHED.split_whitespace().filter(|name| !tally.sums.contains_key(*name)),
         );

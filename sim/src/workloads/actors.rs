@@ -11,6 +11,7 @@ use super::Clients;
 use super::ledger::{Ledger, Promise};
 use super::line::{Line, in_time, pause, read_bytes};
 use crate::dice;
+use crate::syncs::timed;
 
 const PATTERN: &str = "counter.*";
 
@@ -73,7 +74,7 @@ impl Caller {
                 "",
             )
             .await?;
-            let count = read(&mut line).await?.body;
+            let count = timed("actor call", read(&mut line)).await?.body;
             assert_eq!(count, number.to_string(), "{} has miscounted its calls", self.subject);
 
             self.ledger.confirm(number);

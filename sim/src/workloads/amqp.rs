@@ -7,6 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::Clients;
 use super::ledger::{Ledger, Promise};
 use super::line::{Line, in_time, pause, read_bytes};
+use crate::syncs::timed;
 use crate::{dice, history};
 
 /// A class and a method.
@@ -68,7 +69,7 @@ async fn publish(line: Line, ledger: &Ledger) -> Result<()> {
 
     while let Some(number) = ledger.next() {
         channel.publish(dice::pick(&QUEUES), number).await?;
-        channel.expect(ACK).await?;
+        timed("AMQP confirm", channel.expect(ACK)).await?;
         ledger.confirm(number);
         pause().await;
     }
@@ -91,7 +92,7 @@ async fn commit(line: Line, ledger: &Ledger) -> Result<()> {
 
         ledger.allow(&numbers);
         channel.send(COMMIT, &[]).await?;
-        let answer = channel.read().await?;
+        let answer = timed("AMQP commit", channel.read()).await?;
         if answer.starts_with(&CLOSE_CHANNEL) {
             ledger.forbid(&numbers);
         }

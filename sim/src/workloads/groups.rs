@@ -13,6 +13,7 @@ use super::ledger::{Ledger, Promise};
 use super::line::{pause, retry};
 use crate::dice;
 use crate::plan::Site;
+use crate::syncs::timed;
 
 const TOPIC: &str = "clicks";
 /// The committer's topic has this many records. After a crash, the broker may take an offset back that is beyond them.
@@ -71,8 +72,10 @@ async fn commit(cluster: Cluster, other: Cluster, ledger: &Ledger) -> Result<()>
         let offset = Offset(COUNTED_RECORDS.min(number.try_into()?));
         let commit = [(TopicPartition::new(COUNTED, 0), offset)];
         let begun = clock.monotonic();
-        retry("the committer", || async { Ok(admin.set_group_offsets("counter", &commit).await?) })
-            .await;
+        retry("the committer", || async {
+            Ok(timed("offset commit", admin.set_group_offsets("counter", &commit)).await?)
+        })
+        .await;
         if clock.monotonic() > begun + ONE_ATTEMPT_MAX {
             may_return.insert(offset);
         }

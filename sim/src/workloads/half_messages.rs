@@ -9,6 +9,7 @@ use super::ledger::{Ledger, Promise};
 use super::line::{Line, in_time, pause, read_bytes};
 use super::{Clients, kafka};
 use crate::plan::Site;
+use crate::syncs::timed;
 use crate::{dice, history};
 
 const TOPIC: &str = "transfers";
@@ -48,7 +49,7 @@ impl Producer {
 
         while let Some(numbers) = self.ledger.next_transaction(1) {
             let number = numbers[0];
-            let stored = self.send(number).await?;
+            let stored = timed("RocketMQ send", self.send(number)).await?;
             if !dice::one_in(4) {
                 self.ledger.allow(&numbers);
                 self.ledger.confirm(number);

@@ -16,6 +16,7 @@ use super::Clients;
 use super::ledger::Ledger;
 use super::line::{pause, retry};
 use crate::plan::Site;
+use crate::syncs::timed;
 use crate::{dice, history};
 
 pub(super) const POLL_WAIT: Duration = Duration::from_millis(500);
@@ -46,7 +47,8 @@ impl Clients {
             ("local.retention.ms", "1000"),
             ("segment.ms", dice::pick(&["200", "1000"])),
         ];
-        let unjournaled = dice::one_in(4).then_some(&("journal.enable", "false"));
+        let unjournaled =
+            (dice::one_in(4) && !self.plan.counts_syncs).then_some(&("journal.enable", "false"));
         let settings =
             settings.iter().chain(tiered.iter().filter(|_| self.plan.has_tiers)).chain(unjournaled);
         let topic = NewTopic {
@@ -103,7 +105,7 @@ impl Clients {
             let producer = self.producer().await;
             while let Some(number) = ledger.next() {
                 let record = record(number.to_string());
-                send(&producer, record).await.wait().await?;
+                timed("Kafka produce", send(&producer, record).await.wait()).await?;
                 ledger.confirm(number);
                 pause().await;
             }

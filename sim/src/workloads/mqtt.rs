@@ -11,6 +11,7 @@ use super::Clients;
 use super::ledger::{Ledger, Promise};
 use super::line::{Line, in_time, pause, read_bytes};
 use crate::dice;
+use crate::syncs::timed;
 
 /// The first byte of each packet. That of PUBLISH also has the QoS.
 const CONNECT: u8 = 0x10;
@@ -24,8 +25,6 @@ const SUBSCRIBE: u8 = 0x82;
 const SUBACK: u8 = 0x90;
 const DUPLICATE: u8 = 0x08;
 
-/// The topic name with its length.
-const NAME: &[u8] = b"\0\x04door";
 const PACKET_ID: &[u8] = b"\0\x01";
 
 /// What the two clients keep from one connection to the next.
@@ -39,7 +38,13 @@ struct Sessions {
 }
 
 pub(super) async fn run(clients: &'static Clients) -> Result<()> {
-    let qos = dice::pick(&[1, 2]);
+    if clients.plan.counts_syncs {
+        return tokio::try_join!(run_with(clients, 1), run_with(clients, 2)).map(drop);
+    }
+    run_with(clients, dice::pick(&[1, 2])).await
+}
+
+async fn run_with(clients: &'static Clients, qos: u8) -> Result<()> {
     let ledger = match qos {
         1 => clients.ledger("mqtt1", Promise::AtLeastOnce),
         _ => clients.ledger("mqtt2", Promise::OnceInOrder),
@@ -56,9 +61,14 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
 }
 
 impl Sessions {
+    /// The topic name with its length.
+    fn name(&self) -> &'static [u8] {
+        if self.qos == 1 { b"\0\x04door" } else { b"\0\x04gate" }
+    }
+
     async fn subscribe(&self, mut line: Line) -> Result<()> {
-        connect(&mut line, "subscriber").await?;
-        write(&mut line, SUBSCRIBE, &[PACKET_ID, NAME, &[self.qos]]).await?;
+        connect(&mut line, "subscriber", self.qos).await?;
+        write(&mut line, SUBSCRIBE, &[PACKET_ID, self.name(), &[self.qos]]).await?;
         ensure!(
             expect(&mut line, SUBACK).await?.last() == Some(&self.qos),
             "it refuses the subscription"
@@ -67,7 +77,7 @@ impl Sessions {
     }
 
     async fn publish(&self, mut line: Line) -> Result<()> {
-        connect(&mut line, "publisher").await?;
+        connect(&mut line, "publisher", self.qos).await?;
         loop {
             let repeated = *self.in_flight.lock();
             let Some(number) = repeated.or_else(|| self.ledger.next()) else { return Ok(()) };
@@ -75,14 +85,18 @@ impl Sessions {
 
             if !self.ledger.is_confirmed(number) {
                 let kind = PUBLISH | self.qos << 1 | repeated.map_or(0, |_| DUPLICATE);
-                write(&mut line, kind, &[NAME, PACKET_ID, number.to_string().as_bytes()]).await?;
+                write(&mut line, kind, &[self.name(), PACKET_ID, number.to_string().as_bytes()])
+                    .await?;
                 ensure!(!dice::one_in(50), "it loses its connection");
-                expect(&mut line, if self.qos == 1 { PUBACK } else { PUBREC }).await?;
+                match self.qos {
+                    1 => timed("MQTT PUBACK", expect(&mut line, PUBACK)).await?,
+                    _ => timed("MQTT PUBREC", expect(&mut line, PUBREC)).await?,
+                };
                 self.ledger.confirm(number);
             }
             if self.qos == 2 {
                 write(&mut line, PUBREL, &[PACKET_ID]).await?;
-                expect(&mut line, PUBCOMP).await?;
+                timed("MQTT PUBCOMP", expect(&mut line, PUBCOMP)).await?;
             }
 
             *self.in_flight.lock() = None;
@@ -91,7 +105,7 @@ impl Sessions {
     }
 
     async fn consume(&self, mut line: Line) -> Result<()> {
-        assert!(connect(&mut line, "subscriber").await?, "MQTT has lost a session");
+        assert!(connect(&mut line, "subscriber", self.qos).await?, "MQTT has lost a session");
         loop {
             let Packet { kind, body } = read(&mut line).await?;
             ensure!(!dice::one_in(100), "it crashes before it has handled a packet");
@@ -106,7 +120,8 @@ impl Sessions {
                 PUBLISH | self.qos << 1,
                 "MQTT has sent another kind of packet"
             );
-            let (id, payload) = body.strip_prefix(NAME).context("the topic is wrong")?.split_at(2);
+            let (id, payload) =
+                body.strip_prefix(self.name()).context("the topic is wrong")?.split_at(2);
             if self.qos == 1 || self.unreleased.lock().insert(id.to_vec()) {
                 self.ledger.receive(payload);
             }
@@ -116,7 +131,8 @@ impl Sessions {
 }
 
 /// Returns whether the client has a session already.
-async fn connect(line: &mut Line, client: &str) -> Result<bool> {
+async fn connect(line: &mut Line, role: &str, qos: u8) -> Result<bool> {
+    let client = format!("{role}{qos}");
     write(line, CONNECT, &[b"\0\x04MQTT\x04\0\0\0", &[0, client.len() as u8], client.as_bytes()])
         .await?;
     let answer = expect(line, CONNACK).await?;

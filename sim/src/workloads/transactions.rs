@@ -16,6 +16,7 @@ use super::kafka::{self, check};
 use super::ledger::{Ledger, Promise};
 use super::line::{pause, retry};
 use crate::plan::Site;
+use crate::syncs::timed;
 use crate::{dice, history};
 
 const TOPIC: &str = "payments";
@@ -27,8 +28,7 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     let ledger = clients.ledger("transactions", Promise::Once);
     let cluster = clients.create_topic(TOPIC, 2, &[]).await?;
 
-    for name in ["teller", "cashier"] {
-        let bumps_epochs = dice::one_in(2);
+    for (name, bumps_epochs) in [("teller", false), ("cashier", true)] {
         clients.spawn_finite(name, async move {
             retry(name, || async {
                 Producer::start(clients, name, bumps_epochs).await?.run(ledger).await
@@ -87,10 +87,16 @@ impl Producer {
                 self.epoch
             );
             if !self.bumps_epochs {
-                self.insist(|| self.add_partitions()).await?;
+                self.insist(|| timed("transaction: AddPartitionsToTxn", self.add_partitions()))
+                    .await?;
             }
             for (partition, number) in PARTITIONS.into_iter().zip(&numbers) {
-                self.insist(|| self.write(partition, *number)).await?;
+                let step = if self.bumps_epochs {
+                    "transaction: first produce"
+                } else {
+                    "transaction: produce"
+                };
+                self.insist(|| timed(step, self.write(partition, *number))).await?;
                 pause().await;
             }
             ensure!(!dice::one_in(20), "it crashes in a transaction");
@@ -100,7 +106,7 @@ impl Producer {
                 history::count("aborts");
             } else {
                 ledger.allow(&numbers);
-                self.end(true).await?;
+                timed("transaction: EndTxn", self.end(true)).await?;
                 numbers.iter().for_each(|number| ledger.confirm(*number));
             }
             pause().await;

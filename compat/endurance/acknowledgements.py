@@ -1,0 +1,157 @@
+"""The rate and the latency of acknowledgements from three replicas: with slow syncs, with real ones, and without any."""
+
+import json
+import os
+import shutil
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Iterable
+from contextlib import ExitStack
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from servers import HERE, WORK, Servers
+
+from contract.machine import SHIM, Faults
+from harness import install, natsserver, publishing, rabbitmq
+from harness.cache import Tool
+from harness.lab import until
+from harness.ports import free_port
+
+NODES = 3
+FAULTS = WORK / "faults"
+SECONDS = 3
+# The time under load before the first figure, for a JVM and for the others.
+JVM_WARM_SECONDS = 100
+WARM_SECONDS = 5
+HEAD = ["load", "load with slow syncs", "load of queues", "server", "a second", "median in ms", "p99 in ms"]
+
+
+@dataclass(frozen=True)
+class Load:
+    """`window` requests are in flight on each connection. With a `rate`, they leave at fixed times."""
+
+    title: str
+    connections: int
+    window: int
+    kilobytes: int = 1
+    rate: int = 0
+    partitions: int = 12
+    sync_ms: int = 0
+
+
+PIPELINED = Load("1 KB, 4 x 5", 4, 5)
+LOADS = [Load("16 KB, 4 x 5", 4, 5, kilobytes=16), PIPELINED, Load("1 KB, 100 x 1", 100, 1), Load("1 KB, 1 x 1", 1, 1),
+         Load("1 KB, 200 a second", 3, 5, rate=200)]
+SLOW_LOADS = [Load("20 ms, 1,000 a second, 1 partition", 1, 0, rate=1000, partitions=1, sync_ms=20),
+              Load("20 ms, 1,000 a second, 12 partitions", 3, 0, rate=1000, sync_ms=20), Load("2 ms, 4 x 5", 4, 5, sync_ms=2)]
+
+# Applies a load for some seconds, and returns what its generator prints.
+Run = Callable[[Load, int], Any]
+
+
+def build_publishers(directory: Path) -> None:
+    """Compiles the client for AMQP and JetStream."""
+    shutil.copytree(HERE / "publishers", directory, dirs_exist_ok=True)
+    for step in (["vet"], ["build", "-buildvcs=false", "-o", "load"]):
+        install.run("the publishers", [install.go(), *step, "."], cwd=directory, env=os.environ | {"GOTOOLCHAIN": "local"})
+
+
+PUBLISHERS = Tool("endurance-publishers", sorted((HERE / "publishers").iterdir()), build_publishers)
+GENERATOR = install.ROOT / "target/release/walser-bench"
+
+
+def prepare() -> None:
+    """Installs the generators and nats-server."""
+    PUBLISHERS.ready()
+    natsserver.server()
+    subprocess.run(["cargo", "build", "--release", "--package=walser", "--package=walser-bench", "--bin=walser-bench"],
+                   cwd=install.ROOT, check=True)
+
+
+def produce(servers: Servers, settings: list[str], load: Load, seconds: int) -> Any:
+    """Kafka's protocol, on a new topic."""
+    topic = f"load-{time.monotonic_ns()}"
+    servers.create(topic, load.partitions, "min.insync.replicas=2", *settings)
+    until("all replicas to be in sync", lambda: servers.is_in_sync(topic))
+    # Kafka lists a new partition a moment before it serves it.
+    time.sleep(1 if servers.name == "Kafka" else 0)
+
+    arrivals = {"constant": {"rate": load.rate}} if load.rate else {"closed": {"window": load.window}}
+    workload = {"mode": {"produce": {"arrivals": arrivals, "partitions_per_request": 1}}, "topic": topic, "acks": -1,
+                "partitions": load.partitions, "connections": load.connections, "seconds": seconds,
+                "batch": {"records": load.kilobytes, "value_bytes": 1000}}
+    Faults(sync_ms=load.sync_ms).save(FAULTS)
+    outcome = subprocess.check_output([GENERATOR, "load", servers.nodes[0].bootstrap, json.dumps(workload)])
+    Faults().save(FAULTS)
+
+    servers.walser("topic", "delete", topic)
+    return json.loads(outcome)
+
+
+def publish(urls: list[str], load: Load, seconds: int) -> Any:
+    """AMQP or JetStream, on new queues or streams."""
+    options = {"connections": load.connections, "window": load.window, "rate": load.rate, "bytes": 1000 * load.kilobytes,
+               "queues": load.partitions, "time": f"{seconds}s"}
+    return json.loads(subprocess.check_output([PUBLISHERS.ready() / "load", *(f"-{key}={it}" for key, it in options.items()), *urls]))
+
+
+def measure(kind: str, server: str, run: Run, loads: Iterable[Load] = LOADS) -> publishing.Table:
+    """A row for each load. `kind` is the column with its title."""
+    for _ in range(JVM_WARM_SECONDS // 20 if server.startswith("Kafka") else 0):
+        run(PIPELINED, 20)
+    run(PIPELINED, WARM_SECONDS)
+
+    rows = []
+    for load in loads:
+        found = [run(load, SECONDS) for _ in range(publishing.REPEATS)]
+        cells = {kind: load.title, "server": server, "a second": publishing.spread([it["achieved_rate"] for it in found])}
+        for column, key in (("median in ms", "p50_us"), ("p99 in ms", "p99_us")):
+            cells[column] = publishing.spread([it["latency"][key] / 1000 for it in found], 1)
+        print(*cells.values(), sep=" | ", flush=True)
+        rows.append([cells.get(column, "") for column in HEAD])
+    return rows
+
+
+def on_disk(name: str, cleanup: ExitStack) -> publishing.Table:
+    """Every replica syncs before it acknowledges."""
+    if name == "Kafka":
+        return measure("load", "Kafka, synced", partial(produce, Servers(name, NODES, cleanup), ["flush.messages=1"]))
+    if name == "RabbitMQ":
+        urls = [f"amqp://127.0.0.1:{it.ports['amqp']}" for it in rabbitmq.start_cluster(WORK, cleanup, [{}] * NODES)]
+        return measure("load of queues", name, partial(publish, urls))
+    if name == "NATS":
+        urls = [f"nats://127.0.0.1:{it.ports['nats']}" for it in natsserver.start_jetstream(WORK, cleanup, NODES)]
+        return measure("load of queues", name, partial(publish, urls))
+
+    addresses = [f"127.0.0.1:{free_port()}" for _ in range(NODES)]
+    servers = Servers(name, NODES, cleanup, settings=[{"amqp.listeners": it} for it in addresses])
+    rows = measure("load", "Walser, synced", partial(produce, servers, []))
+    return rows + measure("load of queues", name, partial(publish, [f"amqp://{it}" for it in addresses]))
+
+
+def in_memory(name: str, cleanup: ExitStack) -> publishing.Table:
+    """The logs are on a tmpfs, where a sync takes only its delay."""
+    work = Path(cleanup.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm")))
+    if name == "Kafka":
+        return measure("load", "Kafka, not synced", partial(produce, Servers(name, NODES, cleanup, work=work), []))
+
+    Faults().save(FAULTS)
+    environment = {"LD_PRELOAD": str(SHIM.ready() / "machine.so"), "MACHINE_FAULTS": str(FAULTS)}
+    servers = Servers(name, NODES, cleanup, [environment] * NODES, work=work)
+    rows = measure("load with slow syncs", name, partial(produce, servers, []), SLOW_LOADS)
+    return rows + measure("load", "Walser, not synced", partial(produce, servers, ["durability=relaxed"]))
+
+
+def table(names: list[str]) -> publishing.Table:
+    """The rows of all servers."""
+    WORK.mkdir(parents=True, exist_ok=True)
+    rows = [HEAD]
+    for place, chosen in ((on_disk, names), (in_memory, [it for it in names if it in ("Walser", "Kafka")])):
+        for name in chosen:
+            with ExitStack() as cleanup:
+                rows += place(name, cleanup)
+    return rows
