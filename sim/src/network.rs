@@ -8,15 +8,16 @@ use std::io;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::time::Duration;
 
 use broker::config::Protocol;
 use env::JoinSet;
-use env::clock::sleep;
+use env::clock::{Deadline, sleep};
 use env::net::{Listener, Stream};
 use env::sim::SimNet;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split};
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use crate::{dice, history};
 
@@ -56,6 +57,8 @@ pub(crate) struct Quality {
     loses_one_in: Option<usize>,
     /// The sender has lost its power.
     is_muted: bool,
+    /// A fixed delay, which lasts for the rest of the run.
+    pub latency: Option<Duration>,
 }
 
 impl Quality {
@@ -192,7 +195,10 @@ async fn copy(
         let wanted = if dice::one_in(50) { 1 + dice::below(16) } else { CHUNK_BYTES };
         let count = source.read(&mut buffer[..wanted]).await?;
 
-        let Quality { slowdowns, loses_one_in, .. } = *quality.borrow();
+        let Quality { slowdowns, loses_one_in, latency, .. } = *quality.borrow();
+        if let Some(latency) = latency {
+            return copy_after(latency, buffer[..count].chain(source), target).await;
+        }
         if loses_one_in.is_some_and(dice::one_in) {
             sleep(dice::ms(RETRANSMISSION_MS)).await;
             // Once for each message. With a chance for each chunk, only one megabyte in 77 would arrive.
@@ -209,4 +215,30 @@ async fn copy(
         }
         target.write_all(&buffer[..count]).await?;
     }
+}
+
+/// Many chunks are under way at once, as on a long wire.
+async fn copy_after(
+    latency: Duration,
+    mut source: impl AsyncRead + Unpin,
+    mut target: WriteHalf<Stream>,
+) -> io::Result<()> {
+    let (sender, mut wire) = mpsc::unbounded_channel();
+    let reading = async move {
+        loop {
+            let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+            if source.read_buf(&mut chunk).await? == 0 {
+                return Ok(());
+            }
+            _ = sender.send((Deadline::after(Duration::ZERO), chunk));
+        }
+    };
+    let writing = async {
+        while let Some((sent, chunk)) = wire.recv().await {
+            sleep(latency.saturating_sub(sent.elapsed())).await;
+            target.write_all(&chunk).await?;
+        }
+        target.shutdown().await
+    };
+    tokio::try_join!(reading, writing).map(drop)
 }

@@ -1,12 +1,13 @@
 //! Counts the syncs in a row that each kind of acknowledgement waits for.
 //!
 //! In this run, nothing fails, and each sync of a journal takes much longer than everything else. All workloads run at once,
-//! so a request also meets the commits of others.
+//! so a request also meets the commits of others. Afterwards, the links between the nodes are slow instead.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -15,9 +16,11 @@ use env::clock::Deadline;
 use parking_lot::Mutex;
 
 use crate::history;
+use crate::network::Link;
 use crate::world::World;
 
 const SYNC_TIME: Duration = Duration::from_millis(200);
+const ROUND_TRIP: Duration = Duration::from_millis(100);
 /// The journals first have to notice that their disks are slow.
 const WARM_UP: Duration = Duration::from_secs(3);
 const MEASURED: Duration = Duration::from_secs(20);
@@ -41,7 +44,8 @@ const NEEDED: &[(&str, u8)] = &[
     ("actor call", 1),
 ];
 
-/// The times of each acknowledgement. `None` while syncs take no time.
+static IS_SLOW: AtomicBool = AtomicBool::new(false);
+/// The times of each acknowledgement, while they are measured.
 static TIMES: Mutex<Option<BTreeMap<&str, Vec<Duration>>>> = Mutex::new(None);
 
 /// Notes how long a request takes that succeeds.
@@ -57,8 +61,20 @@ pub(crate) async fn timed<T, E>(
     Ok(answer)
 }
 
-/// Slows the syncs of a running cluster, and judges the median of each acknowledgement.
+/// Slows a running cluster, and judges the median of each acknowledgement.
 pub(crate) fn count(world: &mut World) -> Result<()> {
+    IS_SLOW.store(true, Ordering::Relaxed);
+    judge(world, "syncs", SYNC_TIME, NEEDED)?;
+    IS_SLOW.store(false, Ordering::Relaxed);
+
+    let nodes = 1..=world.plan.size;
+    for link in nodes.clone().flat_map(|from| nodes.clone().map(move |to| Link { from, to })) {
+        world.network.change(link, |quality| quality.latency = Some(ROUND_TRIP / 2));
+    }
+    judge(world, "round trips", ROUND_TRIP, &[("Kafka produce", 1), ("offset commit", 1)])
+}
+
+fn judge(world: &mut World, unit: &str, each: Duration, needs: &[(&str, u8)]) -> Result<()> {
     for time in [WARM_UP, MEASURED] {
         *TIMES.lock() = Some(BTreeMap::new());
         world.run_for(time)?;
@@ -66,16 +82,16 @@ pub(crate) fn count(world: &mut World) -> Result<()> {
     let mut all = TIMES.lock().take().unwrap_or_default();
 
     let mut wrong = Vec::new();
-    for &(name, needed) in NEEDED {
+    for &(name, needed) in needs {
         let times =
             all.get_mut(name).with_context(|| format!("no client has waited for {name}"))?;
         times.sort();
-        let syncs = times[times.len() / 2].div_duration_f64(SYNC_TIME);
+        let count = times[times.len() / 2].div_duration_f64(each);
 
-        let line = format!("{name} takes {syncs:.2} syncs, and needs {needed}");
+        let line = format!("{name} takes {count:.2} {unit}, and needs {needed}");
         history::print(&line);
-        // Too few would mean that it does not wait for the disk.
-        if !(1.0..=SLACK).contains(&(syncs / f64::from(needed))) {
+        // Too few would mean that it does not wait for its replicas.
+        if !(1.0..=SLACK).contains(&(count / f64::from(needed))) {
             wrong.push(line);
         }
     }
@@ -90,7 +106,7 @@ pub(crate) struct JournalFile(pub Arc<dyn File>);
 
 impl File for JournalFile {
     fn sync_data(&self) -> io::Result<()> {
-        if TIMES.lock().is_some() {
+        if IS_SLOW.load(Ordering::Relaxed) {
             env::thread::rest(SYNC_TIME);
         }
         self.0.sync_data()

@@ -149,6 +149,16 @@ impl Replicator {
         watched.retain(|it| it.partition.check(now, lag_max));
         watched.iter_mut().for_each(|it| it.update(now));
         let stuck = watched.iter().filter(|it| now >= it.at + STUCK_AFTER);
-        *self.watched.stuck.lock() = stuck.map(|it| it.partition.id().clone()).collect();
+        let stuck = Vec::from_iter(stuck.map(|it| it.partition.id().clone()));
+
+        let before = std::mem::replace(&mut *self.watched.stuck.lock(), stuck.clone());
+        if before.is_empty()
+            && let Some(first) = stuck.first()
+        {
+            tracing::warn!(
+                count = stuck.len(), topic = %first.topic, partition = first.index,
+                "partitions have acknowledged no records for five seconds; check the disks of their replicas, and the network"
+            );
+        }
     }
 }
