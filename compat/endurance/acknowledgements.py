@@ -78,14 +78,16 @@ def produce(servers: Servers, settings: list[str], load: Load, seconds: int) -> 
     servers.create(topic, load.partitions, "min.insync.replicas=2", *settings)
     until("all replicas to be in sync", lambda: servers.is_in_sync(topic))
     # Kafka lists a new partition a moment before it serves it.
-    time.sleep(1 if servers.name == "Kafka" else 0)
+    command = [GENERATOR, "load", servers.nodes[0].bootstrap]
+    probe = json.dumps({"topic": topic, "acks": -1, "partitions": load.partitions, "warm_up_seconds": 0, "seconds": 0.3})
+    until("the first acknowledgements", lambda: not subprocess.run([*command, probe], capture_output=True, check=False).returncode)
 
     arrivals = {"constant": {"rate": load.rate}} if load.rate else {"closed": {"window": load.window}}
     workload = {"mode": {"produce": {"arrivals": arrivals, "partitions_per_request": 1}}, "topic": topic, "acks": -1,
                 "partitions": load.partitions, "connections": load.connections, "seconds": seconds,
                 "batch": {"records": load.kilobytes, "value_bytes": 1000}}
     Faults(sync_ms=load.sync_ms).save(FAULTS)
-    outcome = subprocess.check_output([GENERATOR, "load", servers.nodes[0].bootstrap, json.dumps(workload)])
+    outcome = subprocess.check_output([*command, json.dumps(workload)])
     Faults().save(FAULTS)
 
     servers.walser("topic", "delete", topic)
