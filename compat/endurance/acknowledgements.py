@@ -7,7 +7,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -24,9 +24,11 @@ from harness.ports import free_port
 NODES = 3
 FAULTS = WORK / "faults"
 SECONDS = 3
-# The time under load before the first figure, for a JVM and for the others.
-JVM_WARM_SECONDS = 100
 WARM_SECONDS = 5
+# JVMs are warm when their compilers take less than this share of a core under load.
+COMPILING_SHARE_MAX = 0.05
+JVM_STEP_SECONDS = 20
+JVM_WARM_SECONDS_MAX = 1800
 HEAD = ["load", "load with slow syncs", "load of queues", "server", "a second", "median in ms", "p99 in ms"]
 
 
@@ -101,10 +103,30 @@ def publish(urls: list[str], load: Load, seconds: int) -> Any:
     return json.loads(subprocess.check_output([PUBLISHERS.ready() / "load", *(f"-{key}={it}" for key, it in options.items()), *urls]))
 
 
+def compiler_seconds(servers: Servers) -> float:
+    """The CPU time of the JIT compilers of all nodes."""
+    nanoseconds = 0
+    for thread in (it for node in servers.nodes for it in Path(f"/proc/{node.process.pid}/task").iterdir()):
+        # Threads come and go.
+        with suppress(OSError):
+            if "CompilerThre" in (thread / "comm").read_text():
+                nanoseconds += int((thread / "schedstat").read_text().split()[0])
+    return nanoseconds / 1e9
+
+
+def warm_kafka(servers: Servers, settings: list[str]) -> Run:
+    """Fails if the JVMs do not get warm, because a cold Kafka is many times as slow."""
+    def is_warm() -> bool:
+        before = compiler_seconds(servers)
+        produce(servers, settings, PIPELINED, JVM_STEP_SECONDS)
+        return abs(compiler_seconds(servers) - before) < COMPILING_SHARE_MAX * JVM_STEP_SECONDS
+
+    until("Kafka to be warm", is_warm, JVM_WARM_SECONDS_MAX)
+    return partial(produce, servers, settings)
+
+
 def measure(kind: str, server: str, run: Run, loads: Iterable[Load] = LOADS) -> publishing.Table:
     """A row for each load. `kind` is the column with its title."""
-    for _ in range(JVM_WARM_SECONDS // 20 if server.startswith("Kafka") else 0):
-        run(PIPELINED, 20)
     run(PIPELINED, WARM_SECONDS)
 
     rows = []
@@ -121,7 +143,7 @@ def measure(kind: str, server: str, run: Run, loads: Iterable[Load] = LOADS) -> 
 def on_disk(name: str, cleanup: ExitStack) -> publishing.Table:
     """Every replica syncs before it acknowledges."""
     if name == "Kafka":
-        return measure("load", "Kafka, synced", partial(produce, Servers(name, NODES, cleanup), ["flush.messages=1"]))
+        return measure("load", "Kafka, synced", warm_kafka(Servers(name, NODES, cleanup), ["flush.messages=1"]))
     if name == "RabbitMQ":
         urls = [f"amqp://127.0.0.1:{it.ports['amqp']}" for it in rabbitmq.start_cluster(WORK, cleanup, [{}] * NODES)]
         return measure("load of queues", name, partial(publish, urls))
@@ -139,7 +161,7 @@ def in_memory(name: str, cleanup: ExitStack) -> publishing.Table:
     """The logs are on a tmpfs, where a sync takes only its delay."""
     work = Path(cleanup.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm")))
     if name == "Kafka":
-        return measure("load", "Kafka, not synced", partial(produce, Servers(name, NODES, cleanup, work=work), []))
+        return measure("load", "Kafka, not synced", warm_kafka(Servers(name, NODES, cleanup, work=work), []))
 
     Faults().save(FAULTS)
     environment = {"LD_PRELOAD": str(SHIM.ready() / "machine.so"), "MACHINE_FAULTS": str(FAULTS)}
