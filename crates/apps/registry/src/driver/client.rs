@@ -1,7 +1,7 @@
 //! The way to the registry's leader.
 
 use super::shard::Schemas;
-use gateway::rpc::{self, Rpc};
+use gateway::rpc::{self, Effect, Rpc};
 use gateway::{Remote, unavailable};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -26,13 +26,27 @@ pub(crate) struct RegistryClient {
     pub submissions: tokio::sync::Semaphore,
 }
 
-/// A request to the registry or its answer, in JSON. Its topic exists only after all nodes are upgraded.
+/// A request to the registry. Its topic exists only after all nodes are upgraded.
+#[derive(Clone, Serialize, Deserialize)]
+struct Ask {
+    json: String,
+    /// Only the asking node knows this.
+    #[serde(skip)]
+    may_write: bool,
+}
+
+/// The answer.
 #[derive(Clone, Serialize, Deserialize)]
 struct Json(String);
 
-impl Rpc for Json {
+impl Rpc for Ask {
     const ID: &'static [u8] = &[23];
     type Reply = Json;
+
+    /// A node that was given up must not repeat a change, which could undo a later one.
+    fn effect(&self) -> Effect {
+        if self.may_write { Effect::Write(None) } else { Effect::Other }
+    }
 }
 
 impl rpc::Reply for Json {
@@ -51,8 +65,8 @@ impl RegistryClient {
         }
     }
 
-    async fn answer(self: Arc<Self>, Json(request): Json) -> gateway::Result<Json> {
-        let request = serde_json::from_str(&request).map_err(|it| Kind::Invalid.because(it))?;
+    async fn answer(self: Arc<Self>, ask: Ask) -> gateway::Result<Json> {
+        let request = serde_json::from_str(&ask.json).map_err(|it| Kind::Invalid.because(it))?;
         let answer = self.schemas.ask(request).await.map_err(unavailable)?;
         serde_json::to_string(&answer).map(Json).map_err(|it| Kind::Failed.because(it))
     }
@@ -91,7 +105,8 @@ pub(crate) async fn ask(
             .unless(records.is_empty(), "The topic of the registry does not exist yet.")?;
         return reply;
     }
-    let task = Json(serde_json::to_string(request).map_err(|it| Code::FAILED.because(it))?);
+    let json = serde_json::to_string(request).map_err(|it| Code::FAILED.because(it))?;
+    let task = Ask { json, may_write: request.may_write() };
     let router = &client.remote.router;
     let place = (SCHEMAS_TOPIC.into(), 0);
     let done =
