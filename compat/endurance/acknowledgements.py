@@ -80,7 +80,7 @@ def produce(servers: Servers, settings: list[str], load: Load, seconds: int) -> 
     servers.create(topic, load.partitions, "min.insync.replicas=2", *settings)
     until("all replicas to be in sync", lambda: servers.is_in_sync(topic))
     # Kafka lists a new partition a moment before it serves it.
-    command = [GENERATOR, "load", servers.nodes[0].bootstrap]
+    command = [str(GENERATOR), "load", servers.nodes[0].bootstrap]
     probe = json.dumps({"topic": topic, "acks": -1, "partitions": load.partitions, "warm_up_seconds": 0, "seconds": 0.3})
     until("the first acknowledgements", lambda: not subprocess.run([*command, probe], capture_output=True, check=False).returncode)
 
