@@ -3,6 +3,7 @@
 //! Owns the role, the high watermark and the waiting tasks, and opens the log. The log is opened on first
 //! use and closed when it is idle; an idle partition costs this struct and a line in the catalogue.
 //! [`opening`] opens the log, [`leading`] serves followers, [`following`] copies from a leader.
+//! [`window`] sends ahead of acknowledgements, and [`context`] has what all partitions of a node share.
 //!
 //! Invariant: `log_start <= high_watermark <= log_end`. The high watermark is exclusive. Consumers see no
 //! record at or above it.

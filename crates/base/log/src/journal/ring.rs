@@ -163,7 +163,7 @@ impl Ring {
             .sum()
     }
 
-    /// Whether an entry of `len` bytes would grow its file or begin another one.
+    /// Whether an entry of `len` bytes would grow, truncate or begin a file.
     pub fn exceeds_filled(&self, len: u64) -> bool {
         let end = self.position + entry::footprint(len);
         let current = self.current.and_then(|current| self.slots.get(current));

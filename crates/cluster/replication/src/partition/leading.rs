@@ -240,7 +240,8 @@ impl Partition {
         share: Share,
         wait: Wait,
     ) -> Result<Reply, AnswerFault> {
-        let (throttled, throttle) = (self.throttled_since(session, &place), &self.context.sending);
+        let throttled = self.throttled_since(session, &place);
+        let throttle = &self.context.sending;
         let now = || self.context.env.clock.monotonic();
         if throttled.is_some() && !throttle.wait(now()).is_zero() {
             return Ok(Reply::Throttled);
@@ -470,8 +471,8 @@ impl Partition {
         })
     }
 
-    /// Has the replicator ask for another in-sync set if that is due, and watch
-    /// replicas that are behind. To be called under the lock.
+    /// Queues a change of the in-sync set if one is due, and lists the partition for the check of lagging
+    /// replicas. The caller holds the lock.
     pub(super) fn review(self: &Arc<Partition>, state: &mut State) {
         let Role::Leader(leader) = state.replica.role() else { return };
         if !leader.is_replicated() {

@@ -324,7 +324,7 @@ impl Copies {
         self.apply_parts(answer.parts.into_iter().map(|part| (part, None)).collect()).await;
     }
 
-    /// Does what the leader's answer demands.
+    /// Appends, truncates or retries for each part of an answer. The appends share a commit.
     pub async fn apply_parts(&mut self, parts: Vec<(ReplicaPart, Option<Streamed>)>) {
         let bytes: usize =
             parts.iter().flat_map(|(part, _)| &part.outcome).map(|it| it.batches.len()).sum();
