@@ -21,6 +21,7 @@ pub(crate) mod close;
 mod delete;
 mod deleted;
 pub(crate) mod identity;
+mod in_use;
 mod rebuild;
 pub(crate) mod resting;
 pub(crate) mod transfer;
@@ -162,13 +163,14 @@ impl LogDir {
         disk.watch(path).map_err(|error| LogError::io(path, "open", error))?;
         let Claim { identity, is_new, lock } = claim;
         let (mut catalogue, written) = read_catalogue(disk, path)?;
+        let room = Arc::new(Room::new(env, path.to_owned()));
+        room.give_up_ballast();
+        let has_crashed = in_use::mark(disk, path)?;
         // The catalogue may have been replaced just before a crash. Make that durable before
         // relying on it.
         files::sync_dir(disk, path)?;
         let deleted = Deleted::find_interrupted(disk, path)?;
         let fence = Arc::new(OnceLock::new());
-        let room = Arc::new(Room::new(env, path.to_owned()));
-        room.give_up_ballast();
         // A new directory gets a catalogue below, so only earlier releases leave one without.
         let is_missing = written.is_none();
         if is_missing {
@@ -187,7 +189,11 @@ impl LogDir {
         if is_missing {
             rebuild::rebuild(disk, path, &mut catalogue)?;
         }
+        if has_crashed {
+            in_use::find_reopened(disk, path, &mut catalogue);
+        }
         let clean = !is_new
+            && !has_crashed
             && replayed.entries == 0
             && catalogue.iter().all(|(_, _, listed)| listed.rest.is_some());
         let start = catalogue.journal_start;

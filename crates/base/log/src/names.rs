@@ -163,6 +163,9 @@ pub const REPLACES_LOST: &str = ".replaces-lost";
 /// Holds space back for a full disk.
 pub(crate) const BALLAST: &str = ".ballast";
 
+/// Exists while a process has the directory open, and after its crash.
+pub(crate) const IN_USE: &str = ".in-use";
+
 /// The node writes and reads this file to measure the disk.
 pub const PROBE: &str = ".probe";
 

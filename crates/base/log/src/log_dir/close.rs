@@ -188,7 +188,8 @@ impl LogDir {
             }
         }
         self.wait_for_removal();
-        let closed = self.close_logs();
+        let closed =
+            self.close_logs().and_then(|()| super::in_use::unmark(self.disk(), &self.path));
         *self.lock.lock() = None;
         closed
     }

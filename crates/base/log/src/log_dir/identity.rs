@@ -213,8 +213,15 @@ fn check_ours(disk: &dyn Disk, path: &Path) -> Result<Option<()>, LogDirError> {
     }
     let entries = disk.read_dir(path).map_err(|source| unwritable(path, source))?;
     // Files left by an interrupted first start of ours or by `rm *`, and files that file systems create.
-    let harmless =
-        [LOCK, REPLACES_LOST, names::BALLAST, names::PROBE, "meta.properties.tmp", "lost+found"];
+    let harmless = [
+        LOCK,
+        REPLACES_LOST,
+        names::BALLAST,
+        names::IN_USE,
+        names::PROBE,
+        "meta.properties.tmp",
+        "lost+found",
+    ];
     let found: Vec<String> = entries
         .into_iter()
         .map(|entry| entry.name)

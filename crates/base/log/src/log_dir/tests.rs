@@ -511,7 +511,7 @@ fn a_directory_with_only_our_hidden_files_counts_as_empty() {
     let env = bench.sim.env();
     let path = Path::new("/emptied");
     env.disk.create_dir_all(path).unwrap();
-    for name in [".ballast", ".probe"] {
+    for name in [".ballast", ".in-use", ".probe"] {
         env.disk.replace(&path.join(name), b"left").unwrap();
     }
     LogDir::open(&env, path, 1).unwrap();

@@ -31,7 +31,8 @@ const KINDS: [(&str, usize, Flips); 11] = [
 ];
 
 /// What is not derived from the segments.
-const ORIGINALS: [&str; 5] = [".log", ".journal", "partition.metadata", "meta.properties", ".lock"];
+const ORIGINALS: [&str; 6] =
+    [".log", ".journal", "partition.metadata", "meta.properties", ".lock", ".in-use"];
 
 /// What an operator may remove at once.
 const REMOVED_TOGETHER: [&[&str]; 3] = [

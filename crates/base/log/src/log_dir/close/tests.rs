@@ -414,7 +414,8 @@ fn a_stop_without_new_records_writes_nothing() {
             let before = sim.disk.changes();
             each(&dir, &|log| log.begin_epoch(LeaderEpoch(epoch)).unwrap());
             dir.close().unwrap();
-            assert_eq!(sim.disk.changes() - before, 0, "{count} logs, epoch {epoch}");
+            // The stop removes `.in-use`, and syncs the directory.
+            assert_eq!(sim.disk.changes() - before, 2, "{count} logs, epoch {epoch}");
         }
         let dir = open(&sim);
         each(&dir, &|log| {
@@ -451,4 +452,35 @@ fn no_more_logs_are_opened_while_room_is_being_made() {
         opened
     });
     assert_eq!(opened, 61);
+}
+
+#[test]
+fn a_crash_is_noticed_when_only_a_reopened_relaxed_log_has_changed() {
+    for (loss, rolls) in
+        [(CrashLoss::Everything, false), (CrashLoss::Nothing, false), (CrashLoss::Nothing, true)]
+    {
+        let keeps_record = matches!(loss, CrashLoss::Nothing);
+        let (sim, dir) = journaled(2);
+        dir.close().unwrap();
+
+        let dir = open(&sim);
+        let segment_bytes = if rolls { 100 } else { 1_000 };
+        let relaxed = LogConfig {
+            durability: crate::Durability::Relaxed,
+            segment_bytes,
+            ..LogConfig::default()
+        };
+        append(&sim, &dir.open_log("t", 0, TOPIC, relaxed).unwrap());
+        drop(dir);
+        sim.disk.crash(loss);
+
+        let dir = open(&sim);
+        assert!(!dir.was_clean());
+        assert_eq!(
+            dir.is_unrecovered(TOPIC, 0),
+            keeps_record,
+            "the reopened log, with rolls: {rolls}"
+        );
+        assert!(dir.resting(TOPIC, 1).is_some(), "the other log needs no recovery");
+    }
 }
