@@ -3,7 +3,7 @@
 //! A consumer is a *member* at the dispatcher of each partition of its queue. A member has at most one [`Ask::Take`] and one
 //! [`Ask::Update`] under way, and may repeat both.
 
-use gateway::rpc::{Reply, Rpc};
+use gateway::rpc::{Effect, Reply, Rpc};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -18,6 +18,11 @@ pub(crate) struct AskDispatcher(pub (TopicId, u64, i32), pub Ask);
 impl Rpc for AskDispatcher {
     const ID: &'static [u8] = &[19, 0];
     type Reply = Answer;
+
+    /// A late purge would drop messages that came after its client had given up.
+    fn effect(&self) -> Effect {
+        if matches!(self.1, Ask::Purge) { Effect::Write(None) } else { Effect::Other }
+    }
 }
 
 /// Direct replies, as records, for the consumer with this token. [`Answer::Updated`] tells how many it had room for.

@@ -20,6 +20,14 @@ pub(crate) struct AskShard(pub i32, pub Request);
 impl Rpc for AskShard {
     const ID: &'static [u8] = &[18, 0];
     type Reply = Reply;
+
+    /// A late claim or deletion would end the session that the client has begun at another node. Other changes name their holder.
+    fn effect(&self) -> Effect {
+        match self.1.plain() {
+            Request::Claim(..) | Request::Delete(_) => Effect::Write(None),
+            _ => Effect::Other,
+        }
+    }
 }
 
 /// Ends the connections with these tokens, and waits until they have released their sessions.
