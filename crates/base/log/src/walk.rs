@@ -143,6 +143,8 @@ impl<'a> HeaderWalk<'a> {
     pub fn next(&mut self) -> Result<Option<(u32, BatchHeader)>, WalkError> {
         let Some((position, header, size)) = self.0.header()? else { return Ok(None) };
         self.0.position += size;
+        // After a large batch, the next is likely to be large too. Its header mostly lies in one page, and a full read takes two.
+        self.0.at_once = if to_usize(size) > HEADERS_READ { HEADER_LEN } else { HEADERS_READ };
         Ok(Some((position, header)))
     }
 }

@@ -215,11 +215,18 @@ impl Session {
         let (agent, flow) = (self.agent.clone(), self.flow.clone());
         async move {
             let remote = &agent.fanout.remote;
-            let appends = parcels.iter().map(|it| async {
+            let mut appends = parcels.iter().map(|it| async {
                 remote.unless_deleted(it, remote.append(&flow, it, is_outbox).await)?;
                 Ok(Appended::now(remote.node(), it.partition.topic_id(), it.partition.number))
             });
-            let outcomes: Vec<Result<Appended>> = join_all(Vec::from_iter(appends)).await;
+            // Most clients publish one message at a time, and a join would allocate and move its future twice.
+            let outcomes: Vec<Result<Appended>> = if parcels.len() == 1
+                && let Some(append) = appends.next()
+            {
+                vec![append.await]
+            } else {
+                join_all(Vec::from_iter(appends)).await
+            };
             agent.pay(QuotaKind::Produce, parcels.iter().map(|it| it.batch.len()).sum()).await;
             outcomes.into_iter().map(|appended| appended?.confirm(remote.node())).collect()
         }
