@@ -132,6 +132,10 @@ class AtLeastOnce(Adapter):
             self.inbox.opened()
             while self.inbox.stays(host):
                 self.reader.turn(POLL_SECONDS)
+            # The broker counts a message of QoS 2 as delivered at its PUBREC, and Paho shows it only at its PUBREL.
+            deadline = time.monotonic() + 1
+            while self.reader.client._in_messages and time.monotonic() < deadline:
+                self.reader.turn(POLL_SECONDS)
         finally:
             self.reader.close()
 
