@@ -84,16 +84,37 @@ def produce(servers: Servers, settings: list[str], load: Load, seconds: int) -> 
     probe = json.dumps({"topic": topic, "acks": -1, "partitions": load.partitions, "warm_up_seconds": 0, "seconds": 0.3})
     until("the first acknowledgements", lambda: not subprocess.run([*command, probe], capture_output=True, check=False).returncode)
 
+    outcome = generate(servers.nodes[0].bootstrap, topic, load, seconds)
+    servers.walser("topic", "delete", topic)
+    return outcome
+
+
+def generate(address: str, topic: str, load: Load, seconds: int) -> Any:
+    """Runs the generator for Kafka's protocol."""
     arrivals = {"constant": {"rate": load.rate}} if load.rate else {"closed": {"window": load.window}}
     workload = {"mode": {"produce": {"arrivals": arrivals, "partitions_per_request": 1}}, "topic": topic, "acks": -1,
                 "partitions": load.partitions, "connections": load.connections, "seconds": seconds,
                 "batch": {"records": load.kilobytes, "value_bytes": 1000}}
     Faults(sync_ms=load.sync_ms).save(FAULTS)
-    outcome = subprocess.check_output([*command, json.dumps(workload)])
+    outcome = subprocess.check_output([GENERATOR, "load", address, json.dumps(workload)])
     Faults().save(FAULTS)
-
-    servers.walser("topic", "delete", topic)
     return json.loads(outcome)
+
+
+def on_floor(load: Load, seconds: int) -> Any:
+    """Kafka's protocol, on three new processes that only pass the batches on, write them and sync."""
+    with ExitStack() as cleanup:
+        def start(*words: str) -> str:
+            port = free_port()
+            folder = cleanup.enter_context(tempfile.TemporaryDirectory(dir=WORK))
+            process = cleanup.enter_context(subprocess.Popen([GENERATOR, *words, f"--port={port}", f"--dir={folder}"]))
+            cleanup.callback(process.kill)
+            # A follower takes only one connection, so none may probe it.
+            until("the floor", lambda: f":{port:04X} 00000000:0000 0A" in Path("/proc/net/tcp").read_text())
+            return f"127.0.0.1:{port}"
+
+        followers = [f"--follower={start('follower')}" for _ in range(NODES - 1)]
+        return generate(start("floor", *followers), "load", load, seconds)
 
 
 def publish(urls: list[str], load: Load, seconds: int) -> Any:
@@ -118,8 +139,10 @@ def warm_kafka(servers: Servers, settings: list[str]) -> Run:
     """Fails if the JVMs do not get warm, because a cold Kafka is many times as slow."""
     def is_warm() -> bool:
         before = compiler_seconds(servers)
-        produce(servers, settings, PIPELINED, JVM_STEP_SECONDS)
-        return abs(compiler_seconds(servers) - before) < COMPILING_SHARE_MAX * JVM_STEP_SECONDS
+        rate = produce(servers, settings, PIPELINED, JVM_STEP_SECONDS)["achieved_rate"]
+        share = abs(compiler_seconds(servers) - before) / JVM_STEP_SECONDS
+        print(f"Kafka warms up: {rate:,.0f} a second, and its compilers take {share:.0%} of a core", flush=True)
+        return share < COMPILING_SHARE_MAX
 
     until("Kafka to be warm", is_warm, JVM_WARM_SECONDS_MAX)
     return partial(produce, servers, settings)
@@ -141,9 +164,12 @@ def measure(kind: str, server: str, run: Run, loads: Iterable[Load] = LOADS) -> 
 
 
 def on_disk(name: str, cleanup: ExitStack) -> publishing.Table:
-    """Every replica syncs before it acknowledges."""
+    """The logs are on the disk."""
     if name == "Kafka":
-        return measure("load", "Kafka, synced", warm_kafka(Servers(name, NODES, cleanup), ["flush.messages=1"]))
+        # One cluster serves both, because a warm-up takes many minutes. A repeat ends before the kernel writes its pages back.
+        servers = Servers(name, NODES, cleanup)
+        rows = measure("load", "Kafka, not synced", warm_kafka(servers, []))
+        return rows + measure("load", "Kafka, synced", warm_kafka(servers, ["flush.messages=1"]))
     if name == "RabbitMQ":
         urls = [f"amqp://127.0.0.1:{it.ports['amqp']}" for it in rabbitmq.start_cluster(WORK, cleanup, [{}] * NODES)]
         return measure("load of queues", name, partial(publish, urls))
@@ -154,15 +180,13 @@ def on_disk(name: str, cleanup: ExitStack) -> publishing.Table:
     addresses = [f"127.0.0.1:{free_port()}" for _ in range(NODES)]
     servers = Servers(name, NODES, cleanup, settings=[{"amqp.listeners": it} for it in addresses])
     rows = measure("load", "Walser, synced", partial(produce, servers, []))
+    rows += measure("load", "the floor, synced", on_floor)
     return rows + measure("load of queues", name, partial(publish, [f"amqp://{it}" for it in addresses]))
 
 
 def in_memory(name: str, cleanup: ExitStack) -> publishing.Table:
     """The logs are on a tmpfs, where a sync takes only its delay."""
     work = Path(cleanup.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm")))
-    if name == "Kafka":
-        return measure("load", "Kafka, not synced", warm_kafka(Servers(name, NODES, cleanup, work=work), []))
-
     Faults().save(FAULTS)
     environment = {"LD_PRELOAD": str(SHIM.ready() / "machine.so"), "MACHINE_FAULTS": str(FAULTS)}
     servers = Servers(name, NODES, cleanup, [environment] * NODES, work=work)
@@ -174,7 +198,7 @@ def table(names: list[str]) -> publishing.Table:
     """The rows of all servers."""
     WORK.mkdir(parents=True, exist_ok=True)
     rows = [HEAD]
-    for place, chosen in ((on_disk, names), (in_memory, [it for it in names if it in ("Walser", "Kafka")])):
+    for place, chosen in ((on_disk, names), (in_memory, [it for it in names if it == "Walser"])):
         for name in chosen:
             with ExitStack() as cleanup:
                 rows += place(name, cleanup)
