@@ -281,3 +281,12 @@ def damaged_replica(scene: Scene) -> Trouble:
         yield lambda: leader.walser("topic", "consume", "mended", "--from=start")
         # The node reports the repair as a problem until it restarts.
         leader.stop()
+
+
+# This comes last, because its alert returns as the second backup ages.
+@cause("BackupIsOld")
+def skipped_backup(scene: Scene) -> Trouble:
+    """No backup follows the first."""
+    scene.first.output("backup", "create", str(scene.work / "backups"))
+    yield None
+    scene.first.output("backup", "create", str(scene.work / "backups"))

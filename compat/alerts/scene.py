@@ -29,7 +29,7 @@ def shortened_rules() -> str:
     """The file of rules. Only the times differ from the packaged one."""
     document = json.loads(RULES.read_text(encoding="utf-8"))
     for rule in (it for group in document["groups"] for it in group["rules"]):
-        rule["expr"] = re.sub(r"\[\d+[smhd]\]", f"[{WINDOW_SECONDS}s]", rule["expr"])
+        rule["expr"] = re.sub(r"\[\d+[smhd]\]", f"[{WINDOW_SECONDS}s]", rule["expr"]).replace("36 * 3600", str(2 * WINDOW_SECONDS))
         rule["for"] = "0s" if rule["for"] == "0m" else f"{FOR_SECONDS}s"
     return json.dumps(document)
 

@@ -16,7 +16,7 @@ def set_up(cluster: Cluster, bucket: Path) -> None:
     """Before the nodes start."""
     for node in cluster.machines:
         node.settings = node.settings | {"remote.storage.url": f"file://{bucket}", "remote.log.manager.task.interval.ms": "500",
-                                         "log.retention.check.interval.ms": "1000"}
+                                         "log.retention.check.interval.ms": "1000", "remote.storage.delete.grace.ms": "1000"}
     places.SETTINGS.update(dict.fromkeys(TOPICS, SETTINGS))
 
 

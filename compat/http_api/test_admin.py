@@ -1,7 +1,9 @@
 """Topics, settings, groups, dead letters and metrics."""
 
 import json
+import os
 import re
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -208,6 +210,8 @@ def test_metrics_count_everything_once(start: Start, tmp_path: Path) -> None:
     assert len(samples(first, "node")) < 180
     first("POST amqp/queues", {"name": "jobs"})
     eventually(lambda: "walser_backlog_in_flight" in {it.name for node in nodes for it in samples(node, "node")})
+    subprocess.run([os.environ["HTTP_BINARY"], "backup", "create", tmp_path / "backups", "-b", first.kafka], check=True)
+    eventually(lambda: "walser_backup_age_seconds" in {it.name for it in samples(first, "node")})
     used = re.findall(r"\b(?:walser|process)_\w+", json.dumps([first("GET dashboard.json"), first("GET alerts.json")]))
     # A healthy cluster has no series of walser_problems. The contract reads it during each trouble.
     assert used and set(used) - {"walser_problems"} <= {it.name for node in nodes for it in samples(node, "node")}

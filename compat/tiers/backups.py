@@ -13,15 +13,37 @@ from typing import Any
 import confluent_kafka as kafka
 from confluent_kafka.admin import AdminClient
 
-from harness.lab import PASSWORD, expect, until
+from harness.lab import PASSWORD, PATIENCE_SECONDS, expect, until
 from tiers.site import EARLIEST, RECORD_BYTES, TIERED, Site, numbers, refused
 from tiers.store import BUCKET, Answer, Request, refusal
 
 
+def arguments(site: Site, verb: str, *words: str) -> list[str]:
+    """The command line of a verb of `walser backup`."""
+    needs_cluster = verb == "create" or any(it.startswith("--topics") for it in words)
+    remote = [f"--bootstrap-server={site.brokers.bootstrap}"] * needs_cluster
+    return ["backup", verb, f"s3://{BUCKET}/{site.prefix}/saved", *words, *remote, "--output=json"]
+
+
 def backup(site: Site, verb: str, *words: str, **variables: str) -> Any:
-    """Runs a verb of `walser backup`, which may fail."""
-    remote = [f"--bootstrap-server={site.brokers.bootstrap}"] * (verb == "create")
-    return site.command("backup", verb, f"s3://{BUCKET}/{site.prefix}/saved", *words, *remote, "--output=json", **variables)
+    """Runs a verb, which may fail."""
+    return site.command(*arguments(site, verb, *words), **variables)
+
+
+def begin(site: Site, verb: str, *words: str) -> subprocess.Popen[str]:
+    """Starts a verb in the background."""
+    process = subprocess.Popen([site.nodes[0].binary, *arguments(site, verb, *words)], env=site.variables(), text=True,
+                               stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+    site.cleanup.callback(process.wait)
+    site.cleanup.callback(process.kill)
+    return process
+
+
+def finish(process: subprocess.Popen[str], seconds: float = 3 * PATIENCE_SECONDS) -> Any:
+    """What such a verb prints. It has to succeed."""
+    printed, errors = process.communicate(timeout=seconds)
+    expect("the command in the background", process.returncode and errors, 0)
+    return json.loads(printed)
 
 
 def done(site: Site, verb: str, *words: str, **variables: str) -> Any:
@@ -118,8 +140,8 @@ def damage(site: Site) -> None:
     site.start()
     site.walser("topic", "create", "plain", "--partitions=1")
     site.write("plain", range(900))
-    site.proxy.fault = lambda it: refusal(503, "SlowDown") if ".manifest" in it.path else it.send()
-    refused(backup(site, "create"), "SlowDown")
+    site.proxy.fault = lambda it: refusal(503, "SlowDown") if it.path.endswith(".backup") else it.send()
+    refused(backup(site, "create", "--retry-for=1s"), "SlowDown")
     site.proxy.fault = None
     refused(backup(site, "verify"), "has no backup")
     done(site, "create")
@@ -146,11 +168,10 @@ def damage(site: Site) -> None:
 
 
 def trims(site: Site) -> None:
-    """Once a backup has the readers' positions, their records stay until it has those too."""
+    """Trims are refused while a backup copies the last records."""
     site.start()
     site.walser("topic", "create", "plain", "--partitions=1")
     site.write("plain", range(10))
-    site.reader("plain").commit(offsets=[kafka.TopicPartition("plain", 0, 5)], asynchronous=False)
     admin, outcomes = AdminClient(site.client), list[bool]()
 
     def trim() -> bool:
@@ -158,13 +179,14 @@ def trims(site: Site) -> None:
         return all(it.exception() is None for it in admin.delete_records([place], request_timeout=2).values())
 
     def fault(request: Request) -> Answer:
-        if request.method == "PUT" and request.path.endswith(".manifest"):
+        if request.method == "PUT" and request.path.endswith(".manifest") and len(outcomes) < 2:
+            site.write("plain", range(10))
             outcomes.append(trim())
         return request.send()
 
     site.proxy.fault = fault
     done(site, "create")
-    expect("the trims beside the first records, beside the positions, and afterwards", [*outcomes[:2], trim()], [True, False, True])
+    expect("the trims beside the first records, beside the last, and afterwards", [*outcomes, trim()], [True, False, True])
 
 
 def diverged(site: Site) -> None:
@@ -241,34 +263,37 @@ def rolled_back(site: Site) -> None:
 
 
 def moved(site: Site) -> None:
-    """In each of eight rounds of a backup, a record moves to another topic at the last moment, and its first topic is deleted."""
+    """In each step of a backup, a record moves to another topic, and its first topic is deleted. The backup has it in one of them."""
     site.start()
-    for topic in ("second", "slow", *(f"first{it}" for it in range(8))):
+    for topic in ("second", "slow"):
         site.walser("topic", "create", topic, "--partitions=1")
-    slow, turns = site.walser("topic", "describe", "slow")[0]["id"], list(range(-1, 8))
+    for turn in range(8):
+        site.walser("topic", "create", f"first{turn}", "--partitions=1")
+        site.write(f"first{turn}", range(turn, turn + 1))
+    slow, turns = site.walser("topic", "describe", "slow")[0]["id"], list(range(8))
     site.write("slow", range(1))
 
     def fault(request: Request) -> Answer:
         if request.method == "PUT" and request.path.endswith(".manifest") and folder_of(slow) in request.path and turns:
-            time.sleep(0.5)
+            turn = turns.pop(0)
             site.write("slow", range(1))
-            if (turn := turns.pop(0)) >= 0:
-                site.write("second", range(turn, turn + 1))
-                site.walser("topic", "delete", f"first{turn}", "--yes")
+            site.write("second", range(turn, turn + 1))
+            site.walser("topic", "delete", f"first{turn}", "--yes")
         return request.send()
 
     site.proxy.fault = fault
     done(site, "create")
-    lose_all(site)
+    topics = [it["topic"] for it in lose_all(site)["partitions"] if it["topic"].startswith(("first", "second"))]
     site.brokers.start()
-    expect("the records", numbers(site.reader("second")), list(range(8)))
+    expect("whether a topic was deleted", "first0" in topics, False)
+    expect("the records", {number for topic in topics for number in numbers(site.reader(topic))}, set(range(8)))
 
 
 def connector(site: Site) -> None:
     """A program keeps its position in a compacted topic, and writes to another one. The backup has no position beyond its records."""
     site.start()
     tables = [f"table{it}" for it in range(8)] + [f"table{it}-offsets-changelog" for it in range(4)]
-    topics = (*tables[::2], "connect-offsets", *tables[1::2])
+    topics = (*tables[::2], "bookmarks", *tables[1::2])
     for topic in topics:
         site.walser("topic", "create", topic, "--partitions=1", "--config=cleanup.policy=compact")
     writer, turns, writing = kafka.Producer(site.client), itertools.count(), threading.Lock()
@@ -288,7 +313,7 @@ def connector(site: Site) -> None:
     site.proxy.fault = fault
     done(site, "create")
     ends = {it["topic"]: it["end"] for it in lose_all(site)["partitions"]}
-    expect("the topics that end before the position", [it for it in topics if ends[it] < ends["connect-offsets"]], [])
+    expect("the topics that end before the position", [it for it in topics if ends[it] < ends["bookmarks"]], [])
     site.brokers.start()
 
 

@@ -10,9 +10,13 @@ from typing import Any
 
 import confluent_kafka as kafka
 
+from contract.machine import SHIM, Faults
 from harness.lab import expect, until
-from tiers.site import EARLIEST_LOCAL, LAST_TIERED, TIERED, Site, numbers
+from tiers.history import trim
+from tiers.site import EARLIEST, EARLIEST_LOCAL, LAST_TIERED, RECORD_BYTES, TIERED, Site, beside, numbers
 from tiers.store import Answer, Request, refusal
+
+GRACE_SECONDS = 12
 
 
 def outage(site: Site) -> None:
@@ -192,50 +196,127 @@ def copied(site: Site) -> None:
     site.moved("clicks", 800)
 
 
+def copy_of(site: Site) -> Site:
+    """A second node with the same bucket, and a copy of the stopped node's data directory."""
+    copy = Site(site.work / "copy" / site.prefix, 1, site.store, site.cleanup)
+    subprocess.run(["cp", "-rT", "--sparse=always", site.nodes[0].data, copy.nodes[0].data], check=True)
+    return copy
+
+
 def cloned(site: Site) -> None:
-    """The clone of a whole disk changes no object while the original runs, even if a person allows it."""
-    clone = Site(site.work / "clone" / site.prefix, 1, site.store, site.cleanup)
-    site.start({"remote.log.manager.task.interval.ms": "1000"})
-    site.create("clicks")
-    site.write("clicks", range(500))
-    site.moved("clicks", 300)
+    """The clone of a whole disk deletes no object of the original, unless that is away for the whole grace period."""
+    grace = {"remote.storage.delete.grace.ms": f"{GRACE_SECONDS}000"}
+    site.start(grace)
+    for topic in ("clicks", "views"):
+        site.create(topic)
+        site.write(topic, range(500))
+        site.moved(topic, 300)
     site.brokers.stop()
-    subprocess.run(["cp", "-rT", "--sparse=always", site.nodes[0].data, clone.nodes[0].data], check=True)
+    objects = site.objects().keys()
+
+    clone = copy_of(site)
     # Only this file shows that the others are copies.
     next(clone.nodes[0].data.rglob("incarnation")).unlink()
-    site.brokers.start()
-    site.write("clicks", range(500, 1_000))
-    site.moved("clicks", 800)
-    objects = site.objects().keys()
-    clone.start()
+    clone.start(grace)
     clone.walser("topic", "delete", "clicks", "--yes")
-    for _ in range(2):
-        until("the finding", lambda: "bucket_read_only" in clone.findings())
-        expect("the objects that the original has lost, and its finding", (objects - site.objects().keys(), "bucket" in site.findings()),
-               (set(), False))
-        clone.walser("config", "set", "remote.storage.read.only=false")
+    trim(clone, "views", 400)
+    until("the announcement", lambda: any(it.endswith(".deletion") for it in site.store.sizes(site.prefix)))
+
+    site.brokers.start()
+    until("the findings", lambda: all("bucket_shared" in it.findings() for it in (site, clone)))
+    time.sleep(GRACE_SECONDS + 2)
+    expect("the objects that the original has lost", objects - site.objects().keys(), set())
+    for topic in ("clicks", "views"):
+        expect(f"the records of {topic}", numbers(site.reader(topic)), list(range(500)))
+
     site.brokers.stop()
-
-    def is_taken_over() -> bool:
-        if "bucket_read_only" in clone.findings():
-            clone.walser("config", "set", "remote.storage.read.only=false")
-        return not site.objects()
-
-    until("the deletion by the clone", is_taken_over)
+    until("the deletion by the clone", lambda: objects - site.objects().keys())
 
 
-def heartbeats(site: Site) -> None:
-    """Health names a heartbeat that cannot be read. One that is missing or cannot be written holds nothing up."""
+def hasty(site: Site) -> None:
+    """The grace period begins again after a step of the clock, and while a cluster of release 0.4.0 writes heartbeats."""
+    def announcements() -> set[str]:
+        return {it for it in site.store.sizes(site.prefix) if it.endswith(".deletion")}
+
+    Faults().save(clock := site.work / "faults")
+    site.nodes[0].variables |= {"LD_PRELOAD": str(SHIM.ready() / "machine.so"), "MACHINE_FAULTS": str(clock)}
+    site.start({"remote.storage.delete.grace.ms": "120000"})
+    site.create("clicks")
+    site.write("clicks", range(500))
+    site.moved("clicks", 400)
+    objects = site.objects().keys()
+    site.walser("topic", "delete", "clicks", "--yes")
+
+    # S3 refuses a clock that is 15 minutes off.
+    for seconds in (200, 400):
+        earlier = until("an announcement", announcements)
+        Faults(clock_seconds=seconds).save(clock)
+        until("its withdrawal", lambda: earlier.isdisjoint(announcements()))  # noqa: B023
+    expect("the objects that are lost after the steps", objects - site.objects().keys(), set())
+
+    heartbeat = f"{min(objects).rsplit('/', 4)[0]}/heartbeats/1"
+    with beside(lambda: site.store.ask("PUT", heartbeat, b"15000 1 1")):
+        until("the finding", lambda: "bucket_shared" in site.findings())
+        site.walser("config", "set", "remote.storage.delete.grace.ms=2000")
+        time.sleep(4)
+        expect("the objects that are lost beside the heartbeats", objects - site.objects().keys(), set())
+    until("the deletion", lambda: not site.objects())
+
+
+def staging(site: Site) -> None:
+    """A read-only copy reads its history after the original has deleted the copy's manifest."""
     site.start()
     site.create("clicks")
-    name = until("a heartbeat", lambda: [it for it in site.store.sizes(site.prefix) if "/heartbeats/" in it])[0]
-    site.proxy.fault = lambda it: refusal(403, "AccessDenied") if it.path.endswith(name) else it.send()
-    site.restart()
-    until("the finding", lambda: "AccessDenied" in site.findings())
-    site.store.ask("DELETE", name)
-    site.write("clicks", range(500))
-    site.moved("clicks", 300)
+    site.write("clicks", range(600))
+    site.moved("clicks", 490)
+    site.brokers.stop()
+    copy = copy_of(site)
+    manifests = site.objects(".manifest").keys()
+
+    site.brokers.start()
+    site.write("clicks", range(600, 1_200))
+    until("the deletion of the old manifests", lambda: manifests.isdisjoint(site.objects(".manifest")))
+    site.brokers.stop()
+
+    objects = site.objects("")
+    copy.start()
+    expect("the records of the copy", numbers(copy.reader("clicks")), list(range(600)))
+    expect("the objects", site.objects(""), objects)
+
+
+def bounded(site: Site) -> None:
+    """Retention bounds the disks while the bucket is away. Uploads go on afterwards."""
+    site.start()
+    site.create("clicks", f"retention.bytes={800 * RECORD_BYTES}")
+    site.write("clicks", range(400))
+    site.moved("clicks", 200)
+
+    site.proxy.is_away = True
+    site.write("clicks", range(400, 3_000))
+    site.moved("clicks", 2_000)
+    start = site.offset("clicks", EARLIEST)
+    expect(f"whether the start {start} keeps the size", 2_000 <= start <= 2_210, True)
+
+    site.proxy.is_away = False
+    site.moved("clicks", 2_800)
+    expect("the records", numbers(site.reader("clicks", 2_210)), list(range(2_210, 3_000)))
     site.expected.append("the bucket fails")
+
+
+def unread_loss(site: Site) -> None:
+    """Health names a lost object that nobody reads, until it is back."""
+    site.start({"remote.storage.check.interval.ms": "1000"})
+    site.create("clicks")
+    site.write("clicks", range(1_000))
+    site.moved("clicks", 800)
+    name = sorted(site.objects())[1]
+    content = site.store.ask("GET", name)[1]
+
+    site.store.ask("DELETE", name)
+    until("the finding", lambda: "lost_object" in site.findings())
+    site.store.ask("PUT", name, content)
+    until("health", lambda: "lost_object" not in site.findings())
+    site.expected.append("readers stop at these records")
 
 
 def deaths(site: Site) -> None:

@@ -181,6 +181,17 @@ def settings(site: Site) -> None:
     until("retention without uploads", lambda: site.offset("kept", EARLIEST) == 1_000)
 
 
+def future(site: Site) -> None:
+    """A record with a timestamp in the future leaves the disk with the others, and stays in the bucket."""
+    site.start()
+    site.create("clicks", "local.retention.bytes=-2", "local.retention.ms=500")
+    site.write("clicks", range(1), timestamp=time.time_ns() // 1_000_000 + 3_000_000)
+    site.write("clicks", range(1, 500))
+
+    site.moved("clicks", 300)
+    expect("the records", numbers(site.reader("clicks")), list(range(500)))
+
+
 def export(site: Site) -> None:
     """An export into the bucket goes on where its objects end, also after a lost answer."""
     site.start()
@@ -206,6 +217,32 @@ def export(site: Site) -> None:
         expect(f"the records of each run, in {kind}", counts, [0, 300, 5, 0])
     lines = [line for name in site.objects(".ndjson") for line in site.store.ask("GET", name)[1].splitlines()]
     expect("the offsets", [json.loads(it)["record_offset"] for it in lines], list(range(325, 630)))
+
+
+def variables(site: Site) -> None:
+    """AWS's variables give the endpoint and the region. Each upload has the checksum that Object Lock demands, unless the server refuses it."""
+    def locked(request: Request) -> Answer:
+        if "/eu-west-1/" not in request.headers["authorization"]:
+            return refusal(400, "AuthorizationHeaderMalformed")
+        if request.method == "PUT" and not any(it.startswith("x-amz-checksum-") for it in request.headers):
+            return refusal(400, "InvalidRequest")
+        return request.send()
+
+    site.start()
+    site.walser("topic", "create", "plain", "--partitions=1")
+    site.write("plain", range(10))
+    site.proxy.fault = locked
+    aws = {"AWS_ENDPOINT_URL": site.access.pop("remote.storage.endpoint"), "AWS_ENDPOINT_URL_S3": "", "AWS_REGION": "eu-west-1"}
+    words = ("backup", "create", f"s3://history/{site.prefix}", f"--bootstrap-server={site.brokers.bootstrap}")
+
+    refused(site.command(*words, "--set=remote.storage.checksum=none", **aws), "InvalidRequest")
+    for checksum in ("crc64nvme", "sha256"):
+        done = site.command(*words, "--full", f"--set=remote.storage.checksum={checksum}", **aws)
+        expect(f"a backup with {checksum}", done.returncode and done.stderr, 0)
+
+    site.proxy.fault = lambda it: refusal(501, "NotImplemented") if "x-amz-checksum-crc64nvme" in it.headers else it.send()
+    done = site.command(*words, "--full", **aws)
+    expect("a backup to a server that knows no checksums", done.returncode and done.stderr, 0)
 
 
 def logins(site: Site) -> None:

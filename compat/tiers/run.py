@@ -29,7 +29,9 @@ CHECKS = {
     "delays": ("history", (1,)),
     "retention": ("history", (1, 3)),
     "settings": ("history", (1, 3)),
+    "future": ("history", (1,)),
     "export": ("history", (1,)),
+    "variables": ("history", (1,)),
     "logins": ("history", (1,)),
     "outage": ("faults", (1,)),
     "refused_reads": ("faults", (1, 3)),
@@ -39,7 +41,10 @@ CHECKS = {
     "forked": ("faults", (1,)),
     "copied": ("faults", (1, 3)),
     "cloned": ("faults", (1,)),
-    "heartbeats": ("faults", (1,)),
+    "hasty": ("faults", (1,)),
+    "staging": ("faults", (1,)),
+    "bounded": ("faults", (1, 3)),
+    "unread_loss": ("faults", (1,)),
     "deaths": ("faults", (3,)),
     "unclean": ("faults", (3,)),
     "unclean_delays": ("faults", (3,)),
@@ -53,10 +58,23 @@ CHECKS = {
     "moved": ("backups", (1,)),
     "connector": ("backups", (1,)),
     "secrets": ("backups", (1,)),
+    "deleted": ("restores", (1, 3)),
+    "renamed": ("restores", (1,)),
+    "resumed": ("restores", (1, 3)),
+    "transfers": ("restores", (1, 3)),
+    "history": ("restores", (3,)),
+    "interrupted": ("nights", (1,)),
+    "churn": ("nights", (1,)),
+    "incomplete": ("nights", (3,)),
+    "pruning": ("nights", (1,)),
+    "bad_night": ("nights", (1,)),
     "speed": ("speed", (1,)),
+    "uploads": ("speed", (1,)),
     "join": ("speed", (3,)),
 }
-SHORT = ("reads", "transactions", "retention", "outage", "losses", "restore")
+SHORT = ("reads", "transactions", "retention", "outage", "losses", "restore", "deleted", "pruning")
+# These take minutes each.
+LONG = ("bad_night", "speed", "uploads", "join")
 
 
 def run(name: str, size: int, store: Store, cleanup: ExitStack) -> None:
@@ -72,9 +90,10 @@ def run(name: str, size: int, store: Store, cleanup: ExitStack) -> None:
 def main() -> None:
     """Runs the chosen checks."""
     parser = argparse.ArgumentParser(description="Checks tiered storage and backups with SeaweedFS.")
-    parser.add_argument("--only", nargs="+", choices=CHECKS, help="the checks to run; `speed` and `join` run only if they are named")
+    parser.add_argument("--only", nargs="+", choices=CHECKS, help=f"the checks to run; {', '.join(LONG)} run only if they are named")
     parser.add_argument("--nodes", nargs="+", type=int, choices=(1, 3), help="the clusters")
     parser.add_argument("--short", action="store_true", help=f"one node, and only {', '.join(SHORT)}")
+    parser.add_argument("--store", type=Path, default=install.RUNS / "tiers", help="where SeaweedFS gets its folder, such as /dev/shm")
     parser.add_argument("--binary", type=Path, default=brokers.Broker.binary, help="the walser binary")
     options = parser.parse_args()
     if Path(sys.prefix) != PYTHON.ready():
@@ -83,7 +102,7 @@ def main() -> None:
     # Unwinds the stack, so that no process stays behind.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     brokers.Broker.binary = options.binary.resolve()
-    outcomes, work = Outcomes("", [Exception]), install.RUNS / "tiers" / "store"
+    outcomes, work = Outcomes("", [Exception]), options.store / "seaweedfs"
     with install.alone("tiers"), ExitStack() as cleanup:
         shutil.rmtree(work, ignore_errors=True)
         store = Store(work)
@@ -91,7 +110,7 @@ def main() -> None:
         cleanup.callback(store.process.wait)
         cleanup.callback(store.process.kill)
         store.wait()
-        for name in options.only or (SHORT if options.short else [it for it in CHECKS if CHECKS[it][0] != "speed"]):
+        for name in options.only or (SHORT if options.short else [it for it in CHECKS if it not in LONG]):
             for size in CHECKS[name][1]:
                 if size in (options.nodes or ([1] if options.short else [1, 3])):
                     outcomes.attempt(name, size, partial(run, name, size, store))

@@ -6,8 +6,11 @@ import os
 import struct
 import subprocess
 import time
-from contextlib import ExitStack, closing
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
+from threading import Event
 from typing import Any
 from urllib.request import urlopen
 
@@ -38,7 +41,7 @@ class Site(Lab):
                        "remote.storage.secret.access.key": SECRET}
         for node in self.nodes:
             node.settings |= self.access | {"remote.storage.url": f"s3://{BUCKET}/{self.prefix}", "log.retention.check.interval.ms": "200",
-                                            "remote.log.manager.task.interval.ms": "200"}
+                                            "remote.log.manager.task.interval.ms": "200", "remote.storage.delete.grace.ms": "0"}
         self.client = {"bootstrap.servers": self.brokers.bootstrap, "logger": QUIET}
         # The words of the errors that the nodes may log.
         self.expected: list[str] = []
@@ -91,8 +94,8 @@ class Site(Lab):
         until(f"the upload of {topic} up to {offset}", lambda: self.offset(topic, EARLIEST_LOCAL, partition) >= offset)
 
     def objects(self, ending: str = ".batches") -> dict[str, int]:
-        """The names and sizes of this site's objects, without the heartbeats."""
-        return {name: size for name, size in self.store.sizes(self.prefix).items() if name.endswith(ending) and "/heartbeats/" not in name}
+        """The names and sizes of this site's objects, without the announcements of deletions."""
+        return {name: size for name, size in self.store.sizes(self.prefix).items() if name.endswith(ending) and "/deletions/" not in name}
 
     def leader(self, topic: str) -> Any:
         """The node that leads the first partition."""
@@ -109,10 +112,14 @@ class Site(Lab):
         with urlopen(f"http://{self.http[self.nodes.index(node) if node else 0]}/api/v1/health") as answer:
             return " ".join(f"{it['id']}: {it['summary']}" for it in json.load(answer)["findings"])
 
+    def variables(self) -> dict[str, str]:
+        """The environment of a command that uses the bucket."""
+        access = {f"WALSER_{key.replace('.', '_').upper()}": value for key, value in self.access.items()}
+        return dict(os.environ) | access | self.login
+
     def command(self, *words: str, **variables: str) -> subprocess.CompletedProcess[str]:
         """Runs a command that asks no node, or may fail."""
-        access = {f"WALSER_{key.replace('.', '_').upper()}": value for key, value in self.access.items()}
-        return subprocess.run([brokers.Broker.binary, *words], env=os.environ | access | self.login | variables, capture_output=True,
+        return subprocess.run([brokers.Broker.binary, *words], env=self.variables() | variables, capture_output=True,
                               text=True, timeout=3 * PATIENCE_SECONDS, check=False)
 
 
@@ -135,3 +142,21 @@ def refused(done: subprocess.CompletedProcess[str], words: str) -> None:
     """The command has to fail with these words, and without the secret."""
     if done.returncode == 0 or words not in done.stderr or SECRET in done.stderr:
         raise RuntimeError(f"{done.args[1:]} should fail with '{words}', and gave {done.returncode}: {done.stderr}")
+
+
+@contextmanager
+def beside(work: Callable[[], object]) -> Iterator[None]:
+    """Repeats the work in the background."""
+    is_over = Event()
+
+    def repeat() -> None:
+        while not is_over.is_set():
+            work()
+
+    with ThreadPoolExecutor() as pool:
+        running = pool.submit(repeat)
+        try:
+            yield
+        finally:
+            is_over.set()
+        running.result()

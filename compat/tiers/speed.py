@@ -4,18 +4,16 @@ import json
 import shutil
 import subprocess
 import time
-from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
-from threading import Event
+from functools import partial
 from typing import Any
 
 from harness.lab import expect, until
 from harness.publishing import REPEATS, anonymous_bytes, circumstances, spread
-from tiers.site import EARLIEST_LOCAL, Site
+from tiers.site import EARLIEST, EARLIEST_LOCAL, Site, beside
 from tiers.store import BUCKET, KEY, SECRET
 
 GIGABYTES_READ, GIGABYTES_JOINED, SECONDS = 2, 20, 6
+UPLOAD_SECONDS = 60
 # Records of 1,000 bytes.
 GIGABYTE = 1_000_000
 SEGMENTS = f"segment.bytes={64 << 20}"
@@ -40,24 +38,6 @@ def fill(site: Site, gigabytes: range) -> None:
         until("the uploads", lambda: site.offset("history", EARLIEST_LOCAL) >= (count + 0.7) * GIGABYTE, 600)  # noqa: B023
 
 
-@contextmanager
-def beside(work: Callable[[], object]) -> Iterator[None]:
-    """Repeats the work in the background."""
-    is_over = Event()
-
-    def repeat() -> None:
-        while not is_over.is_set():
-            work()
-
-    with ThreadPoolExecutor() as pool:
-        running = pool.submit(repeat)
-        try:
-            yield
-        finally:
-            is_over.set()
-        running.result()
-
-
 def report(figures: list[dict[str, float]]) -> None:
     """Prints the rows of a table."""
     print(circumstances("SeaweedFS 4.18"))
@@ -67,7 +47,7 @@ def report(figures: list[dict[str, float]]) -> None:
 
 
 def speed(site: Site) -> None:
-    """A cold reader beside a plain download, and a producer's delay beside both directions."""
+    """A cold reader beside a plain download, and a producer's delay beside it."""
     url, figures = start(site), []
     site.create("history", SEGMENTS)
     site.walser("topic", "create", "live", "--partitions=1")
@@ -89,7 +69,7 @@ def speed(site: Site) -> None:
         return float(produce(site, "live", "--rate=1000", f"--duration={SECONDS}s")["latency_ms"]["p99"])
 
     download()
-    for repeat in range(REPEATS):
+    for _ in range(REPEATS):
         found = {"MB/s of a download, one object at a time": download(),
                  "MB/s of a download, four at a time": download("--parallel", "--parallel-max", "4"), "MB/s of a cold reader": read()}
         found["the reader to the faster download"] = found["MB/s of a cold reader"] / max(list(found.values())[:2])
@@ -97,16 +77,34 @@ def speed(site: Site) -> None:
         found["ms of a producer's p99, alone"] = alone = p99()
         with beside(read):
             found["times that beside a cold reader"] = p99() / alone
-        # Both topics get the same load, so the difference is the uploads.
-        delays = []
-        for is_tiered in ("false", "true"):
-            site.create(topic := f"{is_tiered}-{repeat}", SEGMENTS, f"remote.storage.enable={is_tiered}")
-            produce(site, topic, "--records=70000")
-            with beside(lambda: produce(site, topic, "--rate=30000", f"--duration={SECONDS + 1}s")):
-                delays.append(p99())
-            site.walser("topic", "delete", topic, "--yes")
-        found |= {"ms of that p99 beside a writer of 30 MB/s": delays[0], "times that if its topic is tiered": delays[1] / delays[0]}
         figures.append(found)
+    report(figures)
+
+
+def uploads(site: Site) -> None:
+    """A producer's delay beside a writer whose topic is tiered, and beside one whose segments are only deleted."""
+    start(site)
+    site.walser("topic", "create", "live", "--partitions=1")
+
+    def p99_beside(*settings: str) -> float:
+        topic = f"load-{time.monotonic_ns()}"
+        site.create(topic, SEGMENTS, *settings)
+        produce(site, topic, "--records=70000")
+
+        with beside(partial(produce, site, topic, "--rate=30000", f"--duration={UPLOAD_SECONDS + 1}s")):
+            delays = produce(site, "live", "--rate=1000", f"--duration={UPLOAD_SECONDS}s")["latency_ms"]
+
+        local_start = max(site.offset(topic, EARLIEST), site.offset(topic, EARLIEST_LOCAL))
+        expect("whether most segments have left the disk", local_start > 20_000 * UPLOAD_SECONDS, True)
+        site.walser("topic", "delete", topic, "--yes")
+        until("the deletion of the objects", lambda: not site.objects())
+        return float(delays["p99"])
+
+    figures = []
+    for _ in range(REPEATS):
+        control = p99_beside("remote.storage.enable=false", "retention.bytes=1")
+        tiered = p99_beside()
+        figures.append({"ms of a producer's p99 beside a writer of 30 MB/s": control, "times that if the writer's topic is tiered": tiered / control})
     report(figures)
 
 

@@ -57,6 +57,7 @@ class Request(NamedTuple):
 
     method: str
     path: str
+    headers: dict[str, str]
     send: Callable[[], "Answer"]
 
 
@@ -70,12 +71,15 @@ def refusal(status: int, code: str) -> Answer:
 
 
 class Proxy(ThreadingHTTPServer):
-    """`fault` decides about each request. `seen` has the method and the path of all."""
+    """`fault` decides about each request. `seen` has the method and the path of all, and `received` the size of their bodies."""
 
     def __init__(self, store: Store) -> None:
         super().__init__(("127.0.0.1", brokers.free_port()), _Handler)
         self.store, self.url = store, f"http://127.0.0.1:{self.server_port}"
         self.seen: list[tuple[str, str]] = []
+        self.received: list[int] = []
+        # It then closes each connection before the body.
+        self.is_away = False
         self.fault: Callable[[Request], Answer] | None = None
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
@@ -88,6 +92,10 @@ class _Handler(BaseHTTPRequestHandler):
     server: Proxy
 
     def _pass(self) -> None:
+        if self.server.is_away:
+            self.close_connection = True
+            return
+
         size = int(self.headers.get("content-length", 0))
         method, path, headers, body = self.command, self.path, dict(self.headers), self.rfile.read(size)
 
@@ -98,8 +106,9 @@ class _Handler(BaseHTTPRequestHandler):
                 return answer.status, answer.getheaders(), answer.read()
 
         self.server.seen.append((method, path))
+        self.server.received.append(len(body))
         fault = self.server.fault
-        if len(body) < size or (answer := fault(Request(method, path, send)) if fault else send()) is None:
+        if len(body) < size or (answer := fault(Request(method, path, headers, send)) if fault else send()) is None:
             self.close_connection = True
             return
         with suppress(OSError):

@@ -39,6 +39,8 @@ const SETTINGS: &[(&str, &[i64])] = &[
     ("mqtt.state.topic.num.partitions", &[1, 3]),
     ("offsets.topic.num.partitions", &[1, 2]),
     ("remote.log.manager.task.interval.ms", &[100, 500]),
+    ("remote.storage.check.interval.ms", &[2_000, 60_000]),
+    ("remote.storage.delete.grace.ms", &[0, 2_000]),
     ("replica.lag.time.max.ms", &[2_000, 10_000]),
     ("rocketmq.transaction.check.interval.ms", &[2_000]),
     ("service.state.topic.num.partitions", &[1, 2]),
@@ -103,13 +105,13 @@ impl Plan {
         }
     }
 
-    /// All workloads on three healthy nodes; see [`crate::syncs`].
+    /// All protocols on three healthy nodes; see [`crate::syncs`].
     pub(crate) fn for_syncs() -> Plan {
         let calmest =
             SETTINGS.iter().filter_map(|(name, values)| Some(format!("{name}={}", values.last()?)));
         Plan {
             size: 3,
-            workloads: Workload::ALL.into(),
+            workloads: Workload::ALL.into_iter().filter(|it| *it != Workload::Backups).collect(),
             faults: Vec::new(),
             has_tiers: false,
             has_mirror: false,

@@ -2,6 +2,7 @@
 
 mod actors;
 mod amqp;
+mod backups;
 mod delays;
 mod groups;
 mod half_messages;
@@ -29,6 +30,7 @@ use crate::world::World;
 pub(crate) enum Workload {
     Actors,
     Amqp,
+    Backups,
     Delays,
     Groups,
     HalfMessages,
@@ -39,9 +41,10 @@ pub(crate) enum Workload {
 }
 
 impl Workload {
-    pub(crate) const ALL: [Workload; 9] = [
+    pub(crate) const ALL: [Workload; 10] = [
         Workload::Actors,
         Workload::Amqp,
+        Workload::Backups,
         Workload::Delays,
         Workload::Groups,
         Workload::HalfMessages,
@@ -59,9 +62,11 @@ impl Workload {
             Workload::HalfMessages => "rocketmq-remoting",
             Workload::Mqtt => "mqtt",
             Workload::Stomp => "stomp",
-            Workload::Delays | Workload::Groups | Workload::Shares | Workload::Transactions => {
-                "kafka"
-            }
+            Workload::Backups
+            | Workload::Delays
+            | Workload::Groups
+            | Workload::Shares
+            | Workload::Transactions => "kafka",
         }
     }
 }
@@ -90,6 +95,7 @@ impl Clients {
             match workload {
                 Workload::Actors => spawn(actors::run(clients)),
                 Workload::Amqp => spawn(amqp::run(clients)),
+                Workload::Backups => spawn(backups::run(clients)),
                 Workload::Delays => spawn(delays::run(clients)),
                 Workload::Groups => spawn(groups::run(clients)),
                 Workload::HalfMessages => spawn(half_messages::run(clients)),

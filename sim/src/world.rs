@@ -11,7 +11,7 @@ use env::disk::Disk;
 use env::sim::{CrashLoss, SimClock, SimDisk};
 
 use crate::host::{End, Host, Process};
-use crate::mounts::SharedVolume;
+use crate::mounts::{Mounts, SharedVolume};
 use crate::network::{CLIENTS, Network};
 use crate::plan::{Plan, SHARED_DIR, SOURCE, Site};
 use crate::{history, replicas};
@@ -34,11 +34,14 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(plan: &'static Plan) -> Result<World> {
         let clock = Arc::new(SimClock::default());
-        let clients = Process::new(clock.clone(), Arc::new(SimDisk::new()))?;
+        let shared = Arc::new(SharedVolume::default());
+        let clients = Process::new(
+            clock.clone(),
+            Arc::new(Mounts { own: SimDisk::new(), shared: shared.clone() }),
+        )?;
         let mut network = Network::new(clients.runtime.handle().clone());
         network.attach(CLIENTS, clients.net.clone())?;
 
-        let shared = Arc::new(SharedVolume::default());
         let disk: &dyn Disk = &shared.disk;
         let source = format!("bootstrap.servers={}", plan.bootstrap(Site::Main));
         disk.create_dir_all(Path::new(SHARED_DIR))?;

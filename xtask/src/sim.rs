@@ -28,7 +28,7 @@ const SECONDS_MAX: &str = "300";
 
 /// The counters of the workloads and rare paths that the fixed seeds have to reach.
 const REACHED: &str = "actors amqp delays groups half_messages kafka mqtt1 mqtt2 shares stomp transactions \
-    aborts compactions demotions hung_disks majorities promotions repairs snapshots takeovers truncations uploads";
+    aborts compactions demotions hung_disks majorities promotions repairs restores snapshots takeovers truncations uploads";
 
 #[derive(Default)]
 struct Options {

@@ -69,7 +69,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("listeners", &["env", "config", "security", "broker"]),
     ("messages", &["records", "broker"]),
     ("gateway", &["env", "records", "subjects", "wire", "client", "broker", "monitor", "dead-letters", "messages"]),
-    ("backup", &["env", "records", "log", "client", "metadata", "bucket", "archive", "broker", "gateway"]),
+    ("backup", &["env", "records", "log", "client", "metadata", "coordinators", "bucket", "archive", "broker", "gateway"]),
     ("schema-client", &["env", "wire", "client", "registry", "schemas", "broker", "gateway"]),
     ("insight", &["env", "records", "client", "broker", "monitor", "dead-letters", "messages", "gateway"]),
     ("http", &["env", "records", "forms", "wire", "client", "broker", "monitor", "dead-letters", "listeners", "messages", "gateway", "insight"]),
@@ -85,7 +85,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("lines", &["env", "records", "broker", "listeners", "gateway", "walser"]),
     ("services", &["deadlines", "env", "subjects", "actors", "config", "security"]),
     ("bench", &["env", "records", "wire", "metadata"]),
-    ("sim", &["env", "records", "subjects", "wire", "client", "broker", "gateway", "mirror", "walser"]),
+    ("sim", &["env", "records", "subjects", "wire", "client", "broker", "gateway", "backup", "mirror", "walser"]),
     ("xtask", &[]),
 ];
 

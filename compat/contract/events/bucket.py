@@ -30,7 +30,8 @@ def bucket_of(stage: Stage) -> Path:
 def give_bucket(stage: Stage) -> None:
     """Sets the nodes up."""
     for node in stage.machines:
-        node.settings |= {"remote.storage.url": f"file://{bucket_of(stage)}", "remote.log.manager.task.interval.ms": "500"}
+        node.settings |= {"remote.storage.url": f"file://{bucket_of(stage)}", "remote.log.manager.task.interval.ms": "500",
+                          "remote.storage.delete.grace.ms": "1000"}
 
 
 def tier_all(stage: Stage) -> None:

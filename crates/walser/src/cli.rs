@@ -194,7 +194,7 @@ pub(crate) enum Verb {
     #[cfg(feature = "mirror")]
     #[command(subcommand)]
     Mirror(mirror::MirrorVerb),
-    /// Copy a running cluster to S3 or a directory, and make a new cluster from the copy.
+    /// Copy a running cluster to S3 or a directory, and restore topics or the whole cluster.
     ///
     /// WALSER_BACKUP_PASSWORD encrypts the users, the keys and the other metadata.
     #[command(subcommand)]

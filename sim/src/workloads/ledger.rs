@@ -140,13 +140,40 @@ impl Ledger {
         self.state.lock().received == *numbers
     }
 
+    pub(super) fn confirmed(&self) -> BTreeSet<u64> {
+        self.state.lock().confirmed.clone()
+    }
+
     pub(super) fn check_complete(&self) -> Result<()> {
         let state = self.state.lock();
-        let missing = Vec::from_iter(state.confirmed.difference(&state.received).take(10));
-        ensure!(missing.is_empty(), "{} lacks the messages {missing:?}", self.name);
+        self.check(&state, &state.confirmed, &state.received)
+    }
 
+    /// The same for a copy of the topic, given what was confirmed before it was made.
+    pub(super) fn check_copy(
+        &self,
+        confirmed: &BTreeSet<u64>,
+        copied: &BTreeSet<u64>,
+    ) -> Result<()> {
+        let state = self.state.lock();
+        ensure!(
+            copied.is_disjoint(&state.uncommitted),
+            "the copy of {} has uncommitted messages",
+            self.name
+        );
+        self.check(&state, confirmed, copied)
+    }
+
+    fn check(
+        &self,
+        state: &State,
+        confirmed: &BTreeSet<u64>,
+        received: &BTreeSet<u64>,
+    ) -> Result<()> {
+        let missing = Vec::from_iter(confirmed.difference(received).take(10));
+        ensure!(missing.is_empty(), "{} lacks the messages {missing:?}", self.name);
         for numbers in &state.transactions {
-            let arrived = numbers.iter().filter(|number| state.received.contains(number)).count();
+            let arrived = numbers.iter().filter(|number| received.contains(number)).count();
             ensure!(
                 arrived == 0 || arrived == numbers.len(),
                 "{} has only a part of {numbers:?}",

@@ -28,15 +28,7 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     let ledger = clients.ledger("transactions", Promise::Once);
     let cluster = clients.create_topic(TOPIC, 2, &[]).await?;
 
-    for (name, bumps_epochs) in [("teller", false), ("cashier", true)] {
-        clients.spawn_finite(name, async move {
-            retry(name, || async {
-                Producer::start(clients, name, bumps_epochs).await?.run(ledger).await
-            })
-            .await;
-            Ok(())
-        });
-    }
+    spawn_producers(clients, TOPIC, ["teller", "cashier"], ledger);
 
     clients.spawn_rereader(Site::Main, TOPIC, ledger);
     if clients.plan.has_mirror {
@@ -45,8 +37,27 @@ pub(super) async fn run(clients: &'static Clients) -> Result<()> {
     kafka::consume(&cluster, TOPIC, ledger).await
 }
 
+/// Starts one producer for each protocol, on a topic with two partitions.
+pub(super) fn spawn_producers(
+    clients: &'static Clients,
+    topic: &'static str,
+    names: [&'static str; 2],
+    ledger: &'static Ledger,
+) {
+    for (name, bumps_epochs) in names.into_iter().zip([false, true]) {
+        clients.spawn_finite(name, async move {
+            retry(name, || async {
+                Producer::start(clients, topic, name, bumps_epochs).await?.run(ledger).await
+            })
+            .await;
+            Ok(())
+        });
+    }
+}
+
 struct Producer {
     cluster: Cluster,
+    topic: &'static str,
     name: &'static str,
     /// KIP-890: each transaction has its own epoch, and a write adds its partition.
     bumps_epochs: bool,
@@ -57,7 +68,12 @@ struct Producer {
 }
 
 impl Producer {
-    async fn start(clients: &Clients, name: &'static str, bumps_epochs: bool) -> Result<Producer> {
+    async fn start(
+        clients: &Clients,
+        topic: &'static str,
+        name: &'static str,
+        bumps_epochs: bool,
+    ) -> Result<Producer> {
         let cluster = clients.connect(Site::Main).await;
         let request = InitProducerIdRequest {
             transactional_id: Some(name.into()),
@@ -70,6 +86,7 @@ impl Producer {
 
         Ok(Producer {
             cluster,
+            topic,
             name,
             bumps_epochs,
             id: answer.producer_id,
@@ -120,7 +137,7 @@ impl Producer {
             v3_and_below_producer_id: self.id,
             v3_and_below_producer_epoch: self.epoch,
             v3_and_below_topics: vec![AddPartitionsToTxnTopic {
-                name: TOPIC.into(),
+                name: self.topic.into(),
                 partitions: PARTITIONS.into(),
             }],
             ..Default::default()
@@ -143,14 +160,14 @@ impl Producer {
             acks: -1,
             timeout_ms: 3_000,
             topic_data: vec![TopicProduceData {
-                name: TOPIC.into(),
+                name: self.topic.into(),
                 partition_data,
                 ..Default::default()
             }],
         };
 
         let version = if self.bumps_epochs { 12 } else { 11 };
-        let leader = kafka::leader(&self.cluster, TOPIC, index).await?;
+        let leader = kafka::leader(&self.cluster, self.topic, index).await?;
         let answer = leader.send_version(&request, version, ANSWER_WITHIN).await?;
         check(answer.responses[0].partition_responses[0].error_code)
     }
@@ -190,7 +207,7 @@ impl Producer {
                 Ok(answer) => return Ok(answer),
                 Err(error) => tracing::debug!("{} repeats a request: {error}", self.name),
             }
-            self.cluster.forget_topic(TOPIC);
+            self.cluster.forget_topic(self.topic);
             self.cluster.forget_coordinator(CoordinatorKind::Transaction, self.name);
             sleep(dice::ms(10..=200)).await;
         }

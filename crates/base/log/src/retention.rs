@@ -10,14 +10,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use records::Offset;
+use records::{Offset, Timestamp};
 
 use crate::config::{Durability, LogConfig};
 use crate::error::LogError;
 use crate::files;
 use crate::log::{Doomed, Log};
 use crate::names;
-use crate::segment::Segment;
+use crate::segment::{Segment, Warm};
 
 /// A smaller active segment is not rolled for the sake of its trimmed records.
 const TRIMMED_SEGMENT_BYTES_MIN: u32 = 64 << 10;
@@ -104,12 +104,18 @@ impl Log {
         Ok(extents.fold((self.log_start(), 0), |(_, sum), it| (it.next, sum + u64::from(it.size))))
     }
 
-    /// Where [`Log::expired`] would end if the log were not tiered.
-    pub fn expired_in_all_tiers(&self, limit: Offset) -> Result<Offset, LogError> {
-        let (segments, config) = (
-            self.segments.load_full(),
-            LogConfig { tiering: None, ..LogConfig::clone(&self.config.load()) },
-        );
+    /// Where [`Log::expired`] would end if the log were not tiered. The bucket has older offsets, with timestamps up to `newest_uploaded`.
+    pub fn expired_in_all_tiers(
+        &self,
+        limit: Offset,
+        newest_uploaded: Timestamp,
+    ) -> Result<Offset, LogError> {
+        let mut config = LogConfig { tiering: None, ..LogConfig::clone(&self.config.load()) };
+        let age =
+            u64::try_from(self.env.clock.wall_ms().saturating_sub(newest_uploaded.0)).unwrap_or(0);
+        config.retention_ms.take_if(|retention| age <= *retention);
+
+        let segments = self.segments.load_full();
         let mut expired = segments.iter().take(self.deletable(&segments, &config, limit)?);
         Ok(expired.next_back().map_or(self.log_start(), |it| it.extent().next))
     }
@@ -156,7 +162,7 @@ impl Log {
             let too_much = retention_bytes.is_some_and(|bytes| left.saturating_sub(size) >= bytes);
             let too_old = match retention_ms {
                 Some(retention) if !before_start && !too_much => {
-                    let newest = segment.newest(&*self.env.disk, &passing)?;
+                    let newest = self.retained_since(segment, config, &passing)?;
                     u64::try_from(now.saturating_sub(newest.0)).is_ok_and(|age| age > retention)
                 }
                 _ => false,
@@ -168,6 +174,20 @@ impl Log {
             count += 1;
         }
         Ok(count)
+    }
+
+    /// The time from which a segment's age counts. The bucket keeps a record with a timestamp in the future, so the disk need not.
+    pub(crate) fn retained_since(
+        &self,
+        segment: &Segment,
+        config: &LogConfig,
+        warm: &Mutex<Warm>,
+    ) -> Result<Timestamp, LogError> {
+        let newest = segment.newest(&*self.env.disk, warm)?;
+        if config.tiering.is_some() && newest.0 > self.env.clock.wall_ms() {
+            return segment.modified(&*self.env.disk, warm);
+        }
+        Ok(newest)
     }
 
     fn delete_first(

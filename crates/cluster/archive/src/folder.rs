@@ -11,6 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use records::LeaderEpoch;
 
+use crate::chain;
 use crate::manifest::{Entry, Manifest};
 use crate::object::Object;
 use crate::seal::{self, LIST};
@@ -95,11 +96,34 @@ impl Folder {
                 )
             }
         };
+        self.remember(name, list.clone());
+        Ok(list)
+    }
+
+    /// Keeps a manifest in memory for a while, whether or not the bucket has it.
+    pub fn remember(&self, name: &str, list: Arc<Manifest>) {
         let mut lists = self.lists.lock();
         lists.retain(|it| it.0 != name);
         lists.truncate(LISTS_KEPT - 1);
-        lists.push_front((name.to_owned(), list.clone()));
-        Ok(list)
+        lists.push_front((name.to_owned(), list));
+    }
+
+    /// All objects of a manifest that end after `start`.
+    #[env::boxed]
+    pub async fn entries(
+        &self,
+        manifest: &Manifest,
+        start: i64,
+    ) -> Result<Vec<Entry>, BucketError> {
+        let mut entries = Vec::new();
+        for page in &manifest.pages {
+            if page.end > start {
+                entries.extend_from_slice(&self.manifest(&self.path(page)).await?.objects);
+            }
+        }
+        entries.extend_from_slice(&manifest.objects);
+        entries.retain(|it| it.end > start);
+        Ok(entries)
     }
 
     /// The first object that ends after `from`, and has a record with at least this timestamp.
@@ -206,11 +230,41 @@ impl Folder {
         Ok(names.iter().map(|it| last_part(it).to_owned()).collect())
     }
 
+    /// The objects with batches that the bucket has, each with the epoch in its name.
+    pub async fn objects(&self, now_ms: i64) -> Result<Vec<(Entry, i32)>, BucketError> {
+        Ok(self.names().await?.iter().filter_map(|it| Entry::parse(it, now_ms)).collect())
+    }
+
+    /// The whole name of the manifest with the highest revision, if that is above `revision`.
+    pub async fn manifest_after(&self, revision: u64) -> Result<Option<String>, BucketError> {
+        let names = self.bucket.list(&format!("{}/{MANIFESTS}", self.name), usize::MAX).await?;
+        Ok(names
+            .into_iter()
+            .filter(|it| it.ends_with(".manifest") && number(it) > Some(revision))
+            .max())
+    }
+
+    /// A lost manifest, if objects follow each other exactly up to its end, and have its size. Unlike [`Folder::rebuild`], this
+    /// passes over the objects of another history, such as those of a clone.
+    #[env::boxed]
+    pub async fn retrace(
+        &self,
+        offsets: Range<i64>,
+        bytes: u64,
+        now_ms: i64,
+    ) -> Result<Option<Manifest>, BucketError> {
+        let mut found = self.objects(now_ms).await?;
+        found.sort_by_key(|(entry, epoch)| (entry.end, *epoch));
+
+        let found = Vec::from_iter(found.into_iter().map(|(entry, _)| entry));
+        let objects = chain::find(&found, offsets, bytes);
+        Ok(objects.map(|objects| Manifest { pages: Vec::new(), objects }))
+    }
+
     /// A manifest from the names of the objects. Offsets that none of them has stay a hole in it.
     #[env::boxed]
     pub async fn rebuild(&self, offsets: Range<i64>, now_ms: i64) -> Result<Manifest, BucketError> {
-        let mut found =
-            Vec::from_iter(self.names().await?.iter().filter_map(|it| Entry::parse(it, now_ms)));
+        let mut found = self.objects(now_ms).await?;
         found.sort_unstable_by_key(|(it, _)| it.first);
         let (mut later, mut covering) = (found.into_iter().peekable(), Vec::new());
         let (mut manifest, mut at) = (Manifest::default(), offsets.start);

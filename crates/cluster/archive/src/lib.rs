@@ -6,6 +6,7 @@
 //! Deliberately absent: who may upload or delete what. Tiered storage and backups decide that.
 
 mod cache;
+mod chain;
 mod folder;
 mod manifest;
 mod object;

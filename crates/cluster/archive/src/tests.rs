@@ -42,8 +42,7 @@ impl Bench {
     async fn new() -> Bench {
         let (sim, url, login) =
             (Sim::new(1), "file:///bucket".to_owned(), BucketLogin::Environment);
-        let config =
-            BucketConfig { url, endpoint: None, region: String::new(), authorities: None, login };
+        let config = BucketConfig { url, login, ..BucketConfig::at("") };
         let bucket = Bucket::open(&sim.env(), &config).unwrap();
         let (folder, mut manifest) = (Folder::new(&bucket, FOLDER), Manifest::default());
         bucket.put(&marker_of(FOLDER), bytes::Bytes::new()).await.unwrap();
@@ -218,4 +217,18 @@ async fn a_search_by_time_stops_at_a_hole() {
         let found = cache.first_since(&name, Offset(0)..Offset(80), Timestamp(time)).await;
         assert_eq!(found.ok().map(|it| it.unwrap().offset.0), expected, "{time}");
     }
+}
+
+#[tokio::test]
+async fn a_lost_manifest_is_retraced_past_the_objects_of_a_clone() {
+    let Bench { folder, manifest, .. } = Bench::new().await;
+    for offsets in [44..60, 70..76, 76..80] {
+        let (entry, content) = object_of(LeaderEpoch(3), offsets);
+        folder.put(&entry, content).await.unwrap();
+    }
+
+    let own = folder.entries(&manifest, 0).await.unwrap();
+    let bytes = own.iter().map(|it| it.bytes).sum();
+    let retraced = folder.retrace(0..80, bytes, 5).await.unwrap();
+    assert_eq!(retraced.map(|it| it.objects), Some(own));
 }

@@ -28,6 +28,8 @@ const ANSWER_BYTES_MAX: usize = 1 << 30;
 /// The share of the processors that the traffic can take.
 const PROCESSORS_PER_THREAD: usize = 2;
 
+pub(crate) const CANCELLED: &str = "the request was cancelled";
+
 #[derive(Clone, Debug)]
 pub(crate) struct Connections(Arc<Shared>);
 
@@ -68,6 +70,19 @@ impl Connections {
             idle: Mutex::default(),
             runtime,
         })))
+    }
+
+    /// Runs work on these threads, until the caller gives up. `None` if they have ended.
+    pub(crate) async fn on_own_threads<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        let mut running = JoinSet::new();
+        if let Some(runtime) = &self.0.runtime {
+            let _entered = runtime.enter();
+            running.spawn(work);
+        }
+        running.join_next().await?.ok()
     }
 
     async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, Failure> {
@@ -126,17 +141,11 @@ impl HttpService for Connections {
         Self: 'b,
     {
         let failure = |error| HttpError::new(HttpErrorKind::Request, std::io::Error::other(error));
-        // A caller that gives up drops the set, which ends the request.
-        let (connections, mut running) = (self.clone(), JoinSet::new());
-        if let Some(runtime) = &self.0.runtime {
-            let _on_own_threads = runtime.enter();
-            running.spawn(async move { connections.exchange(request).await });
-        }
+        let connections = self.clone();
         Box::pin(async move {
-            match running.join_next().await {
-                Some(Ok(answer)) => answer.map_err(failure),
-                _ => Err(failure(Failure::from("the request was cancelled"))),
-            }
+            let answer =
+                self.on_own_threads(async move { connections.exchange(request).await }).await;
+            answer.unwrap_or_else(|| Err(Failure::from(CANCELLED))).map_err(failure)
         })
     }
 }

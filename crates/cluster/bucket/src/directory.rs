@@ -11,7 +11,7 @@ use env::disk::OpenMode;
 use env::{Disk, Env};
 use tokio::sync::Semaphore;
 
-use crate::store::{BucketError, Request, Store};
+use crate::store::{BucketError, Fault, Request, Store};
 
 /// A network file system can hang, and must not take all threads then.
 const THREADS_MAX: usize = 16;
@@ -47,10 +47,19 @@ impl Directory {
                 let _thread = thread;
                 work(&*disk, &path)
             });
-            working.await.map_err(io::Error::other).flatten().map_err(|error| match error.kind() {
-                ErrorKind::NotFound => BucketError::Missing(name.to_owned()),
-                ErrorKind::FileTooLarge => BucketError::Damaged(name.to_owned()),
-                _ => BucketError::Failed(format!("{}: {error}", self.root.display())),
+            working.await.map_err(io::Error::other).flatten().map_err(|error| {
+                let cause = format!("{}: {error}", self.root.display());
+                match error.kind() {
+                    ErrorKind::NotFound => BucketError::Missing(name.to_owned()).into(),
+                    ErrorKind::FileTooLarge => BucketError::Damaged(name.to_owned()).into(),
+                    ErrorKind::PermissionDenied
+                    | ErrorKind::ReadOnlyFilesystem
+                    | ErrorKind::NotADirectory
+                    | ErrorKind::IsADirectory
+                    | ErrorKind::AlreadyExists
+                    | ErrorKind::InvalidFilename => BucketError::Failed(cause).into(),
+                    _ => Fault::Passing(cause),
+                }
             })
         })
     }
@@ -69,7 +78,10 @@ impl Store for Directory {
                 let _ = disk.remove_file(&unfinished);
             }
             // Only a read finds an object missing or too large.
-            outcome.map_err(io::Error::other)
+            outcome.map_err(|error| match error.kind() {
+                ErrorKind::NotFound | ErrorKind::FileTooLarge => io::Error::other(error),
+                _ => error,
+            })
         })
     }
 

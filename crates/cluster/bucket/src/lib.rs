@@ -1,7 +1,8 @@
 //! A [`Bucket`] stores whole objects by name, in S3 or in a directory.
 //!
 //! Most callers name an object after its content. So a write may be repeated, or land after its caller has given up, and the
-//! store needs no conditional writes. Each request has a deadline and a few attempts.
+//! store needs no conditional writes. Each attempt has a deadline. A request is repeated with growing pauses, unless the store
+//! has refused it for good.
 
 mod connections;
 mod directory;
@@ -14,15 +15,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use config::BucketConfig;
-use env::Env;
+use env::{Backoff, Env};
+use parking_lot::Mutex;
 
 pub use crate::store::BucketError;
-use crate::store::{DEADLINE, Request, Store, silent_for};
+use crate::store::{DEADLINE, Fault, Request, Store, silent_for};
 
 /// A slower transfer counts as hung.
 const BYTES_PER_SECOND_MIN: u64 = 256 << 10;
-/// S3 answers some requests with 500 or 503, and expects them again.
-const PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(400)];
+/// The pauses between two attempts double from the first to the longest.
+const FIRST_PAUSE: Duration = Duration::from_millis(50);
+const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+/// How long a request is repeated by default. A node then tells its health page, and goes on in its next round.
+pub const SHORT_PATIENCE: Duration = Duration::from_secs(1);
 /// Objects in one request to delete, which is the limit of S3.
 const DELETED_AT_ONCE: usize = 1_000;
 
@@ -35,6 +40,8 @@ pub struct Traffic {
     pub bytes_read: AtomicU64,
     /// Attempts that have failed.
     pub failures: AtomicU64,
+    /// The cause of the latest one, if its request has waited for longer than [`SHORT_PATIENCE`].
+    pub waiting_for: Mutex<Option<String>>,
 }
 
 /// A place for objects. Their names have `/` between folders. Cheap to clone.
@@ -43,6 +50,8 @@ pub struct Bucket {
     store: Arc<dyn Store>,
     url: Arc<str>,
     traffic: Arc<Traffic>,
+    env: Env,
+    patience: Duration,
 }
 
 impl std::fmt::Debug for Bucket {
@@ -65,7 +74,25 @@ impl Bucket {
                         .to_owned(),
                 ),
             };
-        Ok(Bucket { store, url: url.trim_end_matches('/').into(), traffic: Arc::default() })
+        Ok(Bucket {
+            store,
+            url: url.trim_end_matches('/').into(),
+            traffic: Arc::default(),
+            env: env.clone(),
+            patience: SHORT_PATIENCE,
+        })
+    }
+
+    /// The same bucket, whose requests are repeated for so long after their first failure.
+    #[must_use]
+    pub fn with_patience(&self, patience: Duration) -> Bucket {
+        Bucket { patience, ..self.clone() }
+    }
+
+    /// How long its requests are repeated.
+    #[must_use]
+    pub fn patience(&self) -> Duration {
+        self.patience
     }
 
     /// Its URL, which has no secret.
@@ -149,16 +176,29 @@ impl Bucket {
         bytes: u64,
         request: &(dyn Fn() -> Request<'a, T> + Sync),
     ) -> Result<T, BucketError> {
-        let (deadline, mut pauses) =
-            (DEADLINE + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN), PAUSES.into_iter());
+        let deadline = DEADLINE + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
+        let mut backoff = None;
         loop {
-            let (failure, pause) = match env::clock::timeout(deadline, request()).await {
-                Some(Err(BucketError::Failed(failure))) => (failure, pauses.next()),
-                Some(outcome) => return outcome,
-                None => (silent_for(deadline), None),
+            let outcome = env::clock::timeout(deadline, request()).await;
+            let has_hung = outcome.is_none();
+            let (cause, may_pass) = match outcome {
+                Some(Ok(answer)) => return Ok(answer),
+                Some(Err(Fault::Final(BucketError::Failed(cause)))) => (cause, false),
+                Some(Err(Fault::Final(error))) => return Err(error),
+                Some(Err(Fault::Passing(cause))) => (cause, true),
+                None => (silent_for(deadline), self.patience > DEADLINE),
             };
             self.traffic.failures.fetch_add(1, Ordering::Relaxed);
-            env::clock::sleep(pause.ok_or(BucketError::Failed(failure))?).await;
+
+            let backoff = backoff.get_or_insert_with(|| {
+                Backoff::new(&self.env, FIRST_PAUSE, LONGEST_PAUSE, self.patience)
+            });
+            if has_hung || self.patience.saturating_sub(backoff.left()) > SHORT_PATIENCE {
+                *self.traffic.waiting_for.lock() = Some(cause.clone());
+            }
+            if !may_pass || !backoff.wait().await {
+                return Err(BucketError::Failed(cause));
+            }
         }
     }
 }

@@ -11,9 +11,10 @@ use hyper::Uri;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
+use parking_lot::Mutex;
 
-use crate::connections::Connections;
-use crate::store::{BucketError, DEADLINE, Request, Store, silent_for};
+use crate::connections::{CANCELLED, Connections};
+use crate::store::{BucketError, DEADLINE, Fault, Request, Store, silent_for};
 
 /// A variable of AWS, and the setting of the library that it gives.
 type Variable = (&'static str, Key);
@@ -39,6 +40,9 @@ const FAILURE_CHARS_MAX: usize = 200;
 
 pub(crate) struct S3 {
     store: AmazonS3,
+    /// The same with `remote.storage.checksum`. It is dropped once the server has taken only an upload without one.
+    with_checksums: Mutex<Option<AmazonS3>>,
+    connections: Connections,
     /// Empty, or with a slash at its end.
     prefix: String,
 }
@@ -51,7 +55,9 @@ impl S3 {
             !text.is_empty()
                 && text.bytes().all(|it| it.is_ascii_alphanumeric() || b".-_".contains(&it))
         };
-        if !is_plain(name) || !is_plain(&config.region) {
+        let variable = |name: &str| std::env::var(name).ok();
+        let address = Address::of(config, name, &variable)?;
+        if !is_plain(name) || !is_plain(&address.region) {
             return Err(
                 "the name of a bucket and its region have only letters, digits, '.', '-' and '_'"
                     .to_owned(),
@@ -61,24 +67,31 @@ impl S3 {
             .map_err(|error| format!("the prefix is not valid: {error}"))?;
         let builder = AmazonS3Builder::new()
             .with_bucket_name(name)
-            .with_region(&config.region)
+            .with_region(address.region)
+            .with_virtual_hosted_style_request(address.is_virtual_hosted)
+            // `Bucket` repeats the requests. The library would cover neither a directory nor a request that hangs.
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
-            // The hash would hold up a thread that serves connections. Each object has a checksum of its own.
+            // A signed payload costs a SHA-256, and the checksum already covers it.
             .with_unsigned_payload(true);
-        let builder = match &config.endpoint {
-            Some(text) => builder.with_endpoint(endpoint(text)?).with_allow_http(true),
-            // Amazon's certificate does not cover a name with dots.
-            None => builder.with_virtual_hosted_style_request(!name.contains('.')),
+        let builder = match address.endpoint {
+            Some(url) => builder.with_endpoint(url).with_allow_http(true),
+            None => builder,
         };
-        let settings = login(&config.login, &|name| std::env::var(name).ok())?;
-        let builder = settings
-            .into_iter()
-            .fold(builder, |builder, (key, value)| builder.with_config(key, value));
+
         let connections = Connections::new(env, config.authorities.as_deref())?;
-        let store =
-            builder.with_http_connector(connections).build().map_err(|error| error.to_string())?;
+        let builder = login(&config.login, &variable)?
+            .into_iter()
+            .fold(builder, |builder, (key, value)| builder.with_config(key, value))
+            .with_http_connector(connections.clone());
+        let store = builder.clone().build().map_err(|error| error.to_string())?;
+        let with_checksums = config.checksum.as_ref().map(|algorithm| {
+            let builder = builder.with_credentials(store.credentials().clone());
+            builder.with_config(Key::Checksum, algorithm).build()
+        });
         Ok(S3 {
             store,
+            with_checksums: with_checksums.transpose().map_err(|error| error.to_string())?.into(),
+            connections,
             prefix: if prefix.is_root() { String::new() } else { format!("{prefix}/") },
         })
     }
@@ -86,6 +99,73 @@ impl S3 {
     fn path(&self, name: &str) -> Result<Path, BucketError> {
         Path::parse(format!("{}{name}", self.prefix))
             .map_err(|error| BucketError::Failed(error.to_string()))
+    }
+
+    async fn upload(
+        &self,
+        store: AmazonS3,
+        path: Path,
+        content: Bytes,
+        is_new: bool,
+    ) -> Result<(), Fault> {
+        let mode = if is_new { PutMode::Create } else { PutMode::Overwrite };
+
+        // The library computes the checksum on the thread that calls it.
+        let putting = self.connections.on_own_threads(async move {
+            store.put_opts(&path, content.into(), mode.into()).await
+        });
+        match putting.await.ok_or_else(|| Fault::Passing(CANCELLED.to_owned()))? {
+            Err(object_store::Error::AlreadyExists { .. }) if is_new => Ok(()),
+            outcome => outcome.map(drop).map_err(|it| failed(&it)),
+        }
+    }
+}
+
+/// Whether an older server could answer so because it does not know the header of a checksum.
+fn may_refuse_checksum(fault: &Fault) -> bool {
+    let Fault::Final(BucketError::Failed(cause)) = fault else { return false };
+    cause.starts_with("400 ") || cause.starts_with("501 ")
+}
+
+/// Where the requests go. A setting comes before AWS's variables.
+pub(crate) struct Address {
+    pub(crate) region: String,
+    /// `None` for Amazon.
+    pub(crate) endpoint: Option<String>,
+    is_virtual_hosted: bool,
+}
+
+impl Address {
+    pub(crate) fn of(
+        config: &BucketConfig,
+        bucket: &str,
+        variable: &dyn Fn(&str) -> Option<String>,
+    ) -> Result<Address, String> {
+        let first = |names: [&str; 2]| {
+            names
+                .into_iter()
+                .filter_map(variable)
+                .map(|it| it.trim().to_owned())
+                .find(|it| !it.is_empty())
+        };
+        let region = config.region.clone().or_else(|| first(["AWS_REGION", "AWS_DEFAULT_REGION"]));
+        let url =
+            config.endpoint.clone().or_else(|| first(["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]));
+        let url = url.as_deref().map(endpoint).transpose()?;
+
+        // Amazon's certificate does not cover a name with dots.
+        let is_virtual_hosted =
+            config.is_virtual_hosted.unwrap_or(url.is_none() && !bucket.contains('.'));
+        let with_bucket = format!("://{bucket}.");
+        let endpoint = url.map(|url| match is_virtual_hosted && !url.contains(&with_bucket) {
+            true => url.replacen("://", &with_bucket, 1),
+            false => url,
+        });
+        Ok(Address {
+            region: region.unwrap_or_else(|| "us-east-1".to_owned()),
+            endpoint,
+            is_virtual_hosted,
+        })
     }
 }
 
@@ -139,7 +219,7 @@ pub(crate) fn login(
 }
 
 /// Of the server's answer, only its code stays. The rest can repeat the request with its token.
-fn failed(error: &object_store::Error) -> BucketError {
+fn failed(error: &object_store::Error) -> Fault {
     let text = error.to_string();
     let (own, answer) = text.split_once('<').unwrap_or((&text, ""));
     let code = answer
@@ -161,19 +241,39 @@ fn failed(error: &object_store::Error) -> BucketError {
                 + code
         }
     };
-    BucketError::Failed(
-        cause.trim().chars().filter(|it| !it.is_control()).take(FAILURE_CHARS_MAX).collect(),
-    )
+    let cause: String =
+        cause.trim().chars().filter(|it| !it.is_control()).take(FAILURE_CHARS_MAX).collect();
+    if is_final(&cause) { BucketError::Failed(cause).into() } else { Fault::Passing(cause) }
+}
+
+/// Whether a person has to change something before the request can succeed. `cause` begins with the status, if there is one.
+pub(crate) fn is_final(cause: &str) -> bool {
+    match cause.split(' ').next().and_then(|it| it.parse::<u16>().ok()) {
+        Some(408 | 409 | 429) => false,
+        Some(400) => {
+            !["RequestTimeout", "IncompleteBody", "BadDigest"].iter().any(|it| cause.contains(it))
+        }
+        Some(status @ 300..=501) => status != 500,
+        _ => ["certificate", "redirect", "AccessDenied"].iter().any(|it| cause.contains(it)),
+    }
 }
 
 impl Store for S3 {
     fn put<'a>(&'a self, name: &'a str, content: Bytes, is_new: bool) -> Request<'a, ()> {
         Box::pin(async move {
-            let mode = if is_new { PutMode::Create } else { PutMode::Overwrite };
-            match self.store.put_opts(&self.path(name)?, content.into(), mode.into()).await {
-                Err(object_store::Error::AlreadyExists { .. }) if is_new => Ok(()),
-                outcome => outcome.map(drop).map_err(|it| failed(&it)),
+            let path = self.path(name)?;
+            let Some(checking) = self.with_checksums.lock().clone() else {
+                return self.upload(self.store.clone(), path, content, is_new).await;
+            };
+
+            let outcome = self.upload(checking, path.clone(), content.clone(), is_new).await;
+            if outcome.as_ref().is_err_and(may_refuse_checksum)
+                && self.upload(self.store.clone(), path, content, is_new).await.is_ok()
+            {
+                *self.with_checksums.lock() = None;
+                return Ok(());
             }
+            outcome
         })
     }
 
@@ -181,11 +281,11 @@ impl Store for S3 {
         Box::pin(async move {
             match self.store.get(&self.path(name)?).await {
                 Ok(found) if found.meta.size > bytes_max => {
-                    Err(BucketError::Damaged(name.to_owned()))
+                    Err(BucketError::Damaged(name.to_owned()).into())
                 }
                 Ok(found) => found.bytes().await.map_err(|it| failed(&it)),
                 Err(object_store::Error::NotFound { .. }) => {
-                    Err(BucketError::Missing(name.to_owned()))
+                    Err(BucketError::Missing(name.to_owned()).into())
                 }
                 Err(error) => Err(failed(&error)),
             }
@@ -195,7 +295,7 @@ impl Store for S3 {
     fn list<'a>(&'a self, folder: &'a str, count_max: usize) -> Request<'a, Vec<String>> {
         Box::pin(async move {
             let mut found = self.store.list(Some(&self.path(folder)?)).take(count_max);
-            let (mut names, silence) = (Vec::new(), || BucketError::Failed(silent_for(DEADLINE)));
+            let (mut names, silence) = (Vec::new(), || Fault::Passing(silent_for(DEADLINE)));
             // The deadline of a long listing is too late for a page that hangs.
             while let Some(next) = timeout(DEADLINE, found.next()).await.ok_or_else(silence)? {
                 let name = next.map_err(|it| failed(&it))?.location;

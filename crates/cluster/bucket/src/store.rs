@@ -26,7 +26,21 @@ pub enum BucketError {
     Failed(String),
 }
 
-pub(crate) type Request<'a, T> = BoxFuture<'a, Result<T, BucketError>>;
+/// Why one attempt has failed.
+pub(crate) enum Fault {
+    /// Another attempt may succeed.
+    Passing(String),
+    /// Another attempt would get the same answer.
+    Final(BucketError),
+}
+
+impl From<BucketError> for Fault {
+    fn from(error: BucketError) -> Fault {
+        Fault::Final(error)
+    }
+}
+
+pub(crate) type Request<'a, T> = BoxFuture<'a, Result<T, Fault>>;
 
 /// One attempt of each operation of a [`crate::Bucket`].
 pub(crate) trait Store: Send + Sync {

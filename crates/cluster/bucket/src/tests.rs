@@ -8,13 +8,7 @@ use super::*;
 
 fn config(url: &str) -> BucketConfig {
     let login = BucketLogin::Keys("id".to_owned(), Secret::new("secret"));
-    BucketConfig {
-        url: url.to_owned(),
-        endpoint: None,
-        region: "here".to_owned(),
-        authorities: None,
-        login,
-    }
+    BucketConfig { login, ..BucketConfig::at(url) }
 }
 
 #[test]
@@ -72,4 +66,46 @@ async fn a_directory_keeps_its_objects_through_a_power_cut() {
     assert_eq!(bucket.get("a/b/2", 4).await, Err(BucketError::Damaged("a/b/2".to_owned())));
     bucket.delete(&["a/c".to_owned(), "a/none".to_owned()]).await.unwrap();
     assert_eq!(bucket.get("a/c", 9).await, Err(BucketError::Missing("a/c".to_owned())));
+}
+
+#[test]
+fn settings_come_before_the_variables_of_aws() {
+    let variable = |name: &str| match name {
+        "AWS_REGION" => Some("eu-west-1\n".to_owned()),
+        "AWS_ENDPOINT_URL" => Some("https://store.example/".to_owned()),
+        _ => Some(String::new()),
+    };
+    let check = |config: BucketConfig, expected: &str| {
+        let address = s3::Address::of(&config, "logs", &variable).unwrap();
+        assert_eq!(format!("{} {}", address.region, address.endpoint.unwrap()), expected);
+    };
+
+    check(config(""), "eu-west-1 https://store.example");
+    let hosted = BucketConfig { is_virtual_hosted: Some(true), ..config("") };
+    check(hosted.clone(), "eu-west-1 https://logs.store.example");
+    let endpoint = Some("http://logs.own.example".to_owned());
+    check(
+        BucketConfig { endpoint, region: Some("here".to_owned()), ..hosted },
+        "here http://logs.own.example",
+    );
+}
+
+#[test]
+fn only_failures_that_can_pass_are_repeated() {
+    for cause in [
+        "503 Service Unavailable SlowDown",
+        "429 Too Many Requests",
+        "400 Bad Request RequestTimeout",
+        "connection closed",
+    ] {
+        assert!(!s3::is_final(cause), "{cause}");
+    }
+    for cause in [
+        "403 Forbidden AccessDenied",
+        "404 Not Found NoSuchBucket",
+        "400 Bad Request InvalidRequest",
+        "invalid peer certificate",
+    ] {
+        assert!(s3::is_final(cause), "{cause}");
+    }
 }

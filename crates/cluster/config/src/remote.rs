@@ -26,11 +26,31 @@ pub struct BucketConfig {
     /// `remote.storage.endpoint`.
     pub endpoint: Option<String>,
     /// `remote.storage.region`.
-    pub region: String,
+    pub region: Option<String>,
+    /// `remote.storage.addressing`: whether the bucket's name is part of the host. `None` chooses by the endpoint.
+    pub is_virtual_hosted: Option<bool>,
+    /// `remote.storage.checksum`, unless that is `none`.
+    pub checksum: Option<String>,
     /// `remote.storage.ca.file`.
     pub authorities: Option<PathBuf>,
     /// `remote.storage.credentials`.
     pub login: BucketLogin,
+}
+
+impl BucketConfig {
+    /// A bucket without further settings, which is enough for a directory.
+    #[must_use]
+    pub fn at(url: &str) -> BucketConfig {
+        BucketConfig {
+            url: url.to_owned(),
+            endpoint: None,
+            region: None,
+            is_virtual_hosted: None,
+            checksum: None,
+            authorities: None,
+            login: BucketLogin::Environment,
+        }
+    }
 }
 
 /// The settings in [`REMOTE_KEYS`](crate::remote_keys::REMOTE_KEYS).
@@ -44,6 +64,10 @@ pub struct RemoteConfig {
     pub upload_rate: u64,
     /// `remote.log.manager.task.interval.ms`.
     pub interval: Duration,
+    /// `remote.storage.check.interval.ms`.
+    pub check_interval: Duration,
+    /// `remote.storage.delete.grace.ms`.
+    pub delete_grace_ms: i64,
     /// `log.retention.hold`.
     pub holds_retention: bool,
     /// `remote.storage.read.only`.
@@ -66,13 +90,19 @@ impl RemoteConfig {
             bucket: text("url").map(|url| BucketConfig {
                 url,
                 endpoint: text("endpoint"),
-                region: text("region").unwrap_or_default(),
+                region: text("region"),
+                is_virtual_hosted: text("addressing")
+                    .filter(|it| it != "auto")
+                    .map(|it| it == "virtual"),
+                checksum: text("checksum").filter(|it| it != "none"),
                 authorities: text("ca.file").map(PathBuf::from),
                 login,
             }),
             cache_bytes: read.parsed("remote.storage.cache.bytes"),
             upload_rate: read.parsed("remote.log.manager.copy.max.bytes.per.second"),
             interval: Duration::from_millis(read.ms("remote.log.manager.task.interval.ms")),
+            check_interval: Duration::from_millis(read.ms("remote.storage.check.interval.ms")),
+            delete_grace_ms: read.parsed("remote.storage.delete.grace.ms"),
             holds_retention: read.boolean("log.retention.hold"),
             is_read_only: read.boolean("remote.storage.read.only"),
         }

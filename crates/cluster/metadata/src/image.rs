@@ -71,6 +71,7 @@ pub struct Image {
     pub(crate) declared: Arc<Services>,
     pub(crate) catalog: Arc<Catalog>,
     pub(crate) bucket_folder: Option<Uuid>,
+    pub(crate) backed_up_ms: Option<i64>,
     pub(crate) discarded: Arc<BTreeSet<Generation>>,
     pub(crate) mirrors: Arc<BTreeMap<String, Arc<Mirror>>>,
     pub(crate) next_producer_id: i64,
@@ -217,6 +218,12 @@ impl Image {
         self.bucket_folder
     }
 
+    /// The time of the state that the last complete backup has.
+    #[must_use]
+    pub fn backed_up_ms(&self) -> Option<i64> {
+        self.backed_up_ms
+    }
+
     /// Whether a topic has `remote.storage.enable`.
     #[must_use]
     pub fn is_tiered(&self, topic: &TopicImage) -> bool {
@@ -325,6 +332,7 @@ impl Image {
             records.push(MetadataRecord::ProducerIds { next: self.next_producer_id });
         }
         records.extend(self.bucket_folder.map(MetadataRecord::BucketFolder));
+        records.extend(self.backed_up_ms.map(MetadataRecord::BackedUp));
         records.extend(
             self.discarded
                 .iter()

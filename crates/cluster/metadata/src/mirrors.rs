@@ -29,6 +29,14 @@ pub struct Mirror {
     pub acls: BTreeSet<Acl>,
 }
 
+impl Mirror {
+    /// Whether `walser backup restore` fills its topics. It then has no source, and `cluster_id` has the options of that command.
+    #[must_use]
+    pub fn is_restore(&self) -> bool {
+        self.source.is_empty()
+    }
+}
+
 /// What a mirror copies, and how fast.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Choice {
@@ -46,6 +54,21 @@ pub struct Choice {
     pub schemas: bool,
     /// The bytes that one node copies in a second.
     pub rate: Option<u64>,
+}
+
+/// Whether one of the patterns matches the whole name. Both `*` and `.*` stand for any text.
+#[must_use]
+pub fn matches(patterns: &[String], name: &str) -> bool {
+    patterns.iter().any(|pattern| {
+        let pattern = pattern.replace(".*", "*");
+        let Some((head, rest)) = pattern.split_once('*') else { return pattern == name };
+        let (middle, tail) = rest.rsplit_once('*').unwrap_or(("", rest));
+        let inner = name.strip_prefix(head).and_then(|it| it.strip_suffix(tail));
+        let mut parts = middle.split('*');
+        inner
+            .and_then(|inner| parts.try_fold(inner, |left, part| Some(left.split_once(part)?.1)))
+            .is_some()
+    })
 }
 
 /// The states of a mirror.

@@ -303,6 +303,8 @@ pub enum MetadataRecord {
         /// `None` ends the demotion.
         symptom: Option<crate::latencies::Symptom>,
     },
+    /// The newest complete backup has the cluster as it was at this time. From [`Level::STREAMS`] on.
+    BackedUp(i64),
 }
 
 /// Bytes that this broker cannot read as a record.
@@ -361,6 +363,7 @@ impl MetadataRecord {
             | MetadataRecord::Level(_)
             | MetadataRecord::DeletedTopic { .. }
             | MetadataRecord::DeletedName(_)
+            | MetadataRecord::BackedUp(_)
             | MetadataRecord::Service { .. }
             | MetadataRecord::Placing { .. }
             | MetadataRecord::Balancing(_)

@@ -159,6 +159,7 @@ impl Image {
                 touched.topics.insert(*topic);
                 self.partition_mut(*topic, *partition)?.safety.losses = *losses;
             }
+            MetadataRecord::BackedUp(time_ms) => self.backed_up_ms = Some(*time_ms),
             MetadataRecord::BucketFolder(id) => self.bucket_folder = Some(*id),
             MetadataRecord::Remote { topic, partition, remote } => {
                 touched.topics.insert(*topic);

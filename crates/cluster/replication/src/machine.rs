@@ -40,6 +40,8 @@ pub struct Replica {
     /// The high watermark of the last process, until the log has shown how much of that it holds.
     remembered: Offset,
     min_in_sync: usize,
+    /// See [`Replica::set_paused`].
+    is_paused: bool,
     role: Role,
 }
 
@@ -67,6 +69,7 @@ impl Replica {
             high_watermark,
             remembered: Offset::ZERO,
             min_in_sync: usize::MAX,
+            is_paused: false,
             role: Role::None,
         }
     }
@@ -246,6 +249,12 @@ impl Replica {
         self.advance()
     }
 
+    /// A paused leader goes on replicating, but commits nothing. Returns the high watermark if it moved.
+    pub fn set_paused(&mut self, is_paused: bool) -> Option<Offset> {
+        self.is_paused = is_paused;
+        self.advance()
+    }
+
     /// The high watermark.
     #[must_use]
     pub fn high_watermark(&self) -> Offset {
@@ -296,6 +305,7 @@ impl Replica {
 
     fn advance(&mut self) -> Option<Offset> {
         let reached = match &self.role {
+            Role::Leader(_) if self.is_paused => return None,
             Role::Leader(leader) => leader.committed(self.min_in_sync)?,
             Role::Follower(follower) => follower.committed(),
             Role::None => return None,

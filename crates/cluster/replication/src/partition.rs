@@ -138,6 +138,8 @@ pub struct Partition {
     min_in_sync: AtomicUsize,
     /// The partition is moving to other brokers.
     is_moving: AtomicBool,
+    /// See [`Partition::set_paused`].
+    is_paused: AtomicBool,
     /// `None` while all replicas are in sync.
     throttled: ArcSwapOption<Throttled>,
     /// The records from this offset on came to this leader within the last second.
@@ -294,6 +296,7 @@ impl Partition {
             replica_count: AtomicUsize::new(image.replicas.len()),
             min_in_sync: AtomicUsize::new(1),
             is_moving: AtomicBool::new(false),
+            is_paused: AtomicBool::new(false),
             throttled: ArcSwapOption::empty(),
             fresh_from: AtomicI64::new(i64::MAX),
             beyond_repair: 0.into(),

@@ -142,11 +142,7 @@ impl Material {
 
     /// The client's side. Without a truststore it trusts the authorities of the operating system.
     pub(crate) fn client(&self, purpose: Option<&[u8]>) -> Result<Arc<ClientConfig>, SetupError> {
-        let roots = self.roots.clone().unwrap_or_else(|| {
-            let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-            Arc::new(roots)
-        });
+        let roots = self.roots.clone().unwrap_or_else(|| Arc::new(system_roots()));
         self.client_that(Trust::Roots(roots), purpose)
     }
 
@@ -243,4 +239,17 @@ pub async fn connect(env: &Env, host_and_port: &str) -> io::Result<Stream> {
         }
     }
     Err(failure)
+}
+
+/// The authorities of the operating system. A system without any, such as the container image, gets those of Mozilla.
+fn system_roots() -> RootCertStore {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+
+    let is_chosen =
+        ["SSL_CERT_FILE", "SSL_CERT_DIR"].iter().any(|it| std::env::var_os(it).is_some());
+    if roots.is_empty() && !is_chosen {
+        roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
+    }
+    roots
 }

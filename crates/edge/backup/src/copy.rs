@@ -1,12 +1,13 @@
-//! Brings the copy of one partition up to the end that the partition has now.
+//! Extends the copy of one partition.
 //!
 //! A copy is a stretch of the log without a gap. It begins again if the log has lost its end, or has deleted what follows it.
+//! It stores a manifest now and then, so the run after an interrupted one goes on from there.
 
-use std::collections::{HashSet, VecDeque};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::ops::Range;
 
 use archive::{Draft, Folder, Manifest};
-use broker::stored::LastBatch;
+use broker::stored::{LastBatch, StoredBatches};
 use bucket::BucketError;
 use records::{LeaderEpoch, Offset, batches};
 use tokio::task::JoinHandle;
@@ -17,140 +18,214 @@ use crate::source::Source;
 
 /// Objects of one partition on their way to the bucket.
 const UPLOADS_AT_ONCE: usize = 3;
+/// The next run reads at most so many objects' records again.
+const OBJECTS_PER_MANIFEST: usize = 32;
 /// A copy that has to begin again more often would never end.
 const BEGINNINGS_MAX: usize = 100;
 
-/// What a pass has made of a copy.
-pub(crate) struct Copied {
-    pub(crate) saved: Saved,
-    /// Whether the log had deleted or lost records that the copy lacks.
-    pub(crate) was_overtaken: bool,
+/// How far a copy goes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Goal {
+    /// The present end. The copy is that of an earlier run, so it is checked first, and gives up what the log has deleted since.
+    Renew,
+    /// The present end.
+    CatchUp,
+    /// Exactly the end of these offsets, with all that the log had when it ended there.
+    Moment {
+        offsets: Range<i64>,
+        /// The log of a mirror gets the gaps of its source.
+        may_have_gaps: bool,
+    },
 }
 
 pub(crate) struct Copy<'a> {
-    source: &'a Source,
+    source: &'a Source<'a>,
     folder: Folder,
-    new_bytes: &'a AtomicU64,
     saved: Saved,
     /// `None` while the stored one is still right.
     manifest: Option<Manifest>,
     /// The names of objects that the bucket has already.
     stored: HashSet<String>,
-    /// Where the objects of an incomplete copy end. New ones with the same ends also repair the earlier backups.
-    ends: HashSet<i64>,
+    /// The first offset and the end of earlier objects. New ones with the same bounds need no upload, or replace a lost one.
+    bounds: BTreeMap<i64, i64>,
     draft: Draft,
     uploads: VecDeque<JoinHandle<Result<(), BucketError>>>,
+    objects: usize,
+}
+
+impl Drop for Copy<'_> {
+    fn drop(&mut self) {
+        self.uploads.iter().for_each(JoinHandle::abort);
+    }
 }
 
 impl<'a> Copy<'a> {
-    pub(crate) fn new(
-        source: &'a Source,
-        folder: Folder,
-        saved: Saved,
-        new_bytes: &'a AtomicU64,
-    ) -> Copy<'a> {
+    pub(crate) fn new(source: &'a Source<'a>, folder: Folder, saved: Saved) -> Copy<'a> {
         let draft = Draft::at(Offset(saved.end));
         Copy {
             source,
             folder,
-            new_bytes,
             saved,
             manifest: None,
             stored: HashSet::new(),
-            ends: HashSet::new(),
+            bounds: BTreeMap::new(),
             draft,
             uploads: VecDeque::new(),
+            objects: 0,
         }
     }
 
-    /// With `is_first`, the copy is that of an earlier backup, and gives up what the log has deleted since. `None` if the topic is gone.
-    pub(crate) async fn run(mut self, is_first: bool) -> Result<Option<Copied>, BackupError> {
-        if is_first {
+    /// `None` if the topic is gone.
+    #[env::boxed]
+    pub(crate) async fn run(&mut self, goal: Goal) -> Result<Option<Saved>, BackupError> {
+        let start_before = self.saved.start;
+        if goal == Goal::Renew {
             self.review().await?;
         }
-        let (mut target, mut was_overtaken, mut beginnings) = (None, false, 0);
+
+        let mut target = None;
+        let mut beginnings = 0;
         loop {
-            let from = self.draft.offsets().end.0;
-            let Some(answer) =
-                self.source.read(&self.saved, from, is_first && target.is_none()).await?
-            else {
+            let from = self.end();
+            let is_old = goal == Goal::Renew && target.is_none();
+            let Some(answer) = self.source.read(&self.saved, from, is_old).await? else {
                 return Ok(None);
             };
+
             // A start goes back only in a recovery, which an empty copy has no batch to notice by.
-            if answer.has_diverged
-                || from < answer.start
-                || (self.saved.last.is_none() && answer.start < self.saved.start)
-            {
-                was_overtaken |= !is_first || target.is_some();
+            let has_gone_back = self.saved.last.is_none() && answer.start < self.saved.start;
+            if answer.has_diverged || from < answer.start || has_gone_back {
                 beginnings += 1;
-                if beginnings > BEGINNINGS_MAX {
+                if beginnings > BEGINNINGS_MAX
+                    || matches!(&goal, Goal::Moment { offsets, .. } if answer.start > offsets.start)
+                {
                     return Err(malformed("its records are deleted faster than they are copied"));
                 }
                 self.begin_at(answer.start);
                 target = None;
                 continue;
             }
-            if is_first && target.is_none() {
+            if is_old {
                 self.saved.start = self.saved.start.max(answer.start);
             }
-            let end = target.unwrap_or(answer.end).max(answer.compacted_end);
-            target = Some(end);
-            for batch in batches(&answer.batches) {
-                let batch = batch.map_err(malformed)?;
-                if batch.bytes.len() > self.draft.room()
-                    || self.ends.contains(&self.draft.offsets().end.0)
-                {
-                    self.flush().await?;
-                }
-                self.draft.add(&batch).map_err(malformed)?;
-                self.saved.last = Some(LastBatch::of(&batch.header));
+
+            let end = match &goal {
+                Goal::Moment { offsets, .. } => offsets.end,
+                Goal::Renew | Goal::CatchUp => *target.get_or_insert(answer.end),
+            };
+            let has_gap = self.take(&answer, end).await?;
+            if has_gap
+                && answer.compacted_end > end
+                && matches!(goal, Goal::Moment { may_have_gaps: false, .. })
+            {
+                return Err(malformed("its records are compacted faster than they are copied"));
             }
-            if self.draft.offsets().end.0 >= end {
-                break;
-            } else if answer.batches.is_empty() {
-                // The cleaner takes only acknowledged records, so nothing above the high watermark has replaced one.
-                match from >= answer.end {
-                    true => break,
-                    false => {
-                        return Err(malformed(format_args!(
-                            "the leader has no batch at offset {from}"
-                        )));
-                    }
-                }
+            if self.end() >= end {
+                return self.finish(start_before).await.map(Some);
+            }
+            if answer.batches.is_empty() {
+                return Err(malformed(format_args!("the leader has no batch at offset {from}")));
             }
         }
-        self.finish().await.map(|saved| Some(Copied { saved, was_overtaken }))
     }
 
-    /// A compacted log is copied again, because the copy may lack tombstones, and has what the log has dropped. So is a log whose
-    /// copy has lost an object.
+    fn end(&self) -> i64 {
+        self.draft.offsets().end.0
+    }
+
+    /// Adds batches until the copy reaches `end`. Returns whether offsets are missing among them.
+    async fn take(&mut self, answer: &StoredBatches, end: i64) -> Result<bool, BackupError> {
+        let mut has_gap = false;
+        for batch in batches(&answer.batches) {
+            if self.end() >= end {
+                break;
+            }
+            let batch = batch.map_err(malformed)?;
+            has_gap |= batch.header.base_offset.0 > self.end()
+                || batch.header.record_count <= batch.header.last_offset_delta;
+
+            if batch.bytes.len() > self.draft.room() || self.is_at_earlier_bound() {
+                self.flush().await?;
+            }
+            self.draft.add(&batch).map_err(malformed)?;
+            self.saved.last = Some(LastBatch::of(&batch.header));
+        }
+        Ok(has_gap)
+    }
+
+    fn is_at_earlier_bound(&self) -> bool {
+        match self.bounds.get(&self.draft.offsets().start.0) {
+            Some(end) => *end == self.end(),
+            None => self.bounds.contains_key(&self.end()),
+        }
+    }
+
+    /// Finds out what the bucket has. A compacted log is read again, because the copy may lack tombstones, and has what the log
+    /// has dropped. So is a log whose copy has lost an object.
     async fn review(&mut self) -> Result<(), BackupError> {
-        let Some(name) = &self.saved.manifest else { return Ok(()) };
-        let (present, mut is_whole) =
-            (HashSet::<String>::from_iter(self.folder.names().await?), true);
-        let reading = async {
-            let (manifest, mut from) = (self.folder.manifest(name).await?, self.saved.start);
-            while let Some(entry) = self.folder.find(&manifest, from, i64::MIN).await? {
-                from = entry.end;
-                self.ends.extend((!self.saved.is_compacted).then_some(entry.end));
-                is_whole &= present.contains(&entry.name);
-                self.stored.extend(present.get(&entry.name).cloned());
-            }
-            Ok(())
+        if self.saved.manifest.is_none() {
+            // An empty partition costs no request to the bucket.
+            let bounds = self.source.read(&self.saved, i64::MAX, false).await?;
+            let Some(bounds) = bounds.filter(|it| it.start < it.end) else { return Ok(()) };
+            self.saved.start = bounds.start;
+        }
+
+        let mut newest_end = 0;
+        for (entry, _) in self.folder.objects(0).await? {
+            newest_end = newest_end.max(entry.end);
+            self.bounds.extend((!self.saved.is_compacted).then_some((entry.first, entry.end)));
+            self.stored.insert(entry.name);
+        }
+        if self.saved.is_compacted {
+            self.begin_at(0);
+            return Ok(());
+        }
+
+        let later = match newest_end > self.saved.end {
+            true => self.folder.manifest_after(self.saved.end.unsigned_abs()).await?,
+            false => None,
         };
-        match reading.await {
-            Ok(()) if is_whole && !self.saved.is_compacted => {
-                (self.stored, self.ends) = Default::default();
+        for name in later.into_iter().chain(self.saved.manifest.clone()) {
+            match self.continue_after(name).await {
+                Ok(()) => return Ok(()),
+                Err(BucketError::Missing(_) | BucketError::Damaged(_)) => {}
+                Err(error) => return Err(error.into()),
             }
-            Ok(()) | Err(BucketError::Missing(_) | BucketError::Damaged(_)) => self.begin_at(0),
-            Err(error) => return Err(error.into()),
+        }
+        self.begin_at(0);
+        Ok(())
+    }
+
+    /// Takes a manifest for the copy so far, if the bucket has all its objects. The leader then compares the last batch.
+    async fn continue_after(&mut self, name: String) -> Result<(), BucketError> {
+        let manifest = self.folder.manifest(&name).await?;
+        let entries = self.folder.entries(&manifest, self.saved.start).await?;
+        self.bounds.extend(entries.iter().map(|it| (it.first, it.end)));
+        let is_whole = entries.iter().all(|it| self.stored.contains(&it.name));
+        let Some((first, last)) = entries.first().zip(entries.last()).filter(|_| is_whole) else {
+            return Err(BucketError::Missing(name));
+        };
+
+        if self.saved.manifest.as_ref() != Some(&name) {
+            let object = self
+                .folder
+                .object(last)
+                .await
+                .inspect_err(|_| _ = self.stored.remove(&last.name))?;
+            self.saved.last =
+                object.batches(Offset(last.end - 1)).last().map(|it| LastBatch::of(&it.header));
+            self.saved.start = self.saved.start.max(first.first);
+            self.manifest = Some((*manifest).clone());
+            self.draft = Draft::at(Offset(last.end));
         }
         Ok(())
     }
 
     fn begin_at(&mut self, start: i64) {
-        (self.saved.start, self.saved.last) = (start, None);
-        (self.manifest, self.draft) = (Some(Manifest::default()), Draft::at(Offset(start)));
+        self.saved.start = start;
+        self.saved.last = None;
+        self.manifest = Some(Manifest::default());
+        self.draft = Draft::at(Offset(start));
     }
 
     async fn edited(&mut self) -> Result<&mut Manifest, BucketError> {
@@ -159,7 +234,9 @@ impl<'a> Copy<'a> {
             (None, Some(name)) => (*self.folder.manifest(name).await?).clone(),
             (None, None) => Manifest::default(),
         };
-        Ok(self.manifest.insert(manifest))
+        let manifest = self.manifest.insert(manifest);
+        manifest.drop_below(self.saved.start);
+        Ok(manifest)
     }
 
     /// Makes an object of the draft, if that has any batch.
@@ -168,55 +245,59 @@ impl<'a> Copy<'a> {
         if offsets.is_empty() {
             return Ok(());
         }
+
         // A restored log finds its aborted transactions by their markers.
-        let now_ms = self.source.cluster.env().clock.wall_ms();
-        let (entry, content) = std::mem::replace(&mut self.draft, Draft::at(offsets.end)).finish(
-            &[],
-            LeaderEpoch::ZERO,
-            now_ms,
-        );
+        let draft = std::mem::replace(&mut self.draft, Draft::at(offsets.end));
+        let (entry, content) = draft.finish(&[], LeaderEpoch::ZERO, self.source.now_ms());
         self.edited().await?.objects.push(entry.clone());
         if !self.stored.contains(&entry.name) {
             self.wait_for_uploads(UPLOADS_AT_ONCE - 1).await?;
-            self.new_bytes.fetch_add(entry.bytes, Ordering::Relaxed);
+            self.source.progress.add(entry.bytes);
             let folder = self.folder.clone();
             self.uploads.push_back(env::spawn(async move { folder.put(&entry, content).await }));
+        }
+
+        self.objects += 1;
+        if self.objects.is_multiple_of(OBJECTS_PER_MANIFEST) && !self.saved.is_compacted {
+            self.store_manifest().await?;
         }
         Ok(())
     }
 
     async fn wait_for_uploads(&mut self, left: usize) -> Result<(), BackupError> {
-        for upload in self.uploads.drain(..self.uploads.len().saturating_sub(left)) {
+        while self.uploads.len() > left
+            && let Some(upload) = self.uploads.pop_front()
+        {
             upload.await.map_err(malformed)??;
         }
         Ok(())
     }
 
-    async fn finish(mut self) -> Result<Saved, BackupError> {
-        self.flush().await?;
+    async fn store_manifest(&mut self) -> Result<(), BackupError> {
         self.wait_for_uploads(0).await?;
-        let (start, end, folder) =
-            (self.saved.start, self.draft.offsets().end.0, self.folder.clone());
-        if start >= end {
-            return Ok(Saved {
-                end,
-                last: None,
-                bytes: 0,
-                newest_ms: None,
-                manifest: None,
-                ..self.saved
-            });
+        let revision = self.end().unsigned_abs();
+        let folder = self.folder.clone();
+        self.saved.manifest = Some(folder.put_manifest(self.edited().await?, revision).await?);
+        Ok(())
+    }
+
+    async fn finish(&mut self, start_before: i64) -> Result<Saved, BackupError> {
+        self.flush().await?;
+        self.saved.end = self.end();
+        let start = self.saved.start;
+        if start >= self.saved.end {
+            return Ok(self.saved.emptied());
         }
-        let (is_edited, mut name) = (self.manifest.is_some(), self.saved.manifest.clone());
+        match self.manifest {
+            Some(_) => self.store_manifest().await?,
+            None if start == start_before => return Ok(self.saved.clone()),
+            None => {}
+        }
+
+        let folder = self.folder.clone();
         let manifest = self.edited().await?;
-        manifest.drop_below(start);
-        if is_edited {
-            name = Some(folder.put_manifest(manifest, end.unsigned_abs()).await?);
-        }
-        let (bytes, newest_ms) = (
-            folder.size_from(manifest, start).await?,
-            Some(manifest.max_timestamp()).filter(|it| *it >= 0),
-        );
-        Ok(Saved { end, bytes, newest_ms, manifest: name, ..self.saved })
+        let bytes = folder.size_from(manifest, start).await?;
+        let newest_ms = Some(manifest.max_timestamp()).filter(|it| *it >= 0);
+        Ok(Saved { bytes, newest_ms, ..self.saved.clone() })
     }
 }

@@ -1,141 +1,141 @@
-//! Makes a backup in passes. Their order lets a restored cluster repeat messages, and never skip one.
+//! Makes a backup in which all partitions end at one moment.
 //!
-//! 1. The records. This takes longest, so it comes before the positions, which would be old otherwise.
-//! 2. The readers' positions. From here on the nodes refuse trims, so that a message which moves on stays in its first place too.
-//! 3. The actors, and then the notices, which hold what those readers have done. Then compacted topics with "offsets" in their
-//!    name, because Kafka Connect keeps its positions in one.
-//! 4. The transactions. One that has committed a position is then known to be committed.
-//! 5. The records that have come since. A reader's position and all that it has written lie before their ends. Compacted topics
-//!    come first.
-//! 6. The schemas, and then the metadata, which the records may need.
+//! 1. It copies each partition up to its end. This takes longest.
+//! 2. From here on, the nodes neither trim nor compact. It copies what has come since.
+//! 3. It takes a [`Moment`], and copies exactly up to that.
 //!
-//! If a log has deleted records before they were copied, their effects are newer than some copies. So are those of a
-//! deleted topic, unless it is a temporary queue. Steps 3 to 6 then run again.
+//! Steps 2 and 3 run again if records were deleted before they were copied, because their effects may lie after the moment.
+//! A partition that keeps failing holds up no other. The backup then has its last copy, and is incomplete.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use archive::Folder;
-use bucket::{Bucket, BucketError};
+use bucket::{Bucket, BucketError, SHORT_PATIENCE};
 use client::Cluster;
-use futures_util::{StreamExt, TryStreamExt};
-use metadata::internal::{ACTORS_TOPIC, NOTIFY_TOPIC, SCHEMAS_TOPIC, TRANSACTION_STATE_TOPIC};
-use metadata::{ConfigResource, Image, TopicId, TopicImage};
+use futures_util::StreamExt;
+use gateway::BackupRequest;
+use gateway::admin::AdminRequest;
+use metadata::{ConfigResource, Image, Level, TopicImage};
 use uuid::Uuid;
 
-use crate::copy::Copy;
+use crate::copy::{Copy, Goal};
 use crate::error::{BackupError, malformed};
-use crate::index::{Backup, Saved};
+use crate::index::{Backup, Key, Saved};
+use crate::lock::{Lock, Purpose};
+use crate::moment::{Moment, is_durable};
+use crate::progress::Progress;
 use crate::secrets;
+use crate::selection::Selection;
 use crate::source::{HOLD_EVERY, Source};
 
-/// Partitions that are copied at the same time.
-const PARTITIONS_AT_ONCE: usize = 4;
-/// How often steps 3 to 6 may run. Trims wait meanwhile.
+/// Partitions that are copied at the same time in step 1, and in the later steps, where each has little.
+const LARGE_AT_ONCE: usize = 4;
+const SMALL_AT_ONCE: usize = 16;
+/// How often steps 2 and 3 may run.
 const ROUNDS_MAX: usize = 12;
+/// How often a run may lose its lock, and begin again with what it has stored.
+const ATTEMPTS_MAX: usize = 10;
+/// The limit of a round's first pause. It doubles, for a command that is far from its cluster.
+const FIRST_PAUSE_MAX: Duration = Duration::from_millis(250);
+/// A partition may be without a leader for so long.
+const LEADER_PATIENCE: Duration = Duration::from_secs(60);
 /// Kafka's default of `delete.retention.ms`.
 const TOMBSTONES_MS: i64 = 86_400_000;
 
 /// How to make a backup.
-#[derive(Clone, Copy)]
-pub struct Options<'a> {
+#[derive(Clone, Default)]
+pub struct Options {
     /// Encrypts the metadata.
-    pub password: Option<&'a str>,
-    /// Whether to upload all records, also those of earlier backups.
+    pub password: Option<String>,
+    /// Whether to upload all records, also those that the bucket has.
     pub is_full: bool,
-    /// Counts the bytes that are uploaded.
-    pub new_bytes: &'a AtomicU64,
+    /// The topics whose records it copies.
+    pub selection: Selection,
 }
 
-impl std::fmt::Debug for Options<'_> {
+impl std::fmt::Debug for Options {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Options")
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Content {
-    Records,
-    Positions,
-    Actors,
-    Notices,
-    Connectors,
-    Transactions,
-    Schemas,
-}
-
-type Copies = BTreeMap<(Uuid, i32), Saved>;
+type Copies = BTreeMap<Key, Saved>;
 
 struct Run<'a> {
-    source: &'a Source,
-    began_ms: i64,
+    source: &'a Source<'a>,
     bucket: &'a Bucket,
+    options: &'a Options,
+    began_ms: i64,
     identity: Uuid,
-    new_bytes: &'a AtomicU64,
+    /// Those of the last backup, and those that this run has checked or made.
     earlier: Copies,
     copies: Copies,
+    /// Why partitions have failed since the last pass began.
+    failures: BTreeMap<Key, String>,
 }
 
-/// Makes a backup, which shares its objects with the last one of this cluster.
+/// One partition in one pass.
+struct Task {
+    saved: Saved,
+    goal: Goal,
+    is_compacted: bool,
+    /// Whether the deletion of its topic is a failure.
+    must_exist: bool,
+}
+
+/// Makes a backup, which shares its objects with earlier runs for this cluster. The result may have [`Backup::lacks`].
+#[env::boxed]
 pub async fn create(
     cluster: &Cluster,
     bucket: &Bucket,
-    options: Options<'_>,
+    options: &Options,
+    progress: &Progress,
 ) -> Result<Backup, BackupError> {
-    let (env, source) = (cluster.env(), Source::new(cluster));
-    let (began_ms, image) = (env.clock.wall_ms(), source.image().await?);
-    secrets::check(&image.to_records(), options.password)?;
-    let identity =
-        image.identity().ok_or_else(|| malformed("a backup needs this release on all nodes"))?.id;
-    let earlier =
-        if options.is_full { Copies::new() } else { last_copies(bucket, identity).await? };
-    let mut run = Run {
-        source: &source,
-        began_ms,
-        bucket,
-        identity,
-        new_bytes: options.new_bytes,
-        earlier,
-        copies: Copies::new(),
-    };
-    run.pass(Content::Connectors).await?;
-    run.pass(Content::Records).await?;
-    source.hold_trims(true).await;
-    let holding = async {
-        loop {
-            env::clock::sleep(HOLD_EVERY).await;
-            source.hold_trims(true).await;
+    let source =
+        Source::new(cluster, progress, bucket.patience(), bucket.patience().min(LEADER_PATIENCE));
+    let began_ms = source.now_ms();
+    let image = source.image().await?;
+    secrets::check(&image.to_records(), options.password.as_deref())?;
+    options.selection.check(image.topics().map(|it| &*it.name))?;
+    let identity = image.identity().filter(|_| image.knows(Level::STREAMS)).map(|it| it.id);
+    let identity = identity.ok_or_else(|| {
+        malformed("the cluster is not upgraded yet; until it is, use the command of its release")
+    })?;
+
+    for _ in 0..ATTEMPTS_MAX {
+        let mut run = Run {
+            source: &source,
+            bucket,
+            options,
+            began_ms,
+            identity,
+            earlier: Copies::new(),
+            copies: Copies::new(),
+            failures: BTreeMap::new(),
+        };
+        let lock = Lock::take(cluster.env(), bucket, Purpose::Create, progress).await?;
+        let outcome = lock.hold(run.make()).await;
+        match &outcome {
+            Some(Ok(backup)) if backup.lacks().is_empty() => {
+                lock.release().await;
+                note_complete(&source, backup).await;
+            }
+            _ => lock.release_unfinished().await,
         }
-    };
-    let outcome = tokio::select! {
-        outcome = run.catch_up() => outcome,
-        never = holding => never,
-    };
-    source.hold_trims(false).await;
-    let image = outcome?;
-    if image.identity().map(|it| it.id) != Some(identity) {
-        return Err(malformed("the cluster was recovered meanwhile; make the backup again"));
+        if let Some(outcome) = outcome {
+            return outcome;
+        }
     }
-    let all = image
-        .topics()
-        .flat_map(|topic| (0..).zip(&topic.partitions).map(move |(number, _)| (topic, number)));
-    let partitions = all.map(|(topic, number)| {
-        run.copies.remove(&(topic.id.0, number)).unwrap_or_else(|| empty(topic, number))
-    });
-    let mut backup = Backup {
-        id: String::new(),
-        cluster_id: image.cluster_id().to_owned(),
-        identity,
-        began_ms,
-        new_bytes: options.new_bytes.load(Ordering::Relaxed),
-        partitions: partitions.collect(),
-        encryption: None,
-        metadata: String::new(),
-    };
-    backup.set_metadata(env, &image.to_records(), options.password)?;
-    backup.store(bucket, env.clock.wall_ms()).await?;
-    Ok(backup)
+    Err(BucketError::Failed("the lock of this backup cannot be renewed".to_owned()).into())
+}
+
+/// Sets the metric of the last backup's age. A backup of some topics would hide that those of all fail.
+async fn note_complete(source: &Source<'_>, backup: &Backup) {
+    if backup.selection.topics.is_empty() {
+        // After a failure, the metric errs on the safe side.
+        _ = source.at_controller::<()>(BackupRequest::Complete(backup.time_ms()).encode()).await;
+    }
 }
 
 /// The partitions in the newest readable backup of a cluster.
@@ -143,11 +143,8 @@ async fn last_copies(bucket: &Bucket, identity: Uuid) -> Result<Copies, BackupEr
     for id in Backup::ids(bucket).await?.iter().rev() {
         match Backup::read(bucket, id).await {
             Ok(backup) if backup.identity == identity => {
-                return Ok(backup
-                    .partitions
-                    .into_iter()
-                    .map(|it| ((it.topic_id, it.partition), it))
-                    .collect());
+                let copied = backup.partitions.into_iter().filter(|it| it.manifest.is_some());
+                return Ok(copied.map(|it| (it.key(), it)).collect());
             }
             Err(error @ BackupError::Bucket(BucketError::Failed(_))) => return Err(error),
             _ => {}
@@ -157,108 +154,271 @@ async fn last_copies(bucket: &Bucket, identity: Uuid) -> Result<Copies, BackupEr
 }
 
 impl Run<'_> {
-    /// Steps 2 to 6.
-    async fn catch_up(&mut self) -> Result<Arc<Image>, BackupError> {
-        self.pass(Content::Positions).await?;
-        let (mut image, mut watched) = (self.source.image().await?, BTreeSet::new());
-        for _ in 0..ROUNDS_MAX {
-            // A message in a later topic is in one of these too. A queue that is not meant to outlast a restart may go at any time.
-            let lasts = |id: &TopicId| {
-                let queue = image.topology().queue_of(*id).map(|it| &it.declared);
-                queue.is_none_or(|it| it.owner.is_none() && (it.is_durable || !it.is_auto_delete))
-            };
-            watched.extend(image.topics().map(|it| it.id).filter(lasts));
-            self.pass(Content::Actors).await?;
-            self.pass(Content::Notices).await?;
-            let mut was_overtaken = self.pass(Content::Connectors).await?;
-            self.pass(Content::Transactions).await?;
-            was_overtaken |= self.pass(Content::Records).await?;
-            let before = watched.len();
-            self.pass(Content::Schemas).await?;
-            image = self.source.image().await?;
-            watched.retain(|id| image.topic_by_id(*id).is_some());
-            if !was_overtaken && watched.len() == before {
-                return Ok(image);
-            }
+    #[env::boxed]
+    async fn make(&mut self) -> Result<Backup, BackupError> {
+        let source = self.source;
+        if !self.options.is_full {
+            self.earlier = last_copies(self.bucket, self.identity).await?;
         }
-        Err(malformed(
-            "topics or records keep being deleted before they are copied; try again, or raise the shortest retention",
-        ))
+        self.catch_up(&*source.image().await?, LARGE_AT_ONCE).await?;
+
+        source.hold_trims(true).await;
+        let holding = async {
+            loop {
+                env::clock::sleep(HOLD_EVERY).await;
+                source.hold_trims(true).await;
+            }
+        };
+        let outcome = tokio::select! {
+            outcome = self.reach_moment() => outcome,
+            never = holding => never,
+        };
+        source.hold_trims(false).await;
+        self.store(outcome?).await
     }
 
-    /// Copies the topics with this content. Returns whether a log has deleted records before they were copied.
-    async fn pass(&mut self, content: Content) -> Result<bool, BackupError> {
-        let (image, mut copying) = (self.source.image().await?, [Vec::new(), Vec::new()]);
-        for topic in image.topics().filter(|it| content_of(&image, it) == content) {
-            let is_compacted = is_compacted(&image, topic);
+    /// Steps 2 and 3.
+    async fn reach_moment(&mut self) -> Result<Moment, BackupError> {
+        let mut failed_before = BTreeSet::from_iter(self.failures.keys().copied());
+        let mut rounds = 0;
+        loop {
+            let image = self.source.image().await?;
+            self.catch_up(&image, SMALL_AT_ONCE).await?;
+            let failed = BTreeSet::from_iter(self.failures.keys().copied());
+
+            let moment = self.take_moment().await?;
+            let tasks = self.tasks_up_to(&moment);
+            self.copy(tasks, SMALL_AT_ONCE).await?;
+            self.note_recoveries(&image).await?;
+
+            rounds += 1;
+            let is_hopeless = |key| failed.contains(key) && failed_before.contains(key);
+            if rounds == ROUNDS_MAX
+                || (moment.vanished.is_empty() && self.failures.keys().all(is_hopeless))
+            {
+                return Ok(moment);
+            }
+            failed_before = failed;
+        }
+    }
+
+    /// The chosen partitions.
+    fn partitions<'i>(&self, image: &'i Image) -> Vec<(&'i TopicImage, i32)> {
+        let chosen = image.topics().filter(|it| self.options.selection.has(&it.name));
+        chosen
+            .flat_map(|topic| (0..).zip(&topic.partitions).map(|(number, _)| (&**topic, number)))
+            .collect()
+    }
+
+    fn last_copy(&self, topic: &TopicImage, partition: i32) -> Saved {
+        let key = (topic.id.0, partition);
+        self.copies
+            .get(&key)
+            .or_else(|| self.earlier.get(&key))
+            .cloned()
+            .unwrap_or_else(|| empty(topic, partition))
+    }
+
+    async fn catch_up(&mut self, image: &Image, at_once: usize) -> Result<(), BackupError> {
+        let mut tasks = Vec::new();
+        for (topic, number) in self.partitions(image) {
+            let is_compacted = is_compacted(image, topic);
             let kept_ms =
-                setting(&image, topic, "delete.retention.ms", "log.cleaner.delete.retention.ms")
+                setting(image, topic, "delete.retention.ms", "log.cleaner.delete.retention.ms")
                     .and_then(|it| it.parse().ok());
             // Tombstones and markers that came after the first pass may be gone by now.
             let is_stale = is_compacted
-                && self.source.cluster.env().clock.wall_ms() - self.began_ms
-                    >= kept_ms.unwrap_or(TOMBSTONES_MS);
+                && self.source.now_ms() - self.began_ms >= kept_ms.unwrap_or(TOMBSTONES_MS);
+
+            let mut saved = self.last_copy(topic, number);
+            saved.is_compacted |= is_compacted;
+            let renews = if self.copies.contains_key(&saved.key()) {
+                is_stale
+            } else {
+                !self.options.is_full
+            };
+            let goal = if renews { Goal::Renew } else { Goal::CatchUp };
+            tasks.push(Task { saved, goal, is_compacted, must_exist: false });
+        }
+
+        self.failures.clear();
+        self.copy(tasks, at_once).await
+    }
+
+    /// Tries a few times to get all ends.
+    async fn take_moment(&self) -> Result<Moment, BackupError> {
+        let mut time_max = FIRST_PAUSE_MAX;
+        loop {
+            let mut moment = Moment::take(self.source, time_max).await?;
+            moment.vanished.retain(|it| self.options.selection.has(it));
+            let has_all = self.partitions(&moment.image).into_iter().all(|(topic, number)| {
+                let key = (topic.id.0, number);
+                moment.offsets.contains_key(&key)
+                    || self.failures.contains_key(&key)
+                    || !is_durable(&moment.image, topic.id)
+            });
+            if (has_all && moment.vanished.is_empty()) || time_max >= broker::pauses::PAUSE_MAX {
+                return Ok(moment);
+            }
+            env::clock::sleep(time_max).await;
+            time_max *= 2;
+        }
+    }
+
+    /// The partitions that have grown. New ones come first, because they are the likeliest to be deleted soon.
+    fn tasks_up_to(&mut self, moment: &Moment) -> Vec<Task> {
+        let mut tasks = Vec::new();
+        for (topic, number) in self.partitions(&moment.image) {
+            let key = (topic.id.0, number);
+            let must_exist = is_durable(&moment.image, topic.id);
+            let saved = self.copies.get(&key).cloned().unwrap_or_else(|| empty(topic, number));
+            match moment.offsets.get(&key).cloned() {
+                _ if self.failures.contains_key(&key) => {}
+                Some(offsets)
+                    if offsets.end == saved.end
+                        || (offsets.is_empty() && offsets.end > saved.end) =>
+                {
+                    let saved = if offsets.is_empty() {
+                        Saved { end: offsets.end, ..saved }.emptied()
+                    } else {
+                        saved
+                    };
+                    self.copies.insert(key, saved);
+                }
+                Some(offsets) if offsets.end > saved.end => {
+                    let goal = Goal::Moment { offsets, may_have_gaps: topic.is_read_only() };
+                    tasks.push(Task {
+                        saved,
+                        goal,
+                        is_compacted: is_compacted(&moment.image, topic),
+                        must_exist,
+                    });
+                }
+                _ if !must_exist => {}
+                _ => drop(
+                    self.failures
+                        .insert(key, "its leader keeps changing, or answers too slowly".to_owned()),
+                ),
+            }
+        }
+        tasks.sort_by_key(|it| it.saved.end);
+        tasks
+    }
+
+    /// The ends of the moment may be those of other records in a log that has lost its end during the round.
+    async fn note_recoveries(&mut self, before: &Image) -> Result<(), BackupError> {
+        let image = self.source.image().await?;
+        if image.identity().map(|it| it.id) != Some(self.identity) {
+            return Err(malformed("the cluster was recovered meanwhile; make the backup again"));
+        }
+        for (topic, number) in self.partitions(before) {
+            let now = image.topic_by_id(topic.id).and_then(|it| it.partition(number));
+            if topic
+                .partition(number)
+                .zip(now)
+                .is_some_and(|(then, now)| now.safety.may_be_cut_after(then.leader_epoch))
+            {
+                self.failures.insert((topic.id.0, number), "it was recovered meanwhile".to_owned());
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails only if the whole bucket or the whole cluster does.
+    async fn copy(&mut self, tasks: Vec<Task>, at_once: usize) -> Result<(), BackupError> {
+        let Run { source, bucket, identity, .. } = *self;
+        let copying = tasks.into_iter().map(|task: Task| async move {
+            let key = task.saved.key();
+            let folder = Folder::new(
+                bucket,
+                &format!("{identity}/{}/{}", task.saved.topic_id, task.saved.partition),
+            );
+            let outcome = match Copy::new(source, folder, task.saved).run(task.goal).await {
+                Ok(None) if task.must_exist => {
+                    Err("it was deleted before it was copied".to_owned())
+                }
+                Ok(saved) => Ok(saved.map(|it| Saved { is_compacted: task.is_compacted, ..it })),
+                Err(error) => {
+                    check_both_sides(source, bucket, identity).await?;
+                    Err(error.to_string())
+                }
+            };
+            Ok::<_, BackupError>((key, outcome))
+        });
+
+        let mut copied =
+            futures_util::stream::iter(Vec::from_iter(copying)).buffer_unordered(at_once);
+        while let Some(next) = copied.next().await {
+            match next? {
+                (key, Ok(saved)) => self.copies.extend(saved.map(|it| (key, it))),
+                (key, Err(cause)) => drop(self.failures.insert(key, cause)),
+            }
+        }
+        Ok(())
+    }
+
+    /// A partition that is not chosen needs its end, because the positions of its groups must not lie beyond that.
+    async fn without_records(&self, saved: Saved, moment: &Moment) -> Saved {
+        let end = match moment.offsets.get(&saved.key()) {
+            Some(offsets) => offsets.end,
+            None => match self.source.read(&saved, i64::MAX, false).await {
+                Ok(bounds) => bounds.map_or(0, |it| it.end),
+                Err(error) => return Saved { failure: Some(error.to_string()), ..saved },
+            },
+        };
+        Saved { end, ..saved }.emptied()
+    }
+
+    async fn store(&mut self, moment: Moment) -> Result<Backup, BackupError> {
+        let mut partitions = Vec::new();
+        for topic in moment.image.topics() {
             for (number, _) in (0..).zip(&topic.partitions) {
-                let (key, name) =
-                    ((topic.id.0, number), format!("{}/{}/{number}", self.identity, topic.id.0));
-                let own = self.copies.remove(&key);
-                let (is_new, is_first) = (own.is_none(), own.is_none() || is_stale);
-                let mut saved = own
-                    .or_else(|| self.earlier.remove(&key))
-                    .unwrap_or_else(|| empty(topic, number));
-                saved.is_compacted |= is_compacted;
-                let (source, bucket, new_bytes) = (self.source, self.bucket, self.new_bytes);
-                copying[usize::from(!is_compacted)].push(async move {
-                    let copied = Copy::new(source, Folder::new(bucket, &name), saved, new_bytes)
-                        .run(is_first)
-                        .await;
-                    let mut copied = copied.map_err(|error| error.of(&topic.name, number))?;
-                    if let Some(it) = &mut copied {
-                        it.saved.is_compacted = is_compacted;
-                        // A topic that has come since the first pass may have lost records already.
-                        it.was_overtaken |= is_new && it.saved.start > 0;
-                    }
-                    Ok::<_, BackupError>(copied)
+                let key = (topic.id.0, number);
+                partitions.push(match self.options.selection.has(&topic.name) {
+                    true => Saved {
+                        failure: self.failures.remove(&key),
+                        ..self.last_copy(topic, number)
+                    },
+                    false => self.without_records(empty(topic, number), &moment).await,
                 });
             }
         }
-        let mut copied = Vec::new();
-        for group in copying {
-            let all = futures_util::stream::iter(group).buffer_unordered(PARTITIONS_AT_ONCE);
-            copied.extend(all.try_collect::<Vec<_>>().await?);
-        }
-        let was_overtaken = copied.iter().flatten().any(|it| it.was_overtaken);
-        self.copies.extend(
-            copied
-                .into_iter()
-                .flatten()
-                .map(|it| ((it.saved.topic_id, it.saved.partition), it.saved)),
-        );
-        Ok(was_overtaken)
+
+        let mut backup = Backup {
+            cluster_id: moment.image.cluster_id().to_owned(),
+            identity: self.identity,
+            began_ms: self.began_ms,
+            moment_ms: Some(moment.time_ms),
+            selection: self.options.selection.clone(),
+            vanished: moment.vanished.into_iter().collect(),
+            new_bytes: self.source.progress.bytes(),
+            partitions,
+            ..Backup::default()
+        };
+        backup.set_metadata(
+            self.source.cluster.env(),
+            &moment.image.to_records(),
+            self.options.password.as_deref(),
+        )?;
+        backup.store(self.bucket, self.source.now_ms()).await?;
+        Ok(backup)
     }
+}
+
+/// Tells the failure of one partition from one that would make each of them wait in vain.
+async fn check_both_sides(
+    source: &Source<'_>,
+    bucket: &Bucket,
+    identity: Uuid,
+) -> Result<(), BackupError> {
+    source.image().await?;
+    let bucket = bucket.with_patience(bucket.patience().min(SHORT_PATIENCE * 10));
+    Ok(bucket.put_verified(&format!("{identity}/probe"), "probe".into()).await?)
 }
 
 fn is_compacted(image: &Image, topic: &TopicImage) -> bool {
     setting(image, topic, "cleanup.policy", "log.cleanup.policy")
         .is_some_and(|it| it.contains("compact"))
-}
-
-fn content_of(image: &Image, topic: &TopicImage) -> Content {
-    match &*topic.name {
-        name if !topic.internal
-            && name.to_ascii_lowercase().contains("offsets")
-            && !name.ends_with("-changelog")
-            && is_compacted(image, topic) =>
-        {
-            Content::Connectors
-        }
-        _ if !topic.internal => Content::Records,
-        TRANSACTION_STATE_TOPIC => Content::Transactions,
-        SCHEMAS_TOPIC => Content::Schemas,
-        ACTORS_TOPIC => Content::Actors,
-        NOTIFY_TOPIC => Content::Notices,
-        _ => Content::Positions,
-    }
 }
 
 /// A topic's own value, or else the one that all nodes share.

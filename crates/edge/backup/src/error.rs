@@ -31,6 +31,12 @@ pub enum BackupError {
     /// Something cannot be read as what it should be.
     #[error("{0}")]
     Malformed(String),
+    /// A pattern matches no topic.
+    #[error("no topic matches '{0}'")]
+    NoTopic(String),
+    /// A person has to decide or change something first.
+    #[error("{0}")]
+    Conflict(String),
     /// The new log cannot be written.
     #[error("{0}")]
     Log(String),
@@ -47,6 +53,18 @@ pub enum BackupError {
 }
 
 impl BackupError {
+    /// Whether the bucket has answered that an object is missing or damaged.
+    #[must_use]
+    pub fn is_loss(&self) -> bool {
+        match self {
+            BackupError::Of { error, .. } => error.is_loss(),
+            other => matches!(
+                other,
+                BackupError::Bucket(BucketError::Missing(_) | BucketError::Damaged(_))
+            ),
+        }
+    }
+
     pub(crate) fn of(self, topic: &str, partition: i32) -> BackupError {
         BackupError::Of { topic: topic.to_owned(), partition, error: Box::new(self) }
     }

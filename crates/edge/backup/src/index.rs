@@ -1,16 +1,17 @@
 //! The object that makes a backup: where each partition ends, and the metadata (docs/format/bucket.md).
 
-use archive::seal;
+use archive::{Folder, seal};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bucket::{Bucket, BucketError};
 use env::Env;
-use metadata::MetadataRecord;
+use metadata::{Image, MetadataRecord};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::error::{BackupError, malformed};
 use crate::secrets::{self, Encryption};
+use crate::selection::Selection;
 
 const FOLDER: &str = "backups";
 const ENDING: &str = ".backup";
@@ -18,7 +19,7 @@ const KIND: seal::Kind = *b"WLI1";
 const BYTES_MAX: u64 = 256 << 20;
 
 /// One backup of a cluster.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Backup {
     /// When it was finished, and its checksum. Ids sort by time.
     #[serde(skip)]
@@ -29,6 +30,14 @@ pub struct Backup {
     pub identity: Uuid,
     /// It has all that was acknowledged before this time, and that readers still needed.
     pub began_ms: i64,
+    /// All partitions end where they did at this time. Release 0.4.0 had no common moment.
+    pub moment_ms: Option<i64>,
+    /// The topics whose records it has. It has the others empty.
+    #[serde(default)]
+    pub selection: Selection,
+    /// Topics that were deleted around that moment, so that it may lack messages which have moved out of them.
+    #[serde(default)]
+    pub(crate) vanished: Vec<String>,
     /// The size of the objects that it has added to the bucket.
     pub new_bytes: u64,
     /// The partitions, by topic and number.
@@ -55,12 +64,83 @@ pub struct Saved {
     pub bytes: u64,
     /// The latest timestamp of a record.
     pub newest_ms: Option<i64>,
+    /// Why it ends before the moment of its backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) failure: Option<String>,
     pub(crate) last: Option<broker::stored::LastBatch>,
     pub(crate) is_compacted: bool,
     pub(crate) manifest: Option<String>,
 }
 
+/// A topic id, and the number of a partition.
+pub(crate) type Key = (Uuid, i32);
+
+impl Saved {
+    /// What it lacks, if the backup could not copy all of it.
+    #[must_use]
+    pub fn lack(&self) -> Option<String> {
+        let Saved { topic, partition, end, .. } = self;
+        self.failure.as_ref().map(|cause| {
+            format!("{topic}-{partition} lacks the records from offset {end} on: {cause}")
+        })
+    }
+
+    /// The same partition with the same end, and without its records.
+    #[must_use]
+    pub fn emptied(&self) -> Saved {
+        Saved {
+            start: self.end,
+            bytes: 0,
+            newest_ms: None,
+            failure: None,
+            last: None,
+            manifest: None,
+            ..self.clone()
+        }
+    }
+
+    pub(crate) fn key(&self) -> Key {
+        (self.topic_id, self.partition)
+    }
+
+    pub(crate) fn folder(&self, bucket: &Bucket) -> Folder {
+        Folder::new(bucket, self.manifest.as_deref().map(Folder::name_of).unwrap_or_default())
+    }
+}
+
+/// The name of a backup's own object.
+pub(crate) fn name_of(id: &str) -> String {
+    format!("{FOLDER}/{id}{ENDING}")
+}
+
 impl Backup {
+    /// What it lacks. A complete backup lacks nothing.
+    #[must_use]
+    pub fn lacks(&self) -> Vec<String> {
+        let vanished =
+            self.vanished.iter().map(|it| format!("{it} was deleted before it was copied"));
+        self.partitions.iter().filter_map(Saved::lack).chain(vanished).collect()
+    }
+
+    /// It has all that was acknowledged before this time.
+    #[must_use]
+    pub fn time_ms(&self) -> i64 {
+        self.moment_ms.unwrap_or(self.began_ms)
+    }
+
+    /// The names of the topics whose records it has.
+    pub fn topics(&self) -> impl Iterator<Item = &str> {
+        self.partitions
+            .iter()
+            .filter(|it| it.partition == 0 && self.selection.has(&it.topic))
+            .map(|it| &*it.topic)
+    }
+
+    /// The cluster's metadata.
+    pub fn image(&self, password: Option<&str>) -> Result<Image, BackupError> {
+        Ok(Image::default().try_apply(&self.metadata(password)?).map_err(malformed)?.0)
+    }
+
     /// The ids of the backups in a bucket, the oldest first.
     pub async fn ids(bucket: &Bucket) -> Result<Vec<String>, BucketError> {
         let names = bucket.list(FOLDER, 1_000_000).await?;
@@ -75,7 +155,7 @@ impl Backup {
     /// Reads one of them.
     #[env::boxed]
     pub async fn read(bucket: &Bucket, id: &str) -> Result<Backup, BackupError> {
-        let name = format!("{FOLDER}/{id}{ENDING}");
+        let name = name_of(id);
         let content = seal::open(&name, &bucket.get(&name, BYTES_MAX).await?, KIND)?;
         let backup = serde_json::from_slice(&content)
             .map_err(|error| malformed(format_args!("{name}: {error}")))?;
@@ -90,7 +170,7 @@ impl Backup {
         }
         let time = jiff::Timestamp::from_millisecond(now_ms).map_err(malformed)?;
         self.id = format!("{}-{crc}", time.strftime("%Y%m%dT%H%M%S%.3fZ"));
-        Ok(bucket.put_verified(&format!("{FOLDER}/{}{ENDING}", self.id), content).await?)
+        Ok(bucket.put_verified(&name_of(&self.id), content).await?)
     }
 
     /// Whether its metadata needs a password.
@@ -106,7 +186,7 @@ impl Backup {
     }
 
     /// The records that build the cluster's metadata.
-    pub fn metadata(&self, password: Option<&str>) -> Result<Vec<MetadataRecord>, BackupError> {
+    fn metadata(&self, password: Option<&str>) -> Result<Vec<MetadataRecord>, BackupError> {
         let mut bytes = STANDARD.decode(&self.metadata).map_err(malformed)?;
         match (&self.encryption, password) {
             (Some(encryption), Some(password)) => encryption.decrypt(password, &mut bytes)?,

@@ -1,17 +1,29 @@
-//! Copies a running cluster to a bucket, checks such a copy, and writes its logs again (docs/design/tiers.md).
+//! Copies a running cluster to a bucket, and restores all of it or single topics (docs/design/backups.md).
 //!
 //! The records are in the objects of tiered storage, in folders of their own. A [`Backup`] names the manifest of each
-//! partition, and has the metadata. It is stored last, so an interrupted run leaves no backup.
+//! partition, and has the metadata. It is stored last, so an interrupted run leaves no backup, but the next one uses its objects.
 
 mod copy;
 mod create;
 mod error;
 mod index;
+mod lock;
+mod moment;
+mod progress;
+mod prune;
+mod reader;
 mod restore;
 mod secrets;
+mod selection;
 mod source;
+mod topics;
 
 pub use create::{Options, create};
 pub use error::BackupError;
 pub use index::{Backup, Saved};
+pub use progress::Progress;
+pub use prune::{Keep, Pruned, prune};
+pub use reader::OnLoss;
 pub use restore::{verify, write_log};
+pub use selection::Selection;
+pub use topics::{Plan, PlannedPartition, PlannedTopic, RestoreRequest, TopicOptions};

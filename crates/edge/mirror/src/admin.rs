@@ -166,6 +166,13 @@ impl Operator {
     /// A source that is away keeps its id.
     async fn resume(&self, name: &str, accepts_gaps: bool) -> Result<MirrorChange> {
         let mirror = self.find(name)?;
+        Kind::Conflict.unless(
+            !mirror.is_restore(),
+            format_args!(
+                "This is an unfinished restore. 'walser backup restore URL {}' goes on with it.",
+                mirror.cluster_id
+            ),
+        )?;
         let cluster_id = self.connect(&mirror.source).await.map_or(mirror.cluster_id, |it| it.id());
         // Only a partition that has stopped may skip, and `status` names a gap before that.
         let until = Deadline::after(if accepts_gaps { 2 * DOUBT } else { Duration::ZERO });

@@ -1,22 +1,8 @@
 //! The patterns that choose topics and groups. Both `*` and `.*` stand for any text, so globs and the usual expressions work.
 
-use metadata::mirrors::Choice;
+use metadata::mirrors::{Choice, matches};
 
 use crate::limits::{PATTERN_BYTES_MAX, PATTERNS_MAX};
-
-/// Whether one of the patterns matches the whole name.
-fn matches(patterns: &[String], name: &str) -> bool {
-    patterns.iter().any(|pattern| {
-        let pattern = pattern.replace(".*", "*");
-        let Some((head, rest)) = pattern.split_once('*') else { return pattern == name };
-        let (middle, tail) = rest.rsplit_once('*').unwrap_or(("", rest));
-        let inner = name.strip_prefix(head).and_then(|it| it.strip_suffix(tail));
-        let mut parts = middle.split('*');
-        inner
-            .and_then(|inner| parts.try_fold(inner, |left, part| Some(left.split_once(part)?.1)))
-            .is_some()
-    })
-}
 
 /// Whether a mirror copies a topic. The names of a broker's own topics begin with two underscores.
 pub(crate) fn has_topic(choice: &Choice, name: &str) -> bool {

@@ -58,8 +58,8 @@ pub use replicas::{
     ColdReads, Node, OfflineLogDir, Replicas, StartError, Topic, TopicRef, TopicTable,
 };
 pub use replicas::{
-    address, append, budget, entries, error, limits, offsets, read, refusals, schema_gate, search,
-    stored,
+    address, append, budget, entries, error, limits, offsets, pauses, read, refusals, schema_gate,
+    search, stored,
 };
 pub use replication::{
     AnswerFault, AnswerPart, AnswerRecords, AppendRefusal, Appended, FollowerAnswer,

@@ -144,6 +144,10 @@ impl Replicas {
     /// The open logs of compacted topics in one log directory. Upkeep opens the closed ones from
     /// time to time.
     fn candidates(&self, storage: &Arc<Storage>) -> Vec<Candidate> {
+        if self.holds_trims() {
+            return Vec::new();
+        }
+
         // A restored reader may still be before a tombstone whose time is over.
         let (topics, is_held) = (self.topics.topics(), self.node.config().remote.holds_retention);
         let compacted =

@@ -26,6 +26,8 @@ mod notifier;
 mod observer;
 pub mod offsets;
 mod pace;
+mod paused;
+pub mod pauses;
 mod producer_ids;
 mod queue_topics;
 pub mod read;

@@ -102,12 +102,14 @@ impl Node {
 
     /// Whether this node decides now what retention deletes of a partition.
     pub(crate) fn may_apply_retention(&self, partition: &replication::Partition) -> bool {
+        self.may_delete_segments(partition) && !self.config.load().remote.holds_retention
+    }
+
+    /// The same for segments that the bucket has. `log.retention.hold` does not keep those.
+    pub(crate) fn may_delete_segments(&self, partition: &replication::Partition) -> bool {
         // A node that may have been replaced can have old settings. One that waits for a second clock must not fill its disk.
         let knows_time = !self.quorum.doubts_time() || partition.storage().dir.is_full();
-        partition.is_leader()
-            && !self.is_cut_off()
-            && knows_time
-            && !self.config.load().remote.holds_retention
+        partition.is_leader() && !self.is_cut_off() && knows_time
     }
 
     /// The level of a feature in this cluster.

@@ -43,6 +43,7 @@ pub struct Replicas {
     pub schema_gate: SchemaGate,
     /// A monotonic time; see [`Replicas::hold_trims`].
     pub(crate) trims_held_until: parking_lot::Mutex<Duration>,
+    pub(crate) pause: parking_lot::Mutex<Option<crate::paused::Pause>>,
 }
 
 /// The damage on this node, since its process started.
@@ -73,6 +74,7 @@ impl Replicas {
                 .unwrap_or_default(),
             mended: Mended::default(),
             trims_held_until: Duration::ZERO.into(),
+            pause: parking_lot::Mutex::default(),
             schema_gate: SchemaGate::new(node.clone()),
             budget: Budget::new(config.queued_max_request_bytes, config.socket_request_max_bytes),
             node,

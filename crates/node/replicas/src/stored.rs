@@ -51,7 +51,7 @@ pub struct StoredBatches {
 }
 
 impl Replicas {
-    /// Refuses trims for so long, because a backup has the readers' positions and still needs their records.
+    /// Refuses trims and begins no compaction for so long, because a backup still needs the records.
     pub fn hold_trims(&self, time: Duration) {
         *self.trims_held_until.lock() = self.node.env.clock.monotonic() + time;
     }
@@ -60,6 +60,18 @@ impl Replicas {
     #[must_use]
     pub fn holds_trims(&self) -> bool {
         self.node.env.clock.monotonic() < *self.trims_held_until.lock()
+    }
+
+    /// Records in the metadata that a backup is complete, and has the cluster as it was at this time.
+    pub async fn note_backup(&self, time_ms: i64) -> Result<(), String> {
+        if !self.node.image().knows(metadata::Level::STREAMS) {
+            return Ok(());
+        }
+        tiers::submit(
+            &self.node,
+            metadata::Tier::BackedUp(time_ms.min(self.node.env.clock.wall_ms())),
+        )
+        .await
     }
 
     /// Reads from an offset on, as the leader. It compares `last` after a recovery, and always if the copy `is_old`, because

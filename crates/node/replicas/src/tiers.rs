@@ -2,12 +2,13 @@
 //!
 //! Each round compares the logs with the metadata, and does what is missing. It remembers nothing that a new leader would
 //! need. [`uploads`] stores objects, [`retention`] moves the start, and [`sweep`] deletes what that has passed. [`reads`]
-//! serves readers.
-//! A round only measures what waits while `remote.storage.read.only` is set, or while [`heartbeat`] looks for a clone.
+//! serves readers, and [`check`] looks for lost objects.
+//! While `remote.storage.read.only` is set, a round changes nothing in the bucket or in the metadata.
 //!
 //! Invariant: a segment is deleted only below the end that the metadata has, and an object only below the start there.
 
-mod heartbeat;
+mod check;
+mod garbage;
 mod notes;
 pub(crate) mod reads;
 mod retention;
@@ -29,8 +30,8 @@ use replication::{Partition, PartitionId};
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
-use self::notes::{Discarding, Notes};
 pub use self::notes::{Failure, Status};
+use self::notes::{Notes, Sweeping};
 use crate::node::Node;
 use crate::observer::Observer;
 use crate::replicas::Replicas;
@@ -39,8 +40,6 @@ use crate::replicas::Replicas;
 const PARTITIONS_AT_ONCE: usize = 4;
 /// Objects on their way to the bucket. Each takes its size twice, because it is read back.
 const UPLOADS_AT_ONCE: usize = 6;
-/// A new process waits four periods before it uploads, and each period costs a node three requests.
-const HEARTBEAT_PERIOD_MAX: Duration = Duration::from_secs(15);
 
 /// The background work of tiered storage on one node.
 #[derive(Debug)]
@@ -51,8 +50,8 @@ pub struct Tiers {
     /// The monotonic time until which the uploads so far have used up their rate.
     paid_until: Mutex<Duration>,
     status: Mutex<Status>,
-    /// Whether no other process writes to the cluster's folder with this node's id, or why the node cannot find out.
-    is_only_writer: Mutex<Result<bool, BucketError>>,
+    /// What the last round of deletions has met.
+    sweeping: Mutex<Sweeping>,
 }
 
 /// One partition in one round.
@@ -90,7 +89,7 @@ impl Tiers {
             uploads,
             paid_until: Mutex::default(),
             status: Mutex::default(),
-            is_only_writer: Mutex::new(Ok(false)),
+            sweeping: Mutex::default(),
         }
     }
 
@@ -98,14 +97,14 @@ impl Tiers {
     #[env::boxed]
     pub async fn run(self: Arc<Tiers>) {
         let Some(bucket) = self.replicas.downloads.bucket() else { return };
-        futures_util::future::join(self.run_heartbeat(bucket), self.run_rounds(bucket)).await;
+        futures_util::future::join(self.run_sweeps(bucket), self.run_rounds(bucket)).await;
     }
 
     async fn run_rounds(&self, bucket: &Bucket) {
-        let (mut notes, mut discarding) = (HashMap::new(), Discarding::default());
+        let mut notes = HashMap::new();
         loop {
-            let (mut jobs, could_write) = (self.jobs(&mut notes), self.may_write());
-            let setback = self.round(bucket, &mut jobs, &mut discarding).await;
+            let mut jobs = self.jobs(&mut notes);
+            let setback = self.round(bucket, &mut jobs).await;
             let has_more = jobs.iter().any(|it| it.has_more);
             self.report(&jobs, setback).await;
             notes = jobs
@@ -114,9 +113,7 @@ impl Tiers {
                 .collect();
             self.replicas.downloads.forget_unused();
             if !has_more {
-                let interval = self.node().config().remote.interval;
-                let pause = if could_write { interval } else { interval.min(HEARTBEAT_PERIOD_MAX) };
-                env::clock::sleep(pause).await;
+                env::clock::sleep(self.node().config().remote.interval).await;
             }
         }
     }
@@ -126,7 +123,7 @@ impl Tiers {
     }
 
     fn may_write(&self) -> bool {
-        !self.node().config().remote.is_read_only && *self.is_only_writer.lock() == Ok(true)
+        !self.node().config().remote.is_read_only
     }
 
     /// The tiered partitions that this node leads.
@@ -152,12 +149,7 @@ impl Tiers {
     }
 
     /// Returns its worst setback.
-    async fn round(
-        &self,
-        bucket: &Bucket,
-        jobs: &mut [Job],
-        discarding: &mut Discarding,
-    ) -> Option<Setback> {
+    async fn round(&self, bucket: &Bucket, jobs: &mut [Job]) -> Option<Setback> {
         let mut outcomes = Vec::new();
         for job in &mut *jobs {
             outcomes.push(self.measure(job).await);
@@ -165,9 +157,9 @@ impl Tiers {
         // The image has the setting of a copy before this node's configuration does.
         self.node().catch_up().await;
         let may_write = self.may_write();
-        outcomes.push(self.is_only_writer.lock().clone().map(drop).map_err(Setback::from));
+        outcomes.extend(self.sweeping.lock().failure.clone().map(|it| Err(it.into())));
         match self.cluster_folder(bucket, may_write && !jobs.is_empty()).await {
-            Ok(Some(cluster)) if may_write => {
+            Ok(Some(cluster)) => {
                 let steps = Vec::from_iter(jobs.iter_mut().map(|job| self.step(cluster, job)));
                 outcomes.extend(
                     futures_util::stream::iter(steps)
@@ -175,9 +167,12 @@ impl Tiers {
                         .collect::<Vec<_>>()
                         .await,
                 );
-                if self.may_write() {
-                    outcomes.push(self.discard(bucket, cluster, discarding).await);
+            }
+            Err(setback) if may_write => {
+                for job in &*jobs {
+                    outcomes.push(self.retain_segments(job).await);
                 }
+                outcomes.push(Err(setback));
             }
             other => outcomes.push(other.map(drop)),
         }
@@ -217,16 +212,16 @@ impl Tiers {
     /// Does the work of one partition.
     #[env::boxed]
     async fn step(&self, cluster: Uuid, job: &mut Job) -> Result<(), Setback> {
-        if !self.may_write() {
-            return Err(Setback::Passing("the node has stopped writing to the bucket".to_owned()));
-        }
         let generation = Generation { topic: job.led.topic, number: job.generation };
         let name = format!("{}/{}", folder_of(cluster, generation), job.led.partition);
         let folder = self.replicas.downloads.folder(&name)?;
+        if !self.may_write() {
+            return self.repair_in_memory(job, &folder).await;
+        }
+
         let repaired = self.repair(job, &folder).await;
-        // Retention and deletion free room, so they also run if the bucket takes nothing.
-        let retained = self.retain(job, &folder).await;
-        let swept = self.sweep(job, &folder).await;
+        // Retention frees room, so it also runs if the bucket takes nothing.
+        let retained = self.retain_objects(job, &folder).await.and(self.retain_segments(job).await);
         repaired?;
         job.has_more = match self.upload(job, &folder).await {
             // The next leader deletes what this one has stored too late.
@@ -235,7 +230,7 @@ impl Tiers {
             }
             outcome => outcome?,
         };
-        retained.and(swept)
+        retained.and(self.check(job, &folder).await)
     }
 
     /// Makes a new state of a partition's part count.

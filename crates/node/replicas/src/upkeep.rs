@@ -205,11 +205,16 @@ impl Upkeep {
             }
         };
         log.expire_producers();
-        let limit = match self.node.may_apply_retention(partition) {
+        let uploaded_end = partition.remote().map(|it| Offset(it.end));
+        let may_delete = match uploaded_end {
+            Some(_) => self.node.may_delete_segments(partition),
+            None => self.node.may_apply_retention(partition),
+        };
+        let limit = match may_delete {
             true => self.observer.retention_limit(partition, &log)?,
             false => log.log_start(),
         };
-        log.apply_retention_beside(limit, partition.remote().map(|it| Offset(it.end)))?;
+        log.apply_retention_beside(limit, uploaded_end)?;
         partition.announce_log_start();
         Ok(())
     }

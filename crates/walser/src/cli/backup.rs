@@ -1,26 +1,31 @@
 //! The arguments of `walser backup`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
 use super::remote::Remote;
-use super::values::OutputFormat;
+use super::values::{OutputFormat, Position};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum BackupVerb {
-    /// Make a backup while the cluster runs. It uploads only what the last one lacks.
+    /// Make a backup while the cluster runs. It uploads only what the bucket lacks.
     ///
-    /// It needs a super user if the cluster has logins.
+    /// It needs a super user if the cluster has logins. If a partition cannot be copied, it stores an incomplete backup and exits with 1.
     Create(CreateArgs),
     /// List the backups.
     List(ListArgs),
     /// Download a backup, and check all of it.
     Verify(ChosenArgs),
-    /// Write a backup into the data directory of a new cluster, which more nodes can join.
+    /// Restore topics into the running cluster, or all into the data directory of a new one.
     ///
-    /// It first prints where each partition ends, and changes nothing in the bucket.
-    Restore(RestoreArgs),
+    /// It first prints where each partition ends, and changes nothing in the bucket. After an interruption, the same command goes on.
+    Restore(Box<RestoreArgs>),
+    /// Delete old backups, and the objects that only they need.
+    ///
+    /// Each cluster and each choice of topics counts by itself. It waits for a running backup.
+    Prune(PruneArgs),
 }
 
 /// A bucket, and how to reach it.
@@ -30,6 +35,9 @@ pub(crate) struct BucketArgs {
     /// Without an access key, the login comes from AWS's variables.
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) set: Vec<String>,
+    /// How long to repeat a request that fails.
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = super::rates::duration)]
+    pub(crate) retry_for: Duration,
 }
 
 #[derive(Args, Debug)]
@@ -47,6 +55,12 @@ pub(crate) struct CreateArgs {
     /// Upload all records again, as after 'verify' has found damage.
     #[arg(long)]
     pub(crate) full: bool,
+    /// Copy only the records of these topics. * stands for any text.
+    #[arg(long, value_name = "PATTERNS", value_delimiter = ',', value_parser = pattern)]
+    pub(crate) topics: Vec<String>,
+    /// Leave out the records of these topics.
+    #[arg(long, value_name = "PATTERNS", value_delimiter = ',', value_parser = pattern)]
+    pub(crate) exclude: Vec<String>,
     #[command(flatten)]
     pub(crate) remote: Remote,
 }
@@ -72,14 +86,69 @@ pub(crate) struct ChosenArgs {
 #[derive(Args, Debug)]
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
-    pub(crate) chosen: ChosenArgs,
+    pub(crate) place: PlaceArgs,
+    /// The backup, as 'walser backup list' shows it. Without this, the newest that has the topics.
+    #[arg(long, value_name = "ID")]
+    pub(crate) id: Option<String>,
+    /// Restore these topics into the running cluster. * stands for any text.
+    #[arg(long, value_name = "PATTERNS", value_delimiter = ',', value_parser = pattern, conflicts_with_all = ["data_dir", "node_id"])]
+    pub(crate) topics: Vec<String>,
+    /// Leave out these topics. A new cluster gets them without records.
+    #[arg(long, value_name = "PATTERNS", value_delimiter = ',', value_parser = pattern)]
+    pub(crate) exclude: Vec<String>,
+    /// Give the one restored topic this name.
+    #[arg(long = "as", value_name = "NAME", requires = "topics", conflicts_with_all = ["data_dir", "node_id"])]
+    pub(crate) new_name: Option<String>,
+    /// End each partition before its first later record: a time (2026-01-31T12:00:00Z), or how long ago (2h).
+    #[arg(long, value_name = "TIME", requires = "topics", conflicts_with_all = ["data_dir", "node_id"])]
+    pub(crate) until: Option<Position>,
+    /// Give these groups no positions in the restored topics.
+    #[arg(long, value_name = "PATTERNS", value_delimiter = ',', requires = "topics", conflicts_with_all = ["data_dir", "node_id"])]
+    pub(crate) exclude_groups: Vec<String>,
+    /// Restore what is there if the backup is incomplete or has lost objects. It names the rest, and exits with 1.
+    #[arg(long)]
+    pub(crate) incomplete: bool,
     /// The data directory to create.
     #[arg(long, value_name = "DIR", default_value = "./walser-data")]
     pub(crate) data_dir: PathBuf,
     /// The node.id of the first node.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(i32).range(0..))]
     pub(crate) node_id: i32,
-    /// Only print where each partition ends, and check the password and the directory.
+    /// Only print where each partition ends, and check what can be checked beforehand.
     #[arg(long)]
     pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct PruneArgs {
+    #[command(flatten)]
+    pub(crate) list: ListArgs,
+    /// Keep the newest N backups.
+    #[arg(long, value_name = "N", default_value_t)]
+    pub(crate) keep_last: usize,
+    /// Keep the newest backup of each of the last N days that have one, in UTC.
+    #[arg(long, value_name = "N", default_value_t)]
+    pub(crate) keep_daily: usize,
+    /// Keep the newest backup of each of the last N weeks that have one, in UTC.
+    #[arg(long, value_name = "N", default_value_t)]
+    pub(crate) keep_weekly: usize,
+    /// Keep the newest backup of each of the last N months that have one, in UTC.
+    #[arg(long, value_name = "N", default_value_t)]
+    pub(crate) keep_monthly: usize,
+    /// Only print which backups would go.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+}
+
+/// Refuses what would silently match no topic.
+fn pattern(text: &str) -> Result<String, &'static str> {
+    let text = text.trim();
+    match !text.is_empty()
+        && text.chars().all(|it| it.is_ascii_alphanumeric() || "._-*".contains(it))
+    {
+        true => Ok(text.to_owned()),
+        false => Err("give names of topics, separated by commas, in which * stands for any text"),
+    }
 }

@@ -24,6 +24,8 @@ pub(super) fn attach(gateway: &Gateway, channels: notify::Channels, plain: &env:
     notify::attach(gateway, channels);
     #[cfg(feature = "mirror")]
     mirror::attach(gateway, plain.clone());
+    #[cfg(feature = "mirror")]
+    gateway.administer::<backup::RestoreRequest>();
 }
 
 /// What they add to the HTTP API.

@@ -48,7 +48,23 @@ impl NewFolder<'_> {
 
     /// Checks that nothing would be overwritten.
     pub(super) fn check_free(&self, disk: &dyn Disk) -> Result<(), Failure> {
-        let (data, unfinished, (article, noun, _)) = (self.data, self.unfinished()?, self.work);
+        self.check_target(disk)?;
+        let unfinished = self.unfinished()?;
+        let (_, noun, _) = self.work;
+        match disk.exists(&unfinished) {
+            true => Err(Failure::usage(format!(
+                "{} is left over from an interrupted {noun}; delete it",
+                unfinished.display()
+            ))),
+            false => Ok(()),
+        }
+    }
+
+    /// The same for work that goes on in its unfinished directory.
+    pub(super) fn check_target(&self, disk: &dyn Disk) -> Result<(), Failure> {
+        let data = self.data;
+        let (article, noun, _) = self.work;
+
         // `start` would take it as a list, and found an empty cluster.
         if data.as_os_str().as_encoded_bytes().contains(&b',') {
             return Err(Failure::usage(format!(
@@ -67,12 +83,6 @@ impl NewFolder<'_> {
             return Err(Failure::usage(format!(
                 "{} is a mount point, which {article} {noun} cannot replace; name a new folder inside it",
                 data.display()
-            )));
-        }
-        if disk.exists(&unfinished) {
-            return Err(Failure::usage(format!(
-                "{} is left over from an interrupted {noun}; delete it",
-                unfinished.display()
             )));
         }
         Ok(())

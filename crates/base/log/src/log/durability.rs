@@ -423,7 +423,7 @@ impl Log {
             self.is_closed() && !self.is_deleted() && self.synced_end() == self.log_end();
         let segments = self.segments.load();
         let (first, last) = (segments.first()?, segments.last()?);
-        let oldest = first.newest(&*self.env.disk, &self.warm).ok();
+        let oldest = self.retained_since(first, &self.config.load(), &self.warm).ok();
         in_order.then(|| Rest {
             last_base: last.base,
             last_size: last.extent().size,

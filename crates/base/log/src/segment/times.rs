@@ -38,6 +38,11 @@ impl Segment {
         {
             return Ok(max.timestamp);
         }
+        self.modified(disk, warm)
+    }
+
+    /// The time of the last write to the file.
+    pub fn modified(&self, disk: &dyn Disk, warm: &Mutex<Warm>) -> Result<Timestamp, LogError> {
         let modified = self.file(disk, warm)?.modified_ms();
         modified.map(Timestamp).map_err(|error| LogError::io(&self.path(), "read", error))
     }

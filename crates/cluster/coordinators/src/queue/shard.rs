@@ -172,6 +172,16 @@ impl StateShard {
         self.written > bytes_min.max(4 * self.bytes)
     }
 
+    /// The first offset that each share group has not finished in each partition.
+    pub fn starts(&self) -> impl Iterator<Item = (&str, QueueId, Offset)> {
+        let of_groups = self.queues.iter().filter(|((name, _), _)| {
+            keyed::may_name_group(name) && anchored::start_of(name).is_none()
+        });
+        of_groups.filter_map(|((name, id), stored)| {
+            Some((&**name, *id, stored.state(*id, Vec::new()).start?))
+        })
+    }
+
     fn checkpoint(&mut self, wall: Timestamp, effects: &mut StateEffects) {
         let before = effects.records.len();
         effects.records.extend(self.queues.iter_mut().flat_map(|(key, it)| it.snapshot(key, wall)));

@@ -21,6 +21,7 @@ pub(super) fn decide(view: View<'_>, tier: &Tier) -> Result<Vec<MetadataRecord>,
         Tier::Claim(id) => {
             view.image.bucket_folder.is_none().then_some(MetadataRecord::BucketFolder(*id))
         }
+        Tier::BackedUp(time_ms) => Some(MetadataRecord::BackedUp(*time_ms)),
         Tier::Forget(generation) => {
             Some(MetadataRecord::Discarded { generation: *generation, is_left: false })
         }

@@ -51,6 +51,15 @@ impl Partition {
         self.ends().map_or(Offset::ZERO, |ends| ends.held)
     }
 
+    /// Holds the high watermark and all acknowledgements, or lets them go on.
+    pub fn set_paused(&self, is_paused: bool) {
+        self.is_paused.store(is_paused, Ordering::SeqCst);
+        self.change(|replica| replica.set_paused(is_paused));
+        if !is_paused {
+            self.own_waiters.wake_all();
+        }
+    }
+
     /// Like [`Partition::outcome`], for records that count once the leader has them.
     #[must_use]
     pub fn outcome_here(
@@ -62,7 +71,7 @@ impl Partition {
         let held = self.own_end();
         let current = self.leader_epoch();
         match machine::is_committed((offset, epoch), held, current) {
-            Some(true) => Some(Ok(())),
+            Some(true) if !self.is_paused.load(Ordering::SeqCst) => Some(Ok(())),
             _ => self.outcome(offset, epoch),
         }
     }

@@ -33,6 +33,17 @@ pub enum BackupRequest {
         /// Whether that is from an earlier backup.
         is_old: bool,
     },
+    /// This node holds its high watermarks. The answer is empty.
+    Pause {
+        /// A random number that names the pause.
+        token: u64,
+        /// After so long, it ends by itself.
+        time_max: Duration,
+    },
+    /// Ends the pause with this token. The answer has a [`broker::pauses::Paused`] for each led partition.
+    Resume(u64),
+    /// A complete backup has the cluster as it was at this time. The answer is empty.
+    Complete(i64),
 }
 
 impl Agent {
@@ -63,6 +74,21 @@ impl Agent {
                     .cold_reads()
                     .run(move || postcard::to_extend(&image.to_records(), bytes));
                 encoding.await.map_err(unavailable)?.map_err(unavailable)
+            }
+            BackupRequest::Pause { token, time_max } => {
+                let has_begun = broker.replicas().pause(token, time_max).await;
+                Kind::Unavailable
+                    .unless(has_begun, "Another backup pauses this node.")
+                    .map(|()| bytes)
+            }
+            BackupRequest::Resume(token) => {
+                let paused =
+                    broker.replicas().resume(token).await.filter(|_| !broker.member().is_cut_off());
+                let paused = paused.ok_or_else(|| unavailable("The pause has ended early."))?;
+                postcard::to_extend(&paused, bytes).map_err(unavailable)
+            }
+            BackupRequest::Complete(time_ms) => {
+                broker.replicas().note_backup(time_ms).await.map(|()| bytes).map_err(unavailable)
             }
             BackupRequest::Hold(is_held) => {
                 broker.replicas().hold_trims(if is_held { HOLD } else { Duration::ZERO });

@@ -34,6 +34,9 @@ impl Cluster {
             )),
             None => {}
         }
+        problems.extend(status.is_shared.then(|| warning("bucket_shared",
+ "Another cluster uses this cluster's folder in the bucket, so one of them is a clone. Neither deletes objects while they disagree.".to_owned(),
+ "Stop the clone, or run 'walser config set remote.storage.read.only=true' there.")));
         problems.extend(status.losses.first().map(|loss| critical(
             "lost_object",
             format!("Partitions of node {node} whose readers stop at a lost object: {}. First: {}.", status.losses.len(), loss.error),
@@ -67,8 +70,8 @@ impl Cluster {
             command: Some("walser config set remote.storage.read.only=false".to_owned()),
             ..warning(
                 "bucket_read_only",
-                "The cluster only reads its bucket, as after a start from copied data directories. Tiered topics stay on the disks without retention, and readers of their history may wait.".to_owned(),
-                "Let it write once the original cluster is gone for good. Two clusters would delete each other's objects.",
+                "The cluster only reads its bucket, as after a start from copied data directories. Tiered topics stay on the disks without retention.".to_owned(),
+                "Let it write once the original cluster is gone for good. Two clusters would mix their objects.",
             )
         })
     }

@@ -75,6 +75,12 @@ impl Scrape {
         }
     }
 
+    pub(super) fn backup_age(&self, out: &mut Samples<'_>) {
+        if let Some(time_ms) = self.broker.image().backed_up_ms() {
+            out.one(self.broker.member().env.clock.wall_ms().saturating_sub(time_ms) / 1_000);
+        }
+    }
+
     /// A node without a bucket has no sample.
     pub(super) fn bucket(
         &self,

@@ -147,6 +147,9 @@ pub(super) static CLUSTER: &[Metric] = &[
     counter("walser_bucket_read_bytes", "Bytes read from the bucket. Each upload is read back.", |it, out| it.bucket(out, |t| t.bytes_read.load(Relaxed))),
     counter("walser_bucket_errors", "Requests to the bucket that have failed.", |it, out| it.bucket(out, |t| t.failures.load(Relaxed))),
     gauge("walser_topic_bucket_bytes", "Size of a topic's led partitions in the bucket.", bucket_sizes).only(Topics),
+    gauge("walser_backup_age_seconds", "Age of the last complete backup. Absent before the first.", |it, out| it.backup_age(out))
+        .alert(["WalserBackupIsOld", "warning", "$ > 36 * 3600", "10m"],
+            "No backup has been complete for 36 hours. Run walser backup create, which names what it lacks."),
     counter("walser_syncs", "File syncs.", |_, out| out.one(Totals::of([&SYNCS]).count))
         .panel("Syncs", "instance"),
     histogram("walser_sync_duration_seconds", "Time of a file sync.", |_, out| out.durations(&[], &Totals::of([&SYNCS])))

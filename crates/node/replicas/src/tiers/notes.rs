@@ -1,17 +1,18 @@
 //! What one round leaves for the next, and for health. A new leader needs none of it.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use archive::Loss;
-use metadata::{Generation, Remote};
+use bucket::BucketError;
+use metadata::Remote;
 use records::Offset;
 
 /// What spares later rounds some work.
 #[derive(Debug, Default)]
 pub(super) struct Notes {
     pub(super) backlog: Backlog,
-    pub(super) sweeping: Sweeping,
+    /// The monotonic time of the next look for lost objects.
+    pub(super) next_check: Option<Duration>,
     /// The monotonic time before which no listing looks for the objects of a hole.
     pub(super) next_listing: Duration,
     /// The least epoch in the names of new objects, once the bucket was asked.
@@ -40,19 +41,13 @@ impl Backlog {
     }
 }
 
-/// A partition's start and revision.
-type Marks = (i64, u64);
-
-/// How far the deletions of a partition are.
+/// What the deletions have met.
 #[derive(Debug, Default)]
 pub(super) struct Sweeping {
-    pub(super) done: Marks,
-    /// What is deleted once readers have had their time, and the monotonic time at which it was seen.
-    pub(super) next: Option<(Marks, Duration)>,
+    pub(super) failure: Option<BucketError>,
+    /// The monotonic time until which health says that another cluster uses the folder.
+    pub(super) shared_until: Duration,
 }
-
-/// Since when each discarded folder is known to be empty.
-pub(super) type Discarding = BTreeMap<Generation, Duration>;
 
 /// The state after the last round.
 #[derive(Clone, Debug, Default)]
@@ -63,6 +58,8 @@ pub struct Status {
     pub failure: Option<Failure>,
     /// What readers have not found in the bucket, one for each partition.
     pub losses: Vec<Loss>,
+    /// Whether this cluster and a clone have lately disagreed about a deletion.
+    pub is_shared: bool,
 }
 
 /// Why records do not reach the bucket, or do not come back.

@@ -5,19 +5,27 @@
 use archive::Folder;
 use log::LogConfig;
 use metadata::{Remote, Tier};
-use records::Offset;
+use records::{Offset, Timestamp};
 
 use super::{Job, Setback, Tiers, submit};
 
 impl Tiers {
-    pub(super) async fn retain(&self, job: &Job, folder: &Folder) -> Result<(), Setback> {
-        let (partition, config) = (&job.partition, job.partition.config());
-        if self.node().may_apply_retention(partition) {
-            match partition.remote().filter(|it| it.manifest.is_some()) {
-                Some(known) => self.drop_objects(job, folder, &known, &config).await?,
-                None => self.drop_segments(job).await?,
+    pub(super) async fn retain_objects(&self, job: &Job, folder: &Folder) -> Result<(), Setback> {
+        match job.partition.remote().filter(|it| it.manifest.is_some()) {
+            Some(known) if self.node().may_apply_retention(&job.partition) => {
+                self.drop_objects(job, folder, &known, &job.partition.config()).await
             }
+            _ => Ok(()),
         }
+    }
+
+    /// This needs no bucket.
+    pub(super) async fn retain_segments(&self, job: &Job) -> Result<(), Setback> {
+        let partition = &job.partition;
+        if self.node().may_apply_retention(partition) {
+            self.drop_segments(job).await?;
+        }
+
         let start = partition.log_start().min(partition.high_watermark());
         if partition.local_start() < start {
             self.with_log(job, move |_, log| Ok(log.advance_log_start(start)?)).await?;
@@ -72,16 +80,19 @@ impl Tiers {
         Ok(())
     }
 
-    /// Retention goes on with the segments once the bucket has nothing older, as when uploads are off or wait.
+    /// Drops expired segments that are not uploaded, as when uploads are off or fail. All that the bucket has is expired then too.
     async fn drop_segments(&self, job: &Job) -> Result<(), Setback> {
         // Upkeep opens a log in which something is due.
         if job.partition.open_log().is_none() {
             return Ok(());
         }
         let limit = self.limit(job).await?;
-        let end = self.with_log(job, move |_, log| {
-            let end = log.expired_in_all_tiers(limit)?;
-            Ok(Some(end).filter(|it| *it > log.log_start()))
+        let end = self.with_log(job, move |partition, log| {
+            let remote = partition
+                .remote()
+                .map_or_else(|| Remote::empty(0, Offset::ZERO), |it| (*it).clone());
+            let end = log.expired_in_all_tiers(limit, Timestamp(remote.max_timestamp))?;
+            Ok(Some(end).filter(|it| *it > log.log_start() && it.0 > remote.end))
         });
         match end.await?.filter(|end| *end > job.partition.log_start()) {
             Some(end) => {

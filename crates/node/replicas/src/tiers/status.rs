@@ -57,6 +57,7 @@ impl Tiers {
             lag_bytes: jobs.iter().map(|it| it.notes.backlog.bytes).sum(),
             failure,
             losses,
+            is_shared: self.node().env.clock.monotonic() < self.sweeping.lock().shared_until,
         };
     }
 

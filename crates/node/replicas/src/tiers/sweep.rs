@@ -1,75 +1,331 @@
-//! Deletes the objects that the metadata has given up: those below a partition's start, older manifests, and all of a deleted topic.
+//! The controller's node deletes the objects that the metadata has given up.
 //!
-//! It goes by names and by committed state alone. That state never goes back, so a deposed leader deletes nothing wrong.
+//! The clone of a cluster has the same folder, and cannot know that it is a clone. So a cluster first announces a deletion in the
+//! bucket, and carries it out after `remote.storage.delete.grace.ms`. A cluster that needs any of those objects removes the
+//! announcement, and the wait begins again. Release 0.4.0 reads no announcements, so its heartbeats count as its objection.
+//!
+//! Committed state never goes back, so a deposed controller deletes nothing wrong.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use archive::Folder;
-use bucket::Bucket;
-use metadata::Tier;
+use archive::{Folder, seal};
+use bucket::{Bucket, BucketError};
+use metadata::{Generation, Level, Tier};
 use uuid::Uuid;
 
-use super::notes::{Discarding, Sweeping};
-use super::{Job, Setback, Tiers, folder_of, submit};
+use super::garbage::Garbage;
+use super::{Setback, Tiers, folder_of, submit};
 
+const KIND: seal::Kind = *b"WLD1";
+const ENDING: &str = ".deletion";
+const BYTES_MAX: u64 = 64 << 20;
+const ANNOUNCEMENTS_MAX: usize = 1_000;
+/// A cluster makes at most so many announcements in one period of grace.
+const ANNOUNCEMENTS_PER_GRACE: i64 = 16;
+/// Health names a disagreement for so many rounds. A running clone renews it sooner.
+const SHARED_ROUNDS: u32 = 10;
+/// A larger step of the wall clock would shorten the grace, so the wait begins again.
+const CLOCK_STEP_MAX_MS: i64 = 60_000;
+/// The most heartbeats in one listing.
+const HEARTBEATS_MAX: usize = 10_000;
 /// A discarded folder has to stay empty for so long, because a leader's last uploads can land late.
 const LATE_WRITES: Duration = Duration::from_secs(600);
 /// The most objects of one discarded folder in a round.
 const DISCARDED_AT_ONCE: usize = 10_000;
+/// The most partitions in a round, so that a clone's announcement does not wait for long.
+const PARTITIONS_AT_ONCE: usize = 1_000;
+
+struct Announcement {
+    time_ms: i64,
+    garbage: Garbage,
+}
+
+/// What spares later rounds some work. A new controller needs none of it.
+#[derive(Default)]
+struct Sweeper {
+    /// By the names of their objects.
+    announced: BTreeMap<String, Announcement>,
+    deleted: Garbage,
+    /// Since when each discarded folder is known to be empty.
+    empty_since: BTreeMap<Generation, Duration>,
+    /// The wall time at which this round began.
+    now_ms: i64,
+    /// The wall time less the monotonic time, which changes only if the clock is set.
+    clock_offset_ms: Option<i64>,
+}
+
+impl Sweeper {
+    /// Reads the clock. Returns whether it has stepped forward since the last round.
+    fn begin_round(&mut self, clock: &dyn env::Clock) -> bool {
+        self.now_ms = clock.wall_ms();
+        let offset_ms = self.now_ms - i64::try_from(clock.monotonic().as_millis()).unwrap_or(0);
+        let before = self.clock_offset_ms.get_or_insert(offset_ms);
+
+        let has_stepped = offset_ms - *before > CLOCK_STEP_MAX_MS;
+        // A step counts until its announcements are withdrawn.
+        if !has_stepped {
+            *before = offset_ms;
+        }
+        has_stepped
+    }
+}
 
 impl Tiers {
-    pub(super) async fn sweep(&self, job: &mut Job, folder: &Folder) -> Result<(), Setback> {
-        let (now, sweeping) = (self.node().env.clock.monotonic(), &mut job.notes.sweeping);
-        // The partition may still have its part in the generation before.
-        let image = self.node().image();
-        let topic = image.topic_by_id(job.led.topic).filter(|it| it.generation == job.generation);
-        let marks = topic
-            .and_then(|it| it.partition(job.led.partition)?.remote.as_ref())
-            .map(|it| (it.start, it.revision));
-        sweeping.next =
-            sweeping.next.or(marks.filter(|it| *it != sweeping.done).map(|it| (it, now)));
-        let delay = Duration::from_millis(job.partition.config().file_delete_delay_ms);
-        if let Some(((start, revision), _)) =
-            sweeping.next.filter(|(_, seen)| now.saturating_sub(*seen) >= delay)
+    /// Runs until the task is aborted.
+    #[env::boxed]
+    pub(super) async fn run_sweeps(&self, bucket: &Bucket) {
+        let node = self.node();
+        let mut sweeper = Sweeper::default();
+        loop {
+            env::clock::sleep(node.config().remote.interval).await;
+            node.catch_up().await;
+
+            let mut failure = None;
+            if !self.may_sweep() {
+                sweeper = Sweeper::default();
+            } else if let Err(Setback::Bucket(error)) = self.sweep(bucket, &mut sweeper).await {
+                failure = Some(error);
+            }
+            self.sweeping.lock().failure = failure;
+        }
+    }
+
+    /// Until the upgrade is finished, the older nodes of this cluster write heartbeats, and delete by themselves.
+    fn may_sweep(&self) -> bool {
+        let node = self.node();
+        let is_controller = node.quorum_status().leader == Some(node.id) && !node.is_cut_off();
+        is_controller && self.may_write() && node.image().knows(Level::STREAMS)
+    }
+
+    async fn sweep(&self, bucket: &Bucket, sweeper: &mut Sweeper) -> Result<(), Setback> {
+        let Some(cluster) = self.cluster_folder(bucket, false).await? else { return Ok(()) };
+        let mut names = bucket.list(&format!("{cluster}/deletions"), ANNOUNCEMENTS_MAX).await?;
+        if sweeper.begin_round(&*self.node().env.clock) {
+            bucket.delete(&names).await?;
+            *sweeper = Sweeper::default();
+            return Ok(());
+        }
+
+        // An announcement counts from the round after it was read. By then, a new controller has applied all that its author had.
+        let listed = BTreeSet::from_iter(names.clone());
+        names.retain(|it| !sweeper.announced.contains_key(it));
+        self.object(bucket, cluster, sweeper, &listed).await?;
+        let deleted = self.delete_due(bucket, cluster, sweeper).await;
+
+        for name in names {
+            sweeper.announced.extend(read(bucket, &name).await?.map(|found| (name, found)));
+        }
+        self.announce(bucket, cluster, sweeper).await.and(deleted)
+    }
+
+    /// The announcements up to this time have had their grace.
+    fn due_ms(&self, sweeper: &Sweeper) -> i64 {
+        sweeper.now_ms.saturating_sub(self.node().config().remote.delete_grace_ms)
+    }
+
+    /// Removes the announcements of objects that a cluster needs, and forgets those that another one has removed.
+    async fn object(
+        &self,
+        bucket: &Bucket,
+        cluster: Uuid,
+        sweeper: &mut Sweeper,
+        listed: &BTreeSet<String>,
+    ) -> Result<(), Setback> {
+        // Another controller may have carried these out.
+        let due_ms = self.due_ms(sweeper);
+        sweeper.announced.retain(|name, it| listed.contains(name) || it.time_ms > due_ms);
+
+        let has_older_rival =
+            !sweeper.announced.is_empty() && !heartbeats(bucket, cluster).await?.is_empty();
+        let node = self.node();
+        let image = node.image();
+        let is_void = |name: &String, it: &mut Announcement| {
+            has_older_rival || !listed.contains(name) || it.garbage.is_needed_by(&image)
+        };
+        let void = Vec::from_iter(sweeper.announced.extract_if(.., is_void).map(|(name, _)| name));
+        if void.is_empty() || !self.may_sweep() {
+            return Ok(());
+        }
+
+        let now = node.env.clock.monotonic();
+        let until = now + node.config().remote.interval * SHARED_ROUNDS;
+        if std::mem::replace(&mut self.sweeping.lock().shared_until, until) <= now {
+            tracing::warn!(
+                "another cluster disagrees about the objects to delete, so they stay. One of the two is a clone"
+            );
+        }
+        Ok(bucket.delete(&void).await?)
+    }
+
+    async fn announce(
+        &self,
+        bucket: &Bucket,
+        cluster: Uuid,
+        sweeper: &mut Sweeper,
+    ) -> Result<(), Setback> {
+        let node = self.node();
+        let time_ms = sweeper.now_ms;
+        let grace_ms = node.config().remote.delete_grace_ms;
+        let is_recent = |it: &Announcement| {
+            (0..grace_ms / ANNOUNCEMENTS_PER_GRACE).contains(&time_ms.saturating_sub(it.time_ms))
+        };
+        if node.quorum.doubts_time()
+            || !self.may_sweep()
+            || sweeper.announced.values().any(is_recent)
         {
-            if start > sweeping.done.0 {
-                folder.delete_below(start).await?;
+            return Ok(());
+        }
+
+        let mut garbage = Garbage::of(&node.image());
+        sweeper.deleted.partitions.retain(|key, _| garbage.partitions.contains_key(key));
+        garbage.subtract(&sweeper.deleted);
+        for earlier in sweeper.announced.values().filter(|it| it.time_ms <= time_ms) {
+            garbage.subtract(&earlier.garbage);
+        }
+        if garbage.is_empty() {
+            return Ok(());
+        }
+
+        // A running cluster of release 0.4.0 writes them again.
+        bucket.delete(&heartbeats(bucket, cluster).await?).await?;
+
+        let content =
+            postcard::to_stdvec(&garbage).map_err(|error| Setback::Passing(error.to_string()))?;
+        let (content, crc) = seal::seal(content, KIND);
+        let name = format!("{cluster}/deletions/{time_ms}-{crc}{ENDING}");
+        match bucket.put_verified(&name, content).await {
+            Ok(()) => drop(sweeper.announced.insert(name, Announcement { time_ms, garbage })),
+            // This is the way to get room in a full bucket.
+            Err(_) if grace_ms == 0 => drop(self.delete(bucket, cluster, sweeper, garbage).await?),
+            Err(error) => {
+                let advice = "if the bucket is full, remote.storage.delete.grace.ms=0 frees room";
+                return Err(BucketError::Failed(format!("{error} ({advice})")).into());
             }
-            if revision > sweeping.done.1 {
-                folder.delete_before(revision).await?;
-            }
-            *sweeping = Sweeping { done: (start, revision), next: None };
         }
         Ok(())
     }
 
-    /// The controller's node empties the folders of deleted topics.
-    pub(super) async fn discard(
+    async fn delete_due(
         &self,
         bucket: &Bucket,
         cluster: Uuid,
-        empty_since: &mut Discarding,
+        sweeper: &mut Sweeper,
     ) -> Result<(), Setback> {
-        let (node, image) = (self.node(), self.node().image());
-        let is_controller =
-            !image.discarded().is_empty() && node.quorum_status().leader == Some(node.id);
-        empty_since.retain(|it, _| is_controller && image.discarded().contains(it));
-        for &generation in image.discarded().iter().filter(|_| is_controller) {
-            let now = node.env.clock.monotonic();
-            let waited = empty_since.get(&generation).map(|since| now.saturating_sub(*since));
-            if waited.is_some_and(|it| it < LATE_WRITES) {
-                continue;
-            }
-            let names = bucket.list(&folder_of(cluster, generation), DISCARDED_AT_ONCE).await?;
-            bucket.delete(&names).await?;
-            match (names.is_empty(), waited) {
-                (true, Some(_)) => {
-                    submit(node, Tier::Forget(generation)).await.map_err(Setback::Passing)?;
+        let node = self.node();
+        let due_ms = self.due_ms(sweeper);
+        let due = sweeper
+            .announced
+            .iter()
+            .filter(|(_, it)| it.time_ms <= due_ms && !node.quorum.doubts_time());
+        let due = Vec::from_iter(due.map(|(name, it)| (name.clone(), it.garbage.clone())));
+
+        let mut outcome = Ok(());
+        for (name, garbage) in due {
+            match self.delete(bucket, cluster, sweeper, garbage).await {
+                Ok(true) => {
+                    sweeper.announced.remove(&name);
+                    bucket.delete(&[name]).await?;
                 }
-                (true, None) => drop(empty_since.insert(generation, now)),
-                (false, _) => drop(empty_since.remove(&generation)),
+                other => outcome = outcome.and(other.map(drop)),
             }
         }
+        outcome
+    }
+
+    /// Returns whether all of it is gone. A folder that refuses holds up no other.
+    #[env::boxed]
+    async fn delete(
+        &self,
+        bucket: &Bucket,
+        cluster: Uuid,
+        sweeper: &mut Sweeper,
+        mut garbage: Garbage,
+    ) -> Result<bool, Setback> {
+        // The announcement may be a clone's, so only what this cluster has given up too may go.
+        let image = self.node().image();
+        garbage.subtract(&sweeper.deleted);
+        garbage.partitions.retain(|(generation, _), _| {
+            image.topic_by_id(generation.topic).is_some_and(|it| it.generation == generation.number)
+        });
+        garbage.generations.retain(|it| image.discarded().contains(it));
+        let is_all =
+            garbage.partitions.len() <= PARTITIONS_AT_ONCE && garbage.generations.is_empty();
+
+        let mut outcome = Ok(());
+        for ((generation, number), bounds) in
+            garbage.partitions.into_iter().take(PARTITIONS_AT_ONCE)
+        {
+            if !self.may_sweep() {
+                return Ok(false);
+            }
+            let folder =
+                Folder::new(bucket, &format!("{}/{number}", folder_of(cluster, generation)));
+            let deleting = async {
+                folder.delete_below(bounds.start).await?;
+                folder.delete_before(bounds.revision).await
+            };
+            match deleting.await {
+                Ok(()) => drop(sweeper.deleted.partitions.insert((generation, number), bounds)),
+                Err(error) => {
+                    self.cluster_folder(bucket, false).await?;
+                    outcome = Err(error.into());
+                }
+            }
+        }
+        for generation in garbage.generations {
+            if let Err(setback) = self.discard(bucket, cluster, sweeper, generation).await {
+                self.cluster_folder(bucket, false).await?;
+                outcome = Err(setback);
+            }
+        }
+        outcome.map(|()| is_all)
+    }
+
+    /// Empties the folder of a deleted topic.
+    async fn discard(
+        &self,
+        bucket: &Bucket,
+        cluster: Uuid,
+        sweeper: &mut Sweeper,
+        generation: Generation,
+    ) -> Result<(), Setback> {
+        let now = self.node().env.clock.monotonic();
+        let waited = sweeper.empty_since.get(&generation).map(|since| now.saturating_sub(*since));
+        if !self.may_sweep() || waited.is_some_and(|it| it < LATE_WRITES) {
+            return Ok(());
+        }
+
+        let names = bucket.list(&folder_of(cluster, generation), DISCARDED_AT_ONCE).await?;
+        bucket.delete(&names).await?;
+        sweeper.empty_since.remove(&generation);
+        match (names.is_empty(), waited) {
+            (true, Some(_)) => {
+                submit(self.node(), Tier::Forget(generation)).await.map_err(Setback::Passing)?;
+            }
+            (true, None) => drop(sweeper.empty_since.insert(generation, now)),
+            (false, _) => {}
+        }
         Ok(())
+    }
+}
+
+/// The objects that each running node of release 0.4.0 writes every 15 seconds.
+async fn heartbeats(bucket: &Bucket, cluster: Uuid) -> Result<Vec<String>, BucketError> {
+    bucket.list(&format!("{cluster}/heartbeats"), HEARTBEATS_MAX).await
+}
+
+/// `None` if it is gone, or is no announcement. Then no cluster acts on it.
+async fn read(bucket: &Bucket, name: &str) -> Result<Option<Announcement>, BucketError> {
+    let stem = name.rsplit('/').next().and_then(|it| it.strip_suffix(ENDING));
+    let Some(time_ms) = stem.and_then(|it| it.split('-').next()?.parse().ok()) else {
+        return Ok(None);
+    };
+    match bucket.get(name, BYTES_MAX).await.and_then(|it| seal::open(name, &it, KIND)) {
+        Ok(content) => {
+            Ok(postcard::from_bytes(&content).ok().map(|garbage| Announcement { time_ms, garbage }))
+        }
+        Err(BucketError::Missing(_) | BucketError::Damaged(_)) => Ok(None),
+        Err(error) => Err(error),
     }
 }

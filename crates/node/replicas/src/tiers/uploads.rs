@@ -90,15 +90,8 @@ impl Tiers {
     /// Rebuilds the manifest if it is lost, or if the metadata has forgotten an upload, as after `cluster recover`.
     pub(super) async fn repair(&self, job: &mut Job, folder: &Folder) -> Result<(), Setback> {
         let (local_start, known) = (job.partition.local_start().0, job.partition.remote());
-        let (mut lack, now) = (None, self.node().env.clock.monotonic());
-        self.replicas.downloads.review_losses(|name, loss| {
-            let Some(known) = known.as_deref().filter(|it| folder_name(it) == Some(name)) else {
-                return true;
-            };
-            // A slow reader may have asked for a manifest that a newer one has replaced.
-            lack = Some(loss.lack).filter(|_| Some(&loss.manifest) == known.manifest.as_ref());
-            loss.lack != Lack::List
-        });
+        let lack = known.as_deref().and_then(|it| self.take_lack(it));
+        let now = self.node().env.clock.monotonic();
         match known.as_deref() {
             Some(known) if lack == Some(Lack::List) || known.end < local_start => {
                 self.rebuild(job, folder, Some(known), 0).await
@@ -115,6 +108,51 @@ impl Tiers {
         }
     }
 
+    /// A read-only copy of a cluster rebuilds a manifest that the original has deleted, and stores it nowhere.
+    pub(super) async fn repair_in_memory(&self, job: &Job, folder: &Folder) -> Result<(), Setback> {
+        if let Some(known) = job.partition.remote()
+            && let Some(name) = &known.manifest
+            && self.take_lack(&known) == Some(Lack::List)
+        {
+            folder.remember(
+                name,
+                Arc::new(self.list_objects(folder, Some(&known), known.end).await?),
+            );
+        }
+        Ok(())
+    }
+
+    /// What readers have missed of a partition. The caller has to rebuild a missing manifest.
+    fn take_lack(&self, known: &Remote) -> Option<Lack> {
+        let mut lack = None;
+        self.replicas.downloads.review_losses(|name, loss| {
+            if folder_name(known) != Some(name) {
+                return true;
+            }
+            // A slow reader may have asked for a manifest that a newer one has replaced.
+            lack = Some(loss.lack).filter(|_| Some(&loss.manifest) == known.manifest.as_ref());
+            loss.lack != Lack::List
+        });
+        lack
+    }
+
+    /// A manifest up to `end`, from the names of the objects.
+    async fn list_objects(
+        &self,
+        folder: &Folder,
+        known: Option<&Remote>,
+        end: i64,
+    ) -> Result<Manifest, BucketError> {
+        let offsets = known.map_or(0, |it| it.start)..end;
+        let now_ms = self.node().env.clock.wall_ms();
+        if let Some(known) = known.filter(|it| it.end == end)
+            && let Some(manifest) = folder.retrace(offsets.clone(), known.bytes, now_ms).await?
+        {
+            return Ok(manifest);
+        }
+        folder.rebuild(offsets, now_ms).await
+    }
+
     /// Keeps the present manifest if the objects have less than `bytes_min`.
     #[env::boxed]
     async fn rebuild(
@@ -126,9 +164,7 @@ impl Tiers {
     ) -> Result<(), Setback> {
         // Only this much is sure to be the history of this replica.
         let end = job.partition.local_start().0.max(known.map_or(0, |it| it.end));
-        let mut manifest = folder
-            .rebuild(known.map_or(0, |it| it.start)..end, self.node().env.clock.wall_ms())
-            .await?;
+        let mut manifest = self.list_objects(folder, known, end).await?;
         if folder.size_from(&manifest, i64::MIN).await? < bytes_min {
             return Ok(());
         }

@@ -146,3 +146,20 @@ async fn a_follower_that_names_its_position_again_hears_the_offsets_again() {
     }
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_paused_leader_replicates_and_acknowledges_nothing() {
+    let cluster = Cluster::new(1);
+    let leader = cluster.nodes[0].partition(0);
+    leader.set_paused(true);
+
+    let appended = cluster.nodes[0].append(0, "late").unwrap();
+    for node in &cluster.nodes {
+        until("the copies", || node.partition(0).own_end() == appended.acknowledged_at).await;
+    }
+    assert_eq!(leader.outcome_here(appended.acknowledged_at, appended.epoch), None);
+
+    leader.set_paused(false);
+    assert_eq!(outcome(&leader, &appended).await, Ok(()));
+    cluster.stop().await;
+}

@@ -1,0 +1,131 @@
+//! Finds the ends that all partitions have at one moment.
+//!
+//! Every node holds its high watermarks before any resumes. So the ends are a state that a power cut could leave. If they include
+//! a record, they include all that was acknowledged or consumed before that record was written.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::pauses::Paused;
+use env::clock::timeout;
+use futures_util::future::join_all;
+use gateway::BackupRequest;
+use gateway::admin::AdminRequest;
+use metadata::{Image, NodeId, TopicId};
+
+use crate::error::BackupError;
+use crate::index::Key;
+use crate::source::{Source, is_passing};
+
+/// A long list of partitions may take so long. Producers no longer wait then.
+const RESUMED_WITHIN: Duration = Duration::from_secs(5);
+
+pub(crate) struct Moment {
+    pub(crate) time_ms: i64,
+    /// The metadata just after it, which has all that the records need.
+    pub(crate) image: Arc<Image>,
+    /// A partition is missing if its leader has changed, or has not answered in time.
+    pub(crate) offsets: BTreeMap<Key, Range<i64>>,
+    /// The durable topics that had records, and that `image` has no more.
+    pub(crate) vanished: BTreeSet<String>,
+}
+
+impl Moment {
+    /// Acknowledgements wait for about one round trip to the nodes, and at most for `time_max`.
+    pub(crate) async fn take(
+        source: &Source<'_>,
+        time_max: Duration,
+    ) -> Result<Moment, BackupError> {
+        let before = source.image().await?;
+        // The others must not wait for a node that hangs, or for a new connection.
+        let nodes = source.hold_trims(true).await;
+        let time_ms = source.now_ms();
+        let reports = pause(source, nodes, time_max).await?;
+
+        let image = source.image().await?;
+        let mut moment =
+            Moment { time_ms, image, offsets: BTreeMap::new(), vanished: BTreeSet::new() };
+        moment.note_new_partitions(&before, &reports);
+        moment.note_reports(&before, &reports);
+        Ok(moment)
+    }
+
+    /// A partition is empty if its first leader has not heard of it yet.
+    fn note_new_partitions(&mut self, before: &Image, reports: &Reports) {
+        for topic in self.image.topics() {
+            let known = before.topic_by_id(topic.id).map_or(0, |it| it.partitions.len());
+            for (number, partition) in (0..).zip(&topic.partitions).skip(known) {
+                if partition.leader_epoch.0 == 0
+                    && partition.leader.is_some_and(|it| reports.contains_key(&it))
+                {
+                    self.offsets.insert((topic.id.0, number), 0..0);
+                }
+            }
+        }
+    }
+
+    fn note_reports(&mut self, before: &Image, reports: &Reports) {
+        let mut unsure = Vec::new();
+        for &Paused { led, start, end } in reports.values().flatten() {
+            let key = (led.topic.0, led.partition);
+            let partition =
+                self.image.topic_by_id(led.topic).and_then(|it| it.partition(led.partition));
+            match (partition, end) {
+                (Some(partition), Some(end)) if partition.leader_epoch.0 == led.leader_epoch => {
+                    drop(self.offsets.insert(key, start..end))
+                }
+                (Some(_), _) => unsure.push(key),
+                (None, _) if end == Some(start) || !is_durable(before, led.topic) => {}
+                (None, _) => {
+                    let name = before.topic_by_id(led.topic).map(|it| it.name.to_string());
+                    self.vanished.insert(name.unwrap_or_else(|| led.topic.0.to_string()));
+                }
+            }
+        }
+        for key in unsure {
+            self.offsets.remove(&key);
+        }
+    }
+}
+
+/// Whether a topic has to outlast a restart. A transient queue may lose its messages at any time.
+pub(crate) fn is_durable(image: &Image, topic: TopicId) -> bool {
+    let queue = image.topology().queue_of(topic).filter(|it| it.owns_topic);
+    queue.is_none_or(|it| it.declared.is_durable && it.declared.owner.is_none())
+}
+
+type Reports = BTreeMap<NodeId, Vec<Paused>>;
+
+/// Returns the reports of the nodes that were all paused at the same time.
+async fn pause(
+    source: &Source<'_>,
+    nodes: Vec<NodeId>,
+    time_max: Duration,
+) -> Result<Reports, BackupError> {
+    let token = source.cluster.env().random.next_u64();
+    let request = BackupRequest::Pause { token, time_max }.encode();
+    let pausing = Vec::from_iter(
+        nodes
+            .iter()
+            .map(|node| timeout(time_max / 2, source.at_node::<()>(*node, request.clone()))),
+    );
+    let paused = join_all(pausing).await;
+
+    let request = BackupRequest::Resume(token).encode();
+    let resuming = Vec::from_iter(
+        nodes.iter().map(|node| timeout(RESUMED_WITHIN, source.at_node(*node, request.clone()))),
+    );
+    let resumed = join_all(resuming).await;
+
+    let mut reports = Reports::new();
+    for (node, answers) in nodes.into_iter().zip(paused.into_iter().zip(resumed)) {
+        match answers {
+            (Some(Ok(())), Some(Ok(report))) => drop(reports.insert(node, report)),
+            (Some(Err(error)), _) if !is_passing(&error) => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(reports)
+}

@@ -1,0 +1,32 @@
+//! What a running backup or restore tells the person who waits for it.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+
+/// The work writes it, and its caller looks now and then.
+#[derive(Debug, Default)]
+pub struct Progress {
+    bytes: AtomicU64,
+    waiting_for: Mutex<Option<String>>,
+}
+
+impl Progress {
+    /// The size of the objects that were uploaded, or restored.
+    pub fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Why the work has waited since the last call.
+    pub fn take_wait(&self) -> Option<String> {
+        self.waiting_for.lock().take()
+    }
+
+    pub(crate) fn add(&self, bytes: u64) {
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn note_wait(&self, cause: String) {
+        *self.waiting_for.lock() = Some(cause);
+    }
+}

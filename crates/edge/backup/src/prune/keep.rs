@@ -1,0 +1,101 @@
+//! Which backups stay. As in restic, only days and weeks that have a backup count, so a pause in the backups deletes none.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::index::Backup;
+
+/// How many backups stay. Each period keeps its newest, and begins in UTC.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Keep {
+    /// The newest ones. At least one stays.
+    pub last: usize,
+    /// Days.
+    pub daily: usize,
+    /// Weeks, from Monday to Sunday.
+    pub weekly: usize,
+    /// Months.
+    pub monthly: usize,
+}
+
+impl Keep {
+    /// The ids that stay, given all backups with the oldest first. Each cluster and each selection of topics counts by itself.
+    pub(super) fn choose(self, backups: &[Backup]) -> BTreeSet<String> {
+        let mut series = BTreeMap::<_, Vec<&Backup>>::new();
+        for backup in backups.iter().rev() {
+            // An incomplete backup never takes the place of a complete one.
+            series
+                .entry((backup.identity, &backup.selection, backup.lacks().is_empty()))
+                .or_default()
+                .push(backup);
+        }
+
+        let mut kept = BTreeSet::new();
+        for (&(identity, selection, is_complete), newest_first) in &series {
+            let mut chosen = self.of_series(newest_first);
+            if !is_complete && let Some(complete) = series.get(&(identity, selection, true)) {
+                // It may be the only backup of its day, so it goes only when it is older than all complete ones that stay.
+                let oldest = self.of_series(complete).pop_first();
+                chosen.retain(|id| Some(id) > oldest.as_ref());
+            }
+            kept.append(&mut chosen);
+        }
+        kept
+    }
+
+    fn of_series(self, newest_first: &[&Backup]) -> BTreeSet<String> {
+        let mut kept =
+            BTreeSet::from_iter(newest_first.iter().take(self.last.max(1)).map(|it| it.id.clone()));
+        for (count, format) in [(self.daily, "%F"), (self.weekly, "%G-%V"), (self.monthly, "%Y-%m")]
+        {
+            let mut periods = BTreeSet::new();
+            let is_newest_of_period = |it: &&&Backup| {
+                let time = jiff::Timestamp::from_millisecond(it.began_ms).unwrap_or_default();
+                periods.insert(time.strftime(format).to_string())
+            };
+            kept.extend(
+                newest_first.iter().filter(is_newest_of_period).take(count).map(|it| it.id.clone()),
+            );
+        }
+        kept
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each word is a day and an hour in January 2027, whose 4th is a Monday. `!` marks an incomplete backup, and `*` one of some topics.
+    #[track_caller]
+    fn check(keep: Keep, all: &str, expected: &str) {
+        let backup = |word: &str| {
+            let time: jiff::Timestamp =
+                format!("2027-01-{}:00Z", word.trim_end_matches(['!', '*'])).parse().unwrap();
+            let mut backup = Backup {
+                id: word.to_owned(),
+                began_ms: time.as_millisecond(),
+                ..Backup::default()
+            };
+            backup.vanished.extend(word.ends_with('!').then(String::new));
+            backup.selection.topics.extend(word.ends_with('*').then(String::new));
+            backup
+        };
+        let kept = keep.choose(&Vec::from_iter(all.split(' ').map(backup)));
+        assert_eq!(Vec::from_iter(kept).join(" "), expected);
+    }
+
+    #[test]
+    fn each_period_keeps_its_newest_backup() {
+        let all = "02T01 03T01 04T01 05T01 20T01 20T23";
+        check(Keep::default(), all, "20T23");
+        check(Keep { last: 2, monthly: 5, ..Keep::default() }, all, "20T01 20T23");
+        check(Keep { daily: 3, ..Keep::default() }, all, "04T01 05T01 20T23");
+        check(Keep { weekly: 3, ..Keep::default() }, all, "03T01 05T01 20T23");
+    }
+
+    #[test]
+    fn a_lesser_backup_displaces_no_other() {
+        let keep = Keep { daily: 1, ..Keep::default() };
+        check(keep, "01T01 02T01! 03T01! 04T01*", "01T01 03T01! 04T01*");
+        check(keep, "01T01! 02T01", "02T01");
+    }
+}

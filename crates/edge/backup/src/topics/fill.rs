@@ -1,0 +1,239 @@
+//! Carries out a [`Plan`]: creates the topics, appends their batches, sets the positions, and opens them.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use client::{Admin, TopicPartition};
+use futures_util::StreamExt;
+use gateway::admin::AdminRequest;
+use metadata::mirrors::{Phase, Stage};
+use metadata::{Image, TopicId};
+use records::{Offset, batches};
+
+use super::node::{Append, RestoreRequest, Step};
+use super::plan::{Plan, PlannedPartition};
+use crate::error::{BackupError, malformed};
+use crate::reader::{OnLoss, Reader};
+
+const PARTITIONS_AT_ONCE: usize = 4;
+/// A request takes no further batch at this size. A larger one would hold up the leader's other clients.
+const APPEND_BYTES: usize = 1 << 20;
+
+/// What has become of one partition.
+struct Filled {
+    end: i64,
+    losses: Vec<String>,
+}
+
+impl Plan<'_> {
+    /// Adds what it has skipped to the `lacks`. After an error, a plan with the same options goes on.
+    #[env::boxed]
+    pub async fn run(&mut self) -> Result<(), BackupError> {
+        let stage = self.source.image().await?.mirror(&self.mirror).map(|it| it.stage);
+        if stage.is_some() && self.options.on_loss == OnLoss::Skip {
+            self.lacks.push("the interrupted run may have skipped more; 'walser backup verify' names the lost objects".to_owned());
+        }
+        if !matches!(stage, Some(Stage::Opening | Stage::Promoted)) {
+            self.take(Step::Begin(self.command.clone())).await?;
+            self.create_topics().await?;
+            let ends = self.fill_all().await?;
+            self.set_positions(&ends).await?;
+            self.take(Step::Open).await?;
+        }
+
+        let image = self
+            .wait_for(
+                &|image| image.mirror(&self.mirror).is_none_or(|it| it.stage == Stage::Promoted),
+                "not all partitions have opened",
+            )
+            .await?;
+        self.check_ends(&image);
+        self.take(Step::End).await
+    }
+
+    fn request(&self, step: Step) -> Vec<u8> {
+        RestoreRequest { mirror: self.mirror.clone(), step }.encode()
+    }
+
+    async fn take(&self, step: Step) -> Result<(), BackupError> {
+        self.source.at_controller(self.request(step)).await
+    }
+
+    async fn wait_for(
+        &self,
+        is_reached: &(dyn Fn(&Image) -> bool + Sync),
+        otherwise: &str,
+    ) -> Result<Arc<Image>, BackupError> {
+        let mut backoff = self.source.backoff(self.bucket.patience());
+        loop {
+            let image = self.source.image().await?;
+            if is_reached(&image) {
+                return Ok(image);
+            }
+            if !backoff.wait().await {
+                return Err(malformed(otherwise));
+            }
+        }
+    }
+
+    /// Leaves out the topics that the cluster refuses.
+    async fn create_topics(&mut self) -> Result<(), BackupError> {
+        for topic in std::mem::take(&mut self.topics) {
+            match self.take(Step::Create(topic.new.clone())).await {
+                Ok(()) => self.topics.push(topic),
+                Err(BackupError::Refused(error)) if error.kind == gateway::Kind::Invalid => {
+                    self.lacks.push(format!("{}: {}", topic.name(), error.message))
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the end of each partition. A topic with a damaged object is deleted again, so that the others can open.
+    async fn fill_all(&mut self) -> Result<HashMap<TopicPartition, i64>, BackupError> {
+        let has_all = |image: &Image| self.topics.iter().all(|it| image.topic(it.name()).is_some());
+        let image = self.wait_for(&has_all, "a topic was deleted meanwhile").await?;
+
+        let plan = &*self;
+        let mut filling = Vec::new();
+        for topic in &plan.topics {
+            let Some(id) = image.topic(topic.name()).map(|it| it.id) else { continue };
+            for partition in &topic.partitions {
+                let place = TopicPartition::new(topic.name(), partition.saved.partition);
+                filling.push(async move { (place, plan.fill(id, partition).await) });
+            }
+        }
+
+        let mut ends = HashMap::new();
+        let mut lacks = Vec::new();
+        let mut damaged = BTreeSet::new();
+        let mut filled = futures_util::stream::iter(filling).buffer_unordered(PARTITIONS_AT_ONCE);
+        while let Some((place, outcome)) = filled.next().await {
+            match outcome.map_err(|error| error.of(&place.topic, place.partition)) {
+                Ok(done) => {
+                    ends.insert(place, done.end);
+                    lacks.extend(done.losses);
+                }
+                Err(error) if error.is_loss() => {
+                    lacks.push(format!("{error}; --incomplete restores the rest of that topic"));
+                    damaged.insert(place.topic.to_string());
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        drop(filled);
+
+        for name in &damaged {
+            Admin::new(self.source.cluster).delete_topic(name).await?;
+        }
+        self.topics.retain(|it| !damaged.contains(it.name()));
+        self.lacks.extend(lacks);
+        ends.retain(|place, _| !damaged.contains(&*place.topic));
+        Ok(ends)
+    }
+
+    #[env::boxed]
+    async fn fill(
+        &self,
+        topic: TopicId,
+        planned: &PlannedPartition,
+    ) -> Result<Filled, BackupError> {
+        let PlannedPartition { saved, cut, .. } = planned;
+        let mut end = self.append(topic, saved.partition, 0, &[]).await?;
+
+        let mut reader = Reader::open(
+            self.bucket,
+            saved,
+            end..cut.stored_end,
+            self.options.on_loss,
+            self.source.progress,
+        )
+        .await?;
+        while let Some(mut rest) = reader.next().await? {
+            while !rest.is_empty() {
+                let part = rest.split_to(request_len(&rest));
+                end = self.append(topic, saved.partition, end, &part).await?;
+            }
+        }
+        // After a loss at the end, a marker could commit a transaction that was aborted.
+        if end >= cut.stored_end {
+            end = self.append(topic, saved.partition, end, &cut.tail).await?;
+        }
+        Ok(Filled { end, losses: reader.losses })
+    }
+
+    /// Returns the acknowledged end of the log.
+    async fn append(
+        &self,
+        topic: TopicId,
+        partition: i32,
+        from: i64,
+        batches: &[u8],
+    ) -> Result<i64, BackupError> {
+        let step =
+            Step::Append(Append { topic, partition, from, batches: STANDARD.encode(batches) });
+        let end = self.source.at_leader(topic, partition, self.request(step)).await?;
+        end.ok_or_else(|| malformed("the topic was deleted meanwhile"))
+    }
+
+    async fn set_positions(&self, ends: &HashMap<TopicPartition, i64>) -> Result<(), BackupError> {
+        let admin = Admin::new(self.source.cluster);
+        for (group, offsets) in &self.groups {
+            let mut offsets = offsets.clone();
+            offsets.retain_mut(|it| {
+                ends.get(&it.place).map(|end| it.offset = it.offset.min(Offset(*end))).is_some()
+            });
+
+            let outcome = match group.is_share {
+                _ if offsets.is_empty() => Ok(()),
+                true => {
+                    admin
+                        .set_share_offsets(
+                            &group.id,
+                            &Vec::from_iter(offsets.into_iter().map(|it| (it.place, it.offset))),
+                        )
+                        .await
+                }
+                false => admin.copy_group_offsets(&group.id, &offsets).await,
+            };
+            outcome.map_err(|error| BackupError::Conflict(format!("the group {} takes no positions: {error}; stop its members, or give it to --exclude-groups", group.id)))?;
+        }
+        Ok(())
+    }
+
+    /// A person may have promoted the mirror early, or a recovery may have lost records.
+    fn check_ends(&mut self, image: &Image) {
+        for topic in &self.topics {
+            for planned in &topic.partitions {
+                let number = planned.saved.partition;
+                let mirrored = image
+                    .topic(topic.name())
+                    .and_then(|it| it.partition(number)?.mirror.as_deref());
+                if !mirrored.is_some_and(
+                    |it| matches!(it.phase, Phase::Open(seal) if seal.end >= planned.end()),
+                ) {
+                    self.lacks.push(format!(
+                        "{}-{number} was opened before it had reached offset {}",
+                        topic.name(),
+                        planned.end()
+                    ));
+                }
+            }
+        }
+    }
+}
+
+/// The size of the first batches that fill a request.
+fn request_len(all: &[u8]) -> usize {
+    let mut len = 0;
+    for batch in batches(all).flatten() {
+        len += batch.bytes.len();
+        if len >= APPEND_BYTES {
+            return len;
+        }
+    }
+    all.len()
+}

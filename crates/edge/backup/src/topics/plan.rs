@@ -1,0 +1,459 @@
+//! Works out what the restore of topics will do, and finds its obstacles. It changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+use broker::config::{BrokerConfig, TopicConfig};
+use bucket::{Bucket, BucketError};
+use client::{Admin, Cluster, CommittedOffset, TopicPartition};
+use log::LogConfig;
+use metadata::mirrors::matches;
+use metadata::{ConfigResource, Image, TopicImage};
+use records::{LeaderEpoch, Offset, Timestamp};
+
+use super::node::NewTopic;
+use super::positions::{Coordinated, Group};
+use super::until::Cut;
+use crate::error::{BackupError, malformed};
+use crate::index::{Backup, Saved};
+use crate::progress::Progress;
+use crate::reader::{Markers, OnLoss, entries};
+use crate::selection::Selection;
+use crate::source::Source;
+
+/// Consumers get at least so long for the oldest restored record.
+const RETAINED_MS_MIN: u64 = 86_400_000;
+/// These name the nodes of the topic's old replicas.
+const SETTINGS_OF_MOVES: [&str; 2] =
+    ["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"];
+
+/// Which topics to restore, and how.
+#[derive(Clone, Debug, Default)]
+pub struct TopicOptions {
+    /// The topics.
+    pub selection: Selection,
+    /// The new name of the only one.
+    pub new_name: Option<String>,
+    /// Each partition ends before its first record with a later timestamp.
+    pub until_ms: Option<i64>,
+    /// Patterns of the groups that get no positions.
+    pub excluded_groups: Vec<String>,
+    /// What becomes of a topic that the backup does not have whole.
+    pub on_loss: OnLoss,
+}
+
+/// A restore that has not begun, or was interrupted.
+#[derive(Debug)]
+pub struct Plan<'a> {
+    /// The topics that it restores.
+    pub topics: Vec<PlannedTopic>,
+    /// What it cannot restore.
+    pub lacks: Vec<String>,
+    /// What a person should know.
+    pub warnings: Vec<String>,
+    pub(super) groups: BTreeMap<Group, Vec<CommittedOffset>>,
+    pub(super) source: Source<'a>,
+    pub(super) bucket: &'a Bucket,
+    pub(super) options: &'a TopicOptions,
+    /// The options that decide which records it restores, and the name of the mirror, which follows from them.
+    pub(super) command: String,
+    pub(super) mirror: String,
+}
+
+/// One topic of a [`Plan`].
+#[derive(Debug)]
+pub struct PlannedTopic {
+    /// Its partitions, in order.
+    pub partitions: Vec<PlannedPartition>,
+    /// The settings that the restore changes because they would soon delete records, each with its earlier value.
+    pub lifted: BTreeMap<&'static str, u64>,
+    /// Its settings in force.
+    log: LogConfig,
+    pub(super) new: NewTopic,
+}
+
+/// One partition of a [`Plan`].
+#[derive(Debug)]
+pub struct PlannedPartition {
+    /// What the backup has.
+    pub saved: Saved,
+    pub(super) cut: Cut,
+    /// The time from which retention counts the age of its first batch.
+    oldest_ms: Option<i64>,
+}
+
+impl PlannedTopic {
+    /// Its name in the running cluster.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.new.name
+    }
+
+    fn lift(&mut self, setting: &'static str, earlier: u64, value: i64) {
+        self.lifted.insert(setting, earlier);
+        self.new.configs.insert(setting.to_owned(), value.to_string());
+    }
+
+    fn spare_old_records(&mut self, now_ms: i64) {
+        let oldest_ms = self.partitions.iter().filter_map(|it| it.oldest_ms).min();
+        let age_ms = oldest_ms.map(|it| u64::try_from(now_ms.saturating_sub(it)).unwrap_or(0));
+        if let Some(retention_ms) = self.log.retention_ms.filter(|_| self.log.cleanup.delete)
+            && age_ms.is_some_and(|age| age + RETAINED_MS_MIN > retention_ms)
+        {
+            self.lift("retention.ms", retention_ms, -1);
+        }
+    }
+
+    /// A batch has the time at which its tombstones may go, and that may have passed since the backup.
+    fn spare_tombstones(&mut self) {
+        if self.log.cleanup.compact {
+            self.lift("min.compaction.lag.ms", self.log.min_compaction_lag_ms, i64::MAX);
+            if self.new.configs.contains_key("max.compaction.lag.ms") {
+                self.lift("max.compaction.lag.ms", self.log.max_compaction_lag_ms, i64::MAX);
+            }
+        }
+    }
+}
+
+impl PlannedPartition {
+    /// The offset after its last restored record.
+    #[must_use]
+    pub fn end(&self) -> i64 {
+        self.cut.end
+    }
+}
+
+impl TopicOptions {
+    fn command(&self, id: &str) -> String {
+        let Selection { topics, excluded } = &self.selection;
+        let words = [
+            Some(format!("--id {id} --topics '{}'", topics.join(","))),
+            (!excluded.is_empty()).then(|| format!("--exclude '{}'", excluded.join(","))),
+            self.new_name.as_ref().map(|it| format!("--as {it}")),
+            self.until_ms
+                .and_then(|it| jiff::Timestamp::from_millisecond(it).ok())
+                .map(|it| format!("--until {it}")),
+            (self.on_loss == OnLoss::Skip).then(|| "--incomplete".to_owned()),
+        ];
+        Vec::from_iter(words.into_iter().flatten()).join(" ")
+    }
+}
+
+impl<'a> Plan<'a> {
+    /// `saved` is the metadata of the backup. A topic that cannot be restored holds up no other, and is among the `lacks`.
+    pub async fn make(
+        cluster: &'a Cluster,
+        bucket: &'a Bucket,
+        backup: &Backup,
+        saved: &Image,
+        options: &'a TopicOptions,
+        progress: &'a Progress,
+    ) -> Result<Plan<'a>, BackupError> {
+        options.selection.check(backup.topics())?;
+        let chosen = Vec::from_iter(
+            saved.topics().filter(|it| !it.internal && options.selection.has(&it.name)),
+        );
+        if chosen.is_empty() || (options.new_name.is_some() && chosen.len() > 1) {
+            return Err(BackupError::Conflict(format!(
+                "the patterns choose {} topics; a restore needs at least one, and --as exactly one",
+                chosen.len()
+            )));
+        }
+
+        let command = options.command(&backup.id);
+        let mut plan = Plan {
+            topics: Vec::new(),
+            lacks: Vec::new(),
+            warnings: Vec::new(),
+            groups: BTreeMap::new(),
+            source: Source::new(cluster, progress, bucket.patience(), bucket.patience()),
+            bucket,
+            options,
+            mirror: format!("restore-{:08x}", records::crc::crc32c(command.as_bytes())),
+            command,
+        };
+        let present = plan.source.image().await?;
+        for topic in chosen {
+            match plan.plan_topic(topic, backup, saved, &present).await {
+                Ok(planned) => plan.topics.push(planned),
+                Err(BackupError::Conflict(obstacle)) => plan.lacks.push(obstacle),
+                Err(error) => return Err(error),
+            }
+        }
+        plan.check_whole(&present)?;
+
+        if !plan.topics.is_empty() {
+            let coordinated = Coordinated::read(bucket, backup, saved).await?;
+            if let Some(lack) =
+                coordinated.lacks.first().filter(|_| options.on_loss == OnLoss::Fail)
+            {
+                return Err(BackupError::Conflict(format!(
+                    "{lack}; positions of groups or outcomes of transactions are unknown, and --incomplete restores without them"
+                )));
+            }
+            plan.add_commits(&coordinated)?;
+            plan.add_groups(coordinated).await?;
+        }
+        Ok(plan)
+    }
+
+    /// The options with which the command goes on after an interruption.
+    #[must_use]
+    pub fn command(&self) -> &str {
+        &self.command
+    }
+
+    /// The ids of the groups that get their positions back.
+    pub fn groups(&self) -> impl Iterator<Item = &str> {
+        self.groups.keys().map(|it| &*it.id)
+    }
+
+    #[env::boxed]
+    async fn plan_topic(
+        &mut self,
+        topic: &TopicImage,
+        backup: &Backup,
+        saved: &Image,
+        present: &Image,
+    ) -> Result<PlannedTopic, BackupError> {
+        if !backup.selection.has(&topic.name) {
+            return Err(BackupError::Conflict(format!(
+                "this backup has left out the records of {}; --id chooses another one",
+                topic.name
+            )));
+        }
+        let name = self.options.new_name.as_deref().unwrap_or(&topic.name);
+        self.check_free(name, present)?;
+
+        let mut partitions = Vec::new();
+        for (number, _) in (0..).zip(&topic.partitions) {
+            let found = backup.partitions.iter().find(|it| it.key() == (topic.id.0, number));
+            partitions.push(
+                self.plan_partition(
+                    found
+                        .ok_or_else(|| malformed("the backup lacks a partition of its metadata"))?,
+                )
+                .await?,
+            );
+        }
+        if let Some(queue) = saved.topology().queue_of(topic.id) {
+            self.warnings.push(format!("the queue {} does not return with its topic; docs/guide/backup.md says how to declare it", queue.declared.name));
+        }
+
+        let mut configs = saved
+            .config(&ConfigResource::Topic(topic.name.to_string()))
+            .map(|it| BTreeMap::clone(it))
+            .unwrap_or_default();
+        configs.retain(|key, _| !SETTINGS_OF_MOVES.contains(&key.as_str()));
+        let log =
+            TopicConfig::in_force(&BrokerConfig::default().in_cluster(present).0, &configs).log;
+
+        let mut sources = saved.policy().acls().copies().sources_of(&topic.name);
+        sources.insert(&topic.name);
+        let replicas = topic
+            .partitions
+            .iter()
+            .map(|it| it.replicas.len())
+            .min()
+            .filter(|it| topic.fixed_factor && *it <= present.brokers().count());
+        let new = NewTopic {
+            name: name.to_owned(),
+            configs,
+            replication_factor: replicas.and_then(|it| it.try_into().ok()),
+            partitions: partitions
+                .iter()
+                .map(|it| (it.saved.start, it.saved.last.map_or(0, |last| last.epoch)))
+                .collect(),
+            sources: sources.into_iter().filter(|it| *it != name).map(str::to_owned).collect(),
+        };
+
+        let mut planned = PlannedTopic { partitions, lifted: BTreeMap::new(), log, new };
+        planned.spare_old_records(self.source.now_ms());
+        Ok(planned)
+    }
+
+    fn check_free(&self, name: &str, present: &Image) -> Result<(), BackupError> {
+        let Some(topic) = present.topic(name) else { return Ok(()) };
+        let owner = topic.mirror.as_ref().map_or("", |it| &it.mirror);
+        match present.mirror(owner).filter(|it| it.is_restore()) {
+            _ if owner == self.mirror => Ok(()),
+            Some(other) => Err(BackupError::Conflict(format!(
+                "the topic {name} belongs to an unfinished restore; go on with {}, or delete the topic and the mirror {owner}",
+                other.cluster_id
+            ))),
+            None => Err(BackupError::Conflict(format!(
+                "the topic {name} exists; delete it, or choose another name with --as"
+            ))),
+        }
+    }
+
+    async fn plan_partition(&mut self, saved: &Saved) -> Result<PlannedPartition, BackupError> {
+        let on_loss = self.options.on_loss;
+        let refuse = |lack| {
+            BackupError::Conflict(format!("{lack}; --incomplete restores the rest of that topic"))
+        };
+        match saved.lack() {
+            Some(lack) if on_loss == OnLoss::Fail => return Err(refuse(lack)),
+            lack => self.lacks.extend(lack),
+        }
+
+        let planned = match self
+            .look_at(saved)
+            .await
+            .map_err(|error| error.of(&saved.topic, saved.partition))
+        {
+            Err(error) if error.is_loss() && on_loss == OnLoss::Fail => {
+                return Err(refuse(error.to_string()));
+            }
+            Err(error) if error.is_loss() => {
+                self.lacks.push(error.to_string());
+                PlannedPartition {
+                    saved: saved.emptied(),
+                    cut: Cut::at(saved.end),
+                    oldest_ms: None,
+                }
+            }
+            outcome => outcome?,
+        };
+        if saved.is_compacted && planned.end() < saved.end {
+            return Err(BackupError::Conflict(format!(
+                "{} is compacted, so it may have dropped the values of that time; choose an earlier backup with --id instead of --until",
+                saved.topic
+            )));
+        }
+        Ok(planned)
+    }
+
+    async fn look_at(&self, saved: &Saved) -> Result<PlannedPartition, BackupError> {
+        let entries = entries(self.bucket, saved).await?;
+        if self.options.on_loss == OnLoss::Fail && !entries.is_empty() {
+            let folder = saved.folder(self.bucket);
+            let present: HashSet<String> = folder.names().await?.into_iter().collect();
+            if let Some(lost) = entries.iter().find(|it| !present.contains(&it.name)) {
+                return Err(BucketError::Missing(folder.path(lost)).into());
+            }
+        }
+
+        let cut = match self.options.until_ms {
+            Some(time_ms) => {
+                Cut::at_time(self.bucket, saved, &entries, time_ms, self.options.on_loss).await?
+            }
+            None => Cut::at(saved.end),
+        };
+        Ok(PlannedPartition {
+            saved: saved.clone(),
+            cut,
+            oldest_ms: self.oldest_ms(saved, &entries).await?,
+        })
+    }
+
+    /// The timestamp of the first batch, which may get a segment of its own.
+    async fn oldest_ms(
+        &self,
+        saved: &Saved,
+        entries: &[archive::Entry],
+    ) -> Result<Option<i64>, BackupError> {
+        let Some(first) = entries.first() else { return Ok(None) };
+        match saved.folder(self.bucket).object(first).await {
+            Ok(object) => Ok(object
+                .batches(Offset(saved.start))
+                .next()
+                .map(|it| it.header.max_timestamp.0)
+                .filter(|it| *it >= 0)),
+            Err(failed @ BucketError::Failed(_)) => Err(failed.into()),
+            Err(_) => Ok(Some(first.max_timestamp)),
+        }
+    }
+
+    /// Refuses to tear a transaction, or to open a topic that an earlier run has filled only in part.
+    fn check_whole(&self, present: &Image) -> Result<(), BackupError> {
+        if present
+            .topics_of_mirror(&self.mirror)
+            .any(|begun| self.topics.iter().all(|it| it.name() != &*begun.name))
+        {
+            return Err(BackupError::Conflict(self.lacks.join("; ")));
+        }
+
+        let partitions = Vec::from_iter(self.topics.iter().flat_map(|it| &it.partitions));
+        match partitions.iter().find(|it| it.cut.drops_transactions && partitions.len() > 1) {
+            Some(it) => Err(BackupError::Conflict(format!(
+                "{} has transactions after that time, and a cut could tear one; choose an earlier backup with --id instead of --until",
+                it.saved.topic
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Adds the markers that the coordinators would have written next. The promotion aborts all other open transactions.
+    fn add_commits(&mut self, coordinated: &Coordinated) -> Result<(), BackupError> {
+        for PlannedPartition { saved, cut, .. } in
+            self.topics.iter_mut().flat_map(|it| &mut it.partitions)
+        {
+            let Some(last) =
+                saved.last.filter(|_| saved.failure.is_none() && !cut.drops_transactions)
+            else {
+                continue;
+            };
+            let mut markers = Markers {
+                bytes: std::mem::take(&mut cut.tail),
+                next: Offset(cut.end),
+                epoch: LeaderEpoch(last.epoch),
+                time: Timestamp(saved.newest_ms.unwrap_or(-1)),
+            };
+            for producer in coordinated.commits.get(&saved.key()).into_iter().flatten() {
+                markers.push(producer.id, producer.epoch, true)?;
+            }
+            cut.tail = markers.bytes;
+            cut.end = markers.next.0;
+        }
+        Ok(())
+    }
+
+    async fn add_groups(&mut self, coordinated: Coordinated) -> Result<(), BackupError> {
+        self.lacks.extend(coordinated.lacks);
+        for (group, mut positions) in coordinated.groups {
+            if matches(&self.options.excluded_groups, &group.id) {
+                continue;
+            }
+            for topic in &mut self.topics {
+                let mut is_behind = false;
+                for PlannedPartition { saved, cut, .. } in &topic.partitions {
+                    let Some(position) = positions.remove(&saved.key()) else { continue };
+                    is_behind |= position.offset.0 < cut.end;
+                    self.groups.entry(group.clone()).or_default().push(CommittedOffset {
+                        place: TopicPartition::new(topic.name(), saved.partition),
+                        offset: position.offset.min(Offset(cut.end)).max(Offset(saved.start)),
+                        leader_epoch: None,
+                        metadata: position.metadata,
+                    });
+                }
+                if is_behind {
+                    topic.spare_tombstones();
+                }
+            }
+        }
+
+        let listed = Admin::new(self.source.cluster).list_groups().await?;
+        let active =
+            listed.into_iter().filter(|it| !matches!(it.state.as_deref(), Some("Empty" | "Dead")));
+        let active = BTreeSet::from_iter(active.map(|it| it.id));
+        let active = Vec::from_iter(
+            self.groups
+                .extract_if(.., |group, _| active.contains(&group.id))
+                .map(|(group, _)| group.id),
+        )
+        .join(", ");
+        match &self.options.new_name {
+            _ if active.is_empty() => {}
+            Some(name) => self.warnings.push(format!(
+                "these groups have members, so they get no positions in {name}: {active}"
+            )),
+            // They would begin to read before they have their positions.
+            None => {
+                return Err(BackupError::Conflict(format!(
+                    "these groups have members: {active}; stop them, or give them to --exclude-groups"
+                )));
+            }
+        }
+        Ok(())
+    }
+}

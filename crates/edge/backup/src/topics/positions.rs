@@ -1,0 +1,195 @@
+//! Replays the internal topics of a backup, for the positions of groups and for the commits that were under way.
+
+use std::collections::{BTreeMap, HashMap};
+
+use bucket::Bucket;
+use coordinators::queue::StateShard;
+use coordinators::schema::{Key as GroupKey, decode_key, decode_offset};
+use coordinators::transactions::{self, Phase, Producer};
+use metadata::Image;
+use metadata::internal::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC};
+use records::{BatchHeader, EndTxnMarker, Offset, ProducerId, Record, batches};
+use uuid::Uuid;
+
+use crate::error::{BackupError, malformed};
+use crate::index::{Backup, Key, Saved};
+use crate::progress::Progress;
+use crate::reader::{OnLoss, Reader, UNPACKED_BYTES_MAX};
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Group {
+    pub(super) id: String,
+    pub(super) is_share: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Position {
+    pub(super) offset: Offset,
+    pub(super) metadata: Option<String>,
+}
+
+/// What the coordinators knew at the moment of a backup.
+#[derive(Debug, Default)]
+pub(super) struct Coordinated {
+    pub(super) groups: BTreeMap<Group, BTreeMap<Key, Position>>,
+    /// The producers whose commit was decided, and may lack its marker in a partition.
+    pub(super) commits: BTreeMap<Key, Vec<Producer>>,
+    /// What the internal topics lack.
+    pub(super) lacks: Vec<String>,
+}
+
+/// Offsets of one transaction, by group and partition.
+type Pending = BTreeMap<(Group, Key), Position>;
+
+impl Coordinated {
+    #[env::boxed]
+    pub(super) async fn read(
+        bucket: &Bucket,
+        backup: &Backup,
+        image: &Image,
+    ) -> Result<Coordinated, BackupError> {
+        let of =
+            |topic: &str| Vec::from_iter(backup.partitions.iter().filter(|it| it.topic == topic));
+        let mut found = Coordinated::default();
+
+        // Without a common moment, a marker could commit a later transaction.
+        if backup.moment_ms.is_some() {
+            for saved in of(TRANSACTION_STATE_TOPIC) {
+                found.read_commits(bucket, saved, image).await?;
+            }
+        }
+        for saved in of(OFFSETS_TOPIC) {
+            found.read_offsets(bucket, saved, image).await?;
+        }
+        for saved in of(SHARE_STATE_TOPIC) {
+            found.read_shares(bucket, saved).await?;
+        }
+        Ok(found)
+    }
+
+    async fn read_commits(
+        &mut self,
+        bucket: &Bucket,
+        saved: &Saved,
+        image: &Image,
+    ) -> Result<(), BackupError> {
+        let mut states = BTreeMap::new();
+        let lacks = replay(bucket, saved, &mut |_, record| {
+            let state = record.value.and_then(|it| transactions::schema::decode(it).ok());
+            states.insert(record.key.map(<[u8]>::to_vec), state);
+        })
+        .await?;
+
+        for state in states.into_values().flatten().filter(|_| lacks.is_empty()) {
+            let Phase::Ending { committed: true, marker, partitions, .. } = state.phase else {
+                continue;
+            };
+            for key in partitions
+                .iter()
+                .filter_map(|(topic, number)| Some((image.topic(topic)?.id.0, *number)))
+            {
+                self.commits.entry(key).or_default().push(marker);
+            }
+        }
+        self.lacks.extend(lacks);
+        Ok(())
+    }
+
+    async fn read_offsets(
+        &mut self,
+        bucket: &Bucket,
+        saved: &Saved,
+        image: &Image,
+    ) -> Result<(), BackupError> {
+        let mut pending = HashMap::<ProducerId, Pending>::new();
+        let lacks = replay(bucket, saved, &mut |header, record| {
+            let producer = header.producer_id.filter(|_| header.attributes.is_transactional());
+            if header.attributes.is_control() {
+                let ended = producer.and_then(|it| pending.remove(&it));
+                return self.commit(
+                    ended.filter(|_| EndTxnMarker::parse(record).is_ok_and(|it| it.committed)),
+                );
+            }
+
+            let Some((group, key, position)) = decode_position(record, image) else { return };
+            if let Some(producer) = producer {
+                return pending
+                    .entry(producer)
+                    .or_default()
+                    .extend(position.map(|it| ((group, key), it)));
+            }
+            // The later record counts, whenever a transaction ends.
+            pending.values_mut().for_each(|it| drop(it.remove(&(group.clone(), key))));
+            let positions = self.groups.entry(group).or_default();
+            positions.remove(&key);
+            positions.extend(position.map(|it| (key, it)));
+        })
+        .await?;
+
+        for producer in
+            self.commits.remove(&saved.key()).filter(|_| lacks.is_empty()).unwrap_or_default()
+        {
+            self.commit(pending.remove(&producer.id));
+        }
+        self.lacks.extend(lacks);
+        Ok(())
+    }
+
+    fn commit(&mut self, offsets: Option<Pending>) {
+        for ((group, key), position) in offsets.into_iter().flatten() {
+            self.groups.entry(group).or_default().insert(key, position);
+        }
+    }
+
+    async fn read_shares(&mut self, bucket: &Bucket, saved: &Saved) -> Result<(), BackupError> {
+        let mut shard = StateShard::default();
+        let lacks = replay(bucket, saved, &mut |_, record| {
+            shard.replay(record.key.unwrap_or_default(), record.value)
+        })
+        .await?;
+        self.lacks.extend(lacks);
+
+        // The queues of AMQP have names that no group can have.
+        for (name, id, offset) in
+            shard.starts().filter(|(name, ..)| !name.contains(char::is_control))
+        {
+            let positions =
+                self.groups.entry(Group { id: name.to_owned(), is_share: true }).or_default();
+            positions.insert(
+                (Uuid::from_bytes(id.topic), id.partition),
+                Position { offset, metadata: None },
+            );
+        }
+        Ok(())
+    }
+}
+
+/// `None` if the record is about no partition of the image. A tombstone has no position.
+fn decode_position(record: &Record<'_>, image: &Image) -> Option<(Group, Key, Option<Position>)> {
+    let GroupKey::Offset(key) = decode_key(record.key?).ok()? else { return None };
+    let topic = image.topic(&key.topic)?.id.0;
+
+    let committed = record.value.map(decode_offset).transpose().ok()?;
+    let committed = committed.filter(|it| it.topic_id.is_none_or(|id| id == *topic.as_bytes()));
+    let position =
+        committed.map(|it| Position { offset: it.offset, metadata: Some(it.metadata.into()) });
+    Some((Group { id: key.group, is_share: false }, (topic, key.partition), position))
+}
+
+/// Shows each record of a partition. Returns what the partition lacks.
+async fn replay(
+    bucket: &Bucket,
+    saved: &Saved,
+    see: &mut (dyn FnMut(&BatchHeader, &Record<'_>) + Send),
+) -> Result<Vec<String>, BackupError> {
+    let progress = Progress::default();
+    let mut reader =
+        Reader::open(bucket, saved, saved.start..saved.end, OnLoss::Skip, &progress).await?;
+    while let Some(all) = reader.next().await? {
+        for batch in batches(&all).flatten() {
+            let section = batch.uncompressed_records(UNPACKED_BYTES_MAX).map_err(malformed)?;
+            batch.records(&section).flatten().for_each(|record| see(&batch.header, &record));
+        }
+    }
+    Ok(reader.losses.into_iter().chain(saved.lack()).collect())
+}

@@ -1,0 +1,35 @@
+//! What a node notes of its partitions while a backup holds their high watermarks.
+
+use std::sync::Arc;
+
+use metadata::Led;
+use records::Offset;
+use replication::Partition;
+use serde::{Deserialize, Serialize};
+
+/// A partition at its leader during a pause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Paused {
+    /// The partition and its leader epoch.
+    pub led: Led,
+    /// Its first offset.
+    pub start: i64,
+    /// The end of its acknowledged records. `None` if that was unknown, or may have moved.
+    pub end: Option<i64>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Pause {
+    pub(crate) token: u64,
+    pub(crate) partitions: Vec<Held>,
+}
+
+/// One partition as it was when the pause began.
+#[derive(Debug)]
+pub(crate) struct Held {
+    pub(crate) partition: Arc<Partition>,
+    /// Its end is the high watermark.
+    pub(crate) report: Paused,
+    /// Records with `acks=1` are acknowledged up to here.
+    pub(crate) own_end: Offset,
+}

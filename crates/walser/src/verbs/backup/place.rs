@@ -1,0 +1,137 @@
+//! What the verbs of `walser backup` share: the bucket, the password, the choice of a backup, and its failures.
+
+use backup::{Backup, BackupError, Selection};
+use broker::bucket::Bucket;
+use broker::config::{BrokerConfig, BucketLogin, Settings, Source};
+use env::Env;
+use serde_json::{Value, json};
+
+use crate::cli::backup::BucketArgs;
+use crate::failure::Failure;
+use crate::output;
+
+/// More lines would hide the advice that follows them.
+const LACKS_SHOWN_MAX: usize = 100;
+
+impl From<BackupError> for Failure {
+    fn from(error: BackupError) -> Failure {
+        match error {
+            BackupError::Client(error) => error.into(),
+            BackupError::Refused(error) => crate::verbs::recover::failure_of(error),
+            BackupError::NoPassword | BackupError::WrongPassword | BackupError::NotEncrypted => {
+                Failure::usage(error.to_string())
+            }
+            BackupError::NoTopic(_) => Failure::not_found(error.to_string()),
+            _ => Failure::failed(output::harmless(&error.to_string())),
+        }
+    }
+}
+
+/// Whether a place is meant as a URL. One with a slash too few must not become a folder on this machine.
+pub(crate) fn is_url(place: &str) -> bool {
+    place.contains("://")
+        || place
+            .trim_start()
+            .split_once(':')
+            .is_some_and(|it| ["s3", "file"].contains(&&*it.0.to_ascii_lowercase()))
+}
+
+/// Opens a bucket with the settings that a node has for its own. A URL without a scheme is a directory.
+pub(crate) fn open(url: &str, args: &BucketArgs) -> Result<Bucket, Failure> {
+    let url = if is_url(url) || url.is_empty() {
+        url.to_owned()
+    } else {
+        format!("file://{}", std::path::absolute(url)?.display())
+    };
+    let variables = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    let mut settings = Settings::new();
+    let mut errors = settings
+        .add_environment(variables.filter(|(name, _)| name.starts_with("WALSER_REMOTE_STORAGE_")));
+    errors.extend(args.set.iter().filter_map(|it| settings.set_flag(it).err()));
+    errors.extend(settings.set("remote.storage.url", &url, Source::Flag("URL".into())).err());
+    if !errors.is_empty() {
+        return Err(Failure::settings(&errors));
+    }
+    let has_login = ["credentials", "access.key.id"]
+        .iter()
+        .any(|it| !settings.explicit(&format!("remote.storage.{it}")).is_empty());
+    let config =
+        BrokerConfig::from_settings(settings).map_err(|errors| Failure::settings(&errors))?;
+    let mut config = config.remote.bucket.ok_or_else(|| Failure::usage("the URL is empty"))?;
+    if !has_login {
+        config.login = BucketLogin::Environment;
+    }
+    Ok(Bucket::open(&Env::system(), &config).map_err(Failure::usage)?.with_patience(args.retry_for))
+}
+
+pub(super) fn password() -> Option<String> {
+    let text = std::env::var_os("WALSER_BACKUP_PASSWORD")?
+        .to_string_lossy()
+        .trim_end_matches(['\r', '\n'])
+        .to_owned();
+    Some(text).filter(|it| !it.is_empty())
+}
+
+pub(super) fn time(ms: Option<i64>) -> Value {
+    json!(ms.and_then(|it| jiff::Timestamp::from_millisecond(it).ok()).map(|it| format!("{it:.0}")))
+}
+
+/// The order of the patterns does not matter, also for `prune`.
+pub(super) fn selection(topics: &[String], excluded: &[String]) -> Selection {
+    let sorted = |patterns: &[String]| {
+        Vec::from_iter(std::collections::BTreeSet::from_iter(patterns.iter().cloned()))
+    };
+    Selection { topics: sorted(topics), excluded: sorted(excluded) }
+}
+
+/// Fails with these lines and a last one, if there are any.
+pub(super) fn require_none(lacks: &[String], last: &str) -> Result<(), Failure> {
+    let mut lines = Vec::from_iter(lacks.iter().take(LACKS_SHOWN_MAX).map(Failure::failed));
+    if lacks.len() > lines.len() {
+        lines.push(Failure::failed(format!("and {} more", lacks.len() - lines.len())));
+    }
+    lines.extend((!lacks.is_empty()).then(|| Failure::failed(last)));
+    Failure::all(lines)
+}
+
+/// The backup with this id, or else the newest.
+pub(super) async fn choose(bucket: &Bucket, wanted: Option<&str>) -> Result<Backup, Failure> {
+    let ids = Backup::ids(bucket).await.map_err(BackupError::from)?;
+    let id = ids.iter().rfind(|id| wanted.is_none_or(|it| it.trim() == *id));
+    let which = if wanted.is_some() { "such backup; see 'walser backup list'" } else { "backup" };
+    let id = id.ok_or_else(|| Failure::not_found(format!("{} has no {which}", bucket.url())))?;
+    let backup = Backup::read(bucket, id).await?;
+
+    if let (None, [.., before, _]) = (wanted, &ids[..])
+        && let Ok(before) = Backup::read(bucket, before).await
+        && (before.cluster_id != backup.cluster_id || before.selection != backup.selection)
+    {
+        eprintln!(
+            "warning: the backup before this one is of another cluster or of other topics; 'walser backup list' shows all, and --id chooses one"
+        );
+    }
+    Ok(backup)
+}
+
+/// After the failure of one partition, fails if the others would wait for the bucket in vain too.
+pub(super) async fn require_answers(
+    bucket: &Bucket,
+    error: &BackupError,
+) -> Result<(), BackupError> {
+    if !error.is_loss() {
+        Backup::ids(&bucket.with_patience(broker::bucket::SHORT_PATIENCE)).await?;
+    }
+    Ok(())
+}
+
+/// The first line of a restore.
+pub(super) fn headline(backup: &Backup) -> String {
+    let time = time(Some(backup.time_ms()));
+    format!(
+        "backup {} of the cluster {}, with what was acknowledged before {}\n",
+        backup.id,
+        output::harmless(&backup.cluster_id),
+        time.as_str().unwrap_or_default()
+    )
+}

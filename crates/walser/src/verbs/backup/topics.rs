@@ -1,0 +1,146 @@
+//! `walser backup restore --topics`: restores topics into the running cluster.
+
+use backup::{Backup, BackupError, OnLoss, Plan, Progress, TopicOptions};
+use broker::bucket::Bucket;
+use serde_json::json;
+
+use super::place::{choose, password, require_none, selection, time};
+use super::showing::with_progress;
+use crate::cli::OutputFormat;
+use crate::cli::backup::RestoreArgs;
+use crate::failure::Failure;
+use crate::output::{self, Rows};
+
+#[env::boxed(?Send)]
+pub(super) async fn restore(
+    args: &RestoreArgs,
+    bucket: &Bucket,
+    progress: &Progress,
+) -> Result<(), Failure> {
+    let options = options(args)?;
+    let cluster = crate::verbs::connect(&args.remote).await?;
+    let backup = match &args.id {
+        Some(id) => choose(bucket, Some(id)).await?,
+        None => find(bucket, &options).await?,
+    };
+    let image = backup.image(password().as_deref())?;
+    let mut plan = Plan::make(&cluster, bucket, &backup, &image, &options, progress).await?;
+    if plan.topics.is_empty() {
+        return require_none(&plan.lacks, "nothing was restored");
+    }
+
+    print_plan(args.remote.output, &backup, &plan)?;
+    if args.dry_run {
+        return require_none(&plan.lacks, "the restore would be incomplete");
+    }
+
+    let total = plan.topics.iter().flat_map(|it| &it.partitions).map(|it| it.saved.bytes).sum();
+    if let Err(error) = with_progress(progress, Some(total), plan.run()).await {
+        let advice = format!(
+            "the topics stay read-only; 'walser backup restore URL {}' goes on",
+            plan.command()
+        );
+        return Failure::all(vec![error.into(), Failure::failed(advice)]);
+    }
+    for topic in plan.topics.iter().filter(|_| args.remote.output == OutputFormat::Table) {
+        output::print(&format!("restored   {}\n", topic.name()))?;
+        for (setting, value) in &topic.lifted {
+            output::print(&format!(
+                "later      {} config set --topic {} {setting}={value}, which would soon delete restored records\n",
+                output::program(),
+                topic.name()
+            ))?;
+        }
+    }
+    require_none(&plan.lacks, "the restore is incomplete")
+}
+
+fn options(args: &RestoreArgs) -> Result<TopicOptions, Failure> {
+    args.new_name
+        .as_deref()
+        .map(metadata::check_topic_name)
+        .transpose()
+        .map_err(|it| Failure::usage(it.to_string()))?;
+    let now_ms = env::Env::system().clock.wall_ms();
+    let no_time = || {
+        Failure::usage("--until takes a time, such as 2026-01-31T12:00:00Z, or an age, such as 2h")
+    };
+    Ok(TopicOptions {
+        selection: selection(&args.topics, &args.exclude),
+        new_name: args.new_name.clone(),
+        until_ms: args.until.map(|it| it.timestamp_ms(now_ms).ok_or_else(no_time)).transpose()?,
+        excluded_groups: args.exclude_groups.iter().map(|it| it.trim().to_owned()).collect(),
+        on_loss: if args.incomplete { OnLoss::Skip } else { OnLoss::Fail },
+    })
+}
+
+/// The newest backup that has the topics. With a time, the first one after it, from which retention has taken least.
+async fn find(bucket: &Bucket, options: &TopicOptions) -> Result<Backup, Failure> {
+    let mut found: Option<Backup> = None;
+    for id in Backup::ids(bucket).await.map_err(BackupError::from)?.iter().rev() {
+        let backup = match Backup::read(bucket, id).await {
+            Err(error) if error.is_loss() => {
+                eprintln!("warning: {}", output::harmless(&error.to_string()));
+                continue;
+            }
+            read => read?,
+        };
+        if options.selection.check(backup.topics()).is_err() {
+            continue;
+        }
+
+        let is_after_time = options.until_ms.is_some_and(|it| backup.time_ms() >= it);
+        if let Some(later) = found.as_ref().filter(|_| !is_after_time) {
+            warn_of_namesakes(later, &backup, options);
+            break;
+        }
+        found = Some(backup);
+    }
+    found.ok_or_else(|| {
+        Failure::not_found(format!("no backup in {} has {}", bucket.url(), options.selection))
+    })
+}
+
+/// A producer often creates a deleted topic again, and the newest backup then has only that one.
+fn warn_of_namesakes(chosen: &Backup, earlier: &Backup, options: &TopicOptions) {
+    let firsts =
+        earlier.partitions.iter().filter(|it| it.partition == 0 && !broker::is_internal(&it.topic));
+    for old in firsts.filter(|it| options.selection.has(&it.topic)) {
+        if chosen.partitions.iter().all(|it| it.topic_id != old.topic_id) {
+            eprintln!(
+                "warning: {}",
+                output::harmless(&format!(
+                    "the backup {} has a topic {} that this one has no more; --id chooses it",
+                    earlier.id, old.topic
+                ))
+            );
+        }
+    }
+}
+
+fn print_plan(format: OutputFormat, backup: &Backup, plan: &Plan<'_>) -> Result<(), Failure> {
+    plan.warnings.iter().for_each(|it| eprintln!("warning: {}", output::harmless(it)));
+
+    let mut rows = Rows::new(&["topic", "partition", "start", "end"]);
+    let mut lifted = serde_json::Map::new();
+    for topic in &plan.topics {
+        if !topic.lifted.is_empty() {
+            lifted.insert(topic.name().to_owned(), json!(topic.lifted));
+        }
+        for it in &topic.partitions {
+            rows.push([
+                json!(topic.name()),
+                json!(it.saved.partition),
+                json!(it.saved.start),
+                json!(it.end()),
+            ]);
+        }
+    }
+
+    let groups = Vec::from_iter(plan.groups());
+    let names =
+        if groups.is_empty() { "none".to_owned() } else { output::harmless(&groups.join(", ")) };
+    let text = format!("{}{}groups     {names}\n", super::place::headline(backup), rows.table());
+    let value = json!({ "id": backup.id, "began": time(Some(backup.began_ms)), "partitions": rows.json(), "groups": groups, "lifted": lifted });
+    Ok(output::report(format, &value, &text)?)
+}
