@@ -74,7 +74,7 @@ impl Moment {
                 self.image.topic_by_id(led.topic).and_then(|it| it.partition(led.partition));
             match (partition, end) {
                 (Some(partition), Some(end)) if partition.leader_epoch.0 == led.leader_epoch => {
-                    drop(self.offsets.insert(key, start..end))
+                    self.offsets.insert(key, start..end);
                 }
                 (Some(_), _) => unsure.push(key),
                 (None, _) if end == Some(start) || !is_durable(before, led.topic) => {}

@@ -36,7 +36,7 @@ pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
     let bucket = url.map(|it| super::backup::open(it, &args.bucket)).transpose()?;
     if let Some(bucket) = bucket.clone() {
         env::spawn(async move {
-            super::backup::warn_of_waits::<()>(&bucket, &backup::Progress::default()).await
+            super::backup::warn_of_waits::<()>(&bucket, &backup::Progress::default()).await;
         });
     }
     let source = Source::open(&args.remote, &args.registry)?;

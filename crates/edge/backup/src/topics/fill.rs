@@ -84,7 +84,7 @@ impl Plan<'_> {
             match self.take(Step::Create(topic.new.clone())).await {
                 Ok(()) => self.topics.push(topic),
                 Err(BackupError::Refused(error)) if error.kind == gateway::Kind::Invalid => {
-                    self.lacks.push(format!("{}: {}", topic.name(), error.message))
+                    self.lacks.push(format!("{}: {}", topic.name(), error.message));
                 }
                 Err(error) => return Err(error),
             }

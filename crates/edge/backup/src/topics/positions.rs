@@ -144,7 +144,7 @@ impl Coordinated {
     async fn read_shares(&mut self, bucket: &Bucket, saved: &Saved) -> Result<(), BackupError> {
         let mut shard = StateShard::default();
         let lacks = replay(bucket, saved, &mut |_, record| {
-            shard.replay(record.key.unwrap_or_default(), record.value)
+            shard.replay(record.key.unwrap_or_default(), record.value);
         })
         .await?;
         self.lacks.extend(lacks);
