@@ -117,18 +117,22 @@ def kill_halfway(site: Site, *words: str) -> None:
 
 
 def resumed(site: Site) -> None:
-    """Both kinds of restore go on where they were killed. A half restored topic takes no records."""
+    """Both kinds of restore go on where they were killed. A half restored topic takes no records, loses none, and is no whole backup."""
     def expect_few_downloads() -> None:
         count = sum(path.endswith(".batches") for _, path in site.proxy.seen)
         expect(f"whether {count} downloads leave out the first objects", count < len(site.objects()) - 1, True)
 
     site.start()
-    site.walser("topic", "create", "orders", "--partitions=1")
+    site.walser("topic", "create", "orders", "--partitions=1", "--config=segment.bytes=1048576")
     site.write("orders", range(5_000))
     done(site, "create")
 
     kill_halfway(site, "--topics=orders", "--as=again")
     refused(site.run("topic", "produce", "again", stdin="early\n"), "again")
+    elsewhere = ("backup", "create", str(site.work / "elsewhere"), f"--bootstrap-server={site.brokers.bootstrap}")
+    refused(site.command(*elsewhere), "its restore is not finished")
+    # The topic has no limit of its own, and the restore has not lifted this one yet.
+    site.walser("config", "set", "log.retention.bytes=1")
     site.restart()
     done(site, "restore", "--topics=orders", "--as=again")
     expect_few_downloads()

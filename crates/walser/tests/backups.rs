@@ -167,3 +167,23 @@ fn prune_deletes_only_what_no_kept_backup_needs() {
     assert_eq!(site.objects().len(), 1);
     site.out("backup verify URL");
 }
+
+#[test]
+fn a_dot_in_a_pattern_is_a_dot() {
+    let site = Site::with_topics(&["log.debug", "logins"]);
+    site.out("backup create URL --exclude log.*");
+    site.out("backup restore URL --topics logins --as again");
+    assert_eq!(site.out("topic consume again"), "a\nb\nc\n");
+}
+
+#[test]
+fn a_restore_prefers_the_backups_of_its_own_cluster() {
+    let site = Site::with_topics(&["orders"]);
+    site.out("backup create URL");
+    let trial = Site::with_topics(&["orders"]);
+    trial.broker.out_with(&["topic", "produce", "orders"], "trial\n");
+    trial.out(&site.words("backup create URL").join(" "));
+
+    site.out("backup restore URL --topics orders --as again");
+    assert_eq!(site.out("topic consume again"), "a\nb\nc\n");
+}

@@ -18,14 +18,14 @@ use super::{Clients, kafka, transactions};
 use crate::plan::{SHARED_DIR, Site};
 use crate::{dice, history};
 
-const TOPIC: &str = "transfers";
+const TOPIC: &str = "accounts";
 const PARTITIONS: i32 = 2;
 const PATIENCE: Duration = Duration::from_secs(10);
 /// The value of the first record that each restored partition gets.
 const END: &str = "end";
 
 pub(super) async fn run(clients: &'static Clients) -> Result<()> {
-    let ledger = clients.ledger("transfers", Promise::Once);
+    let ledger = clients.ledger("accounts", Promise::Once);
     let cluster = clients.create_topic(TOPIC, PARTITIONS, &[]).await?;
     transactions::spawn_producers(clients, TOPIC, ["payer", "payee"], ledger);
     clients.spawn_finite("the backups", operate(clients, ledger));

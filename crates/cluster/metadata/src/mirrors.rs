@@ -56,19 +56,17 @@ pub struct Choice {
     pub rate: Option<u64>,
 }
 
-/// Whether one of the patterns matches the whole name. Both `*` and `.*` stand for any text.
+/// Whether a pattern matches the whole name. `*` stands for any text.
 #[must_use]
-pub fn matches(patterns: &[String], name: &str) -> bool {
-    patterns.iter().any(|pattern| {
-        let pattern = pattern.replace(".*", "*");
-        let Some((head, rest)) = pattern.split_once('*') else { return pattern == name };
-        let (middle, tail) = rest.rsplit_once('*').unwrap_or(("", rest));
-        let inner = name.strip_prefix(head).and_then(|it| it.strip_suffix(tail));
-        let mut parts = middle.split('*');
-        inner
-            .and_then(|inner| parts.try_fold(inner, |left, part| Some(left.split_once(part)?.1)))
-            .is_some()
-    })
+pub fn matches_glob(pattern: &str, name: &str) -> bool {
+    let Some((head, rest)) = pattern.split_once('*') else { return pattern == name };
+    let (middle, tail) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let inner = name.strip_prefix(head).and_then(|it| it.strip_suffix(tail));
+
+    let mut parts = middle.split('*');
+    inner
+        .and_then(|inner| parts.try_fold(inner, |left, part| Some(left.split_once(part)?.1)))
+        .is_some()
 }
 
 /// The states of a mirror.

@@ -138,19 +138,28 @@ async fn note_complete(source: &Source<'_>, backup: &Backup) {
     }
 }
 
-/// The partitions in the newest readable backup of a cluster.
-async fn last_copies(bucket: &Bucket, identity: Uuid) -> Result<Copies, BackupError> {
+/// The newest copy of each partition of a cluster, back to the last backup that had all chosen topics.
+async fn last_copies(
+    bucket: &Bucket,
+    identity: Uuid,
+    selection: &Selection,
+) -> Result<Copies, BackupError> {
+    let mut copies = Copies::new();
     for id in Backup::ids(bucket).await?.iter().rev() {
-        match Backup::read(bucket, id).await {
-            Ok(backup) if backup.identity == identity => {
-                let copied = backup.partitions.into_iter().filter(|it| it.manifest.is_some());
-                return Ok(copied.map(|it| (it.key(), it)).collect());
-            }
+        let backup = match Backup::read(bucket, id).await {
+            Ok(backup) if backup.identity == identity => backup,
             Err(error @ BackupError::Bucket(BucketError::Failed(_))) => return Err(error),
-            _ => {}
+            _ => continue,
+        };
+
+        for saved in backup.partitions.into_iter().filter(|it| it.manifest.is_some()) {
+            copies.entry(saved.key()).or_insert(Saved { failure: None, ..saved });
+        }
+        if backup.selection == *selection || backup.selection == Selection::default() {
+            break;
         }
     }
-    Ok(Copies::new())
+    Ok(copies)
 }
 
 impl Run<'_> {
@@ -158,7 +167,7 @@ impl Run<'_> {
     async fn make(&mut self) -> Result<Backup, BackupError> {
         let source = self.source;
         if !self.options.is_full {
-            self.earlier = last_copies(self.bucket, self.identity).await?;
+            self.earlier = last_copies(self.bucket, self.identity, &self.options.selection).await?;
         }
         self.catch_up(&*source.image().await?, LARGE_AT_ONCE).await?;
 
@@ -374,6 +383,9 @@ impl Run<'_> {
         for topic in moment.image.topics() {
             for (number, _) in (0..).zip(&topic.partitions) {
                 let key = (topic.id.0, number);
+                if moment.image.is_restoring(topic.id) {
+                    self.failures.insert(key, "its restore is not finished".to_owned());
+                }
                 partitions.push(match self.options.selection.has(&topic.name) {
                     true => Saved {
                         failure: self.failures.remove(&key),

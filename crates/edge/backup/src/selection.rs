@@ -1,6 +1,6 @@
 //! The topics that a backup or a restore takes.
 
-use metadata::mirrors::matches;
+use metadata::mirrors::matches_glob;
 use serde::{Deserialize, Serialize};
 
 use crate::error::BackupError;
@@ -25,13 +25,17 @@ impl Selection {
     /// Fails if one of its `topics` matches none of these names, as after a typo.
     pub fn check<'a>(&self, names: impl Iterator<Item = &'a str>) -> Result<(), BackupError> {
         let names = Vec::from_iter(names.filter(|it| !broker::is_internal(it)));
-        let is_used =
-            |pattern: &String| names.iter().any(|it| matches(std::slice::from_ref(pattern), it));
+        let is_used = |pattern: &String| names.iter().any(|it| matches_glob(pattern, it));
         match self.topics.iter().find(|it| !is_used(it)) {
             Some(pattern) => Err(BackupError::NoTopic(pattern.clone())),
             None => Ok(()),
         }
     }
+}
+
+/// Unlike in a mirror, `log.*` does not match `logins`, which a backup would leave out without a word.
+pub(crate) fn matches(patterns: &[String], name: &str) -> bool {
+    patterns.iter().any(|pattern| matches_glob(pattern, name))
 }
 
 impl std::fmt::Display for Selection {

@@ -1,8 +1,12 @@
 //! The patterns that choose topics and groups. Both `*` and `.*` stand for any text, so globs and the usual expressions work.
 
-use metadata::mirrors::{Choice, matches};
+use metadata::mirrors::{Choice, matches_glob};
 
 use crate::limits::{PATTERN_BYTES_MAX, PATTERNS_MAX};
+
+fn matches(patterns: &[String], name: &str) -> bool {
+    patterns.iter().any(|pattern| matches_glob(&pattern.replace(".*", "*"), name))
+}
 
 /// Whether a mirror copies a topic. The names of a broker's own topics begin with two underscores.
 pub(crate) fn has_topic(choice: &Choice, name: &str) -> bool {

@@ -102,7 +102,12 @@ impl Node {
 
     /// Whether this node decides now what retention deletes of a partition.
     pub(crate) fn may_apply_retention(&self, partition: &replication::Partition) -> bool {
-        self.may_delete_segments(partition) && !self.config.load().remote.holds_retention
+        let is_held = self.config.load().remote.holds_retention || self.is_restoring(partition);
+        self.may_delete_segments(partition) && !is_held
+    }
+
+    fn is_restoring(&self, partition: &replication::Partition) -> bool {
+        partition.is_mirror() && self.image().is_restoring(partition.id().topic_id)
     }
 
     /// The same for segments that the bucket has. `log.retention.hold` does not keep those.

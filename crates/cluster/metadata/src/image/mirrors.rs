@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use super::Image;
 use super::topic::TopicImage;
-use crate::mirrors::{Mirror, MirroredPartition, Phase, Reversal};
+use crate::TopicId;
+use crate::mirrors::{Mirror, MirroredPartition, Phase, Reversal, Stage};
 use crate::record::MetadataRecord;
 use crate::steering::Led;
 
@@ -18,6 +19,16 @@ impl Image {
     #[must_use]
     pub fn mirror(&self, name: &str) -> Option<&Mirror> {
         self.mirrors.get(name).map(|it| &**it)
+    }
+
+    /// Whether `walser backup restore` has not finished to fill a topic.
+    #[must_use]
+    pub fn is_restoring(&self, topic: TopicId) -> bool {
+        let mirror =
+            self.topic_by_id(topic).and_then(|it| self.mirror(&it.mirror.as_ref()?.mirror));
+        mirror.is_some_and(|it| {
+            it.is_restore() && !matches!(it.stage, Stage::Opening | Stage::Promoted)
+        })
     }
 
     /// The topics that a mirror copies or has copied, sorted by name.

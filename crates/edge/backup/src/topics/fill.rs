@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use client::{Admin, TopicPartition};
+use client::{Admin, ConfigChange, ConfigResource, TopicPartition};
 use futures_util::StreamExt;
 use gateway::admin::AdminRequest;
 use metadata::mirrors::{Phase, Stage};
@@ -15,6 +15,7 @@ use records::{Offset, batches};
 use super::node::{Append, RestoreRequest, Step};
 use super::plan::{Plan, PlannedPartition};
 use crate::error::{BackupError, malformed};
+use crate::index::Backup;
 use crate::reader::{OnLoss, Reader};
 
 const PARTITIONS_AT_ONCE: usize = 4;
@@ -40,6 +41,7 @@ impl Plan<'_> {
             self.create_topics().await?;
             let ends = self.fill_all().await?;
             self.set_positions(&ends).await?;
+            self.lift_settings().await?;
             self.take(Step::Open).await?;
         }
 
@@ -126,8 +128,10 @@ impl Plan<'_> {
         }
         drop(filled);
 
-        for name in &damaged {
-            Admin::new(self.source.cluster).delete_topic(name).await?;
+        for topic in damaged.iter().filter_map(|name| image.topic(name)) {
+            // If `prune` has deleted the backup meanwhile, the restored part is all that is left.
+            Backup::read(self.bucket, &self.backup).await?;
+            self.take(Step::Discard(topic.id)).await?;
         }
         self.topics.retain(|it| !damaged.contains(it.name()));
         self.lacks.extend(lacks);
@@ -177,6 +181,18 @@ impl Plan<'_> {
             Step::Append(Append { topic, partition, from, batches: STANDARD.encode(batches) });
         let end = self.source.at_leader(topic, partition, self.request(step)).await?;
         end.ok_or_else(|| malformed("the topic was deleted meanwhile"))
+    }
+
+    /// An interrupted run may have created the topics when their records were younger.
+    async fn lift_settings(&self) -> Result<(), BackupError> {
+        let admin = Admin::new(self.source.cluster);
+        for topic in self.topics.iter().filter(|it| !it.lifted.is_empty()) {
+            let changes = Vec::from_iter(topic.lifted.keys().filter_map(|setting| {
+                Some((*setting, ConfigChange::Set(topic.new.configs.get(*setting)?.clone())))
+            }));
+            admin.alter_configs(&ConfigResource::topic(topic.name()), &changes, false).await?;
+        }
+        Ok(())
     }
 
     async fn set_positions(&self, ends: &HashMap<TopicPartition, i64>) -> Result<(), BackupError> {

@@ -34,6 +34,8 @@ pub(super) enum Step {
     Create(NewTopic),
     /// The answer is the acknowledged end of the log.
     Append(Append),
+    /// Deletes a topic that cannot be filled.
+    Discard(TopicId),
     Open,
     /// Deletes the mirror.
     End,
@@ -113,6 +115,11 @@ impl RestoreRequest {
             Step::Append(request) => {
                 return append(replicas, name, request).await.map(|end| Some(end.0));
             }
+            Step::Discard(topic) if !image.is_restoring(topic) => Ok(()),
+            Step::Discard(topic) => match replicas.delete_topics(vec![topic]).await.pop() {
+                Some(Err(refusal)) => Err(unavailable(refusal)),
+                _ => Ok(()),
+            },
             Step::Open => change(replicas, name, MirrorChange::Enter(Stage::Opening)).await,
             Step::End if mirror.is_none() => Ok(()),
             Step::End => change(replicas, name, MirrorChange::Delete).await,

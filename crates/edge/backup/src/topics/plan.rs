@@ -6,7 +6,6 @@ use broker::config::{BrokerConfig, TopicConfig};
 use bucket::{Bucket, BucketError};
 use client::{Admin, Cluster, CommittedOffset, TopicPartition};
 use log::LogConfig;
-use metadata::mirrors::matches;
 use metadata::{ConfigResource, Image, TopicImage};
 use records::{LeaderEpoch, Offset, Timestamp};
 
@@ -17,7 +16,7 @@ use crate::error::{BackupError, malformed};
 use crate::index::{Backup, Saved};
 use crate::progress::Progress;
 use crate::reader::{Markers, OnLoss, entries};
-use crate::selection::Selection;
+use crate::selection::{Selection, matches};
 use crate::source::Source;
 
 /// Consumers get at least so long for the oldest restored record.
@@ -54,6 +53,8 @@ pub struct Plan<'a> {
     pub(super) source: Source<'a>,
     pub(super) bucket: &'a Bucket,
     pub(super) options: &'a TopicOptions,
+    /// The id of the backup.
+    pub(super) backup: String,
     /// The options that decide which records it restores, and the name of the mirror, which follows from them.
     pub(super) command: String,
     pub(super) mirror: String,
@@ -94,9 +95,19 @@ impl PlannedTopic {
     }
 
     fn spare_old_records(&mut self, now_ms: i64) {
+        if !self.log.cleanup.delete {
+            return;
+        }
+
+        if let Some(retention_bytes) = self.log.retention_bytes
+            && self.partitions.iter().any(|it| it.saved.bytes > retention_bytes)
+        {
+            self.lift("retention.bytes", retention_bytes, -1);
+        }
+
         let oldest_ms = self.partitions.iter().filter_map(|it| it.oldest_ms).min();
         let age_ms = oldest_ms.map(|it| u64::try_from(now_ms.saturating_sub(it)).unwrap_or(0));
-        if let Some(retention_ms) = self.log.retention_ms.filter(|_| self.log.cleanup.delete)
+        if let Some(retention_ms) = self.log.retention_ms
             && age_ms.is_some_and(|age| age + RETAINED_MS_MIN > retention_ms)
         {
             self.lift("retention.ms", retention_ms, -1);
@@ -168,6 +179,7 @@ impl<'a> Plan<'a> {
             source: Source::new(cluster, progress, bucket.patience(), bucket.patience()),
             bucket,
             options,
+            backup: backup.id.clone(),
             mirror: format!("restore-{:08x}", records::crc::crc32c(command.as_bytes())),
             command,
         };
@@ -289,7 +301,9 @@ impl<'a> Plan<'a> {
     async fn plan_partition(&mut self, saved: &Saved) -> Result<PlannedPartition, BackupError> {
         let on_loss = self.options.on_loss;
         let refuse = |lack| {
-            BackupError::Conflict(format!("{lack}; --incomplete restores the rest of that topic"))
+            BackupError::Conflict(format!(
+                "{lack}; --incomplete restores the rest of that topic, and --id chooses another backup"
+            ))
         };
         match saved.lack() {
             Some(lack) if on_loss == OnLoss::Fail => return Err(refuse(lack)),

@@ -21,7 +21,7 @@ pub(super) async fn restore(
     let cluster = crate::verbs::connect(&args.remote).await?;
     let backup = match &args.id {
         Some(id) => choose(bucket, Some(id)).await?,
-        None => find(bucket, &options).await?,
+        None => find(bucket, &options, cluster.info().cluster_id.as_deref()).await?,
     };
     let image = backup.image(password().as_deref())?;
     let mut plan = Plan::make(&cluster, bucket, &backup, &image, &options, progress).await?;
@@ -74,8 +74,27 @@ fn options(args: &RestoreArgs) -> Result<TopicOptions, Failure> {
     })
 }
 
+/// Prefers the running cluster's own backups, because those of a trial may be newer.
+async fn find(
+    bucket: &Bucket,
+    options: &TopicOptions,
+    cluster_id: Option<&str>,
+) -> Result<Backup, Failure> {
+    let found = match find_of(bucket, options, cluster_id).await? {
+        None => find_of(bucket, options, None).await?,
+        own => own,
+    };
+    found.ok_or_else(|| {
+        Failure::not_found(format!("no backup in {} has {}", bucket.url(), options.selection))
+    })
+}
+
 /// The newest backup that has the topics. With a time, the first one after it, from which retention has taken least.
-async fn find(bucket: &Bucket, options: &TopicOptions) -> Result<Backup, Failure> {
+async fn find_of(
+    bucket: &Bucket,
+    options: &TopicOptions,
+    cluster_id: Option<&str>,
+) -> Result<Option<Backup>, Failure> {
     let mut found: Option<Backup> = None;
     for id in Backup::ids(bucket).await.map_err(BackupError::from)?.iter().rev() {
         let backup = match Backup::read(bucket, id).await {
@@ -85,7 +104,8 @@ async fn find(bucket: &Bucket, options: &TopicOptions) -> Result<Backup, Failure
             }
             read => read?,
         };
-        if options.selection.check(backup.topics()).is_err() {
+        let is_foreign = cluster_id.is_some_and(|it| it != backup.cluster_id);
+        if is_foreign || options.selection.check(backup.topics()).is_err() {
             continue;
         }
 
@@ -96,9 +116,7 @@ async fn find(bucket: &Bucket, options: &TopicOptions) -> Result<Backup, Failure
         }
         found = Some(backup);
     }
-    found.ok_or_else(|| {
-        Failure::not_found(format!("no backup in {} has {}", bucket.url(), options.selection))
-    })
+    Ok(found)
 }
 
 /// A producer often creates a deleted topic again, and the newest backup then has only that one.
