@@ -147,6 +147,23 @@ def incomplete(site: Site) -> None:
     expect("the number of lacks in the note", len(json.loads((restored / "restore.json").read_text())["lacks"]), 2)
 
 
+def age(site: Site) -> None:
+    """Only a backup of the whole cluster resets the age of the last one."""
+    def seconds() -> int:
+        return site.metric("walser_backup_age_seconds")
+
+    site.start()
+    site.walser("topic", "create", "orders", "--partitions=1")
+    done(site, "create")
+    before = until("an age of three seconds", lambda: seconds() >= 3 and seconds())
+
+    for choice in ("--topics=orders", "--exclude=*"):
+        done(site, "create", choice)
+        expect(f"whether {choice} has reset the age", seconds() < before, False)
+    done(site, "create", "--topics=*")
+    expect("whether a backup of all topics has", seconds() < before, True)
+
+
 def pruning(site: Site) -> None:
     """`prune` frees what only deleted backups had. It spares the objects of a running backup and of an interrupted one."""
     site.start()

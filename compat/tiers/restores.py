@@ -46,7 +46,7 @@ def deleted(site: Site) -> None:
     site.write("reminders", range(1, 2), headers={"walser-deliver-after": "8000"})
 
     done(site, "create")
-    expect("whether the last backup is young", site.metric("walser_backup_age_seconds") < 60 * len(site.nodes), True)
+    until("the age of the backup", lambda: site.metric("walser_backup_age_seconds"))
     refused(backup(site, "restore", "--topics=orders"), "the topic orders exists")
     refused(backup(site, "restore", "--topics=order"), "no backup")
     for topic in ("orders", "reminders"):
@@ -129,11 +129,17 @@ def resumed(site: Site) -> None:
 
     kill_halfway(site, "--topics=orders", "--as=again")
     refused(site.run("topic", "produce", "again", stdin="early\n"), "again")
-    elsewhere = ("backup", "create", str(site.work / "elsewhere"), f"--bootstrap-server={site.brokers.bootstrap}")
-    refused(site.command(*elsewhere), "its restore is not finished")
+    mirror = site.walser("mirror", "status")[0]["name"]
+    for verb in ("promote", "resume", "delete"):
+        refused(site.run("mirror", verb, mirror), "This is an unfinished restore")
+    elsewhere = (str(site.work / "elsewhere"), f"--bootstrap-server={site.brokers.bootstrap}")
+    refused(site.command("backup", "create", *elsewhere), "its restore is not finished")
+    refused(site.command("backup", "restore", *elsewhere, "--topics=again"), "no topic matches 'again'")
+
     # The topic has no limit of its own, and the restore has not lifted this one yet.
     site.walser("config", "set", "log.retention.bytes=1")
     site.restart()
+    time.sleep(1)
     done(site, "restore", "--topics=orders", "--as=again")
     expect_few_downloads()
     expect("the records of the topic", numbers(site.reader("again")), list(range(5_000)))

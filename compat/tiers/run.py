@@ -66,6 +66,7 @@ CHECKS = {
     "interrupted": ("nights", (1,)),
     "churn": ("nights", (1,)),
     "incomplete": ("nights", (3,)),
+    "age": ("nights", (1,)),
     "pruning": ("nights", (1,)),
     "bad_night": ("nights", (1,)),
     "speed": ("speed", (1,)),

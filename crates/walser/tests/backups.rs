@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::support::{Broker, Sandbox, disk};
+use crate::support::{Broker, Refusal, Sandbox, disk};
 
 /// A node, and the place of its backups.
 struct Site {
@@ -36,9 +36,21 @@ impl Site {
         line.split(' ').map(word).collect()
     }
 
+    fn run(&self, line: &str) -> Refusal {
+        self.broker.run(&Vec::from_iter(self.words(line).iter().map(String::as_str)))
+    }
+
     #[track_caller]
     fn out(&self, line: &str) -> String {
-        self.broker.out(&Vec::from_iter(self.words(line).iter().map(String::as_str)))
+        let done = self.run(line);
+        assert_eq!(done.code, 0, "{line}: {done:?}");
+        done.out
+    }
+
+    #[track_caller]
+    fn warns(&self, line: &str, words: &str) {
+        let done = self.run(line);
+        assert!(done.code == 0 && done.err.contains(words), "{line}: {done:?}");
     }
 
     #[track_caller]
@@ -48,7 +60,7 @@ impl Site {
 
     #[track_caller]
     fn refuses(&self, line: &str, words: &str) {
-        let done = self.broker.run(&Vec::from_iter(self.words(line).iter().map(String::as_str)));
+        let done = self.run(line);
         assert!(done.code != 0 && done.err.contains(words), "{line}: {done:?}");
     }
 
@@ -186,4 +198,32 @@ fn a_restore_prefers_the_backups_of_its_own_cluster() {
 
     site.out("backup restore URL --topics orders --as again");
     assert_eq!(site.out("topic consume again"), "a\nb\nc\n");
+}
+
+#[test]
+fn the_messages_of_a_queue_return_through_a_copy() {
+    let site = Site::with_topics(&[]);
+    site.out("amqp queue declare billing");
+    site.broker.out_with(&["topic", "produce", "billing"], "a\nb\n");
+    site.out("backup create URL");
+    site.out("amqp queue delete billing");
+
+    site.refuses("backup restore URL --topics billing", "belonged to an AMQP queue");
+    site.out("backup restore URL --topics billing --as again");
+    site.out("amqp queue declare billing");
+    site.out("topic copy again billing");
+    assert_eq!(site.out("topic consume billing"), "a\nb\n");
+}
+
+#[test]
+fn a_mistyped_name_or_time_is_named() {
+    let site = Site::with_topics(&["orders"]);
+    site.refuses("backup restore URL --topics orders", "has no backup");
+    site.warns("backup create URL --exclude ordrs", "no topic matches 'ordrs'");
+    site.refuses("backup restore URL --topics orders,ordrs", "no topic matches 'ordrs'");
+    site.refuses("backup restore URL --topics orders --as __consumer_offsets", "internal");
+
+    let until = "backup restore URL --topics orders --as again --dry-run --until";
+    site.warns(&format!("{until} 2020-01-01T00:00:00Z"), "has no record");
+    site.warns(&format!("{until} 2999-01-01T00:00:00Z"), "ends before that time");
 }

@@ -21,7 +21,7 @@ use uuid::Uuid;
 
 use crate::copy::{Copy, Goal};
 use crate::error::{BackupError, malformed};
-use crate::index::{Backup, Key, Saved};
+use crate::index::{Backup, Key, RESTORING, Saved};
 use crate::lock::{Lock, Purpose};
 use crate::moment::{Moment, is_durable};
 use crate::progress::Progress;
@@ -132,7 +132,9 @@ pub async fn create(
 
 /// Sets the metric of the last backup's age. A backup of some topics would hide that those of all fail.
 async fn note_complete(source: &Source<'_>, backup: &Backup) {
-    if backup.selection.topics.is_empty() {
+    let Selection { topics, excluded } = &backup.selection;
+    let excludes_all = !excluded.is_empty() && backup.topics().all(broker::is_internal);
+    if topics.is_empty() && !excludes_all {
         // After a failure, the metric errs on the safe side.
         _ = source.at_controller::<()>(BackupRequest::Complete(backup.time_ms()).encode()).await;
     }
@@ -384,7 +386,7 @@ impl Run<'_> {
             for (number, _) in (0..).zip(&topic.partitions) {
                 let key = (topic.id.0, number);
                 if moment.image.is_restoring(topic.id) {
-                    self.failures.insert(key, "its restore is not finished".to_owned());
+                    self.failures.insert(key, RESTORING.to_owned());
                 }
                 partitions.push(match self.options.selection.has(&topic.name) {
                     true => Saved {

@@ -72,6 +72,9 @@ pub struct Saved {
     pub(crate) manifest: Option<String>,
 }
 
+/// The failure of a partition whose topic was being restored. Such a copy must not be taken for the topic.
+pub(crate) const RESTORING: &str = "its restore is not finished";
+
 /// A topic id, and the number of a partition.
 pub(crate) type Key = (Uuid, i32);
 
@@ -133,6 +136,7 @@ impl Backup {
         self.partitions
             .iter()
             .filter(|it| it.partition == 0 && self.selection.has(&it.topic))
+            .filter(|it| it.failure.as_deref() != Some(RESTORING))
             .map(|it| &*it.topic)
     }
 

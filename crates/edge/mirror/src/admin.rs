@@ -19,7 +19,7 @@ use crate::patterns;
 use crate::planted::is_off;
 use crate::request::MirrorRequest;
 use crate::source::{Source, check_name, level_of};
-use crate::status::Status;
+use crate::status::{Status, restore_advice};
 
 impl AdminRequest for MirrorRequest {
     const NAME: &'static str = "mirror";
@@ -71,6 +71,10 @@ struct Operator {
 
 fn checked(choice: Choice) -> Result<Choice> {
     patterns::check(&choice).map(|()| choice).map_err(|it| Kind::Invalid.because(it))
+}
+
+fn refuse_restore(mirror: &Mirror) -> Result<()> {
+    restore_advice(mirror).map_or(Ok(()), |advice| Err(Kind::Conflict.because(advice)))
 }
 
 impl Operator {
@@ -166,13 +170,7 @@ impl Operator {
     /// A source that is away keeps its id.
     async fn resume(&self, name: &str, accepts_gaps: bool) -> Result<MirrorChange> {
         let mirror = self.find(name)?;
-        Kind::Conflict.unless(
-            !mirror.is_restore(),
-            format_args!(
-                "This is an unfinished restore. 'walser backup restore URL {}' goes on with it.",
-                mirror.cluster_id
-            ),
-        )?;
+        refuse_restore(&mirror)?;
         let cluster_id = self.connect(&mirror.source).await.map_or(mirror.cluster_id, |it| it.id());
         // Only a partition that has stopped may skip, and `status` names a gap before that.
         let until = Deadline::after(if accepts_gaps { 2 * DOUBT } else { Duration::ZERO });
@@ -189,6 +187,7 @@ impl Operator {
 
     async fn promote(&self, name: &str) -> Result<MirrorChange> {
         let mirror = self.find(name)?;
+        refuse_restore(&mirror)?;
         if !matches!(mirror.stage, Stage::Opening | Stage::Promoted) {
             let image = self.mirrors.node().image();
             Kind::Conflict.unless(
@@ -210,6 +209,9 @@ impl Operator {
     fn delete(&self, name: &str) -> Result<MirrorChange> {
         Kind::Conflict
             .unless(self.find(name)?.stage != Stage::Opening, "The promotion has to end first.")?;
+        if self.mirrors.node().image().topics_of_mirror(name).next().is_some() {
+            refuse_restore(&self.find(name)?)?;
+        }
         Ok(MirrorChange::Delete)
     }
 

@@ -10,7 +10,7 @@ use futures_util::future::{BoxFuture, join_all};
 use gateway::Result;
 use gateway::rpc::{Reply, Rpc};
 use insight::{Inspect, Inspector, Need, Reader};
-use metadata::mirrors::{Choice, MirroredPartition, Phase, Stage};
+use metadata::mirrors::{Choice, Mirror, MirroredPartition, Phase, Stage};
 use serde::{Deserialize, Serialize};
 
 use crate::mirrors::Mirrors;
@@ -151,7 +151,10 @@ impl Mirrors {
 
     /// `None` if there is no such mirror.
     pub(crate) async fn status(&self, image: &Image, name: &str) -> Option<Status> {
-        let (mirror, (mut led, problems)) = (image.mirror(name)?, self.reports(image, name).await);
+        let mirror = image.mirror(name)?;
+        let (mut led, mut problems) = self.reports(image, name).await;
+        problems.extend(restore_advice(mirror));
+
         let (now_ms, mut partitions) = (self.remote.now_ms(), Vec::new());
         for topic in image.topics_of_mirror(name) {
             partitions.extend(topic.mirrored().map(|(at, known)| {
@@ -169,6 +172,16 @@ impl Mirrors {
             partitions,
         })
     }
+}
+
+/// What a person can do about a mirror that `walser backup restore` has not finished to fill.
+pub(crate) fn restore_advice(mirror: &Mirror) -> Option<String> {
+    (mirror.is_restore() && mirror.stage == Stage::Paused).then(|| {
+        format!(
+            "This is an unfinished restore. If its command has ended, 'walser backup restore URL {}' goes on with it. To give it up, delete its topics and then this mirror.",
+            mirror.cluster_id
+        )
+    })
 }
 
 fn describe(

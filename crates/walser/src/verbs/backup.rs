@@ -86,14 +86,20 @@ fn report(format: OutputFormat, backup: &Backup, text: &str) -> Result<(), Failu
 }
 
 async fn create(args: &CreateArgs, bucket: &Bucket, progress: &Progress) -> Result<(), Failure> {
+    let topics = if args.topics.iter().any(|it| it == "*") { &[][..] } else { &args.topics };
     let options = Options {
         password: password(),
         is_full: args.full,
-        selection: selection(&args.topics, &args.exclude),
+        selection: selection(topics, &args.exclude),
     };
     let cluster = super::connect(&args.remote).await?;
     let backup =
         with_progress(progress, None, backup::create(&cluster, bucket, &options, progress)).await?;
+
+    let names = backup.partitions.iter().map(|it| &*it.topic);
+    if let Err(unused) = selection(&args.exclude, &[]).check(names) {
+        eprintln!("warning: --exclude: {unused}");
+    }
 
     let text = format!(
         "made backup {} of {} partitions with {}; uploaded {}\n",
@@ -172,7 +178,12 @@ async fn prune(args: &PruneArgs, bucket: &Bucket, progress: &Progress) -> Result
     pruned.backups.iter().for_each(|(id, is_kept)| rows.push([json!(id), json!(is_kept)]));
     let removed = pruned.backups.values().filter(|is_kept| !**is_kept).count();
     let verb = if args.dry_run { "would delete" } else { "deleted" };
-    let text = format!("{}{verb} {removed} backups and {} objects\n", rows.table(), pruned.objects);
+    let text = format!(
+        "{}{verb} {removed} of {} backups, and {} objects\n",
+        rows.table(),
+        pruned.backups.len(),
+        pruned.objects
+    );
     output::report(
         args.list.output,
         &json!({ "backups": rows.json(), "objects": pruned.objects, "dry_run": args.dry_run }),

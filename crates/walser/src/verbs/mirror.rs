@@ -143,12 +143,11 @@ fn describe(status: &Status, has_partitions: bool) -> String {
         ]);
     }
     let stage = json!(status.stage);
-    let head = format!(
-        "mirror {} of the source {}: {}\n",
-        status.name,
-        status.source,
-        stage.as_str().unwrap_or_default()
-    );
+    let stage = stage.as_str().unwrap_or_default();
+    let head = match &*status.source {
+        "" => format!("mirror {} of a backup: {stage}\n", status.name),
+        source => format!("mirror {} of the source {source}: {stage}\n", status.name),
+    };
     let table = if rows.is_empty() { "no topic so far\n".to_owned() } else { rows.table() };
     let reasons = status
         .partitions

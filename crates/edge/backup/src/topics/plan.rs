@@ -234,6 +234,13 @@ impl<'a> Plan<'a> {
             )));
         }
         let name = self.options.new_name.as_deref().unwrap_or(&topic.name);
+        // A queue on an existing topic would have no policy, and would keep its acknowledged messages.
+        let is_queue = saved.topology().queue_of(topic.id).is_some_and(|it| it.owns_topic);
+        if is_queue && self.options.new_name.is_none() {
+            return Err(BackupError::Conflict(format!(
+                "{name} belonged to an AMQP queue; restore it with --as NAME, declare the queue again, and run 'walser topic copy NAME {name}'"
+            )));
+        }
         self.check_free(name, present)?;
 
         let mut partitions = Vec::new();
@@ -247,9 +254,7 @@ impl<'a> Plan<'a> {
                 .await?,
             );
         }
-        if let Some(queue) = saved.topology().queue_of(topic.id) {
-            self.warnings.push(format!("the queue {} does not return with its topic; docs/guide/backup.md says how to declare it", queue.declared.name));
-        }
+        self.warn_of_time(topic, backup, &partitions);
 
         let mut configs = saved
             .config(&ConfigResource::Topic(topic.name.to_string()))
@@ -283,6 +288,21 @@ impl<'a> Plan<'a> {
         Ok(planned)
     }
 
+    fn warn_of_time(
+        &mut self,
+        topic: &TopicImage,
+        backup: &Backup,
+        partitions: &[PlannedPartition],
+    ) {
+        let Some(until_ms) = self.options.until_ms else { return };
+        if until_ms > backup.time_ms() {
+            self.warnings.push(format!("the backup of {} ends before that time", topic.name));
+        } else if partitions.iter().all(|it| it.end() <= it.saved.start) {
+            self.warnings
+                .push(format!("the backup has no record of {} up to that time", topic.name));
+        }
+    }
+
     fn check_free(&self, name: &str, present: &Image) -> Result<(), BackupError> {
         let Some(topic) = present.topic(name) else { return Ok(()) };
         let owner = topic.mirror.as_ref().map_or("", |it| &it.mirror);
@@ -302,7 +322,7 @@ impl<'a> Plan<'a> {
         let on_loss = self.options.on_loss;
         let refuse = |lack| {
             BackupError::Conflict(format!(
-                "{lack}; --incomplete restores the rest of that topic, and --id chooses another backup"
+                "{lack}; --id chooses another backup, and --incomplete restores the rest of that topic"
             ))
         };
         match saved.lack() {

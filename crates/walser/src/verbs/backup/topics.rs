@@ -46,7 +46,8 @@ pub(super) async fn restore(
         output::print(&format!("restored   {}\n", topic.name()))?;
         for (setting, value) in &topic.lifted {
             output::print(&format!(
-                "later      {} config set --topic {} {setting}={value}, which would soon delete restored records\n",
+                "changed    {setting}, which would soon delete restored records\n\
+                 later      {} config set --topic {} {setting}={value}\n",
                 output::program(),
                 topic.name()
             ))?;
@@ -61,6 +62,10 @@ fn options(args: &RestoreArgs) -> Result<TopicOptions, Failure> {
         .map(metadata::check_topic_name)
         .transpose()
         .map_err(|it| Failure::usage(it.to_string()))?;
+    if args.new_name.as_deref().is_some_and(broker::is_internal) {
+        return Err(Failure::usage("--as names an internal topic"));
+    }
+
     let now_ms = env::Env::system().clock.wall_ms();
     let no_time = || {
         Failure::usage("--until takes a time, such as 2026-01-31T12:00:00Z, or an age, such as 2h")
@@ -84,9 +89,18 @@ async fn find(
         None => find_of(bucket, options, None).await?,
         own => own,
     };
-    found.ok_or_else(|| {
-        Failure::not_found(format!("no backup in {} has {}", bucket.url(), options.selection))
-    })
+    if let Some(found) = found {
+        return Ok(found);
+    }
+
+    let newest = choose(bucket, None).await?;
+    let unused = options.selection.check(newest.topics()).err();
+    let cause = unused.map(|it| format!("; in the newest, {it}")).unwrap_or_default();
+    Err(Failure::not_found(format!(
+        "no backup in {} has {}{cause}",
+        bucket.url(),
+        options.selection
+    )))
 }
 
 /// The newest backup that has the topics. With a time, the first one after it, from which retention has taken least.
@@ -128,8 +142,8 @@ fn warn_of_namesakes(chosen: &Backup, earlier: &Backup, options: &TopicOptions) 
             eprintln!(
                 "warning: {}",
                 output::harmless(&format!(
-                    "the backup {} has a topic {} that this one has no more; --id chooses it",
-                    earlier.id, old.topic
+                    "the topic {} was deleted after the backup {}; give that to --id to get the deleted one",
+                    old.topic, earlier.id
                 ))
             );
         }
