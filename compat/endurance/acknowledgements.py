@@ -3,11 +3,12 @@
 import json
 import os
 import shutil
+import struct
 import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -16,12 +17,14 @@ from typing import Any
 from servers import HERE, WORK, Servers
 
 from contract.machine import SHIM, Faults
+from crash import wire
 from harness import install, natsserver, publishing, rabbitmq
 from harness.cache import Tool
 from harness.lab import until
 from harness.ports import free_port
 
 NODES = 3
+CREATE_TOPICS = 19
 FAULTS = WORK / "faults"
 SECONDS = 3
 WARM_SECONDS = 5
@@ -29,7 +32,12 @@ WARM_SECONDS = 5
 COMPILING_SHARE_MAX = 0.05
 JVM_STEP_SECONDS = 20
 JVM_WARM_SECONDS_MAX = 1800
-HEAD = ["load", "load with slow syncs", "load of queues", "server", "a second", "median in ms", "p99 in ms"]
+# Each column of ratios divides the first server's figures by the second's.
+RATIOS = {"Walser syncs, Kafka does not": ("Walser, synced", "Kafka, not synced"),
+          "neither syncs": ("Walser, not synced", "Kafka, not synced"),
+          "both sync": ("Walser, synced", "Kafka, synced"),
+          "beside the floor": ("Walser, synced", "the floor, synced")}
+HEAD = ["load", "load with slow syncs", "load of queues", "load of ratios", "server", "a second", "median in ms", "p99 in ms", *RATIOS]
 
 
 @dataclass(frozen=True)
@@ -114,7 +122,11 @@ def on_floor(load: Load, seconds: int) -> Any:
             return f"127.0.0.1:{port}"
 
         followers = [f"--follower={start('follower')}" for _ in range(NODES - 1)]
-        return generate(start("floor", *followers), "load", load, seconds)
+        leader = start("floor", *followers)
+        # The floor knows too few requests for `walser topic create`.
+        with closing(wire.Connection(int(leader.rpartition(":")[2]))) as connection:
+            connection.ask(CREATE_TOPICS, 4, struct.pack(">ih4sihiii?", 1, 4, b"load", load.partitions, 1, 0, 0, 5_000, False))
+        return generate(leader, "load", load, seconds)
 
 
 def publish(urls: list[str], load: Load, seconds: int) -> Any:
@@ -157,7 +169,7 @@ def measure(kind: str, server: str, run: Run, loads: Iterable[Load] = LOADS) -> 
         found = [run(load, SECONDS) for _ in range(publishing.REPEATS)]
         cells = {kind: load.title, "server": server, "a second": publishing.spread([it["achieved_rate"] for it in found])}
         for column, key in (("median in ms", "p50_us"), ("p99 in ms", "p99_us")):
-            cells[column] = publishing.spread([it["latency"][key] / 1000 for it in found], 1)
+            cells[column] = publishing.spread([it["latency"][key] / 1000 for it in found], 2)
         print(*cells.values(), sep=" | ", flush=True)
         rows.append([cells.get(column, "") for column in HEAD])
     return rows
@@ -180,6 +192,7 @@ def on_disk(name: str, cleanup: ExitStack) -> publishing.Table:
     addresses = [f"127.0.0.1:{free_port()}" for _ in range(NODES)]
     servers = Servers(name, NODES, cleanup, settings=[{"amqp.listeners": it} for it in addresses])
     rows = measure("load", "Walser, synced", partial(produce, servers, []))
+    rows += measure("load", "Walser, not synced", partial(produce, servers, ["durability=relaxed"]))
     rows += measure("load", "the floor, synced", on_floor)
     return rows + measure("load of queues", name, partial(publish, [f"amqp://{it}" for it in addresses]))
 
@@ -190,8 +203,24 @@ def in_memory(name: str, cleanup: ExitStack) -> publishing.Table:
     Faults().save(FAULTS)
     environment = {"LD_PRELOAD": str(SHIM.ready() / "machine.so"), "MACHINE_FAULTS": str(FAULTS)}
     servers = Servers(name, NODES, cleanup, [environment] * NODES, work=work)
-    rows = measure("load with slow syncs", name, partial(produce, servers, []), SLOW_LOADS)
-    return rows + measure("load", "Walser, not synced", partial(produce, servers, ["durability=relaxed"]))
+    return measure("load with slow syncs", name, partial(produce, servers, []), SLOW_LOADS)
+
+
+def ratios(rows: publishing.Table) -> publishing.Table:
+    """A row for each load over Kafka's protocol, with the ratios of the median rates and of the median p99s."""
+    measured = {(it["load"], it["server"]): it for it in (dict(zip(HEAD, row, strict=True)) for row in rows)}
+
+    def median(load: Load, server: str, column: str) -> float:
+        return float(measured[load.title, server][column].partition(" (")[0].replace(",", ""))
+
+    found = []
+    for load in LOADS:
+        cells = {"load of ratios": load.title}
+        for title, (own, peer) in RATIOS.items():
+            if (load.title, own) in measured and (load.title, peer) in measured:
+                cells[title] = "; ".join(f"{median(load, own, it) / median(load, peer, it):.2f}" for it in ("a second", "p99 in ms"))
+        found.append([cells.get(column, "") for column in HEAD])
+    return found
 
 
 def table(names: list[str]) -> publishing.Table:
@@ -202,4 +231,4 @@ def table(names: list[str]) -> publishing.Table:
         for name in chosen:
             with ExitStack() as cleanup:
                 rows += place(name, cleanup)
-    return rows
+    return rows + ratios(rows)
