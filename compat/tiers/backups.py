@@ -317,6 +317,31 @@ def connector(site: Site) -> None:
     site.brokers.start()
 
 
+def denials(site: Site) -> None:
+    """The denials on the source of a dead letter also cover a restored topic, and the queue that gets its copy."""
+    def is_denied(topic: str) -> bool:
+        return site.run("acl", "test", "eve", "read", topic).returncode != 0
+
+    site.start_secured()
+    site.walser("user", "create", "eve", "--password-stdin", stdin=PASSWORD)
+    site.walser("acl", "allow", "eve", "--topic=*", "--read")
+    site.walser("acl", "deny", "eve", "--topic=pay", "--read")
+    site.walser("amqp", "queue", "declare", "failed")
+    site.walser("amqp", "queue", "declare", "pay", "--arg=x-message-ttl=1", "--arg=x-dead-letter-exchange=", "--arg=x-dead-letter-routing-key=failed")
+    site.run("topic", "produce", "pay", stdin="secret\n").check_returncode()
+    until("the dead letter", lambda: site.walser("topic", "consume", "failed"))
+
+    locked = {"WALSER_BACKUP_PASSWORD": "open sesame"}
+    done(site, "create", **locked)
+    site.walser("amqp", "queue", "delete", "failed")
+    expect("whether the name of the deleted queue is denied", is_denied("failed"), False)
+    refused(backup(site, "restore", "--topics=failed", "--as=again", WALSER_USER="eve", **locked), "permission")
+
+    done(site, "restore", "--topics=failed", "--as=again", **locked)
+    site.walser("amqp", "queue", "declare", "failed")
+    expect("the denials", [is_denied(it) for it in ("again", "failed", "other")], [True, True, False])
+
+
 def secrets(site: Site) -> None:
     """Only a super user makes a backup. Users and rules need a password, and return with it."""
     site.start_secured()

@@ -57,6 +57,7 @@ CHECKS = {
     "rolled_back": ("backups", (1,)),
     "moved": ("backups", (1,)),
     "connector": ("backups", (1,)),
+    "denials": ("backups", (1,)),
     "secrets": ("backups", (1,)),
     "deleted": ("restores", (1, 3)),
     "renamed": ("restores", (1,)),

@@ -149,6 +149,9 @@ fn a_backup_of_some_topics_is_not_taken_for_one_of_all() {
 
     site.out("topic delete orders-eu orders-us --yes");
     site.refuses("backup restore URL --topics orders*", "left out the records of orders-us");
+
+    site.out("backup create URL --exclude *");
+    site.refuses("backup restore URL --data-dir NEW", "choose one with --id");
 }
 
 #[test]
@@ -209,6 +212,7 @@ fn the_messages_of_a_queue_return_through_a_copy() {
     site.out("amqp queue delete billing");
 
     site.refuses("backup restore URL --topics billing", "belonged to an AMQP queue");
+    site.refuses("backup restore URL --topics billing --as billing", "belonged to an AMQP queue");
     site.out("backup restore URL --topics billing --as again");
     site.out("amqp queue declare billing");
     site.out("topic copy again billing");
@@ -224,6 +228,6 @@ fn a_mistyped_name_or_time_is_named() {
     site.refuses("backup restore URL --topics orders --as __consumer_offsets", "internal");
 
     let until = "backup restore URL --topics orders --as again --dry-run --until";
-    site.warns(&format!("{until} 2020-01-01T00:00:00Z"), "has no record");
+    site.warns(&format!("{until} 2020-01-01T00:00:00Z"), "restores no record");
     site.warns(&format!("{until} 2999-01-01T00:00:00Z"), "ends before that time");
 }

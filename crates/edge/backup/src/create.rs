@@ -132,9 +132,7 @@ pub async fn create(
 
 /// Sets the metric of the last backup's age. A backup of some topics would hide that those of all fail.
 async fn note_complete(source: &Source<'_>, backup: &Backup) {
-    let Selection { topics, excluded } = &backup.selection;
-    let excludes_all = !excluded.is_empty() && backup.topics().all(broker::is_internal);
-    if topics.is_empty() && !excludes_all {
+    if backup.is_of_cluster() {
         // After a failure, the metric errs on the safe side.
         _ = source.at_controller::<()>(BackupRequest::Complete(backup.time_ms()).encode()).await;
     }

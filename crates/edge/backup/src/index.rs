@@ -140,6 +140,14 @@ impl Backup {
             .map(|it| &*it.topic)
     }
 
+    /// Whether it stands for the whole cluster. It may exclude some topics, but not all.
+    #[must_use]
+    pub fn is_of_cluster(&self) -> bool {
+        let Selection { topics, excluded } = &self.selection;
+        let excludes_all = !excluded.is_empty() && self.topics().all(broker::is_internal);
+        topics.is_empty() && !excludes_all
+    }
+
     /// The cluster's metadata.
     pub fn image(&self, password: Option<&str>) -> Result<Image, BackupError> {
         Ok(Image::default().try_apply(&self.metadata(password)?).map_err(malformed)?.0)

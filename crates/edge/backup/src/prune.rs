@@ -77,9 +77,8 @@ async fn run(env: &Env, bucket: &Bucket, keep: Keep, is_dry: bool) -> Result<Pru
 
     // An interrupted run matters until a later one is complete. One of some topics counts only if there are no others.
     let complete = kept.iter().filter(|it| it.lacks().is_empty());
-    let complete_ms = complete
-        .max_by_key(|it| (it.selection.topics.is_empty(), it.time_ms()))
-        .map(|it| it.time_ms());
+    let complete_ms =
+        complete.max_by_key(|it| (it.is_of_cluster(), it.time_ms())).map(|it| it.time_ms());
     let is_unfinished = |it: &Found| it.purpose != Purpose::Prune && Some(it.time_ms) > complete_ms;
     let (unfinished, mut locks): (Vec<_>, Vec<_>) =
         Found::all(bucket).await?.into_iter().partition(is_unfinished);

@@ -50,6 +50,8 @@ pub(super) struct NewTopic {
     pub(super) partitions: Vec<(i64, i32)>,
     /// The topics that its records come from, whose denials apply to it.
     pub(super) sources: BTreeSet<String>,
+    /// The topic of the queue that a person copies it to. That needs the same denials.
+    pub(super) queue_topic: Option<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -134,7 +136,7 @@ async fn change(replicas: &Replicas, mirror: &str, change: MirrorChange) -> Resu
 }
 
 async fn create(replicas: &Replicas, mirror: &str, topic: NewTopic) -> Result<()> {
-    let NewTopic { name, configs, replication_factor, partitions, sources } = topic;
+    let NewTopic { name, configs, replication_factor, partitions, sources, queue_topic } = topic;
     Kind::Invalid
         .unless(!broker::is_internal(&name), "An internal topic cannot be restored by itself.")?;
     let wish = CreateTopic {
@@ -148,6 +150,9 @@ async fn create(replicas: &Replicas, mirror: &str, topic: NewTopic) -> Result<()
 
     for source in &sources {
         replicas.node.protect_copies(source, &topic.name).await?;
+        if let Some(queue_topic) = queue_topic.as_ref().filter(|it| *it != source) {
+            replicas.node.protect_copies(source, queue_topic).await?;
+        }
     }
     let adoption =
         Adoption { topic, source_id: Uuid::nil(), settings: BTreeMap::new(), partitions };

@@ -234,11 +234,12 @@ impl<'a> Plan<'a> {
             )));
         }
         let name = self.options.new_name.as_deref().unwrap_or(&topic.name);
+        let queue = saved.topology().queue_of(topic.id);
+        let is_copied_to_queue = queue.is_some_and(|it| it.owns_topic);
         // A queue on an existing topic would have no policy, and would keep its acknowledged messages.
-        let is_queue = saved.topology().queue_of(topic.id).is_some_and(|it| it.owns_topic);
-        if is_queue && self.options.new_name.is_none() {
+        if is_copied_to_queue && name == &*topic.name {
             return Err(BackupError::Conflict(format!(
-                "{name} belonged to an AMQP queue; restore it with --as NAME, declare the queue again, and run 'walser topic copy NAME {name}'"
+                "{name} belonged to an AMQP queue; give it another name with --as, and see 'Restore an AMQP queue' in the manual"
             )));
         }
         self.check_free(name, present)?;
@@ -254,7 +255,10 @@ impl<'a> Plan<'a> {
                 .await?,
             );
         }
-        self.warn_of_time(topic, backup, &partitions);
+        self.warn_of_gaps(topic, backup, &partitions);
+        self.warnings.extend(queue.map(|it| {
+            format!("the queue {} and its bindings do not return with the topic", it.declared.name)
+        }));
 
         let mut configs = saved
             .config(&ConfigResource::Topic(topic.name.to_string()))
@@ -281,6 +285,7 @@ impl<'a> Plan<'a> {
                 .map(|it| (it.saved.start, it.saved.last.map_or(0, |last| last.epoch)))
                 .collect(),
             sources: sources.into_iter().filter(|it| *it != name).map(str::to_owned).collect(),
+            queue_topic: is_copied_to_queue.then(|| topic.name.to_string()),
         };
 
         let mut planned = PlannedTopic { partitions, lifted: BTreeMap::new(), log, new };
@@ -288,18 +293,20 @@ impl<'a> Plan<'a> {
         Ok(planned)
     }
 
-    fn warn_of_time(
+    fn warn_of_gaps(
         &mut self,
         topic: &TopicImage,
         backup: &Backup,
         partitions: &[PlannedPartition],
     ) {
-        let Some(until_ms) = self.options.until_ms else { return };
-        if until_ms > backup.time_ms() {
+        if self.options.until_ms.is_some_and(|it| it > backup.time_ms()) {
             self.warnings.push(format!("the backup of {} ends before that time", topic.name));
-        } else if partitions.iter().all(|it| it.end() <= it.saved.start) {
-            self.warnings
-                .push(format!("the backup has no record of {} up to that time", topic.name));
+        }
+        if partitions.iter().all(|it| it.end() <= it.saved.start) {
+            self.warnings.push(format!(
+                "this restores no record of {}; --id chooses another backup",
+                topic.name
+            ));
         }
     }
 

@@ -62,7 +62,7 @@ pub(super) async fn restore(
 
     let id = args.id.as_deref().or(earlier.as_ref().map(|it| &*it.backup));
     let mut backup = choose(bucket, id).await?;
-    if id.is_none() && !backup.selection.topics.is_empty() {
+    if id.is_none() && !backup.is_of_cluster() {
         return Err(Failure::usage(format!(
             "the newest backup has only the records of {}; choose one with --id from 'walser backup list'",
             output::harmless(&backup.selection.to_string())
