@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::Image;
 use super::topic::TopicImage;
-use crate::TopicId;
+use crate::ids::TopicId;
 use crate::mirrors::{Mirror, MirroredPartition, Phase, Reversal, Stage};
 use crate::record::MetadataRecord;
 use crate::steering::Led;
