@@ -295,7 +295,9 @@ impl Store for S3 {
     fn list<'a>(&'a self, folder: &'a str, count_max: usize) -> Request<'a, Vec<String>> {
         Box::pin(async move {
             let mut found = self.store.list(Some(&self.path(folder)?)).take(count_max);
-            let (mut names, silence) = (Vec::new(), || Fault::Passing(silent_for(DEADLINE)));
+            let mut names = Vec::new();
+            let silence = || Fault::Passing(silent_for(DEADLINE));
+
             // The deadline of a long listing is too late for a page that hangs.
             while let Some(next) = timeout(DEADLINE, found.next()).await.ok_or_else(silence)? {
                 let name = next.map_err(|it| failed(&it))?.location;

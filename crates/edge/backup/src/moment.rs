@@ -1,6 +1,6 @@
 //! Finds the ends that all partitions have at one moment.
 //!
-//! Every node holds its high watermarks before any resumes. So the ends are a state that a power cut could leave. If they include
+//! Every node holds its acknowledgements before any resumes. So the ends are a state that a power cut could leave. If they include
 //! a record, they include all that was acknowledged or consumed before that record was written.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,8 +1,8 @@
 //! Tiered storage: the leader of a partition moves its old records to the bucket (docs/design/tiers.md).
 //!
 //! Each round compares the logs with the metadata, and does what is missing. It remembers nothing that a new leader would
-//! need. [`uploads`] stores objects, [`retention`] moves the start, and [`sweep`] deletes what that has passed. [`reads`]
-//! serves readers, and [`check`] looks for lost objects.
+//! need. [`uploads`] stores objects, [`retention`] moves the start, and [`sweep`] deletes what that has passed, on the
+//! controller's node and after a grace period. [`reads`] serves readers, and [`check`] looks for lost objects.
 //! While `remote.storage.read.only` is set, a round changes nothing in the bucket or in the metadata.
 //!
 //! Invariant: a segment is deleted only below the end that the metadata has, and an object only below the start there.

@@ -1,5 +1,5 @@
 //! What others ask about a replica: how many there are, how far this one is, and what became of records that
-//! only the leader has to store.
+//! only the leader has to store. A backup can pause the acknowledgements.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -167,9 +167,7 @@ async fn append(replicas: &Replicas, mirror: &str, request: Append) -> Result<Of
         .topic_by_id(request.topic)
         .and_then(|it| it.mirror.as_ref())
         .is_some_and(|it| it.mirror == mirror);
-    let is_filling = image
-        .mirror(mirror)
-        .is_some_and(|it| !matches!(it.stage, Stage::Opening | Stage::Promoted));
+    let is_filling = image.is_restoring(request.topic);
     Kind::Conflict.unless(is_own && is_filling, "The topic was opened or deleted meanwhile.")?;
     Kind::Unavailable.unless(
         partition.is_mirror() && !replicas.node.is_cut_off(),
