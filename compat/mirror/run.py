@@ -36,11 +36,23 @@ CHECKS = {
     "unconfirmed": ("waiting", (("kafka", 3, 1),)),
     "emptied": ("waiting", (("walser", 1, 1), ("kafka", 1, 1))),
     "paused": ("waiting", (("walser", 1, 1),)),
+    "health": ("sources", (("walser", 1, 3),)),
+    "overtaken": ("sources", (("walser", 1, 1), ("kafka", 1, 3))),
+    "established": ("sources", (("walser", 1, 1),)),
+    "compacted": ("sources", (("walser", 1, 3), ("kafka", 1, 1))),
+    "unusable": ("sources", (("kafka", 1, 1),)),
+    "files": ("sources", (("walser", 1, 1),)),
+    "checklist": ("back", (("walser", 1, 1), ("kafka", 1, 3))),
+    "there_and_back": ("back", (("walser", 1, 1), ("kafka", 1, 3))),
+    "table_back": ("back", (("walser", 1, 1), ("kafka", 1, 1))),
+    "diverged": ("back", (("walser", 1, 1),)),
+    "late_at_source": ("back", (("walser", 1, 1),)),
     "standby": ("standby", (("walser", 1, 1), ("walser", 3, 3))),
     "streams": ("streams", (("kafka", 3, 3),)),
     "speed": ("speed", (("kafka", 1, 1),)),
 }
-SHORT = {"moving": ("kafka", 1, 1), "secured": ("walser", 1, 1), "producers": ("walser", 1, 3), "standby": ("walser", 1, 1)}
+SHORT = {"moving": ("kafka", 1, 1), "secured": ("walser", 1, 1), "producers": ("walser", 1, 3), "standby": ("walser", 1, 1),
+         "files": ("walser", 1, 1), "checklist": ("walser", 1, 1), "there_and_back": ("walser", 1, 1)}
 # Each guard that `planted.rs` can switch off, and the check that has to fail then.
 PLANTED = {"epochs": "epochs", "transactions": "forced", "tombstones": "tombstones", "comparison": "rewritten", "offsets": "forced",
            "hidden": "hidden", "reversal": "standby"}

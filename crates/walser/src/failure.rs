@@ -117,7 +117,9 @@ impl From<ClientError> for Failure {
             | ClientError::ConnectionLost { .. }
             | ClientError::NotKafka { .. }
             | ClientError::Tls { .. }
+            | ClientError::NoToken { is_refused: false, .. }
             | ClientError::Timeout { .. } => ExitMeaning::Unreachable,
+            ClientError::NoToken { is_refused: true, .. } => ExitMeaning::Denied,
             ClientError::BadAddress { .. } => ExitMeaning::Usage,
             _ => error.code().map_or(ExitMeaning::Failed, meaning_of),
         };

@@ -12,14 +12,21 @@ const PORT: u16 = 9092;
 /// Where the range of ports begins that an unprivileged broker uses.
 const USER_PORTS: u16 = 1024;
 
+/// What a client's connections have.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Protection {
+    pub(crate) has_tls: bool,
+    pub(crate) has_login: bool,
+}
+
 /// Reads a list of addresses, each of which then has a host and a port.
-pub(crate) fn parse(list: &str) -> Result<Vec<String>, ClientError> {
+pub(crate) fn parse(list: &str, protection: Protection) -> Result<Vec<String>, ClientError> {
     // Quotes stay where a file of environment variables has them.
     let list = list.trim().trim_matches(['"', '\'']);
     let entries = list.split([',', ';']).flat_map(str::split_whitespace);
     let parsed: Vec<String> = entries
         .map(|entry| {
-            parse_one(entry)
+            parse_one(entry, protection)
                 .map_err(|reason| ClientError::BadAddress { address: entry.to_owned(), reason })
         })
         .collect::<Result<_, _>>()?;
@@ -30,10 +37,10 @@ pub(crate) fn parse(list: &str) -> Result<Vec<String>, ClientError> {
     Ok(parsed)
 }
 
-fn parse_one(entry: &str) -> Result<String, String> {
+fn parse_one(entry: &str, protection: Protection) -> Result<String, String> {
     let address = match entry.split_once("://") {
         Some((listener, address)) => {
-            check_listener(&listener.to_ascii_lowercase())?;
+            check_listener(&listener.to_ascii_lowercase(), protection)?;
             address
         }
         None => entry,
@@ -79,10 +86,12 @@ fn parse_one(entry: &str) -> Result<String, String> {
 }
 
 /// Refuses listeners that this client cannot talk to.
-fn check_listener(name: &str) -> Result<(), String> {
-    if name.contains("ssl") || name.contains("sasl") || name.contains("tls") {
+fn check_listener(name: &str, protection: Protection) -> Result<(), String> {
+    let lacks_tls = (name.contains("ssl") || name.contains("tls")) && !protection.has_tls;
+    let lacks_login = name.contains("sasl") && !protection.has_login;
+    if lacks_tls || lacks_login {
         return Err(
-            "an address does not turn on TLS or a login; give host:port alone, and the credentials beside it"
+            "an address does not turn on TLS or a login; give the credentials beside it, or security.protocol in a client's file"
                 .to_owned(),
         );
     }

@@ -90,7 +90,11 @@ impl Cluster {
         bootstrap: &str,
         options: ClientOptions,
     ) -> Result<Self, ClientError> {
-        let bootstrap = bootstrap::parse(bootstrap)?;
+        let protection = bootstrap::Protection {
+            has_tls: matches!(env.net, env::Net::Layered(..)),
+            has_login: options.login.is_some(),
+        };
+        let bootstrap = bootstrap::parse(bootstrap, protection)?;
         let known = Mutex::default();
         let inner = Arc::new(Inner { env: env.clone(), options, bootstrap, known });
         let cluster = Cluster { inner, slots: Arc::default() };

@@ -66,7 +66,7 @@ impl Connection {
         })?;
         // Not within that time: a broker delays the answer to a wrong password.
         let credential = match &options.login {
-            Some(login) => Box::pin(login.run(env, &link)).await?,
+            Some(login) => Box::pin(login.run(env, &link, &versions)).await?,
             None => None,
         };
         Ok(Connection(Arc::new(Inner { link, versions, credential })))

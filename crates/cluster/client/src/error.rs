@@ -49,6 +49,14 @@ pub enum ClientError {
         /// Reason.
         reason: String,
     },
+    /// The issuer of bearer tokens has given none.
+    #[error("cannot get a bearer token: {reason}")]
+    NoToken {
+        /// Reason.
+        reason: String,
+        /// Whether the issuer has refused the client, and is not only away.
+        is_refused: bool,
+    },
     /// The connection broke while requests were outstanding.
     #[error("the connection to {address} broke: {reason}")]
     ConnectionLost {
@@ -217,6 +225,7 @@ impl ClientError {
             | ClientError::NoLeader { .. }
             | ClientError::UnknownNode { .. } => true,
             ClientError::Tls { kind, .. } => *kind != io::ErrorKind::InvalidData,
+            ClientError::NoToken { is_refused, .. } => !is_refused,
             ClientError::Broker { code, .. } => code.is_retriable(),
             ClientError::BadAddress { .. }
             | ClientError::Resolve { .. }

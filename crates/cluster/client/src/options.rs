@@ -1,16 +1,20 @@
 //! Options of connections, with their defaults and the reasons for them.
 
+use std::fmt::Debug;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use access::Secret;
 use access::scram::Mechanism;
 
+use crate::error::ClientError;
+
 /// Opens connections to a node in this process.
 #[derive(Clone)]
 pub struct Pipes(pub Arc<dyn Fn() -> env::net::Stream + Send + Sync>);
 
-impl std::fmt::Debug for Pipes {
+impl Debug for Pipes {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Pipes")
     }
@@ -79,4 +83,17 @@ pub struct Login {
     pub password: Secret,
     /// Whether `user` and `password` are those of a delegation token.
     pub is_token: bool,
+    /// Gives the bearer token in place of `password`.
+    pub tokens: Option<Arc<dyn TokenSource>>,
+    /// The names and values that go with a bearer token (KIP-342).
+    pub extensions: Vec<(String, String)>,
+}
+
+/// A bearer token that is on its way.
+pub type PendingToken<'a> = Pin<Box<dyn Future<Output = Result<Secret, ClientError>> + Send + 'a>>;
+
+/// Issues bearer tokens. Each new connection asks it, because tokens expire.
+pub trait TokenSource: Debug + Send + Sync {
+    /// A token that is valid now.
+    fn token(&self) -> PendingToken<'_>;
 }

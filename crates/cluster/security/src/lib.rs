@@ -35,6 +35,7 @@ pub use guard::logout::Logout;
 pub use guard::permissions::Decision;
 pub use guard::sasl::{Login, Step};
 pub use guard::strangers::Stranger;
+pub use oauth::endpoint::{NoToken, OauthClient, TokenEndpoint};
 pub use pool::{Pool, Portion};
 pub use random::random_text;
-pub use tls::{connect, dial_as_node, dial_trusting, dial_with_tls};
+pub use tls::{Connector, Secured, connect, dial_as_node, dial_trusting, dial_with_tls};

@@ -3,6 +3,7 @@
 //! The keys come from the place that the settings name, or from where that redirects. Nothing in a token makes the
 //! broker connect anywhere else. If the issuer cannot be reached, the keys that are known stay in use.
 
+pub(crate) mod endpoint;
 mod token;
 
 use std::path::PathBuf;

@@ -18,7 +18,7 @@ use config::{ClientAuth, Store, TlsSettings};
 use env::net::{Handshake, PendingStream, Stream};
 use env::{Env, Net};
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -26,6 +26,7 @@ use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
 
 pub(crate) use self::stream::Incoming;
+pub use self::stream::Secured;
 pub(crate) use self::verify::{FINGERPRINT_BYTES, fingerprint};
 use self::verify::{NodeVerifier, Trust, Verifier};
 use crate::certificate::Certificate;
@@ -46,6 +47,8 @@ pub(crate) struct Material {
     versions: Vec<&'static SupportedProtocolVersion>,
     own: Option<Arc<SingleCertAndKey>>,
     roots: Option<Arc<RootCertStore>>,
+    /// The certificates of the truststore, as they are.
+    trusted: Vec<CertificateDer<'static>>,
     ignores_host: bool,
     /// The own certificate and its issuers.
     pub(crate) chain: Vec<Certificate>,
@@ -74,6 +77,7 @@ impl Material {
                 .collect(),
             own: None,
             roots: None,
+            trusted: Vec::new(),
             ignores_host: settings.ignores_host,
             chain: Vec::new(),
         };
@@ -90,10 +94,9 @@ impl Material {
             material.own = Some(Arc::new(own.into()));
         }
         if let Some(trust) = &settings.trust {
+            material.trusted = Contents::load(env, trust, &settings.key_password)?.certificates;
             let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(
-                Contents::load(env, trust, &settings.key_password)?.certificates,
-            );
+            roots.add_parsable_certificates(material.trusted.iter().cloned());
             material.roots = Some(Arc::new(roots));
         }
         Ok(material)
@@ -158,6 +161,7 @@ impl Material {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(Verifier {
                 trust,
+                trusted: self.trusted.clone(),
                 ignores_host: self.ignores_host,
                 algorithms,
             }));
@@ -199,9 +203,25 @@ impl Dialer {
 impl Handshake for Dialer {
     fn run(&self, stream: Stream, host: &str) -> PendingStream {
         let (config, name) = (self.0.load_full(), ServerName::try_from(host.to_owned()));
-        Box::pin(
-            async move { stream::connect(config, name.map_err(io::Error::other)?, stream).await },
-        )
+        Box::pin(async move {
+            Ok(stream::connect(config, name.map_err(io::Error::other)?, stream).await?.stream)
+        })
+    }
+}
+
+/// Puts TLS on connections that have begun in the clear.
+#[derive(Clone, Debug)]
+pub struct Connector(Arc<ClientConfig>);
+
+impl Connector {
+    /// Reads the files of the settings.
+    pub fn new(env: &Env, settings: &TlsSettings) -> Result<Connector, SetupError> {
+        Ok(Connector(Material::load(env, settings)?.client(None)?))
+    }
+
+    /// Shakes hands with the server that has this name or address.
+    pub async fn secure(self, stream: Stream, host: String) -> io::Result<Secured> {
+        stream::connect(self.0, ServerName::try_from(host).map_err(io::Error::other)?, stream).await
     }
 }
 

@@ -1,16 +1,17 @@
 //! Looks for problems. Every finding says how to fix it.
 
+mod mirrors;
 mod stopping;
 
 use std::borrow::Cow;
 
 use broker::access::{Action, Resource};
-use broker::mirrors::Phase;
 use gateway::{Agent, Result};
 use monitor::{Group, Survey};
 use serde::{Deserialize, Serialize};
 
 use self::Severity::{Critical, Info, Warning};
+use self::mirrors::Fault;
 pub use self::stopping::can_stop;
 use crate::limits::SCRAPE_WAIT;
 use crate::nodes::{Ask, Told, ask_all_within};
@@ -177,17 +178,32 @@ const DEAD_LETTERS: Problem = (
     "Find out why they have failed. Then redrive or discard them.",
     Some("walser dlq list"),
 );
+const MIRROR: Option<&str> = Some("walser mirror status");
 const MIRROR_STOPPED: Problem = (
     "mirror_stopped",
     Warning,
     "Find out what has happened at the source. The copy keeps its records.",
-    Some("walser mirror status"),
+    MIRROR,
 );
 const MIRROR_STALLED: Problem = (
     "mirror_stalled",
     Warning,
     "Check the source, and its file on each node. The mirror goes on by itself.",
-    Some("walser mirror status"),
+    MIRROR,
+);
+const MIRROR_INCOMPLETE: Problem = (
+    "mirror_incomplete",
+    Warning,
+    "Remove each problem that its status names, or leave that part out.",
+    MIRROR,
+);
+const MIRROR_PAUSED: Problem =
+    ("mirror_paused", Info, "Resume it before the source deletes what the copy lacks.", MIRROR);
+const RESTORE: Problem = (
+    "restore_unfinished",
+    Warning,
+    "If its command has ended, run that again, or give the restore up.",
+    MIRROR,
 );
 const UNPROTECTED: Problem = (
     "unprotected",
@@ -278,26 +294,27 @@ async fn stuck_partitions(agent: &Agent) -> Vec<String> {
 }
 
 async fn mirrors(agent: &Agent, findings: &mut Findings) {
-    let image = agent.gateway().image();
-    if image.mirrors().next().is_none() {
-        return;
-    }
-    let told = ask_all_within(agent, &Ask::Stalled, SCRAPE_WAIT).await.told;
-    for (name, _) in image.mirrors() {
-        if told
-            .iter()
-            .any(|it| matches!(&it.1, Told::Stalled(all) if all.iter().any(|it| it == name)))
-        {
-            findings
-                .add(MIRROR_STALLED, format!("The mirror '{name}' cannot copy from its source."));
-        }
-        let stopped = image.mirrored(name).filter(|it| matches!(it.1.phase, Phase::Stopped(_)));
-        if let count @ 1.. = stopped.count() {
-            findings.add(
+    for (name, fault) in mirrors::faults(agent).await {
+        let (problem, summary) = match fault {
+            Fault::Stalled => {
+                (MIRROR_STALLED, format!("The mirror '{name}' cannot copy from its source."))
+            }
+            Fault::Incomplete => (
+                MIRROR_INCOMPLETE,
+                format!(
+                    "The mirror '{name}' does not copy all of its topics, groups, ACLs or schemas."
+                ),
+            ),
+            Fault::Stopped(count) => (
                 MIRROR_STOPPED,
                 format!("Partitions of the mirror '{name}' that have stopped: {count}."),
-            );
-        }
+            ),
+            Fault::Paused => (MIRROR_PAUSED, format!("The mirror '{name}' is paused.")),
+            Fault::UnfinishedRestore => {
+                (RESTORE, format!("The restore '{name}' has not finished."))
+            }
+        };
+        findings.add(problem, summary);
     }
 }
 

@@ -49,6 +49,11 @@ pub trait Inspect: Send + Sync {
         Vec::new()
     }
 
+    /// The names of its mirrors that keep failing to follow topics, groups, ACLs or schemas.
+    fn incomplete(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Where it would send a message, as far as the caller may see. `None` for another protocol's.
     fn route(&self, _: &Agent, _: &Question) -> Option<Result<Routed>> {
         None

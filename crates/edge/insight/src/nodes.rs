@@ -35,8 +35,10 @@ pub(crate) enum Ask {
     Delayed,
     /// The readers that end with this principal.
     ReadersOf(String),
-    /// From [`Level::STREAMS`] on.
+    /// This and the next begin with [`Level::STREAMS`].
     StuckPartitions,
+    /// The answer is [`Told::Stalled`].
+    IncompleteMirrors,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

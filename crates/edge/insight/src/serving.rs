@@ -40,6 +40,9 @@ pub(crate) async fn answer(here: Arc<Inspector>, ask: Ask) -> Result<Told> {
         Ask::Stalled => {
             Told::Stalled(here.protocols.read().iter().flat_map(|it| it.stalled()).collect())
         }
+        Ask::IncompleteMirrors => {
+            Told::Stalled(here.protocols.read().iter().flat_map(|it| it.incomplete()).collect())
+        }
         Ask::StuckPartitions => {
             let stuck = here.remote.replicas.replicator.stuck_partitions();
             Told::StuckPartitions(stuck.iter().map(|id| (id.topic.to_string(), id.index)).collect())

@@ -10,14 +10,15 @@ use broker::access::{Acl, Action, Resource};
 use env::clock::{Deadline, sleep, timeout};
 use gateway::admin::{self, AdminRequest, json};
 use gateway::{Agent, Kind, Result, no_such, unavailable};
-use metadata::mirrors::{Choice, Mirror, MirrorChange, Phase, Reversal, Stage};
+use metadata::mirrors::{Choice, Mirror, MirrorChange, MirroredPartition, Phase, Reversal, Stage};
 
+use crate::following::checklist::{self, Check};
 use crate::following::{rules, schemas};
 use crate::limits::{DOUBT, RETRY_PAUSE, SOURCE_WAIT};
 use crate::mirrors::Mirrors;
 use crate::patterns;
 use crate::planted::is_off;
-use crate::request::MirrorRequest;
+use crate::request::{MirrorRequest, PromotedTopic, Promotion};
 use crate::source::{Source, check_name, level_of};
 use crate::status::{Status, restore_advice};
 
@@ -25,12 +26,14 @@ impl AdminRequest for MirrorRequest {
     const NAME: &'static str = "mirror";
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
-        let it = Operator { mirrors: agent.gateway().part(), agent };
+        let it = Operator::new(agent);
         match self {
             MirrorRequest::Status(name) => json(&it.list(name.as_deref()).await),
             MirrorRequest::Promoted(cluster_id) => json(&it.promoted(&cluster_id)),
             MirrorRequest::QueueTopics => json(&Ok(it.queue_topics())),
             MirrorRequest::Of(topic) => json(&Ok(it.mirror_of(&topic))),
+            MirrorRequest::Checklist(name) => json(&it.checklist(&name).await),
+            MirrorRequest::Promotion(name) => json(&it.promotion(&name)),
             MirrorRequest::Create(name, source, choice) => {
                 json(&it.change("CreateMirror", &name, it.create(&name, source, choice)).await)
             }
@@ -38,12 +41,9 @@ impl AdminRequest for MirrorRequest {
                 let choosing = async { checked(choice).map(MirrorChange::Choose) };
                 json(&it.change("ChangeMirror", &name, choosing).await)
             }
-            MirrorRequest::Pause(name) => json(
-                &it.change("PauseMirror", &name, async { Ok(MirrorChange::Enter(Stage::Paused)) })
-                    .await,
-            ),
+            MirrorRequest::Pause(name) => json(&it.pause(&name).await),
             MirrorRequest::Resume(name, accepts_gaps) => {
-                json(&it.change("ResumeMirror", &name, it.resume(&name, accepts_gaps)).await)
+                json(&it.resume(&name, accepts_gaps).await)
             }
             MirrorRequest::Promote(name, true) => json(
                 &it.change("ForcePromotion", &name, async {
@@ -64,7 +64,7 @@ impl AdminRequest for MirrorRequest {
     }
 }
 
-struct Operator {
+pub(crate) struct Operator {
     agent: Agent,
     mirrors: Arc<Mirrors>,
 }
@@ -73,11 +73,19 @@ fn checked(choice: Choice) -> Result<Choice> {
     patterns::check(&choice).map(|()| choice).map_err(|it| Kind::Invalid.because(it))
 }
 
+fn unusable(source: &str, reason: &str) -> gateway::Error {
+    Kind::Failed.because(format_args!("The source '{source:.64}' cannot be used: {reason}"))
+}
+
 fn refuse_restore(mirror: &Mirror) -> Result<()> {
     restore_advice(mirror).map_or(Ok(()), |advice| Err(Kind::Conflict.because(advice)))
 }
 
 impl Operator {
+    pub(crate) fn new(agent: Agent) -> Operator {
+        Operator { mirrors: agent.gateway().part(), agent }
+    }
+
     fn require_rights(&self) -> Result<()> {
         self.agent.require_for_cluster(Action::Alter)?;
         self.agent.require_super_user(
@@ -94,7 +102,7 @@ impl Operator {
     }
 
     /// Problems and reasons name topics, groups and files, so only those who may read the settings see them.
-    async fn list(&self, name: Option<&str>) -> Result<Vec<Status>> {
+    pub(crate) async fn list(&self, name: Option<&str>) -> Result<Vec<Status>> {
         self.agent.require(Action::Describe, Resource::CLUSTER)?;
         name.map(|it| self.find(it)).transpose()?;
         let (image, mut all) = (self.mirrors.node().image(), Vec::new());
@@ -149,9 +157,7 @@ impl Operator {
         let connected = timeout(SOURCE_WAIT, connecting)
             .await
             .unwrap_or_else(|| Err("it does not answer".to_owned()));
-        let source = connected.map_err(|error| {
-            Kind::Failed.because(format_args!("The source '{source:.64}' cannot be used: {error}"))
-        })?;
+        let source = connected.map_err(|reason| unusable(source, &reason))?;
         Kind::Invalid.unless(
             source.id() != self.mirrors.node().image().cluster_id(),
             "The source has the id of this cluster.",
@@ -161,14 +167,26 @@ impl Operator {
 
     async fn create(&self, name: &str, source: String, choice: Choice) -> Result<MirrorChange> {
         check_name(name).and(check_name(&source)).map_err(|it| Kind::Invalid.because(it))?;
-        let (choice, cluster_id) = (checked(choice)?, self.connect(&source).await?.id());
+        let choice = checked(choice)?;
+        let connected = self.connect(&source).await?;
+        connected.check(&choice).await.map_err(|reason| unusable(&source, &reason))?;
+
+        let cluster_id = connected.id();
         let mirror =
             Mirror { source, cluster_id, choice, stage: Stage::Copying, acls: BTreeSet::new() };
         Ok(MirrorChange::Create(Box::new(mirror), Vec::new()))
     }
 
+    pub(crate) async fn pause(&self, name: &str) -> Result<Option<Status>> {
+        self.change("PauseMirror", name, async { Ok(MirrorChange::Enter(Stage::Paused)) }).await
+    }
+
+    pub(crate) async fn resume(&self, name: &str, accepts_gaps: bool) -> Result<Option<Status>> {
+        self.change("ResumeMirror", name, self.resumption(name, accepts_gaps)).await
+    }
+
     /// A source that is away keeps its id.
-    async fn resume(&self, name: &str, accepts_gaps: bool) -> Result<MirrorChange> {
+    async fn resumption(&self, name: &str, accepts_gaps: bool) -> Result<MirrorChange> {
         let mirror = self.find(name)?;
         refuse_restore(&mirror)?;
         let cluster_id = self.connect(&mirror.source).await.map_or(mirror.cluster_id, |it| it.id());
@@ -183,6 +201,43 @@ impl Operator {
     async fn has_waiting_partition(&self, name: &str) -> bool {
         let status = self.mirrors.status(&self.mirrors.node().image(), name).await;
         status.is_some_and(|it| it.partitions.iter().any(|it| it.state == "waiting"))
+    }
+
+    /// It names what only the source has, so it needs the rights of a change.
+    async fn checklist(&self, name: &str) -> Result<Vec<Check>> {
+        self.require_rights()?;
+        let mirror = self.find(name)?;
+        if mirror.is_restore() || matches!(mirror.stage, Stage::Opening | Stage::Promoted) {
+            return Ok(Vec::new());
+        }
+        Ok(checklist::make(&self.mirrors, name, &mirror).await)
+    }
+
+    fn promotion(&self, name: &str) -> Result<Promotion> {
+        self.agent.require(Action::DescribeConfigs, Resource::CLUSTER)?;
+        let mirror = self.find(name)?;
+        Kind::Conflict.unless(
+            mirror.stage == Stage::Promoted && !mirror.is_restore(),
+            "Only a promoted mirror of a cluster has records that its source lacks.",
+        )?;
+
+        let image = self.mirrors.node().image();
+        let mut topics = Vec::new();
+        for topic in image.topics_of_mirror(name) {
+            self.agent.require(Action::Describe, Resource::topic(&topic.name))?;
+            // A partition that was added after the promotion has no seal.
+            let ends =
+                topic.partitions.iter().map(|it| match it.mirror.as_ref().map(|it| &it.phase) {
+                    Some(Phase::Open(seal)) => seal.end,
+                    _ => 0,
+                });
+            topics.push(PromotedTopic {
+                name: topic.name.to_string(),
+                source_id: topic.mirror.as_ref().map(|it| it.source_id).unwrap_or_default(),
+                ends: ends.collect(),
+            });
+        }
+        Ok(Promotion { cluster_id: mirror.cluster_id, choice: mirror.choice, topics })
     }
 
     async fn promote(&self, name: &str) -> Result<MirrorChange> {
@@ -258,8 +313,15 @@ impl Operator {
                 (choice.acls || mirror.choice.acls, choice.schemas || mirror.choice.schemas);
             topics.extend(
                 image.topics_of_mirror(name).filter(|it| self.sees(&it.name)).filter_map(|topic| {
-                    let partitions =
-                        topic.mirrored().map(|(led, it)| (it.clone(), led.leader_epoch)).collect();
+                    // A mark is about this copy, and not about the log of the former source.
+                    let unmarked = |it: &MirroredPartition| MirroredPartition {
+                        synced_ms: it.synced_ms.max(0),
+                        ..it.clone()
+                    };
+                    let partitions = topic
+                        .mirrored()
+                        .map(|(led, it)| (unmarked(it), led.leader_epoch))
+                        .collect();
                     Some(Reversal {
                         topic: broker::TopicId(topic.mirror.as_ref()?.source_id),
                         promoted_id: topic.id.0,

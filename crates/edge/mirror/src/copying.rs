@@ -4,6 +4,7 @@
 //! for all its ready lanes. So a lane needs no lock, and a slow node of the source holds up only its own partitions.
 
 mod compare;
+mod deletions;
 mod fetch;
 mod lane;
 mod link;
@@ -136,7 +137,7 @@ impl Copying {
                 Need::Fetch(node) if self.asked.contains(&node) => {}
                 Need::Fetch(_) if now < self.paid_until => pause = pause.min(self.paid_until - now),
                 Need::Fetch(node) => fetches.entry(node).or_default().push(*key),
-                Need::Comparison if self.link.is_none() => lacks_link = true,
+                Need::Comparison | Need::DeletionCheck if self.link.is_none() => lacks_link = true,
                 Need::Step(step) => steps.push((*key, step)),
                 need => {
                     lacks_link |= need == Need::Comparison && lane.progress.problem.is_some();
@@ -166,11 +167,13 @@ impl Copying {
         unready.sort_unstable_by_key(|it| it.0);
         for (_, key, need) in unready.into_iter().take(ASKED_AT_ONCE.saturating_sub(self.preparing))
         {
-            let (link, cluster_id) = (self.link.clone(), mirror.cluster_id.clone());
+            let link = self.link.clone();
+            let cluster_id = mirror.cluster_id.clone();
+            let rate = mirror.choice.rate;
             let Some(mut lane) = self.lend(key) else { continue };
             self.preparing += 1;
             self.tasks.spawn(async move {
-                steps::prepare(&mut lane, need, link.as_deref(), &cluster_id).await;
+                steps::prepare(&mut lane, need, link.as_deref(), &cluster_id, rate).await;
                 Done::Prepared(Box::new(lane))
             });
         }
@@ -179,9 +182,10 @@ impl Copying {
                 Vec::from_iter(keys.into_iter().filter_map(|it| self.lend(it))),
                 mirror.choice.rate,
             );
+            let name = self.name.clone();
             self.asked.insert(node);
             self.tasks.spawn(async move {
-                let (lanes, bytes) = fetch::run(lanes, rate).await;
+                let (lanes, bytes) = fetch::run(&name, node, lanes, rate).await;
                 Done::Fetched(node, lanes, bytes)
             });
         }

@@ -1,11 +1,12 @@
 //! What the controller's node does for a mirror: it follows the source's topics, groups, rules and schemas, and ends a promotion.
 
-mod groups;
+pub(crate) mod checklist;
+pub(crate) mod groups;
 mod promotion;
 mod round;
 pub(crate) mod rules;
 pub(crate) mod schemas;
-mod settings;
+pub(crate) mod settings;
 mod topics;
 
 use std::sync::Arc;

@@ -10,11 +10,14 @@ mod copying;
 mod driver;
 mod following;
 mod limits;
+mod marks;
 mod mirrors;
 mod patterns;
 mod planted;
 mod progress;
 mod request;
+#[cfg(feature = "http")]
+mod routes;
 mod source;
 mod status;
 
@@ -24,8 +27,13 @@ use env::Env;
 use gateway::Gateway;
 pub use metadata::mirrors::{Choice, Stage};
 
+pub use self::following::checklist::Check;
+pub use self::following::groups::{offsets_of, set_offsets};
 use self::mirrors::Mirrors;
-pub use self::request::MirrorRequest;
+pub use self::patterns::{has_topic, matches};
+pub use self::request::{MirrorRequest, PromotedTopic, Promotion};
+#[cfg(feature = "http")]
+pub use self::routes::routes;
 pub use self::status::{PartitionStatus, Status};
 
 /// Starts what every node runs for mirrors. `plain` is the machine without the TLS between nodes.

@@ -32,3 +32,15 @@ pub(crate) const SLOW_ROUND_PAUSE: Duration = Duration::from_secs(5);
 pub(crate) const SOURCE_WAIT: Duration = Duration::from_secs(15);
 /// A copy follows a trim of Kafka Streams so much later, when the offsets of its group have followed.
 pub(crate) const TRIM_DELAY: Duration = Duration::from_secs(30);
+/// A partition counts as waiting once a fetch has had no answer for so long.
+pub(crate) const SILENCE_MS: i64 = 5_000;
+/// The checklist of a promotion has so long. A command waits 90 s for a node.
+pub(crate) const CHECKLIST_WAIT: Duration = Duration::from_secs(60);
+/// The bytes of both clusters that one step of the check for deletions reads.
+pub(crate) const CHECKED_BYTES_MAX: i32 = 8 << 20;
+/// That check gives up once it has to remember keys of this size.
+pub(crate) const SUSPECT_BYTES_MAX: usize = 64 << 20;
+/// It also gives up at a batch that unpacks to more.
+pub(crate) const UNPACKED_BYTES_MAX: usize = 128 << 20;
+/// The source's clock may be ahead by a tenth of a topic's retention, but at most by this.
+pub(crate) const CLOCK_SKEW_MS_MAX: u64 = 60_000;

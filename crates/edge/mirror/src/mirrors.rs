@@ -10,6 +10,7 @@ use metadata::mirrors::{MirrorChange, Mirroring, Step};
 use metadata::{Led, Operation};
 use parking_lot::Mutex;
 
+use crate::limits::SILENCE_MS;
 use crate::progress::Progress;
 use crate::source::Source;
 
@@ -23,8 +24,28 @@ pub(crate) enum Part {
     Slow,
 }
 
-/// What the controller's node cannot follow, by mirror and by the part of its work.
-type Problems = BTreeMap<(String, Part), Vec<String>>;
+/// What one part of the controller's work cannot follow.
+#[derive(Default)]
+pub(crate) struct Problems {
+    pub(crate) texts: Vec<String>,
+    /// Since when each round has had some.
+    pub(crate) since_ms: Option<i64>,
+}
+
+/// A mirror, and a node of its source.
+type SourceNode = (String, i32);
+
+/// Notes that a fetch waits for its answer, until it is dropped.
+pub(crate) struct PendingFetch<'a> {
+    mirrors: &'a Mirrors,
+    key: SourceNode,
+}
+
+impl Drop for PendingFetch<'_> {
+    fn drop(&mut self) {
+        self.mirrors.asked_ms.lock().remove(&self.key);
+    }
+}
 
 pub(crate) struct Mirrors {
     pub(crate) remote: Arc<Remote>,
@@ -32,18 +53,21 @@ pub(crate) struct Mirrors {
     plain: Env,
     /// Of the partitions that this node leads. The lock is held for look-ups.
     pub(crate) progress: Mutex<HashMap<(TopicId, i32), Progress>>,
-    pub(crate) problems: Mutex<Problems>,
+    /// When each fetch was sent that has no answer yet.
+    asked_ms: Mutex<HashMap<SourceNode, i64>>,
+    /// By mirror and part.
+    pub(crate) problems: Mutex<BTreeMap<(String, Part), Problems>>,
 }
 
 impl Mirrors {
     pub(crate) fn new(gateway: &Gateway, plain: Env) -> Mirrors {
-        let (progress, problems) = Default::default();
         Mirrors {
             remote: gateway.remote().clone(),
             own: gateway.own_clients(),
             plain,
-            progress,
-            problems,
+            progress: Mutex::default(),
+            asked_ms: Mutex::default(),
+            problems: Mutex::default(),
         }
     }
 
@@ -53,6 +77,34 @@ impl Mirrors {
 
     pub(crate) async fn connect(&self, source: &str) -> std::result::Result<Source, String> {
         Source::connect(&self.plain, self.node().config().mirror_sources_dir.clone(), source).await
+    }
+
+    /// Whether all nodes know the [`Marks`](crate::marks::Marks) of a partition.
+    pub(crate) fn knows_marks(&self) -> bool {
+        self.node().image().knows(broker::Level::STREAMS)
+    }
+
+    pub(crate) fn begin_fetch(&self, name: &str, source_node: i32) -> PendingFetch<'_> {
+        let key = (name.to_owned(), source_node);
+        self.asked_ms.lock().insert(key.clone(), self.remote.now_ms());
+        PendingFetch { mirrors: self, key }
+    }
+
+    /// That of a partition which this node leads. A source that hangs counts as failing, long before its fetch does.
+    pub(crate) fn progress_of(&self, name: &str, topic: TopicId, partition: i32) -> Progress {
+        let mut progress =
+            self.progress.lock().get(&(topic, partition)).cloned().unwrap_or_default();
+
+        let key = progress.source_node.map(|node| (name.to_owned(), node));
+        let asked_ms = key.and_then(|key| self.asked_ms.lock().get(&key).copied());
+        if let Some(asked_ms) = asked_ms.into_iter().chain(progress.checking_ms).min()
+            && let silent_ms @ SILENCE_MS.. = self.remote.now_ms() - asked_ms
+        {
+            progress.problem =
+                Some(format!("the source has not answered for {} s", silent_ms / 1_000));
+            progress.failing_ms.get_or_insert(asked_ms);
+        }
+        progress
     }
 
     /// Returns once this node has applied the change.
@@ -81,9 +133,11 @@ impl Mirrors {
     pub(crate) fn note_problems(&self, name: &str, part: Part, now: Vec<String>) {
         let mut all = self.problems.lock();
         let known = all.entry((name.to_owned(), part)).or_default();
-        for problem in now.iter().filter(|it| !known.contains(it)).take(10) {
+        for problem in now.iter().filter(|it| !known.texts.contains(it)).take(10) {
             tracing::warn!(mirror = name, problem, "the mirror cannot follow its source");
         }
-        *known = now;
+
+        let since_ms = known.since_ms.unwrap_or_else(|| self.remote.now_ms());
+        *known = Problems { since_ms: (!now.is_empty()).then_some(since_ms), texts: now };
     }
 }

@@ -4,12 +4,15 @@ use metadata::mirrors::{Choice, matches_glob};
 
 use crate::limits::{PATTERN_BYTES_MAX, PATTERNS_MAX};
 
-fn matches(patterns: &[String], name: &str) -> bool {
+/// Whether one of the patterns matches the whole name.
+#[must_use]
+pub fn matches(patterns: &[String], name: &str) -> bool {
     patterns.iter().any(|pattern| matches_glob(&pattern.replace(".*", "*"), name))
 }
 
 /// Whether a mirror copies a topic. The names of a broker's own topics begin with two underscores.
-pub(crate) fn has_topic(choice: &Choice, name: &str) -> bool {
+#[must_use]
+pub fn has_topic(choice: &Choice, name: &str) -> bool {
     !name.starts_with("__") && matches(&choice.topics, name) && !matches(&choice.excluded, name)
 }
 

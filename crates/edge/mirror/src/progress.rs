@@ -19,6 +19,12 @@ pub(crate) struct Progress {
     pub(crate) problem: Option<String>,
     /// Since when all attempts have failed.
     pub(crate) failing_ms: Option<i64>,
+    /// The node of the source that it fetches from. Other nodes do not get this.
+    #[serde(skip)]
+    pub(crate) source_node: Option<i32>,
+    /// Since when the check for deletions waits for the source. Other nodes do not get this either.
+    #[serde(skip)]
+    pub(crate) checking_ms: Option<i64>,
 }
 
 impl Progress {

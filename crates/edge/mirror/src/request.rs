@@ -2,6 +2,7 @@
 
 use metadata::mirrors::Choice;
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 /// A request about the mirror with a name. All changes answer with its [`Status`], unless they say otherwise.
 #[derive(Debug, Serialize, Deserialize)]
@@ -29,4 +30,30 @@ pub enum MirrorRequest {
     QueueTopics,
     /// The name of the mirror that keeps this topic read-only, if one does.
     Of(String),
+    /// Answers with each [`Check`](crate::Check) that a person should read before a promotion.
+    Checklist(String),
+    /// Answers with the [`Promotion`] of a promoted mirror.
+    Promotion(String),
+}
+
+/// Where a promoted mirror has stopped copying.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Promotion {
+    /// The id of its source.
+    pub cluster_id: String,
+    /// What it has copied.
+    pub choice: Choice,
+    /// Sorted by name.
+    pub topics: Vec<PromotedTopic>,
+}
+
+/// One topic of a [`Promotion`].
+#[derive(Debug, Serialize, Deserialize)]
+pub struct PromotedTopic {
+    /// Its name in both clusters.
+    pub name: String,
+    /// Its id at the source. Nil if that has no ids.
+    pub source_id: Uuid,
+    /// For each partition, the offset below which both clusters have the same records.
+    pub ends: Vec<i64>,
 }

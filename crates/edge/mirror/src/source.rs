@@ -2,32 +2,38 @@
 //!
 //! Each new connection reads the file again, so a new password needs no restart. No error quotes a secret.
 
-use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
-use broker::access::Secret;
-use broker::config::read_properties;
 use broker::read::{STORED_LEVEL, STORED_SINCE};
-use broker::security::limits::STORE_BYTES_MAX;
-use client::{ClientOptions, Cluster, Connection};
+use client::{Admin, ClientOptions, Cluster, Connection};
 use env::Env;
-use gateway::dialing::{self, Given, Unusable};
-use schema_client::{Address, Server};
+use gateway::dialing::{self, ClientFile, Given, Unusable};
+use metadata::mirrors::Choice;
+use schema_client::Server;
+use wire::messages::{
+    DescribeAclsRequest, DescribeConfigsRequest, FetchRequest, FindCoordinatorRequest,
+    ListGroupsRequest, ListOffsetsRequest, MetadataRequest, OffsetFetchRequest,
+    OffsetForLeaderEpochRequest,
+};
+use wire::{ErrorCode, Request};
 
 use crate::limits::NAME_BYTES_MAX;
 use crate::planted::is_off;
 
-/// Parts of the keys whose values are secret.
-const SECRET_KEYS: [&str; 5] =
-    [".jaas.config", ".user.info", ".auth.token", ".password", ".keystore.key"];
+/// The first versions with the leader epoch, which shows each election at the source.
+pub(crate) const FETCH_WITH_EPOCH: i16 = 9;
+const METADATA_WITH_EPOCH: i16 = 7;
+
+pub(crate) const NO_REGISTRY: &str = "the source's file needs schema.registry.url";
 
 /// A client of the source.
 #[derive(Clone)]
 pub(crate) struct Source {
     pub(crate) cluster: Cluster,
     plain: Env,
-    file: BTreeMap<String, String>,
+    file: Arc<ClientFile>,
 }
 
 /// Whether a mirror or a source can have this name.
@@ -53,50 +59,25 @@ impl Source {
         let folder = folder.ok_or_else(|| {
             format!("the node needs the setting mirror.sources.dir, and a file {name}.properties in that folder")
         })?;
-        let (path, machine) =
-            (Path::new(&folder).join(format!("{name}.properties")), plain.clone());
+        let path = Path::new(&folder).join(format!("{name}.properties"));
+        let machine = plain.clone();
         let reading = env::blocking(move || {
-            let shown = path.display().to_string();
-            let bytes = machine
-                .disk
-                .read(&path, STORE_BYTES_MAX)
-                .map_err(|it| format!("cannot read {shown}: {it}"))?;
-            let file = read_properties(&shown, &bytes)
-                .map_err(|_| format!("{shown} has a line that is not KEY=VALUE"))?;
-            // Errors quote addresses and paths, and a stray backslash makes the next line a part of one.
-            let is_joined = |(key, value): &(&String, &String)| {
-                [".servers", ".url", ".location"].iter().any(|it| key.ends_with(it))
-                    && SECRET_KEYS.iter().any(|it| value.contains(it))
+            let file = ClientFile::read(&machine, &path)?;
+            let Some(bootstrap) = file.get("bootstrap.servers").map(str::to_owned) else {
+                return Err(file.fault("it lacks bootstrap.servers"));
             };
-            if let Some((key, _)) = file.iter().find(is_joined) {
-                return Err(format!("{shown}: the line of {key} ends with a backslash"));
-            }
-            let bootstrap = file
-                .get("bootstrap.servers")
-                .cloned()
-                .ok_or(format!("{shown} lacks bootstrap.servers"))?;
-            let dialed =
-                dialing::resolve(&machine, &file, Given::default()).map_err(
-                    |error| match error {
-                        // A stray backslash makes the next line a part of the value.
-                        Unusable::Unknown(key, _) => {
-                            format!("{shown}: Walser does not know the value of {key}")
-                        }
-                        Unusable::NoPassword(_) => {
-                            format!("{shown}: sasl.jaas.config needs a username and a password")
-                        }
-                        Unusable::Tls(error) => format!("{shown}: {error}"),
-                    },
-                )?;
-            Ok::<_, String>((file, bootstrap, dialed))
+            let dialed = dialing::resolve(&machine, &file, Given::default())?;
+            Ok((Arc::new(file), bootstrap, dialed))
         });
-        let (file, bootstrap, (env, login)) = reading.await.map_err(|it| it.to_string())??;
+        let (file, bootstrap, (env, login)) =
+            reading.await.map_err(|it| it.to_string())?.map_err(explain)?;
+
         let options = ClientOptions {
             login,
             connect_timeout: Duration::from_secs(5),
             request_timeout: Duration::from_secs(10),
             metadata_age_max: Duration::from_secs(30),
-            ..ClientOptions::named(file.get("client.id").map_or("walser-mirror", String::as_str))
+            ..ClientOptions::named(file.get("client.id").unwrap_or("walser-mirror"))
         };
         let cluster =
             Cluster::connect(&env, &bootstrap, options).await.map_err(|it| it.to_string())?;
@@ -118,30 +99,88 @@ impl Source {
         }
     }
 
+    /// Refuses a source from which this choice can never be copied. Missing permissions are left to the status.
+    #[env::boxed]
+    pub(crate) async fn check(&self, choice: &Choice) -> Result<(), String> {
+        let node = self.cluster.any().await.map_err(|it| it.to_string())?;
+        let mut missing = vec![
+            lacks::<FetchRequest>(&node, FETCH_WITH_EPOCH),
+            lacks::<MetadataRequest>(&node, METADATA_WITH_EPOCH),
+            lacks::<ListOffsetsRequest>(&node, 0),
+            lacks::<OffsetForLeaderEpochRequest>(&node, 0),
+            lacks::<DescribeConfigsRequest>(&node, 0),
+        ];
+        if !choice.groups.is_empty() {
+            missing.push(lacks::<FindCoordinatorRequest>(&node, 0));
+            missing.push(lacks::<ListGroupsRequest>(&node, 0));
+            missing.push(lacks::<OffsetFetchRequest>(&node, 0));
+        }
+        if choice.acls {
+            missing.push(lacks::<DescribeAclsRequest>(&node, 0));
+        }
+        let missing = Vec::from_iter(missing.into_iter().flatten());
+        if !missing.is_empty() {
+            return Err(format!(
+                "a mirror needs the APIs of Kafka 2.2, and it lacks {}",
+                missing.join(", ")
+            ));
+        }
+
+        let is_walser = node.versions().feature(wire::WALSER).is_some();
+        if choice.acls
+            && !is_walser
+            && Admin::new(&self.cluster)
+                .acls()
+                .await
+                .is_err_and(|it| it.code() == Some(ErrorCode::SecurityDisabled))
+        {
+            return Err("it has no authorizer, and so no ACLs; leave out --acls".to_owned());
+        }
+        if choice.schemas && !is_walser && !self.names_registry() {
+            return Err(format!("for --schemas, {NO_REGISTRY}"));
+        }
+        if choice.schemas {
+            self.registry().await?;
+        }
+        Ok(())
+    }
+
     /// Its schema registry: the one that the file names, or else that of a Walser cluster.
-    pub(crate) fn registry(&self) -> Result<Server, String> {
-        let text = |key: &str| self.file.get(key).map(String::as_str);
-        let Some(url) = text("schema.registry.url") else {
+    pub(crate) async fn registry(&self) -> Result<Server, String> {
+        if !self.names_registry() {
             let cluster = self.cluster.clone();
             return Ok(Server::of_cluster(move || std::future::ready(Ok(cluster.clone()))));
-        };
-        let login = text("basic.auth.user.info").map(|it| it.split_once(':').unwrap_or((it, "")));
-        let address = Address {
-            option: "schema.registry.url",
-            url: url.split(',').next().unwrap_or(url),
-            user: login.map(|it| it.0),
-            password: login.map(|it| Secret::new(it.1)),
-            token: text("bearer.auth.token").map(Secret::new),
-            ca: text("schema.registry.ssl.truststore.location").map(Path::new),
-            cert: text("schema.registry.ssl.keystore.location").map(Path::new),
-        };
-        Server::at(&self.plain, &address).map_err(|it| it.to_string())
+        }
+
+        let Source { plain, file, .. } = self.clone();
+        let reading = env::blocking(move || {
+            let access = file.registry(&plain).map_err(explain)?.unwrap_or_default();
+            Server::at(&plain, "schema.registry.url", &access).map_err(|it| it.to_string())
+        });
+        reading.await.map_err(|it| it.to_string())?
     }
 
     /// Whether the file names a schema registry.
     pub(crate) fn names_registry(&self) -> bool {
-        self.file.contains_key("schema.registry.url")
+        self.file.registry_url().is_some()
     }
+}
+
+fn explain(error: Unusable) -> String {
+    match error {
+        Unusable::File(reason) => reason,
+        Unusable::NoPassword(_) => {
+            "its file needs a username and a password in sasl.jaas.config, or sasl.username and sasl.password".to_owned()
+        }
+        Unusable::Tls(error) => error.to_string(),
+    }
+}
+
+/// Names a request that a node does not have in this version or a later one.
+fn lacks<R: Request>(node: &Connection, version_min: i16) -> Option<String> {
+    let version_min = version_min.max(*R::VERSIONS.start());
+    let has_it = node.version::<R>().is_ok_and(|version| version >= version_min);
+    (!has_it).then(|| format!("{} v{version_min}", R::KEY.name()))
 }
 
 /// The isolation level with which a node of the source sends all that it has stored.

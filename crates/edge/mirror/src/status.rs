@@ -13,6 +13,8 @@ use insight::{Inspect, Inspector, Need, Reader};
 use metadata::mirrors::{Choice, Mirror, MirroredPartition, Phase, Stage};
 use serde::{Deserialize, Serialize};
 
+use crate::following::settings;
+use crate::marks::Marks;
 use crate::mirrors::Mirrors;
 use crate::progress::Progress;
 
@@ -40,6 +42,7 @@ pub struct Status {
 
 /// One partition of a mirror.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "MirrorPartition"))]
 pub struct PartitionStatus {
     /// The topic.
     pub topic: String,
@@ -47,7 +50,7 @@ pub struct PartitionStatus {
     pub partition: i32,
     /// `copying`, `waiting`, `paused`, `stopped`, `sealed` or `promoted`.
     pub state: String,
-    /// The offset after the last copied record. `None` if the leader does not answer.
+    /// The offset after the last copied record. It is unknown if the leader does not answer.
     pub end: Option<i64>,
     /// The offsets that the source had beyond that at its last answer.
     pub lag: Option<i64>,
@@ -55,6 +58,9 @@ pub struct PartitionStatus {
     pub lag_seconds: Option<i64>,
     /// Whether a transaction is open in the copy or at the source.
     pub open_transaction: bool,
+    /// Whether the copy of a compacted partition was far behind, and has not passed its check for deletions yet.
+    #[serde(default)]
+    pub may_lack_deletions: bool,
     /// Why it waits or has stopped.
     pub reason: Option<String>,
 }
@@ -94,22 +100,27 @@ pub(crate) async fn report(mirrors: Arc<Mirrors>, Report(name): Report) -> Resul
             .extend(mirrors.led(topic).into_iter().map(|(number, it)| ((topic.id, number), it)));
     }
     let problems = mirrors.problems.lock();
-    reported
-        .problems
-        .extend(problems.iter().filter(|it| it.0.0 == name).flat_map(|it| it.1.iter().cloned()));
+    reported.problems.extend(
+        problems.iter().filter(|it| it.0.0 == name).flat_map(|it| it.1.texts.iter().cloned()),
+    );
     Ok(reported)
 }
 
 impl Mirrors {
+    /// Whether health names a failure that has begun at this time.
+    fn has_lasted(&self, since_ms: Option<i64>) -> bool {
+        since_ms.is_some_and(|since_ms| self.remote.now_ms() - since_ms >= STALLED_MS)
+    }
+
     /// The read-only partitions of a topic that this node leads.
     fn led(&self, topic: &TopicImage) -> Vec<(i32, Led)> {
         let Ok(here) = self.remote.replicas.topic(TopicRef::Id(topic.id)) else {
             return Vec::new();
         };
+        let name = topic.mirror.as_ref().map_or("", |it| &it.mirror);
         let led = here.partitions().into_iter().filter(|it| it.is_mirror()).map(|it| {
             let (number, end) = (it.id().index, it.high_watermark());
-            let mut progress =
-                self.progress.lock().get(&(topic.id, number)).cloned().unwrap_or_default();
+            let mut progress = self.progress_of(name, topic.id, number);
             progress.has_open_transaction |= it.last_stable() < end;
             (number, Led { end: end.0, progress })
         });
@@ -154,6 +165,12 @@ impl Mirrors {
         let mirror = image.mirror(name)?;
         let (mut led, mut problems) = self.reports(image, name).await;
         problems.extend(restore_advice(mirror));
+        if mirror.stage == Stage::Copying {
+            problems
+                .extend(image.topics_of_mirror(name).flat_map(|topic| settings::waiting(topic)));
+            problems.sort_unstable();
+            problems.dedup();
+        }
 
         let (now_ms, mut partitions) = (self.remote.now_ms(), Vec::new());
         for topic in image.topics_of_mirror(name) {
@@ -211,6 +228,7 @@ fn describe(
             .filter(|it| *it > 0 || ["copying", "sealed"].contains(&state)),
         lag_seconds: progress.complete_until().map(|it| now_ms.saturating_sub(it).max(0) / 1_000),
         open_transaction: progress.has_open_transaction,
+        may_lack_deletions: Marks::of(known).is_unchecked,
         reason,
     };
     match &known.phase {
@@ -231,18 +249,21 @@ fn describe(
 /// A mirror is a reader of its source. Its one consumer is this cluster.
 impl Inspect for Mirrors {
     fn stalled(&self) -> Vec<String> {
-        let (image, since_ms) = (self.node().image(), self.remote.now_ms() - STALLED_MS);
-        let progress = self.progress.lock();
+        let image = self.node().image();
         let is_stalled = |name: &str| {
             image.mirrored(name).any(|(led, it)| {
-                let failing_ms =
-                    progress.get(&(led.topic, led.partition)).and_then(|it| it.failing_ms);
                 matches!(it.phase, Phase::Copying | Phase::Skipping)
-                    && failing_ms.is_some_and(|it| it <= since_ms)
+                    && self.has_lasted(self.progress_of(name, led.topic, led.partition).failing_ms)
             })
         };
         let stalled = image.mirrors().filter(|it| it.1.stage != Stage::Paused && is_stalled(it.0));
         stalled.map(|it| it.0.to_owned()).collect()
+    }
+
+    fn incomplete(&self) -> Vec<String> {
+        let problems = self.problems.lock();
+        let lasting = problems.iter().filter(|(_, problems)| self.has_lasted(problems.since_ms));
+        lasting.map(|((name, _), _)| name.clone()).collect()
     }
 
     fn readers<'a>(&'a self, _: &'a Inspector, _: bool) -> BoxFuture<'a, Vec<Reader>> {

@@ -9,5 +9,5 @@ mod rest;
 mod server;
 
 pub use failure::{Failure, Meaning};
-pub use rest::{Address, Answer};
+pub use rest::{Answer, variable};
 pub use server::Server;

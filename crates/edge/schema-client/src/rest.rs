@@ -11,17 +11,16 @@ pub type Answer<T> = Result<T, Refusal>;
 mod tests;
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use broker::access::Secret;
-use broker::config::{Store, TlsSettings};
 use broker::security::dial_with_tls;
 use broker::security::web::{self, Connection};
 use bytes::Bytes;
 use env::Env;
+use gateway::dialing::RegistryAccess;
 use hyper::{StatusCode, Uri};
 use percent_encoding::percent_decode_str;
 use registry::{Call, Code, Refusal, Shown};
@@ -41,31 +40,10 @@ const FULL_PAGE: usize = 1_000;
 const LISTED_MAX: usize = 1_000_000;
 const MEDIA_TYPE: &str = "application/vnd.schemaregistry.v1+json";
 
-/// A registry as a person names it.
-#[derive(Debug)]
-pub struct Address<'a> {
-    /// The option with the URL, such as `--from`. Messages make the names of the other options and of the variables from it.
-    pub option: &'static str,
-    /// Its URL, perhaps with a login.
-    pub url: &'a str,
-    /// The user.
-    pub user: Option<&'a str>,
-    /// Its password.
-    pub password: Option<Secret>,
-    /// The bearer token, which counts if there is no user.
-    pub token: Option<Secret>,
-    /// The file with the authorities.
-    pub ca: Option<&'a Path>,
-    /// The file with the client's certificate and key.
-    pub cert: Option<&'a Path>,
-}
-
-impl Address<'_> {
-    /// The variable from which the command line takes the `PASSWORD` or the `TOKEN` for an option.
-    #[must_use]
-    pub fn variable(option: &str, end: &str) -> String {
-        format!("WALSER_{}_{end}", option.trim_start_matches('-').to_uppercase())
-    }
+/// The variable from which the command line takes the `PASSWORD` or the `TOKEN` for an option.
+#[must_use]
+pub fn variable(option: &str, end: &str) -> String {
+    format!("WALSER_{}_{end}", option.trim_start_matches('-').to_uppercase())
 }
 
 pub(crate) struct Rest {
@@ -78,25 +56,26 @@ pub(crate) struct Rest {
 }
 
 impl Rest {
-    pub(crate) fn new(env: &Env, address: &Address<'_>) -> Result<Rest, Failure> {
-        let option = address.option;
-        let (base, login) = split(address.url).ok_or_else(|| {
+    pub(crate) fn new(
+        env: &Env,
+        option: &'static str,
+        access: &RegistryAccess,
+    ) -> Result<Rest, Failure> {
+        let (base, login) = split(&access.url).ok_or_else(|| {
             Failure::usage(format!("{option} must be one URL, such as http://localhost:8081"))
         })?;
-        let store =
-            |path: Option<&Path>| path.map(|it| Store::File(it.to_owned(), Secret::default()));
-        let (trust, keys) = (store(address.ca), store(address.cert));
         let env = if base.starts_with("https:") {
-            dial_with_tls(env, &TlsSettings { trust, keys, ..TlsSettings::default() })
-                .map_err(|error| Failure::usage(error.to_string()))?
-        } else if trust.or(keys).is_some() {
-            return Err(Failure::usage(format!(
-                "{option}-ca and {option}-cert need a URL that begins with https://"
-            )));
+            dial_with_tls(env, &access.tls).map_err(|error| Failure::usage(error.to_string()))?
+        } else if access.tls.trust.is_some() || access.tls.keys.is_some() {
+            let files = match option.starts_with('-') {
+                true => format!("{option}-ca and {option}-cert"),
+                false => "the registry's certificates".to_owned(),
+            };
+            return Err(Failure::usage(format!("{files} need a URL that begins with https://")));
         } else {
             env.clone()
         };
-        let authorization = authorization(address, login)?.map(Secret::new);
+        let authorization = authorization(option, access, login)?.map(Secret::new);
         Ok(Rest { env, option, base, authorization, idle: Mutex::default() })
     }
 
@@ -217,7 +196,7 @@ impl Rest {
                 None if !option.starts_with('-') => format!("{base} needs a login"),
                 None => format!(
                     "{base} needs a login; give {option}-user, and set {}",
-                    Address::variable(option, "PASSWORD")
+                    variable(option, "PASSWORD")
                 ),
             }),
             Ok(refusal) if refusal.error_code.0 != 404 => refusal,
@@ -250,18 +229,22 @@ fn split(url: &str) -> Option<(String, Option<String>)> {
 }
 
 /// The value of the header `Authorization`.
-fn authorization(address: &Address<'_>, login: Option<String>) -> Result<Option<String>, Failure> {
+fn authorization(
+    option: &str,
+    access: &RegistryAccess,
+    login: Option<String>,
+) -> Result<Option<String>, Failure> {
     let secret = |it: &Option<Secret>| it.as_ref().map(|it| it.expose_text().to_owned());
-    let user = address.user.filter(|it| !it.is_empty());
+    let user = access.user.as_deref().filter(|it| !it.is_empty());
     let pair = match (user, login.as_deref()) {
-        (None, None) => return Ok(secret(&address.token).map(|it| format!("Bearer {}", it.trim()))),
+        (None, None) => return Ok(secret(&access.token).map(|it| format!("Bearer {}", it.trim()))),
         (None, Some(pair)) if pair.contains(':') => login,
         (Some(user), _) | (None, Some(user)) => {
-            secret(&address.password).map(|it| format!("{user}:{it}"))
+            secret(&access.password).map(|it| format!("{user}:{it}"))
         }
     };
     let pair = pair.ok_or_else(|| {
-        let name = Address::variable(address.option, "PASSWORD");
+        let name = variable(option, "PASSWORD");
         Failure::usage(format!("the login at the registry needs a password; set {name}"))
     })?;
     Ok(Some(format!("Basic {}", STANDARD.encode(pair))))

@@ -7,6 +7,7 @@ use std::time::Duration;
 use client::Cluster;
 use env::Env;
 use env::clock::{Deadline, sleep};
+use gateway::dialing::RegistryAccess;
 use registry::{
     Bundle, Call, Config, Definition, Import, Mark, Mode, ModeView, Reference, Shown, Version,
     Which,
@@ -17,7 +18,7 @@ use serde_json::Value;
 
 use crate::failure::{Failure, is_missing};
 use crate::node::Nodes;
-use crate::rest::{Address, Answer, Rest};
+use crate::rest::{Answer, Rest};
 
 /// How long a read is repeated once the registry has answered before. A new leader takes less.
 const RETRIES_FOR: Duration = Duration::from_secs(30);
@@ -28,6 +29,8 @@ const IMPORTS_MAX: usize = 1_000;
 /// A registry.
 pub struct Server {
     way: Way,
+    /// Takes the calls if the broker has no registry. Its error counts only then.
+    fallback: Option<Result<Box<Rest>, Failure>>,
     has_answered: AtomicBool,
     is_absent: AtomicBool,
 }
@@ -47,22 +50,37 @@ impl Server {
     }
 
     /// One with the REST API. It checks the address, and does not connect yet.
-    pub fn at(env: &Env, address: &Address<'_>) -> Result<Server, Failure> {
-        Ok(Server::over(Way::Rest(Box::new(Rest::new(env, address)?))))
+    ///
+    /// `option` has given the URL, such as `--from`. Messages make the names of other options and of variables from it.
+    pub fn at(env: &Env, option: &'static str, access: &RegistryAccess) -> Result<Server, Failure> {
+        Ok(Server::over(Way::Rest(Box::new(Rest::new(env, option, access)?))))
+    }
+
+    /// Sends the calls to a registry with the REST API if the broker has none.
+    #[must_use]
+    pub fn or_at(
+        self,
+        env: &Env,
+        option: &'static str,
+        access: Result<RegistryAccess, Failure>,
+    ) -> Server {
+        let rest = access.and_then(|access| Rest::new(env, option, &access));
+        Server { fallback: Some(rest.map(Box::new)), ..self }
     }
 
     fn over(way: Way) -> Server {
-        Server { way, has_answered: false.into(), is_absent: false.into() }
+        Server { way, fallback: None, has_answered: false.into(), is_absent: false.into() }
     }
 
     /// Whether the last call has shown that the broker has no registry.
     pub fn is_absent(&self) -> bool {
-        self.is_absent.load(Ordering::Relaxed)
+        self.is_absent.load(Ordering::Relaxed) && self.fallback.is_none()
     }
 
-    /// Whether this is the registry of a Walser cluster.
+    /// Whether this is the registry of a Walser cluster, as far as the calls have shown.
     pub fn is_own(&self) -> bool {
-        matches!(self.way, Way::Nodes(_))
+        let uses_fallback = self.fallback.is_some() && self.is_absent.load(Ordering::Relaxed);
+        matches!(self.way, Way::Nodes(_)) && !uses_fallback
     }
 
     /// Makes a call that has to succeed. `T` is the type that the call names.
@@ -110,14 +128,20 @@ impl Server {
             Way::Nodes(nodes) => nodes.send(call).await,
         };
         self.is_absent.store(matches!(answer, Ok(None)), Ordering::Relaxed);
-        answer?.ok_or_else(|| {
-            Failure::failed("the broker has no schema registry; name one with --registry URL")
-        })
+        match (answer?, &self.fallback) {
+            (Some(answer), _) => Ok(answer),
+            (None, Some(Ok(rest))) => rest.send(call).await,
+            (None, Some(Err(failure))) => Err(failure.clone()),
+            (None, None) => Err(Failure::failed(
+                "the broker has no schema registry; name one with --registry URL",
+            )),
+        }
     }
 
     /// A schema with all that it uses.
     pub async fn bundle(&self, mark: Mark) -> Result<Option<Bundle>, Failure> {
-        if self.is_own() {
+        // Only a node has that call, and the first call may go to the fallback.
+        if self.is_own() && self.fallback.is_none() {
             return self.find(Call::Bundle { mark }).await;
         }
         let Some(definition) = self.find::<Definition>(Call::Schema { mark }).await? else {

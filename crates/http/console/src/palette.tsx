@@ -23,6 +23,7 @@ export const PAGES = [
   ["services", "Services"],
   ["mqtt", "MQTT"],
   ["notify", "Notify"],
+  ["mirrors", "Mirrors"],
   ["nodes", "Nodes"],
   ["access", "Access"],
   ["health", "Health"],

@@ -12,6 +12,7 @@ import { Find } from "./pages/find";
 import { Group } from "./pages/group";
 import { Groups } from "./pages/groups";
 import { Health } from "./pages/health";
+import { Mirrors } from "./pages/mirrors";
 import { Mqtt } from "./pages/mqtt";
 import { NodeSettings, Nodes } from "./pages/nodes";
 import { Notify, NotifyApps } from "./pages/notify";
@@ -128,6 +129,8 @@ function Content({ page, name, tab, isOpen }: { page: string; name?: string; tab
       return <Mqtt tab={name} />;
     case "notify":
       return name ? <Notify app={name} tab={tab} /> : <NotifyApps />;
+    case "mirrors":
+      return <Mirrors />;
     case "nodes":
       return name ? <NodeSettings id={name} /> : <Nodes />;
     case "access":

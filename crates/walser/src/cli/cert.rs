@@ -70,7 +70,7 @@ pub(crate) struct Credentials {
     /// Log in with the key and certificate in this PEM file.
     #[arg(long, value_name = "FILE", env = "WALSER_CERT", hide_env_values = true)]
     pub(crate) cert: Option<PathBuf>,
-    /// A Kafka client's properties file with TLS and login settings.
+    /// A Kafka client's properties file with TLS and login settings, in Java's or librdkafka's keys.
     #[arg(long, value_name = "FILE", env = "WALSER_COMMAND_CONFIG", hide_env_values = true)]
     pub(crate) command_config: Option<PathBuf>,
 }

@@ -1,5 +1,6 @@
 //! The arguments of `walser mirror`.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -7,6 +8,7 @@ use clap::{Args, Subcommand};
 use super::cluster::Consent;
 use super::rates::{duration, large_size};
 use super::remote::Remote;
+use super::values::codec;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum MirrorVerb {
@@ -23,7 +25,13 @@ pub(crate) enum MirrorVerb {
     /// Go on after a pause, try stopped partitions again, or take back a promotion that still waits.
     Resume(ResumeArgs),
     /// Copy the rest, and make the topics writable. Stop the source's producers and consumers first.
+    ///
+    /// It first lists what would stay behind. At a terminal, it asks if a consumer could skip or repeat records.
     Promote(PromoteArgs),
+    /// Send the records and the groups' progress since a promotion back to the source, such as Kafka.
+    ///
+    /// Stop the producers and consumers first. A second run goes on where the first has ended.
+    CopyBack(CopyBackArgs),
     /// Make this cluster a mirror of the one that has promoted its topics.
     ///
     /// Run it at the former source. Records that were not copied are set aside.
@@ -133,6 +141,27 @@ pub(crate) struct PromoteArgs {
 pub(crate) struct ReverseArgs {
     #[command(flatten)]
     pub(crate) of: SourceArgs,
+    #[command(flatten)]
+    pub(crate) consent: Consent,
+}
+
+#[derive(Args, Debug)]
+#[command(group = clap::ArgGroup::new("target").required(true).multiple(true))]
+pub(crate) struct CopyBackArgs {
+    #[command(flatten)]
+    pub(crate) mirror: Named,
+    /// A broker of the former source. The default is bootstrap.servers in --target-config.
+    #[arg(long, value_name = "HOST:PORT", group = "target")]
+    pub(crate) target_server: Option<String>,
+    /// A Kafka client's properties file for the former source, to which the other login options do not apply.
+    #[arg(long, value_name = "FILE", group = "target")]
+    pub(crate) target_config: Option<PathBuf>,
+    /// The groups that stay here, separated by commas. * stands for any text.
+    #[arg(long, value_name = "PATTERNS", value_delimiter = ',')]
+    pub(crate) exclude_groups: Vec<String>,
+    /// Compression codec: none, gzip, snappy, lz4 or zstd.
+    #[arg(long, value_name = "CODEC", default_value = "none", value_parser = codec)]
+    pub(crate) compression: records::Codec,
     #[command(flatten)]
     pub(crate) consent: Consent,
 }

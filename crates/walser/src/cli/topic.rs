@@ -339,6 +339,9 @@ pub(crate) struct CopyArgs {
     /// Stop before this place.
     #[arg(long, value_name = "PLACE", default_value = "end")]
     pub(crate) before: Position,
+    /// Copy only these partitions, separated by commas. An offset in --from counts for each of them.
+    #[arg(long, value_name = "NUMBERS", value_delimiter = ',')]
+    pub(crate) partition: Vec<i32>,
     /// Copy only records in whose key, value or a header this regular expression occurs.
     #[arg(long, value_name = "REGEX", value_parser = Regex::new)]
     pub(crate) grep: Option<Regex>,

@@ -35,6 +35,8 @@ pub(super) fn additions() -> http::routes::Additions {
         routes: vec![
             #[cfg(any(feature = "amqp", feature = "stomp"))]
             amqp::routes,
+            #[cfg(feature = "mirror")]
+            mirror::routes,
             #[cfg(feature = "mqtt")]
             mqtt::routes,
             #[cfg(feature = "nats")]
@@ -101,7 +103,14 @@ pub(super) async fn warn_of_missing(broker: Arc<Broker>) {
     }
 }
 
-#[cfg(all(test, feature = "amqp", feature = "http", feature = "mqtt", feature = "nats"))]
+#[cfg(all(
+    test,
+    feature = "amqp",
+    feature = "http",
+    feature = "mirror",
+    feature = "mqtt",
+    feature = "nats"
+))]
 mod tests {
     #[test]
     fn the_committed_openapi_document_is_current() {

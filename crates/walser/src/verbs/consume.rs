@@ -92,7 +92,7 @@ pub(crate) async fn run(args: &ConsumeArgs) -> Result<(), Failure> {
 fn isolation(args: &ConsumeArgs) -> Result<Isolation, Failure> {
     match (
         args.isolation_level,
-        credentials::properties(&args.remote.credentials)?.get("isolation.level"),
+        credentials::file(&args.remote.credentials)?.get("isolation.level"),
     ) {
         (Some(level), _) => Ok(level),
         (None, Some(name)) => cli::isolation(name).map_err(|reason| {

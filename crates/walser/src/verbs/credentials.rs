@@ -1,15 +1,13 @@
 //! Turns the login options of a command into TLS and SASL. Options win over the properties file.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use broker::access::Secret;
-use broker::config::{Store, TlsSettings, read_properties};
+use broker::config::{Store, TlsSettings};
 use broker::security::dial_as_node;
-use broker::security::limits::STORE_BYTES_MAX;
 use client::Login;
 use env::Env;
-use gateway::dialing::{self, Given, Unusable};
+use gateway::dialing::{self, ClientFile, Given, Unusable};
 
 use crate::cli::Credentials;
 use crate::failure::Failure;
@@ -19,18 +17,25 @@ pub(crate) fn resolve(
     given: &Credentials,
     password: Option<Secret>,
 ) -> Result<(Env, Option<Login>), Failure> {
-    let (user, ca, cert) = (given.user.as_deref(), given.ca.as_deref(), given.cert.as_deref());
-    let resolved =
-        dialing::resolve(&Env::system(), &properties(given)?, Given { user, password, ca, cert });
-    resolved.map_err(|error| match error {
-        Unusable::Unknown(key, name) => {
-            Failure::usage(format!("{key}={name} is not one that Walser knows"))
+    let options = Given {
+        user: given.user.as_deref(),
+        password,
+        ca: given.ca.as_deref(),
+        cert: given.cert.as_deref(),
+    };
+    Ok(dialing::resolve(&Env::system(), &file(given)?, options)?)
+}
+
+impl From<Unusable> for Failure {
+    fn from(error: Unusable) -> Failure {
+        match error {
+            Unusable::File(reason) => Failure::usage(reason),
+            Unusable::NoPassword(user) => Failure::usage(format!(
+                "the login of '{user}' needs a password; set WALSER_PASSWORD"
+            )),
+            Unusable::Tls(error) => error.into(),
         }
-        Unusable::NoPassword(user) => {
-            Failure::usage(format!("the login of '{user}' needs a password; set WALSER_PASSWORD"))
-        }
-        Unusable::Tls(error) => error.into(),
-    })
+    }
 }
 
 /// The machine that shows `--cert` as the certificate of a node. Without `--ca`, it trusts the `ca.pem` beside that.
@@ -50,12 +55,9 @@ pub(crate) fn password() -> Option<Secret> {
 }
 
 /// The settings in `--command-config`.
-pub(crate) fn properties(given: &Credentials) -> Result<BTreeMap<String, String>, Failure> {
-    let Some(path) = &given.command_config else { return Ok(BTreeMap::new()) };
-    let shown = path.display().to_string();
-    let bytes = Env::system()
-        .disk
-        .read(path, STORE_BYTES_MAX)
-        .map_err(|error| Failure::usage(format!("cannot read {shown}: {error}")))?;
-    read_properties(&shown, &bytes).map_err(|error| Failure::settings(&[error]))
+pub(crate) fn file(given: &Credentials) -> Result<ClientFile, Failure> {
+    match &given.command_config {
+        Some(path) => Ok(ClientFile::read(&Env::system(), path)?),
+        None => Ok(ClientFile::default()),
+    }
 }

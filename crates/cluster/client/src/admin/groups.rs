@@ -29,6 +29,14 @@ pub struct GroupListing {
     pub coordinator: i32,
 }
 
+impl GroupListing {
+    /// Whether it is a share group.
+    #[must_use]
+    pub fn is_share(&self) -> bool {
+        self.kind.as_ref().is_some_and(|kind| kind.eq_ignore_ascii_case("share"))
+    }
+}
+
 impl Admin {
     /// The groups of all nodes that can be reached, sorted by name.
     pub async fn list_groups(&self) -> Result<Vec<GroupListing>, ClientError> {

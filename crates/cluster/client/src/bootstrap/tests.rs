@@ -1,11 +1,12 @@
 //! What people write, and what it means.
 
-use super::parse;
+use super::{Protection, parse};
 
 #[test]
 fn addresses_are_understood_as_people_write_them() {
     let check = |given: &str, expected: &[&str]| {
-        let found = parse(given).unwrap_or_else(|error| panic!("{given}: {error}"));
+        let found =
+            parse(given, Protection::default()).unwrap_or_else(|error| panic!("{given}: {error}"));
         assert_eq!(found, expected, "{given}");
     };
     check("host", &["host:9092"]);
@@ -38,7 +39,7 @@ fn what_cannot_be_meant_is_refused_with_its_cause() {
         ("host:kafka", "'kafka' is not a port"),
         ("host:99999", "'99999' is not a port"),
         ("host:0", "'0' is not a port"),
-        ("SASL_SSL://host:9093", "give host:port alone"),
+        ("SASL_SSL://host:9093", "does not turn on TLS"),
         ("http://host:8080", "a web address"),
         ("host:9092/topic", "no path"),
         ("[::1", "']' is missing"),
@@ -46,7 +47,23 @@ fn what_cannot_be_meant_is_refused_with_its_cause() {
         ("2001:db8::1:9092", "write [2001:db8::1]:9092 or [2001:db8::1:9092]:9092"),
         ("a:b:c", "neither a name nor an IPv6 address"),
     ] {
-        let error = parse(given).map(|found| panic!("{given}: {found:?}")).unwrap_err();
+        let error = parse(given, Protection::default())
+            .map(|found| panic!("{given}: {found:?}"))
+            .unwrap_err();
         assert!(error.to_string().contains(part), "{given}: {error}");
+    }
+}
+
+#[test]
+fn a_listener_may_name_only_the_protection_that_the_client_has() {
+    for (given, has_tls, has_login, is_taken) in [
+        ("SASL_SSL://host:9093", true, true, true),
+        ("SASL_SSL://host:9093", true, false, false),
+        ("SASL_SSL://host:9093", false, true, false),
+        ("ssl://host:9093", true, false, true),
+        ("SASL_PLAINTEXT://host:9093", false, true, true),
+    ] {
+        let found = parse(given, Protection { has_tls, has_login });
+        assert_eq!(found.ok(), is_taken.then(|| vec!["host:9093".to_owned()]), "{given}");
     }
 }

@@ -4,10 +4,11 @@ use access::Credential;
 use access::scram::{Hello, Mechanism};
 use bytes::Bytes;
 use env::Env;
-use wire::ErrorCode;
 use wire::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
+use wire::{ApiKey, ErrorCode};
 
 use super::link::Link;
+use super::versions::Versions;
 use crate::error::ClientError;
 use crate::options::Login;
 
@@ -20,7 +21,15 @@ impl Login {
         &self,
         env: &Env,
         link: &Link,
+        versions: &Versions,
     ) -> Result<Option<Credential>, ClientError> {
+        // An older broker would close the connection without a word.
+        let key = ApiKey::SaslAuthenticate;
+        if let Err(theirs @ Some(_)) = versions.common(key, &(VERSION..=VERSION)) {
+            let address = link.address.to_string();
+            return Err(ClientError::UnsupportedApi { address, api: key.name(), theirs });
+        }
+
         let request = SaslHandshakeRequest { mechanism: self.mechanism.name().into() };
         let frame = link.exchange(&request, VERSION, link.request_timeout).await?;
         let response = link.decode::<SaslHandshakeRequest>(frame, VERSION)?;
@@ -36,12 +45,7 @@ impl Login {
             Mechanism::Plain => {
                 return self.send(link, format!("\0{user}\0{password}")).await.map(|_| None);
             }
-            Mechanism::OauthBearer => {
-                return self
-                    .send(link, format!("n,,\x01auth=Bearer {password}\x01\x01"))
-                    .await
-                    .map(|_| None);
-            }
+            Mechanism::OauthBearer => return self.show_token(link).await.map(|()| None),
             Mechanism::Scram(hash) => hash,
         };
         let unproven = || {
@@ -58,6 +62,28 @@ impl Login {
             .ok_or_else(unproven)?;
         let farewell = self.send(link, proof.answer).await?;
         if proof.farewell.matches(&farewell) { Ok(Some(proof.credential)) } else { Err(unproven()) }
+    }
+
+    async fn show_token(&self, link: &Link) -> Result<(), ClientError> {
+        let token = match &self.tokens {
+            Some(source) => source.token().await?,
+            None => self.password.clone(),
+        };
+        let extensions = self.extensions.iter().map(|(name, value)| format!("{name}={value}\x01"));
+        let message = format!(
+            "n,,\x01auth=Bearer {}\x01{}\x01",
+            token.expose_text(),
+            String::from_iter(extensions)
+        );
+
+        // A refusal has no error code, but a reason in JSON (RFC 7628).
+        let refusal = self.send(link, message).await?;
+        if refusal.is_empty() {
+            return Ok(());
+        }
+        let reason =
+            format!("The broker refuses the token: {:.200}", String::from_utf8_lossy(&refusal));
+        Err(self.failed(ErrorCode::SaslAuthenticationFailed, Some(&reason)))
     }
 
     async fn send(&self, link: &Link, message: String) -> Result<Bytes, ClientError> {

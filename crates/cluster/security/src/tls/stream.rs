@@ -10,7 +10,8 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
 use env::net::{Layer, Stream};
-use rustls::pki_types::ServerName;
+use ring::digest;
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::Acceptor;
 use rustls::{ClientConfig, ServerConfig};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
@@ -48,13 +49,46 @@ impl Incoming {
     }
 }
 
+/// A client's connection after the handshake.
+#[derive(Debug)]
+pub struct Secured {
+    /// The encrypted stream.
+    pub stream: Stream,
+    certificate: Option<CertificateDer<'static>>,
+}
+
+impl Secured {
+    /// The hash of the server's certificate, which binds a login to this connection (RFC 5929, `tls-server-end-point`).
+    ///
+    /// `None` if the certificate's signature names no hash function.
+    #[must_use]
+    pub fn channel_binding(&self) -> Option<Vec<u8>> {
+        let der = self.certificate.as_ref()?;
+        let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
+
+        let id = parsed.signature_algorithm.algorithm.to_id_string();
+        let with_rsa = id.strip_prefix("1.2.840.113549.1.1.");
+        let with_ecdsa = id.strip_prefix("1.2.840.10045.4.");
+        let hash = match (with_rsa, with_ecdsa) {
+            // SHA-256 also stands in for MD5 and SHA-1.
+            (Some("4" | "5" | "11"), _) | (_, Some("1" | "3.2")) => &digest::SHA256,
+            (Some("12"), _) | (_, Some("3.3")) => &digest::SHA384,
+            (Some("13"), _) | (_, Some("3.4")) => &digest::SHA512,
+            _ => return None,
+        };
+        Some(digest::digest(hash, der).as_ref().to_vec())
+    }
+}
+
 pub(super) async fn connect(
     config: Arc<ClientConfig>,
     host: ServerName<'static>,
     stream: Stream,
-) -> io::Result<Stream> {
+) -> io::Result<Secured> {
     let stream = TlsConnector::from(config).connect(host, ReadAhead::new(stream)).await?;
-    Ok(Stream::Layered(Box::new(Encrypted { below: stream.into() })))
+    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
+    let stream = Stream::Layered(Box::new(Encrypted { below: stream.into() }));
+    Ok(Secured { stream, certificate })
 }
 
 #[derive(Debug)]

@@ -1,15 +1,23 @@
 //! Checks the certificate of a server or a node. rustls does each check; this file chooses the roots, and whether the
-//! host has to match.
+//! host has to match. It checks by itself only a certificate that is in the truststore, such as a self-signed one.
 
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{
+    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
+    verify_tls13_signature_with_raw_key,
+};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
+    SignatureScheme,
+};
+
+use crate::certificate::Certificate;
 
 pub(crate) const FINGERPRINT_BYTES: usize = ring::digest::SHA256_OUTPUT_LEN;
 
@@ -27,8 +35,36 @@ pub(super) enum Trust {
 #[derive(Debug)]
 pub(super) struct Verifier {
     pub(super) trust: Trust,
+    /// A server that shows one of these needs no issuer.
+    pub(super) trusted: Vec<CertificateDer<'static>>,
     pub(super) ignores_host: bool,
     pub(super) algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl Verifier {
+    /// rustls would refuse most self-signed certificates, because `openssl req -x509` marks them as authorities.
+    fn check_trusted(
+        &self,
+        der: &CertificateDer<'_>,
+        host: &ServerName<'_>,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let certificate = Certificate::parse(der).map_err(|_| CertificateError::BadEncoding)?;
+        let now_ms = i64::try_from(now.as_secs()).unwrap_or(i64::MAX).saturating_mul(1_000);
+        if now_ms > certificate.expires_ms {
+            return Err(CertificateError::Expired.into());
+        }
+
+        // As in libpq and Java, the common name counts if the certificate lists no hosts.
+        let has_common_name = certificate.hosts.is_empty()
+            && certificate
+                .common_name
+                .is_some_and(|name| name.eq_ignore_ascii_case(&host.to_str()));
+        if self.ignores_host || has_common_name {
+            return Ok(());
+        }
+        verify_server_name(&ParsedCertificate::try_from(der)?, host)
+    }
 }
 
 impl ServerCertVerifier for Verifier {
@@ -40,6 +76,10 @@ impl ServerCertVerifier for Verifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        if self.trusted.iter().any(|trusted| trusted == own) {
+            return self.check_trusted(own, host, now).map(|()| ServerCertVerified::assertion());
+        }
+
         let mut pinned = RootCertStore::empty();
         let roots = match &self.trust {
             Trust::Roots(roots) => &**roots,
@@ -73,6 +113,13 @@ impl ServerCertVerifier for Verifier {
         own: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
+        // rustls cannot read a certificate of version 1, which `openssl x509 -req -signkey` makes.
+        if self.trusted.iter().any(|trusted| trusted == own)
+            && let Ok((_, parsed)) = x509_parser::parse_x509_certificate(own)
+        {
+            let key = parsed.public_key().raw.into();
+            return verify_tls13_signature_with_raw_key(message, &key, signed, &self.algorithms);
+        }
         verify_tls13_signature(message, own, signed, &self.algorithms)
     }
 

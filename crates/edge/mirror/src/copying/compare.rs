@@ -41,7 +41,8 @@ pub(super) struct Tail {
     pub(super) start: Offset,
     pub(super) end: Offset,
     pub(super) last: Option<BatchHeader>,
-    has_open_transaction: bool,
+    /// Where the oldest open transaction begins, or else the end.
+    pub(super) stable: Offset,
 }
 
 impl Tail {
@@ -50,7 +51,7 @@ impl Tail {
             if let Some((start, end)) =
                 partition.at_rest().filter(|it| it.0 == it.1 && partition.own_end() == it.1)
             {
-                return Ok(Tail { start, end, last: None, has_open_transaction: false });
+                return Ok(Tail { start, end, last: None, stable: end });
             }
             let log = partition.log()?;
             let (start, end) = (log.log_start(), log.log_end());
@@ -62,7 +63,7 @@ impl Tail {
                 start: partition.log_start(),
                 end,
                 last,
-                has_open_transaction: log.last_stable(end) < end,
+                stable: log.last_stable(end),
             })
         };
         let partition = lane.partition.clone();
@@ -86,8 +87,7 @@ pub(super) async fn route(
     let (cluster, id) = (&link.source.cluster, lane.partition.id().clone());
     let (mirrored, known) =
         lane.known.clone().ok_or(Obstacle::Passing("the leader has changed".to_owned()))?;
-    let Tail { start, end, last, has_open_transaction } =
-        Tail::of(lane).await.map_err(Obstacle::Passing)?;
+    let Tail { start, end, last, stable } = Tail::of(lane).await.map_err(Obstacle::Passing)?;
     lane.progress.newest_ms = last.map(|it| it.max_timestamp.0).filter(|it| *it > 0);
     let topic = cluster.topic(&id.topic).await;
     link.source.expect(cluster_id).map_err(Obstacle::Passing)?;
@@ -96,10 +96,10 @@ pub(super) async fn route(
     let theirs = theirs.ok_or(Obstacle::Misfit(
         "the source has deleted the topic, and created another with its name".to_owned(),
     ))?;
-    let (node, epoch) = theirs
-        .leader
-        .zip(theirs.leader_epoch)
-        .ok_or(Obstacle::Passing("the source has no leader".to_owned()))?;
+    let node = theirs.leader.ok_or(Obstacle::Passing("the source has no leader".to_owned()))?;
+    let epoch = theirs
+        .leader_epoch
+        .ok_or(Obstacle::Passing("the source tells no leader epoch".to_owned()))?;
     if epoch >= lane.epoch && !is_off("epochs") {
         return Err(Obstacle::Step(Step::Pass(epoch.0)));
     }
@@ -161,19 +161,33 @@ pub(super) async fn route(
         }
         code => return Err(Obstacle::Passing(refused(code))),
     }
+
+    let has_open_transaction = stable < end;
+    let in_bucket = lane.partition.remote().filter(|it| it.start < it.end);
+    let copied_ms =
+        last.map(|it| it.max_timestamp.0).or(in_bucket.as_ref().map(|it| it.max_timestamp));
+    let has_expired = next > end && lane.has_expired(copied_ms.unwrap_or(0));
+    if has_expired {
+        tracing::info!(topic = %id.topic, partition = id.index, from = end.0, to = next.0,
+            "the source's retention has passed the first copy, which goes on at the new start");
+    }
+
+    // A gap could hold the tombstone of a copied value, or the outcome of a copied transaction.
+    let takes_gap = !has_open_transaction && lane.tombstones_ms().is_none();
+    let may_skip = lane.may_skip() || (has_expired && takes_gap);
+    let has_nothing_yet =
+        end.0 <= known.start && (known.synced_ms == 0 || lane.marks().is_first_copy);
+    let begins_anew = lane.is_repartition()
+        || (start == end && (has_nothing_yet || may_skip))
+        || (has_expired && !takes_gap && in_bucket.is_none());
     match next > end {
-        true if lane.is_repartition()
-            || (start == end
-                && ((end.0 <= known.start && known.synced_ms == 0) || lane.may_skip())) =>
-        {
-            Err(Obstacle::Step(Step::Start(next.0)))
-        }
+        true if begins_anew => Err(Obstacle::Step(Step::Start(next.0))),
         // The next marker of its producer would decide it.
         true if has_open_transaction => Err(Obstacle::Misfit(format!(
             "the source has deleted the offsets {end} to {}, and so the outcome of a copied transaction; copy the topic anew",
             next - 1
         ))),
-        true if !lane.may_skip() => Err(Obstacle::Misfit(format!(
+        true if !may_skip => Err(Obstacle::Misfit(format!(
             "the source has deleted the offsets {end} to {} before they were copied",
             next - 1
         ))),

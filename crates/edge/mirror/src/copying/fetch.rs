@@ -7,10 +7,11 @@ use broker::{AppendError, AppendRefusal};
 use bytes::Bytes;
 use env::clock::sleep;
 use metadata::mirrors::{Stage, Step};
-use records::{BatchHeader, LeaderEpoch, Offset, batches};
+use records::{BatchError, BatchHeader, LeaderEpoch, Offset, batches};
 use wire::ErrorCode;
 use wire::messages::fetch::PartitionData;
 
+use super::deletions;
 use super::lane::{Lane, Mark};
 use super::link::{self, refused};
 use crate::copy_sources;
@@ -32,8 +33,12 @@ impl News {
     fn of(bytes: &Bytes, mut next: Offset) -> Result<News, String> {
         let (mut news, mut from, mut to) = (News::default(), 0, 0);
         for batch in batches(bytes).tolerating_partial_tail() {
-            let batch = batch.map_err(|error| {
-                format!("the source's batch at offset {next} cannot be copied: {error}")
+            let batch = batch.map_err(|error| match error {
+                BatchError::OldMagic { magic } => format!(
+                    "the source has records in format v{magic}, from before Kafka 0.11, at offset {next}, and a mirror copies only v2; \
+                     resume once they are deleted there, or copy this topic with MirrorMaker 2"
+                ),
+                error => format!("the source's batch at offset {next} cannot be copied: {error}"),
             })?;
             let header = batch.header;
             to += batch.bytes.len();
@@ -53,7 +58,12 @@ impl News {
 
 /// Returns the lanes, and the bytes that came. With a `rate`, an answer has a quarter of it.
 #[env::boxed]
-pub(super) async fn run(mut lanes: Vec<Lane>, rate: Option<u64>) -> (Vec<Lane>, u64) {
+pub(super) async fn run(
+    name: &str,
+    node: i32,
+    mut lanes: Vec<Lane>,
+    rate: Option<u64>,
+) -> (Vec<Lane>, u64) {
     lanes.sort_by_key(|it| (it.served_at, it.key()));
     let Some((mirrors, connection)) = lanes
         .first()
@@ -69,16 +79,20 @@ pub(super) async fn run(mut lanes: Vec<Lane>, rate: Option<u64>) -> (Vec<Lane>, 
         lanes.iter().filter_map(|it| it.route.as_ref().map(|route| (it, route.epoch, route.next))),
     );
     let asked_ms = mirrors.remote.now_ms();
-    let (answers, mut pause) = match link::fetch(&connection, &wanted, (size, FETCH_WAIT)).await {
+    let pending = mirrors.begin_fetch(name, node);
+    let fetched = link::fetch(&connection, &wanted, (size, FETCH_WAIT)).await;
+    drop(pending);
+    let (answers, mut pause) = match fetched {
         Ok(answered) => answered,
         Err(problem) => {
-            lanes.iter_mut().for_each(|it| it.fail(&problem));
+            lanes.iter_mut().for_each(|it| it.fail_since(asked_ms, &problem));
             return (lanes, 0);
         }
     };
+
     // The source may have got these records after the mirror was paused.
     let (image, mut bytes) = (mirrors.node().image(), 0);
-    let mirror = lanes.first().and_then(|it| image.mirror(&it.known.as_ref()?.0.mirror));
+    let mirror = image.mirror(name);
     if mirror.is_some_and(|it| it.stage == Stage::Paused) {
         return (lanes, 0);
     }
@@ -120,6 +134,8 @@ async fn take(lane: &mut Lane, answer: PartitionData, asked_ms: i64) -> Result<D
     let has_open_transaction = (0..answer.high_watermark).contains(&answer.last_stable_offset);
     (lane.progress.source_end, lane.progress.has_open_transaction) =
         (Some(end.0), has_open_transaction);
+    lane.source_start = start;
+    lane.deletions.has_turn = true;
     let outcome =
         match News::of(&answer.records.and_then(|it| it.to_bytes()).unwrap_or_default(), next) {
             Ok(News { last: None, .. }) => {
@@ -169,8 +185,9 @@ async fn append(
     } else if news.has_gap
         && !lane.may_skip()
         && lane.tombstones_ms().is_some_and(|kept| behind_ms > kept && !is_off("tombstones"))
+        && let Err(reason) = deletions::pass_gap(lane).await?
     {
-        return Ok(Err("the copy was behind for longer than the source's delete.retention.ms, so it may lack deletions".to_owned()));
+        return Ok(Err(reason));
     }
     if let Some(theirs) = news.highest_epoch.filter(|it| *it >= epoch && !is_off("epochs")) {
         mirrors.take(vec![(lane.led(), Step::Pass(theirs.0))]).await.map_err(|it| it.message)?;
@@ -237,6 +254,24 @@ mod tests {
         assert_eq!((&news.batches[..], news.has_gap), (&[batch(2), batch(6)].concat()[..], true));
         assert!(!News::of(&all.slice(..2 * batch(0).len()), Offset(1)).unwrap().has_gap);
         assert_eq!(News::of(&all, Offset(8)).unwrap(), News::default());
+    }
+
+    #[test]
+    fn an_old_record_format_is_named_with_its_cure() {
+        // The offset, the size, a checksum, the format, attributes, a timestamp, and neither key nor value.
+        let message = [
+            &7_i64.to_be_bytes()[..],
+            &22_i32.to_be_bytes(),
+            &[0; 4],
+            &[1, 0],
+            &[0; 8],
+            &[0xFF; 8],
+        ]
+        .concat();
+        for count in [1, 5] {
+            let reason = News::of(&message.repeat(count).into(), Offset(7)).unwrap_err();
+            assert!(reason.contains("format v1") && reason.contains("MirrorMaker 2"), "{reason}");
+        }
     }
 
     #[test]

@@ -9,7 +9,9 @@ use metadata::Led;
 use metadata::mirrors::{MirroredPartition, MirroredTopic, Phase, Stage, Step};
 use records::{LeaderEpoch, Offset};
 
-use crate::limits::{DOUBT, RETRY_PAUSE, STILL};
+use super::deletions::state::DeletionCheck;
+use crate::limits::{CLOCK_SKEW_MS_MAX, DOUBT, RETRY_PAUSE, STILL};
+use crate::marks::Marks;
 use crate::mirrors::Mirrors;
 use crate::progress::Progress;
 
@@ -46,6 +48,8 @@ pub(super) enum Need {
     /// The followers have to catch up.
     Followers,
     Comparison,
+    /// The next step of the check that the copy lacks no deletion.
+    DeletionCheck,
     /// From this node of the source.
     Fetch(i32),
     /// A step in the metadata.
@@ -82,6 +86,9 @@ pub(super) struct Lane {
     pub(super) served_at: Duration,
     /// Where the source of a topic for repartitioning began, and the monotonic time from which the copy may begin there too.
     pub(super) trim: Option<(Offset, Duration)>,
+    /// Where the source's log began at its last answer.
+    pub(super) source_start: Offset,
+    pub(super) deletions: DeletionCheck,
 }
 
 impl Lane {
@@ -113,6 +120,8 @@ impl Lane {
             verdict,
             served_at,
             trim: None,
+            source_start: Offset::ZERO,
+            deletions: DeletionCheck::default(),
         }
     }
 
@@ -138,17 +147,21 @@ impl Lane {
     /// Shows the progress to operators.
     pub(super) fn publish(&self) {
         let is_compared = self.route.as_ref().is_some_and(|it| !it.connection.is_lost());
-        self.mirrors
-            .progress
-            .lock()
-            .insert(self.key(), Progress { is_compared, ..self.progress.clone() });
+        let source_node = self.route.as_ref().map(|it| it.node);
+        let progress = Progress { is_compared, source_node, ..self.progress.clone() };
+        self.mirrors.progress.lock().insert(self.key(), progress);
     }
 
     /// Begins again with a comparison, after a pause.
     pub(super) fn fail(&mut self, problem: impl Into<String>) {
+        self.fail_since(self.mirrors.remote.now_ms(), problem);
+    }
+
+    /// The same for an attempt that has begun earlier.
+    pub(super) fn fail_since(&mut self, began_ms: i64, problem: impl Into<String>) {
         (self.route, self.still_since, self.rests_until) = (None, None, self.now() + RETRY_PAUSE);
         self.progress.problem = Some(problem.into());
-        self.progress.failing_ms.get_or_insert(self.mirrors.remote.now_ms());
+        self.progress.failing_ms.get_or_insert(began_ms);
         self.publish();
     }
 
@@ -163,8 +176,11 @@ impl Lane {
 
     /// The source has given an answer that fits.
     pub(super) fn trust(&mut self) {
-        (self.doubted_since, self.verdict, self.progress.problem) = (None, None, None);
-        self.progress.failing_ms = None;
+        (self.doubted_since, self.verdict) = (None, None);
+        if !self.deletions.is_failing {
+            self.progress.problem = None;
+            self.progress.failing_ms = None;
+        }
     }
 
     /// A setting of the topic at the source.
@@ -196,6 +212,31 @@ impl Lane {
         self.known.as_ref().is_some_and(|it| it.1.phase == Phase::Skipping) || self.is_repartition()
     }
 
+    pub(super) fn marks(&self) -> Marks {
+        self.known.as_ref().map(|(_, partition)| Marks::of(partition)).unwrap_or_default()
+    }
+
+    /// Whether retention explains that the source has deleted a record of a first copy with this timestamp.
+    ///
+    /// The retention here has to be as short, so that it would delete the record too.
+    pub(super) fn has_expired(&self, timestamp_ms: i64) -> bool {
+        let own = self.partition.config();
+        let both_delete = own.cleanup.delete
+            && self.setting("cleanup.policy").is_some_and(|it| it.contains("delete"));
+
+        let theirs = |key| self.setting(key).and_then(|value| value.parse::<u64>().ok());
+        let is_by_size = theirs("retention.bytes")
+            .zip(own.retention_bytes)
+            .is_some_and(|(theirs, own)| own <= theirs);
+        let is_by_age =
+            theirs("retention.ms").zip(own.retention_ms).is_some_and(|(theirs, own)| {
+                let kept_ms = theirs.max(own);
+                let age_min_ms = kept_ms - (kept_ms / 10).min(CLOCK_SKEW_MS_MAX);
+                timestamp_ms <= self.mirrors.remote.now_ms().saturating_sub_unsigned(age_min_ms)
+            });
+        self.marks().is_first_copy && both_delete && (is_by_size || is_by_age)
+    }
+
     /// The copy lacks no tombstone that the source had at this time.
     pub(super) fn synced_ms(&self) -> i64 {
         self.progress.synced_ms.unwrap_or(0).max(self.empty_ms).max(self.noted_ms)
@@ -212,6 +253,7 @@ impl Lane {
         if known.as_ref().map(|it| &it.1.phase) != self.known.as_ref().map(|it| &it.1.phase) {
             // A person may have resumed the partition before this lane has seen it stopped.
             (self.doubted_since, self.verdict) = (None, None);
+            self.deletions = DeletionCheck::default();
         }
         self.known = known;
         let noted = own.and_then(|own| {
@@ -275,19 +317,31 @@ impl Lane {
             synced - self.noted_ms >= (kept / 4).clamp(*NOTE_MS.start(), *NOTE_MS.end())
         };
         let synced = self.synced_ms();
-        let has_skipped = known.phase == Phase::Skipping
-            && self.progress.source_end.is_some_and(|it| route.next.0 >= it)
-            && self.mark.is_none();
-        // From the first note on, an empty copy may not skip either.
-        let is_due = self.tombstones_ms().is_some_and(|kept| is_overdue(kept, synced))
-            || (known.synced_ms == 0 && self.progress.synced_ms.is_some() && end.0 <= known.start);
+        let has_all = self.progress.source_end.is_some_and(|it| route.next.0 >= it);
+        let has_skipped = known.phase == Phase::Skipping && has_all && self.mark.is_none();
+        let has_caught_up = self.progress.synced_ms.is_some();
+        let marks = if known.phase == Phase::Copying { self.marks() } else { Marks::default() };
+        let is_new =
+            known.phase == Phase::Copying && known.synced_ms == 0 && route.end.0 <= known.start;
+        // The first time ends the first copy. From then on, the partition skips nothing by itself.
+        let is_due = match marks.is_first_copy || is_new {
+            true => has_caught_up,
+            false => self.tombstones_ms().is_some_and(|kept| is_overdue(kept, synced)),
+        };
         // An empty log has no batch to compare, so the next comparison needs the time of the last sync.
         let is_emptied = end.0 > known.start
             && self.partition.log_start() == end
             && self.noted_empty != Some(end)
-            && self.progress.synced_ms.is_some();
+            && has_caught_up;
         match route {
             _ if end < route.awaited => Need::Followers,
+            _ if is_new && !has_caught_up && self.mirrors.knows_marks() => {
+                Need::Step(Marks { is_first_copy: true, is_unchecked: false }.step())
+            }
+            _ if marks.is_unchecked && has_all && has_caught_up && self.deletions.is_due(now) => {
+                Need::DeletionCheck
+            }
+            _ if marks.is_unchecked => Need::Fetch(route.node),
             _ if is_emptied && known.phase == Phase::Copying => {
                 self.noted_empty = Some(end);
                 Need::Step(Step::Synced(synced))

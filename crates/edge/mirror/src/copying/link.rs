@@ -8,12 +8,10 @@ use wire::ErrorCode;
 use wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 
 use super::lane::Lane;
-use crate::source::{Source, level_of};
+use crate::source::{FETCH_WITH_EPOCH, Source, level_of};
 
 /// The last version of Fetch that names topics. Later ones have ids, which tell a recreated topic apart.
 const BY_NAME: i16 = 12;
-/// The first one with the leader epoch, which shows each election at the source.
-const WITH_EPOCH: i16 = 9;
 /// A large answer may take long on a slow link.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
@@ -34,8 +32,8 @@ pub(super) async fn fetch(
 ) -> Result<(Vec<Option<PartitionData>>, Duration), String> {
     let id_of = |lane: &Lane| lane.known.as_ref().map(|it| it.0.source_id).unwrap_or_default();
     let newest = connection.version::<FetchRequest>().map_err(|it| it.to_string())?;
-    if newest < WITH_EPOCH {
-        return Err("a mirror needs a source with Kafka 2.1 or later".to_owned());
+    if newest < FETCH_WITH_EPOCH {
+        return Err("a mirror needs a source with Kafka 2.2 or later".to_owned());
     }
     let version =
         if wanted.iter().any(|it| id_of(it.0).is_nil()) { newest.min(BY_NAME) } else { newest };

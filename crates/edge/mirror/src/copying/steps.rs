@@ -5,6 +5,7 @@ use env::clock::timeout;
 use metadata::mirrors::{Phase, Step};
 
 use super::compare::{self, Obstacle, Tail};
+use super::deletions;
 use super::lane::{Lane, Need};
 use super::link::Link;
 use crate::limits::{RETRY_PAUSE, SOURCE_WAIT};
@@ -12,13 +13,33 @@ use crate::mirrors::Mirrors;
 use crate::planted::is_off;
 
 /// Finds the lane's route, or its next step.
-pub(super) async fn prepare(lane: &mut Lane, need: Need, link: Option<&Link>, cluster_id: &str) {
+pub(super) async fn prepare(
+    lane: &mut Lane,
+    need: Need,
+    link: Option<&Link>,
+    cluster_id: &str,
+    rate: Option<u64>,
+) {
     match (need, link) {
         (Need::Opening, _) => match end(lane).await {
             Ok(step) => lane.step = Some(step),
             Err(problem) => lane.fail(problem),
         },
+        (Need::DeletionCheck, Some(link)) => {
+            let began_ms = lane.mirrors.remote.now_ms();
+            lane.progress.checking_ms = Some(began_ms);
+            lane.publish();
+            let outcome = deletions::advance(lane, link, rate).await;
+            lane.progress.checking_ms = None;
+
+            lane.deletions.is_failing = outcome.is_err();
+            match outcome {
+                Ok(step) => lane.step = step,
+                Err(problem) => lane.fail_since(began_ms, problem),
+            }
+        }
         (Need::Comparison, Some(link)) => {
+            let began_ms = lane.mirrors.remote.now_ms();
             let routing = timeout(SOURCE_WAIT, compare::route(lane, link, cluster_id)).await;
             let routed = routing
                 .unwrap_or_else(|| Err(Obstacle::Passing("the source does not answer".to_owned())));
@@ -27,7 +48,7 @@ pub(super) async fn prepare(lane: &mut Lane, need: Need, link: Option<&Link>, cl
             }
             match routed {
                 Ok(route) => lane.route = Some(route),
-                Err(Obstacle::Passing(problem)) => lane.fail(problem),
+                Err(Obstacle::Passing(problem)) => lane.fail_since(began_ms, problem),
                 Err(Obstacle::Misfit(reason)) => lane.doubt(reason),
                 Err(Obstacle::Step(step)) => lane.step = Some(step),
             }

@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
-use client::{Admin, ClientError, Cluster, CommittedOffset, Isolation, OffsetSpec, TopicPartition};
+use client::{
+    Admin, ClientError, Cluster, CommittedOffset, Isolation, OffsetSpec, ShareOffset,
+    TopicPartition,
+};
 use env::clock::Deadline;
 use metadata::mirrors::Phase;
 use records::Offset;
@@ -48,9 +51,7 @@ pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) ->
         Err(error) => return Followed { problems: vec![error.to_string()], is_whole: false },
     };
     let chosen = listed.into_iter().filter(|it| patterns::has_group(&round.mirror.choice, &it.id));
-    let mut groups = BTreeSet::from_iter(
-        chosen.map(|it| (it.id, it.kind.is_some_and(|it| it.eq_ignore_ascii_case("share")))),
-    );
+    let mut groups = BTreeSet::from_iter(chosen.map(|it| (it.id.clone(), it.is_share())));
     // A list lacks the groups of a coordinator that has just died.
     sent.seen.retain(|it, _| patterns::has_group(&round.mirror.choice, &it.0));
     groups.extend(sent.seen.keys().cloned());
@@ -155,22 +156,54 @@ async fn read(
     (id, is_share): &(String, bool),
     is_stable: bool,
 ) -> Result<Vec<CommittedOffset>, ClientError> {
-    let outcome = match (is_share, is_stable) {
-        (true, _) => admin.share_offsets(id).await.map(|all| {
-            let starts = all.into_iter().map(|it| CommittedOffset {
-                place: it.place,
-                offset: it.start,
-                leader_epoch: None,
-                metadata: None,
-            });
-            starts.collect()
-        }),
-        (false, true) => admin.stable_group_offsets(id).await,
-        (false, false) => admin.group_offsets(id, None).await,
+    match (is_share, is_stable) {
+        (false, true) => admin.stable_group_offsets(id).await.or_else(none_if_missing),
+        _ => offsets_of(&admin, id, *is_share).await,
+    }
+}
+
+fn none_if_missing(error: ClientError) -> Result<Vec<CommittedOffset>, ClientError> {
+    if error.code() == Some(ErrorCode::GroupIdNotFound) { Ok(Vec::new()) } else { Err(error) }
+}
+
+/// The offsets of a group, or the starts of a share group. A missing group has none.
+pub async fn offsets_of(
+    admin: &Admin,
+    id: &str,
+    is_share: bool,
+) -> Result<Vec<CommittedOffset>, ClientError> {
+    if !is_share {
+        return admin.group_offsets(id, None).await.or_else(none_if_missing);
+    }
+
+    let as_offset = |share: ShareOffset| CommittedOffset {
+        place: share.place,
+        offset: share.start,
+        leader_epoch: None,
+        metadata: None,
     };
-    outcome.or_else(|error| {
-        if error.code() == Some(ErrorCode::GroupIdNotFound) { Ok(Vec::new()) } else { Err(error) }
-    })
+    admin
+        .share_offsets(id)
+        .await
+        .map(|all| all.into_iter().map(as_offset).collect())
+        .or_else(none_if_missing)
+}
+
+/// Sets them for a group without members.
+pub async fn set_offsets(
+    admin: &Admin,
+    id: &str,
+    is_share: bool,
+    offsets: Vec<CommittedOffset>,
+) -> Result<(), ClientError> {
+    match is_share {
+        _ if offsets.is_empty() => Ok(()),
+        true => {
+            let starts = Vec::from_iter(offsets.into_iter().map(|it| (it.place, it.offset)));
+            admin.set_share_offsets(id, &starts).await
+        }
+        false => admin.copy_group_offsets(id, &offsets).await,
+    }
 }
 
 /// Returns the offsets of the source, and those that were here.
@@ -193,16 +226,7 @@ async fn copy(
             && ours.get(&it.place) == Some(&it.offset)
     };
     let changed = Vec::from_iter(now.values().filter(|it| !is_kept(it)).cloned());
-    match group {
-        _ if changed.is_empty() => {}
-        (id, true) => {
-            own.set_share_offsets(
-                id,
-                &Vec::from_iter(changed.into_iter().map(|it| (it.place, it.offset))),
-            )
-            .await?;
-        }
-        (id, false) => own.copy_group_offsets(id, &changed).await?,
-    }
+    let (id, is_share) = group;
+    set_offsets(&own, id, *is_share, changed).await?;
     Ok((now, ours))
 }

@@ -43,7 +43,7 @@ pub(super) async fn release(round: &Round<'_>, sent: &mut groups::Sent) -> Vec<S
         return followed.problems;
     }
     let releasing = async {
-        settings::follow_all(round).await.into_iter().try_for_each(|it| it.map(drop))?;
+        settings::follow(round).await.into_iter().try_for_each(Err)?;
         rules::follow(round).await?;
         schemas::follow(round).await?;
         // Last, so that no copied offset belongs to a later record.

@@ -7,6 +7,7 @@ use schema_client::{Failure, Meaning, Server};
 use serde::de::IgnoredAny;
 
 use super::round::Round;
+use crate::source::NO_REGISTRY;
 
 /// This cluster's own schemas get ids so far above those of the source, which may give out more before the next round.
 const IDS_SKIPPED: i32 = 1_000;
@@ -20,7 +21,8 @@ pub(super) async fn follow(round: &Round<'_>) -> Result<(), String> {
     if !round.mirror.choice.schemas {
         return Ok(());
     }
-    let (source, own) = (round.source.registry()?, registry_of(round.own.clone()));
+    let source = round.source.registry().await?;
+    let own = registry_of(round.own.clone());
     let copying = async {
         let (mut contents, last_id) = import::read(&source, &[]).await?;
         let mut problems = Vec::new();
@@ -52,9 +54,7 @@ pub(super) async fn follow(round: &Round<'_>) -> Result<(), String> {
         problems.first().map_or(Ok(()), |it| Err(Failure::new(Meaning::Failed, it)))
     };
     copying.await.map_err(|error| match source.is_absent() && !round.source.names_registry() {
-        true => {
-            "the schemas are not copied: the source's file needs schema.registry.url".to_owned()
-        }
+        true => format!("the schemas are not copied: {NO_REGISTRY}"),
         false => format!("not all schemas are copied: {error}"),
     })
 }

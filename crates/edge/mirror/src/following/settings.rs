@@ -74,46 +74,58 @@ fn keeps_less(key: &str, before: &str, after: &str) -> bool {
     }
 }
 
+/// Names the changes of a topic that wait for a person.
+pub(crate) fn waiting(topic: &TopicImage) -> impl Iterator<Item = String> {
+    let settings = topic
+        .mirror
+        .iter()
+        .flat_map(|known| known.settings.iter().filter(|(key, _)| known.waiting.contains(*key)));
+    settings.map(|(key, value)| {
+        format!(
+            "{} has {key}={value} at the source, which would delete records here; 'walser config set' takes it over",
+            topic.name
+        )
+    })
+}
+
 /// Returns the problems.
 pub(super) async fn follow(round: &Round<'_>) -> Vec<String> {
-    follow_all(round)
-        .await
-        .into_iter()
-        .flat_map(|it| it.unwrap_or_else(|error| vec![error]))
-        .collect()
-}
-
-/// For each topic, the changes that wait.
-pub(super) async fn follow_all(round: &Round<'_>) -> Vec<Result<Vec<String>, String>> {
     let image = round.image();
-    all(Vec::from_iter(image.topics_of_mirror(round.name).map(|it| follow_one(round, it)))).await
+    let following = image.topics_of_mirror(round.name).map(|it| follow_one(round, it));
+    all(Vec::from_iter(following)).await.into_iter().filter_map(Result::err).collect()
 }
 
-async fn follow_one(round: &Round<'_>, topic: &TopicImage) -> Result<Vec<String>, String> {
-    let (Some(known), name) = (&topic.mirror, &*topic.name) else { return Ok(Vec::new()) };
+async fn follow_one(round: &Round<'_>, topic: &TopicImage) -> Result<(), String> {
+    let (Some(known), name) = (&topic.mirror, &*topic.name) else { return Ok(()) };
     // The partitions of a deleted topic say so themselves.
     match round.source.cluster.topic(name).await {
         Ok(theirs) if known.is_of(theirs.id.unwrap_or_default()) => {}
-        _ => return Ok(Vec::new()),
+        _ => return Ok(()),
     }
     let failed = |error| format!("the settings of {name} are not copied: {error}");
     let (theirs, _) = read(round, name).await.map_err(failed)?;
     if theirs == known.settings && known.waiting.is_empty() {
-        return Ok(Vec::new());
+        return Ok(());
     }
     let (own, resource) = (Admin::new(&round.own), ConfigResource::topic(name));
     let ours =
         own.describe_configs(&resource, Some(&KEEPING), false).await.text().map_err(failed)?;
-    let (mut changes, mut waiting, mut problems) = (Vec::new(), BTreeSet::new(), Vec::new());
+    let mut changes = Vec::new();
+    let mut waiting = BTreeSet::new();
     for (key, value) in theirs.iter().filter(|(key, value)| {
         known.settings.get(*key) != Some(value) || known.waiting.contains(*key)
     }) {
         // A value that the topic inherits here stays inherited.
         let present = ours.iter().find(|it| it.name == *key).and_then(|it| it.value.as_deref());
         if present.is_some_and(|it| keeps_less(key, it, value)) {
-            problems.push(format!(
-                "{name} has {key}={value} at the source, which would delete records here; 'walser config set' takes it over"
-            ));
+            if !known.waiting.contains(key) {
+                tracing::warn!(
+                    topic = name,
+                    key,
+                    value,
+                    "the mirror leaves out a setting that would delete records"
+                );
+            }
             waiting.insert(key.clone());
         } else if present != Some(value.as_str()) {
             changes.push((key.as_str(), ConfigChange::Set(value.clone())));
@@ -130,7 +142,7 @@ async fn follow_one(round: &Round<'_>, topic: &TopicImage) -> Result<Vec<String>
     if (&theirs, &waiting) != (&known.settings, &known.waiting) {
         round.change(MirrorChange::Settings(topic.id, theirs, waiting)).await?;
     }
-    Ok(problems)
+    Ok(())
 }
 
 #[cfg(test)]

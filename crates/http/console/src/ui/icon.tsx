@@ -13,6 +13,7 @@ const STROKES = {
   services: "M3 7h13M13 4l3 3-3 3M17 13H4M7 10l-3 3 3 3",
   mqtt: "M3 17h1M3 11a6 6 0 0 1 6 6M3 5a12 12 0 0 1 12 12",
   notify: "M3 14h14l-2-3V8A5 5 0 0 0 5 8v3zM8 17h4",
+  mirrors: "M7 7h10v10H7zM3 13V3h10",
   nodes: "M3 3h14v6H3zM3 11h14v6H3zM6 6h1M6 14h1",
   access: "M4 9h12v8H4zM7 9V6a3 3 0 0 1 6 0v3",
   health: "M2 10h4l2-6 4 12 2-6h4",

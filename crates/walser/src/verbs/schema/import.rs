@@ -16,7 +16,12 @@ use crate::verbs::StopSignals;
 pub(super) async fn run(args: &ImportArgs) -> Result<(), Failure> {
     let (user, ca, cert) =
         (args.from_user.as_deref(), args.from_ca.as_deref(), args.from_cert.as_deref());
-    let source = server::at("--from", &args.from, user, (ca, cert))?;
+    let source = server::access("--from", &args.from, user, ca, cert);
+    let source = server::with_login_of(
+        &crate::verbs::credentials::file(&args.target.remote.credentials)?,
+        source,
+    )?;
+    let source = server::Server::at(&env::Env::system(), "--from", &source)?;
     let target = open(&args.target)?;
     let (contents, last_id) = read(&source, &args.skip).await?;
     let plan = Plan::make(&contents, &target, args.without_rules).await?;

@@ -3,39 +3,85 @@
 use std::path::Path;
 
 use broker::access::Secret;
+use broker::config::{Store, TlsSettings};
 use env::Env;
+use gateway::dialing::{ClientFile, RegistryAccess};
+use schema_client::Meaning;
 pub(super) use schema_client::Server;
-use schema_client::{Address, Meaning};
 
 use crate::cli::RegistryArgs;
 use crate::cli::remote::Remote;
 use crate::failure::{ExitMeaning, Failure};
+use crate::verbs::credentials;
 
 /// Checks the arguments, and does not connect yet.
+///
+/// The registry in `--command-config` counts only for a broker without one. A file from before a move still names the old registry.
 pub(super) fn open(remote: &Remote, args: &RegistryArgs) -> Result<Server, Failure> {
-    if let Some(url) = args.registry.as_deref().filter(|it| !it.trim().is_empty()) {
-        let files = (args.registry_ca.as_deref(), args.registry_cert.as_deref());
-        return at("--registry", url, args.registry_user.as_deref(), files);
+    let env = Env::system();
+    let file = credentials::file(&remote.credentials)?;
+    let access_to = |url: &str| {
+        let ca = args.registry_ca.as_deref();
+        let cert = args.registry_cert.as_deref();
+        with_login_of(&file, access("--registry", url, args.registry_user.as_deref(), ca, cert))
+    };
+    if let Some(url) = args.registry.as_deref().filter(|url| !url.trim().is_empty()) {
+        return Ok(Server::at(&env, "--registry", &access_to(url)?)?);
     }
+
     let remote = remote.clone();
-    Ok(Server::of_cluster(move || {
+    let own = Server::of_cluster(move || {
         let remote = remote.clone();
         async move { Ok(crate::verbs::connect(&remote).await?) }
-    }))
+    });
+    Ok(match file.registry_url() {
+        Some(url) => own.or_at(&env, "--registry", access_to(url).map_err(Into::into)),
+        None => own,
+    })
 }
 
-/// The one that an option names. Its password or token comes from the environment.
-pub(super) fn at(
-    option: &'static str,
+/// Fills in what the options leave out, if the file names the same registry. Its login goes to no other.
+pub(super) fn with_login_of(
+    file: &ClientFile,
+    given: RegistryAccess,
+) -> Result<RegistryAccess, Failure> {
+    let base = |url: &str| url.trim().trim_end_matches('/').to_owned();
+    if file.registry_url().map(base) != Some(base(&given.url)) {
+        return Ok(given);
+    }
+
+    let of_file = file.registry(&Env::system())?.unwrap_or_default();
+    let tls = TlsSettings {
+        trust: given.tls.trust.clone().or(of_file.tls.trust.clone()),
+        keys: given.tls.keys.clone().or(of_file.tls.keys.clone()),
+        ..of_file.tls.clone()
+    };
+    let has_login = |access: &RegistryAccess| access.user.is_some() || access.token.is_some();
+    let login = if has_login(&given) || !has_login(&of_file) { given } else { of_file };
+    Ok(RegistryAccess { tls, ..login })
+}
+
+/// The registry that an option names. Its password or token comes from the environment.
+pub(super) fn access(
+    option: &str,
     url: &str,
     user: Option<&str>,
-    (ca, cert): (Option<&Path>, Option<&Path>),
-) -> Result<Server, Failure> {
-    let [password, token] = ["PASSWORD", "TOKEN"].map(|end| {
-        let value = std::env::var(Address::variable(option, end)).ok()?;
+    ca: Option<&Path>,
+    cert: Option<&Path>,
+) -> RegistryAccess {
+    let secret = |end| {
+        let value = std::env::var(schema_client::variable(option, end)).ok()?;
         Some(value.trim_end_matches(['\r', '\n'])).filter(|it| !it.is_empty()).map(Secret::new)
-    });
-    Ok(Server::at(&Env::system(), &Address { option, url, user, password, token, ca, cert })?)
+    };
+    let store = |path: &Path| Store::File(path.to_owned(), Secret::default());
+
+    RegistryAccess {
+        url: url.to_owned(),
+        user: user.map(str::to_owned),
+        password: secret("PASSWORD"),
+        token: secret("TOKEN"),
+        tls: TlsSettings { trust: ca.map(store), keys: cert.map(store), ..TlsSettings::default() },
+    }
 }
 
 impl From<schema_client::Failure> for Failure {

@@ -38,7 +38,11 @@ pub(super) async fn run(args: &CopyArgs) -> Result<(), Failure> {
         return Err(Failure::usage("source and target are the same topic; name another target"));
     }
     let source = existing(&cluster, &args.source).await?;
-    let places: Vec<_> = crate::verbs::topics::places(&source).collect();
+    if let Some(number) = args.partition.iter().find(|it| source.partition(**it).is_none()) {
+        return Err(Failure::not_found(format!("{} has no partition {number}", args.source)));
+    }
+    let mut places: Vec<_> = crate::verbs::topics::places(&source).collect();
+    places.retain(|place| args.partition.is_empty() || args.partition.contains(&place.partition));
     let isolation = Isolation::ReadCommitted;
     // If retention deletes records before they are read, the copy fails instead of having a gap.
     let options = ConsumerOptions { isolation, reset: OffsetReset::Fail, ..Default::default() };

@@ -1,0 +1,169 @@
+//! The client's side of OAuth: gets bearer tokens with client credentials (RFC 6749, section 4.4), or from a file.
+//!
+//! The secret goes only to the server that the URL names, so no redirect is followed. No error quotes a secret or a token.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use access::Secret;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use config::TlsSettings;
+use env::Env;
+use hyper::{Method, StatusCode, Uri};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::Value;
+use tokio::sync::Mutex;
+
+use crate::error::SetupError;
+use crate::limits::{LOGIN_WITHIN, STORE_BYTES_MAX};
+use crate::tls;
+use crate::web::{self, Connection, Failure};
+
+/// What a form escapes.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'*');
+/// The lifetime of a token whose issuer states none.
+const ASSUMED_LIFETIME: Duration = Duration::from_secs(60);
+
+/// How a client is known to an issuer.
+#[derive(Debug, Default)]
+pub struct OauthClient {
+    /// The client id.
+    pub id: String,
+    /// The client secret.
+    pub secret: Secret,
+    /// The scopes to ask for, separated by spaces.
+    pub scope: Option<String>,
+    /// Whether the header has the id and the secret escaped. Kafka's clients leave that out by default.
+    pub escapes: bool,
+    /// How to check the issuer's certificate.
+    pub tls: TlsSettings,
+}
+
+/// Why there is no token.
+#[derive(Debug)]
+pub struct NoToken {
+    /// For a person.
+    pub reason: String,
+    /// Whether the issuer has refused the client, and is not only away.
+    pub is_refused: bool,
+}
+
+/// Where a client gets its tokens.
+#[derive(Debug)]
+pub struct TokenEndpoint {
+    env: Env,
+    origin: Origin,
+    /// Held during a request, so that many connections cause only one.
+    last: Mutex<Option<Issued>>,
+}
+
+#[derive(Debug)]
+enum Origin {
+    /// Another program keeps the token in this file current.
+    File(PathBuf),
+    Server {
+        url: Uri,
+        client: Box<OauthClient>,
+    },
+}
+
+#[derive(Debug)]
+struct Issued {
+    token: Secret,
+    /// On the monotonic clock.
+    renews_at: Duration,
+}
+
+impl TokenEndpoint {
+    /// Checks a URL that begins with `https:`, `http:` or `file:`, and does not connect yet.
+    pub fn new(env: &Env, url: &str, client: OauthClient) -> Result<TokenEndpoint, SetupError> {
+        let last = Mutex::default();
+        if let Some(path) = url.strip_prefix("file:") {
+            let origin = Origin::File(path.strip_prefix("//").unwrap_or(path).into());
+            return Ok(TokenEndpoint { env: env.clone(), origin, last });
+        }
+
+        let parsed = url.parse::<Uri>().ok().filter(|parsed| {
+            web::address(parsed).is_some()
+                && parsed.authority().is_some_and(|it| !it.as_str().contains('@'))
+        });
+        let url = parsed.ok_or_else(|| {
+            SetupError("it has to begin with https:, http: or file:, and have no login".to_owned())
+        })?;
+        let env = match url.scheme_str() {
+            Some("https") => tls::dial_with_tls(env, &client.tls)?,
+            _ => env.clone(),
+        };
+        Ok(TokenEndpoint { env, origin: Origin::Server { url, client: Box::new(client) }, last })
+    }
+
+    /// A token that has at least a fifth of its lifetime left.
+    #[env::boxed]
+    pub async fn token(&self) -> Result<Secret, NoToken> {
+        let (url, client) = match &self.origin {
+            Origin::File(path) => return self.read(path.clone()).await,
+            Origin::Server { url, client } => (url, client),
+        };
+
+        let mut last = self.last.lock().await;
+        let now = self.env.clock.monotonic();
+        if let Some(issued) = last.as_ref().filter(|issued| now < issued.renews_at) {
+            return Ok(issued.token.clone());
+        }
+
+        let answer = env::clock::timeout(LOGIN_WITHIN, post(&self.env, url, client)).await;
+        let (status, body) =
+            answer.unwrap_or_else(|| Err("no answer in time".into())).map_err(|error| NoToken {
+                reason: format!("{url} does not answer: {error}"),
+                is_refused: false,
+            })?;
+        let Some(token) = body["access_token"].as_str().filter(|_| status.is_success()) else {
+            let code = body["error"].as_str().unwrap_or("no access_token");
+            return Err(NoToken {
+                reason: format!("{url} answers {status}: {code:.64}"),
+                is_refused: !status.is_server_error() && status != StatusCode::TOO_MANY_REQUESTS,
+            });
+        };
+
+        let lifetime = body["expires_in"].as_u64().map_or(ASSUMED_LIFETIME, Duration::from_secs);
+        let token = Secret::new(token);
+        *last =
+            Some(Issued { token: token.clone(), renews_at: now.saturating_add(lifetime / 5 * 4) });
+        Ok(token)
+    }
+
+    async fn read(&self, path: PathBuf) -> Result<Secret, NoToken> {
+        let disk = self.env.disk.clone();
+        let reading = env::blocking(move || {
+            let bytes = disk.read(&path, STORE_BYTES_MAX);
+            bytes.map_err(|error| format!("cannot read {}: {error}", path.display()))
+        });
+        let bytes = reading.await.unwrap_or_else(|error| Err(error.to_string()));
+        let bytes = bytes.map_err(|reason| NoToken { reason, is_refused: true })?;
+        Ok(Secret::new(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes).trim_ascii()))
+    }
+}
+
+/// Returns the status and the JSON of the answer. Any other body counts as null.
+async fn post(env: &Env, url: &Uri, client: &OauthClient) -> Result<(StatusCode, Value), Failure> {
+    let escaped = |text| utf8_percent_encode(text, ESCAPED);
+    let login = match client.escapes {
+        true => format!("{}:{}", escaped(&client.id), escaped(client.secret.expose_text())),
+        false => format!("{}:{}", client.id, client.secret.expose_text()),
+    };
+    let authorization = format!("Basic {}", STANDARD.encode(login));
+    let headers = [
+        ("accept", "application/json"),
+        ("content-type", "application/x-www-form-urlencoded"),
+        ("authorization", &authorization),
+    ];
+    let scope = client.scope.as_deref().map(|scope| format!("&scope={}", escaped(scope)));
+    let form = format!("grant_type=client_credentials{}", scope.unwrap_or_default());
+
+    let mut connection = Connection::open(env, url).await?;
+    let response = connection.send(Method::POST, url, &headers, form.into()).await?;
+    let status = response.status();
+    let body = web::body(response, usize::try_from(STORE_BYTES_MAX)?).await?;
+    Ok((status, serde_json::from_slice(&body).unwrap_or_default()))
+}

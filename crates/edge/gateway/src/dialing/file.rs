@@ -1,0 +1,177 @@
+//! The properties file of a Kafka client, with Java's or librdkafka's keys.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Display};
+use std::path::Path;
+
+use broker::access::Secret;
+use broker::config::{jaas_options, read_properties};
+use broker::security::limits::STORE_BYTES_MAX;
+use env::Env;
+
+use super::error::Unusable;
+use super::keys::{self, Allowed, Server};
+use super::providers;
+
+/// Parts of the keys whose values are secret.
+const SECRET_KEYS: [&str; 7] = [
+    ".jaas.config",
+    ".user.info",
+    ".auth.token",
+    ".password",
+    ".secret",
+    ".keystore.key",
+    ".key.pem",
+];
+/// The ends of the keys whose values errors quote.
+const QUOTED_KEYS: [&str; 4] = [".servers", ".list", ".url", ".location"];
+/// The longest value that an error calls unknown.
+const WORD_BYTES_MAX: usize = 100;
+
+/// The settings of a client. A key that both clients have goes by Java's name.
+#[derive(Clone, Default)]
+pub struct ClientFile {
+    /// Its path, for errors.
+    shown: String,
+    entries: BTreeMap<String, String>,
+}
+
+impl ClientFile {
+    /// Reads a file, and fills in what it takes from the environment and from other files.
+    pub fn read(env: &Env, path: &Path) -> Result<ClientFile, Unusable> {
+        let shown = path.display().to_string();
+        let bytes = env
+            .disk
+            .read(path, STORE_BYTES_MAX)
+            .map_err(|error| Unusable::File(format!("cannot read {shown}: {error}")))?;
+        ClientFile::parse(env, shown, &bytes, &|name| std::env::var(name).ok())
+    }
+
+    /// The same for the bytes of a file. `variable` looks a name up in the environment.
+    pub fn parse(
+        env: &Env,
+        shown: String,
+        bytes: &[u8],
+        variable: &dyn Fn(&str) -> Option<String>,
+    ) -> Result<ClientFile, Unusable> {
+        let written =
+            read_properties(&shown, bytes).map_err(|error| Unusable::File(error.to_string()))?;
+        let mut file = ClientFile { shown, entries: BTreeMap::new() };
+
+        for (key, value) in &written {
+            // A stray backslash makes the next line a part of the value.
+            if QUOTED_KEYS.iter().any(|end| key.ends_with(end)) && has_secret_key(value) {
+                return Err(file.fault(format_args!("the line of {key} ends with a backslash")));
+            }
+
+            let name = keys::java_name(key);
+            let value = match keys::is_read(&name) {
+                true => providers::expand(env, value, &written, variable)
+                    .map_err(|reason| file.fault(format_args!("{key} {reason}")))?,
+                false => value.clone(),
+            };
+            if file.entries.get(&name).is_some_and(|earlier| *earlier != value) {
+                return Err(
+                    file.fault(format_args!("{key} contradicts another name of the same setting"))
+                );
+            }
+            file.entries.insert(name, value);
+        }
+
+        // librdkafka's word for the authorities of the operating system.
+        file.entries
+            .retain(|key, value| !(key.ends_with("ssl.truststore.location") && value == "probe"));
+        file.check_keys(Server::Broker)?;
+        Ok(file)
+    }
+
+    /// The value of a key, unless it is empty.
+    #[must_use]
+    pub fn get(&self, key: &str) -> Option<&str> {
+        self.entry(key).filter(|value| !value.is_empty())
+    }
+
+    /// The value of a key, even an empty one.
+    pub(super) fn entry(&self, key: &str) -> Option<&str> {
+        self.entries.get(key).map(String::as_str)
+    }
+
+    /// Refuses the first key about the security of this server that Walser cannot honour.
+    pub(super) fn check_keys(&self, server: Server) -> Result<(), Unusable> {
+        for (key, value) in self.entries.iter().filter(|(_, value)| !value.is_empty()) {
+            match keys::allowed(key, server) {
+                Allowed::Only(only) if !value.eq_ignore_ascii_case(only) => {
+                    return Err(self.unknown_value(key, &format!("only {only}")));
+                }
+                Allowed::Nothing(name) => {
+                    return Err(self.fault(format_args!(
+                        "Walser does not know the key {name:.100}, which is about security; correct or remove it"
+                    )));
+                }
+                Allowed::Only(_) | Allowed::Anything => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a Java class that logs in by other means.
+    pub(super) fn check_handler(&self) -> Result<(), Unusable> {
+        const KEY: &str = "sasl.login.callback.handler.class";
+        match self.get(KEY).is_none_or(keys::is_known_handler) {
+            true => Ok(()),
+            false => {
+                Err(self.unknown_value(KEY, "only what the OAuth handlers of Kafka and Strimzi do"))
+            }
+        }
+    }
+
+    /// The options in `sasl.jaas.config`.
+    pub(super) fn jaas_options(&self) -> BTreeMap<String, Secret> {
+        jaas_options(self.get("sasl.jaas.config").unwrap_or_default())
+    }
+
+    pub(super) fn jaas_option(&self, name: &str) -> Option<String> {
+        self.jaas_options().get(name).map(|value| value.expose_text().to_owned())
+    }
+
+    pub(super) fn user(&self) -> Option<String> {
+        self.jaas_option("username").or_else(|| self.get("sasl.username").map(str::to_owned))
+    }
+
+    /// The password of [`ClientFile::user`].
+    pub(super) fn password(&self) -> Option<Secret> {
+        match self.jaas_option("username") {
+            Some(_) => self.jaas_options().remove("password"),
+            None => self.get("sasl.password").map(Secret::new),
+        }
+    }
+
+    /// An error that names the file.
+    pub fn fault(&self, reason: impl Display) -> Unusable {
+        Unusable::File(format!("{}: {reason}", self.shown))
+    }
+
+    /// Quotes the value only if it is one word, because it could hold the next line.
+    pub(super) fn unknown_value(&self, key: &str, known: &str) -> Unusable {
+        let value = self.get(key).unwrap_or_default();
+        let is_word = value.len() <= WORD_BYTES_MAX
+            && value.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it));
+        let setting =
+            if is_word { format!("{key}={value}") } else { format!("the value of {key}") };
+        self.fault(format_args!("{setting} is not one that Walser knows; it has {known}"))
+    }
+}
+
+/// Whether a text has the key of a secret, and the separator that follows a key.
+fn has_secret_key(text: &str) -> bool {
+    let is_separator = |it: char| it == '=' || it == ':' || it.is_whitespace();
+    SECRET_KEYS
+        .iter()
+        .any(|key| text.split(key).skip(1).any(|after| after.starts_with(is_separator)))
+}
+
+impl fmt::Debug for ClientFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.shown)
+    }
+}

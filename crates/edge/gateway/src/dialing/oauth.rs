@@ -1,0 +1,126 @@
+//! The login with OAUTHBEARER, in the settings of Kafka's Java client, of Strimzi's handler, or of librdkafka.
+
+use std::sync::Arc;
+
+use broker::access::Secret;
+use broker::access::scram::Mechanism;
+use broker::config::{Store, TlsSettings};
+use broker::security::{NoToken, OauthClient, TokenEndpoint};
+use client::{ClientError, Login, PendingToken, TokenSource};
+use env::Env;
+
+use super::error::Unusable;
+use super::file::ClientFile;
+
+const URL: &str = "sasl.oauthbearer.token.endpoint.url";
+
+#[derive(Debug)]
+struct Endpoint(TokenEndpoint);
+
+impl TokenSource for Endpoint {
+    fn token(&self) -> PendingToken<'_> {
+        Box::pin(async {
+            let token = self.0.token().await;
+            token.map_err(|NoToken { reason, is_refused }| ClientError::NoToken {
+                reason,
+                is_refused,
+            })
+        })
+    }
+}
+
+/// Without a token endpoint, `password` is the token.
+pub(super) fn login(
+    env: &Env,
+    file: &ClientFile,
+    user: String,
+    password: Option<Secret>,
+) -> Result<Login, Unusable> {
+    let mut login = Login {
+        mechanism: Mechanism::OauthBearer,
+        user,
+        password: Secret::default(),
+        is_token: false,
+        tokens: None,
+        extensions: extensions(file),
+    };
+    let Some(url) = setting(file, URL, &["oauth.token.endpoint.uri"]) else {
+        let token = file.jaas_option("oauth.access.token").map(Secret::new).or(password);
+        login.password = token.ok_or_else(|| {
+            file.fault(format_args!("OAUTHBEARER needs {URL}, or a token as the password"))
+        })?;
+        return Ok(login);
+    };
+
+    let client = match url.starts_with("file:") {
+        true => OauthClient::default(),
+        false => client(file)?,
+    };
+    if login.user.is_empty() {
+        login.user.clone_from(&client.id);
+    }
+    let endpoint = TokenEndpoint::new(env, &url, client)
+        .map_err(|error| file.fault(format_args!("{URL}: {error}")))?;
+    login.tokens = Some(Arc::new(Endpoint(endpoint)));
+    Ok(login)
+}
+
+/// The value of a key, or else of one of these options in `sasl.jaas.config`.
+fn setting(file: &ClientFile, key: &str, options: &[&str]) -> Option<String> {
+    file.get(key)
+        .map(str::to_owned)
+        .or_else(|| options.iter().find_map(|name| file.jaas_option(name)))
+}
+
+fn client(file: &ClientFile) -> Result<OauthClient, Unusable> {
+    let id = setting(
+        file,
+        "sasl.oauthbearer.client.credentials.client.id",
+        &["clientId", "oauth.client.id"],
+    );
+    let secret = setting(
+        file,
+        "sasl.oauthbearer.client.credentials.client.secret",
+        &["clientSecret", "oauth.client.secret"],
+    );
+    let (id, secret) = id.zip(secret).ok_or_else(|| {
+        file.fault(format_args!(
+            "{URL} needs sasl.oauthbearer.client.id and sasl.oauthbearer.client.secret"
+        ))
+    })?;
+
+    let mut tls = TlsSettings::read(|key| {
+        file.jaas_option(key).or_else(|| file.jaas_option(&format!("oauth.{key}")))
+    });
+    if let Some(path) = file.get("https.ca.location").filter(|path| *path != "probe") {
+        tls.trust = Some(Store::File(path.into(), Secret::default()));
+    }
+    if let Some(pem) = file.get("https.ca.pem") {
+        tls.trust = Some(Store::Text(Secret::new(pem)));
+    }
+
+    Ok(OauthClient {
+        id,
+        secret: Secret::new(secret),
+        scope: setting(file, "sasl.oauthbearer.scope", &["scope", "oauth.scope"]),
+        escapes: file
+            .get("sasl.oauthbearer.header.urlencode")
+            .is_some_and(|it| it.eq_ignore_ascii_case("true")),
+        tls,
+    })
+}
+
+fn extensions(file: &ClientFile) -> Vec<(String, String)> {
+    let mut extensions = Vec::new();
+    for (option, value) in file.jaas_options() {
+        let name =
+            ["extension_", "oauth.sasl.extension."].iter().find_map(|it| option.strip_prefix(it));
+        extensions.extend(name.map(|name| (name.to_owned(), value.expose_text().to_owned())));
+    }
+
+    let listed = file.get("sasl.oauthbearer.extensions").unwrap_or_default().split(',');
+    for (name, value) in listed.filter_map(|item| item.split_once('=')) {
+        extensions.push((name.trim().to_owned(), value.trim().to_owned()));
+    }
+    extensions
+}

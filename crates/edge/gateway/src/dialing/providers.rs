@@ -1,0 +1,92 @@
+//! Fills in `${env:NAME}`, `${file:PATH:KEY}` and `${dir:PATH:NAME}`, as Kafka's config providers do.
+//!
+//! These three need no `config.providers`. That setting can give them other names. Any other text in `${…}` stays as it is.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use broker::config::read_properties;
+use broker::security::limits::STORE_BYTES_MAX;
+use env::Env;
+
+enum Provider {
+    Environment,
+    /// A key of a properties file.
+    File,
+    /// A whole file, as Kubernetes mounts a secret.
+    Directory,
+}
+
+/// The error continues a sentence that begins with the key of `value`.
+pub(super) fn expand(
+    env: &Env,
+    value: &str,
+    entries: &BTreeMap<String, String>,
+    variable: &dyn Fn(&str) -> Option<String>,
+) -> Result<String, String> {
+    let mut expanded = String::new();
+    let mut rest = value;
+    while let Some((before, inside)) = rest.split_once("${") {
+        expanded += before;
+        let reference = inside.split_once('}').and_then(|(reference, after)| {
+            let (name, argument) = reference.split_once(':')?;
+            Some((name, argument, after))
+        });
+
+        if let Some((name, argument, after)) = reference
+            && let Some(provider) = provider(name, entries)?
+        {
+            expanded += &provider.look_up(env, argument, variable)?;
+            rest = after;
+        } else {
+            expanded += "${";
+            rest = inside;
+        }
+    }
+    Ok(expanded + rest)
+}
+
+fn provider(name: &str, entries: &BTreeMap<String, String>) -> Result<Option<Provider>, String> {
+    let class = entries.get(&format!("config.providers.{name}.class"));
+    Ok(Some(match (class.and_then(|class| class.rsplit('.').next()), name) {
+        (Some("EnvVarConfigProvider"), _) | (None, "env") => Provider::Environment,
+        (Some("FileConfigProvider"), _) | (None, "file") => Provider::File,
+        (Some("DirectoryConfigProvider"), _) | (None, "dir" | "directory") => Provider::Directory,
+        (Some(_), _) => {
+            return Err(format!(
+                "needs the config provider '{name}'; Walser has env, file and dir"
+            ));
+        }
+        (None, _) => return Ok(None),
+    }))
+}
+
+impl Provider {
+    fn look_up(
+        &self,
+        env: &Env,
+        argument: &str,
+        variable: &dyn Fn(&str) -> Option<String>,
+    ) -> Result<String, String> {
+        let (path, name) = argument.rsplit_once(':').unwrap_or(("", argument));
+        let read = |path: &Path| {
+            let bytes = env.disk.read(path, STORE_BYTES_MAX);
+            bytes
+                .map_err(|error| format!("needs {}, which cannot be read: {error}", path.display()))
+        };
+
+        match self {
+            Provider::Environment => {
+                variable(name).ok_or_else(|| format!("needs the variable {name}, which is not set"))
+            }
+            Provider::File => read_properties(path, &read(Path::new(path))?)
+                .ok()
+                .and_then(|mut entries| entries.remove(name))
+                .ok_or_else(|| format!("needs the key {name} in {path}")),
+            Provider::Directory => {
+                let bytes = read(&Path::new(path).join(name))?;
+                Ok(String::from_utf8_lossy(&bytes).trim_end_matches(['\r', '\n']).to_owned())
+            }
+        }
+    }
+}

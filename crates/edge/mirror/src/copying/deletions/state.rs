@@ -1,0 +1,27 @@
+//! What a lane keeps between the steps of its check.
+
+use std::time::Duration;
+
+use records::LeaderEpoch;
+
+use super::comparison::Comparison;
+
+/// How far the check of a lane is.
+#[derive(Default)]
+pub(crate) struct DeletionCheck {
+    pub(super) comparison: Comparison,
+    /// The leader of the source that it compares with. Another replica may be compacted otherwise.
+    pub(super) leader: Option<(i32, LeaderEpoch)>,
+    /// The check and the fetches take turns.
+    pub(crate) has_turn: bool,
+    /// Whether its last step has failed. A fetch that succeeds then does not end the lane's problem.
+    pub(crate) is_failing: bool,
+    /// The monotonic time until which the check has used up the mirror's rate.
+    pub(super) paid_until: Duration,
+}
+
+impl DeletionCheck {
+    pub(crate) fn is_due(&self, now: Duration) -> bool {
+        self.has_turn && now >= self.paid_until
+    }
+}

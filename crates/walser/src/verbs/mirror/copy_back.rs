@@ -1,0 +1,200 @@
+//! `walser mirror copy-back`: sends what has happened since a promotion back to the former source, which is the *target* here.
+//!
+//! The records get other offsets there. Each has a header with its offset here, so the target's log says where a second run goes on, and
+//! where each group belongs. The target may compact or delete those copies later, so a group here also remembers how far they went.
+
+mod clusters;
+mod deletions;
+mod groups;
+mod origins;
+mod sending;
+
+use std::collections::BTreeMap;
+
+use client::{Admin, Cluster, ConsumerOptions, Isolation, OffsetReset};
+use mirror::{MirrorRequest, Promotion};
+use serde_json::json;
+
+use self::clusters::Clusters;
+use self::groups::Group;
+use self::sending::Sender;
+use super::status::{ask, lines};
+use crate::cli::Credentials;
+use crate::cli::mirror::CopyBackArgs;
+use crate::cli::remote::Remote;
+use crate::failure::Failure;
+use crate::output::{self, Rows, thousands};
+use crate::verbs::ranges::{RangeReader, Ranges};
+use crate::verbs::{connect, credentials, has_consent};
+
+/// With the name of a mirror, the group here that remembers how far its records are copied back.
+const OWN_GROUP: &str = "walser-copy-back-";
+
+/// What a run has to do.
+struct Work {
+    /// The committed offsets here.
+    held: Ranges,
+    /// Those that the target lacks.
+    missing: Ranges,
+    groups: Vec<Group>,
+    notes: Vec<String>,
+}
+
+#[env::boxed(?Send)]
+pub(super) async fn run(args: &CopyBackArgs) -> Result<(), Failure> {
+    let remote = &args.mirror.remote;
+    let promotion: Promotion =
+        ask(remote, MirrorRequest::Promotion(args.mirror.name.clone())).await?;
+    let own_group = format!("{OWN_GROUP}{}", args.mirror.name);
+    let mut clusters =
+        Clusters::open(connect(remote).await?, target(args).await?, &promotion, own_group).await?;
+    clusters.require_same_history().await?;
+    let mut notes = clusters.notes(&promotion).await?;
+
+    let Work { missing, groups, notes: more, .. } = Work::find(&mut clusters, args).await?;
+    notes.extend(more);
+    let mut shown = plan(&missing);
+    shown += &lines(
+        groups.iter().map(|group| format!("the group {} takes its progress along", group.id)),
+    );
+    shown += &lines(notes.iter().map(|note| format!("note: {note}")));
+    if args.consent.dry_run {
+        let offsets: i64 = missing.values().map(|range| range.end - range.start).sum();
+        let value = json!({ "offsets": offsets, "groups": Vec::from_iter(groups.iter().map(|it| &it.id)), "notes": notes });
+        return Ok(output::report(
+            remote.output,
+            &value,
+            &format!("{shown}nothing was changed\n"),
+        )?);
+    }
+    eprint!("{shown}");
+    has_consent(&args.consent, "Write these to the former source?")?;
+
+    let finishing = finish(&mut clusters, args).await;
+    finishing.map_err(|mut failure| {
+        failure.lines.push("the copy is incomplete; the same command goes on with it".to_owned());
+        failure
+    })
+}
+
+impl Work {
+    /// Fails while consumers run that would process a record twice.
+    async fn find(clusters: &mut Clusters, args: &CopyBackArgs) -> Result<Work, Failure> {
+        let mut notes = clusters.read_target().await?;
+        let held = clusters.held(Isolation::ReadCommitted).await?;
+        let (missing, deleted) = clusters.missing(&held);
+        notes.extend(deleted);
+
+        let mut excluded = args.exclude_groups.clone();
+        excluded.push(format!("{OWN_GROUP}*"));
+        let groups =
+            groups::read(&clusters.own, &clusters.target, &clusters.partitions, &excluded).await?;
+        let obstacles = Vec::from_iter(
+            groups.iter().filter_map(|group| group.obstacle(&missing, &clusters.partitions)),
+        );
+        if !obstacles.is_empty() {
+            eprint!("{}", lines(obstacles.into_iter()));
+            return Err(Failure::failed("consumers still run; nothing was changed"));
+        }
+        Ok(Work { held, missing, groups, notes })
+    }
+}
+
+async fn target(args: &CopyBackArgs) -> Result<Cluster, Failure> {
+    let credentials =
+        Credentials { command_config: args.target_config.clone(), ..Credentials::default() };
+    let file = credentials::file(&credentials)?;
+    let bootstrap_server = args.target_server.as_deref().or(file.get("bootstrap.servers"));
+    let bootstrap_server = bootstrap_server
+        .ok_or_else(|| {
+            Failure::usage("--target-config lacks bootstrap.servers; give --target-server")
+        })?
+        .to_owned();
+    connect(&Remote { bootstrap_server, credentials, ..args.mirror.remote.clone() }).await
+}
+
+/// A table with the offsets to copy of each topic.
+fn plan(missing: &Ranges) -> String {
+    let mut counts = BTreeMap::<&str, i64>::new();
+    for (place, range) in missing {
+        *counts.entry(&place.topic).or_default() += range.end - range.start;
+    }
+
+    let mut rows = Rows::new(&["topic", "offsets_to_copy"]);
+    for (topic, count) in counts {
+        rows.push([json!(topic), json!(count)]);
+    }
+    rows.table()
+}
+
+/// Copies the records and the deletions, and then moves the groups.
+async fn finish(clusters: &mut Clusters, args: &CopyBackArgs) -> Result<(), Failure> {
+    // A person may have taken long to agree.
+    let Work { held, missing, groups, .. } = Work::find(clusters, args).await?;
+    let mut sender = Sender::open(&clusters.target, &held, args.compression).await?;
+    let mut copied = copy(clusters, &mut sender, missing).await?;
+    let tombstones = deletions::missing(clusters, &held).await?;
+
+    // Otherwise a group could be ahead of the copy, and a key could only seem deleted.
+    let now = clusters.held(Isolation::ReadUncommitted).await?;
+    let moved =
+        now.iter().find(|(place, range)| held.get(*place).is_none_or(|it| it.end < range.end));
+    if moved.is_none() {
+        copied += tombstones.len() as u64;
+        sender.send(tombstones, &clusters.partitions).await?;
+    }
+    clusters.read_target().await?;
+    clusters.remember(&held).await?;
+    if let Some((place, _)) = moved {
+        return Err(Failure::failed(format!(
+            "{place} has new records or an open transaction here; stop its producers"
+        )));
+    }
+
+    let target = Admin::new(&clusters.target);
+    let mut notes = Vec::new();
+    let mut failures = Vec::new();
+    for group in &groups {
+        match group.carry(&clusters.own, &target, &clusters.partitions).await {
+            Ok(more) => notes.extend(more),
+            Err(error) => {
+                failures.push(format!("the group {} is not copied: {error}", group.id));
+            }
+        }
+    }
+
+    let moved = groups.len() - failures.len();
+    let text = format!("records copied: {}; groups copied: {moved}\n", thousands(copied))
+        + &lines(notes.iter().map(|note| format!("note: {note}")));
+    let value = json!({ "records": copied, "groups": moved, "notes": notes });
+    output::report(args.mirror.remote.output, &value, &text)?;
+    if failures.is_empty() {
+        return Ok(());
+    }
+    eprint!("{}", lines(failures.into_iter()));
+    Err(Failure::failed(
+        "some groups are not copied; remove the cause, or give them to --exclude-groups",
+    ))
+}
+
+/// Returns the number of records.
+async fn copy(clusters: &Clusters, sender: &mut Sender, missing: Ranges) -> Result<u64, Failure> {
+    // If retention deletes records before they are read, the copy fails instead of having a gap.
+    let options = ConsumerOptions {
+        isolation: Isolation::ReadCommitted,
+        reset: OffsetReset::Fail,
+        ..ConsumerOptions::default()
+    };
+    let mut reader = RangeReader::new(&clusters.own, options);
+    reader.assign(missing).await?;
+    let total = reader.left();
+    let bar = output::progress(Some(total));
+
+    let mut copied = 0;
+    while let Some(records) = reader.next().await? {
+        copied += records.len() as u64;
+        sender.send(records, &clusters.partitions).await?;
+        bar.set_position(total - reader.left());
+    }
+    Ok(copied)
+}

@@ -1,0 +1,267 @@
+//! Reads both clusters, and finds out what the target lacks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
+use client::{
+    Admin, Cluster, CommittedOffset, ConsumedRecord, ConsumerOptions, Isolation, OffsetReset,
+    TopicPartition,
+};
+use futures_util::future::join_all;
+use mirror::{PromotedTopic, Promotion};
+use records::Offset;
+
+use super::origins::Origins;
+use crate::cli::Position;
+use crate::failure::Failure;
+use crate::verbs::config;
+use crate::verbs::ranges::{self, RangeReader, Ranges};
+
+/// So many offsets before the promotion are compared. The last of them may be markers of transactions.
+const COMPARED_OFFSETS: i64 = 20;
+
+/// Both clusters, and what the target has of each partition.
+pub(super) struct Clusters {
+    pub(super) own: Cluster,
+    pub(super) target: Cluster,
+    pub(super) partitions: BTreeMap<TopicPartition, Origins>,
+    /// The group here that remembers how far the records are copied.
+    own_group: String,
+}
+
+impl Clusters {
+    /// Refuses a target that does not continue the promoted logs.
+    pub(super) async fn open(
+        own: Cluster,
+        target: Cluster,
+        promotion: &Promotion,
+        own_group: String,
+    ) -> Result<Clusters, Failure> {
+        let found = target.info().cluster_id.unwrap_or_default();
+        if found != promotion.cluster_id {
+            let expected = &promotion.cluster_id;
+            return Err(Failure::usage(format!(
+                "the target is the cluster {found}, and the mirror's source was {expected}"
+            )));
+        }
+
+        let mut partitions = BTreeMap::new();
+        for PromotedTopic { name, source_id, ends } in &promotion.topics {
+            let ours = own.topic(name).await?;
+            let theirs = match target.topic(name).await {
+                Ok(theirs) if source_id.is_nil() || theirs.id == Some(*source_id) => theirs,
+                Ok(_) | Err(client::ClientError::UnknownTopic { .. }) => {
+                    return Err(Failure::failed(format!(
+                        "the target has deleted the topic {name}; copy all of it with 'walser topic copy', and delete it here"
+                    )));
+                }
+                Err(error) => return Err(error.into()),
+            };
+            if theirs.partitions.len() != ends.len() {
+                return Err(Failure::failed(format!(
+                    "{name} has {} partitions here and {} at the target; add partitions until both have as many",
+                    ends.len(),
+                    theirs.partitions.len()
+                )));
+            }
+
+            for (number, end) in (0..).zip(ends) {
+                let label = format!("{}:{number}", ours.id.unwrap_or_default());
+                partitions.insert(
+                    TopicPartition::new(ours.name.clone(), number),
+                    Origins::new(label, Offset(*end)),
+                );
+            }
+        }
+        Ok(Clusters { own, target, partitions, own_group })
+    }
+
+    fn places(&self) -> Vec<TopicPartition> {
+        self.partitions.keys().cloned().collect()
+    }
+
+    /// The offsets that each partition has here.
+    pub(super) async fn held(&self, isolation: Isolation) -> Result<Ranges, Failure> {
+        ranges::between(&self.own, isolation, &self.places(), Position::Start..Position::End).await
+    }
+
+    /// A forced promotion can follow a source that has replaced records. The logs then differ up to the promotion.
+    pub(super) async fn require_same_history(&self) -> Result<(), Failure> {
+        let mut ours = self.last_shared(&self.own).await?;
+        for (at, theirs) in self.last_shared(&self.target).await? {
+            if ours.remove(&at).is_some_and(|ours| ours != theirs) {
+                let (place, offset) = at;
+                return Err(Failure::failed(format!(
+                    "the target has another record at offset {offset} of {place}, from before the promotion; \
+                     copy that topic into a new one with 'walser topic copy', and delete it here"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// A hash of each of the last records before the promotion that a cluster still has.
+    async fn last_shared(
+        &self,
+        cluster: &Cluster,
+    ) -> Result<BTreeMap<(TopicPartition, Offset), u64>, Failure> {
+        let all = Position::Start..Position::End;
+        let mut ranges =
+            ranges::between(cluster, Isolation::ReadUncommitted, &self.places(), all).await?;
+        for (place, origins) in &self.partitions {
+            let end = origins.promoted_at();
+            ranges.entry(place.clone()).and_modify(|held| {
+                *held = held.start.max(end - COMPARED_OFFSETS)..held.end.min(end);
+            });
+        }
+
+        let mut hashes = BTreeMap::new();
+        let mut reader = RangeReader::new(cluster, ConsumerOptions::default());
+        reader.assign(ranges).await?;
+        while let Some(records) = reader.next().await? {
+            for ConsumedRecord { topic, partition, offset, timestamp, key, value, .. } in records {
+                let hash =
+                    BuildHasherDefault::<DefaultHasher>::new().hash_one((timestamp.0, key, value));
+                hashes.insert((TopicPartition::new(topic, partition), offset), hash);
+            }
+        }
+        Ok(hashes)
+    }
+
+    /// What stays here.
+    pub(super) async fn notes(&self, promotion: &Promotion) -> Result<Vec<String>, Failure> {
+        let mut notes = Vec::new();
+        let promoted = Vec::from_iter(promotion.topics.iter().map(|topic| topic.name.as_str()));
+        let theirs =
+            BTreeSet::from_iter(self.target.topics().await?.iter().map(|topic| topic.name.clone()));
+        for topic in self.own.topics().await? {
+            if !topic.is_internal
+                && mirror::has_topic(&promotion.choice, &topic.name)
+                && !theirs.contains(&topic.name)
+            {
+                notes.push(format!(
+                    "only this cluster has the topic {}; 'walser topic copy' copies it",
+                    topic.name
+                ));
+            }
+        }
+
+        // A user who may read need not be allowed to see settings.
+        let delays =
+            config::topic_values(&self.own, &promoted, "delivery.delay").await.unwrap_or_default();
+        for (topic, _) in delays.iter().filter(|(_, value)| *value == "true") {
+            notes.push(format!(
+                "{topic} can have delayed records; run this again once they are due"
+            ));
+        }
+        if promotion.choice.schemas {
+            notes.push("schemas that were registered since the promotion stay here".to_owned());
+        }
+        Ok(notes)
+    }
+
+    /// Reads the target's logs from where the last reading has ended. Returns notes on what it cannot read any more.
+    pub(super) async fn read_target(&mut self) -> Result<Vec<String>, Failure> {
+        let all = Position::Start..Position::End;
+        let mut ranges =
+            ranges::between(&self.target, Isolation::ReadUncommitted, &self.places(), all).await?;
+        let settling =
+            ranges.iter().map(|(place, range)| require_settled(&self.target, place, range.end));
+        join_all(settling).await.into_iter().collect::<Result<(), Failure>>()?;
+
+        let mut trimmed = Vec::new();
+        for (place, origins) in &self.partitions {
+            let range = ranges.get_mut(place).filter(|range| range.end >= origins.read_below());
+            let range = range.ok_or_else(|| {
+                Failure::failed(format!("the target has lost records of {place}"))
+            })?;
+            if range.start > origins.read_below() {
+                trimmed.push(place.clone());
+            }
+            range.start = range.start.max(origins.read_below());
+        }
+
+        let options = ConsumerOptions { reset: OffsetReset::Fail, ..ConsumerOptions::default() };
+        let mut reader = RangeReader::new(&self.target, options);
+        reader.assign(ranges.clone()).await?;
+        while let Some(records) = reader.next().await? {
+            for record in records {
+                let place = TopicPartition::new(record.topic.clone(), record.partition);
+                self.partitions.entry(place).and_modify(|origins| origins.add(&record));
+            }
+        }
+        for (place, range) in ranges {
+            self.partitions.entry(place).and_modify(|origins| origins.end_at(range.end));
+        }
+
+        for CommittedOffset { place, offset, metadata, .. } in
+            mirror::offsets_of(&Admin::new(&self.own), &self.own_group, false).await?
+        {
+            self.partitions
+                .entry(place)
+                .and_modify(|origins| origins.recall(offset, &metadata.unwrap_or_default()));
+        }
+
+        trimmed.retain(|place| {
+            self.partitions.get(place).is_some_and(|origins| !origins.has_copies())
+        });
+        let note = |place| {
+            format!(
+                "the target has deleted its newer records of {place}, so what an earlier run has copied comes again"
+            )
+        };
+        Ok(trimmed.into_iter().map(note).collect())
+    }
+
+    /// Notes that the target has all of these offsets. Its logs have to be read up to their copies.
+    pub(super) async fn remember(&self, held: &Ranges) -> Result<(), Failure> {
+        let offsets = self.partitions.iter().filter_map(|(place, origins)| {
+            let offset = held.get(place)?.end;
+            Some(CommittedOffset {
+                place: place.clone(),
+                offset,
+                leader_epoch: None,
+                metadata: Some(origins.reminder()),
+            })
+        });
+        Ok(mirror::set_offsets(&Admin::new(&self.own), &self.own_group, false, offsets.collect())
+            .await?)
+    }
+
+    /// The offsets here that the target lacks. Also returns notes on those that are deleted here.
+    pub(super) fn missing(&self, held: &Ranges) -> (Ranges, Vec<String>) {
+        let mut missing = Ranges::new();
+        let mut notes = Vec::new();
+        for (place, origins) in &self.partitions {
+            let Some(range) = held.get(place) else { continue };
+            let next = origins.copied_below();
+            if range.start > next {
+                notes.push(format!(
+                    "the offsets {next} to {} of {place} are deleted here",
+                    range.start - 1
+                ));
+            }
+            let start = next.max(range.start);
+            missing.insert(place.clone(), start..range.end.max(start));
+        }
+        (missing, notes)
+    }
+}
+
+/// Fails if the leader has records that no reader gets yet. They may come from a run that was killed.
+async fn require_settled(
+    target: &Cluster,
+    place: &TopicPartition,
+    end: Offset,
+) -> Result<(), Failure> {
+    let topic = target.topic(&place.topic).await?;
+    let Some(epoch) = topic.partition(place.partition).and_then(|it| it.leader_epoch) else {
+        return Ok(());
+    };
+    match target.end_of_epoch(&place.topic, place.partition, epoch).await? {
+        Some(log_end) if log_end > end => Err(Failure::failed(format!(
+            "{place} gets records at the target, or its replicas have not confirmed the last ones; try again"
+        ))),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,138 @@
+//! Carries the progress of groups to the target.
+
+use std::collections::{BTreeMap, HashMap};
+
+use client::{Admin, ClientError, Cluster, CommittedOffset, TopicPartition};
+use wire::ErrorCode;
+
+use super::origins::Origins;
+use crate::failure::Failure;
+use crate::verbs::ranges::Ranges;
+
+type Partitions = BTreeMap<TopicPartition, Origins>;
+
+/// A group with offsets in the promoted topics.
+pub(super) struct Group {
+    pub(super) id: String,
+    is_share: bool,
+    ours: Vec<CommittedOffset>,
+    theirs: Vec<CommittedOffset>,
+    has_members_here: bool,
+    has_members_there: bool,
+}
+
+/// All such groups that are not excluded.
+pub(super) async fn read(
+    own: &Cluster,
+    target: &Cluster,
+    partitions: &Partitions,
+    excluded: &[String],
+) -> Result<Vec<Group>, Failure> {
+    let own = Admin::new(own);
+    let target = Admin::new(target);
+    let excluded = Vec::from_iter(excluded.iter().map(|pattern| pattern.trim().to_owned()));
+
+    let mut groups = Vec::new();
+    for listed in own.list_groups_of(true).await? {
+        if mirror::matches(&excluded, &listed.id) {
+            continue;
+        }
+        let is_share = listed.is_share();
+        let reading = async {
+            let mut ours = mirror::offsets_of(&own, &listed.id, is_share).await?;
+            ours.retain(|it| partitions.contains_key(&it.place));
+            if ours.is_empty() {
+                return Ok(None);
+            }
+
+            Ok::<_, ClientError>(Some(Group {
+                id: listed.id.clone(),
+                is_share,
+                ours,
+                theirs: mirror::offsets_of(&target, &listed.id, is_share).await?,
+                has_members_here: has_members(&own, &listed.id).await?,
+                has_members_there: has_members(&target, &listed.id).await?,
+            }))
+        };
+        groups.extend(reading.await.map_err(|error| {
+            let mut failure = Failure::from(error);
+            failure.lines.push(format!(
+                "the group {} cannot be copied; --exclude-groups leaves it here",
+                listed.id
+            ));
+            failure
+        })?);
+    }
+    Ok(groups)
+}
+
+async fn has_members(admin: &Admin, id: &str) -> Result<bool, ClientError> {
+    match admin.describe_group(id).await {
+        Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => Ok(false),
+        described => Ok(!described?.members.is_empty()),
+    }
+}
+
+/// What a group has to commit at the target.
+struct Moves {
+    offsets: Vec<CommittedOffset>,
+    notes: Vec<String>,
+}
+
+impl Group {
+    /// Why the copy cannot begin. Members at the target may go on if they would get nothing that was processed here.
+    pub(super) fn obstacle(&self, missing: &Ranges, partitions: &Partitions) -> Option<String> {
+        let id = &self.id;
+        let has_read_missing = self.ours.iter().any(|it| {
+            missing.get(&it.place).is_some_and(|range| !range.is_empty() && it.offset > range.start)
+        });
+        if self.has_members_here {
+            Some(format!(
+                "the group {id} has members here; stop them, or give it to --exclude-groups"
+            ))
+        } else if self.has_members_there
+            && (has_read_missing || !self.moves(&self.ours, partitions).offsets.is_empty())
+        {
+            Some(format!(
+                "the group {id} has members at the target; stop them, or give it to --exclude-groups"
+            ))
+        } else {
+            None
+        }
+    }
+
+    fn moves(&self, ours: &[CommittedOffset], partitions: &Partitions) -> Moves {
+        let theirs =
+            HashMap::<_, _>::from_iter(self.theirs.iter().map(|it| (&it.place, it.offset)));
+        let mut moves = Moves { offsets: Vec::new(), notes: Vec::new() };
+        for own in ours {
+            let Some(origins) = partitions.get(&own.place) else { continue };
+            let before = theirs.get(&own.place).copied();
+            let placement = origins.place(own.offset, before);
+
+            if placement.repeats {
+                moves.notes.push(format!(
+                    "the group {} goes on at offset {} of {}, with records that only the target has; it then gets some records a second time",
+                    self.id, placement.offset, own.place
+                ));
+            }
+            if before != Some(placement.offset) {
+                moves.offsets.push(CommittedOffset { offset: placement.offset, ..own.clone() });
+            }
+        }
+        moves
+    }
+
+    /// Commits at the target what the group has here now. Returns notes for a person.
+    pub(super) async fn carry(
+        &self,
+        own: &Cluster,
+        target: &Admin,
+        partitions: &Partitions,
+    ) -> Result<Vec<String>, ClientError> {
+        let ours = mirror::offsets_of(&Admin::new(own), &self.id, self.is_share).await?;
+        let Moves { offsets, notes } = self.moves(&ours, partitions);
+        mirror::set_offsets(target, &self.id, self.is_share, offsets).await?;
+        Ok(notes)
+    }
+}

@@ -1,0 +1,224 @@
+//! Which records of one partition at the target are copies, and which offsets they have here. No I/O.
+
+use std::ops::Range;
+
+use client::ConsumedRecord;
+use records::Offset;
+
+/// The header of a copy, with `TOPIC_ID:PARTITION:OFFSET` as they are here. The topic's id tells it from a header that a program has
+/// passed on from another topic.
+pub(super) const HEADER: &str = "walser-origin";
+
+/// The offset in that header of a tombstone that compaction has removed here.
+pub(super) const NO_ORIGIN: Offset = Offset(-1);
+
+/// Copies that follow each other in both logs.
+struct Run {
+    own: Range<Offset>,
+    target_start: Offset,
+}
+
+/// What the target has of a partition since the promotion.
+pub(super) struct Origins {
+    /// `TOPIC_ID:PARTITION`.
+    label: String,
+    /// Below this offset, both logs are the same.
+    promoted_at: Offset,
+    runs: Vec<Run>,
+    /// The target's offsets with records that this cluster has never had.
+    foreign: Vec<Range<Offset>>,
+    /// The target's log is read below this offset.
+    read_below: Offset,
+    /// An earlier run has copied all records below this offset here.
+    remembered: Offset,
+}
+
+/// Where a group belongs at the target.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Placement {
+    pub(super) offset: Offset,
+    /// Whether it stays before a record that only the target has, and so gets later copies a second time.
+    pub(super) repeats: bool,
+}
+
+impl Origins {
+    pub(super) fn new(label: String, promoted_at: Offset) -> Origins {
+        Origins {
+            label,
+            promoted_at,
+            runs: Vec::new(),
+            foreign: Vec::new(),
+            read_below: promoted_at,
+            remembered: promoted_at,
+        }
+    }
+
+    /// The value of [`HEADER`] for the record at this offset here.
+    pub(super) fn header(&self, offset: Offset) -> String {
+        format!("{}:{offset}", self.label)
+    }
+
+    pub(super) fn promoted_at(&self) -> Offset {
+        self.promoted_at
+    }
+
+    pub(super) fn read_below(&self) -> Offset {
+        self.read_below
+    }
+
+    /// Whether some run is known to have copied records.
+    pub(super) fn has_copies(&self) -> bool {
+        self.copied_below() > self.promoted_at
+    }
+
+    /// The target has got all records below this offset here.
+    pub(super) fn copied_below(&self) -> Offset {
+        self.found_below().max(self.remembered)
+    }
+
+    /// The same, as far as its log still shows.
+    fn found_below(&self) -> Offset {
+        self.runs.last().map_or(self.promoted_at, |run| run.own.end)
+    }
+
+    /// The text beside a remembered offset. It names this promotion, and the end of the target.
+    pub(super) fn reminder(&self) -> String {
+        format!("{} {}", self.header(self.promoted_at), self.read_below)
+    }
+
+    /// Takes a remembered offset, unless it is of another promotion, or the target has lost records since. Its log has to be read.
+    pub(super) fn recall(&mut self, offset: Offset, reminder: &str) {
+        let Some((promotion, target_end)) = reminder.split_once(' ') else { return };
+        if promotion == self.header(self.promoted_at)
+            && target_end.parse().is_ok_and(|end: i64| end <= self.read_below.0)
+        {
+            self.remembered = offset;
+        }
+    }
+
+    /// The offset here of a record of the target. `None` if this cluster has never had it.
+    pub(super) fn origin_of(&self, record: &ConsumedRecord) -> Option<Offset> {
+        if record.offset < self.promoted_at {
+            return Some(record.offset);
+        }
+        let value = record.headers.iter().rfind(|it| it.name == HEADER)?.value.as_deref()?;
+        let (label, offset) = std::str::from_utf8(value).ok()?.rsplit_once(':')?;
+        (label == self.label).then_some(Offset(offset.parse().ok()?))
+    }
+
+    /// Takes the next record of the target.
+    pub(super) fn add(&mut self, record: &ConsumedRecord) {
+        match self.origin_of(record) {
+            Some(NO_ORIGIN) => {}
+            origin => self.add_at(record.offset, origin),
+        }
+    }
+
+    fn add_at(&mut self, at: Offset, origin: Option<Offset>) {
+        // A program that sends a record again keeps its header.
+        let Some(origin) = origin.filter(|origin| *origin >= self.found_below()) else {
+            match self.foreign.last_mut().filter(|range| range.end == at) {
+                Some(range) => range.end = at.plus(1),
+                None => self.foreign.push(at..at.plus(1)),
+            }
+            return;
+        };
+
+        match self.runs.last_mut().filter(|run| run.own.end == origin && run.target_end() == at) {
+            Some(run) => run.own.end = origin.plus(1),
+            None => self.runs.push(Run { own: origin..origin.plus(1), target_start: at }),
+        }
+    }
+
+    /// Notes that the target's log is read up to this offset.
+    pub(super) fn end_at(&mut self, end: Offset) {
+        self.read_below = end;
+    }
+
+    /// For a group that has the offset `own` here, and `theirs` at the target. It skips no record, and never moves back.
+    pub(super) fn place(&self, own: Offset, theirs: Option<Offset>) -> Placement {
+        let translated = match self.runs.iter().find(|run| run.own.end > own) {
+            _ if own < self.promoted_at => own,
+            Some(run) => run.target_start.plus((own - run.own.start).max(0)),
+            None => self.runs.last().map_or(self.promoted_at, Run::target_end),
+        };
+
+        let read_below = theirs.unwrap_or(Offset::ZERO);
+        let unread = self
+            .foreign
+            .iter()
+            .find(|range| range.end > read_below)
+            .map(|range| range.start.max(read_below));
+        let offset = unread.map_or(translated, |unread| unread.min(translated)).max(read_below);
+        let repeats = self
+            .runs
+            .iter()
+            .any(|run| run.target_start.max(offset) < run.target_end().min(translated));
+        Placement { offset, repeats }
+    }
+}
+
+impl Run {
+    fn target_end(&self) -> Offset {
+        self.target_start.plus(self.own.end - self.own.start)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The target's log from the promotion at offset 10 on. A number is the origin of a copy, and `x` a record of its own.
+    fn origins(log: &str) -> Origins {
+        let mut origins = Origins::new(String::new(), Offset(10));
+        for (at, word) in (10..).zip(log.split_whitespace()) {
+            origins.add_at(Offset(at), word.parse().ok().map(Offset));
+        }
+        origins
+    }
+
+    #[test]
+    fn a_group_goes_on_at_the_first_record_that_it_has_not_read() {
+        for (log, own, theirs, offset, repeats) in [
+            ("", 10, 4, 10, false),
+            ("", 12, 4, 10, false),
+            ("10 11 12", 7, 4, 7, false),
+            ("10 11 12", 11, 4, 11, false),
+            ("10 11 15 16", 13, 4, 12, false),
+            ("10 11 15 16", 16, 4, 13, false),
+            ("10 11 15 16", 18, 4, 14, false),
+            ("10 11 12", 11, 13, 13, false),
+            ("x x 10 11", 10, 4, 10, false),
+            ("x x 10 11", 11, 4, 10, true),
+            ("x x 10 11", 11, 11, 11, true),
+            ("x x 10 11", 11, 12, 13, false),
+            ("10 11 x", 12, 4, 12, false),
+        ] {
+            let found = origins(log).place(Offset(own), Some(Offset(theirs)));
+            assert_eq!(
+                found,
+                Placement { offset: Offset(offset), repeats },
+                "{log}: {own} here, {theirs} there"
+            );
+        }
+    }
+
+    #[test]
+    fn a_remembered_offset_counts_while_the_target_has_lost_nothing() {
+        let mut earlier = origins("10 11 12");
+        earlier.end_at(Offset(13));
+        for (end, expected) in [(20, 13), (13, 13), (11, 11)] {
+            let mut later = origins("10");
+            later.end_at(Offset(end));
+            later.recall(Offset(13), &earlier.reminder());
+            assert_eq!(later.copied_below(), Offset(expected), "the target ends at {end}");
+        }
+    }
+
+    #[test]
+    fn a_second_run_goes_on_after_the_last_copy() {
+        for (log, expected) in [("", 10), ("x", 10), ("10 14 x", 15), ("10 11 10", 12), ("3", 10)] {
+            assert_eq!(origins(log).copied_below(), Offset(expected), "{log}");
+        }
+    }
+}

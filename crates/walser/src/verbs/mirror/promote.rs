@@ -1,0 +1,175 @@
+//! `walser mirror promote`: shows what would stay behind, begins the promotion, and waits for its end.
+
+use std::time::Duration;
+
+use env::clock::{Deadline, sleep};
+use mirror::{Check, MirrorRequest, Stage, Status};
+use serde_json::json;
+
+use super::status::{ask, describe, lines, place, status};
+use crate::cli::mirror::{Named, PromoteArgs};
+use crate::failure::{ExitMeaning, Failure};
+use crate::output;
+use crate::verbs::recover::Node;
+use crate::verbs::{agrees, has_consent};
+
+/// How often a promotion is asked about, and how often it says what it waits for.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+const TELL_EVERY: Duration = Duration::from_secs(5);
+/// What a forced promotion cannot know.
+const UNSEEN: &str = "topics and partitions that the mirror has not seen yet stay at the source\n\
+                      each group keeps what it has committed here, also in a trial\n";
+
+/// What a forced promotion gives up.
+fn risks(status: &Status) -> String {
+    lines(status.partitions.iter().filter(|it| it.state != "promoted").filter_map(|it| {
+        let unseen = it.lag_seconds.filter(|seconds| *seconds > 0 || it.state != "copying");
+        let parts = [
+            it.lag
+                .filter(|it| *it > 0)
+                .map(|lag| format!("lacks {lag} offsets that the source had")),
+            unseen
+                .map(|seconds| format!("may lack what the source has got in the last {seconds} s")),
+            (it.lag.is_none() && unseen.is_none())
+                .then(|| "may lack any number of records".to_owned()),
+            it.may_lack_deletions.then(|| "may lack deletions".to_owned()),
+            it.open_transaction.then(|| {
+                "aborts its open transactions, which may be committed in other partitions"
+                    .to_owned()
+            }),
+        ];
+        let parts = Vec::from_iter(parts.into_iter().flatten());
+        (!parts.is_empty()).then(|| format!("{} {}", place(it), parts.join(", and ")))
+    }))
+}
+
+/// What a promotion waits for.
+fn obstacles(status: &Status) -> impl Iterator<Item = String> {
+    let open = status
+        .partitions
+        .iter()
+        .filter(|it| it.reason.is_some() || !["sealed", "promoted"].contains(&&*it.state));
+    status.problems.iter().cloned().chain(open.map(|it| match (&it.reason, it.lag) {
+        (Some(reason), _) => format!("{}: {reason}", place(it)),
+        (None, Some(lag @ 1..)) => format!("{} lacks {lag} offsets", place(it)),
+        _ if it.may_lack_deletions => {
+            format!("{} still checks that it lacks no deletion", place(it))
+        }
+        _ if it.open_transaction => format!("{} has an open transaction", place(it)),
+        _ => format!("{} waits until the source gets no more records", place(it)),
+    }))
+}
+
+/// A node of an earlier release has no checklist, and a user who may only look gets none.
+async fn checklist(mirror: &Named) -> Result<Vec<Check>, Failure> {
+    let node = Box::pin(Node::reach(&mirror.remote)).await?;
+    let reason = match node.administer_if_known(MirrorRequest::Checklist(mirror.name.clone())).await
+    {
+        Ok(Some(checks)) => return Ok(checks),
+        Ok(None) => "the node is of an earlier release",
+        Err(failure) if failure.meaning == ExitMeaning::Denied => "only a super user gets it",
+        Err(failure) => return Err(failure),
+    };
+    let text = format!("there is no checklist, because {reason}");
+    Ok(vec![Check { kind: "unknown".to_owned(), is_warning: false, text }])
+}
+
+fn in_words(checks: &[Check]) -> String {
+    let line = |check: &Check| {
+        format!("{}: {}", if check.is_warning { "warning" } else { "note" }, check.text)
+    };
+    checks
+        .chunk_by(|one, other| one.kind == other.kind)
+        .map(|same| lines(same.iter().map(line)))
+        .collect()
+}
+
+pub(super) async fn run(args: &PromoteArgs) -> Result<(), Failure> {
+    let mirror = &args.mirror;
+    let before = status(mirror).await?;
+    let checks = checklist(mirror).await?;
+    let mut shown = describe(&before, false) + &in_words(&checks);
+    if args.force {
+        shown += &(risks(&before) + UNSEEN);
+    }
+
+    if args.consent.dry_run {
+        if !args.force && before.partitions.iter().any(|it| it.state == "stopped") {
+            eprint!("{shown}");
+            return Err(Failure::failed("partitions have stopped, so only --force would promote"));
+        }
+        let mut value = json!(before);
+        value["checklist"] = json!(checks);
+        return Ok(output::report(
+            mirror.remote.output,
+            &value,
+            &format!("{shown}nothing was changed\n"),
+        )?);
+    }
+
+    if args.force && before.stage != Stage::Promoted {
+        eprint!("{shown}");
+        has_consent(&args.consent, "Give up what the source has beyond the copy?")?;
+    } else {
+        eprint!("{}", in_words(&checks));
+        // A script has no terminal, and goes on.
+        let asks = !args.consent.yes && checks.iter().any(|check| check.is_warning);
+        if asks && agrees("A promotion cannot be taken back. Promote all the same?")? == Some(false)
+        {
+            return Err(Failure::failed("nothing was changed"));
+        }
+    }
+
+    ask::<Option<Status>>(&mirror.remote, MirrorRequest::Promote(mirror.name.clone(), args.force))
+        .await?;
+    wait(args, before.stage == Stage::Promoted).await
+}
+
+async fn wait(args: &PromoteArgs, was_promoted: bool) -> Result<(), Failure> {
+    let mirror = &args.mirror;
+    let until = Deadline::after(args.wait);
+    let mut tells_at = Deadline::after(TELL_EVERY);
+    loop {
+        let waits_for = match status(mirror).await {
+            Ok(now) if now.stage == Stage::Promoted => {
+                let text = format!(
+                    "promoted the mirror {}; its {} partitions take writes\n",
+                    now.name,
+                    now.partitions.len()
+                );
+                let short = lines(now.partitions.iter().filter_map(|it| {
+                    Some(format!(
+                        "{} lacks {} offsets that the source had",
+                        place(it),
+                        it.lag.filter(|lag| *lag > 0)?
+                    ))
+                }));
+                output::report(mirror.remote.output, &json!(now), &(text + &short))?;
+                return match args.force || short.is_empty() || was_promoted {
+                    true => Ok(()),
+                    false => Err(Failure::failed(
+                        "some records are only at the source; keep it until you have copied them",
+                    )),
+                };
+            }
+            Ok(now) if matches!(now.stage, Stage::Copying | Stage::Paused) => {
+                return Err(Failure::failed("somebody has taken the promotion back"));
+            }
+            Ok(now) => lines(obstacles(&now).map(|it| format!("waiting: {it}"))),
+            Err(failure) if failure.meaning == ExitMeaning::Unreachable => {
+                lines(failure.lines.into_iter())
+            }
+            Err(failure) => return Err(failure),
+        };
+        if tells_at.has_passed() || until.has_passed() {
+            eprint!("{waits_for}");
+            tells_at = Deadline::after(TELL_EVERY);
+        }
+        if until.has_passed() {
+            return Err(Failure::failed(
+                "the promotion goes on; 'walser mirror resume' takes it back, and --force ends it",
+            ));
+        }
+        sleep(LOOK_EVERY).await;
+    }
+}
