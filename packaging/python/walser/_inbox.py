@@ -68,11 +68,24 @@ class Inbox:
         self._now = "CAST(strftime('%s', 'now') AS integer)" if self._is_sqlite else "floor(extract(epoch FROM now()))::bigint"
 
     def create(self) -> None:
-        """Makes the tables if they are missing."""
-        self._run(f"CREATE TABLE IF NOT EXISTS {self._ids} (receiver text, id text, received bigint NOT NULL, PRIMARY KEY (receiver, id))")
-        self._run(f"CREATE INDEX IF NOT EXISTS {self._index} ON {self._ids} (receiver, received)")
-        self._run(f"CREATE TABLE IF NOT EXISTS {self._versions} "
-                  "(receiver text, key text, version bigint NOT NULL, PRIMARY KEY (receiver, key))")
+        """Makes the tables if they are missing. Any number of programs may call it at once."""
+        statements = [
+            f"CREATE TABLE IF NOT EXISTS {self._ids} (receiver text, id text, received bigint NOT NULL, PRIMARY KEY (receiver, id))",
+            f"CREATE INDEX IF NOT EXISTS {self._index} ON {self._ids} (receiver, received)",
+            f"CREATE TABLE IF NOT EXISTS {self._versions} (receiver text, key text, version bigint NOT NULL, PRIMARY KEY (receiver, key))"]
+        if self._is_sqlite:
+            for statement in statements:
+                self._run(statement)
+            return
+
+        # No name contains its own hash, so none can end these quotes.
+        digest = hashlib.sha256(self._ids.encode()).hexdigest()[:15]
+        names = ", ".join(f"$n{digest}${it}$n{digest}$" for it in (self._ids, self._index, self._versions))
+        is_missing = (f"EXISTS (SELECT FROM unnest(ARRAY[{names}]) AS name "
+                      "WHERE to_regclass(quote_ident(current_schema()) || '.' || name) IS NULL)")
+        # IF NOT EXISTS misses a table that is not committed yet, and for an index it waits for each receiver at work.
+        self._run(f"DO $b{digest}$ BEGIN IF {is_missing} THEN PERFORM pg_advisory_xact_lock({int(digest, 16)}); "
+                  f"{'; '.join(statements)}; END IF; END $b{digest}$")
 
     def is_new(self, id: str) -> bool:
         """Notes the id, and says whether to apply the message. A second transaction with the same id waits for the first."""
