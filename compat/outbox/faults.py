@@ -68,7 +68,7 @@ def steps(site: Site) -> None:
     relay, between = stop_at(site, proxy.BEFORE_END)
     relay.kill()
     between.go_on(passes=False)
-    database.execute("UPDATE outbox_walser_round SET batches = NULL")
+    database.execute("UPDATE walser_outbox.outbox_walser_round SET batches = NULL")
     site.relay()
     site.drain()
     with suppress(RuntimeError):
@@ -79,8 +79,8 @@ def steps(site: Site) -> None:
 def edited(site: Site) -> None:
     """A person changes the queue after a round was cut short. No row is then stored twice or dropped without a word."""
     database = site.open()
-    for name, change, wanted, refused in [("emptied", "TRUNCATE outbox_walser RESTART IDENTITY", [1, 2, 3], 0),
-                                          ("shortened", "DELETE FROM outbox_walser WHERE payload = '2'", [1, 2], 1)]:
+    for name, change, wanted, refused in [("emptied", "TRUNCATE walser_outbox.outbox_walser RESTART IDENTITY", [1, 2, 3], 0),
+                                          ("shortened", "DELETE FROM walser_outbox.outbox_walser WHERE payload = '2'", [1, 2], 1)]:
         for number in "12":
             database.execute(INSERT, [name, "key", number])
         relay, between = stop_at(site, proxy.BEFORE_END)

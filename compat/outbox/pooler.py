@@ -21,12 +21,16 @@ SESSION = """SELECT array(SELECT name FROM pg_settings WHERE source = 'session' 
 
 def start_pooler(site: Site, mode: str) -> str:
     """Returns its URL."""
+    if not PGBOUNCER.exists():
+        install.apt("pgbouncer")
     port = brokers.free_port()
     folder = Path(site.cleanup.enter_context(tempfile.TemporaryDirectory()))
     folder.chmod(0o755)
+    # Starting the server sets the password.
+    server_port = site.postgres.port
     (folder / "users").write_text(f'"postgres" "{os.environ["PGPASSWORD"]}"\n')
     (folder / "pool.ini").write_text(
-        f"[databases]\npostgres = host=127.0.0.1 port={site.postgres.port}\n[pgbouncer]\nlisten_addr=127.0.0.1\nlisten_port={port}\n"
+        f"[databases]\npostgres = host=127.0.0.1 port={server_port}\n[pgbouncer]\nlisten_addr=127.0.0.1\nlisten_port={port}\n"
         f"unix_socket_dir=\nauth_type=scram-sha-256\nauth_file=users\npool_mode={mode}\n")
 
     # It refuses to run as root.
@@ -39,8 +43,6 @@ def start_pooler(site: Site, mode: str) -> str:
 
 def pooler(site: Site) -> None:
     """No command leaves anything in a pooled session. The relay refuses transaction mode, and works in session mode."""
-    if not PGBOUNCER.exists():
-        install.apt("pgbouncer")
     site.open()
     url = start_pooler(site, "transaction")
     program = site.cleanup.enter_context(closing(psycopg.connect(url, autocommit=True, prepare_threshold=None)))

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from datetime import timedelta
 from pathlib import Path
@@ -64,6 +65,25 @@ def inbox(site: Site) -> None:
     for block in (install.ROOT / "docs/guide/inbox.md").read_text().split("```sql\n")[1:]:
         first.execute(block.partition("```")[0])
     expect("an id of the manual's SQL", first.execute("SELECT FROM walser_inbox WHERE id = 'the id'").rowcount, 1)
+
+
+def first_calls(site: Site) -> None:
+    """Many receivers create the tables at once. A later call does not wait for one that works."""
+    def create(table: str, autocommit: bool) -> None:
+        with psycopg.connect(site.url, autocommit=autocommit) as database:
+            start.wait()
+            walser.Inbox(database, "points", table).create()
+
+    worker, start = site.connect(), threading.Barrier(4)
+    with ThreadPoolExecutor(4) as pool:
+        for turn in range(10):
+            list(pool.map(create, [f"in$$box'{turn}"] * 4, [True, False] * 2))
+
+    later = site.connect()
+    later.execute("SET lock_timeout = '1s'")
+    with worker.transaction():
+        expect("a new id", walser.Inbox(worker, "points", "in$$box'0").is_new("a"), True)
+        walser.Inbox(later, "points", "in$$box'0").create()
 
 
 def java(site: Site) -> None:

@@ -9,7 +9,7 @@ from harness import brokers
 from harness.lab import PASSWORD, expect, until
 from outbox import proxy
 from outbox.faults import stop_at
-from outbox.site import INSERT, PREFIX, Site, metrics
+from outbox.site import INSERT, PREFIX, QUEUE, Site, metrics
 
 LARGE = json.dumps("x" * 30_000)
 MANY = """INSERT INTO outbox (aggregatetype, aggregateid, type, payload)
@@ -78,10 +78,72 @@ def flood(site: Site) -> None:
         database.execute("INSERT INTO outbox (aggregatetype, aggregateid, type) SELECT %s, n, 'event' FROM generate_series(1, 5000) n", [name])
     database.execute(INSERT, ["other", "key", "1"])
     relay = site.relay()
-    until("the other topic's row", lambda: not database.execute("SELECT FROM outbox_walser WHERE topic = 'other'").rowcount)
+    until("the other topic's row", lambda: not database.execute("SELECT FROM walser_outbox.outbox_walser WHERE topic = 'other'").rowcount)
     relay.kill()
     expect("whether bad rows still wait", site.outbox("status")["waiting"] > 9000, True)
     expect("the other topic", site.by_key("other"), {"key": [1]})
+
+
+def outage(site: Site) -> None:
+    """Rows wait for a topic that is read-only or missing, while other topics go on. No person has to release them."""
+    source = Site(site.work / "source", 1, site.cleanup)
+    source.start()
+    source.create("standby", 2)
+    (site.work / "old.properties").write_text(f"bootstrap.servers={source.brokers.bootstrap}\n")
+    database = site.open({"auto.create.topics.enable": "false", "mirror.sources.dir": str(site.work)})
+    site.walser("mirror", "create", "old", "--topics=*")
+    until("the read-only topic", lambda: site.walser("mirror", "status", "old")["partitions"])
+    site.create("open", 1)
+
+    def insert(first: int, last: int) -> None:
+        database.execute("""INSERT INTO outbox (aggregatetype, aggregateid, type, payload) SELECT topic, n %% 3, 'event', to_jsonb(n)
+            FROM generate_series(%s::int, %s::int) n, unnest('{standby, later, open}'::text[]) topic ORDER BY n""", [first, last])
+
+    insert(0, 299)
+    relay = site.relay()
+    until("the other topic", lambda: len(site.records(f"{PREFIX}open")) == 300)
+    status = until("the reasons", lambda: (found := site.outbox("status"))["refused"] == 3 and found)
+    expect("the rows of the read-only topic, and whether they are late", (status["waiting"], status["lag_seconds"] > 0), (300, True))
+    insert(300, 599)
+    relay.kill()
+    site.relay()
+
+    site.walser("mirror", "promote", "old")
+    site.create("later", 2)
+    insert(600, 899)
+    until("an empty queue", lambda: not database.execute(f"SELECT FROM {QUEUE} LIMIT 1").rowcount)
+    for topic in ("standby", "later", "open"):
+        expect(f"the records of {topic}", site.by_key(topic), {str(key): list(range(key, 900, 3)) for key in range(3)})
+
+
+def self_signed(site: Site) -> None:
+    """The certificate of PostgreSQL's manual works as it does for psql, also with channel binding."""
+    server = site.postgres
+    site.start()
+    named = site.url.replace("127.0.0.1", "localhost")
+    # The second command makes a certificate of version 1 before OpenSSL 3.2.
+    for words in ("req -new -x509 -noenc -subj /CN=localhost -out own.pem -keyout own.key",
+                  "req -new -noenc -subj /CN=localhost -out other.csr -keyout other.key", "x509 -req -in other.csr -signkey other.key -out other.pem"):
+        subprocess.run(["openssl", *words.split()], cwd=site.work, capture_output=True, check=True)
+
+    def serve(name: str) -> None:
+        files = [server.give(it, (site.work / it).read_text()) for it in (f"{name}.pem", f"{name}.key")]
+        server.crash()
+        server.start("ssl=on", f"ssl_cert_file={files[0]}", f"ssl_key_file={files[1]}")
+
+    serve("other")
+    site.outbox("init", f"{named}?sslmode=verify-full&sslrootcert={site.work}/other.pem")
+    serve("own")
+    trusting = f"sslrootcert={site.work}/own.pem"
+    site.outbox("init", f"{site.url}?sslmode=verify-ca&{trusting}")
+    site.outbox("status", f"{named}?sslmode=verify-full&channel_binding=require&{trusting}")
+    site.fails(2, "certificate", "status", f"{site.url}?sslmode=verify-full&{trusting}")
+    site.fails(2, "certificate", "status", f"{named}?sslmode=require&sslrootcert={site.work}/other.pem")
+    site.fails(2, "self-signed certificate", "status", f"{named}?sslmode=require")
+
+    site.connect().execute("CREATE SCHEMA app")
+    expect("the table of Prisma's URL", site.outbox("init", f"{site.url}?schema=app&connection_limit=1")["table"], '"app"."outbox"')
+    site.fails(2, "unknown option", "init", "--print", f"{site.url}?schema=app&colour=red")
 
 
 def certify(folder: Path, name: str) -> None:
@@ -117,16 +179,18 @@ def logins(site: Site) -> None:
     database.execute(f"CREATE ROLE relay LOGIN PASSWORD '{password}'")
     url = f"postgres://relay:{password}@127.0.0.1:{brokers.free_port()},localhost:{server.port}/postgres{trusting}"
     site.fails(4, "permission denied", "relay", WALSER_OUTBOX_URL=url)
-    database.execute("GRANT SELECT, UPDATE, DELETE ON outbox_walser, outbox_walser_round TO relay")
+    database.execute("GRANT SELECT, UPDATE, DELETE ON walser_outbox.outbox_walser, walser_outbox.outbox_walser_round TO relay")
     site.walser("user", "create", "relay", "--password-stdin", stdin=PASSWORD)
     site.walser("acl", "allow", "relay", "--write", f"--topic={PREFIX}open")
     for name in ("open", "closed"):
         site.create(name, 1)
         database.execute(INSERT, [name, "key", "1"])
     relay = site.relay("--log-level=trace", WALSER_OUTBOX_URL=url, PGPASSWORD="", WALSER_USER="relay")
-    refused = site.drain()["rows"]
-    expect("the refused rows", [(it["topic"], "AUTHORIZATION" in it["reason"]) for it in refused], [("closed", True)])
-    expect("the records", len(site.walser("topic", "consume", f"{PREFIX}open", "--from=start")), 1)
+    listed = until("the row of the forbidden topic", lambda: site.outbox("status")["rows"])
+    expect("that row", [(it["topic"], "AUTHORIZATION" in it["reason"]) for it in listed], [("closed", True)])
+    site.walser("acl", "allow", "relay", "--write", f"--topic={PREFIX}closed")
+    expect("the rows that are set aside", site.drain()["refused"], 0)
+    expect("the records", [len(site.walser("topic", "consume", PREFIX + it, "--from=start")) for it in ("open", "closed")], [1, 1])
     tls = "SELECT ssl FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE usename = 'relay' AND state IS NOT NULL"
     expect("TLS", until("the relay's session", lambda: database.execute(tls).fetchall()), [(True,)])
     shown = site.log.read_text() + Path(f"/proc/{relay.pid}/cmdline").read_text()

@@ -29,12 +29,22 @@ CHECKS = {
     "rights": ("tables.rights", (1,)),
     "replica": ("tables.replica", (1,)),
     "detours": ("tables.detours", (1,)),
+    "upgrade": ("guest.upgrade", (1,)),
+    "modest_owner": ("guest.modest_owner", (1,)),
+    "dumped": ("guest.dumped", (1,)),
+    "partitions": ("guest.partitions", (1,)),
+    "shut_out": ("guest.shut_out", (1,)),
+    "types": ("guest.types", (1,)),
+    "old_postgres": ("programs.on_old", (1,)),
+    "new_postgres": ("programs.on_new", (1,)),
     "pooler": ("pooler.pooler", (1,)),
     "order": ("tables.order", (1,)),
     "backlog": ("tables.backlog", (1,)),
     "refusals": ("refusals.refusals", (1, PEER)),
     "doubt": ("refusals.doubt", (1,)),
     "flood": ("refusals.flood", (1,)),
+    "outage": ("refusals.outage", (1,)),
+    "self_signed": ("refusals.self_signed", (1,)),
     "logins": ("refusals.logins", (1,)),
     "steps": ("faults.steps", (1,)),
     "edited": ("faults.edited", (1,)),
@@ -43,6 +53,7 @@ CHECKS = {
     "wiped": ("faults.wiped", (1,)),
     "storm": ("faults.storm", (1, 3)),
     "inbox": ("receiving.inbox", (1,)),
+    "first_calls": ("receiving.first_calls", (1,)),
     "java": ("receiving.java", (1,)),
     "ids": ("receiving.ids", (1, 3)),
     "recreated": ("receiving.recreated", (1,)),
@@ -50,7 +61,7 @@ CHECKS = {
     "examples": ("receiving.examples", (1,)),
     "speed": ("speed.measure", (1,)),
 }
-SLOW = ("frozen", "wiped", "java", "examples")
+SLOW = ("frozen", "wiped", "java", "examples", "old_postgres", "new_postgres", "outage")
 
 
 def run(name: str, size: int, cleanup: ExitStack) -> None:

@@ -19,6 +19,7 @@ from harness import brokers, install
 from harness.lab import PATIENCE_SECONDS, PEER, Lab, expect, until
 
 PREFIX = "outbox.event."
+QUEUE = "walser_outbox.outbox_walser"
 INSERT = "INSERT INTO outbox (aggregatetype, aggregateid, type, payload) VALUES (%s, %s, 'event', %s)"
 QUIET = logging.getLogger("clients")
 QUIET.disabled = True

@@ -22,7 +22,7 @@ ROWS = """INSERT INTO {table} (aggregatetype, aggregateid, type, payload)
 
 def drain(site: Site, database: Any) -> None:
     """Waits until the queue is empty."""
-    while database.execute("SELECT FROM outbox_walser WHERE NOT is_held ORDER BY number LIMIT 1").rowcount:
+    while database.execute("SELECT FROM walser_outbox.outbox_walser WHERE NOT is_held ORDER BY number LIMIT 1").rowcount:
         time.sleep(0.05)
     expect("the refused rows", site.drain()["refused"], 0)
 

@@ -145,17 +145,17 @@ def rights(site: Site) -> None:
     admin.execute("ALTER TABLE outbox DISABLE ROW LEVEL SECURITY")
     site.outbox("init")
     program.execute("""SET ROLE program; CREATE TEMP TABLE own (); CREATE FUNCTION pg_temp.add() RETURNS trigger LANGUAGE plpgsql
-        AS $$ BEGIN INSERT INTO outbox_walser (topic) VALUES ('order'); RETURN NULL; END $$;
+        AS $$ BEGIN INSERT INTO walser_outbox.outbox_walser (topic) VALUES ('order'); RETURN NULL; END $$;
         CREATE TRIGGER add AFTER INSERT ON own EXECUTE FUNCTION pg_temp.add()""")
     program.execute("INSERT INTO outbox VALUES (gen_random_uuid(), 'order', 'key', 'event', '1')")
     for change in ("ALTER TABLE outbox ENABLE ROW LEVEL SECURITY",
                    "ALTER TABLE outbox DISABLE ROW LEVEL SECURITY; REVOKE INSERT ON outbox FROM program"):
         admin.execute(change)
-        for statement in ("INSERT INTO outbox_walser (topic) VALUES ('order')", "INSERT INTO own DEFAULT VALUES"):
+        for statement in ("INSERT INTO walser_outbox.outbox_walser (topic) VALUES ('order')", "INSERT INTO own DEFAULT VALUES"):
             with suppress(psycopg.errors.InsufficientPrivilege):
                 program.execute(statement)
         expect(f"the waiting rows after {change}", site.outbox("status")["waiting"], 1)
-    admin.execute("CREATE VIEW events AS TABLE outbox; GRANT INSERT ON events, outbox_walser TO program")
+    admin.execute("CREATE VIEW events AS TABLE outbox; GRANT INSERT ON events, walser_outbox.outbox_walser TO program")
     program.execute("INSERT INTO events VALUES (gen_random_uuid(), 'order', 'key', 'event', '2')")
     expect("the waiting rows after one through a view", site.outbox("status")["waiting"], 2)
     admin.execute("ALTER TABLE outbox RENAME type TO kind")
@@ -182,7 +182,7 @@ def replica(site: Site) -> None:
     for count in (2, 3):
         until("the subscriber", lambda: second.execute("SELECT FROM outbox").rowcount >= count)  # noqa: B023
         first.execute(INSERT, ["order", "key", "2"])
-    expect("the rows of both queues", [it.execute("SELECT FROM outbox_walser").rowcount for it in (first, second)], [3, 1])
+    expect("the rows of both queues", [it.execute("SELECT FROM walser_outbox.outbox_walser").rowcount for it in (first, second)], [3, 1])
 
 
 def detours(site: Site) -> None:
@@ -192,15 +192,15 @@ def detours(site: Site) -> None:
     database.execute("CREATE ROLE loader; ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO loader")
     database.execute("ALTER DEFAULT PRIVILEGES GRANT ALL ON SEQUENCES TO loader")
     site.outbox("init")
-    rights = """SELECT has_table_privilege('loader', 'outbox_walser', 'SELECT, INSERT, UPDATE')
-        OR has_sequence_privilege('loader', pg_get_serial_sequence('outbox_walser', 'number'), 'UPDATE')"""
+    rights = """SELECT has_table_privilege('loader', 'walser_outbox.outbox_walser', 'SELECT, INSERT, UPDATE')
+        OR has_sequence_privilege('loader', pg_get_serial_sequence('walser_outbox.outbox_walser', 'number'), 'UPDATE')"""
     expect("a right on the whole queue", database.execute(rights).fetchone()[0], False)
     database.execute("REVOKE ALL ON outbox FROM loader; SET session_replication_role = replica; SET ROLE loader")
     with suppress(psycopg.errors.InsufficientPrivilege):
-        database.execute("INSERT INTO outbox_walser (topic) VALUES ('order')")
+        database.execute("INSERT INTO walser_outbox.outbox_walser (topic) VALUES ('order')")
     database.execute("RESET ROLE; RESET session_replication_role")
-    expect("the rows of the queue", database.execute("SELECT FROM outbox_walser").rowcount, 0)
-    database.execute("GRANT INSERT ON outbox_walser TO loader; COMMENT ON TABLE outbox_walser IS NULL")
+    expect("the rows of the queue", database.execute("SELECT FROM walser_outbox.outbox_walser").rowcount, 0)
+    database.execute("GRANT INSERT ON walser_outbox.outbox_walser TO loader; COMMENT ON TABLE walser_outbox.outbox_walser IS NULL")
     site.outbox("init")
     expect("a person's grant after another init", database.execute(rights).fetchone()[0], True)
     expect("the trigger", site.outbox("status")["trigger"], True)
@@ -211,13 +211,13 @@ def detours(site: Site) -> None:
 def backlog(site: Site) -> None:
     """A round reads only its own rows, also if the statistics call the queue empty."""
     database, rows = site.open(), 30_000
-    insert = "INSERT INTO outbox_walser (topic, key, payload) SELECT 'order', n, '1' FROM generate_series(1, %s) n"
+    insert = "INSERT INTO walser_outbox.outbox_walser (topic, key, payload) SELECT 'order', n, '1' FROM generate_series(1, %s) n"
     database.execute(insert, [rows])
-    for statement in ("ALTER TABLE outbox_walser SET (autovacuum_enabled = false)", "DELETE FROM outbox_walser", "VACUUM ANALYZE"):
+    for statement in ("ALTER TABLE walser_outbox.outbox_walser SET (autovacuum_enabled = false)", "DELETE FROM walser_outbox.outbox_walser", "VACUUM ANALYZE"):
         database.execute(statement)
     database.execute(insert, [rows])
     relay = site.relay()
-    until("the relay", lambda: not database.execute("SELECT FROM outbox_walser LIMIT 1").rowcount)
+    until("the relay", lambda: not database.execute("SELECT FROM walser_outbox.outbox_walser LIMIT 1").rowcount)
     relay.terminate()
     relay.wait()
     counts = "SELECT idx_tup_fetch FROM pg_stat_user_tables WHERE relname = 'outbox_walser' AND n_tup_del = %s"

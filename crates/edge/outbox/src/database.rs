@@ -1,4 +1,4 @@
-//! One connection to PostgreSQL, over the network and the TLS of `env`. It also runs the SQL that sets an outbox up.
+//! One connection to PostgreSQL, over the network and the TLS of `env`.
 
 use std::io;
 use std::pin::Pin;
@@ -9,16 +9,17 @@ use env::net::Stream;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use security::Connector;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::AbortHandle;
-use tokio_postgres::Client;
 use tokio_postgres::config::SslMode;
 use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
+use tokio_postgres::{Client, Row};
 
 use crate::address::Address;
 use crate::error::OutboxError;
 use crate::limits::DATABASE_WAIT;
-use crate::schema::{Setup, Table};
+use crate::schema::{QUEUE, RelayTables, Table};
 
 /// The first version that can end a silent session.
 const VERSION_MIN: i32 = 14;
@@ -63,13 +64,25 @@ impl Database {
         Err(refusal.unwrap_or_else(|| OutboxError::Unreachable(reasons.join("; "))))
     }
 
-    /// Runs [`Table::sql`]. Returns whether the outbox has older rows, which will not be published.
-    #[env::boxed]
-    pub async fn set_up(&self, setup: &Setup) -> Result<bool, OutboxError> {
-        let sql = format!("BEGIN;\n{}COMMIT", self.table.sql(setup)?);
-        self.client.batch_execute(&sql).await?;
-        let sql = format!("SELECT FROM {} LIMIT 1", self.table.outbox);
-        self.transaction(async { Ok(self.client.query_opt(&sql, &[]).await?.is_some()) }).await
+    /// Finds the relay's tables, in their own schema or beside the outbox.
+    pub(crate) async fn relay_tables(&self) -> Result<RelayTables, OutboxError> {
+        let Table { outbox, name, schema, own_schema } = &self.table;
+        let sql = "SELECT nspname::text, relowner IN (SELECT relowner FROM pg_class WHERE oid = to_regclass($1))
+            FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
+            WHERE relname = $2::text::name AND nspname::text IN ($3, $4) ORDER BY pg_class.oid";
+        let queue_name = format!("{name}{QUEUE}");
+        let found =
+            in_time(self.client.query(sql, &[outbox, &queue_name, schema, own_schema])).await?;
+
+        // Another role may have made a table with that name in the other place, and even the outbox while that was dropped.
+        let has_same_owner = |row: &Row| row.try_get(1).unwrap_or(false);
+        let chosen = match &found[..] {
+            [] => return Err(OutboxError::NotSetUp(format!("{outbox} has no queue"))),
+            [only] => only,
+            [older, newer] if has_same_owner(older) && !has_same_owner(newer) => older,
+            _ => return Err(OutboxError::NotSetUp(format!("{outbox} has two queues"))),
+        };
+        Ok(self.table.relay_tables(chosen.try_get(0)?))
     }
 
     /// Runs `work` in a transaction, and leaves nothing in the session. A pooler gives that session to other programs afterwards.
@@ -125,11 +138,14 @@ impl Database {
     ) -> Result<Database, OutboxError> {
         let mut config = address.config.clone();
         config.ssl_mode(if address.tls.is_some() { SslMode::Require } else { SslMode::Disable });
-        let secured = address.tls.as_ref().map(|it| security::dial_with_tls(env, it)).transpose();
-        let secured = secured.map_err(|error| OutboxError::Invalid(error.to_string()))?;
+        let connector = address.tls.as_ref().map(|tls| Connector::new(env, tls)).transpose();
+        let connector = connector.map_err(|error| OutboxError::Invalid(error.to_string()))?;
+
         let stream = security::connect(env, server).await;
         let stream = stream.map_err(|error| OutboxError::Unreachable(error.to_string()))?;
-        let handshake = Handshake(secured.unwrap_or_else(|| env.clone()), server.to_owned());
+        let host =
+            server.rsplit_once(':').map_or(server, |(host, _)| host).trim_matches(['[', ']']);
+        let handshake = Handshake { connector, host: host.to_owned() };
         let (client, connection) = config.connect_raw(stream, handshake).await?;
         let task = env::spawn(async { connection.await.ok() }).abort_handle();
         let database = Database { client, table: table.clone(), task };
@@ -166,8 +182,11 @@ pub(crate) async fn in_time<T, E: Into<OutboxError>>(
     env::clock::timeout(DATABASE_WAIT, work).await.ok_or_else(silent)?.map_err(Into::into)
 }
 
-/// The machine with TLS, and the server.
-struct Handshake(Env, String);
+struct Handshake {
+    /// The driver asks for a handshake only if there is one.
+    connector: Option<Connector>,
+    host: String,
+}
 
 impl TlsConnect<Stream> for Handshake {
     type Stream = Secured;
@@ -175,15 +194,20 @@ impl TlsConnect<Stream> for Handshake {
     type Future = BoxFuture<'static, io::Result<Secured>>;
 
     fn connect(self, stream: Stream) -> Self::Future {
-        Box::pin(async move { self.0.net.shake_hands(stream, &self.1).await.map(Secured) })
+        Box::pin(async move {
+            let connector = self.connector.ok_or(io::ErrorKind::Unsupported)?;
+            connector.secure(stream, self.host).await.map(Secured)
+        })
     }
 }
 
-struct Secured(Stream);
+struct Secured(security::Secured);
 
 impl TlsStream for Secured {
     fn channel_binding(&self) -> ChannelBinding {
-        ChannelBinding::none()
+        self.0
+            .channel_binding()
+            .map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
     }
 }
 
@@ -193,7 +217,7 @@ impl AsyncRead for Secured {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(context, buffer)
+        Pin::new(&mut self.0.stream).poll_read(context, buffer)
     }
 }
 
@@ -203,14 +227,14 @@ impl AsyncWrite for Secured {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(context, bytes)
+        Pin::new(&mut self.0.stream).poll_write(context, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(context)
+        Pin::new(&mut self.0.stream).poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(context)
+        Pin::new(&mut self.0.stream).poll_shutdown(context)
     }
 }

@@ -22,7 +22,7 @@ pub enum OutboxError {
     /// The tables of the relay are missing.
     #[error("{0}; run 'walser outbox init' with the same --schema and --table")]
     NotSetUp(String),
-    /// The database or the schema is missing.
+    /// The database, the schema or a row is missing.
     #[error("{0}")]
     NotFound(String),
     /// PostgreSQL refuses a statement.
@@ -61,7 +61,7 @@ impl From<tokio_postgres::Error> for OutboxError {
             let broken = cause.and_then(|it| it.downcast_ref::<io::Error>());
             return match broken.map(io::Error::kind) {
                 Some(io::ErrorKind::InvalidData) => OutboxError::Invalid(format!(
-                    "{text}; name the server's authority with ?sslrootcert=FILE"
+                    "{text}; ?sslrootcert=FILE names the server's authority, or its self-signed certificate"
                 )),
                 Some(_) => OutboxError::Unreachable(text),
                 None if error.is_closed() => OutboxError::Unreachable(text),

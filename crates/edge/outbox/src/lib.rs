@@ -16,6 +16,7 @@ mod queue;
 mod relay;
 mod schema;
 mod sending;
+mod setup;
 mod status;
 
 pub use address::Address;
@@ -23,5 +24,6 @@ pub use database::Database;
 pub use error::OutboxError;
 pub use options::Options;
 pub use relay::run;
-pub use schema::{Columns, Setup, Table};
+pub use schema::Table;
+pub use setup::{Columns, Installed, Setup};
 pub use status::{Refused, Status};

@@ -18,7 +18,11 @@ pub(crate) const NAME_BYTES_MAX: usize = 63;
 pub(crate) const COUNTED_ROWS_MAX: usize = 1_000_000;
 /// The missing topics that are remembered. Each row can name another.
 pub(crate) const MISSING_TOPICS_MAX: usize = 10_000;
+/// The topics with waiting rows that one attempt tries again.
+pub(crate) const RETRIED_TOPICS_MAX: usize = 100;
 
+/// The least pause between two attempts with the rows that wait for their topics.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// The longest wait for a connection, and for a statement of the relay.
 pub(crate) const DATABASE_WAIT: Duration = Duration::from_secs(30);
 /// PostgreSQL ends the session of a relay that is silent for so long, so that another can take over.

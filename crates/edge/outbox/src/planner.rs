@@ -16,6 +16,10 @@ use crate::limits::{ROUND_BYTES_MAX, ROUND_ROWS_MAX, ROW_BYTES_MAX};
 
 /// The end of the reason of a row that a retry could store twice.
 pub(crate) const DOUBT: &str = "an earlier attempt may have stored it";
+/// The end of the reason of a row that needs no person, because only its topic is at fault.
+pub(crate) const RETRIED: &str = "the relay tries again by itself";
+/// The same for a topic that exists, so that the row cannot have a wrong name. Such a row counts as waiting.
+pub(crate) const WAITS: &str = "the row waits, and the relay tries again by itself";
 /// So many consecutive rows without a key share a partition.
 const KEYLESS_RUN: i64 = 100;
 
@@ -28,7 +32,7 @@ pub(crate) struct Row {
     pub id: Option<String>,
     /// Without the prefix.
     pub topic: String,
-    pub key: Option<String>,
+    pub key: Option<Vec<u8>>,
     pub kind: Option<String>,
     pub payload: Option<Vec<u8>>,
     /// About the size of its record.
@@ -151,7 +155,7 @@ impl Planner {
                 }
             };
             let run = (row.number / KEYLESS_RUN).to_be_bytes();
-            let hashed = row.key.as_deref().map_or(&run[..], str::as_bytes);
+            let hashed = row.key.as_deref().unwrap_or(&run);
             let place = (topic.name.clone(), partition_for_key(hashed, topic.partitions.len()));
             let rows_max = self.searches.get(&place).map_or(ROUND_ROWS_MAX, |it| it.rows_max);
             let (batch, bytes) = batches.entry(place).or_insert_with_key(|place| {

@@ -16,11 +16,12 @@ use futures_util::future::join_all;
 
 use crate::database::{Database, in_time};
 use crate::error::OutboxError;
-use crate::limits::{HEARTBEAT, PAUSES, STANDBY_PAUSE, STOP_WAIT, WARNING_PAUSE};
+use crate::limits::{HEARTBEAT, PAUSES, RETRY_PAUSE, STANDBY_PAUSE, STOP_WAIT, WARNING_PAUSE};
 use crate::metrics::{self, Counters, add};
 use crate::options::Options;
-use crate::planner::{Batch, Planner, Row, Verdicts};
+use crate::planner::{Batch, Planner, RETRIED, Row, Verdicts, WAITS};
 use crate::queue::Queue;
+use crate::schema::RelayTables;
 use crate::sending::{Sender, find};
 
 struct Relay<'a> {
@@ -90,13 +91,13 @@ impl Relay<'_> {
         let Options { address, table, broker_env, bootstrap, client, .. } = self.options;
         let database = Database::connect(self.env, address, table).await?;
         database.require_own_session(self.env, address).await?;
-        database.prepare_relay().await?;
+        let tables = database.prepare_relay().await?;
         let working = async {
             let cluster = Cluster::connect(broker_env, bootstrap, client.clone()).await?;
             self.has_started.set(true);
-            if !database.try_lock().await? {
+            if !database.try_lock(&tables).await? {
                 tracing::info!(table = table.outbox, "another relay works; this one stands by");
-                while !database.try_lock().await? {
+                while !database.try_lock(&tables).await? {
                     if self.is_stopping.get() {
                         return Ok(());
                     }
@@ -106,7 +107,7 @@ impl Relay<'_> {
             self.counters.is_active.set(true);
             tracing::info!(table = table.outbox, "the relay is publishing");
             loop {
-                match self.work(&database, &cluster).await {
+                match self.work(&database, &tables, &cluster).await {
                     Err(OutboxError::Overtaken) => {}
                     outcome => return outcome,
                 }
@@ -114,15 +115,26 @@ impl Relay<'_> {
         };
         tokio::select! {
             outcome = working => outcome,
-            Err(error) = watch(&database) => Err(error),
+            Err(error) = watch(&database, &tables) => Err(error),
         }
     }
 
-    async fn work(&self, database: &Database, cluster: &Cluster) -> Result<(), OutboxError> {
-        let (queue, mut inherited) = Queue::take_over(database).await?;
+    async fn work(
+        &self,
+        database: &Database,
+        tables: &RelayTables,
+        cluster: &Cluster,
+    ) -> Result<(), OutboxError> {
+        let (queue, mut inherited) = Queue::take_over(database, tables).await?;
         let sender = Sender::new(cluster, &self.options.topic_prefix);
-        let mut rounds =
-            Rounds { queue, sender, planner: Planner::default(), counters: &self.counters };
+        let mut rounds = Rounds {
+            queue,
+            sender,
+            planner: Planner::default(),
+            counters: &self.counters,
+            retries_at: Some(Deadline::after(Duration::ZERO)),
+            last_wait: String::new(),
+        };
         if !inherited.is_empty() {
             let rows = rounds.queue.rows_of(&inherited).await?;
             // A person may have deleted some.
@@ -136,13 +148,16 @@ impl Relay<'_> {
         }
         let mut troubled = Vec::<Arc<str>>::new();
         while !self.is_stopping.get() {
+            rounds.retry_topics().await?;
+
             let earlier = std::mem::take(&mut troubled);
             let left_out = Vec::from_iter(
                 earlier.iter().filter_map(|it| it.strip_prefix(&self.options.topic_prefix)),
             );
             let rows = rounds.queue.read(&left_out).await?;
             if !rows.is_empty() {
-                let topics = rounds.sender.topics(&rows).await?;
+                let topics =
+                    rounds.sender.topics(rows.iter().map(|row| &*row.topic).collect()).await?;
                 let producer = match rounds.planner.producer() {
                     Some(producer) => producer,
                     None => cluster.new_producer().await?,
@@ -168,9 +183,36 @@ struct Rounds<'a> {
     sender: Sender<'a>,
     planner: Planner,
     counters: &'a Counters,
+    /// When to try the rows again that wait for their topics. `None` if there are none.
+    retries_at: Option<Deadline>,
+    /// The last reason of such rows in the log.
+    last_wait: String,
 }
 
 impl Rounds<'_> {
+    /// Tries one row of each topic that was missing or has refused all rows, if that is due.
+    async fn retry_topics(&mut self) -> Result<(), OutboxError> {
+        if !self.retries_at.is_some_and(Deadline::has_passed) {
+            return Ok(());
+        }
+
+        let began = Deadline::after(Duration::ZERO);
+        let oldest = self.queue.oldest_retried().await?;
+        // That query reads all held rows, and must not keep the database busy.
+        let pause = RETRY_PAUSE.max(began.elapsed() * 20);
+
+        let topics = self.sender.topics(oldest.keys().map(String::as_str).collect()).await?;
+        let usable = oldest
+            .iter()
+            .filter(|(topic, _)| topics.get(topic.as_str()).is_some_and(Result::is_ok));
+        let numbers = Vec::from_iter(usable.map(|(_, number)| *number));
+        if !numbers.is_empty() {
+            self.queue.retry(&numbers).await?;
+        }
+        self.retries_at = (!oldest.is_empty()).then(|| Deadline::after(pause));
+        Ok(())
+    }
+
     /// Sends the batches of a round side by side, and stores what has become of their rows.
     async fn finish(
         &mut self,
@@ -191,7 +233,17 @@ impl Rounds<'_> {
             }
         }
         self.queue.end(&verdicts).await?;
-        let reasons: Vec<&str> = verdicts.held.iter().filter_map(|it| it.1.as_deref()).collect();
+
+        let reasons = verdicts.held.iter().filter_map(|(_, reason)| reason.as_deref());
+        if reasons.clone().any(|reason| reason.ends_with(RETRIED)) {
+            self.retries_at.get_or_insert_with(|| Deadline::after(RETRY_PAUSE));
+        }
+        let (waits, reasons): (Vec<&str>, Vec<&str>) =
+            reasons.partition(|reason| reason.ends_with(WAITS));
+        if let Some(reason) = waits.iter().min().filter(|reason| **reason != self.last_wait) {
+            tracing::warn!(reason, "rows wait for their topic; 'walser outbox status' lists them");
+            (*reason).clone_into(&mut self.last_wait);
+        }
         if let Some(first_reason) = reasons.first() {
             tracing::warn!(
                 rows = reasons.len(),
@@ -205,10 +257,13 @@ impl Rounds<'_> {
     }
 }
 
-/// Keeps the session alive, and warns while the outbox has no trigger.
-async fn watch(database: &Database) -> Result<Infallible, OutboxError> {
+/// Keeps the session alive, and warns while the outbox has no trigger. Fails if new rows may go to another queue.
+async fn watch(database: &Database, tables: &RelayTables) -> Result<Infallible, OutboxError> {
     let mut quiet_until = Deadline::after(Duration::ZERO);
     loop {
+        if database.relay_tables().await?.queue != tables.queue {
+            return Err(OutboxError::Overtaken);
+        }
         if !in_time(database.has_trigger()).await? && quiet_until.has_passed() {
             quiet_until = Deadline::after(WARNING_PAUSE);
             tracing::warn!(

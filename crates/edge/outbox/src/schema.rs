@@ -1,72 +1,58 @@
-//! The names of an outbox's tables, and the SQL that makes them. Every name is quoted.
+//! The names of an outbox and of the relay's tables. Every name in SQL is quoted.
+
+use records::murmur2::murmur2;
 
 use crate::error::OutboxError;
 use crate::limits::NAME_BYTES_MAX;
 
-/// Encloses the body of the trigger's function.
-const BODY_QUOTE: &str = "$walser$";
-/// The comments on the queue, by which a later run knows what the trigger does.
-const KEEPS: &str = "The trigger keeps the rows of the outbox.";
-const DELETES: &str = "The trigger deletes the rows of the outbox.";
-const LONGEST_SUFFIX: &str = "_walser_round";
+/// What the names of the relay's objects add to that of the outbox.
+pub(crate) const QUEUE: &str = "_walser";
+pub(crate) const ROUND: &str = "_walser_round";
+pub(crate) const ADD_FUNCTION: &str = "_walser_add";
+pub(crate) const GUARD_FUNCTION: &str = "_walser_guard";
+pub(crate) const HELD_INDEX: &str = "_walser_held";
 
-/// The quoted names of an outbox, and of what belongs to it.
+/// An outbox.
 #[derive(Clone, Debug)]
 pub struct Table {
-    /// The table into which programs insert.
+    /// The quoted name of the table into which programs insert, with its schema.
     pub outbox: String,
+    pub(crate) name: String,
+    /// The schema of the outbox. Release 0.4 has the relay's tables there, and so does an owner who may create no schema.
+    pub(crate) schema: String,
+    /// The schema of the relay's tables, which migration tools do not look at.
+    pub(crate) own_schema: String,
+}
+
+/// The quoted names of the relay's tables in one database.
+#[derive(Clone, Debug)]
+pub(crate) struct RelayTables {
     /// The rows that are not published yet.
-    pub queue: String,
+    pub(crate) queue: String,
     /// One row, with the batches that are under way.
     pub(crate) round: String,
-    pub(crate) function: String,
-    guard: String,
-    held_index: String,
 }
 
-/// The names of the columns of an outbox.
-#[derive(Clone, Debug)]
-pub struct Columns {
-    /// The id of the message.
-    pub id: String,
-    /// The end of the topic's name.
-    pub topic: String,
-    /// The key.
-    pub key: String,
-    /// The type of the event. It is empty if the table has none.
-    pub kind: String,
-    /// The value.
-    pub payload: String,
-}
-
-/// How an outbox is set up.
-#[derive(Clone, Debug)]
-pub struct Setup {
-    /// Its columns.
-    pub columns: Columns,
-    /// Whether rows stay in the outbox after their commit.
-    pub keeps_rows: bool,
-    /// Whether the rows that it has now are published too.
-    pub takes_existing: bool,
-}
-
-fn quoted(name: &str, suffix: &str) -> Result<String, OutboxError> {
-    let longest = NAME_BYTES_MAX - if suffix.is_empty() { 0 } else { LONGEST_SUFFIX.len() };
-    if name.is_empty()
-        || name.len() > longest
-        || name.contains('\0')
-        || ["$walser", "walser$", "walser_text$"].iter().any(|it| name.contains(it))
+/// Refuses a name that PostgreSQL would cut, or that could end one of the dollar quotes, which all begin with `$walser`.
+pub(crate) fn check_name(name: &str, bytes_max: usize) -> Result<(), OutboxError> {
+    if name.is_empty() || name.len() > bytes_max || name.contains('\0') || name.contains("$walser")
     {
-        let reason =
-            format!("the name '{name}' must have 1 to {longest} bytes, and no $ beside 'walser'");
-        return Err(OutboxError::Invalid(reason));
+        return Err(OutboxError::Invalid(format!(
+            "the name '{name}' must have 1 to {bytes_max} bytes, and no $ before 'walser'"
+        )));
     }
-    Ok(format!("\"{}{suffix}\"", name.replace('"', "\"\"")))
+    Ok(())
 }
 
-/// A name as a text. `quoted` has refused those that could end it.
-fn text(name: &str) -> String {
-    format!("$walser_text${name}$walser_text$")
+/// A name in SQL.
+pub(crate) fn quoted(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+/// A text in SQL, whatever `standard_conforming_strings` says.
+pub(crate) fn literal(text: &str) -> String {
+    let prefix = if text.contains('\\') { "E" } else { "" };
+    format!("{prefix}'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
 }
 
 impl Table {
@@ -77,243 +63,30 @@ impl Table {
                 "give the table without its schema, and that with --schema".to_owned(),
             ));
         }
-        let schema = quoted(schema, "")?;
-        let whole = |suffix| Ok::<_, OutboxError>(format!("{schema}.{}", quoted(table, suffix)?));
+        check_name(schema, NAME_BYTES_MAX)?;
+        check_name(table, NAME_BYTES_MAX - ROUND.len())?;
+
+        let whole = if schema == "public" { table.to_owned() } else { format!("{schema}_{table}") };
+        let mut own_schema = format!("walser_{whole}");
+        if own_schema.len() > NAME_BYTES_MAX {
+            own_schema = format!("walser_{:08x}", murmur2(whole.as_bytes()));
+        }
         Ok(Table {
-            queue: whole("_walser")?,
-            outbox: whole("")?,
-            round: whole(LONGEST_SUFFIX)?,
-            function: whole("_walser_add")?,
-            guard: whole("_walser_guard")?,
-            held_index: quoted(table, "_walser_held")?,
+            outbox: format!("{}.{}", quoted(schema), quoted(table)),
+            name: table.to_owned(),
+            schema: schema.to_owned(),
+            own_schema,
         })
     }
 
-    /// The statements that make what is missing, and replace the trigger. They belong in one transaction.
-    pub fn sql(&self, setup: &Setup) -> Result<String, OutboxError> {
-        let Table { outbox, queue, round, function, guard, held_index } = self;
-        let Columns { id, topic, key, kind, payload } = &setup.columns;
-        let names = Vec::from_iter([id, topic, key, kind, payload].map(|it| text(it))).join(", ");
-        let kind = (!kind.is_empty()).then(|| quoted(kind, "")).transpose()?;
-        let (id, topic, key, payload) =
-            (quoted(id, "")?, quoted(topic, "")?, quoted(key, "")?, quoted(payload, "")?);
-        let kind_column = kind
-            .as_ref()
-            .map(|it| format!("\n    {it} varchar(255) NOT NULL,"))
-            .unwrap_or_default();
-        let all = [Some(&id), Some(&topic), Some(&key), kind.as_ref(), Some(&payload)];
-        let all =
-            Vec::from_iter(all.into_iter().flatten().map(|it| format!("NEW.{it}"))).join(", ");
-        let kind = kind.map_or_else(|| "NULL".to_owned(), |it| format!("NEW.{it}::text"));
-        // The cast to bytea stands outside the CASE, because the planner evaluates constants in a branch that is not taken.
-        let copy = format!(
-            "INSERT INTO {queue} (id, topic, key, type, payload)
-    SELECT NEW.{id}::text, NEW.{topic}::text, NEW.{key}::text, {kind}, coalesce(
-        (CASE WHEN pg_typeof(NEW.{payload}) = 'bytea'::regtype THEN NEW.{payload}::text END)::bytea,
-        convert_to(NEW.{payload}::text, 'UTF8'))"
-        );
-        let (comment, delete, trial) = match setup.keeps_rows {
-            true => (KEEPS, String::new(), String::new()),
-            false => (
-                DELETES,
-                format!(
-                    "
-    DELETE FROM {outbox} AS moved WHERE moved.ctid = NEW.ctid AND moved.tableoid = TG_RELID;
-    IF NOT FOUND THEN DELETE FROM {outbox} AS moved WHERE moved.{id} = NEW.{id}; END IF;"
-                ),
-                format!("EXPLAIN DELETE FROM {outbox} WHERE ctid = '(0,0)' AND {id} = {id};\n"),
-            ),
-        };
-        let existing = match setup.takes_existing {
-            true => format!(";\nDELETE FROM {outbox};"),
-            false => " WHERE false;".to_owned(),
-        };
-        let (checks, writers) = (self.checks(&names, setup), self.writers());
-        let (outbox_text, queue_text, round_text) = (text(outbox), text(queue), text(round));
-        let (guard_text, function_text) = (text(guard), text(function));
-        // An older snapshot would miss the rows and tables that were committed while this waited for its lock.
-        Ok(format!(
-            "SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
-SET LOCAL search_path = pg_catalog, pg_temp;
--- Programs wait while this waits for its lock.
-SET LOCAL lock_timeout = '5s';
-CREATE TABLE IF NOT EXISTS {outbox} (
-    {id} uuid PRIMARY KEY DEFAULT gen_random_uuid(),
-    {topic} varchar(255) NOT NULL,
-    {key} varchar(255),{kind_column}
-    {payload} jsonb
-);
-LOCK TABLE {outbox};
-
-{checks}
-
-DO {BODY_QUOTE} BEGIN PERFORM set_config('walser.is_new', (to_regclass({queue_text}) IS NULL)::text, true); END {BODY_QUOTE};
-
--- The rows that are not published yet. A held row was refused, or follows a refused row of its key.
-CREATE TABLE IF NOT EXISTS {queue} (
-    number bigint GENERATED ALWAYS AS IDENTITY,
-    created timestamptz NOT NULL DEFAULT clock_timestamp(),
-    id text,
-    topic text,
-    key text,
-    type text,
-    payload bytea,
-    is_held boolean NOT NULL DEFAULT false,
-    error text,
-    PRIMARY KEY (is_held, number)
-) WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 10000, vacuum_truncate = false);
-
--- The batches that the relay is sending.
-CREATE TABLE IF NOT EXISTS {round} (
-    single boolean PRIMARY KEY DEFAULT true CHECK (single),
-    version bigint NOT NULL DEFAULT 0,
-    batches text
-);
-
-DO {BODY_QUOTE} BEGIN
-    -- An old snapshot does not show a table that another role has just created.
-    IF (SELECT count(*) FROM pg_class WHERE oid IN ({queue_text}::regclass, {round_text}::regclass)
-            AND pg_get_userbyid(relowner) = current_user) <> 2 THEN
-        RAISE 'a table of the relay exists, and has another owner than the outbox';
-    END IF;
-END {BODY_QUOTE};
--- Default privileges must not let a role read or publish. An older queue keeps the grants that people have made.
-DO {BODY_QUOTE} DECLARE given record; BEGIN
-    FOR given IN SELECT DISTINCT oid::regclass AS own, grantee FROM pg_class, aclexplode(relacl)
-        WHERE oid IN ({queue_text}::regclass, {round_text}::regclass, pg_get_serial_sequence({queue_text}, 'number')::regclass)
-            AND grantee <> relowner AND current_setting('walser.is_new') = 'true' LOOP
-        EXECUTE format('REVOKE ALL ON %s FROM %s', given.own, CASE given.grantee WHEN 0 THEN 'PUBLIC' ELSE given.grantee::regrole::text END);
-    END LOOP;
-END {BODY_QUOTE};
-COMMENT ON TABLE {queue} IS '{comment}';
-CREATE INDEX IF NOT EXISTS {held_index} ON {queue} (left(key, 200), number) WHERE is_held;
-DO {BODY_QUOTE} DECLARE writer text; BEGIN
-    FOR writer IN SELECT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END FROM {writers} LOOP
-        EXECUTE format('GRANT INSERT (id, topic, key, type, payload) ON %s TO %s', {queue_text}, writer);
-    END LOOP;
-END {BODY_QUOTE};
--- Such a grant can outlast the right on the outbox, so each insert asks for that right. A person's grant on the whole queue counts too.
-CREATE OR REPLACE FUNCTION {guard}() RETURNS trigger LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS {BODY_QUOTE}
-BEGIN
-    IF NOT has_table_privilege(TG_RELID, 'INSERT') AND NOT EXISTS (SELECT FROM pg_partition_tree(to_regclass({outbox_text}))
-            WHERE pg_trigger_depth() > 1 AND has_any_column_privilege(relid, 'INSERT') AND NOT row_security_active(relid)) THEN
-        RAISE insufficient_privilege USING MESSAGE = 'this role may not publish: it needs INSERT on the outbox without row-level security, or on the whole queue';
-    END IF;
-    RETURN NULL;
-END {BODY_QUOTE};
-CREATE OR REPLACE TRIGGER walser BEFORE INSERT ON {queue}
-WHEN (NOT coalesce(pg_trigger_depth() > 0 AND has_any_column_privilege(to_regclass({outbox_text}), 'INSERT')
-    AND NOT row_security_active(to_regclass({outbox_text})), false))
-EXECUTE FUNCTION {guard}();
-ALTER TABLE {queue} ENABLE ALWAYS TRIGGER walser;
-INSERT INTO {round} DEFAULT VALUES ON CONFLICT DO NOTHING;
-
--- The trigger runs at the commit, so the numbers follow the order in which transactions got their locks.
-CREATE OR REPLACE FUNCTION {function}() RETURNS trigger LANGUAGE plpgsql
-SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS {BODY_QUOTE}
-BEGIN
-    {copy};{delete}
-    RETURN NULL;
-END {BODY_QUOTE};
--- A function that is replaced keeps its owner, who could change it again.
-DO {BODY_QUOTE} BEGIN
-    IF EXISTS (SELECT FROM pg_proc WHERE oid IN (to_regprocedure({guard_text} || '()'), to_regprocedure({function_text} || '()'))
-            AND pg_get_userbyid(proowner) <> current_user) THEN
-        RAISE 'a function of the relay exists, and has another owner than the outbox';
-    END IF;
-END {BODY_QUOTE};
-DROP TRIGGER IF EXISTS walser ON {outbox};
-CREATE CONSTRAINT TRIGGER walser AFTER INSERT ON {outbox}
-DEFERRABLE INITIALLY DEFERRED FOR EACH ROW
--- The first test is always true. It makes PostgreSQL refuse to drop or retype these columns, which would break the commits.
--- The second leaves out the rows that a logical subscriber gets from its publisher.
-WHEN (num_nulls({all}) >= 0 AND (current_setting('session_replication_role') <> 'replica' OR current_query() IS NOT NULL
-    OR pg_trigger_depth() > 0))
-EXECUTE FUNCTION {function}();
-ALTER TABLE {outbox} ENABLE ALWAYS TRIGGER walser;
-
--- What the trigger cannot do fails here, and not at a program's commit.
-{trial}{copy}
-    FROM {outbox} AS NEW{existing}
-SET LOCAL role TO DEFAULT;
-SET LOCAL search_path TO DEFAULT;
-"
-        ))
+    /// The quoted name of one of the relay's objects, without a schema.
+    pub(crate) fn object(&self, suffix: &str) -> String {
+        quoted(&format!("{}{suffix}", self.name))
     }
 
-    /// A subquery with each `grantee` that may insert into the outbox, a partition or some columns.
-    fn writers(&self) -> String {
-        let own = format!("{}::regclass", text(&self.outbox));
-        format!(
-            "(SELECT DISTINCT grantee FROM pg_class JOIN pg_attribute ON attrelid = oid,
-            LATERAL (SELECT * FROM aclexplode(relacl) UNION SELECT * FROM aclexplode(attacl)) rights
-            WHERE privilege_type = 'INSERT' AND (oid = {own} OR oid IN (SELECT relid FROM pg_partition_tree({own})))) writers"
-        )
-    }
-
-    /// Refuses a table whose rows the trigger would miss or spoil, or whose programs it would break.
-    fn checks(&self, columns: &str, setup: &Setup) -> String {
-        let (outbox, own, queue) = (&self.outbox, text(&self.outbox), text(&self.queue));
-        let mut checks = vec![
-            (
-                "pg_inherits JOIN pg_class ON oid = inhparent WHERE oid = own AND relkind = 'r'"
-                    .to_owned(),
-                "other tables inherit from the outbox, and their rows would be missed",
-            ),
-            (
-                format!(
-                    "pg_attribute WHERE attrelid = own AND attgenerated = 'v' AND attname IN ({columns})"
-                ),
-                "a trigger cannot read a virtual column",
-            ),
-            (
-                format!(
-                    "pg_class, {} WHERE oid = own AND relrowsecurity
-        AND grantee NOT IN (SELECT oid FROM pg_roles WHERE rolbypassrls OR pg_has_role(oid, relowner, 'USAGE'))
-        AND has_table_privilege(grantee, to_regclass({queue}), 'INSERT') IS NOT true",
-                    self.writers()
-                ),
-                "row-level security limits a writer of the outbox; switch it on after init, and grant that role INSERT on the queue",
-            ),
-        ];
-        let of_deleting = [
-            (
-                format!(
-                    "{outbox} WHERE obj_description(to_regclass({queue}), 'pg_class') = '{KEEPS}'"
-                ),
-                "the outbox keeps its published rows; give --keep-rows again, or empty it first",
-            ),
-            (
-                "pg_constraint WHERE confrelid = own".to_owned(),
-                "a foreign key refers to the outbox; give --keep-rows",
-            ),
-            (
-                "pg_trigger WHERE tgrelid = own AND NOT tgisinternal AND tgtype & 8 <> 0"
-                    .to_owned(),
-                "the outbox has a trigger on DELETE; give --keep-rows",
-            ),
-            (
-                format!(
-                    "{} WHERE NOT (has_table_privilege(grantee, own, 'SELECT') AND has_table_privilege(grantee, own, 'DELETE'))",
-                    self.writers()
-                ),
-                "a role may insert into the outbox, but lacks SELECT or DELETE; grant those, or give --keep-rows",
-            ),
-        ];
-        checks.extend(of_deleting.into_iter().filter(|_| !setup.keeps_rows));
-        let raise = |(rows, reason)| {
-            format!(
-                "    IF EXISTS (SELECT FROM {rows}) THEN\n        RAISE '{reason}';\n    END IF;\n"
-            )
-        };
-        format!(
-            "DO {BODY_QUOTE} #variable_conflict use_variable
-DECLARE own regclass = {own}; BEGIN
-    -- All else belongs to the owner of the outbox.
-    PERFORM set_config('role', pg_get_userbyid(relowner), true) FROM pg_class WHERE oid = own;
-{}END {BODY_QUOTE};",
-            String::from_iter(checks.into_iter().map(raise))
-        )
+    pub(crate) fn relay_tables(&self, schema: &str) -> RelayTables {
+        let whole = |suffix| format!("{}.{}", quoted(schema), self.object(suffix));
+        RelayTables { queue: whole(QUEUE), round: whole(ROUND) }
     }
 }
 
@@ -324,10 +97,24 @@ mod tests {
     #[test]
     fn a_name_stays_a_name() {
         let table = Table::new("My Shop", "a\"; DROP TABLE b; --").unwrap();
-        assert_eq!(table.queue, r#""My Shop"."a""; DROP TABLE b; --_walser""#);
-        for name in ["", "public.outbox", "a$walser$b", "walser$", "a\0", &"x".repeat(51)] {
+        assert_eq!(
+            table.relay_tables(&table.schema).queue,
+            r#""My Shop"."a""; DROP TABLE b; --_walser""#
+        );
+        assert_eq!(literal(r"a'\"), r"E'a''\\'");
+        for name in ["", "public.outbox", "a$walser$b", "a\0", &"x".repeat(51)] {
             assert!(Table::new("public", name).is_err(), "{name}");
         }
-        assert!(Table::new("public", &"x".repeat(50)).is_ok());
+    }
+
+    /// Databases have schemas with these names.
+    #[test]
+    fn the_name_of_the_own_schema_stays() {
+        let long = "x".repeat(50);
+        let own = |schema, table| Table::new(schema, table).unwrap().own_schema;
+        assert_eq!(own("public", "outbox"), "walser_outbox");
+        assert_eq!(own("shop", "events"), "walser_shop_events");
+        assert_eq!(own("public", &long), format!("walser_{long}"));
+        assert_eq!(own(&long, &long), "walser_d9d72516");
     }
 }

@@ -11,7 +11,7 @@ use records::{BatchBuilder, Codec, ProducerEpoch, ProducerId, Timestamp};
 use wire::{ApiKey, ErrorCode};
 
 use crate::limits::{BROKER_WAIT, MISSING_TOPICS_MAX, NEW_TOPIC_WAIT, PAUSES, TOPIC_BYTES_MAX};
-use crate::planner::{Batch, DOUBT, Lookup, Outcome, Row};
+use crate::planner::{Batch, DOUBT, Lookup, Outcome, RETRIED, Row, WAITS};
 
 /// The broker, for one relay that works.
 pub(crate) struct Sender<'a> {
@@ -32,13 +32,17 @@ fn is_refusal(error: &ClientError) -> bool {
 fn refuses_records(error: &ClientError) -> bool {
     matches!(
         error.code(),
-        Some(
-            ErrorCode::MessageTooLarge
-                | ErrorCode::RecordListTooLarge
-                | ErrorCode::InvalidRecord
-                | ErrorCode::PolicyViolation
-        )
+        Some(ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge | ErrorCode::InvalidRecord)
     )
+}
+
+/// The reason for all rows of a topic. Only a name that no topic can have is their own error.
+fn reason_of_topic(error: &ClientError) -> String {
+    match error.code() {
+        Some(ErrorCode::InvalidTopicException) => error.to_string(),
+        _ if is_unknown(error) => format!("{error}; {RETRIED}"),
+        _ => format!("{error}; {WAITS}"),
+    }
 }
 
 fn is_unknown(error: &ClientError) -> bool {
@@ -50,18 +54,19 @@ impl<'a> Sender<'a> {
         Sender { cluster, topic_prefix, missing: HashSet::new() }
     }
 
-    /// The topics of these rows, by their names without the prefix.
-    pub(crate) async fn topics<'r>(
+    /// Looks topics up by their names without the prefix.
+    pub(crate) async fn topics<'n>(
         &mut self,
-        rows: &'r [Row],
-    ) -> Result<HashMap<&'r str, Lookup>, ClientError> {
-        let names: HashSet<&str> = rows.iter().map(|it| &*it.topic).collect();
+        names: HashSet<&'n str>,
+    ) -> Result<HashMap<&'n str, Lookup>, ClientError> {
         let found = join_all(names.iter().map(|it| self.topic(it))).await;
         let topics: HashMap<_, _> =
             names.iter().copied().zip(found.into_iter().collect::<Result<Vec<_>, _>>()?).collect();
-        let missing = topics.iter().filter(|it| it.1.is_err() && it.0.len() <= TOPIC_BYTES_MAX);
+
+        let is_missing = |reason: &String| reason.ends_with(RETRIED) && !reason.ends_with(WAITS);
+        let missing = topics.iter().filter(|(_, lookup)| lookup.as_ref().is_err_and(is_missing));
         let room = MISSING_TOPICS_MAX - self.missing.len();
-        self.missing.extend(missing.take(room).map(|it| (*it.0).to_owned()));
+        self.missing.extend(missing.take(room).map(|(name, _)| (*name).to_owned()));
         Ok(topics)
     }
 
@@ -74,7 +79,9 @@ impl<'a> Sender<'a> {
             _ => return Ok(Err(format!("a topic's name has at most {TOPIC_BYTES_MAX} bytes"))),
         };
         match found {
-            Err(error) if is_unknown(&error) || is_refusal(&error) => Ok(Err(error.to_string())),
+            Err(error) if is_unknown(&error) || is_refusal(&error) => {
+                Ok(Err(reason_of_topic(&error)))
+            }
             found => found.map(Ok),
         }
     }
@@ -109,6 +116,8 @@ impl<'a> Sender<'a> {
         };
         let reason = error.to_string();
         let is_forgotten = is_unknown(&error) || error.code() == Some(ErrorCode::UnknownProducerId);
+        let is_blamed_by_policy =
+            error.code() == Some(ErrorCode::PolicyViolation) && !blamed.is_empty();
         let outcome = if is_forgotten {
             Outcome::Outdated
         } else if !is_refusal(&error) {
@@ -117,10 +126,10 @@ impl<'a> Sender<'a> {
             Outcome::AllRefused(format!("{reason}; {DOUBT}"))
         } else if error.is_identity_lost() {
             Outcome::Outdated
-        } else if refuses_records(&error) {
+        } else if refuses_records(&error) || is_blamed_by_policy {
             Outcome::Refused { reason, blamed }
         } else {
-            Outcome::AllRefused(reason)
+            Outcome::AllRefused(reason_of_topic(&error))
         };
         Ok((outcome, is_repeated))
     }
@@ -152,12 +161,7 @@ fn encode(batch: &Batch, rows: &[Row], now: Timestamp) -> Result<Bytes, ClientEr
         let headers = named
             .iter()
             .filter_map(|(name, value)| Some((*name, Some(value.as_ref()?.as_bytes()))));
-        builder.push(
-            now,
-            row.key.as_deref().map(str::as_bytes),
-            row.payload.as_deref(),
-            &Vec::from_iter(headers),
-        );
+        builder.push(now, row.key.as_deref(), row.payload.as_deref(), &Vec::from_iter(headers));
     }
     builder.build().map_err(|error| ClientError::BadBatch {
         topic: batch.topic.to_string(),

@@ -1,11 +1,11 @@
 //! What an operator sees of an outbox, and does with its refused rows.
 
-use crate::database::{Database, SEARCH_PATH};
+use crate::database::Database;
 use crate::error::OutboxError;
 use crate::limits::COUNTED_ROWS_MAX;
-use crate::planner::DOUBT;
+use crate::planner::{DOUBT, WAITS};
 use crate::queue::LOCK_CLASS;
-use crate::schema::Table;
+use crate::schema::RelayTables;
 
 /// The state of an outbox.
 #[derive(Clone, Copy, Debug)]
@@ -14,7 +14,7 @@ pub struct Status {
     pub has_relay: bool,
     /// Whether new rows reach the queue.
     pub has_trigger: bool,
-    /// The rows that wait for the relay.
+    /// The rows that wait for the relay or for their topic.
     pub waiting: i64,
     /// The age of the oldest of them, or 0.
     pub lag_seconds: f64,
@@ -24,7 +24,7 @@ pub struct Status {
     pub blocked: i64,
 }
 
-/// A row that is set aside.
+/// A row that is set aside, or waits for its topic.
 #[derive(Clone, Debug)]
 pub struct Refused {
     /// Its number in the queue.
@@ -37,13 +37,15 @@ impl Database {
     /// Whether the trigger fires in all sessions and partitions, no table inherits from the outbox, and the trigger's
     /// function knows the columns by their present names.
     pub(crate) async fn has_trigger(&self) -> Result<bool, OutboxError> {
-        let sql = r#"SELECT EXISTS (SELECT FROM pg_trigger own JOIN pg_proc ON pg_proc.oid = tgfoid
+        // `pg_partition_tree` would lock each partition.
+        let sql = r#"WITH RECURSIVE tree (relid) AS (
+                SELECT to_regclass($1)::oid UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = relid)
+            SELECT EXISTS (SELECT FROM pg_trigger own JOIN pg_proc ON pg_proc.oid = tgfoid
             WHERE tgrelid = to_regclass($1) AND tgname = 'walser' AND tgenabled = 'A' AND NOT EXISTS (
                 SELECT FROM pg_depend JOIN pg_attribute ON attrelid = refobjid AND attnum = refobjsubid
                 WHERE classid = 'pg_trigger'::regclass AND objid = own.oid AND refclassid = 'pg_class'::regclass
                     AND strpos(prosrc, 'NEW."' || replace(attname, '"', '""') || '"') = 0))
-            AND NOT EXISTS (SELECT FROM pg_partition_tree(to_regclass($1)) JOIN pg_trigger ON tgrelid = relid
-            WHERE tgname = 'walser' AND tgenabled <> 'A')
+            AND NOT EXISTS (SELECT FROM tree JOIN pg_trigger ON tgrelid = relid WHERE tgname = 'walser' AND tgenabled <> 'A')
             AND NOT EXISTS (SELECT FROM pg_inherits JOIN pg_class ON oid = inhparent WHERE oid = to_regclass($1) AND relkind = 'r')"#;
         Ok(self.client.query_one(sql, &[&self.table.outbox]).await?.try_get(0)?)
     }
@@ -55,18 +57,24 @@ impl Database {
     }
 
     async fn count_rows(&self) -> Result<Status, OutboxError> {
-        let queue = &self.table.queue;
+        let RelayTables { queue, round } = self.relay_tables().await?;
         let sql = format!(
-            "SELECT (SELECT count(*) FROM (SELECT FROM {queue} WHERE NOT is_held LIMIT {COUNTED_ROWS_MAX}) waiting),
-            count(error), count(*) - count(error), coalesce(extract(epoch FROM clock_timestamp() - (
-                SELECT created FROM {queue} WHERE NOT is_held ORDER BY number LIMIT 1
+            "SELECT (SELECT count(*) FROM (SELECT FROM {queue} WHERE NOT is_held LIMIT {COUNTED_ROWS_MAX}) waiting)
+                + count(*) FILTER (WHERE waits),
+            count(error) FILTER (WHERE NOT waits), count(*) FILTER (WHERE error IS NULL AND NOT waits),
+            coalesce(extract(epoch FROM clock_timestamp() - least(
+                (SELECT created FROM {queue} WHERE NOT is_held ORDER BY number LIMIT 1), min(created) FILTER (WHERE waits)
             )), 0)::float8,
             EXISTS (
                 SELECT FROM pg_locks JOIN pg_database ON pg_database.oid = database AND datname = current_database()
                 WHERE locktype = 'advisory' AND classid = {LOCK_CLASS} AND objid = to_regclass($1)
-            ) FROM (SELECT error FROM {queue} WHERE is_held ORDER BY number LIMIT {COUNTED_ROWS_MAX}) held"
+            ) FROM (
+                SELECT error, created,
+                    coalesce(error LIKE '%{WAITS}', bool_or(error LIKE '%{WAITS}') OVER (PARTITION BY topic), false) AS waits
+                FROM (SELECT topic, error, created FROM {queue} WHERE is_held ORDER BY number LIMIT {COUNTED_ROWS_MAX}) oldest
+            ) held"
         );
-        let row = self.client.query_one(&sql, &[&self.table.round]).await?;
+        let row = self.client.query_one(&sql, &[&round]).await?;
         Ok(Status {
             waiting: row.try_get(0)?,
             refused: row.try_get(1)?,
@@ -77,61 +85,63 @@ impl Database {
         })
     }
 
-    /// The oldest refused rows.
+    /// The oldest rows that have an error.
     #[env::boxed]
     pub async fn refused(&self, count: i64) -> Result<Vec<Refused>, OutboxError> {
-        let sql = format!(
-            "SELECT number, id, topic, key, error FROM {} WHERE is_held AND error IS NOT NULL ORDER BY number LIMIT $1",
-            self.table.queue
-        );
         let refused = |row: &tokio_postgres::Row| {
             let texts = [row.try_get(1)?, row.try_get(2)?, row.try_get(3)?, row.try_get(4)?];
             Ok(Refused { number: row.try_get(0)?, texts })
         };
         self.transaction(async {
+            let queue = self.relay_tables().await?.queue;
+            let sql = format!(
+                "SELECT number, id, topic, key, error FROM {queue} WHERE is_held AND error IS NOT NULL ORDER BY number LIMIT $1"
+            );
             self.client.query(&sql, &[&count]).await?.iter().map(refused).collect()
         })
         .await
     }
 
-    /// Gives the held rows back to the relay, and returns their number. Those that may be stored stay, unless it `takes_doubted`.
-    #[env::boxed]
-    pub async fn retry(&mut self, takes_doubted: bool) -> Result<u64, OutboxError> {
-        let (Table { queue, round, .. }, transaction) =
-            (&self.table, self.client.transaction().await?);
-        transaction.batch_execute(&format!("SET LOCAL {SEARCH_PATH}")).await?;
-        // The relay then drops what it has read, in which rows of these keys count as held.
-        transaction.execute(&format!("UPDATE {round} SET version = version + 1"), &[]).await?;
-        let sql = format!(
-            "UPDATE {queue} SET is_held = false, error = NULL WHERE is_held AND ($1 OR coalesce(error, '') NOT LIKE '%{DOUBT}')"
-        );
-        let count = transaction.execute(&sql, &[&takes_doubted]).await?;
-        transaction.commit().await?;
-        Ok(count)
+    /// Makes the relay drop what it has read, in which rows of some keys count as held. Returns the queue.
+    async fn overtake_relay(&self) -> Result<String, OutboxError> {
+        let RelayTables { queue, round } = self.relay_tables().await?;
+        self.client.batch_execute(&format!("UPDATE {round} SET version = version + 1")).await?;
+        Ok(queue)
     }
 
-    /// Deletes refused rows, and gives the rows behind them back to the relay.
-    ///
-    /// If a number is not that of a refused row, it changes nothing and returns that number.
+    /// Gives the held rows back to the relay, and returns their number. Those that may be stored stay, unless it `takes_doubted`.
     #[env::boxed]
-    pub async fn discard(&mut self, numbers: &[i64]) -> Result<Option<i64>, OutboxError> {
-        let (Table { queue, round, .. }, transaction) =
-            (&self.table, self.client.transaction().await?);
-        transaction.batch_execute(&format!("SET LOCAL {SEARCH_PATH}")).await?;
-        transaction.execute(&format!("UPDATE {round} SET version = version + 1"), &[]).await?;
-        let sql = format!(
-            "DELETE FROM {queue} WHERE is_held AND error IS NOT NULL AND number = ANY($1) RETURNING number"
-        );
-        let deleted = transaction.query(&sql, &[&numbers]).await?;
-        let deleted =
-            deleted.into_iter().map(|it| it.try_get(0)).collect::<Result<Vec<i64>, _>>()?;
-        if let Some(number) = numbers.iter().find(|it| !deleted.contains(it)) {
-            return Ok(Some(*number));
-        }
-        // The relay holds again those that follow another refused row.
-        let sql = format!("UPDATE {queue} SET is_held = false WHERE is_held AND error IS NULL");
-        transaction.execute(&sql, &[]).await?;
-        transaction.commit().await?;
-        Ok(None)
+    pub async fn retry(&self, takes_doubted: bool) -> Result<u64, OutboxError> {
+        self.transaction(async {
+            let queue = self.overtake_relay().await?;
+            let sql = format!(
+                "UPDATE {queue} SET is_held = false, error = NULL WHERE is_held AND ($1 OR coalesce(error, '') NOT LIKE '%{DOUBT}')"
+            );
+            Ok(self.client.execute(&sql, &[&takes_doubted]).await?)
+        })
+        .await
+    }
+
+    /// Deletes rows that have an error, and gives the rows behind them back to the relay. It deletes all of them or none.
+    #[env::boxed]
+    pub async fn discard(&self, numbers: &[i64]) -> Result<(), OutboxError> {
+        self.transaction(async {
+            let queue = self.overtake_relay().await?;
+            let sql = format!(
+                "DELETE FROM {queue} WHERE is_held AND error IS NOT NULL AND number = ANY($1) RETURNING number"
+            );
+            let deleted = self.client.query(&sql, &[&numbers]).await?;
+            let deleted = deleted.into_iter().map(|it| it.try_get(0)).collect::<Result<Vec<i64>, _>>()?;
+            if let Some(number) = numbers.iter().find(|it| !deleted.contains(it)) {
+                return Err(OutboxError::NotFound(format!(
+                    "{number} is not the number of a refused row; nothing was changed"
+                )));
+            }
+
+            // The relay holds again those that follow another refused row.
+            let sql = format!("UPDATE {queue} SET is_held = false WHERE is_held AND error IS NULL");
+            Ok(self.client.batch_execute(&sql).await?)
+        })
+        .await
     }
 }

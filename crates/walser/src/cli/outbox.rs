@@ -31,9 +31,9 @@ pub(crate) enum OutboxVerb {
 pub(crate) struct OutboxArgs {
     /// The database, as postgres://USER@HOST/DATABASE. Without it, WALSER_OUTBOX_URL counts.
     pub(crate) url: Option<String>,
-    /// The schema of the outbox table.
-    #[arg(long, value_name = "NAME", default_value = "public")]
-    pub(crate) schema: String,
+    /// The schema of the outbox table. The default is the one that the URL names, or else public.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) schema: Option<String>,
     /// The outbox table. Names keep their case.
     #[arg(long, value_name = "NAME", default_value = "outbox")]
     pub(crate) table: String,

@@ -1,7 +1,9 @@
 //! `walser outbox`: connects the crate `outbox` to the arguments and the terminal.
 
 use env::Env;
-use outbox::{Address, Columns, Database, Options, OutboxError, Refused, Setup, Status, Table};
+use outbox::{
+    Address, Columns, Database, Installed, Options, OutboxError, Refused, Setup, Status, Table,
+};
 use serde_json::json;
 
 use crate::cli::outbox::{DiscardArgs, InitArgs, OutboxArgs, OutboxVerb, RelayArgs, StatusArgs};
@@ -38,9 +40,16 @@ impl From<OutboxError> for Failure {
     }
 }
 
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|it| !it.is_empty())
+}
+
+fn url(args: &OutboxArgs) -> Option<String> {
+    args.url.clone().or_else(|| variable("WALSER_OUTBOX_URL"))
+}
+
 fn address(args: &OutboxArgs) -> Result<Address, Failure> {
-    let variable = |name: &str| std::env::var(name).ok().filter(|it| !it.is_empty());
-    let url = args.url.clone().or_else(|| variable("WALSER_OUTBOX_URL")).ok_or_else(|| {
+    let url = url(args).ok_or_else(|| {
         Failure::usage(
             "name the database as postgres://USER@HOST/DATABASE, or in WALSER_OUTBOX_URL",
         )
@@ -48,13 +57,24 @@ fn address(args: &OutboxArgs) -> Result<Address, Failure> {
     Ok(Address::parse(&url, args.url.is_some(), variable)?)
 }
 
+/// `init --print` needs no URL, and reads one only for its schema.
+fn table(args: &OutboxArgs) -> Result<Table, Failure> {
+    let schema = match &args.schema {
+        None if url(args).is_some_and(|url| url.to_lowercase().contains("schema=")) => {
+            address(args)?.schema
+        }
+        given => given.clone(),
+    };
+    Ok(Table::new(schema.as_deref().unwrap_or("public"), &args.table)?)
+}
+
 async fn open(args: &OutboxArgs) -> Result<Database, Failure> {
-    let table = Table::new(&args.schema, &args.table)?;
+    let table = table(args)?;
     Ok(Database::connect(&Env::system(), &address(args)?, &table).await?)
 }
 
 async fn init(args: InitArgs) -> Result<(), Failure> {
-    let table = Table::new(&args.shown.outbox.schema, &args.shown.outbox.table)?;
+    let table = table(&args.shown.outbox)?;
     let columns = Columns {
         id: args.id_column,
         topic: args.topic_column,
@@ -64,25 +84,18 @@ async fn init(args: InitArgs) -> Result<(), Failure> {
     };
     let setup = Setup { columns, keeps_rows: args.keep_rows, takes_existing: args.existing };
     if args.print {
-        return Ok(output::print(&format!(
-            "-- Run this in one transaction, as psql -1 does.\n{}",
-            table.sql(&setup)?
-        ))?);
+        return Ok(output::print(&table.sql(&setup)?)?);
     }
-    if open(&args.shown.outbox).await?.set_up(&setup).await? && !args.keep_rows {
-        eprintln!(
-            "note: the table has older rows, which stay unpublished unless you give --existing"
-        );
+
+    let Installed { queue, notes } = open(&args.shown.outbox).await?.set_up(&setup).await?;
+    for note in notes {
+        eprintln!("note: {}", harmless(&note));
     }
     let text = format!(
         "{} is an outbox; 'walser outbox relay' publishes its new rows\n",
         harmless(&table.outbox)
     );
-    Ok(output::report(
-        args.shown.output,
-        &json!({ "table": table.outbox, "queue": table.queue }),
-        &text,
-    )?)
+    Ok(output::report(args.shown.output, &json!({ "table": table.outbox, "queue": queue }), &text)?)
 }
 
 async fn relay(args: RelayArgs) -> Result<(), Failure> {
@@ -93,7 +106,7 @@ async fn relay(args: RelayArgs) -> Result<(), Failure> {
     let (broker_env, client) = dial(&args.remote, "walser-outbox")?;
     let options = Options {
         address: address(&args.outbox)?,
-        table: Table::new(&args.outbox.schema, &args.outbox.table)?,
+        table: table(&args.outbox)?,
         broker_env,
         bootstrap: args.remote.bootstrap_server,
         client,
@@ -133,11 +146,7 @@ async fn status(args: &StatusArgs) -> Result<(), Failure> {
 async fn discard(mut args: DiscardArgs) -> Result<(), Failure> {
     args.row.sort_unstable();
     args.row.dedup();
-    if let Some(number) = open(&args.shown.outbox).await?.discard(&args.row).await? {
-        return Err(Failure::not_found(format!(
-            "{number} is not the number of a refused row; nothing was changed"
-        )));
-    }
+    open(&args.shown.outbox).await?.discard(&args.row).await?;
     let text = format!("rows that were deleted: {}\n", args.row.len());
     Ok(output::report(args.shown.output, &json!({ "rows": args.row.len() }), &text)?)
 }

@@ -19,7 +19,7 @@ fn topics(partitions: i32) -> HashMap<&'static str, Lookup> {
 }
 
 fn row(number: i64, key: &str, bytes: i64) -> Row {
-    Row { number, topic: "t".to_owned(), key: Some(key.to_owned()), bytes, ..Row::default() }
+    Row { number, topic: "t".to_owned(), key: Some(key.into()), bytes, ..Row::default() }
 }
 
 const PRODUCER: (ProducerId, ProducerEpoch) = (ProducerId(7), ProducerEpoch(0));

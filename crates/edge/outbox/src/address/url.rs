@@ -1,0 +1,130 @@
+//! Splits the URL of a database into libpq's settings, whichever framework it was written for.
+
+use std::collections::BTreeMap;
+
+use percent_encoding::percent_decode_str;
+
+const SCHEMES: [&str; 5] = ["postgres", "postgresql", "pgsql", "pdo-pgsql", "postgis"];
+
+/// The options that count, with the names that JDBC, Prisma and asyncpg have for them.
+const OPTIONS: [(&str, &[&str]); 13] = [
+    ("application_name", &["ApplicationName"]),
+    ("channel_binding", &["channelBinding"]),
+    ("currentSchema", &[]),
+    ("dbname", &[]),
+    ("host", &[]),
+    ("options", &[]),
+    ("password", &[]),
+    ("port", &[]),
+    ("schema", &[]),
+    ("sslaccept", &[]),
+    ("sslmode", &["sslMode"]),
+    // Prisma's `sslcert` has the authority. In libpq, it comes with `sslkey`.
+    ("sslrootcert", &["sslcert"]),
+    ("user", &[]),
+];
+
+/// Options about pools, timeouts, caches and the choice of a host. The relay has its own, and always checks the certificate.
+#[rustfmt::skip]
+const IGNORED: &[&str] = &[
+    // libpq
+    "client_encoding", "connect_timeout", "fallback_application_name", "keepalives", "keepalives_count", "keepalives_idle",
+    "keepalives_interval", "keepalives_retries", "load_balance_hosts", "sslcompression", "sslnegotiation", "sslsni",
+    "target_session_attrs", "tcp_user_timeout",
+    // Prisma, and hosted databases
+    "connection_limit", "max_connection_lifetime", "max_idle_connection_lifetime", "pgbouncer", "pool_timeout", "socket_timeout",
+    "statement_cache_size", "supa", "uselibpqcompat",
+    // SQLAlchemy's drivers
+    "async_fallback", "command_timeout", "prepare_threshold", "prepared_statement_cache_size", "timeout",
+    // Symfony and Rails
+    "charset", "encoding", "pool", "prepared_statements", "serverVersion", "server_version",
+    // JDBC
+    "assumeMinServerVersion", "autosave", "binaryTransfer", "cancelSignalTimeout", "characterEncoding", "cleanupSavepoints",
+    "connectTimeout", "defaultRowFetchSize", "escapeSyntaxCallMode", "hostRecheckSeconds", "loadBalanceHosts", "loggerLevel",
+    "loginTimeout", "logServerErrorDetail", "preferQueryMode", "preparedStatementCacheQueries", "preparedStatementCacheSizeMiB",
+    "prepareThreshold", "reWriteBatchedInserts", "serverTimezone", "socketTimeout", "sslfactory", "sslNegotiation", "stringtype",
+    "targetServerType", "tcpKeepAlive", "tcpNoDelay", "useUnicode",
+];
+
+/// The settings by their names in [`OPTIONS`]. `host` has all hosts with commas between, each perhaps with its port.
+pub(super) type Settings = BTreeMap<&'static str, String>;
+
+/// No error quotes a value.
+pub(super) fn read(pasted: &str) -> Result<Settings, String> {
+    let rest = without_scheme(pasted).ok_or("give a URL such as postgres://USER@HOST/DATABASE")?;
+    let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let (login, place) = place.rsplit_once('@').unwrap_or(("", place));
+    let options = Vec::from_iter(query.split('&').filter(|option| !option.is_empty()));
+
+    let may_have_at = |option: &str| option.starts_with("user=") || option.starts_with("password=");
+    if login.contains(['@', '/'])
+        || options.iter().any(|option| option.contains('@') && !may_have_at(option))
+    {
+        return Err("the URL is ambiguous; write @ as %40, / as %2F and ? as %3F".to_owned());
+    }
+
+    let (user, password) = login.split_once(':').unwrap_or((login, ""));
+    let (hosts, database) = place.split_once('/').unwrap_or((place, ""));
+    let parts = [("user", user), ("password", password), ("host", hosts), ("dbname", database)];
+    let mut settings = Settings::from_iter(parts.map(|(name, value)| (name, decoded(value))));
+
+    // An unknown option can be the rest of a password.
+    let is_secret = query.contains("password=");
+    settings.extend(
+        read_options(&options, is_secret)
+            .map_err(|reason| format!("the URL cannot be read: {reason}"))?,
+    );
+    settings.retain(|_, value| !value.is_empty());
+    Ok(settings)
+}
+
+/// Also removes what stands around a URL in a file of variables, or in a command.
+fn without_scheme(pasted: &str) -> Option<&str> {
+    let (before, rest) = pasted.trim().trim_end_matches(['"', '\'']).split_once("://")?;
+    let scheme = before.rsplit([' ', '=', '"', '\'', ':']).next()?;
+    // SQLAlchemy adds its driver, as in `postgresql+psycopg`.
+    let scheme = scheme.split('+').next()?.to_lowercase().replace('_', "-");
+    SCHEMES.contains(&scheme.as_str()).then_some(rest)
+}
+
+fn decoded(text: &str) -> String {
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
+}
+
+fn read_options(options: &[&str], is_secret: bool) -> Result<Settings, String> {
+    let mut settings = Settings::new();
+    for option in options {
+        let (name, value) = option.split_once('=').unwrap_or((option, "true"));
+        // SQLAlchemy and JDBC write a space as a plus, and libpq keeps a plus.
+        let has_pluses = name == "options" && value.starts_with("-c+");
+        let value = decoded(&if has_pluses { value.replace('+', " ") } else { value.to_owned() });
+        let known = OPTIONS.iter().find(|(own, aliases)| *own == name || aliases.contains(&name));
+
+        match (known, name) {
+            (Some(("host", _)), _) => {
+                let hosts = settings.entry("host").or_default();
+                *hosts = if hosts.is_empty() { value } else { format!("{hosts},{value}") };
+            }
+            (Some((own, _)), _) => _ = settings.insert(own, value),
+            // JDBC has true and false, and asyncpg a mode. `sslmode` wins over both.
+            (None, "ssl") => match value.as_str() {
+                "false" => {}
+                "true" => _ = settings.entry("sslmode").or_insert("verify-full".to_owned()),
+                _ => _ = settings.entry("sslmode").or_insert(value),
+            },
+            (None, "gssencmode" | "gssEncMode") if value != "require" => {}
+            (None, "hostaddr") => {
+                return Err("hostaddr is not supported; name the address as the host".to_owned());
+            }
+            (None, "sslkey" | "sslidentity" | "sslpassword") => {
+                return Err(format!(
+                    "{name} is for a client certificate, and the relay logs in with a password"
+                ));
+            }
+            (None, _) if IGNORED.contains(&name) => {}
+            (None, _) if is_secret => return Err("an option is unknown".to_owned()),
+            (None, _) => return Err(format!("unknown option `{name}`")),
+        }
+    }
+    Ok(settings)
+}
