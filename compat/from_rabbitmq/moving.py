@@ -37,6 +37,7 @@ ACTIONS = {
     "publish to the default exchange": lambda it: send(it, "", "orders.old", "x"),
     "publish to dead": lambda it: send(it, "dead", "", "x"),
     "publish with a foreign key": lambda it: send(it, "amq.topic", "office.door", "x"),
+    "publish with an allowed key": lambda it: send(it, "amq.topic", "plant.door", "x"),
     "get orders": lambda it: it.basic_get("orders.old", True),
     "get dead letters": lambda it: it.basic_get("dead", True),
     "consume": lambda it: it.basic_consume("rest", lambda *_: None),
@@ -128,7 +129,7 @@ def outcomes(server: Server) -> dict[str, Any]:
 
 
 def moving(lab: Lab) -> None:
-    """Programs and passwords stay as they are. Topic permissions are the exception, which the import names."""
+    """Programs and passwords stay as they are."""
     old = lab.rabbitmq()
     set_up(old)
     file = lab.save(old.api("GET definitions"))
@@ -138,7 +139,6 @@ def moving(lab: Lab) -> None:
     walser = lab.open(is_secured=True)
     imported = lab.walser("amqp", "import", file)
     expect("what the import refuses", imported["refused"], [])
-    expect("whether a note names the topic permission", any("sensor" in it and "amq.topic" in it for it in imported["notes"]), True)
     exported = lab.walser("amqp", "export")
     time.sleep(1)
     found = outcomes(walser)

@@ -217,7 +217,10 @@ pub async fn serve_on(
         amqp.addresses(),
         amqp.serve(
             || amqp::service(gateway.clone(), open_files::open_files_max()),
-            |it, socket, tls| amqp::listen(it, gateway.clone(), socket, tls),
+            |it, socket, tls| {
+                amqp::note_listener(&gateway, "amqp", &socket, tls);
+                amqp::listen(it, gateway.clone(), socket, tls);
+            },
         ),
     );
     #[cfg(not(feature = "amqp"))]
@@ -233,7 +236,10 @@ pub async fn serve_on(
                     amqp::management::additions(),
                 )
             },
-            ::http::Server::listen,
+            |it, socket, tls| {
+                amqp::note_listener(&gateway, "http", &socket, tls);
+                it.listen(socket, tls);
+            },
         ),
     );
     #[cfg(not(all(feature = "amqp", feature = "http")))]
@@ -245,7 +251,10 @@ pub async fn serve_on(
         stomp.addresses(),
         stomp.serve(
             || amqp::stomp::service(gateway.clone(), open_files::open_files_max()),
-            |it, socket, tls| amqp::stomp::listen(it, gateway.clone(), socket, tls),
+            |it, socket, tls| {
+                amqp::note_listener(&gateway, "stomp", &socket, tls);
+                amqp::stomp::listen(it, gateway.clone(), socket, tls);
+            },
         ),
     );
     #[cfg(not(feature = "stomp"))]

@@ -124,6 +124,12 @@ impl Connections {
         self.table.lock().open.values().cloned().collect()
     }
 
+    /// An open connection.
+    #[must_use]
+    pub fn get(&self, number: u64) -> Option<Arc<Connection>> {
+        self.table.lock().open.get(&number).cloned()
+    }
+
     /// Whether a connection is open.
     #[must_use]
     pub fn is_open(&self, number: u64) -> bool {
@@ -133,7 +139,7 @@ impl Connections {
     /// Shuts a connection down, as if its client had vanished. Returns it, if it was open.
     #[must_use]
     pub fn close(&self, number: u64) -> Option<Arc<Connection>> {
-        let connection = self.table.lock().open.get(&number)?.clone();
+        let connection = self.get(number)?;
         connection.socket.as_ref()?.shut_down();
         Some(connection)
     }

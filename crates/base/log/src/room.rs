@@ -232,7 +232,8 @@ impl Room {
         !self.is_full()
     }
 
-    fn reserve_on(&self, total: u64) -> u64 {
+    /// The reserve on a disk of this size.
+    pub fn reserve_on(&self, total: u64) -> u64 {
         match self.reserve.load(Ordering::Acquire) {
             BY_SIZE => default_reserve(total),
             set => set,

@@ -229,7 +229,9 @@ pub fn decide(
             let decision = crate::decide::topology::decide(image, wish, create);
             Outcome::TopologyChanged(decision.map(|change| {
                 let mut records = topology::keep_letters(image, wish);
+                let retention = crate::decide::topology::retain_streams(image, change.as_ref());
                 records.extend(change);
+                records.extend(retention);
                 records.extend(topology::attribute(image, wish, author));
                 draft.write(records);
             }))

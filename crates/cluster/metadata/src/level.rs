@@ -27,7 +27,8 @@ impl Level {
     pub const PROVENANCE: Level = Level(7);
     /// Nodes report their latencies, and the controller demotes a slow one.
     pub const LATENCIES: Level = Level(8);
-    /// Leaders stream records to their followers, and name the partitions that commit nothing. The metadata has the time of the last backup.
+    /// Leaders stream records to their followers, and name the partitions that commit nothing. The metadata has the time of the last backup,
+    /// stream queues, operator policies and the parameters of virtual hosts.
     pub const STREAMS: Level = Level(9);
     /// The highest level that this release knows.
     pub const NEWEST: Level = Level::STREAMS;

@@ -6,26 +6,32 @@
 //! Invariants:
 //! - both ends of a binding exist, and `by_target` has the same bindings as `bindings`;
 //! - the topic of a queue exists, and no other queue has it;
-//! - each queue and exchange knows the policy that applies to it.
+//! - each queue and exchange knows the policies that apply to it.
 
 pub(crate) mod arguments;
 pub(crate) mod model;
 pub mod naming;
 pub(crate) mod objection;
+mod parameters;
 mod policy;
 mod routing;
 pub(crate) mod state;
+mod stream;
 #[cfg(test)]
 mod tests;
 pub(crate) mod wish;
 
-pub use self::arguments::{Overflow, PRIORITY_CLASSES, Rules};
+pub use self::arguments::{MARKS, Overflow, Rules};
 pub use self::model::{
-    Author, Binding, DEFAULT_HOST, Declaration, Exchange, Kind, Name, Owner, Policy, Route,
-    SHARED_EXCHANGE, Scope, Target, table,
+    Author, Binding, DEFAULT_HOST, Declaration, Exchange, Kind, Name, Owner, Policy, QueueType,
+    Route, SHARED_EXCHANGE, Scope, Target, table,
 };
 pub use self::objection::Objection;
+pub use self::parameters::{
+    Description, KeyPatterns, Limit, Parameter, Parameters, TopicPermission, TopicUser,
+};
 pub use self::routing::{Envelope, Hop};
 pub use self::state::{Change, Queue, Topology};
+pub use self::stream::{Retention, age_ms};
 pub use self::wish::Wish;
 pub use crate::limits::ARGUMENTS_BYTES_MAX;

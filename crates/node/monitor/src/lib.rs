@@ -9,6 +9,7 @@
 
 mod history;
 pub mod metrics;
+pub mod process;
 mod report;
 pub mod requests;
 mod survey;

@@ -6,6 +6,7 @@ mod consuming;
 pub mod definitions;
 mod export;
 pub mod import;
+pub(crate) mod parameters;
 pub mod policies;
 pub mod publishing;
 pub mod request;

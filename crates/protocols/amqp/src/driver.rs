@@ -2,6 +2,8 @@
 //!
 //! At the leader of each partition, a dispatcher deals the records out. A round appends the copies of some messages to their queues.
 
+pub(crate) mod census;
+pub(crate) mod clients;
 pub(crate) mod dead_letters;
 pub(crate) mod delays;
 pub(crate) mod denials;
@@ -12,3 +14,4 @@ pub(crate) mod routing;
 pub(crate) mod rpc;
 mod serving;
 pub(crate) mod slots;
+pub(crate) mod traffic;

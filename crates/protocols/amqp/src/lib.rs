@@ -3,7 +3,7 @@
 //! `v091`, `v1` and `stomp` own the frames of a connection, which one task serves. `session` publishes and receives for it.
 //! The `driver` runs on every node, and deals out the messages of the queues that it leads. docs/design/amqp.md has the reasons.
 //!
-//! Absent: RabbitMQ's streams, shovels and federation, and distributed transactions.
+//! Absent: RabbitMQ's stream protocol, shovels and federation, and distributed transactions.
 
 pub mod admin;
 mod agent;
@@ -30,15 +30,17 @@ mod v1;
 use std::sync::Arc;
 
 use env::clock::timeout;
+use env::net::Listener;
 use futures_util::FutureExt;
 use gateway::limits::OBSTACLE_TIME_MAX;
 use gateway::{Eviction, Gateway, LetterQueues};
+use listeners::Tls;
 
 #[cfg(feature = "http")]
 pub use self::admin::routes::routes;
 pub use self::agent::AmqpAgent;
-use self::driver::routing::Routing;
-pub use self::driver::rpc::{ConsumerView, Depth, Outcome, Terms};
+use self::driver::routing::{OpenPort, Routing};
+pub use self::driver::rpc::{ConsumerView, Depth, Outcome, StreamFilter, StreamStart, Terms};
 use self::limits::LAST_READS_WAIT;
 pub use self::metrics::METRICS;
 #[cfg(feature = "amqp")]
@@ -47,7 +49,7 @@ pub use self::server::{listen, service};
 /// Starts what every node runs for queues. Any node may lead its partitions, so that does not depend on a listener.
 pub fn attach(gateway: &Gateway) {
     let remote = gateway.remote();
-    let routing = Arc::new(Routing::new(remote.clone()));
+    let routing = Arc::new(Routing::new(remote.clone(), gateway.connections().clone()));
     routing.serve();
     remote.spawn(routing.clone().patrol());
     gateway.attach(&routing);
@@ -61,6 +63,14 @@ pub fn attach(gateway: &Gateway) {
     }));
     gateway.administer::<admin::request::AmqpRequest>();
     gateway.add_metrics(METRICS);
+}
+
+/// Tells the management API of a listener. `protocol` is RabbitMQ's name for it without TLS, such as `amqp` or `http`.
+pub fn note_listener(gateway: &Gateway, protocol: &str, listener: &Listener, tls: Tls) {
+    let Ok(address) = listener.local_address() else { return };
+    let secure = if protocol == "http" { "https".to_owned() } else { format!("{protocol}/ssl") };
+    let protocol = if tls == Tls::Required { secure } else { protocol.to_owned() };
+    gateway.part::<Routing>().ports.lock().push(OpenPort { protocol, address });
 }
 
 /// The node stops. Tells all connections to end. Returns once they have, or after some seconds.

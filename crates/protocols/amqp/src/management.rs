@@ -3,9 +3,15 @@
 //! Absent: its pages, the history of rates, and the figures of Erlang.
 
 mod accounts;
+mod checks;
+mod clients;
 mod messages;
+mod nodes;
+mod parameters;
 mod queues;
 mod request;
+mod shaping;
+mod statistics;
 mod status;
 mod topology;
 
@@ -21,6 +27,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Value as Json, json};
 
 use self::request::{Request, done, ok};
+use crate::admin::parameters::Limited;
 use crate::agent::AmqpAgent;
 
 /// What a server needs to serve this API alone.
@@ -83,11 +90,23 @@ impl Request {
             ("GET", ["overview"]) => self.overview().await,
             ("GET", ["cluster-name"]) => Ok(ok(json!({ "name": self.agent.gateway().image().cluster_id() }))),
             ("GET", ["feature-flags"]) => Ok(status::feature_flags()),
-            ("GET", ["nodes", name @ ..]) if name.len() < 2 => self.nodes(name.first().copied()),
-            ("GET", ["health", "checks", check]) => self.check(check).await,
+            ("GET", ["nodes", name @ ..]) if name.len() < 2 => self.nodes(name.first().copied()).await,
+            ("GET", ["nodes", name, "memory"]) => self.memory(name).await,
+            ("GET", ["health", "checks", check @ ..]) => self.check(check).await,
+            ("GET", ["healthchecks", "node"]) => self.check(&["local-alarms"]).await,
             ("GET", ["aliveness-test", host]) => Ok(self.agent.operate(host).map(|_| ok(json!({ "status": "ok" })))?),
-            ("GET", ["connections", name @ ..]) if name.len() < 2 => self.connections(name.first().copied()).await,
+            ("GET", ["vhosts", name @ ..]) if name.len() < 2 => self.hosts(name.first().copied()).await,
+
+            ("GET", ["connections"]) => self.connections(None).await,
+            ("GET", ["connections", "username", user]) => self.connections(Some(("user", user))).await,
+            ("GET", ["vhosts", host, "connections"]) => self.connections(Some(("vhost", host))).await,
+            ("GET", ["connections", name]) => self.connection(name).await,
             ("DELETE", ["connections", name]) => self.close_connection(name).await,
+            ("DELETE", ["connections", "username", user]) => self.close_connections_of(user).await,
+            ("GET", ["connections", name, "channels"]) => self.channels_of_connection(name).await,
+            ("GET", ["channels"]) => self.channels(None).await,
+            ("GET", ["vhosts", host, "channels"]) => self.channels(Some(host)).await,
+            ("GET", ["channels", name]) => self.channel(name).await,
             ("GET", ["consumers", host @ ..]) if host.len() < 2 => self.consumers(host.first().copied()).await,
 
             ("GET", ["queues", host @ ..]) if host.len() < 2 => self.queues(host.first().copied()).await,
@@ -99,6 +118,11 @@ impl Request {
             ("POST", ["exchanges", host, name, "publish"]) => self.publish(host, topology::exchange(name)).await,
 
             (_, ["vhosts" | "users", name, "permissions"]) if method == "GET" => self.permissions_of(path[0], name),
+            ("GET", [kind @ ("vhosts" | "users"), name, "topic-permissions"]) => self.show_topic_permissions(kind, name),
+            (_, ["topic-permissions", rest @ ..]) => self.serve_topic_permissions(method, rest).await,
+            (_, ["operator-policies", rest @ ..]) => self.serve_operator_policies(method, rest).await,
+            (_, ["vhost-limits", rest @ ..]) => self.serve_limits(method, Limited::Host, rest).await,
+            (_, ["user-limits", rest @ ..]) => self.serve_limits(method, Limited::User, rest).await,
             (_, ["whoami" | "users" | "permissions", ..]) => self.serve_accounts(method, path).await,
             _ => self.serve_topology(method, path).await,
         }

@@ -8,4 +8,5 @@ pub mod connection;
 pub mod publisher;
 pub mod receiver;
 mod rights;
+mod routing_keys;
 mod shares;

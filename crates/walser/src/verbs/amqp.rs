@@ -5,6 +5,7 @@ use amqp::admin::import::Imported;
 use amqp::admin::policies::PolicyDefinition;
 use amqp::admin::request::AmqpRequest;
 use amqp::admin::{LISTED_MAX, QueueView};
+use broker::topology::QueueType;
 use serde_json::{Value, json};
 
 use super::importing;
@@ -344,11 +345,12 @@ async fn policy(verb: PolicyVerb) -> Result<(), Failure> {
                 policy.unserved().for_each(|it| {
                     eprintln!("warning: the key {} has no effect", output::harmless(&it));
                 });
-                for (kind, is_quorum) in [("classic", false), ("quorum", true)] {
-                    if let Some(key) = policy.lacked_key(is_quorum) {
+                for kind in [QueueType::Classic, QueueType::Quorum] {
+                    if let Some(key) = policy.lacked_key(kind) {
                         eprintln!(
-                            "warning: as in RabbitMQ, a policy with the key {} applies to no {kind} queue",
-                            output::harmless(&key)
+                            "warning: as in RabbitMQ, a policy with the key {} applies to no {} queue",
+                            output::harmless(&key),
+                            kind.name()
                         );
                     }
                 }

@@ -49,6 +49,12 @@ impl LogDir {
         self.room.keep_ballast();
     }
 
+    /// The bytes that producers may not use. `None` if the disk does not tell its size.
+    #[must_use]
+    pub fn reserve_bytes(&self) -> Option<u64> {
+        self.space().ok().map(|space| self.room.reserve_on(space.total))
+    }
+
     /// Whether producers are refused because only the reserve is left.
     #[must_use]
     pub fn is_full(&self) -> bool {

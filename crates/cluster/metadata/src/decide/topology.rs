@@ -2,10 +2,12 @@
 
 use crate::ids::TopicId;
 use crate::image::Image;
+use crate::image::settings::ConfigResource;
 use crate::new_topic::NewTopic;
 use crate::record::MetadataRecord;
 use crate::topology::arguments::Rules;
 use crate::topology::model::Author;
+use crate::topology::naming::topic_of;
 use crate::topology::objection::Objection;
 use crate::topology::state::{Change, Queue};
 use crate::topology::wish::Wish;
@@ -39,13 +41,14 @@ pub(crate) fn decide(
             Change::SetQueue(Queue {
                 declared: topology
                     .with_default_type(declared)
-                    .into_stored(image.knows(crate::level::Level::CONTRACT)),
+                    .into_stored(|level| image.knows(level)),
                 id,
                 topic,
                 owns_topic,
                 was_consumed: false,
                 rules: Rules::default(),
                 policy: None,
+                operator_policy: None,
             })
         }
         Wish::DeleteQueue(id, _) if topology.queue_of(id).is_some_and(|it| it.owns_topic) => {
@@ -62,6 +65,9 @@ pub(crate) fn decide(
         Wish::SetPolicy(policy) => Change::SetPolicy(policy),
         Wish::DeletePolicy(name) => Change::RemovePolicy(name),
         Wish::SetQuorumDefault(host, is_quorum) => Change::SetQuorumDefault(host, is_quorum),
+        Wish::SetOperatorPolicy(policy) => Change::SetOperatorPolicy(policy),
+        Wish::DeleteOperatorPolicy(name) => Change::RemoveOperatorPolicy(name),
+        Wish::SetParameter(parameter) => Change::SetParameter(parameter),
     };
     Ok(Some(MetadataRecord::Topology(Box::new(change))))
 }
@@ -104,6 +110,39 @@ pub(crate) fn keep_letters(image: &Image, wish: &Wish) -> Vec<MetadataRecord> {
                 .map(|partition| Change::KeepLetters(queue.topic, partition, i64::MAX));
             records.extend(changes.map(Box::new).map(MetadataRecord::Topology));
         }
+    }
+    records
+}
+
+/// The records that give the topics of stream queues their retention, for a new queue or a change of a policy. A setting that the
+/// change does not affect keeps the value that a person may have given it.
+pub(crate) fn retain_streams(
+    image: &Image,
+    record: Option<&MetadataRecord>,
+) -> Vec<MetadataRecord> {
+    let Some(MetadataRecord::Topology(change)) = record else { return Vec::new() };
+    match &**change {
+        Change::SetQueue(queue) if queue.declared.is_stream() => {}
+        Change::SetPolicy(_)
+        | Change::RemovePolicy(_)
+        | Change::SetOperatorPolicy(_)
+        | Change::RemoveOperatorPolicy(_) => {}
+        _ => return Vec::new(),
+    }
+    let mut after = image.topology().clone();
+    after.apply(change);
+
+    let mut records = Vec::new();
+    for queue in after.queues().filter(|queue| queue.owns_topic && queue.rules.is_stream()) {
+        let name = &queue.declared.name;
+        let before = image.topology().queue_of(queue.topic).map(|it| it.rules.retention);
+        let old = before.unwrap_or_default().settings();
+        let changed = queue.rules.retention.settings().into_iter().filter(|it| !old.contains(it));
+        records.extend(changed.map(|(key, value)| MetadataRecord::SetConfig {
+            resource: ConfigResource::Topic(topic_of(&name.host, &name.local)),
+            key: key.to_owned(),
+            value: value.to_string(),
+        }));
     }
     records
 }

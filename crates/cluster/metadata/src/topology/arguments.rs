@@ -4,19 +4,41 @@ use std::sync::Arc;
 
 use fields::{Table, TableBuilder, Value};
 
-use super::model::{Declaration, Exchange, Name, table};
+use super::model::{Declaration, Exchange, Name, QueueType, table};
 use super::objection::Objection;
+use super::stream::{Retention, age_ms};
+use crate::level::Level;
 
 /// RabbitMQ's limit for times: ten years.
 const MILLISECONDS_MAX: i64 = 315_360_000_000;
-/// Each priority has its own progress, which is stored.
-const PRIORITY_MAX: u8 = 31;
+/// The highest priority of a queue without [`ALL_PRIORITIES`]. Its stored progress has no place for others.
+const EARLIER_PRIORITY_MAX: u8 = 31;
 /// RabbitMQ's default for quorum queues.
 const QUORUM_DELIVERY_LIMIT: i64 = 20;
 /// The highest priority that is normal in a quorum queue.
 const NORMAL_PRIORITY_MAX: u8 = 4;
 /// The controller adds this argument to a new quorum queue. Those of release 4a70d7a have stored progress for one priority only.
-pub const PRIORITY_CLASSES: &str = "walser-priority-classes";
+const PRIORITY_CLASSES: &str = "walser-priority-classes";
+/// The controller adds this one to a new queue with priorities above [`EARLIER_PRIORITY_MAX`].
+const ALL_PRIORITIES: &str = "walser-all-priorities";
+/// The arguments that only the controller sets. Clients do not see them.
+pub const MARKS: [&str; 2] = [PRIORITY_CLASSES, ALL_PRIORITIES];
+/// A stream queue refuses these.
+const NOT_FOR_STREAMS: [&str; 11] = [
+    "x-dead-letter-exchange",
+    "x-dead-letter-routing-key",
+    "x-dead-letter-strategy",
+    "x-delivery-limit",
+    "x-expires",
+    "x-max-length",
+    "x-max-priority",
+    "x-message-ttl",
+    "x-overflow",
+    "x-queue-mode",
+    "x-single-active-consumer",
+];
+/// The declarations of a stream queue also have to agree on these.
+const COMPARED_IN_STREAMS: [&str; 2] = ["x-max-age", "x-stream-max-segment-size-bytes"];
 /// Declarations have to agree on these. Others are stored, and have no effect.
 const COMPARED: [&str; 11] = [
     "x-dead-letter-exchange",
@@ -73,8 +95,10 @@ pub struct Rules {
     pub has_priority_classes: bool,
     /// `x-single-active-consumer`.
     pub has_single_consumer: bool,
-    /// `x-queue-type` is `quorum`.
-    pub is_quorum: bool,
+    /// `x-queue-type`.
+    pub kind: QueueType,
+    /// What a stream queue keeps.
+    pub retention: Retention,
 }
 
 struct Arguments<'a>(&'a Declaration);
@@ -118,21 +142,46 @@ impl<'a> Arguments<'a> {
     fn name(&self, key: &str) -> Result<Option<&'a str>, Objection> {
         self.typed(key, |it| it.as_text().filter(|it| it.len() <= u8::MAX.into()))
     }
+
+    fn has(&self, key: &str) -> bool {
+        table(&self.0.arguments).get(key).is_some()
+    }
+
+    /// The rules of a stream queue.
+    fn stream(&self) -> Result<Rules, Objection> {
+        if let Some(key) = NOT_FOR_STREAMS.into_iter().find(|key| self.has(key)) {
+            return Err(Objection::Refused(format!(
+                "invalid arg '{key}' for queue {} of queue type rabbit_stream_queue",
+                self.0.name
+            )));
+        }
+
+        let read_age = |text| {
+            let age = age_ms(text).filter(|ms| *ms > 0);
+            age.ok_or_else(|| self.invalid("x-max-age", "invalid_max_age"))
+        };
+        let retention = Retention {
+            age_ms: self.name("x-max-age")?.map(read_age).transpose()?,
+            bytes: self.number("x-max-length-bytes", 0, i64::MAX)?,
+            segment_bytes: self.number("x-stream-max-segment-size-bytes", 0, i64::MAX)?,
+        };
+        Ok(Rules {
+            kind: QueueType::Stream,
+            retention,
+            consumer_timeout_ms: self.number("x-consumer-timeout", 1, MILLISECONDS_MAX)?,
+            ..Rules::default()
+        })
+    }
 }
 
 impl Rules {
     /// Reads and checks the arguments of a declaration.
     pub fn read(queue: &Declaration) -> Result<Rules, Objection> {
         let read = Arguments(queue);
-        let is_quorum = match read.name("x-queue-type")? {
-            None | Some("classic") => false,
-            Some("quorum") => true,
-            Some("stream") => {
-                return Err(read.invalid(
-                    "x-queue-type",
-                    "streams are not served; read a topic with a Kafka client",
-                ));
-            }
+        let kind = match read.name("x-queue-type")? {
+            None | Some("classic") => QueueType::Classic,
+            Some("quorum") => QueueType::Quorum,
+            Some("stream") => QueueType::Stream,
             Some(other) => {
                 return Err(
                     read.invalid("x-queue-type", format_args!("unsupported queue type '{other}'"))
@@ -144,12 +193,17 @@ impl Rules {
             ("auto-delete", queue.is_auto_delete),
             ("non-durable", !queue.is_durable),
         ];
-        if let Some((property, _)) = unfit.iter().find(|it| it.1 && is_quorum) {
+        if let Some((property, _)) = unfit.iter().find(|it| it.1 && kind != QueueType::Classic) {
             return Err(Objection::Refused(format!(
                 "invalid property '{property}' for queue {}",
                 queue.name
             )));
         }
+        if kind == QueueType::Stream {
+            return read.stream();
+        }
+
+        let highest = if read.has(ALL_PRIORITIES) { u8::MAX } else { EARLIER_PRIORITY_MAX };
         let priority_max = read.number("x-max-priority", 0, u8::MAX.into())?.unwrap_or(0);
         let delivery_limit = read.number("x-delivery-limit", i64::MIN, i64::MAX)?;
         let rules = Rules {
@@ -174,16 +228,17 @@ impl Rules {
             },
             consumer_timeout_ms: read.number("x-consumer-timeout", 1, MILLISECONDS_MAX)?,
             delivery_limit: delivery_limit
-                .or(is_quorum.then_some(QUORUM_DELIVERY_LIMIT))
+                .or((kind == QueueType::Quorum).then_some(QUORUM_DELIVERY_LIMIT))
                 .filter(|it| *it >= 0),
-            priority_max: u8::try_from(priority_max).unwrap_or(0).min(PRIORITY_MAX),
-            has_priority_classes: table(&queue.arguments).get(PRIORITY_CLASSES).is_some(),
+            priority_max: u8::try_from(priority_max).unwrap_or(0).min(highest),
+            has_priority_classes: read.has(PRIORITY_CLASSES),
             has_single_consumer: read
                 .typed("x-single-active-consumer", |it| {
                     if let Value::Bool(it) = it { Some(it) } else { None }
                 })?
                 .unwrap_or(false),
-            is_quorum,
+            kind,
+            retention: Retention::default(),
         };
         match (&rules.dead_letter_exchange, &rules.dead_letter_key) {
             (None, Some(_)) => {
@@ -200,6 +255,12 @@ impl Rules {
             true => u8::from(priority > NORMAL_PRIORITY_MAX),
             false => priority.min(self.priority_max),
         }
+    }
+
+    /// Whether it is a stream queue.
+    #[must_use]
+    pub fn is_stream(&self) -> bool {
+        self.kind == QueueType::Stream
     }
 
     /// Whether the queue has a limit on its length.
@@ -259,15 +320,30 @@ impl Comparison<'_> {
 }
 
 impl Declaration {
-    /// The declaration as it is stored. `knows_classes` tells that all nodes read [`PRIORITY_CLASSES`].
-    pub(crate) fn into_stored(self, knows_classes: bool) -> Declaration {
-        let given = table(&self.arguments).filter(|it| it.0 != PRIORITY_CLASSES.as_bytes());
+    /// The declaration as it is stored. It gets those of the [`MARKS`] that all nodes read.
+    pub(crate) fn into_stored(self, knows: impl Fn(Level) -> bool) -> Declaration {
+        let is_mark = |name: &[u8]| MARKS.iter().any(|mark| mark.as_bytes() == name);
+        let given = table(&self.arguments).filter(|it| !is_mark(it.0));
         let mut arguments: TableBuilder = given.collect();
-        let names_priorities = table(&self.arguments).get("x-max-priority").is_some();
-        if knows_classes && !names_priorities && Rules::read(&self).is_ok_and(|it| it.is_quorum) {
-            arguments.put(PRIORITY_CLASSES, Value::Bool(true));
+
+        let is_quorum = Rules::read(&self).is_ok_and(|it| it.kind == QueueType::Quorum);
+        let mark = match table(&self.arguments).get("x-max-priority").and_then(Value::as_integer) {
+            None if is_quorum && knows(Level::CONTRACT) => Some(PRIORITY_CLASSES),
+            Some(highest) if highest > EARLIER_PRIORITY_MAX.into() && knows(Level::STREAMS) => {
+                Some(ALL_PRIORITIES)
+            }
+            _ => None,
+        };
+        if let Some(mark) = mark {
+            arguments.put(mark, Value::Bool(true));
         }
         Declaration { arguments: arguments.table().encoded().to_vec(), ..self }
+    }
+
+    /// Whether it asks for a stream queue.
+    #[must_use]
+    pub fn is_stream(&self) -> bool {
+        table(&self.arguments).get("x-queue-type") == Some(Value::text("stream"))
     }
 
     /// Fails unless this declaration means the queue that exists.
@@ -287,7 +363,11 @@ impl Declaration {
         let [one, other] = [received, current]
             .map(|it| it.get("x-queue-type").and_then(Value::as_text).unwrap_or("classic"));
         compare.property("x-queue-type", one, other)?;
-        COMPARED.iter().try_for_each(|key| compare.argument(key, received, current))
+        let of_streams = COMPARED_IN_STREAMS.iter().filter(|_| self.is_stream());
+        COMPARED
+            .iter()
+            .chain(of_streams)
+            .try_for_each(|key| compare.argument(key, received, current))
     }
 }
 

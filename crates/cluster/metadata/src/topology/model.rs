@@ -97,6 +97,26 @@ pub struct Declaration {
     pub arguments: Vec<u8>,
 }
 
+/// The value of `x-queue-type`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum QueueType {
+    /// The default.
+    #[default]
+    Classic,
+    /// It has a delivery limit, and counts deliveries in a header.
+    Quorum,
+    /// Its consumers do not remove messages, and each chooses where it begins.
+    Stream,
+}
+
+impl QueueType {
+    /// Its name for clients.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        ["classic", "quorum", "stream"][self as usize]
+    }
+}
+
 /// Where a binding leads, within its virtual host.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Target {
@@ -174,11 +194,11 @@ pub enum Scope {
     All,
     /// Queues of any type.
     Queues,
-    /// Queues that are not declared as quorum queues.
+    /// Classic queues.
     ClassicQueues,
-    /// Those that are.
+    /// Quorum queues.
     QuorumQueues,
-    /// Nothing, because Walser has no streams.
+    /// Stream queues.
     Streams,
     /// Exchanges.
     Exchanges,

@@ -1,12 +1,14 @@
 //! RabbitMQ's policies: arguments that an operator gives to all queues or exchanges whose names match.
 //!
 //! A policy is not part of a declaration, so programs declare their queues as before. Only one policy applies to each.
+//! One operator policy can lower its limits further.
 
-use fields::{TableBuilder, Value};
+use fields::{Table, TableBuilder, Value};
 
 use super::arguments::Rules;
-use super::model::{ALTERNATE, Declaration, Name, Policy, Scope, table};
+use super::model::{ALTERNATE, Declaration, Name, Policy, QueueType, Scope, table};
 use super::objection::Objection;
+use super::stream::age_ms;
 
 /// Which value counts if a queue has both an argument and a policy's key.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -16,6 +18,7 @@ enum Winner {
     Lower,
     /// The policy in a quorum queue, and otherwise the argument.
     ByType,
+    Policy,
 }
 
 /// The keys for queues. Each stands for the argument with `x-` before it.
@@ -32,6 +35,27 @@ const KEYS: [(&str, Winner); 10] = [
     ("overflow", Winner::ByType),
 ];
 
+/// The keys for stream queues.
+const STREAM_KEYS: [(&str, Winner); 4] = [
+    ("consumer-timeout", Winner::Lower),
+    ("max-age", Winner::Policy),
+    ("max-length-bytes", Winner::Policy),
+    ("stream-max-segment-size-bytes", Winner::Policy),
+];
+
+/// The beginnings of the keys of an operator policy.
+const OPERATOR_KEYS: [&str; 9] = [
+    "delivery-limit",
+    "expires",
+    "ha-",
+    "max-in-memory-",
+    "max-length",
+    "message-ttl",
+    "overflow",
+    "queue-version",
+    "target-group-size",
+];
+
 /// The beginnings of keys that say how RabbitMQ stores and places a queue.
 const NEEDLESS: [&str; 9] = [
     "ha-",
@@ -41,12 +65,11 @@ const NEEDLESS: [&str; 9] = [
     "queue-master-locator",
     "queue-mode",
     "queue-version",
-    "stream-",
+    "stream-filter-",
     "target-group-size",
 ];
 /// The beginnings of keys for which Walser has no feature.
-const UNSERVED: [&str; 5] =
-    ["federation-", "max-age", "max-priority", "shards-per-node", "routing-key"];
+const UNSERVED: [&str; 4] = ["federation-", "max-priority", "shards-per-node", "routing-key"];
 
 /// RabbitMQ passes over a policy with a key that the queue's type lacks, and takes the next one.
 const NOT_CLASSIC: [&str; 4] =
@@ -54,6 +77,19 @@ const NOT_CLASSIC: [&str; 4] =
 const NOT_QUORUM: [&str; 4] = ["ha-", "max-priority", "queue-master-locator", "queue-mode"];
 const ONLY_STREAMS: [&str; 3] =
     ["initial-cluster-size", "max-age", "stream-max-segment-size-bytes"];
+const NOT_STREAM: [&str; 11] = [
+    "dead-letter-",
+    "delivery-limit",
+    "expires",
+    "ha-",
+    "max-in-memory-",
+    "max-priority",
+    "message-ttl",
+    "overflow",
+    "queue-master-locator",
+    "queue-mode",
+    "target-group-size",
+];
 
 impl Scope {
     const ALL: [Scope; 6] = [
@@ -102,6 +138,10 @@ impl Policy {
             let key = String::from_utf8_lossy(key);
             let is_valid = if key == ALTERNATE {
                 value.as_text().is_some()
+            } else if key == "max-age" {
+                value.as_text().and_then(age_ms).is_some_and(|ms| ms > 0)
+            } else if key.starts_with("stream-") {
+                value.as_integer().is_some_and(|bytes| bytes >= 0)
             } else if KEYS.iter().any(|it| it.0 == key) {
                 let mut arguments = TableBuilder::default();
                 arguments
@@ -121,6 +161,7 @@ impl Policy {
             };
             let wanted = match &*key {
                 "overflow" => "drop-head, reject-publish or reject-publish-dlx",
+                "max-age" => "a number with one of the units Y, M, D, h, m and s",
                 "dead-letter-strategy" => "at-most-once or at-least-once",
                 ALTERNATE | "dead-letter-exchange" | "dead-letter-routing-key" => {
                     "a text, so a number needs double quotes"
@@ -134,21 +175,42 @@ impl Policy {
         Ok(())
     }
 
-    fn covers(&self, is_quorum: bool) -> bool {
-        let own = if is_quorum { Scope::QuorumQueues } else { Scope::ClassicQueues };
+    /// Also fails for a key that only an ordinary policy may have.
+    pub(super) fn check_as_operator_policy(&self) -> Result<(), Objection> {
+        self.check()?;
+        match self.keys().find(|it| !is_among(it.0, &OPERATOR_KEYS)) {
+            None => Ok(()),
+            Some((key, _)) => Err(Objection::Refused(format!(
+                "invalid policy {}: an operator policy cannot have the key '{}'",
+                self.name,
+                String::from_utf8_lossy(key)
+            ))),
+        }
+    }
+
+    fn covers(&self, kind: QueueType) -> bool {
+        let own = match kind {
+            QueueType::Classic => Scope::ClassicQueues,
+            QueueType::Quorum => Scope::QuorumQueues,
+            QueueType::Stream => Scope::Streams,
+        };
         [Scope::All, Scope::Queues, own].contains(&self.scope)
     }
 
     /// The key that this type of queue does not support, if the policy's scope includes the type.
     #[must_use]
-    pub fn lacked_key(&self, is_quorum: bool) -> Option<String> {
-        let lacking = if is_quorum { NOT_QUORUM } else { NOT_CLASSIC };
-        let key = self.keys().find(|it| is_among(it.0, &lacking) || is_among(it.0, &ONLY_STREAMS));
-        key.filter(|_| self.covers(is_quorum)).map(|it| String::from_utf8_lossy(it.0).into_owned())
+    pub fn lacked_key(&self, kind: QueueType) -> Option<String> {
+        let is_lacked = |key: &[u8]| match kind {
+            QueueType::Classic => is_among(key, &NOT_CLASSIC) || is_among(key, &ONLY_STREAMS),
+            QueueType::Quorum => is_among(key, &NOT_QUORUM) || is_among(key, &ONLY_STREAMS),
+            QueueType::Stream => is_among(key, &NOT_STREAM) || key == b"max-length",
+        };
+        let key = self.keys().find(|it| is_lacked(it.0));
+        key.filter(|_| self.covers(kind)).map(|it| String::from_utf8_lossy(it.0).into_owned())
     }
 
-    pub(super) fn is_for_queue(&self, name: &Name, is_quorum: bool) -> bool {
-        self.covers(is_quorum) && self.matches(name) && self.lacked_key(is_quorum).is_none()
+    pub(super) fn is_for_queue(&self, name: &Name, kind: QueueType) -> bool {
+        self.covers(kind) && self.matches(name) && self.lacked_key(kind).is_none()
     }
 
     pub(super) fn is_for_exchange(&self, name: &Name) -> bool {
@@ -162,29 +224,53 @@ impl Policy {
     pub fn matches(&self, name: &Name) -> bool {
         name.host == self.name.host && self.pattern.is_match(&name.local)
     }
+}
 
-    /// The rules of a queue under this policy.
-    pub(super) fn rules_of(&self, queue: &Declaration, is_quorum: bool) -> Option<Rules> {
-        let (own, mut merged) = (table(&queue.arguments), TableBuilder::default());
-        let has_exchange =
-            own.get("x-dead-letter-exchange").or(self.keys().get("dead-letter-exchange")).is_some();
-        for (key, winner) in
-            KEYS.into_iter().filter(|it| has_exchange || it.0 != "dead-letter-routing-key")
-        {
-            let (name, limit) =
-                (format!("x-{key}"), |it: Value<'_>| it.as_integer().map(i64::cast_unsigned));
-            let wins = |value: &Value<'_>| match (own.get(&name), winner) {
-                (None, _) => true,
-                (Some(_), Winner::Argument) => false,
-                (Some(_), Winner::ByType) => is_quorum,
-                (Some(argument), Winner::Lower) => limit(*value) < limit(argument),
-            };
-            if let Some(value) = self.keys().get(key).filter(wins) {
-                merged.put(&name, value);
-            }
+/// A negative number is the highest, because it means no limit.
+fn limit(value: Value<'_>) -> Option<u64> {
+    value.as_integer().map(i64::cast_unsigned)
+}
+
+/// The keys of both policies, as a table. Of two numbers the lower one counts, and otherwise the operator's value.
+pub(super) fn effective_definition(policy: Option<&Policy>, operator: Option<&Policy>) -> Vec<u8> {
+    let usual = policy.map(Policy::keys).unwrap_or_default();
+    let imposed = operator.map(Policy::keys).unwrap_or_default();
+    let value_in =
+        |mut keys: Table<'_>, key: &[u8]| keys.find(|it| it.0 == key).map(|it| limit(it.1));
+
+    let is_kept = |(key, value): &(&[u8], Value<'_>)| match value_in(imposed, key) {
+        Some(other) => limit(*value) < other,
+        None => true,
+    };
+    let kept: TableBuilder = usual.filter(is_kept).collect();
+    let rest = imposed.filter(|(key, _)| value_in(kept.table(), key).is_none());
+
+    kept.table().chain(rest).collect::<TableBuilder>().table().normalized()
+}
+
+/// The rules of a queue under the keys of its policies.
+pub(super) fn rules_under(keys: Table<'_>, queue: &Declaration, kind: QueueType) -> Option<Rules> {
+    let own = table(&queue.arguments);
+    let known = if kind == QueueType::Stream { &STREAM_KEYS[..] } else { &KEYS };
+    let has_exchange =
+        own.get("x-dead-letter-exchange").or(keys.get("dead-letter-exchange")).is_some();
+
+    let mut merged = TableBuilder::default();
+    for (key, winner) in known.iter().filter(|it| has_exchange || it.0 != "dead-letter-routing-key")
+    {
+        let name = format!("x-{key}");
+        let wins = |value: &Value<'_>| match (own.get(&name), winner) {
+            (None, _) | (Some(_), Winner::Policy) => true,
+            (Some(_), Winner::Argument) => false,
+            (Some(_), Winner::ByType) => kind == QueueType::Quorum,
+            (Some(argument), Winner::Lower) => limit(*value) < limit(argument),
+        };
+        if let Some(value) = keys.get(key).filter(wins) {
+            merged.put(&name, value);
         }
-        // The first entry of a name counts.
-        let arguments = [merged.table().encoded(), own.encoded()].concat();
-        Rules::read(&Declaration { arguments, ..queue.clone() }).ok()
     }
+
+    // The first entry of a name counts.
+    let arguments = [merged.table().encoded(), own.encoded()].concat();
+    Rules::read(&Declaration { arguments, ..queue.clone() }).ok()
 }

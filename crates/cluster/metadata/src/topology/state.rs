@@ -8,7 +8,10 @@ use serde::{Deserialize, Serialize};
 use super::arguments::Rules;
 use super::model::{
     Author, Binding, DEFAULT_HOST, Declaration, Exchange, Name, PREDECLARED, Policy, Route, Target,
+    table,
 };
+use super::parameters::{Parameter, Parameters};
+use super::policy::{effective_definition, rules_under};
 use crate::ids::TopicId;
 use crate::shared_map::SharedMap;
 
@@ -31,6 +34,9 @@ pub struct Queue {
     /// The policy that applies to it. The rules include it. None applies on an existing topic, whose records it could redirect.
     #[serde(skip)]
     pub policy: Option<Arc<Policy>>,
+    /// The operator policy that applies to it. The rules include it too.
+    #[serde(skip)]
+    pub operator_policy: Option<Arc<Policy>>,
 }
 
 impl Queue {
@@ -38,7 +44,22 @@ impl Queue {
     #[must_use]
     pub fn on(topic: TopicId, declared: Declaration) -> Queue {
         let (id, rules) = (topic.0.as_u64_pair().1, Rules::default());
-        Queue { declared, id, topic, owns_topic: false, was_consumed: false, rules, policy: None }
+        Queue {
+            declared,
+            id,
+            topic,
+            owns_topic: false,
+            was_consumed: false,
+            rules,
+            policy: None,
+            operator_policy: None,
+        }
+    }
+
+    /// The keys of its policy and its operator policy that count, as a table.
+    #[must_use]
+    pub fn policy_definition(&self) -> Vec<u8> {
+        effective_definition(self.policy.as_deref(), self.operator_policy.as_deref())
     }
 }
 
@@ -71,6 +92,12 @@ pub enum Change {
     SetAuthor(Route, Option<Author>),
     /// Sets [`Topology::kept_letters_end`] for a partition of a queue's topic.
     KeepLetters(TopicId, i32, i64),
+    /// Adds an operator policy, or replaces it. This and the following ones need `Level::STREAMS`.
+    SetOperatorPolicy(Policy),
+    /// Removes an operator policy.
+    RemoveOperatorPolicy(Name),
+    /// Sets or removes a parameter.
+    SetParameter(Parameter),
 }
 
 /// All virtual hosts with what is in them. Clones share the parts that do not change.
@@ -82,6 +109,8 @@ pub struct Topology {
     pub(super) bindings: SharedMap<Arc<Binding>, ()>,
     by_target: SharedMap<(Arc<str>, Target, Arc<Binding>), ()>,
     pub(super) policies: SharedMap<Name, Arc<Policy>>,
+    pub(super) operator_policies: SharedMap<Name, Arc<Policy>>,
+    parameters: Parameters,
     quorum_hosts: SharedMap<Arc<str>, ()>,
     authors: SharedMap<Route, Author>,
     kept_letters: SharedMap<TopicId, BTreeMap<i32, i64>>,
@@ -96,6 +125,8 @@ impl Default for Topology {
             bindings: SharedMap::default(),
             by_target: SharedMap::default(),
             policies: SharedMap::default(),
+            operator_policies: SharedMap::default(),
+            parameters: Parameters::default(),
             quorum_hosts: SharedMap::default(),
             authors: SharedMap::default(),
             kept_letters: SharedMap::default(),
@@ -157,13 +188,39 @@ impl Topology {
         self.policies.iter().map(|it| it.1)
     }
 
-    /// Among policies with the same priority, the first name wins.
-    fn best_policy(&self, host: &str, applies: impl Fn(&Policy) -> bool) -> Option<Arc<Policy>> {
-        let own = self.policies.since(&|it| *it.host < *host).take_while(|it| *it.0.host == *host);
-        own.map(|it| it.1)
-            .filter(|it| applies(it))
-            .min_by_key(|it| std::cmp::Reverse(it.priority))
-            .cloned()
+    /// All operator policies, sorted.
+    pub fn operator_policies(&self) -> impl Iterator<Item = &Arc<Policy>> {
+        self.operator_policies.iter().map(|it| it.1)
+    }
+
+    /// The descriptions, limits and topic permissions.
+    #[must_use]
+    pub fn parameters(&self) -> &Parameters {
+        &self.parameters
+    }
+
+    /// The queues of a virtual host, sorted.
+    pub fn queues_in<'a>(&'a self, host: &'a str) -> impl Iterator<Item = &'a Arc<Queue>> {
+        let rest = self.queues.since(&|it| *it.host < *host);
+        rest.take_while(move |it| *it.0.host == *host).map(|it| it.1)
+    }
+
+    /// A queue with the policies that apply to it, and the rules that follow.
+    fn with_policies(&self, queue: &Queue) -> Queue {
+        let name = &queue.declared.name;
+        let own = Rules::read(&queue.declared).unwrap_or_default();
+        let applies = |it: &Policy| queue.owns_topic && it.is_for_queue(name, own.kind);
+
+        let mut queue = Queue {
+            policy: best_policy(&self.policies, &name.host, applies),
+            operator_policy: best_policy(&self.operator_policies, &name.host, applies),
+            ..queue.clone()
+        };
+        let keys = queue.policy_definition();
+        let changed =
+            (!keys.is_empty()).then(|| rules_under(table(&keys), &queue.declared, own.kind));
+        queue.rules = changed.flatten().unwrap_or(own);
+        queue
     }
 
     /// An exchange.
@@ -255,10 +312,15 @@ impl Topology {
                     self.policies.remove(&policy.name);
                     self.authors.remove(&Route::Policy(policy.name.clone()));
                 }
+                let imposed = self.operator_policies().filter(|it| it.name.host == *host);
+                for policy in Vec::from_iter(imposed.cloned()) {
+                    self.operator_policies.remove(&policy.name);
+                }
                 self.quorum_hosts.remove(host);
+                self.parameters.remove_host(host);
             }
             Change::AddExchange(exchange @ Exchange { name, .. }) => {
-                let policy = self.best_policy(&name.host, |it| it.is_for_exchange(name));
+                let policy = best_policy(&self.policies, &name.host, |it| it.is_for_exchange(name));
                 self.exchanges
                     .insert(name.clone(), Arc::new(Exchange { policy, ..exchange.clone() }));
             }
@@ -271,6 +333,15 @@ impl Topology {
                 self.authors.remove(&Route::Policy(name.clone()));
                 self.follow_policy(name, None);
             }
+            Change::SetOperatorPolicy(policy) => {
+                self.operator_policies.insert(policy.name.clone(), Arc::new(policy.clone()));
+                self.follow_policy(&policy.name, Some(policy));
+            }
+            Change::RemoveOperatorPolicy(name) => {
+                self.operator_policies.remove(name);
+                self.follow_policy(name, None);
+            }
+            Change::SetParameter(parameter) => self.parameters.apply(parameter.clone()),
             Change::SetAuthor(route, Some(author)) => {
                 _ = self.authors.insert(route.clone(), author.clone());
             }
@@ -284,20 +355,9 @@ impl Topology {
             Change::SetQuorumDefault(host, false) => _ = self.quorum_hosts.remove(host),
             Change::RemoveExchange(name) => self.remove_exchanges(vec![name.clone()]),
             Change::SetQueue(queue) => {
-                let (name, own) =
-                    (&queue.declared.name, Rules::read(&queue.declared).unwrap_or_default());
-                let policy = self.best_policy(&name.host, |it| {
-                    queue.owns_topic && it.is_for_queue(name, own.is_quorum)
-                });
-                let rules = policy
-                    .as_ref()
-                    .and_then(|it| it.rules_of(&queue.declared, own.is_quorum))
-                    .unwrap_or(own);
-                self.by_topic.insert(queue.topic, queue.declared.name.clone());
-                self.queues.insert(
-                    queue.declared.name.clone(),
-                    Arc::new(Queue { rules, policy, ..queue.clone() }),
-                );
+                let name = &queue.declared.name;
+                self.by_topic.insert(queue.topic, name.clone());
+                self.queues.insert(name.clone(), Arc::new(self.with_policies(queue)));
             }
             Change::RemoveQueue(topic) => {
                 let Some(name) = self.by_topic.remove(topic) else { return };
@@ -326,13 +386,14 @@ impl Topology {
         }
     }
 
-    /// Chooses the policy again for each queue and exchange that had this one, or that its new pattern matches.
+    /// Chooses the policies again for each queue and exchange that had this one, or that its new pattern matches.
     fn follow_policy(&mut self, name: &Name, new: Option<&Policy>) {
         let had_it =
             |policy: &Option<Arc<Policy>>| policy.as_ref().is_some_and(|it| it.name == *name);
         let queues = self.queues().filter(|it| {
             had_it(&it.policy)
-                || new.is_some_and(|new| new.is_for_queue(&it.declared.name, it.rules.is_quorum))
+                || had_it(&it.operator_policy)
+                || new.is_some_and(|new| new.is_for_queue(&it.declared.name, it.rules.kind))
         });
         let exchanges = self.exchanges().filter(|it| {
             had_it(&it.policy) || new.is_some_and(|new| new.is_for_exchange(&it.name))
@@ -394,12 +455,27 @@ impl Topology {
         hosts
             .chain(self.quorum_hosts.iter().map(|it| Change::SetQuorumDefault(it.0.clone(), true)))
             .chain(self.policies().map(|it| Change::SetPolicy((**it).clone())))
+            .chain(self.operator_policies().map(|it| Change::SetOperatorPolicy((**it).clone())))
+            .chain(self.parameters.all().map(Change::SetParameter))
             .chain(exchanges)
             .chain(queues)
             .chain(self.bindings().map(|it| Change::Bind((**it).clone())))
             .chain(authors)
             .chain(kept_letters)
     }
+}
+
+/// Among policies with the same priority, the first name wins.
+fn best_policy(
+    all: &SharedMap<Name, Arc<Policy>>,
+    host: &str,
+    applies: impl Fn(&Policy) -> bool,
+) -> Option<Arc<Policy>> {
+    let own = all.since(&|it| *it.host < *host).take_while(|it| *it.0.host == *host);
+    own.map(|it| it.1)
+        .filter(|it| applies(it))
+        .min_by_key(|it| std::cmp::Reverse(it.priority))
+        .cloned()
 }
 
 fn named<'a, T>(all: &'a SharedMap<Name, T>, name: (&str, &str)) -> Option<&'a T> {

@@ -5,6 +5,7 @@ use uuid::Uuid;
 
 use super::*;
 use crate::ids::TopicId;
+use crate::level::Level;
 
 fn add_queue(topology: &mut Topology, name: &str) -> TopicId {
     let topic = TopicId(Uuid::from_u128(topology.queues.len() as u128));
@@ -23,6 +24,7 @@ fn add_queue(topology: &mut Topology, name: &str) -> TopicId {
         was_consumed: false,
         rules: Rules::default(),
         policy: None,
+        operator_policy: None,
     }));
     topic
 }
@@ -196,4 +198,89 @@ fn a_hash_follows_the_weights_and_a_new_queue_takes_only_its_share() {
     let share = |queue| (after.iter().filter(|it| *it == queue).count() + 125) / 250;
     assert_eq!(["q1", "q2", "q3"].map(share), [4, 4, 8]);
     assert!(before.iter().zip(&after).all(|(before, after)| before == after || after == "q3"));
+}
+
+fn declared(name: &str, arguments: &[(&str, Value<'_>)]) -> Declaration {
+    let arguments: TableBuilder = arguments.iter().map(|it| (it.0.as_bytes(), it.1)).collect();
+    Declaration {
+        name: Name::new("/", name),
+        is_durable: true,
+        is_auto_delete: false,
+        owner: None,
+        arguments: arguments.table().encoded().to_vec(),
+    }
+}
+
+#[test]
+fn only_a_new_queue_of_an_upgraded_cluster_has_priorities_above_31() {
+    let given = declared("jobs", &[("x-max-priority", Value::long(100))]);
+    let highest = |stored: &Declaration| Rules::read(stored).unwrap().level_of(u8::MAX);
+
+    assert_eq!(highest(&given), 31, "the stored progress of an older queue has 32 levels");
+    assert_eq!(highest(&given.clone().into_stored(|level| level < Level::STREAMS)), 31);
+    assert_eq!(highest(&given.into_stored(|_| true)), 100);
+}
+
+#[test]
+fn an_operator_policy_only_lowers_the_limits_of_a_policy() {
+    let mut topology = Topology::default();
+    add_queue(&mut topology, "orders");
+    let keys =
+        |length, ttl| [("max-length", Value::long(length)), ("message-ttl", Value::long(ttl))];
+    let limits = |it: &Topology| {
+        let rules = &it.queue("/", "orders").unwrap().rules;
+        [rules.length_max, rules.message_ttl_ms].map(Option::unwrap)
+    };
+
+    topology.apply(&Change::SetOperatorPolicy(policy("same name", "", 0, &keys(5, 900))));
+    assert_eq!(limits(&topology), [5, 900]);
+    topology.apply(&Change::SetPolicy(policy("same name", "", 9, &keys(50, 90))));
+    assert_eq!(limits(&topology), [5, 90]);
+    topology.apply(&Change::RemoveOperatorPolicy(Name::new("/", "same name")));
+    assert_eq!(limits(&topology), [50, 90]);
+
+    let redirecting = policy("p", "", 0, &[("dead-letter-exchange", Value::text("mine"))]);
+    assert!(topology.is_changed_by(&Wish::SetOperatorPolicy(redirecting)).is_err());
+}
+
+#[test]
+fn a_snapshot_has_the_parameters_and_a_virtual_host_takes_its_own_with_it() {
+    let mut topology = Topology::default();
+    let of = TopicUser { user: "ann".into(), exchange: Name::new("/", "amq.topic") };
+    let patterns = KeyPatterns { write: "^a".to_owned(), read: "^b".to_owned() };
+    topology.apply(&Change::SetParameter(Parameter::TopicPermission(of, Some(patterns))));
+    let before = topology.clone();
+
+    let imposed = policy("p", "", 0, &[("max-length", Value::long(1))]);
+    let description = Description { text: "The shop".to_owned(), tags: Vec::new() };
+    for change in [
+        Change::AddHost("shop".into()),
+        Change::SetOperatorPolicy(Policy { name: Name::new("shop", "p"), ..imposed }),
+        Change::SetParameter(Parameter::Description("shop".into(), description)),
+        Change::SetParameter(Parameter::Limit(Limit::HostQueues("shop".into()), Some(3))),
+    ] {
+        topology.apply(&change);
+    }
+    let mut restored = Topology::default();
+    topology.to_changes().for_each(|it| restored.apply(&it));
+    assert_eq!(restored, topology);
+
+    topology.apply(&Change::RemoveHost("shop".into()));
+    assert_eq!(topology, before);
+}
+
+#[test]
+fn the_limit_on_bytes_of_a_stream_queue_drops_nothing_from_its_head() {
+    let kind = ("x-queue-type", Value::text("stream"));
+    let bytes = ("x-max-length-bytes", Value::long(9));
+
+    let rules =
+        Rules::read(&declared("log", &[kind, bytes, ("x-max-age", Value::text("2m"))])).unwrap();
+
+    assert!(!rules.is_limited());
+    assert_eq!(
+        rules.retention,
+        Retention { age_ms: Some(120_000), bytes: Some(9), segment_bytes: None }
+    );
+    assert!(Rules::read(&declared("log", &[kind, ("x-message-ttl", Value::long(1))])).is_err());
 }

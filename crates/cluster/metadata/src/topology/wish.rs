@@ -7,9 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use super::arguments::Rules;
 use super::model::{
-    Binding, DEFAULT_HOST, Declaration, Exchange, Kind, Name, Policy, Route, Target, table,
+    Binding, DEFAULT_HOST, Declaration, Exchange, Kind, Name, Policy, QueueType, Route, Target,
+    table,
 };
 use super::objection::Objection;
+use super::parameters::{Limit, Parameter};
 use super::routing::weight_of;
 use super::state::{Change, Queue, Topology};
 use crate::ids::TopicId;
@@ -60,6 +62,12 @@ pub enum Wish {
     SetQuorumDefault(Arc<str>, bool),
     /// See [`Change::KeepLetters`].
     KeepLetters(TopicId, i32, i64),
+    /// Add an operator policy, or replace it.
+    SetOperatorPolicy(Policy),
+    /// Delete an operator policy.
+    DeleteOperatorPolicy(Name),
+    /// Set or remove a parameter.
+    SetParameter(Parameter),
 }
 
 impl Wish {
@@ -74,6 +82,10 @@ impl Wish {
             | Wish::DeletePolicy(_)
             | Wish::SetQuorumDefault(..) => Level::FRAMES,
             Wish::KeepLetters(..) => Level::PROVENANCE,
+            Wish::DeclareQueue { declared, .. } if declared.is_stream() => Level::STREAMS,
+            Wish::SetOperatorPolicy(_) | Wish::DeleteOperatorPolicy(_) | Wish::SetParameter(_) => {
+                Level::STREAMS
+            }
             _ => Level::IDENTITY,
         }
     }
@@ -143,14 +155,25 @@ impl Topology {
             }
             Wish::DeclareQueue { declared, .. } => match self.queues.get(&declared.name) {
                 // A queue that is older than its virtual host's default keeps working.
-                Some(current) if current.rules.is_quorum => self
+                Some(current) if current.rules.kind == QueueType::Quorum => self
                     .with_default_type(declared.clone())
                     .agree_with(&current.declared)
                     .map(|()| false),
                 Some(current) => declared.agree_with(&current.declared).map(|()| false),
                 None => {
                     self.check_new(&declared.name, &declared.arguments)?;
-                    Rules::read(declared)?;
+                    let kind = Rules::read(declared)?.kind;
+                    // Queues of earlier releases can have this argument, so their rules are read without this check.
+                    require(
+                        kind == QueueType::Stream
+                            || table(&declared.arguments).get("x-max-age").is_none(),
+                        format_args!(
+                            "invalid arg 'x-max-age' for queue {} of queue type rabbit_{}_queue",
+                            declared.name,
+                            kind.name()
+                        ),
+                    )?;
+                    self.check_queue_limit(&declared.name)?;
                     room("queues", self.queues.len(), QUEUES_MAX)
                 }
             },
@@ -166,6 +189,21 @@ impl Topology {
                     || room("policies", self.policies.len(), POLICIES_MAX),
                     |it| Ok(**it != *policy),
                 )
+            }
+            Wish::SetOperatorPolicy(policy) => {
+                self.check_new(&policy.name, &policy.definition)?;
+                policy.check_as_operator_policy()?;
+                match self.operator_policies.get(&policy.name) {
+                    Some(known) => Ok(**known != *policy),
+                    None => room("operator policies", self.operator_policies.len(), POLICIES_MAX),
+                }
+            }
+            Wish::DeleteOperatorPolicy(name) => Ok(self.operator_policies.get(name).is_some()),
+            Wish::SetParameter(parameter) => {
+                if let Some(host) = parameter.needed_host() {
+                    self.check_new(&Name::new(host.clone(), host.clone()), &[])?;
+                }
+                self.parameters().is_changed_by(parameter)
             }
             Wish::KeepLetters(topic, partition, _) => {
                 Ok(self.kept_letters_end(*topic, *partition) == i64::MAX)
@@ -194,6 +232,7 @@ impl Topology {
             )),
             Wish::Bind(binding) => Change::Bind(binding),
             Wish::SetQuorumDefault(host, is_quorum) => Change::SetQuorumDefault(host, is_quorum),
+            Wish::SetParameter(parameter) => Change::SetParameter(parameter),
             _ => return Ok(is_changed),
         };
         if is_changed {
@@ -227,6 +266,18 @@ impl Topology {
         require(
             arguments.len() <= ARGUMENTS_BYTES_MAX,
             format_args!("arguments take at most {ARGUMENTS_BYTES_MAX} bytes"),
+        )
+    }
+
+    fn check_queue_limit(&self, Name { host, local }: &Name) -> Result<(), Objection> {
+        let Some(most) = self.parameters().limit(&Limit::HostQueues(host.clone())) else {
+            return Ok(());
+        };
+        require(
+            (self.queues_in(host).count() as u64) < most,
+            format_args!(
+                "cannot declare queue '{local}': queue limit in vhost '{host}' ({most}) is reached"
+            ),
         )
     }
 

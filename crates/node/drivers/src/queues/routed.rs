@@ -29,9 +29,10 @@ const VISIT_AFTER: Duration = Duration::from_secs(1);
 const VISIT_WITHIN: Duration = Duration::from_secs(10);
 const VISITS_AT_ONCE: usize = 16;
 
-/// The names of a queue's progress, one for each priority.
+/// The names of a queue's progress, one for each priority. A stream queue has none.
 pub fn progress_names(queue: &Queue) -> impl Iterator<Item = Arc<str>> {
     (0..=queue.rules.level_of(u8::MAX))
+        .filter(|_| !queue.rules.is_stream())
         .map(|level| anchored::name(queue.id.wrapping_add(level.into()), 0))
 }
 
@@ -44,7 +45,8 @@ impl Queues {
         limit: Offset,
     ) -> Result<Offset, LogError> {
         let (image, id) = (self.node.image(), partition.id());
-        let Some(queue) = image.topology().queue_of(id.topic_id) else { return Ok(limit) };
+        let queue = image.topology().queue_of(id.topic_id).filter(|it| !it.rules.is_stream());
+        let Some(queue) = queue else { return Ok(limit) };
         let (log_start, floor) = (
             partition.start_beside(log.log_start()),
             self.floors.lock().get(&queue_id(partition)).copied(),
@@ -70,6 +72,10 @@ impl Queues {
         queue: &Queue,
         partition: i32,
     ) -> Result<Vec<Range<Offset>>, GroupError> {
+        if queue.rules.is_stream() {
+            return Ok(Vec::new());
+        }
+
         let asked = [QueueState::of(QueueId { topic: queue.topic.0.into_bytes(), partition })];
         // Each priority passes over the records of the others, so a record is done once it is done in all.
         let mut common = Vec::from([Offset::ZERO..Offset(i64::MAX)]);

@@ -9,7 +9,6 @@ use broker::coordinator::Machine;
 use broker::queues::{Reader, SHARE_STATE_TOPIC};
 use broker::security::Caller;
 use broker::{Broker, PartitionImage, TopicImage, Traffic};
-use env::disk::OpenMode;
 
 use super::row::{Metric, Samples, Scrape, View};
 use crate::report::{Disk, Extent, Group, Position};
@@ -178,26 +177,5 @@ impl Scrape {
                 out.add(&[group, topic, ("partition", &number.to_string())], value);
             }
         }
-    }
-
-    pub(super) fn resident_bytes(&self) -> Option<u64> {
-        let status = self.process_file("/proc/self/status")?;
-        let kilobytes: u64 =
-            status.split_once("VmRSS:")?.1.split_whitespace().next()?.parse().ok()?;
-        Some(kilobytes * 1024)
-    }
-
-    pub(super) fn cpu_seconds(&self) -> Option<f64> {
-        // The fields utime and stime, which Linux gives in hundredths of a second.
-        let stat = self.process_file("/proc/self/stat")?;
-        let ticks = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
-        Some(ticks.map(|it| it.parse::<f64>().ok()).sum::<Option<f64>>()? / 100.0)
-    }
-
-    fn process_file(&self, path: &str) -> Option<String> {
-        let mut bytes = vec![0; 4096];
-        let file = self.broker.env().disk.open(path.as_ref(), OpenMode::Read).ok()?;
-        let len = file.read_at(&mut bytes, 0).ok()?;
-        Some(String::from_utf8_lossy(bytes.get(..len)?).into_owned())
     }
 }

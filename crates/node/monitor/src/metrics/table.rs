@@ -155,7 +155,7 @@ pub(super) static CLUSTER: &[Metric] = &[
     histogram("walser_sync_duration_seconds", "Time of a file sync.", |_, out| out.durations(&[], &Totals::of([&SYNCS])))
         .panel("Sync time, 99th percentile", "instance"),
 
-    gauge("process_resident_memory_bytes", "Resident memory.", |it, out| it.resident_bytes().into_iter().for_each(|n| out.one(n)))
+    gauge("process_resident_memory_bytes", "Resident memory.", |it, out| crate::process::resident_bytes(it.broker.env()).into_iter().for_each(|n| out.one(n)))
         .strimzi("process_resident_memory_bytes")
         .panel("Memory", "instance"),
     gauge("walser_in_flight_bytes", "Memory of requests, answers and deliveries in flight.",
@@ -237,7 +237,7 @@ fn http_responses(_: &Scrape, out: &mut Samples<'_>) {
 }
 
 fn cpu_time(scrape: &Scrape, out: &mut Samples<'_>) {
-    if let Some(seconds) = scrape.cpu_seconds() {
+    if let Some(seconds) = crate::process::cpu_seconds(scrape.broker.env()) {
         out.write(&[], &|encoder| encoder.encode_counter::<NoLabelSet, _, u64>(&seconds, None));
     }
 }

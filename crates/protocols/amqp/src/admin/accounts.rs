@@ -9,6 +9,7 @@ use gateway::{Accounts, Kind, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
+use super::parameters::Limited;
 use crate::agent::AmqpAgent;
 use crate::naming::escaped_host;
 
@@ -52,13 +53,6 @@ pub(crate) fn rules_of_tag(user: &str, tag: &str) -> Vec<Acl> {
         .into_iter()
         .map(|(action, resource)| Acl::allowing(&principal_of(user), action, resource))
         .collect()
-}
-
-/// RabbitMQ writes tags as a list, and before version 3.9 as one text.
-pub(crate) fn tags_in(user: &Json) -> Vec<&str> {
-    let listed = user["tags"].as_array().into_iter().flatten().filter_map(Json::as_str);
-    let all = listed.chain(user["tags"].as_str()).flat_map(|it| it.split(','));
-    all.map(str::trim).filter(|it| !it.is_empty()).collect()
 }
 
 impl Permission {
@@ -112,10 +106,11 @@ impl AmqpAgent {
     pub(crate) fn users(&self) -> Result<Vec<Json>> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let policy = self.gateway().guard().policy();
+        let limits = self.limits(Limited::User);
         let users = policy.users().iter().map(|(name, all)| {
             let (hash, algorithm) =
                 all.values().find_map(|it| it.to_rabbitmq()).unwrap_or((String::new(), "rabbit_password_hashing_sha256"));
-            json!({ "name": name, "password_hash": hash, "hashing_algorithm": algorithm, "tags": self.tags_of(name), "limits": {} })
+            json!({ "name": name, "password_hash": hash, "hashing_algorithm": algorithm, "tags": self.tags_of(name), "limits": limits.get(name).cloned().unwrap_or_default() })
         });
         Ok(users.collect())
     }

@@ -132,7 +132,7 @@ pub(crate) fn json_of(value: Value<'_>) -> Json {
 
 pub(crate) fn arguments_of(table: &[u8]) -> Arguments {
     topology::table(table)
-        .filter(|it| it.0 != topology::PRIORITY_CLASSES.as_bytes())
+        .filter(|it| topology::MARKS.iter().all(|mark| it.0 != mark.as_bytes()))
         .map(|(name, value)| (String::from_utf8_lossy(name).into_owned(), json_of(value)))
         .collect()
 }
@@ -189,6 +189,13 @@ impl BindingDefinition {
             _ => Err(Kind::Invalid.because("destination_type is queue or exchange")),
         }
     }
+}
+
+/// RabbitMQ writes tags as a list, and before version 3.9 as one text.
+pub(crate) fn tags_in(entry: &Json) -> Vec<&str> {
+    let listed = entry["tags"].as_array().into_iter().flatten().filter_map(Json::as_str);
+    let all = listed.chain(entry["tags"].as_str()).flat_map(|it| it.split(','));
+    all.map(str::trim).filter(|it| !it.is_empty()).collect()
 }
 
 /// Reads a definition. Some tools write null or an empty list for no arguments.

@@ -8,6 +8,7 @@ use gateway::Result;
 use serde_json::{Value as Json, json};
 
 use super::definitions::{BindingDefinition, ExchangeDefinition, QueueDefinition};
+use super::parameters::{Limited, TopicPermissionDefinition};
 use super::policies::PolicyDefinition;
 use super::type_name;
 use crate::agent::AmqpAgent;
@@ -42,6 +43,7 @@ impl AmqpAgent {
             it
         };
         let mut file = json!({
+            "parameters": self.parameters(host)?,
             "policies": Vec::from_iter(policies.map(|it| PolicyDefinition::from(&**it))),
             "exchanges": Vec::from_iter(exchanges.map(|it| ExchangeDefinition::from(&**it))),
             "queues": Vec::from_iter(queues.map(|it| typed(it.into()))),
@@ -56,18 +58,38 @@ impl AmqpAgent {
         }
         file["vhosts"] = all.hosts().map(|it| self.describe_host(it)).collect();
         (file["users"], file["permissions"]) = (json!(self.users()?), json!(self.permissions()?));
-        (file["topic_permissions"], file["walser_notes"]) = self.denials();
+        (file["topic_permissions"], file["walser_notes"]) =
+            self.denials(&self.topic_permissions()?);
+        file["global_parameters"] = json!([]);
         Ok(file)
     }
 
-    /// A denial on a topic exchange becomes a topic permission that no key passes. RabbitMQ has nothing for others, so they get notes.
-    fn denials(&self) -> (Json, Json) {
+    /// The operator policies and the limits of a virtual host, or of all.
+    fn parameters(&self, host: Option<&str>) -> Result<Vec<Json>> {
+        let policies = self.operator_policies(host)?.into_iter().map(|it| {
+            let value = json!({ "pattern": it.pattern, "apply-to": it.apply_to, "priority": it.priority, "definition": it.definition });
+            json!({ "component": "operator_policy", "vhost": it.vhost, "name": it.name, "value": value })
+        });
+        let limits = self.limits(Limited::Host).into_iter();
+        let limits = limits.filter(|(own, _)| host.is_none_or(|host| own == host)).map(|(own, value)| {
+            json!({ "component": "vhost-limits", "vhost": own, "name": "limits", "value": value })
+        });
+        Ok(policies.chain(limits).collect())
+    }
+
+    /// Adds to the topic permissions one that no key passes for each denial on a topic exchange. RabbitMQ has nothing for others, so they get notes.
+    fn denials(&self, known: &[TopicPermissionDefinition]) -> (Json, Json) {
         let (image, policy) = (self.gateway().image(), self.gateway().guard().policy());
         let topical = image.topology().exchanges().filter(|it| it.kind == Kind::Topic);
         let exchanges = BTreeMap::from_iter(
             topical.map(|it| (exchange_resource(&it.name.host, &it.name.local), &it.name)),
         );
-        let (mut permissions, mut notes) = (BTreeMap::new(), Vec::new());
+        let mut permissions = BTreeMap::from_iter(
+            known
+                .iter()
+                .map(|it| ((&*it.user, exchange_resource(&it.vhost, &it.exchange)), json!(it))),
+        );
+        let mut notes = Vec::new();
         let is_about_queues =
             |it: &&Acl| it.kind == ResourceKind::Topic && it.names().or(it.subjects()).is_none();
         for rule in policy.acls().iter().filter(|it| !it.allows).filter(is_about_queues) {
@@ -79,8 +101,8 @@ impl AmqpAgent {
             {
                 Some((user, name)) => {
                     let open = json!({ "user": user, "vhost": *name.host, "exchange": *name.local, "write": ".*", "read": ".*" });
-                    permissions.entry((user, &rule.name)).or_insert(open)[rule.action.name()] =
-                        json!("^$");
+                    permissions.entry((user, rule.name.clone())).or_insert(open)
+                        [rule.action.name()] = json!("^$");
                 }
                 None => notes.push(format!("RabbitMQ has no such denial: {rule}")),
             }
@@ -92,11 +114,5 @@ impl AmqpAgent {
             .count();
         notes.extend((lacking > 0).then(|| format!("{lacking} of the users have no password in this file, because it did not come from RabbitMQ")));
         (permissions.into_values().collect(), json!(notes))
-    }
-
-    pub(crate) fn describe_host(&self, host: &str) -> Json {
-        let kind = type_name(self.gateway().image().topology().has_quorum_default(host));
-        let metadata = json!({ "description": "", "tags": [], "default_queue_type": kind });
-        json!({ "name": host, "description": "", "tags": [], "default_queue_type": kind, "metadata": metadata })
     }
 }

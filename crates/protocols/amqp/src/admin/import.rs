@@ -4,34 +4,44 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use broker::access::{Acl, Action, Change, Credential, Hash, Resource, principal_of};
 use broker::topology::{
-    Binding, Declaration, Exchange, Kind as ExchangeKind, Name, Topology, Wish,
+    Binding, Declaration, Exchange, Kind as ExchangeKind, Name, Parameter, QueueType, Topology,
+    Wish,
 };
 use futures_util::{StreamExt, stream};
 use gateway::{Accounts, Kind, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
-use super::accounts::{Permission, TAGS, check_user, rules_in, rules_of_tag, tags_in};
-use super::definitions::{BindingDefinition, ExchangeDefinition, QueueDefinition, read, table_of};
+use super::accounts::{Permission, TAGS, check_user, rules_in, rules_of_tag};
+use super::definitions::{
+    BindingDefinition, ExchangeDefinition, QueueDefinition, read, table_of, tags_in,
+};
+use super::is_quorum;
+use super::parameters::{Limited, TopicPermissionDefinition, description_in, object_of};
 use super::policies::PolicyDefinition;
-use super::{is_quorum, type_name};
 use crate::agent::AmqpAgent;
 use crate::naming::{exchange_resource, topic_of};
 
 /// Declarations that are under way at a time. The quorum commits them together.
 const PARALLEL_MAX: usize = 64;
-/// The steps after the users, each with its section. A queue without a type gets the default.
-const STEPS: [(Step, &str); 6] = [
+/// The steps after the users, each with its section. A queue without a type gets the default. Limits come last, because a
+/// virtual host can have more queues than its limit allows now.
+const STEPS: [(Step, &str); 8] = [
     (Step::Host, "vhosts"),
     (Step::DefaultType, "vhosts"),
     (Step::Policy, "policies"),
     (Step::Exchange, "exchanges"),
     (Step::Queue, "queues"),
     (Step::Binding, "bindings"),
+    (Step::Description, "vhosts"),
+    (Step::Parameter, "parameters"),
 ];
 const ACCOUNTS: [&str; 3] = ["users", "permissions", "topic_permissions"];
 /// RabbitMQ lets this user in only on loopback, because everybody knows its password.
 const GUEST: &str = "guest";
+/// The components of the parameters that Walser has.
+const OPERATOR_POLICY: &str = "operator_policy";
+const HOST_LIMITS: &str = "vhost-limits";
 
 #[derive(Clone, Copy)]
 enum Step {
@@ -41,6 +51,8 @@ enum Step {
     Queue,
     Binding,
     DefaultType,
+    Description,
+    Parameter,
 }
 
 enum Entry {
@@ -50,6 +62,8 @@ enum Entry {
     Queue(QueueDefinition),
     Binding(BindingDefinition),
     DefaultType(String, String),
+    OperatorPolicy(PolicyDefinition),
+    Parameters(Vec<Parameter>),
 }
 
 /// What an import has done, or would do.
@@ -76,7 +90,15 @@ fn text<'a>(entry: &'a Json, field: &str) -> &'a str {
     entry[field].as_str().unwrap_or_default()
 }
 
+fn limits_in(value: &Json, limited: Limited, name: &str) -> Result<Vec<Parameter>> {
+    object_of(value).iter().map(|(key, value)| limited.parameter(name, key, value)).collect()
+}
+
 impl Imported {
+    fn count(&mut self, is_new: bool) {
+        *(if is_new { &mut self.added } else { &mut self.unchanged }) += 1;
+    }
+
     fn refuse(&mut self, (section, index): (&str, usize), entry: &Json, why: &str) {
         let name = ["name", "source", "user"]
             .into_iter()
@@ -111,6 +133,29 @@ impl Entry {
                 Entry::Queue(queue)
             }
             Step::Binding => Entry::Binding(read(entry)?),
+            Step::Description => {
+                let mut all = limits_in(&entry["limits"], Limited::Host, &name)?;
+                let description = description_in(&entry);
+                if !description.text.is_empty() || !description.tags.is_empty() {
+                    all.push(Parameter::Description(name.into(), description));
+                }
+                return Ok((!all.is_empty()).then_some(Entry::Parameters(all)));
+            }
+            Step::Parameter => match text(&entry, "component") {
+                OPERATOR_POLICY => {
+                    let mut policy = Json::Object(object_of(&entry["value"]));
+                    policy["definition"] = Json::Object(object_of(&policy["definition"]));
+                    policy["vhost"] = entry["vhost"].clone();
+                    policy["name"] = json!(name);
+                    Entry::OperatorPolicy(read(policy)?)
+                }
+                HOST_LIMITS => Entry::Parameters(limits_in(
+                    &entry["value"],
+                    Limited::Host,
+                    text(&entry, "vhost"),
+                )?),
+                _ => return Ok(None),
+            },
             Step::DefaultType => {
                 let kind = [&entry, &entry["metadata"]]
                     .into_iter()
@@ -153,17 +198,19 @@ impl AmqpAgent {
         if may_alter {
             self.import_users(file, host, is_dry_run, &mut done).await?;
         } else {
-            ACCOUNTS.into_iter().chain(["policies"]).for_each(|it| done.leave_out(file, it));
+            ACCOUNTS
+                .into_iter()
+                .chain(["policies", "parameters"])
+                .for_each(|it| done.leave_out(file, it));
         }
         // A rehearsal would tell anybody what exists.
         Kind::Denied.unless(
             may_alter || !is_dry_run,
             "A dry run needs the permission 'alter' on the cluster.",
         )?;
-        for (step, section) in STEPS
-            .into_iter()
-            .filter(|it| may_alter || !matches!(it.0, Step::Policy | Step::DefaultType))
-        {
+        for (step, section) in STEPS.into_iter().filter(|it| {
+            may_alter || matches!(it.0, Step::Host | Step::Exchange | Step::Queue | Step::Binding)
+        }) {
             let all = entries(file, section).iter().map(|it| Entry::read(step, it, host));
             let outcomes: Vec<_> = match is_dry_run {
                 true => {
@@ -178,8 +225,7 @@ impl AmqpAgent {
             {
                 match outcome {
                     Ok(None) => {}
-                    Ok(Some(true)) => done.added += 1,
-                    Ok(Some(false)) => done.unchanged += 1,
+                    Ok(Some(is_new)) => done.count(is_new),
                     Err(error) => done.refuse((section, index), entry, &error.message),
                 }
             }
@@ -210,7 +256,23 @@ impl AmqpAgent {
             Some(Entry::Queue(it)) => self.declare_queue(&it).await?,
             Some(Entry::Binding(it)) => self.set_binding(&it, true).await?,
             Some(Entry::DefaultType(host, kind)) => self.set_default_type(&host, &kind).await?,
+            Some(Entry::OperatorPolicy(it)) => self.set_operator_policy(&it).await?,
+            Some(Entry::Parameters(all)) => self.set_parameters(all, false).await?,
         }))
+    }
+
+    /// Returns whether any is a change.
+    async fn set_parameters(&self, all: Vec<Parameter>, is_dry_run: bool) -> Result<bool> {
+        if is_dry_run {
+            let mut copy = self.gateway().image().topology().clone();
+            return self.rehearse(&mut copy, &Entry::Parameters(all));
+        }
+
+        let mut is_changed = false;
+        for parameter in all {
+            is_changed |= self.set_parameter(parameter).await?;
+        }
+        Ok(is_changed)
     }
 
     fn rehearse(&self, copy: &mut Topology, entry: &Entry) -> Result<bool> {
@@ -248,9 +310,78 @@ impl AmqpAgent {
             Entry::DefaultType(host, kind) => {
                 Wish::SetQuorumDefault(host.as_str().into(), is_quorum(kind)?)
             }
+            Entry::OperatorPolicy(it) => Wish::SetOperatorPolicy(it.policy()?),
+            Entry::Parameters(all) => {
+                let mut is_changed = false;
+                for parameter in all {
+                    is_changed |=
+                        self.rehearse_wish(copy, Wish::SetParameter(parameter.clone()))?;
+                }
+                return Ok(is_changed);
+            }
         };
+        self.rehearse_wish(copy, wish)
+    }
+
+    fn rehearse_wish(&self, copy: &mut Topology, wish: Wish) -> Result<bool> {
         self.routing.require_level(&wish)?;
         Ok(copy.rehearse(wish)?)
+    }
+
+    /// Sets the topic permissions and the limits of the users whose permissions are about to be imported.
+    /// A topic permission that cannot be set becomes a denial, so that its user gains nothing.
+    async fn restrict_users(
+        &self,
+        file: &Json,
+        host: &str,
+        accounts: &mut Accounts,
+        done: &mut Imported,
+    ) -> Result<()> {
+        let is_dry_run = accounts.is_dry_run;
+        let kept =
+            self.import_accounts(Accounts { is_dry_run: true, ..accounts.clone() }).await?.kept;
+        let is_imported = |user: &str| {
+            check_user(user).is_ok()
+                && user != GUEST
+                && !self.is_super_user(user)
+                && kept.iter().all(|it| it != user)
+        };
+
+        for entry in
+            entries(file, "topic_permissions").iter().filter(|it| is_imported(text(it, "user")))
+        {
+            let permission = TopicPermissionDefinition {
+                user: text(entry, "user").to_owned(),
+                vhost: entry["vhost"].as_str().unwrap_or(host).to_owned(),
+                exchange: text(entry, "exchange").to_owned(),
+                write: text(entry, "write").to_owned(),
+                read: text(entry, "read").to_owned(),
+            };
+            match self.set_parameters(vec![permission.parameter()], is_dry_run).await {
+                Ok(is_changed) => done.count(is_changed),
+                Err(error) => {
+                    accounts.rules.extend(denials_for(
+                        &permission,
+                        &error.message,
+                        &mut done.notes,
+                    ));
+                }
+            }
+        }
+
+        for (index, entry) in entries(file, "users").iter().enumerate() {
+            let user = text(entry, "name");
+            let outcome = match limits_in(&entry["limits"], Limited::User, user) {
+                Ok(limits) if limits.is_empty() || !is_imported(user) => continue,
+                Ok(limits) => self.set_parameters(limits, is_dry_run).await,
+                Err(error) => Err(error),
+            };
+            match outcome {
+                Ok(is_changed) => done.count(is_changed),
+                Err(error) => done.refuse(("users", index), entry, &error.message),
+            }
+        }
+        Ok(())
     }
 
     async fn import_users(
@@ -295,10 +426,7 @@ impl AmqpAgent {
                         accounts.replaced.extend(rules_in(&policy, user, &permission.vhost));
                         Ok(())
                     }
-                    _ => {
-                        accounts.rules.extend(denials_for(entry, host, &mut done.notes));
-                        Ok(())
-                    }
+                    _ => Ok(()),
                 });
                 outcome
                     .unwrap_or_else(|error| done.refuse((section, index), entry, &error.message));
@@ -318,6 +446,7 @@ impl AmqpAgent {
         if entries(file, "users").iter().any(|it| it["name"] == GUEST) {
             done.notes.push("the user guest is left out with its permissions, because RabbitMQ lets it in only on loopback".to_owned());
         }
+        self.restrict_users(file, host, &mut accounts, done).await?;
         let mut imported = self.import_accounts(accounts).await?;
         for (user, password) in passwords {
             imported.added += 1;
@@ -330,7 +459,8 @@ impl AmqpAgent {
                 .await?;
             }
         }
-        (done.added, done.unchanged) = (imported.added, imported.unchanged);
+        done.added += imported.added;
+        done.unchanged += imported.unchanged;
         done.notes.extend(imported.notes());
         Ok(())
     }
@@ -358,21 +488,23 @@ fn read_user(entry: &Json, accounts: &mut Accounts, notes: &mut Vec<String>) -> 
             _ => notes.push(format!("the tag {tag} of the user {name} is left out")),
         }
     }
-    if entry["limits"].as_object().is_some_and(|it| !it.is_empty()) {
-        notes.push(format!("the limits of the user {name} are left out"));
-    }
     Ok(())
 }
 
-/// No rule knows routing keys. So a user whose keys were limited loses the whole exchange, and gains nothing.
-fn denials_for(entry: &Json, host: &str, notes: &mut Vec<String>) -> Vec<Acl> {
-    let (user, exchange) = (text(entry, "user"), text(entry, "exchange"));
-    let resource = exchange_resource(entry["vhost"].as_str().unwrap_or(host), exchange);
-    let limited = [Action::Write, Action::Read]
+/// A user whose keys cannot be limited loses the whole exchange.
+fn denials_for(
+    permission: &TopicPermissionDefinition,
+    why: &str,
+    notes: &mut Vec<String>,
+) -> Vec<Acl> {
+    let TopicPermissionDefinition { user, vhost, exchange, write, read } = permission;
+    let resource = exchange_resource(vhost, exchange);
+    let limited = [(Action::Write, write), (Action::Read, read)]
         .into_iter()
-        .filter(|it| !matches!(text(entry, it.name()), ".*" | "^.*" | "^.*$"));
+        .filter(|(_, pattern)| !matches!(pattern.as_str(), ".*" | "^.*" | "^.*$"))
+        .map(|(action, _)| action);
     let deny = |action: Action| {
-        notes.push(format!("no rule can limit routing keys, so the user {user} may not {} the exchange {exchange} at all", action.name()));
+        notes.push(format!("the user {user} may not {} the exchange {exchange} at all, because its topic permission is refused: {why}", action.name()));
         Acl {
             allows: false,
             ..Acl::allowing(&principal_of(user), action, Resource::topic(&resource))
@@ -391,29 +523,30 @@ fn note_the_rest(file: &Json, topology: &Topology, done: &mut Imported) {
                 format!("the key {it} of the policy {} has no effect", policy.name.local)
             }),
         );
-        for is_quorum in [false, true] {
-            let Some(key) = policy.lacked_key(is_quorum) else { continue };
-            let of_type = topology.queues().filter(|it| it.rules.is_quorum == is_quorum);
+        for kind in [QueueType::Classic, QueueType::Quorum, QueueType::Stream] {
+            let Some(key) = policy.lacked_key(kind) else { continue };
+            let of_type = topology.queues().filter(|it| it.rules.kind == kind);
             let passed = of_type.map(|it| &it.declared.name).find(|it| policy.matches(it));
             done.notes.extend(passed.map(|it| {
-                format!("as in RabbitMQ, the policy {} applies to no {} queue such as {}, because of its key {key}", policy.name.local, type_name(is_quorum), it.local)
+                format!("as in RabbitMQ, the policy {} applies to no {} queue such as {}, because of its key {key}", policy.name.local, kind.name(), it.local)
             }));
         }
     }
-    for entry in entries(file, "parameters") {
+    let is_served =
+        |entry: &&Json| [OPERATOR_POLICY, HOST_LIMITS].contains(&text(entry, "component"));
+    let unserved = Vec::from_iter(entries(file, "parameters").iter().filter(|it| !is_served(it)));
+    for entry in &unserved {
         done.notes.push(format!(
             "the {} {} is left out",
             text(entry, "component"),
             text(entry, "name")
         ));
     }
-    for entry in entries(file, "vhosts")
-        .iter()
-        .filter(|it| it["limits"].as_array().is_some_and(|it| !it.is_empty()))
-    {
-        done.notes
-            .push(format!("the limits of the virtual host {} are left out", text(entry, "name")));
+    let is_counted = done.left_out.iter().any(|it| it.0 == "parameters");
+    if !unserved.is_empty() && !is_counted {
+        done.left_out.push(("parameters".to_owned(), unserved.len()));
     }
+
     let is_read =
         |name: &&String| STEPS.iter().any(|it| it.1 == *name) || ACCOUNTS.contains(&name.as_str());
     let sections = file.as_object().into_iter().flat_map(|it| it.keys());

@@ -1,5 +1,7 @@
 //! Lists, sets and deletes policies.
 
+use std::sync::Arc;
+
 use broker::access::{Action, MANAGEMENT, Resource};
 use broker::topology::{Name, Policy, Scope, Wish};
 use gateway::{Kind, Result, no_such};
@@ -20,7 +22,7 @@ pub struct PolicyDefinition {
     pub name: String,
     /// A regular expression for the names of queues and exchanges.
     pub pattern: String,
-    /// `all`, `queues`, `classic_queues`, `quorum_queues` or `exchanges`.
+    /// `all`, `queues`, `classic_queues`, `quorum_queues`, `streams` or `exchanges`.
     #[serde(rename = "apply-to", default = "all")]
     pub apply_to: String,
     /// The matching policy with the highest one applies.
@@ -48,11 +50,17 @@ impl From<&Policy> for PolicyDefinition {
 }
 
 impl PolicyDefinition {
+    /// For the audit log.
+    fn subject(&self, policy: &Policy) -> String {
+        format!("{}: {}", policy.name, serde_json::json!([self.pattern, self.definition]))
+    }
+
     /// The policy that it describes.
     pub fn policy(&self) -> Result<Policy> {
         let unknown = || {
-            Kind::Invalid
-                .because("apply-to is all, queues, classic_queues, quorum_queues or exchanges")
+            Kind::Invalid.because(
+                "apply-to is all, queues, classic_queues, quorum_queues, streams or exchanges",
+            )
         };
         Ok(Policy {
             name: Name::new(&*self.vhost, &*self.name),
@@ -79,12 +87,46 @@ impl AmqpAgent {
 
     /// The policies of a virtual host, or of all that the caller sees.
     pub fn policies(&self, host: Option<&str>) -> Result<Vec<PolicyDefinition>> {
+        self.shown(host, self.gateway().image().topology().policies())
+    }
+
+    /// The operator policies of a virtual host, or of all that the caller sees.
+    pub fn operator_policies(&self, host: Option<&str>) -> Result<Vec<PolicyDefinition>> {
+        self.shown(host, self.gateway().image().topology().operator_policies())
+    }
+
+    fn shown<'a>(
+        &self,
+        host: Option<&str>,
+        all: impl Iterator<Item = &'a Arc<Policy>>,
+    ) -> Result<Vec<PolicyDefinition>> {
         self.require_host(host)?;
-        let (image, mut hosts) = (self.gateway().image(), self.hosts());
+        let mut hosts = self.hosts();
         hosts.retain(|it| host.is_none_or(|host| **it == *host));
-        let shown =
-            image.topology().policies().filter(|it| hosts.binary_search(&it.name.host).is_ok());
+
+        let shown = all.filter(|it| hosts.binary_search(&it.name.host).is_ok());
         Ok(shown.map(|it| (&**it).into()).collect())
+    }
+
+    /// Adds an operator policy, or replaces it. Returns whether anything has changed.
+    pub async fn set_operator_policy(&self, definition: &PolicyDefinition) -> Result<bool> {
+        self.require(Action::Alter, Resource::CLUSTER)?;
+        let policy = definition.policy()?;
+        let subject = definition.subject(&policy);
+        match self.routing.grant(Wish::SetOperatorPolicy(policy)).await {
+            Ok(false) => Ok(false),
+            outcome => self.audit("SetOperatorPolicy", &subject, outcome),
+        }
+    }
+
+    /// Deletes an operator policy.
+    pub async fn delete_operator_policy(&self, host: &str, name: &str) -> Result<()> {
+        self.require(Action::Alter, Resource::CLUSTER)?;
+        let wanted = Name::new(host, name);
+        match self.routing.grant(Wish::DeleteOperatorPolicy(wanted.clone())).await {
+            Ok(false) => Err(no_such("operator policy", name)),
+            outcome => self.audit("DeleteOperatorPolicy", &wanted.to_string(), outcome.map(drop)),
+        }
     }
 
     /// Adds a policy, or replaces it. Returns whether anything has changed.
@@ -94,11 +136,7 @@ impl AmqpAgent {
         if !self.may(Action::Alter, Resource::CLUSTER) {
             self.require_targets(&policy)?;
         }
-        let subject = format!(
-            "{}: {}",
-            policy.name,
-            serde_json::json!([definition.pattern, definition.definition])
-        );
+        let subject = definition.subject(&policy);
         match self.routing.grant_to(Some(self), Wish::SetPolicy(policy)).await {
             Ok(false) => Ok(false),
             outcome => self.audit("SetPolicy", &subject, outcome),

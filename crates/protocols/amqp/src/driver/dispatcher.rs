@@ -9,6 +9,7 @@ mod dealing;
 mod letters;
 mod members;
 mod requests;
+mod streaming;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use broker::entries::Window;
 use broker::error::ReadRefusal;
 use broker::queues::{DirectQueue, Holder, progress_names};
 use broker::read::wait_for_more;
-use broker::topology::{Queue, Rules, Wish};
+use broker::topology::{Queue, QueueType, Rules, Wish};
 use env::clock::sleep;
 use futures_util::FutureExt;
 use futures_util::future::{self, BoxFuture, OptionFuture};
@@ -53,7 +54,7 @@ struct Dispatcher {
     inherited_end: Offset,
     /// Their epochs, each with its end. An idle log is closed, and cannot tell them.
     earlier_epochs: Vec<(Option<LeaderEpoch>, Offset)>,
-    /// By priority.
+    /// By priority. A stream queue has none.
     levels: Vec<Level>,
     /// Only where offsets do not tell how many messages wait.
     backlog: Option<Backlog>,
@@ -162,6 +163,7 @@ impl Dispatcher {
         let inherited_end = earlier_epochs.last().map_or(Offset::ZERO, |it| it.1);
         let start = levels.iter().map(|it| it.with(|it| it.start())).min().unwrap_or_default();
         let may_be_claimed = rest.is_none()
+            && !queue.rules.is_stream()
             && start.max(partition.log_start()) < inherited_end
             && routing.node().image().brokers().count() > 1;
         let now = routing.now();
@@ -237,6 +239,9 @@ impl Dispatcher {
                 && (self.partition.at_rest().is_some() || self.partition.knows_high_watermark());
             if is_open {
                 self.limit_kept_letters(now);
+            }
+            if self.queue.rules.has_single_consumer && self.queue.rules.kind == QueueType::Quorum {
+                self.members.promote();
             }
             let is_complete = is_open && self.deal().await?;
             self.is_ending = now >= self.ends_at()
@@ -444,6 +449,7 @@ impl Dispatcher {
         self.ending_ticks = self.ending_ticks.saturating_add(self.is_ending.into());
         self.answer_deferred();
         self.levels.iter_mut().for_each(|it| (it.window, it.permit) = Default::default());
+        self.members.all_mut().for_each(|member| member.read = None);
         if self.may_trim() {
             self.trimmed_to = self.start();
             self.routing.remote.drivers.trim(self.partition.clone(), self.trimmed_to);

@@ -4,10 +4,12 @@
 
 use super::rpc::AskDispatcher;
 use env::clock::timeout;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use broker::activity::Connections;
 use broker::queues::progress_names;
 use broker::topology::{Declaration, Objection, Queue, Wish};
 use broker::{Node, TopicId, TopicRef};
@@ -21,10 +23,13 @@ use gateway::transactions::Transactor;
 use gateway::{Eviction, Kind, Patience, Result, incomplete};
 use parking_lot::Mutex;
 use records::delivery::QueueId;
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use super::clients::Client;
 use super::rpc::{Answer, Ask, Depth};
 use super::slots::Dispatchers;
+use super::traffic::Traffic;
 use crate::naming::topic_of;
 
 /// The pause while a partition has no leader that answers.
@@ -38,14 +43,27 @@ pub(crate) struct Routing {
     pub(crate) remote: Arc<Remote>,
     pub(crate) dispatchers: Dispatchers,
     pub(crate) transactor: Transactor,
-    /// The tokens of the open connections.
-    pub(crate) connections: Mutex<HashSet<u64>>,
+    /// The open connections, by their tokens.
+    pub(crate) connections: Mutex<HashMap<u64, Arc<Client>>>,
+    /// Those of all protocols.
+    pub(crate) all_connections: Arc<Connections>,
+    pub(crate) traffic: Traffic,
+    pub(crate) ports: Mutex<Vec<OpenPort>>,
+    pub(crate) began_at: Duration,
     /// The consumers of direct replies.
     pub(crate) repliers: Mutex<HashMap<u128, Weak<dyn Replier>>>,
     /// Each change ends all connections.
     pub(crate) evictions: watch::Sender<Eviction>,
     /// Each socket that has got messages without acknowledgements keeps a clone. It may be their only holder.
     pub(crate) sockets: Arc<()>,
+}
+
+/// A listener of AMQP, STOMP or the management API.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct OpenPort {
+    /// RabbitMQ's name, such as `amqp/ssl`.
+    pub protocol: String,
+    pub address: SocketAddr,
 }
 
 /// A consumer of direct replies.
@@ -57,14 +75,17 @@ pub(crate) trait Replier: Send + Sync {
 }
 
 impl Routing {
-    pub(crate) fn new(remote: Arc<Remote>) -> Routing {
-        let (dispatchers, connections, repliers) = Default::default();
+    pub(crate) fn new(remote: Arc<Remote>, all_connections: Arc<Connections>) -> Routing {
         Routing {
             transactor: Transactor::new(remote.router.clone()),
+            began_at: remote.router.now(),
             remote,
-            dispatchers,
-            connections,
-            repliers,
+            dispatchers: Dispatchers::default(),
+            connections: Mutex::default(),
+            all_connections,
+            traffic: Traffic::default(),
+            ports: Mutex::default(),
+            repliers: Mutex::default(),
             evictions: watch::Sender::new(Eviction::Lost),
             sockets: Arc::default(),
         }

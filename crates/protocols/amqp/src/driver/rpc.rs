@@ -81,6 +81,27 @@ pub(crate) enum Ask {
     AttachFrom(Box<Ask>, Origin),
     /// It needs `Level::FRAMES`.
     Activity,
+    /// An [`Ask::AttachFrom`] for a stream queue, with what the member reads. It needs `Level::STREAMS`.
+    AttachToStream(Box<Ask>, Origin, Box<StreamReading>),
+}
+
+/// What a member reads of a stream queue.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct StreamReading {
+    /// The offset of its next record.
+    pub position: i64,
+    /// Its client has named that offset, which may lie beyond the end of the log.
+    pub may_wait: bool,
+    pub filter: Option<StreamFilter>,
+}
+
+/// The messages that a consumer of a stream queue wants, by their header `x-stream-filter-value`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct StreamFilter {
+    /// `x-stream-filter`.
+    pub values: Vec<String>,
+    /// `x-stream-match-unfiltered`: it also wants the messages without that header.
+    pub matches_unfiltered: bool,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -170,6 +191,42 @@ pub struct Terms {
     pub is_passing: bool,
     /// It gets only the messages that pass this selector of JMS.
     pub selector: Option<String>,
+    /// Where it begins in a stream queue. Its own node turns that into an offset.
+    #[serde(skip)]
+    pub start: StreamStart,
+    /// Which messages of a stream queue it wants.
+    #[serde(skip)]
+    pub stream_filter: Option<StreamFilter>,
+}
+
+/// The value of `x-stream-offset`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum StreamStart {
+    /// The oldest message.
+    First,
+    /// The newest message.
+    Last,
+    /// The next message that is stored.
+    #[default]
+    Next,
+    /// The message with this offset, or the next one. The consumer waits for an offset that is still to come.
+    Offset(i64),
+    /// The first message from this time on, in milliseconds since 1970.
+    Time(i64),
+    /// The first message that is at most so many milliseconds old.
+    Age(i64),
+}
+
+impl StreamStart {
+    /// Reads `first`, `last`, `next`, or an age such as `1h`.
+    pub(crate) fn named(text: &str) -> Option<StreamStart> {
+        match text {
+            "first" => Some(StreamStart::First),
+            "last" => Some(StreamStart::Last),
+            "next" => Some(StreamStart::Next),
+            age => broker::topology::age_ms(age).filter(|ms| *ms > 0).map(StreamStart::Age),
+        }
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -28,6 +28,7 @@ impl Routing {
     /// Serves the requests of `rpc` at this node.
     pub(crate) fn serve(self: &Arc<Routing>) {
         self.remote.router.serve(self, Routing::answer);
+        self.remote.router.serve(self, super::census::answer);
         self.remote.router.serve(self, |it, replies| async move { Ok(it.take_replies(replies)) });
     }
 
@@ -107,8 +108,8 @@ impl Routing {
             {
                 self.evictions.send_replace(Eviction::Lost);
             }
-            let older =
-                std::mem::replace(&mut policies, image.topology().policies().cloned().collect());
+            let current = image.topology().policies().chain(image.topology().operator_policies());
+            let older = std::mem::replace(&mut policies, current.cloned().collect());
             review(&self, &image, before != known || older != policies);
             let lost = Vec::from_iter(
                 image
@@ -124,6 +125,7 @@ impl Routing {
             let is_unused =
                 image.topology().queues().next().is_none() && self.connections.lock().is_empty();
             drop(image);
+            self.traffic.sample(node, self.now());
             sleep(PATROL_MIN).await;
             timeout(if is_unused { OBSTACLE_TIME_MAX } else { PATROL_MAX }, applied.changed())
                 .await;
@@ -133,7 +135,9 @@ impl Routing {
     /// Whether it is this node's task to delete the queues of an owner.
     fn has_lost(&self, image: &Image, owner: Owner) -> bool {
         match image.broker(owner.node).is_some_and(|it| it.epoch == owner.epoch && !it.fenced) {
-            true => owner.node == self.node().id && !self.connections.lock().contains(&owner.token),
+            true => {
+                owner.node == self.node().id && !self.connections.lock().contains_key(&owner.token)
+            }
             false => image.controller() == Some(self.node().id),
         }
     }
@@ -168,7 +172,8 @@ fn send(routing: &Arc<Routing>, key @ (topic, id, number): Key, request: Request
     );
     let rest = rest.filter(|it| it.epoch == partition.leader_epoch());
     // A queue on an existing topic has to store where it begins, so that it can count what is deleted from there on.
-    let may_rest = !is_eager(&queue) && (queue.owns_topic || rest.is_some());
+    let may_rest =
+        !is_eager(&queue) && (queue.owns_topic || queue.rules.is_stream() || rest.is_some());
     match (request, resting_depth(routing, &partition, rest.as_ref()).filter(|_| may_rest)) {
         (Some((Ask::Count { .. }, reply)), Some(ready)) => {
             drop(reply.send(Answer::Counted(Depth { ready, ..Depth::default() })));

@@ -3,12 +3,12 @@
 use axum::response::Response;
 use broker::access::{Acl, Action, Change, Credential, Hash, Resource, principal_of};
 use gateway::Accounts;
-use http::error::{Code, Result, invalid, no_such};
+use http::error::{Result, invalid, no_such};
 use serde_json::json;
 
-use super::request::{Request, done, found, ok, unknown};
-use crate::admin::accounts::{Permission, TAGS, check_user, rules_in, rules_of_tag, tags_in};
-use crate::admin::definitions::read;
+use super::request::{Request, done, missing, ok, unknown};
+use crate::admin::accounts::{Permission, TAGS, check_user, rules_in, rules_of_tag};
+use crate::admin::definitions::{read, tags_in};
 
 impl Request {
     pub(super) async fn serve_accounts(&self, method: &str, path: &[&str]) -> Result<Response> {
@@ -23,26 +23,37 @@ impl Request {
                 Ok(ok(json!({ "name": agent.caller().name(), "tags": tags })))
             }
             ("GET", ["users"]) => self.list(agent.users()?),
-            ("GET", ["users", name]) => found(agent.users()?.iter().find(|it| it["name"] == *name)),
+            ("GET", ["users", name]) => {
+                self.found(agent.users()?.iter().find(|it| it["name"] == *name))
+            }
             ("PUT", ["users", name]) => self.put_user(name).await,
             ("DELETE", ["users", name]) => self.delete_user(name).await,
             ("GET", ["permissions"]) => Ok(ok(agent.permissions()?)),
-            ("GET", ["permissions", host, user]) => found(permission(host, user)?),
+            ("GET", ["permissions", host, user]) => self.found(permission(host, user)?),
             ("PUT", ["permissions", host, user]) => {
                 let (is_new, mut body) = (permission(host, user)?.is_none(), self.body.clone());
-                if agent.require_host(Some(host)).is_err()
-                    || !agent.gateway().guard().policy().users().contains_key(*user)
-                {
-                    return Err(invalid("vhost_or_user_not_found"));
-                }
+                self.require_host_and_user(host, user)?;
                 (body["vhost"], body["user"]) = (json!(host), json!(user));
                 self.set_permission(&read(body)?).await.map(|()| done(is_new))
             }
             ("DELETE", ["permissions", host, user]) => {
-                permission(host, user)?.ok_or_else(|| Code::NotFound.says("Not Found"))?;
+                permission(host, user)?.ok_or_else(missing)?;
                 self.clear_permission(user, host).await.map(|()| done(false))
             }
             _ => Err(unknown(method, path)),
+        }
+    }
+
+    /// A broker without security lets `guest` log in, and test fixtures give it permissions.
+    pub(super) fn knows_user(&self, name: &str) -> bool {
+        let guard = self.agent.gateway().guard();
+        guard.policy().users().contains_key(name) || (name == "guest" && guard.is_open())
+    }
+
+    pub(super) fn require_host_and_user(&self, host: &str, user: &str) -> Result<()> {
+        match self.agent.require_host(Some(host)).is_ok() && self.knows_user(user) {
+            true => Ok(()),
+            false => Err(invalid("vhost_or_user_not_found")),
         }
     }
 
@@ -111,7 +122,7 @@ impl Request {
             .map(|()| done(is_new))
     }
 
-    /// Its tags and permissions go with it.
+    /// Its tags, permissions and limits go with it.
     async fn delete_user(&self, name: &str) -> Result<Response> {
         self.agent.require(Action::Alter, Resource::CLUSTER)?;
         let policy = self.agent.gateway().guard().policy();
@@ -132,6 +143,7 @@ impl Request {
         self.agent
             .change_policy(rules.into_iter().map(Change::RemoveAcl).chain(credentials).collect())
             .await?;
+        self.remove_parameters_of(name).await?;
         Ok(done(false))
     }
 }

@@ -1,25 +1,31 @@
 //! Queues with their counts, rates and consumers.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use axum::response::Response;
 use broker::access::Action;
-use broker::topology::Queue;
+use broker::topology::{Queue, QueueType};
 use futures_util::{StreamExt, stream};
 use http::error::{Code, Result};
 use serde_json::{Value as Json, json};
 
-use super::request::{Request, done, ok};
-use super::status::node_name;
+use super::clients::channel_details;
+use super::nodes::node_name;
+use super::request::{Request, done};
+use crate::admin::LISTED_MAX;
 use crate::admin::activity::{ActiveConsumer, Activity};
 use crate::admin::definitions::arguments_of;
-use crate::admin::{LISTED_MAX, type_name};
+use crate::driver::traffic::Subject;
+
+/// Holds the id of a consumer's connection, until that is looked up.
+const CONNECTION: &str = "connection";
 
 fn consumer(queue: &Queue, it: &ActiveConsumer) -> Json {
     json!({
         "consumer_tag": it.tag, "prefetch_count": it.prefetch.unwrap_or(0), "ack_required": it.acknowledges, "arguments": {},
         "queue": { "name": *queue.declared.name.local, "vhost": *queue.declared.name.host },
-        "channel_details": { "user": it.user, "peer_host": it.address },
+        "channel_details": { "user": it.user, "peer_host": it.address }, CONNECTION: it.connection,
     })
 }
 
@@ -41,7 +47,42 @@ impl Request {
         Ok(shown.cloned().collect())
     }
 
-    pub(super) async fn describe(&self, queues: Vec<Arc<Queue>>) -> Vec<Json> {
+    /// All that is known of some queues.
+    async fn describe(&self, queues: Vec<Arc<Queue>>) -> Vec<Json> {
+        let subjects = queues.iter().map(|it| Subject::Queue(it.declared.name.host.clone(), it.id));
+        let subjects = Vec::from_iter(subjects);
+
+        let mut entries = self.count(queues).await;
+        self.add_statistics(&mut entries, &subjects).await;
+        self.add_channels(&mut entries).await;
+        entries
+    }
+
+    /// Names the connection and the channel of each consumer.
+    async fn add_channels(&self, entries: &mut [Json]) {
+        let lists =
+            entries.iter_mut().filter_map(|it| it.get_mut("consumer_details")?.as_array_mut());
+        let mut consumers = Vec::new();
+        for consumer in lists.flatten() {
+            let id = consumer.as_object_mut().and_then(|fields| fields.remove(CONNECTION));
+            if let Some(Json::String(id)) = id {
+                consumers.push((id, consumer));
+            }
+        }
+
+        let clients =
+            self.clients(Some(consumers.iter().map(|(id, _)| id.clone()).collect())).await;
+        let by_id = HashMap::<_, _>::from_iter(clients.iter().map(|client| (&client.id, client)));
+        for (id, consumer) in consumers {
+            if let Some(client) = by_id.get(&id) {
+                let tag = consumer["consumer_tag"].as_str().unwrap_or_default();
+                consumer["channel_details"] = channel_details(client, tag);
+            }
+        }
+    }
+
+    /// What the leaders of some queues know of them.
+    pub(super) async fn count(&self, queues: Vec<Arc<Queue>>) -> Vec<Json> {
         let survey = self.agent.gateway().surveyor().survey().await;
         let describing = queues
             .into_iter()
@@ -53,20 +94,18 @@ impl Request {
     async fn describe_one(&self, published: f64, queue: Arc<Queue>) -> Json {
         let (view, activity) =
             tokio::join!(self.agent.view(queue.clone()), self.agent.activity_of_consumers(&queue));
-        let (mut json, kind, image) = (
-            json!(view.definition),
-            type_name(queue.rules.is_quorum),
-            self.agent.gateway().image(),
-        );
+        let mut json = json!(view.definition);
+        let kind = queue.rules.kind.name();
+        let image = self.agent.gateway().image();
         let leader = image.topic_by_id(queue.topic).and_then(|it| it.partition(0)?.leader);
         (json["type"], json["arguments"]["x-queue-type"]) = (json!(kind), json!(kind));
         (json["exclusive"], json["node"]) =
             (json!(view.is_exclusive), json!(leader.map(node_name)));
-        json["effective_policy_definition"] =
-            json!(queue.policy.as_ref().map(|it| arguments_of(&it.definition)).unwrap_or_default());
+        json["effective_policy_definition"] = json!(arguments_of(&queue.policy_definition()));
+        json["operator_policy"] = json!(queue.operator_policy.as_ref().map(|it| &*it.name.local));
         (json["policy"], json["state"]) =
             (json!(view.policy), json!(if view.depth.is_some() { "running" } else { "down" }));
-        if queue.rules.is_quorum {
+        if queue.rules.kind == QueueType::Quorum {
             json["delivery_limit"] =
                 queue.rules.delivery_limit.map_or_else(|| json!("unlimited"), Json::from);
         }
@@ -90,6 +129,10 @@ impl Request {
     }
 
     pub(super) async fn queues(&self, host: Option<&str>) -> Result<Response> {
+        if self.query.sort.is_some() {
+            return self.list(self.describe(self.shown_queues(host)?).await);
+        }
+
         let (some, answer) = self.page(self.shown_queues(host)?, |it| &it.declared.name.local)?;
         Ok(answer(self.describe(some).await))
     }
@@ -99,15 +142,14 @@ impl Request {
         let queue = self.agent.operate(host)?.queue(name, Action::Describe)?;
         let running = self.describe(vec![queue]).await.pop().filter(|it| it["state"] == "running");
         running
-            .map(ok)
+            .map(|it| self.show(it))
             .ok_or_else(|| Code::Unavailable.says("The leader of the queue does not answer."))
     }
 
     pub(super) async fn consumers(&self, host: Option<&str>) -> Result<Response> {
         let queues = self.describe(self.shown_queues(host)?).await;
-        Ok(ok(Vec::from_iter(
-            queues.iter().filter_map(|it| it["consumer_details"].as_array()).flatten(),
-        )))
+        let consumers = queues.iter().filter_map(|it| it["consumer_details"].as_array()).flatten();
+        Ok(self.show(consumers.cloned().collect()))
     }
 
     pub(super) async fn delete_queue(&self, host: &str, name: &str) -> Result<Response> {

@@ -9,6 +9,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value as Json, json};
 
+use super::shaping;
 use crate::admin::definitions::read;
 use crate::agent::AmqpAgent;
 
@@ -31,6 +32,11 @@ pub(super) struct Query {
     name: String,
     #[serde(default)]
     use_regex: String,
+    #[serde(default)]
+    columns: String,
+    pub sort: Option<String>,
+    #[serde(default)]
+    sort_reverse: String,
     #[serde(default, rename = "if-empty")]
     pub if_empty: String,
     #[serde(default, rename = "if-unused")]
@@ -45,11 +51,20 @@ pub(super) fn done(is_new: bool) -> Response {
     if is_new { StatusCode::CREATED } else { StatusCode::NO_CONTENT }.into_response()
 }
 
-pub(super) fn found(value: Option<impl serde::Serialize>) -> Result<Response> {
-    value.map(ok).ok_or_else(|| Code::NotFound.says("Not Found"))
+pub(super) fn missing() -> Error {
+    Code::NotFound.says("Not Found")
 }
 
 impl Request {
+    /// An entry or a list, with the columns that the caller wants.
+    pub(super) fn show(&self, value: Json) -> Response {
+        ok(shaping::select(value, &self.query.columns))
+    }
+
+    pub(super) fn found(&self, value: Option<impl serde::Serialize>) -> Result<Response> {
+        Ok(self.show(json!(value.ok_or_else(missing)?)))
+    }
+
     /// The body, with the names from the path.
     pub(super) fn definition<T: DeserializeOwned>(&self, host: &str, name: &str) -> Result<T> {
         let mut body = self.body.clone();
@@ -81,6 +96,9 @@ impl Request {
                 .map_err(invalid)?,
             false => all.retain(|it| name(it).to_lowercase().contains(&part)),
         }
+        if query.sort_reverse == "true" {
+            all.reverse();
+        }
         let (number, size, filtered) = (query.page, query.page_size.unwrap_or(100), all.len());
         if let Some(number) = number {
             if number == 0
@@ -94,15 +112,18 @@ impl Request {
             all = all.into_iter().skip((number - 1) * size).take(size).collect();
         }
         Ok((all, move |items: Vec<Json>| match number {
-            None => ok(items),
+            None => self.show(items.into()),
             Some(number) => ok(json!({
                 "total_count": total, "filtered_count": filtered, "item_count": items.len(),
-                "page": number, "page_size": size, "page_count": filtered.div_ceil(size), "items": items,
+                "page": number, "page_size": size, "page_count": filtered.div_ceil(size), "items": shaping::select(items.into(), &query.columns),
             })),
         }))
     }
 
-    pub(super) fn list(&self, all: Vec<Json>) -> Result<Response> {
+    pub(super) fn list(&self, mut all: Vec<Json>) -> Result<Response> {
+        if let Some(field) = &self.query.sort {
+            shaping::sort(&mut all, field);
+        }
         let (some, answer) = self.page(all, |it| it["name"].as_str().unwrap_or_default())?;
         Ok(answer(some))
     }

@@ -1,26 +1,22 @@
-//! The overview, the nodes, the connections and the health checks.
+//! The overview, and the virtual hosts with their figures.
 
-use axum::http::StatusCode;
+use std::sync::Arc;
+
 use axum::response::Response;
-use broker::NodeId;
 use broker::access::{Action, Resource};
 use broker::topology::Kind;
 use http::error::Result;
-use insight::connections::{self, OpenConnection, Wanted};
-use insight::health;
 use serde_json::{Value as Json, json};
 
-use super::request::{Request, done, found, ok, unknown};
+use super::nodes::{listeners, node_name};
+use super::request::{Request, ok};
+use super::statistics::{add_missing, of_hosts};
+use crate::driver::traffic::{Subject, Totals};
 
 /// The release whose API this follows. NServiceBus refuses old ones.
 const RABBITMQ_VERSION: &str = "4.2.0";
-const CONNECTIONS_MAX: usize = 100_000;
-/// Separates the address from the id in the name of a connection.
-const ARROW: &str = " -> ";
-
-pub(super) fn node_name(node: NodeId) -> String {
-    format!("walser@{node}")
-}
+const EXCHANGE_TYPES: [Kind; 6] =
+    [Kind::Direct, Kind::Fanout, Kind::Headers, Kind::Topic, Kind::Delayed, Kind::ConsistentHash];
 
 /// NServiceBus takes `stream_queue` as the sign of a release with quorum queues that expire messages.
 pub(super) fn feature_flags() -> Response {
@@ -28,107 +24,90 @@ pub(super) fn feature_flags() -> Response {
     ok(["quorum_queue", "stream_queue"].map(flag))
 }
 
-fn connection(it: &OpenConnection) -> Json {
-    let (host, port) = it.address.rsplit_once(':').unwrap_or_default();
+fn sum(queues: &[&Json], field: &str) -> i64 {
+    queues.iter().filter_map(|queue| queue[field].as_i64()).sum()
+}
+
+fn queue_totals(queues: &[&Json]) -> Json {
     json!({
-        "name": format!("{}{ARROW}{}", it.address, it.id), "node": format!("walser@{}", it.id.split('-').next().unwrap_or_default()),
-        "user": it.user.as_deref().unwrap_or_default(), "vhost": it.vhost, "state": "running", "type": "network", "protocol": "AMQP",
-        "peer_host": host.trim_matches(['[', ']']), "peer_port": port.parse::<u16>().ok(), "connected_at": it.since,
-        "user_provided_name": it.client, "client_properties": { "connection_name": it.client },
-        "recv_oct": it.bytes_in, "recv_oct_details": { "rate": it.bytes_in_per_second },
-        "send_oct": it.bytes_out, "send_oct_details": { "rate": it.bytes_out_per_second },
+        "messages": sum(queues, "messages"),
+        "messages_ready": sum(queues, "messages_ready"),
+        "messages_unacknowledged": sum(queues, "messages_unacknowledged"),
     })
 }
 
 impl Request {
-    async fn open_connections(&self) -> Result<Vec<OpenConnection>> {
-        let wanted = Wanted {
-            protocol: Some("amqp".to_owned()),
-            limit: Some(CONNECTIONS_MAX),
-            ..Wanted::default()
-        };
-        Ok(connections::list(&self.agent, wanted).await?.items)
-    }
-
     pub(super) async fn overview(&self) -> Result<Response> {
-        let (gateway, (queues, connections)) = (
-            self.agent.gateway(),
-            tokio::join!(self.describe(self.shown_queues(None)?), self.open_connections()),
+        let gateway = self.agent.gateway();
+        let (queues, connections, clients, totals, mut processes) = tokio::join!(
+            self.count(self.shown_queues(None)?),
+            self.open_connections(),
+            self.clients(None),
+            self.totals_of_hosts(),
+            self.agent.routing.processes(),
         );
-        let sum = |pointer: &str| {
-            queues.iter().filter_map(|it| it.pointer(pointer)?.as_i64()).sum::<i64>()
+        let queues = Vec::from_iter(&queues);
+        if !self.agent.may(Action::Describe, Resource::CLUSTER) {
+            processes.clear();
+        }
+
+        let rate = |name: &str| {
+            let rates = queues.iter().filter_map(|it| it["message_stats"][name]["rate"].as_f64());
+            json!({ "rate": rates.sum::<f64>() + 0.0 })
         };
-        let rate = |name: &str| json!({ "rate": queues.iter().filter_map(|it| it["message_stats"][name]["rate"].as_f64()).sum::<f64>() + 0.0 });
-        let kinds = [
-            Kind::Direct,
-            Kind::Fanout,
-            Kind::Headers,
-            Kind::Topic,
-            Kind::Delayed,
-            Kind::ConsistentHash,
-        ];
-        Ok(ok(json!({
+        let mut stats = totals.as_ref().map_or_else(|| json!({}), of_hosts);
+        add_missing(
+            &mut stats,
+            json!({ "publish_details": rate("publish_details"), "deliver_get_details": rate("deliver_get_details") }),
+        );
+
+        Ok(self.show(json!({
             "product_name": "Walser", "product_version": env!("CARGO_PKG_VERSION"),
             "rabbitmq_version": RABBITMQ_VERSION, "management_version": RABBITMQ_VERSION,
             "erlang_version": "", "erlang_full_version": "", "rates_mode": "basic", "statistics_db_event_queue": 0,
-            "cluster_name": gateway.image().cluster_id(), "node": node_name(gateway.node()), "listeners": [], "contexts": [],
-            "exchange_types": kinds.map(|it| json!({ "name": it.name(), "enabled": true, "description": "" })),
+            "cluster_name": gateway.image().cluster_id(), "node": node_name(gateway.node()),
+            "listeners": listeners(&processes), "contexts": [],
+            "exchange_types": EXCHANGE_TYPES.map(|it| json!({ "name": it.name(), "enabled": true, "description": "" })),
             "object_totals": {
-                "connections": connections?.len(), "consumers": sum("/consumers"),
-                "exchanges": self.agent.exchanges(None)?.len(), "queues": queues.len(),
+                "connections": connections?.len(), "channels": clients.iter().map(|it| it.channels.len()).sum::<usize>(),
+                "consumers": sum(&queues, "consumers"), "exchanges": self.agent.exchanges(None)?.len(), "queues": queues.len(),
             },
-            "queue_totals": {
-                "messages": sum("/messages"), "messages_ready": sum("/messages_ready"),
-                "messages_unacknowledged": sum("/messages_unacknowledged"),
-            },
-            "message_stats": { "publish_details": rate("publish_details"), "deliver_get_details": rate("deliver_get_details") },
+            "queue_totals": queue_totals(&queues),
+            "message_stats": stats,
         })))
     }
 
-    pub(super) fn nodes(&self, name: Option<&str>) -> Result<Response> {
-        self.agent.require(Action::Describe, Resource::CLUSTER)?;
-        let image = self.agent.gateway().image();
-        let mut all = image.brokers().map(|it| json!({ "name": node_name(it.id), "type": "disc", "running": !it.fenced, "partitions": [] }));
-        match name {
-            Some(name) => found(all.find(|it| it["name"] == name)),
-            None => Ok(ok(Vec::from_iter(all))),
+    /// The sum of the virtual hosts that the caller sees.
+    async fn totals_of_hosts(&self) -> Option<Totals> {
+        let subjects = Vec::from_iter(self.agent.hosts().into_iter().map(Subject::Host));
+        let mut sum = Totals::default();
+        for totals in self.agent.routing.totals(&subjects).await? {
+            sum.add(&totals);
         }
+        Some(sum)
     }
 
-    pub(super) async fn connections(&self, name: Option<&str>) -> Result<Response> {
-        let all = Vec::from_iter(self.open_connections().await?.iter().map(connection));
-        match name {
-            Some(name) => found(all.iter().find(|it| it["name"] == name)),
-            None => self.list(all),
+    /// One virtual host, or all that the caller sees.
+    pub(super) async fn hosts(&self, name: Option<&str>) -> Result<Response> {
+        let mut hosts: Vec<Arc<str>> = self.agent.hosts();
+        hosts.retain(|host| name.is_none_or(|name| **host == *name));
+        let mut queues = self.shown_queues(None)?;
+        queues.retain(|queue| hosts.binary_search(&queue.declared.name.host).is_ok());
+        let queues = self.count(queues).await;
+
+        // Both lists are sorted by virtual host.
+        let mut rest = Vec::from_iter(&queues).into_iter().peekable();
+        let mut entries = Vec::new();
+        for host in &hosts {
+            let own =
+                Vec::from_iter(std::iter::from_fn(|| rest.next_if(|it| it["vhost"] == **host)));
+            let mut entry = self.agent.describe_host(host);
+            add_missing(&mut entry, queue_totals(&own));
+            entries.push(entry);
         }
-    }
+        self.add_statistics(&mut entries, &Vec::from_iter(hosts.into_iter().map(Subject::Host)))
+            .await;
 
-    pub(super) async fn close_connection(&self, name: &str) -> Result<Response> {
-        connections::close(&self.agent, name.rsplit(ARROW).next().unwrap_or(name)).await?;
-        Ok(done(false))
-    }
-
-    pub(super) async fn check(&self, name: &str) -> Result<Response> {
-        let agent = &self.agent;
-        let mut reasons = match name {
-            "alarms" if agent.may(Action::Describe, Resource::CLUSTER) => {
-                health::critical(agent).await?.iter().map(ToString::to_string).collect()
-            }
-            "alarms"
-            | "local-alarms"
-            | "virtual-hosts"
-            | "is-in-service"
-            | "ready-to-serve-clients" => Vec::new(),
-            "node-is-quorum-critical" => health::can_stop(agent, None).await?.1,
-            _ => return Err(unknown("GET", &["health", "checks", name])),
-        };
-        reasons.extend(agent.gateway().obstacle().map(str::to_owned));
-        Ok(match reasons.is_empty() {
-            true => ok(json!({ "status": "ok" })),
-            false => http::response::json(
-                StatusCode::SERVICE_UNAVAILABLE,
-                &json!({ "status": "failed", "reason": reasons.join(" ") }),
-            ),
-        })
+        if name.is_some() { self.found(entries.pop()) } else { self.list(entries) }
     }
 }

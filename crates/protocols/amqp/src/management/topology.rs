@@ -2,14 +2,16 @@
 
 use axum::response::Response;
 use broker::access::{Action, Resource};
+use broker::topology::Name;
 use http::error::{Code, Result, invalid};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value as Json, json};
 
-use super::request::{Request, done, found, ok, unknown};
+use super::request::{Request, done, missing, ok, unknown};
 use crate::admin::accounts::Permission;
 use crate::admin::definitions::{Arguments, BindingDefinition, ExchangeDefinition, table_of};
 use crate::admin::is_quorum;
+use crate::driver::traffic::Subject;
 use crate::naming::DEFAULT_EXCHANGE;
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_');
@@ -46,29 +48,24 @@ impl Request {
     pub(super) async fn serve_topology(&self, method: &str, path: &[&str]) -> Result<Response> {
         let (agent, host) = (&self.agent, path.get(1).copied());
         let bindings = |is_wanted: &dyn Fn(&BindingDefinition) -> bool| -> Result<Response> {
-            Ok(ok(Vec::from_iter(
-                self.bindings(host)?.iter().filter(|it| is_wanted(it)).map(binding),
-            )))
+            Ok(self.show(
+                self.bindings(host)?.iter().filter(|it| is_wanted(it)).map(binding).collect(),
+            ))
         };
         let leads_to = |it: &BindingDefinition, kind: &str, name: &str| {
             it.destination_type == kind && it.destination == name
         };
         match (method, path) {
-            ("GET", ["vhosts"]) => {
-                self.list(agent.hosts().iter().map(|it| agent.describe_host(it)).collect())
-            }
-            ("GET", ["vhosts", name]) => found(
-                agent.hosts().iter().find(|it| ***it == **name).map(|it| agent.describe_host(it)),
-            ),
             ("PUT", ["vhosts", name]) => self.put_host(name).await,
             ("DELETE", ["vhosts", name]) => self.delete_host(name).await,
 
             ("GET", ["exchanges"] | ["exchanges", _]) => {
-                self.list(agent.exchanges(host)?.iter().map(|it| self.exchange(it)).collect())
+                self.list(self.describe_exchanges(&agent.exchanges(host)?).await)
             }
-            ("GET", ["exchanges", host, name]) => Ok(ok(self.exchange(
-                &(&*agent.operate(host)?.exchange(exchange(name), Action::Describe)?).into(),
-            ))),
+            ("GET", ["exchanges", host, name]) => {
+                let found = agent.operate(host)?.exchange(exchange(name), Action::Describe)?;
+                self.found(self.describe_exchanges(&[(&*found).into()]).await.pop())
+            }
             ("PUT", ["exchanges", host, name]) => {
                 Ok(done(agent.declare_exchange(&self.definition(host, name)?).await?))
             }
@@ -104,9 +101,9 @@ impl Request {
                 .await
             }
 
-            ("GET", ["policies"] | ["policies", _]) => Ok(ok(agent.policies(host)?)),
+            ("GET", ["policies"] | ["policies", _]) => Ok(self.show(json!(agent.policies(host)?))),
             ("GET", ["policies", _, name]) => {
-                found(agent.policies(host)?.iter().find(|it| it.name == *name))
+                self.found(agent.policies(host)?.iter().find(|it| it.name == *name))
             }
             ("PUT", ["policies", host, name]) => {
                 let is_new = agent.policies(Some(host))?.iter().all(|it| it.name != *name);
@@ -122,6 +119,13 @@ impl Request {
             ("POST", ["definitions"] | ["definitions", _]) => self.import(host).await,
             _ => Err(unknown(method, path)),
         }
+    }
+
+    async fn describe_exchanges(&self, all: &[ExchangeDefinition]) -> Vec<Json> {
+        let mut entries = Vec::from_iter(all.iter().map(|it| self.exchange(it)));
+        let subjects = all.iter().map(|it| Subject::Exchange(Name::new(&*it.vhost, &*it.name)));
+        self.add_statistics(&mut entries, &Vec::from_iter(subjects)).await;
+        entries
     }
 
     fn exchange(&self, it: &ExchangeDefinition) -> Json {
@@ -165,7 +169,7 @@ impl Request {
         let named = between.iter().find(is_named).or_else(|| between.iter().find(is_plain));
         match (method, key) {
             ("GET", None) => Ok(ok(Vec::from_iter(between.iter().map(binding)))),
-            ("GET", Some(_)) => found(named.map(binding)),
+            ("GET", Some(_)) => self.found(named.map(binding)),
             ("POST", None) => {
                 self.agent.set_binding(&given, true).await?;
                 let (mut response, key) =
@@ -178,7 +182,7 @@ impl Request {
                 Ok(response)
             }
             ("DELETE", Some(_)) => {
-                let named = named.ok_or_else(|| Code::NotFound.says("Not Found"))?;
+                let named = named.ok_or_else(missing)?;
                 Ok(self.agent.set_binding(named, false).await.map(|_| done(false))?)
             }
             _ => Err(Code::WrongMethod.says("The route has no such method.")),
@@ -199,6 +203,9 @@ impl Request {
                 [agent.caller().name(), host, ".*", ".*", ".*"].map(str::to_owned);
             self.set_permission(&Permission { user, vhost, configure, write, read }).await?;
         }
+        if let Some(description) = agent.new_description(host, &self.body) {
+            agent.set_parameter(description).await?;
+        }
         Ok(done(is_new))
     }
 
@@ -215,6 +222,7 @@ impl Request {
         for permission in permissions.iter().filter(|it| it.vhost == host) {
             self.clear_permission(&permission.user, host).await?;
         }
+        self.remove_topic_permissions(self.topic_permissions_of("vhosts", host)?).await?;
         Ok(done(false))
     }
 
@@ -225,7 +233,7 @@ impl Request {
         // If the path names a virtual host, every entry goes into it, and no user or other host changes.
         if let Some(sections) = file.as_object_mut().filter(|_| host.is_some()) {
             sections.retain(|name, _| {
-                ["policies", "exchanges", "queues", "bindings"].contains(&&**name)
+                ["parameters", "policies", "exchanges", "queues", "bindings"].contains(&&**name)
             });
             let entries = sections.values_mut().filter_map(Json::as_array_mut).flatten();
             entries.filter_map(Json::as_object_mut).for_each(|it| _ = it.remove("vhost"));

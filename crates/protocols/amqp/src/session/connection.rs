@@ -8,16 +8,18 @@ use std::time::Duration;
 
 use broker::access::{Action, QuotaKind, Resource};
 use broker::topology::{
-    Binding, Declaration, Exchange, Kind as ExchangeKind, Name, Objection, Owner, Queue, Rules,
-    Target, Wish,
+    Binding, Declaration, Exchange, Kind as ExchangeKind, Limit, Name, Objection, Owner, Queue,
+    Rules, Target, Wish,
 };
 use fields::Table;
 use gateway::limits::HELD_AFTER;
 use gateway::{Eviction, Flow, Kind, Result};
 use tokio::sync::watch;
 
+use crate::driver::clients::{Client, Greeting};
 use crate::driver::routing::Routing;
 use crate::driver::rpc::{Ask, Depth};
+use crate::driver::traffic::HostTraffic;
 use crate::message::{SELECTOR, check_selector};
 use crate::naming::{exchange_resource, topic_of};
 
@@ -30,13 +32,12 @@ pub struct HostConnection(Arc<Inner>);
 
 struct Inner {
     agent: AmqpAgent,
-    host: Arc<str>,
+    client: Arc<Client>,
+    traffic: Arc<HostTraffic>,
     owner: Owner,
     has_queues: AtomicBool,
     /// The checksum of the name that it has last published to.
     last_target: AtomicU32,
-    /// Its number among the connections of its node.
-    number: Option<u64>,
     /// It may look at the exclusive queues of others. With the right to alter the cluster, it may change them.
     is_operator: bool,
     evictions: watch::Receiver<Eviction>,
@@ -97,15 +98,16 @@ impl AmqpAgent {
             epoch: image.broker(node).map_or(-1, |it| it.epoch),
             token: self.gateway().env().random.next_u64(),
         };
-        self.routing.connections.lock().insert(owner.token);
+        let client = Arc::new(Client::new(host.into(), broker::activity::current_number()));
+        self.routing.connections.lock().insert(owner.token, client.clone());
         Ok(HostConnection(Arc::new(Inner {
             flow: self.flow(),
+            traffic: self.routing.traffic.of_host(&client.host),
             agent: self,
-            host: host.into(),
+            client,
             owner,
             has_queues: false.into(),
             last_target: 0.into(),
-            number: broker::activity::current_number(),
             is_operator,
             evictions,
         })))
@@ -129,7 +131,44 @@ impl HostConnection {
     /// Its virtual host.
     #[must_use]
     pub fn host(&self) -> &Arc<str> {
-        &self.0.host
+        &self.0.client.host
+    }
+
+    /// The name of its user. On a broker without logins, that is the name that the client has given.
+    pub(crate) fn user(&self) -> &str {
+        self.0.client.greeting.get().map_or_else(|| self.agent().caller().name(), |it| &it.user)
+    }
+
+    pub(crate) fn client(&self) -> &Client {
+        &self.0.client
+    }
+
+    pub(crate) fn traffic(&self) -> &Arc<HostTraffic> {
+        &self.0.traffic
+    }
+
+    /// Lists it among the connections of clients. Fails if its virtual host or its user has too many of those.
+    pub(crate) async fn admit(&self, greeting: Greeting) -> Result<()> {
+        let host = self.host();
+        let user = &self.0.client.greeting.get_or_init(|| greeting).user;
+
+        let refusal = if let Some(most) =
+            self.routing().exceeded(Limit::HostConnections(host.clone())).await
+        {
+            format!(
+                "access to vhost '{host}' refused for user '{user}': connection limit ({most}) is reached"
+            )
+        } else if let Some(most) =
+            self.routing().exceeded(Limit::UserConnections(user.clone())).await
+        {
+            format!(
+                "connection refused for user '{user}': user connection limit ({most}) is reached"
+            )
+        } else {
+            return Ok(());
+        };
+        broker::refusals::note("amqp", &refusal);
+        Err(Kind::Denied.because(refusal))
     }
 
     /// The messages of all its publishers.
@@ -148,7 +187,7 @@ impl HostConnection {
 
     /// Its id in the list of connections.
     pub(crate) fn id(&self) -> Option<String> {
-        self.0.number.map(|number| format!("{}-{number}", self.0.owner.node))
+        self.0.client.number.map(|number| format!("{}-{number}", self.0.owner.node))
     }
 
     /// Shows operators the exchange that it publishes to, or the queue behind the default exchange.
@@ -165,7 +204,7 @@ impl HostConnection {
     }
 
     pub(crate) fn name(&self, local: &str) -> Name {
-        Name::new(self.0.host.clone(), local)
+        Name::new(self.host().clone(), local)
     }
 
     /// Ends when the node wants the connection closed.
@@ -267,6 +306,10 @@ impl HostConnection {
             owner: new.is_exclusive.then_some(self.0.owner),
             arguments: new.arguments.encoded().to_vec(),
         };
+        Kind::Invalid.unless(
+            !(new.name.is_empty() && declared.is_stream()),
+            "Cannot declare a server-named queue for type rabbit_stream_queue",
+        )?;
         if !exists
             && let Rules { dead_letter_exchange: Some(exchange), dead_letter_key, .. } =
                 Rules::read(&declared)?
@@ -274,6 +317,11 @@ impl HostConnection {
             if !(new.name.is_empty() && new.is_exclusive) {
                 self.require_on_queue(Action::Read, &name)?;
             }
+            self.agent().require_passing_on(
+                self.user(),
+                &self.name(&exchange),
+                dead_letter_key.as_deref(),
+            )?;
             // Without a key of their own, dead letters can reach any queue through the default exchange.
             match dead_letter_key.filter(|_| exchange.is_empty()) {
                 Some(queue) => self.require_sending_to(&queue)?,
@@ -299,6 +347,10 @@ impl HostConnection {
     pub async fn purge(&self, name: &str) -> Result<i64> {
         let queue = self.queue(name, Action::Read)?;
         self.require_purging(name)?;
+        Kind::Invalid.unless(
+            !queue.rules.is_stream(),
+            format_args!("queue.purge not supported by stream queues: {}", queue.declared.name),
+        )?;
         let outcome = self.routing().depth(&queue, Ask::Purge).await.map(|it| it.ready);
         self.agent().audit("PurgeQueue", &queue.declared.name.to_string(), outcome)
     }
@@ -391,6 +443,7 @@ impl HostConnection {
         if let Some(alternate) = exchange.alternate() {
             self.require_on_exchange(Action::Read, name)?;
             self.require_detour(alternate)?;
+            self.agent().require_passing_on(self.user(), &self.name(alternate), None)?;
         }
         self.change("DeclareExchange", name, Wish::DeclareExchange(exchange)).await
     }
@@ -422,6 +475,12 @@ impl HostConnection {
             Target::Exchange(name) => self.require_on_exchange(Action::Write, name)?,
         }
         self.require_on_exchange(Action::Read, source)?;
+        self.require_binding_key(source, key)?;
+        if let Target::Exchange(name) = &target
+            && is_wanted
+        {
+            self.agent().require_passing_on(self.user(), &self.name(name), None)?;
+        }
         arguments
             .get(SELECTOR)
             .map_or(Ok(()), |it| check_selector(it.as_text().unwrap_or_default()))?;

@@ -26,6 +26,7 @@ use crate::driver::dead_letters;
 use crate::driver::delays::Delay;
 use crate::driver::denials::Passage;
 use crate::driver::round::{Miss, Report, Round, check_keys, keys_of, replier, route};
+use crate::driver::traffic::Event;
 use crate::limits::{PROPERTIES_BYTES_MAX, PUBLISHER_BYTES_MAX};
 use crate::message::{Message, expiration_ms};
 use crate::metrics::{Dropped, FULL, PUBLISHED};
@@ -189,10 +190,12 @@ pub(crate) fn route_into<'a>(
         return Err(Kind::Conflict.because(format_args!("the topic of queue {name} is compacted, and would keep only one message of the default exchange")));
     }
     let named = named_copy(connection, &image, message);
+    connection.traffic().count_message(exchange, &queues);
     // The address of a direct reply is a secret.
     if reply.is_none() {
         connection.note_target(message.exchange, message.key);
         if queues.is_empty() && named.is_none() {
+            connection.traffic().count(Event::Unroutable, 1);
             return Ok(false);
         }
     }
@@ -313,6 +316,7 @@ fn admit<'a, 'b>(
         !exchange.is_internal,
         format_args!("cannot publish to internal exchange {}", exchange.name),
     )?;
+    connection.require_keys(image.topology(), exchange, &keys)?;
     if let Some(caller) = connection.agent().sender() {
         let routing = connection.routing();
         let passage = Passage {

@@ -25,6 +25,7 @@ pub use self::events::{Allowance, Delivery, Event, Subscription};
 use self::state::{Shared, State, Tap};
 use super::connection::HostConnection;
 use crate::driver::rpc::{Outcome, Terms};
+use crate::driver::traffic::Event as Counted;
 use crate::limits::GETTERS_MAX;
 use crate::limits::STALL_TIME;
 use crate::limits::SUBSCRIPTIONS_MAX;
@@ -59,7 +60,17 @@ impl Receiver {
     /// It has no subscription. Its deliveries are written to `outlet`.
     #[must_use]
     pub fn new(connection: HostConnection, outlet: Outlet) -> Receiver {
-        Receiver { connection, outlet, shared: Arc::default(), getters: Vec::new(), timer: None }
+        let shared = Arc::new(Shared::new(connection.traffic().clone()));
+        Receiver { connection, outlet, shared, getters: Vec::new(), timer: None }
+    }
+
+    /// Returns a function that gives the present figures of its consumers.
+    #[cfg(feature = "amqp")]
+    pub(crate) fn observe(
+        &self,
+    ) -> Box<dyn Fn() -> crate::driver::clients::ChannelView + Send + Sync> {
+        let shared = self.shared.clone();
+        Box::new(move || shared.lock().view())
     }
 
     /// Waits until a condition holds.
@@ -149,6 +160,12 @@ impl Receiver {
         self.shared.lock().share_prefetch(count);
     }
 
+    /// The limit of [`Receiver::share_prefetch`].
+    #[must_use]
+    pub fn shared_prefetch(&self) -> u32 {
+        self.shared.lock().shared_prefetch
+    }
+
     fn note_read(&self, queue: &broker::topology::Queue) {
         if let Some(topic) = self.connection.agent().gateway().image().topic_by_id(queue.topic) {
             broker::activity::note_topic(&topic.name);
@@ -158,6 +175,10 @@ impl Receiver {
     /// Takes one message, if there is one. Also returns how many wait after it.
     pub async fn get(&mut self, name: &str, is_settled: bool) -> Result<Option<(Delivery, i64)>> {
         let queue = self.connection.queue(name, Action::Read)?;
+        Kind::Invalid.unless(
+            !queue.rules.is_stream(),
+            format_args!("basic.get not supported by stream queues: {}", queue.declared.name),
+        )?;
         self.note_read(&queue);
         let id = match self.getters.iter().position(|it| it.0 == queue.id) {
             Some(place) => self.getters.remove(place).1,
@@ -179,6 +200,14 @@ impl Receiver {
         match &got {
             Ok(_) => self.getters.push((queue.id, id)),
             Err(_) => self.shared.lock().stop(id),
+        }
+        if let Ok(got) = &got {
+            let event = match got {
+                None => Counted::FetchedNothing,
+                Some(_) if is_settled => Counted::FetchedWithoutAck,
+                Some(_) => Counted::Fetched,
+            };
+            self.connection.traffic().count_for(Some(&queue), event, 1);
         }
         if let Ok(Some((delivery, _))) = &got {
             crate::metrics::DELIVERED.fetch_add(1, Relaxed);

@@ -5,7 +5,7 @@
 
 use broker::access::{Acl, Action, PURGES, Resource};
 use broker::security::Decision;
-use broker::topology::Policy;
+use broker::topology::{Name, Policy};
 use fields::Value;
 use gateway::{Kind, Result};
 
@@ -69,6 +69,7 @@ impl AmqpAgent {
         let letters = text("dead-letter-exchange").map(|it| (it, text("dead-letter-routing-key")));
         let mut resources = Vec::new();
         for target in letters.into_iter().chain(text("alternate-exchange").map(|it| (it, None))) {
+            self.require_passing_on(self.caller().name(), &Name::new(host, target.0), target.1)?;
             match target {
                 ("", Some(queue)) => resources.push(topic_of(host, queue)),
                 ("", None) => {

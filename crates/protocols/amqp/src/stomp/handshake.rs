@@ -22,6 +22,7 @@ use super::codec::{Cutter, Frame, Version, Writer, put_error};
 use super::connection::Conversation;
 use super::error::{Error, error, require};
 use super::limits::{HANDSHAKE_TIME, HEAD_BYTES_MAX, HEARTBEAT_MIN};
+use crate::driver::clients::Greeting;
 
 /// A front end that does not listen yet. `open_files_max` is the limit of the process.
 #[must_use]
@@ -157,6 +158,8 @@ async fn connect(
         AmqpAgent::new(Agent::new(gateway.clone(), caller, "stomp".into())).connect(host)?,
         format!("session-{}", random_text(gateway.env())),
     );
+    let admitted = connection.admit(Greeting::new("STOMP", connection.user())).await;
+    admitted.map_err(|it| error("Too many connections", it.message))?;
     duplex.outlet().write(|output| {
         let mut frame = Writer::new(output, Version::V10, "CONNECTED");
         frame

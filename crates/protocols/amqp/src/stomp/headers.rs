@@ -33,7 +33,7 @@ const OF_PROPERTIES: [&str; 12] = [
 ];
 /// Stands before the name of a message's header if a frame needs that name itself.
 const ESCAPE: &str = "x-header-";
-const NUMBER_ARGUMENTS: [&str; 7] = [
+const NUMBER_ARGUMENTS: [&str; 8] = [
     "x-consumer-timeout",
     "x-delivery-limit",
     "x-expires",
@@ -41,11 +41,13 @@ const NUMBER_ARGUMENTS: [&str; 7] = [
     "x-max-length-bytes",
     "x-max-priority",
     "x-message-ttl",
+    "x-stream-max-segment-size-bytes",
 ];
-const TEXT_ARGUMENTS: [&str; 5] = [
+const TEXT_ARGUMENTS: [&str; 6] = [
     "x-dead-letter-exchange",
     "x-dead-letter-routing-key",
     "x-dead-letter-strategy",
+    "x-max-age",
     "x-overflow",
     "x-queue-type",
 ];

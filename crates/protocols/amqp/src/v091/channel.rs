@@ -6,18 +6,24 @@
 mod consuming;
 mod declaring;
 mod mode;
+mod probe;
 mod publishing;
+mod streams;
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use broker::topology::Limit;
 use bytes::Bytes;
 use listeners::{Load, Mailbox};
 
 use self::mode::Mode;
-use super::codec::{self, CHANNEL_CLOSE_OK, Field, Id, Method, PUBLISH, put_close, put_method};
+use self::probe::{Probe, Settings};
+use super::codec::{
+    self, CHANNEL_CLOSE_OK, CHANNEL_OPEN, Field, Id, Method, PUBLISH, put_close, put_method,
+};
 use super::exception::{Code, Exception};
 use super::terms::Terms;
 use crate::session::publisher::Publisher;
@@ -55,17 +61,24 @@ pub(super) struct Channel {
     replies: Option<(Subscription, String)>,
     /// An empty name means the queue that was declared last.
     last_queue: Option<Arc<str>>,
+    probe: Arc<Probe>,
 }
 
 impl Channel {
     pub(super) fn new(terms: Arc<Terms>, number: u16, mailbox: Mailbox<Command>) -> Channel {
+        let receiver = Receiver::new(terms.connection.clone(), terms.outlet.clone());
+        let settings = Settings { number, ..Settings::default() };
+        let probe = Arc::new(Probe { settings: settings.into(), receiver: receiver.observe() });
+        terms.connection.client().add_channel(Arc::<Probe>::downgrade(&probe));
+
         Channel {
             number,
             mailbox,
             publisher: Publisher::new(terms.connection.clone()),
             load: terms.outlet.load(0),
             mode: Mode::Plain,
-            receiver: Receiver::new(terms.connection.clone(), terms.outlet.clone()),
+            receiver,
+            probe,
             consumers: BTreeMap::new(),
             prefetch: 0,
             replies: None,
@@ -78,8 +91,27 @@ impl Channel {
         self.terms.outlet.write(|it| put_method(it, self.number, id, fields));
     }
 
+    /// Answers `channel.open`, unless the user has too many channels.
+    async fn open(&self) -> Result<(), Exception> {
+        let connection = &self.terms.connection;
+        let user = connection.user();
+        let exceeded = connection.routing().exceeded(Limit::UserChannels(user.into())).await;
+        Code::NOT_ALLOWED.limit(
+            exceeded.is_none(),
+            format_args!(
+                "number of channels opened for user '{user}' has reached the maximum allowed user limit of ({})",
+                exceeded.unwrap_or_default()
+            ),
+        )?;
+
+        self.send((20, 11), &[Field::Bytes(b"")]);
+        Ok(())
+    }
+
     /// Fails with an error that closes the connection.
     pub(super) async fn run(mut self) -> Result<(), Exception> {
+        Box::pin(self.open()).await.map_err(|it| it.caused_by(CHANNEL_OPEN))?;
+
         let end = loop {
             match poll_fn(|context| self.poll(context)).await {
                 Ok(Command::Method(id, arguments)) => {
@@ -176,6 +208,7 @@ impl Channel {
             | Method::Commit
             | Method::Rollback => {
                 self.change_mode(&method).await?;
+                self.show_settings();
                 self.answer(answer, &[]);
             }
             Method::Qos { .. }
@@ -188,6 +221,15 @@ impl Channel {
             _ => self.declare(method, answer).await?,
         }
         Ok(())
+    }
+
+    fn show_settings(&self) {
+        *self.probe.settings.lock() = Settings {
+            number: self.number,
+            prefetch: self.prefetch,
+            confirms: matches!(self.mode, Mode::Confirms { .. }),
+            is_transactional: matches!(self.mode, Mode::Transactions(_)),
+        };
     }
 
     fn answer(&self, id: Option<Id>, fields: &[Field<'_>]) {

@@ -168,7 +168,6 @@ impl Conversation {
             self.channels
                 .push(Channel::new(self.terms.clone(), number, mailbox.clone()).run().boxed());
             self.slots.insert(number, Slot { mailbox, content: Content::None });
-            outlet.write(|it| put_method(it, number, (20, 11), &[Field::Bytes(b"")]));
             return Ok(());
         };
         match (&slot.content, id) {

@@ -13,6 +13,7 @@ use super::connection::Conversation;
 use super::exception::{Code, Exception};
 use super::terms::Terms;
 use crate::agent::AmqpAgent;
+use crate::driver::clients::{Greeting, Tuning};
 use crate::guest::{Guest, plain};
 use crate::limits::{CHANNELS_MAX, FRAME_BYTES_MAX, HANDSHAKE_FRAME_BYTES_MAX, HEARTBEAT_SECONDS};
 
@@ -108,6 +109,25 @@ fn credentials<'a>(mechanism: &str, response: &'a [u8]) -> Option<(&'a str, &'a 
     }
 }
 
+fn shortened(name: &str) -> &str {
+    &name[..name.floor_char_boundary(gateway::limits::ID_BYTES_MAX)]
+}
+
+/// The first properties of a client that fit, for operators.
+fn kept_properties(client: Table<'_>) -> Vec<u8> {
+    const BYTES_MAX: usize = 1_024;
+
+    let mut kept = Vec::new();
+    for property in client {
+        let encoded: TableBuilder = [property].into_iter().collect();
+        if kept.len() + encoded.table().encoded().len() <= BYTES_MAX {
+            kept.extend_from_slice(encoded.table().encoded());
+        }
+    }
+    kept.shrink_to_fit();
+    kept
+}
+
 async fn negotiate(guest: &mut Guest) -> Result<Terms, Failure> {
     start(guest);
     let (outlet, start_ok) = (guest.duplex.outlet().clone(), expect(guest, (10, 11)).await?);
@@ -133,8 +153,10 @@ async fn negotiate(guest: &mut Guest) -> Result<Terms, Failure> {
     });
     let tune_ok = expect(guest, (10, 31)).await?;
     let reader = &mut Reader(&tune_ok);
-    let (channels_max, frame_bytes_max, heartbeat) =
-        (reader.u16()?, reader.u32()?, Duration::from_secs(reader.u16()?.into()));
+    let channels_max = reader.u16()?;
+    let frame_bytes_max = reader.u32()?;
+    let heartbeat_seconds = reader.u16()?;
+    let heartbeat = Duration::from_secs(heartbeat_seconds.into());
     // Zero asks for no limit of the client's own.
     let frame_bytes_max = if frame_bytes_max == 0 { FRAME_BYTES_MAX } else { frame_bytes_max };
     let is_agreed = channels_max <= CHANNELS_MAX
@@ -148,22 +170,27 @@ async fn negotiate(guest: &mut Guest) -> Result<Terms, Failure> {
     if let Some(reason) = guest.counts.refusal_of(&caller) {
         return Err(Code::NOT_ALLOWED.because(reason).caused_by((10, 40)).into());
     }
-    let agent = AmqpAgent::new(Agent::new(
-        guest.gateway.clone(),
-        caller,
-        name[..name.floor_char_boundary(gateway::limits::ID_BYTES_MAX)].into(),
-    ));
+    let agent = AmqpAgent::new(Agent::new(guest.gateway.clone(), caller, shortened(name).into()));
     let connection = agent.connect(Reader(&opening).text()?).map_err(|error| match error.kind {
         Kind::NotFound => Code::NOT_ALLOWED.because(error.message).caused_by((10, 40)),
         _ => error.into(),
     })?;
+    let claimed_user = user.filter(|_| guest.gateway.guard().is_open());
+    let greeting = Greeting {
+        protocol: "AMQP 0-9-1".to_owned(),
+        user: claimed_user.map_or(connection.user(), shortened).into(),
+        properties: kept_properties(client),
+        tuning: Some(Tuning { channels_max, frame_bytes_max, heartbeat_seconds }),
+    };
+    let admitted = connection.admit(greeting).await;
+    admitted.map_err(|it| Code::NOT_ALLOWED.because(it.message).caused_by((10, 40)))?;
     outlet.write(|it| put_method(it, 0, (10, 41), &[Field::Text("")]));
     guest.duplex.beat(codec::HEARTBEAT, heartbeat / 2, 2 * heartbeat);
     let knows = |name| matches!(client.get("capabilities"), Some(Value::Table(it)) if it.get(name) == Some(Value::Bool(true)));
     Ok(Terms {
         connection,
         outlet,
-        user: user.filter(|_| guest.gateway.guard().is_open()).map(Into::into),
+        user: claimed_user.map(Into::into),
         bearer: (user == Some(listeners::BEARER) && !guest.gateway.guard().is_open())
             .then_some(guest.entrance),
         channels_max: if channels_max == 0 { CHANNELS_MAX } else { channels_max },

@@ -20,6 +20,7 @@ use super::frames::{
 use super::terms::Terms;
 use super::types::Value;
 use crate::agent::AmqpAgent;
+use crate::driver::clients::Greeting;
 use crate::guest::{Guest, plain};
 use crate::limits::{CHANNELS_MAX, FRAME_BYTES_MAX, HANDSHAKE_FRAME_BYTES_MAX, HEARTBEAT_SECONDS};
 use crate::session::connection::{HostConnection, NewQueue};
@@ -178,6 +179,8 @@ async fn connect(
     let host = open.at(1).text().and_then(|it| it.strip_prefix("vhost:")).unwrap_or(DEFAULT_HOST);
     let connection = AmqpAgent::new(Agent::new(guest.gateway.clone(), caller, container.into()))
         .connect(host)?;
+    let admitted = connection.admit(Greeting::new("AMQP 1-0", connection.user())).await;
+    admitted.map_err(|it| failure(LIMIT_EXCEEDED, it.message))?;
     // An exclusive queue is a lock across the cluster. The ids that Qpid JMS makes up need none.
     if open.at(8).has(SOLE) && !container.starts_with("ID:") {
         let name = format!("jms.client.{}", encoded(container, b"-_"));

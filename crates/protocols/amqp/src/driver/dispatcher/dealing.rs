@@ -6,7 +6,8 @@ use std::time::Duration;
 use broker::budget::FREE_BYTES;
 use broker::entries::{Entry, Window};
 use broker::queues::{DirectQueue, Holder, Queue as Progress};
-use broker::topology::{Overflow, Rules};
+use broker::topology::{Overflow, QueueType, Rules};
+use bytes::Bytes;
 use gateway::Result;
 use records::Offset;
 
@@ -57,9 +58,21 @@ enum Found<'a> {
     Unread,
 }
 
+/// The bytes of a record for a member. The budget counts only those, so they must not keep a large batch alive.
+pub(super) fn record_of(window: &Window, entry: &Entry) -> Bytes {
+    match window.bytes > KEPT_BYTES_MAX.max(2 * entry.bytes.len()) {
+        true => Bytes::copy_from_slice(&entry.bytes),
+        false => entry.bytes.clone(),
+    }
+}
+
 impl Dispatcher {
     /// How many messages wait for a consumer.
     pub(super) fn ready(&self) -> i64 {
+        if self.queue.rules.is_stream() {
+            return (self.partition.last_stable() - self.partition.log_start()).max(0);
+        }
+
         let put_back: i64 =
             self.levels.iter().map(|it| it.progress.with(|it| it.open_counts().0)).sum();
         let undelivered =
@@ -73,6 +86,10 @@ impl Dispatcher {
 
     /// Does all that can be done now. Returns false if it has to be called again.
     pub(super) async fn deal(&mut self) -> Result<bool> {
+        if self.queue.rules.is_stream() {
+            return self.deal_stream().await;
+        }
+
         let is_complete = match self.deal_levels().await {
             Err(_) if self.stall.is_some() => false,
             outcome => outcome?,
@@ -114,14 +131,21 @@ impl Dispatcher {
         }
         let end = self.backlog.as_ref().map_or(end, |it| it.end);
         let mut stays_fresh = end;
+        let is_limited = self.queue.rules.is_limited();
+        let put_back = |level: &Level| {
+            if is_limited { level.progress.with(|it| it.open_counts().0) } else { 0 }
+        };
+        let mut others_ready: i64 = self.levels.iter().map(put_back).sum();
         for level in (0..self.levels.len()).rev() {
-            while let Some(offset) = self.deal_level(level, end, &mut stays_fresh) {
+            others_ready -= put_back(&self.levels[level]);
+            while let Some(offset) = self.deal_level(level, end, others_ready, &mut stays_fresh) {
                 if reads.next().is_none() {
                     return Ok(false);
                 }
                 self.levels[level].window =
                     super::read(&self.routing, &self.partition, offset, &mut self.stall).await?;
             }
+            others_ready += put_back(&self.levels[level]);
         }
         if is_counted {
             self.dealt_end = stays_fresh;
@@ -134,14 +158,9 @@ impl Dispatcher {
         &mut self,
         level: usize,
         end: Offset,
+        others_ready: i64,
         stays_fresh: &mut Offset,
     ) -> Option<Offset> {
-        let others = self
-            .levels
-            .iter()
-            .enumerate()
-            .filter(|it| it.0 != level && self.queue.rules.is_limited());
-        let others_ready = others.map(|it| it.1.progress.with(|it| it.open_counts().0)).sum();
         let Level { progress, window, head, .. } = &mut self.levels[level];
         let mut deal = Deal {
             rules: &self.queue.rules,
@@ -200,8 +219,10 @@ impl<'a> Deal<'a> {
             let (expires_ms, is_new) = (self.expiry(entry, facts), at >= progress.end());
             let is_expired = expires_ms.is_some_and(|it| it <= self.now_ms);
             let is_spent = self.is_spent(failures);
+            let is_displaced = is_over && self.drops_requeued(failures);
             // A time to live of zero lets a message pass if a consumer waits for it.
             let may_go = !is_spent
+                && !is_displaced
                 && (!is_expired || (is_new && at >= self.fresh_from))
                 && progress.reaches(at);
             let dealt = self.dealt(entry, failures, is_new);
@@ -325,6 +346,12 @@ impl<'a> Deal<'a> {
         Found::Gap
     }
 
+    /// A classic queue applies its limit to requeued records before a consumer gets them. New records do not count for that,
+    /// because consumers may take those at once.
+    fn drops_requeued(&self, failures: i16) -> bool {
+        failures > 0 && self.rules.kind == QueueType::Classic && self.end == self.fresh_from
+    }
+
     fn is_spent(&self, failures: i16) -> bool {
         self.rules.delivery_limit.is_some_and(|it| i64::from(failures) > it)
     }
@@ -348,11 +375,7 @@ impl<'a> Deal<'a> {
             failures,
             is_first,
             is_inherited: entry.offset < self.inherited_end,
-            // The budget counts only the record, so it must not keep a large batch alive.
-            record: match self.window.bytes > KEPT_BYTES_MAX.max(2 * entry.bytes.len()) {
-                true => bytes::Bytes::copy_from_slice(&entry.bytes),
-                false => entry.bytes.clone(),
-            },
+            record: record_of(self.window, entry),
         }
     }
 

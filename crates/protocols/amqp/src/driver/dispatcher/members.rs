@@ -1,19 +1,21 @@
 //! The members of a dispatcher: whose turn it is, and what each has not confirmed yet.
 
 use crate::message::Selected;
+use std::cmp::Reverse;
 use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use broker::NodeId;
 use broker::budget::{Deliveries, FREE_BYTES, Room};
-use broker::entries::Entry;
+use broker::entries::{Entry, Window};
 use broker::queues::Holder;
 use gateway::filter::Selector;
 use gateway::limits::WAITING_DELIVERY_BYTES_MAX;
 use records::{LeaderEpoch, Offset};
 
-use crate::driver::rpc::{Answer, ConsumerView, Dealt, Origin, Terms, keeps_turn};
+use crate::driver::rpc::{Answer, ConsumerView, Dealt, Origin, StreamReading, Terms, keeps_turn};
 use crate::driver::slots::Reply;
 use crate::limits::DELIVERY_WINDOW;
 use crate::message::Message;
@@ -29,6 +31,9 @@ pub(super) struct Member {
     pub filter: Option<Selector>,
     /// For each priority, a member with a filter or a browser has looked at all ready records below this offset.
     pub cursors: Vec<Offset>,
+    /// In a stream queue, where it stands, and the read that has its next record.
+    pub stream: StreamReading,
+    pub read: Option<Arc<KeptRead>>,
     /// The last update that was applied.
     pub turn: u64,
     pub limit: u64,
@@ -47,6 +52,13 @@ pub(super) struct Member {
     pub heard_at: Duration,
 }
 
+/// Records of a stream queue that members have yet to take.
+pub(super) struct KeptRead {
+    pub window: Window,
+    /// Counts the window in the read-ahead of the node.
+    pub permit: Option<tokio::sync::OwnedSemaphorePermit>,
+}
+
 /// In the order of their arrival.
 #[derive(Default)]
 pub(super) struct Members {
@@ -56,6 +68,8 @@ pub(super) struct Members {
     /// The member that has got the last message of each group.
     groups: HashMap<u16, u64>,
     pub had_consumer: bool,
+    /// The single active consumer gets nothing more, because one with a higher priority waits.
+    is_handing_over: bool,
     /// The deliveries and settlements of the members that are gone.
     gone: [i64; 2],
     /// Those of all members at the last measurement, with its time.
@@ -120,6 +134,11 @@ impl Member {
         !self.terms.is_passing && (self.sent < self.limit || allowed >= u64::from(DELIVERY_WINDOW))
     }
 
+    /// The records that it has got and not settled.
+    pub(super) fn held(&self) -> i64 {
+        self.sent.cast_signed() - self.settled
+    }
+
     fn added_to(&self, [sent, settled]: [i64; 2]) -> [i64; 2] {
         [sent + self.sent.cast_signed(), settled + self.settled.max(0)]
     }
@@ -151,6 +170,24 @@ impl Members {
 
     pub(super) fn consumers(&self) -> impl Iterator<Item = &Member> {
         self.all.iter().filter(|it| !it.terms.is_passing)
+    }
+
+    pub(super) fn all_mut(&mut self) -> impl Iterator<Item = &mut Member> {
+        self.all.iter_mut()
+    }
+
+    /// Makes the consumer with the highest priority the single active one, once the present one has settled its records.
+    pub(super) fn promote(&mut self) {
+        let mut consumers = self.all.iter().enumerate().filter(|it| !it.1.terms.is_passing);
+        self.is_handing_over = false;
+        let Some((_, active)) = consumers.next() else { return };
+        let higher = consumers.filter(|it| it.1.terms.priority > active.terms.priority);
+        let Some((place, _)) = higher.min_by_key(|it| Reverse(it.1.terms.priority)) else { return };
+
+        self.is_handing_over = active.held() > 0;
+        if !self.is_handing_over {
+            self.all[..=place].rotate_right(1);
+        }
     }
 
     pub(super) fn find(&mut self, id: u64) -> Option<&mut Member> {
@@ -203,10 +240,11 @@ impl Members {
         let active =
             self.all.iter().position(|it| !it.terms.is_passing).filter(|_| has_single_consumer);
         let next = self.next.min(self.all.len());
+        let is_handing_over = self.is_handing_over;
         let (before, after) = self.all.split_at_mut(next);
         let in_turn = (next..).zip(after).chain((0..).zip(before));
         in_turn.filter(move |(place, it)| {
-            it.terms.is_passing || active.is_none_or(|active| active == *place)
+            it.terms.is_passing || active.is_none_or(|active| active == *place && !is_handing_over)
         })
     }
 
@@ -242,6 +280,8 @@ impl Members {
             if best.is_none_or(|it| priority > it.1)
                 && owner.is_none_or(|it| it == member.id)
                 && !member.terms.is_browser
+                // Only a consumer waits for a record. `basic.get` comes after the queue has given it up.
+                && !(is_last_chance && member.terms.is_passing)
                 && (member.has_room() || is_last_chance)
                 && member.wants(entry)
                 && ((member.has_room() && member.makes_room(entry))

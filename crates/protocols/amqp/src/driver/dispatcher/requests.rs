@@ -12,7 +12,7 @@ use super::Dispatcher;
 use super::backlog::Backlog;
 use super::members::Member;
 use crate::driver::dead_letters::{Cause, Dead};
-use crate::driver::rpc::{Answer, Ask, Depth, Origin, Outcome, Tickets, Update};
+use crate::driver::rpc::{Answer, Ask, Depth, Origin, Outcome, StreamReading, Tickets, Update};
 use crate::driver::slots::{Reply, Request};
 use crate::limits::MEMBER_SILENCE_MAX;
 
@@ -27,12 +27,20 @@ impl Dispatcher {
             self.used_at = now;
         }
         match ask {
-            Ask::Attach { .. } => drop(reply.send(self.attach(ask, Origin::default()))),
-            Ask::AttachFrom(ask, origin) => drop(reply.send(self.attach(*ask, origin))),
+            Ask::Attach { .. } => {
+                drop(reply.send(self.attach(ask, Origin::default(), StreamReading::default())));
+            }
+            Ask::AttachFrom(ask, origin) => {
+                drop(reply.send(self.attach(*ask, origin, StreamReading::default())));
+            }
+            Ask::AttachToStream(ask, origin, stream) => {
+                drop(reply.send(self.attach(*ask, origin, *stream)));
+            }
             Ask::Activity => {
-                let consumers = self.members.consumers().map(|it| {
-                    (it.who.clone(), it.origin.clone(), it.sent.cast_signed() - it.settled)
-                });
+                let consumers = self
+                    .members
+                    .consumers()
+                    .map(|it| (it.who.clone(), it.origin.clone(), it.held()));
                 let rates = self.members.rates_since(now.saturating_sub(2 * super::TICK));
                 drop(reply.send(Answer::Active(rates, consumers.collect())));
             }
@@ -149,7 +157,7 @@ impl Dispatcher {
         }
     }
 
-    fn attach(&mut self, ask: Ask, origin: Origin) -> Answer {
+    fn attach(&mut self, ask: Ask, origin: Origin, stream: StreamReading) -> Answer {
         let Ask::Attach { member: id, node, terms, who, was_active, claims } = ask else {
             return Answer::Unknown;
         };
@@ -179,6 +187,8 @@ impl Dispatcher {
                 Offset::ZERO;
                 if filter.is_some() || terms.is_browser { self.levels.len() } else { 0 }
             ],
+            stream,
+            read: None,
             filter,
             terms: *terms,
             room: (outboxes.room_for(&who.user, &self.partition.id().topic), outboxes.clone()),
@@ -227,6 +237,11 @@ impl Dispatcher {
             member.room.0.give_up();
         }
         member.terms.is_passing |= update.cancels;
+        if self.queue.rules.is_stream() {
+            // Its node gives back only records that the client has not seen, and then all later ones too.
+            let unseen = update.settlements.iter().filter(|it| it.1 == Outcome::Release);
+            unseen.for_each(|it| member.go_back(it.0.offsets.start));
+        }
         for (tickets, outcome) in &update.settlements {
             self.place_of(tickets)
                 .into_iter()

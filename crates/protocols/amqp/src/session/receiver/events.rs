@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use broker::topology::Queue;
 use bytes::Bytes;
+use fields::{Properties, TableBuilder, Value};
 use gateway::Error;
 use messages::full_id_of;
 use records::Timestamp;
@@ -58,7 +59,14 @@ impl Delivery {
         let (record, dealt) = (gateway::stored::parse(&self.dealt.record), &self.dealt);
         let message = Message::of(&record, Timestamp(dealt.timestamp), queue);
         let Some((topic, partition)) = &self.place else { return message };
-        message.named(|| full_id_of(&record, (topic, *partition), (dealt.offset, dealt.timestamp)))
+        let message = message
+            .named(|| full_id_of(&record, (topic, *partition), (dealt.offset, dealt.timestamp)));
+        match self.queue.as_ref().filter(|it| it.rules.is_stream()) {
+            Some(queue) => {
+                with_offset(&message, dealt.offset, (!queue.owns_topic).then_some(*partition))
+            }
+            None => message,
+        }
     }
 
     /// The bytes in which the body of the message lies.
@@ -84,4 +92,22 @@ impl Delivery {
     pub fn is_redelivered(&self) -> bool {
         self.dealt.failures > 0 || self.dealt.is_inherited
     }
+}
+
+/// Tells a consumer of a stream queue where the message is. Only a topic that is older than its queue has partitions to tell apart.
+fn with_offset<'a>(message: &Message<'a>, offset: i64, partition: Option<i32>) -> Message<'a> {
+    const OFFSET: &[u8] = b"x-stream-offset";
+    const PARTITION: &[u8] = b"x-stream-partition";
+
+    let properties = message.parsed();
+    let given = properties.headers.into_iter().flatten();
+    let mut headers: TableBuilder =
+        given.filter(|it| ![OFFSET, PARTITION].contains(&it.0)).collect();
+    headers.put(OFFSET, Value::long(offset));
+    if let Some(partition) = partition {
+        headers.put(PARTITION, Value::long(partition.into()));
+    }
+
+    let properties = Properties { headers: Some(headers.table()), ..properties }.encode();
+    Message { properties: properties.into(), ..*message }
 }

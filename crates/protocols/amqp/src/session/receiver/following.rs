@@ -12,11 +12,11 @@ use env::clock::{Deadline, Timer, sleep, timeout};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use gateway::limits::WAITING_DELIVERY_BYTES_MAX;
-use gateway::{Kind, Result, incomplete};
+use gateway::{Kind, PartitionId, Position, Result, incomplete};
 
 use super::events::Subscription;
 use super::state::{Shared, Tap};
-use crate::driver::rpc::{Answer, Ask, ConsumerView, Origin};
+use crate::driver::rpc::{Answer, Ask, ConsumerView, Origin, StreamReading, StreamStart};
 use crate::limits::TAKE_WAIT;
 use crate::session::connection::HostConnection;
 
@@ -34,6 +34,8 @@ struct Follower<'a> {
     place: (Subscription, usize),
     /// See [`Origin::number`].
     number: u64,
+    /// The topic has got the partition after the subscription began.
+    is_added: bool,
 }
 
 /// Why a member has ended.
@@ -64,6 +66,7 @@ pub(super) async fn run(
                 queue: &queue,
                 place: (id, lane),
                 number,
+                is_added: count > 0,
             }
             .run()
         }));
@@ -132,6 +135,32 @@ impl Follower<'_> {
         .await
     }
 
+    /// The offset of the next message of a stream queue. It is looked up once, so that a failover skips nothing.
+    async fn position(&self, start: StreamStart) -> Result<i64> {
+        let (id, lane) = self.place;
+        if let Some(known) = self.look(|tap| tap.lanes[lane].position).flatten() {
+            return Ok(known);
+        }
+
+        let remote = &self.connection.routing().remote;
+        let topic = self.connection.agent().gateway().current(self.queue.topic)?;
+        let partition = PartitionId::of(&topic, lane.try_into().unwrap_or(0));
+        let locate = |at| remote.locate(partition, at);
+        let offset = match if self.is_added { StreamStart::First } else { start } {
+            StreamStart::First => 0,
+            StreamStart::Last => locate(Position::End).await? - 1,
+            StreamStart::Next => locate(Position::End).await?,
+            StreamStart::Offset(offset) => offset,
+            StreamStart::Time(ms) => locate(Position::Time(ms.max(0))).await?,
+            StreamStart::Age(ms) => locate(Position::Time((remote.now_ms() - ms).max(0))).await?,
+        };
+
+        if let Some((tap, _)) = self.shared.lock().tap(id) {
+            tap.lanes[lane].position = Some(offset);
+        }
+        Ok(offset)
+    }
+
     async fn attach(&self, was_active: bool) -> Result<u64> {
         let (terms, claims) = self.shared.lock().begin_member(self.place).ok_or_else(incomplete)?;
         let (caller, owner) = (self.connection.agent().caller(), self.connection.owner());
@@ -143,6 +172,14 @@ impl Follower<'_> {
         };
         let member = self.connection.routing().node().env.random.next_u64();
         let is_settled = terms.is_settled;
+        let stream = match self.queue.rules.is_stream() {
+            true => Some(Box::new(StreamReading {
+                position: Box::pin(self.position(terms.start)).await?,
+                may_wait: matches!(terms.start, StreamStart::Offset(_)) && !was_active,
+                filter: terms.stream_filter.clone(),
+            })),
+            false => None,
+        };
         let mut attach = Ask::Attach {
             member,
             node: (owner.node, owner.epoch),
@@ -159,7 +196,10 @@ impl Follower<'_> {
                 prefetch,
                 is_settled,
             };
-            attach = Ask::AttachFrom(Box::new(attach), origin);
+            attach = match stream {
+                Some(stream) => Ask::AttachToStream(Box::new(attach), origin, stream),
+                None => Ask::AttachFrom(Box::new(attach), origin),
+            };
         }
         let is_attached = matches!(self.ask(attach).await?, Answer::Attached);
         Kind::Denied.unless(

@@ -20,11 +20,12 @@ use parking_lot::{Mutex, MutexGuard};
 
 use self::unsettled::{Held, Unsettled};
 use super::events::{Allowance, Delivery, Event, Subscription};
+use crate::driver::clients::ChannelView;
 use crate::driver::routing::{Replier, Routing};
 use crate::driver::rpc::{Dealt, Outcome, Terms, Tickets, Update, keeps_turn};
+use crate::driver::traffic::{Event as Counted, HostTraffic};
 use crate::limits::{DELIVERY_WINDOW, REPLIES_BYTES_MAX};
 
-#[derive(Default)]
 pub(super) struct Shared(Mutex<State>);
 
 #[derive(Default)]
@@ -46,8 +47,9 @@ pub(super) struct State {
     abandoned: Vec<Subscription>,
     /// How often a message that the client has settled was bound to come again.
     pub lost_settlements: usize,
-    shared_prefetch: u32,
+    pub shared_prefetch: u32,
     channel: Option<Waker>,
+    traffic: Arc<HostTraffic>,
 }
 
 /// A message without an acknowledgement that the socket does not have yet.
@@ -94,6 +96,8 @@ pub(super) struct Lane {
     pub is_attached: bool,
     /// The deliveries of the current member.
     pub received: u64,
+    /// Where a new member goes on in a stream queue.
+    pub position: Option<i64>,
     waiting: u32,
     unsettled: u32,
     settlements: Vec<(Tickets, Outcome)>,
@@ -112,6 +116,10 @@ pub(super) struct Lane {
 }
 
 impl Shared {
+    pub(super) fn new(traffic: Arc<HostTraffic>) -> Shared {
+        Shared(Mutex::new(State { traffic, ..State::default() }))
+    }
+
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock()
     }
@@ -201,6 +209,10 @@ impl Tap {
         (tap.replies, tap.is_announced, tap.lanes) =
             (Some((token, routing)), true, vec![Lane::default()]);
         tap
+    }
+
+    pub(super) fn reads_stream(&self) -> bool {
+        self.queue.as_ref().is_some_and(|it| it.rules.is_stream())
     }
 
     fn wake(&mut self) {
@@ -322,6 +334,17 @@ impl State {
         self.taps.len()
     }
 
+    /// The figures that the state has of its channel.
+    pub(super) fn view(&self) -> ChannelView {
+        let consumers = self.taps.values().filter(|it| !it.terms.is_passing && !it.is_stopped);
+        ChannelView {
+            shared_prefetch: self.shared_prefetch,
+            unacknowledged: self.unsettled.len(),
+            consumers: consumers.map(|it| it.terms.tag.clone()).collect(),
+            ..ChannelView::default()
+        }
+    }
+
     pub(super) fn add(&mut self, tap: Tap) -> Subscription {
         self.last_tap += 1;
         self.taps.insert(Subscription(self.last_tap), tap);
@@ -415,19 +438,30 @@ impl State {
         }
         self.last_tag += 1;
         tap.is_stalled = false;
-        match tickets_of(&dealt, epoch) {
-            _ if tap.terms.is_browser => {}
-            tickets if tap.terms.is_settled => {
-                tap.unsent += 1;
-                let held = Held { tap: id, lane, tickets, since: now };
-                self.unsent.push_back(Unsent { held, end: UNWRITTEN });
-            }
-            tickets => {
-                tap.unsettled += 1;
-                tap.lanes[lane].unsettled += 1;
-                self.unsettled.push(self.last_tag, Held { tap: id, lane, tickets, since: now });
-            }
+        tap.lanes[lane].position = Some(dealt.offset + 1);
+
+        let tickets = tickets_of(&dealt, epoch);
+        let held = Held { tap: id, lane, tickets, since: now, is_fetched: tap.is_getter };
+        if tap.terms.is_browser {
+            // It has a copy, and nothing to settle.
+        } else if tap.terms.is_settled {
+            tap.unsent += 1;
+            self.unsent.push_back(Unsent { held, end: UNWRITTEN });
+        } else {
+            tap.unsettled += 1;
+            tap.lanes[lane].unsettled += 1;
+            self.unsettled.push(self.last_tag, held);
         }
+
+        let count = |event| self.traffic.count_for(tap.queue.as_deref(), event, 1);
+        if !tap.is_getter {
+            let needs_ack = !(tap.terms.is_settled || tap.terms.is_browser);
+            count(if needs_ack { Counted::Delivered } else { Counted::DeliveredWithoutAck });
+        }
+        if dealt.failures > 0 || dealt.is_inherited {
+            count(Counted::Redelivered);
+        }
+
         let (queue, place) = (tap.queue.clone(), tap.topic.clone().zip(lane.try_into().ok()));
         Some(Delivery { subscription: id, tag: self.last_tag, queue, dealt, place })
     }
@@ -437,7 +471,7 @@ impl State {
             return Some(Event::Ended(id, error));
         }
         let is_full =
-            self.shared_prefetch > 0 && self.unsettled.len() >= self.shared_prefetch as usize;
+            self.shared_prefetch > 0 && self.unsettled.consumed() >= self.shared_prefetch as usize;
         for _ in 0..self.due.len() {
             let id = self.due.pop_front()?;
             let Some(tap) = self.taps.get_mut(&id) else { continue };
@@ -546,6 +580,11 @@ impl State {
             let Some(tap) = self.taps.get_mut(&id) else { continue };
             tap.unsettled -= len;
             tap.lanes[lane].unsettled -= len;
+            if outcome == Outcome::Accept {
+                self.traffic.count_for(tap.queue.as_deref(), Counted::Acknowledged, len.into());
+            }
+            // In a stream queue, every outcome only makes room for the next message.
+            let outcome = if tap.reads_stream() { Outcome::Accept } else { outcome };
             tap.lanes[lane].settle(tickets, outcome);
             tap.wake();
             if !tap.mailbox.is_empty() && !std::mem::replace(&mut tap.is_due, true) {

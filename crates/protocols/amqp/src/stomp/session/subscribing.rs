@@ -10,7 +10,7 @@ use fields::Table;
 
 use super::Session;
 use super::subscriber::{Acks, Subscriber, destination_of};
-use crate::driver::rpc::{Outcome, Terms};
+use crate::driver::rpc::{Outcome, StreamStart, Terms};
 use crate::session::connection::NewQueue;
 use crate::session::receiver::{Allowance, Delivery, Event, Settlement};
 use crate::stomp::codec::{Frame, Version, Writer};
@@ -29,6 +29,25 @@ fn durable_name(id: &str, (exchange, key): (&str, &str)) -> String {
     digest.expose().iter().take(16).fold("stomp-subscription-".to_owned(), |mut name, byte| {
         let _ = write!(name, "{byte:02x}");
         name
+    })
+}
+
+/// Reads `x-stream-offset`, which only a stream queue looks at.
+fn stream_start(frame: &Frame<'_>) -> Result<StreamStart, Error> {
+    let Some(text) = frame.get("x-stream-offset") else { return Ok(StreamStart::default()) };
+    let start = match text.split_once('=') {
+        Some(("offset", offset)) => offset.parse().ok().map(StreamStart::Offset),
+        Some(("timestamp", seconds)) => seconds
+            .parse()
+            .ok()
+            .map(|seconds: i64| StreamStart::Time(seconds.saturating_mul(1_000))),
+        _ => StreamStart::named(text),
+    };
+    start.ok_or_else(|| {
+        error(
+            "Invalid header",
+            "'x-stream-offset' is first, last, next, offset=NUMBER or timestamp=SECONDS.",
+        )
     })
 }
 
@@ -54,6 +73,7 @@ impl Session {
             tag: name.chars().take(255).collect(),
             priority: frame.number("x-priority")?.unwrap_or(0),
             is_settled: acks == Acks::None,
+            start: stream_start(frame)?,
             ..Terms::default()
         };
         let allowance = Allowance::Prefetch(frame.number("prefetch-count")?.unwrap_or(0));

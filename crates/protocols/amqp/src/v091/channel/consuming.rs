@@ -2,6 +2,7 @@
 
 use std::task::{Context, Poll};
 
+use broker::topology::QueueType;
 use fields::{Properties, Table, TableBuilder, Value};
 
 use super::Channel;
@@ -24,6 +25,7 @@ impl Channel {
                 Code::NOT_IMPLEMENTED
                     .unless(size == 0, format_args!("prefetch_size!=0 ({size})"))?;
                 self.set_prefetch(count, is_global);
+                self.show_settings();
                 self.answer(answer, &[]);
             }
             Method::Consume { queue, tag, no_ack, is_exclusive, arguments } => {
@@ -59,7 +61,9 @@ impl Channel {
                 self.answer(answer, &[Field::Text(tag)]);
             }
             Method::Get { queue, no_ack } => {
-                match self.receiver.get(&self.queue_named(queue)?, no_ack).await? {
+                let queue = self.queue_named(queue)?;
+                self.refuse_stream(&queue, "basic.get")?;
+                match self.receiver.get(&queue, no_ack).await? {
                     Some((delivery, ready)) => self.send_delivery(
                         &delivery,
                         (60, 71),
@@ -122,14 +126,8 @@ impl Channel {
         };
         let priority =
             arguments.get("x-priority").map_or(Some(0), Value::as_integer).ok_or_else(invalid)?;
-        Ok(self
-            .receiver
-            .subscribe(
-                queue,
-                Terms { priority, ..terms },
-                Allowance::Prefetch(self.prefetch.into()),
-            )
-            .await?)
+        let terms = self.stream_terms(queue, Terms { priority, ..terms }, arguments)?;
+        Ok(self.receiver.subscribe(queue, terms, Allowance::Prefetch(self.prefetch.into())).await?)
     }
 
     pub(super) fn settle(&mut self, method: &Method<'_>) -> Result<(), Exception> {
@@ -141,17 +139,16 @@ impl Channel {
             _ => return Ok(()),
         };
         let is_all = is_multiple && tag == 0;
+        let is_settled = matches!(&self.mode, Mode::Transactions(it) if it.has_settled(tag));
         Code::PRECONDITION_FAILED.unless(
-            is_all || self.receiver.holds(tag),
+            is_all || (self.receiver.holds(tag) && !is_settled),
             format_args!("unknown delivery tag {tag}"),
         )?;
         let tags =
             if is_multiple { 0 } else { tag }..=if is_all { self.receiver.last_tag() } else { tag };
         match &mut self.mode {
             Mode::Transactions(transaction) => {
-                transaction.grow(0).map(|()| {
-                    transaction.settlements.push(Settlement { tags, outcome, only: None });
-                })?;
+                transaction.settle(Settlement { tags, outcome, only: None })?;
             }
             _ => self.receiver.settle(tags, outcome, None),
         }
@@ -198,7 +195,7 @@ impl Channel {
             last.unwrap_or(tag),
         ];
         let counted = (delivery.failures() > 0
-            && delivery.queue.as_ref().is_some_and(|it| it.rules.is_quorum))
+            && delivery.queue.as_ref().is_some_and(|it| it.rules.kind == QueueType::Quorum))
         .then(|| with_count(&message, delivery));
         self.terms.outlet.write(|output| {
             put_method(

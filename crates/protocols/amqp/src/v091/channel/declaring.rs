@@ -1,16 +1,43 @@
 //! The methods about exchanges, queues and bindings.
 
+use std::borrow::Cow;
+
 use broker::access::Action;
 use broker::topology::Target;
 
 use super::Channel;
 use crate::driver::rpc::Depth;
 use crate::naming::REPLY_QUEUE;
-use crate::session::connection::NewQueue;
+use crate::session::connection::{NewExchange, NewQueue};
 use crate::v091::codec::{Field, Id, Method};
 use crate::v091::exception::Exception;
 
+/// RabbitMQ takes line breaks out of the names in these methods. An earlier release has kept them, so such a name may exist.
+fn without_line_breaks(name: &str, exists: impl FnOnce() -> bool) -> Cow<'_, str> {
+    match name.contains(['\r', '\n']) && !exists() {
+        true => name.replace(['\r', '\n'], "").into(),
+        false => name.into(),
+    }
+}
+
 impl Channel {
+    fn queue_name<'a>(&self, name: &'a str) -> Cow<'a, str> {
+        without_line_breaks(name, || self.terms.connection.has_queue(name))
+    }
+
+    fn exchange_name<'a>(&self, name: &'a str) -> Cow<'a, str> {
+        let connection = &self.terms.connection;
+        without_line_breaks(name, || {
+            connection
+                .agent()
+                .gateway()
+                .image()
+                .topology()
+                .exchange(connection.host(), name)
+                .is_some()
+        })
+    }
+
     pub(super) async fn declare(
         &mut self,
         method: Method<'_>,
@@ -19,32 +46,51 @@ impl Channel {
         let connection = &self.terms.connection;
         let count = match method {
             Method::DeclareExchange { exchange, is_passive: true } => {
-                connection.exchange(exchange.name, Action::Describe).map(|_| None)?
+                let name = self.exchange_name(exchange.name);
+                connection.exchange(&name, Action::Describe).map(|_| None)?
             }
             Method::DeclareExchange { exchange, .. } => {
-                connection.declare_exchange(exchange).await.map(|_| None)?
+                let name = self.exchange_name(exchange.name);
+                connection
+                    .declare_exchange(NewExchange { name: &name, ..exchange })
+                    .await
+                    .map(|_| None)?
             }
-            Method::DeleteExchange { name, if_unused } => {
-                connection.delete_exchange(name, if_unused).await.map(|()| None)?
-            }
-            Method::BindExchange { target, source, key, arguments, is_wanted } => connection
-                .set_binding((source, key, Target::Exchange(target.into())), arguments, is_wanted)
+            Method::DeleteExchange { name, if_unused } => connection
+                .delete_exchange(&self.exchange_name(name), if_unused)
                 .await
-                .map(|_| None)?,
+                .map(|()| None)?,
+            Method::BindExchange { target, source, key, arguments, is_wanted } => {
+                let source = self.exchange_name(source);
+                let target = Target::Exchange(self.exchange_name(target).into());
+                connection
+                    .set_binding((&source, key, target), arguments, is_wanted)
+                    .await
+                    .map(|_| None)?
+            }
             Method::BindQueue { queue, source, key, arguments, is_wanted } => {
-                let name = self.queue_named(queue)?;
+                let name = self.queue_named(&self.queue_name(queue))?;
+                let source = self.exchange_name(source);
                 let key = if queue.is_empty() && key.is_empty() { &name } else { key };
                 connection
-                    .set_binding((source, key, Target::Queue(name.clone())), arguments, is_wanted)
+                    .set_binding((&source, key, Target::Queue(name.clone())), arguments, is_wanted)
                     .await
                     .map(|_| None)?
             }
             Method::DeclareQueue { queue, is_passive } => {
-                return self.declare_queue(queue, is_passive, answer).await;
+                let name = self.queue_name(queue.name);
+                return self
+                    .declare_queue(NewQueue { name: &name, ..queue }, is_passive, answer)
+                    .await;
             }
-            Method::Purge { queue } => Some(connection.purge(&self.queue_named(queue)?).await?),
+            Method::Purge { queue } => {
+                let name = self.queue_named(queue)?;
+                self.refuse_stream(&name, "queue.purge")?;
+                Some(connection.purge(&name).await?)
+            }
             Method::DeleteQueue { queue, if_unused, if_empty } => {
-                Some(connection.delete_queue(&self.queue_named(queue)?, if_unused, if_empty).await?)
+                let name = self.queue_named(&self.queue_name(queue))?;
+                Some(connection.delete_queue(&name, if_unused, if_empty).await?)
             }
             _ => None,
         };

@@ -1,5 +1,7 @@
 //! Whether a channel confirms its messages, or collects them in a transaction.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use listeners::Reservation;
 
@@ -21,9 +23,37 @@ pub(super) struct Transaction {
     pub(super) messages: Vec<[Bytes; 3]>,
     pub settlements: Vec<Settlement>,
     pub(super) memory: Reservation,
+    /// The settlements cover all tags up to this one, and those in the set.
+    settled_through: u64,
+    settled: BTreeSet<u64>,
 }
 
 impl Transaction {
+    pub(super) fn new(memory: Reservation) -> Transaction {
+        Transaction {
+            messages: Vec::new(),
+            settlements: Vec::new(),
+            memory,
+            settled_through: 0,
+            settled: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn has_settled(&self, tag: u64) -> bool {
+        tag <= self.settled_through || self.settled.contains(&tag)
+    }
+
+    /// Adds a settlement of one tag, or of all tags from 0 on.
+    pub(super) fn settle(&mut self, settlement: Settlement) -> Result<(), Exception> {
+        self.grow(0)?;
+        match *settlement.tags.start() {
+            0 => self.settled_through = self.settled_through.max(*settlement.tags.end()),
+            tag => _ = self.settled.insert(tag),
+        }
+        self.settlements.push(settlement);
+        Ok(())
+    }
+
     pub(super) fn grow(&mut self, bytes: usize) -> Result<(), Exception> {
         Code::PRECONDITION_FAILED.limit(
             self.memory.grow(bytes),

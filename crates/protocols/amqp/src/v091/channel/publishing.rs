@@ -9,6 +9,7 @@ use listeners::Reservation;
 
 use super::Channel;
 use super::mode::{Mode, Transaction};
+use crate::driver::traffic::Event;
 use crate::message::Message;
 use crate::naming::REPLY_QUEUE;
 use crate::session::commit::Commit;
@@ -83,6 +84,7 @@ impl Channel {
 
     /// Returns a message that no queue gets.
     fn send_back(&self, message: &Message<'_>) {
+        self.terms.connection.traffic().count(Event::Returned, 1);
         self.terms.outlet.write(|output| {
             put_method(
                 output,
@@ -134,6 +136,11 @@ impl Channel {
             _ => return error.map_or(Ok(()), |it| Err(Exception::from(it).caused_by(PUBLISH))),
         };
         error.inspect(|it| tracing::debug!(error = it.message, "AMQP messages are not confirmed"));
+        self.terms
+            .connection
+            .traffic()
+            .count(Event::Confirmed, through.saturating_sub(confirmed + refused.len() as u64));
+
         let mut next = confirmed + 1;
         for number in refused.into_iter().chain([through + 1]) {
             if number > next {
@@ -153,8 +160,7 @@ impl Channel {
     fn begin(&mut self) -> Mode {
         let agent = self.terms.connection.agent();
         let memory = Reservation::new(agent.gateway().budget(), agent.caller(), "amqp");
-        let transaction = Transaction { messages: Vec::new(), settlements: Vec::new(), memory };
-        std::mem::replace(&mut self.mode, Mode::Transactions(Box::new(transaction)))
+        std::mem::replace(&mut self.mode, Mode::Transactions(Box::new(Transaction::new(memory))))
     }
 
     pub(super) async fn change_mode(&mut self, method: &Method<'_>) -> Result<(), Exception> {
@@ -184,7 +190,7 @@ impl Channel {
 
     async fn commit(&mut self) -> Result<(), Exception> {
         let Mode::Transactions(done) = self.begin() else { return Ok(()) };
-        let Transaction { messages, settlements, memory } = *done;
+        let Transaction { messages, settlements, memory, .. } = *done;
         let (mut commit, mut returns) = (Commit::new(&self.publisher, memory), Vec::new());
         for frames in messages {
             let (message, is_mandatory) = self.message_of(&frames)?;

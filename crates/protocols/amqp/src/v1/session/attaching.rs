@@ -6,7 +6,7 @@ use broker::access::Action;
 use broker::security::random_text;
 
 use super::{Link, Role, Session, required};
-use crate::driver::rpc::Terms;
+use crate::driver::rpc::{StreamStart, Terms};
 use crate::limits::{LINK_CREDIT, LINKS_MAX};
 use crate::session::connection::NewQueue;
 use crate::session::receiver::Allowance;
@@ -30,6 +30,24 @@ fn is_topic(capabilities: &Value<'_>) -> bool {
 /// The value of a filter of a source.
 pub(super) fn filter<'a, 'b>(source: &'b Value<'a>, code: u64) -> Option<&'b Value<'a>> {
     source.at(FILTERS).entries().find(|it| it[1].code() == Some(code)).map(|it| it[1].inner())
+}
+
+/// Reads RabbitMQ's filter for the start in a stream queue. A browser wants all messages.
+fn stream_start(source: &Value<'_>, is_browser: bool) -> Result<StreamStart, Failure> {
+    let start = match source.at(FILTERS).get("rabbitmq:stream-offset-spec").inner() {
+        Value::Null if is_browser => Some(StreamStart::First),
+        Value::Null => Some(StreamStart::Next),
+        Value::Time(ms) => Some(StreamStart::Time(*ms)),
+        other => {
+            other.number().map(StreamStart::Offset).or_else(|| StreamStart::named(other.text()?))
+        }
+    };
+    start.ok_or_else(|| {
+        failure(
+            INVALID_FIELD,
+            "a stream offset is first, last, next, a number, a timestamp, or an age such as 1h",
+        )
+    })
 }
 
 /// The node's copy of a terminus. It has only the filters that are applied.
@@ -253,6 +271,7 @@ impl Session {
         };
         terms.is_browser = is_browser && !is_new_subscription;
         terms.is_passing = terms.is_browser;
+        terms.start = stream_start(source, terms.is_browser)?;
         let subscription = self
             .receiver
             .subscribe(&queue, terms, Allowance::Credit(0))

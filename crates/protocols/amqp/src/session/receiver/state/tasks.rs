@@ -32,6 +32,10 @@ impl State {
         let mut settlements =
             old.sending.as_ref().map_or_else(Vec::new, |it| it.settlements.clone());
         settlements.extend(old.settlements);
+        if tap.reads_stream() {
+            // The position says all. An old release would send the new member back.
+            settlements.clear();
+        }
         let held = self
             .unsettled
             .values()
@@ -46,6 +50,7 @@ impl State {
             wants_sync,
             wants_drain: tap.is_draining || tap.is_parked,
             unsettled: old.unsettled,
+            position: old.position,
             has_unsynced: true,
             ..Lane::default()
         };

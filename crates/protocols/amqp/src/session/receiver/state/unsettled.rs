@@ -19,6 +19,8 @@ pub(super) struct Held {
     pub lane: usize,
     pub tickets: Tickets,
     pub since: Duration,
+    /// It came by `basic.get`.
+    pub is_fetched: bool,
 }
 
 #[derive(Default)]
@@ -26,6 +28,7 @@ pub(super) struct Unsettled {
     /// By the last tag. An entry has one tag for each of its offsets, and the time of its last delivery.
     entries: BTreeMap<u64, Held>,
     len: usize,
+    fetched: usize,
     /// When the newest entry began.
     began_at: Duration,
 }
@@ -53,6 +56,11 @@ impl Unsettled {
         self.len
     }
 
+    /// How many went to consumers. Only those count against a prefetch.
+    pub(super) fn consumed(&self) -> usize {
+        self.len - self.fetched
+    }
+
     /// The entries, the oldest first.
     pub(super) fn values(&self) -> impl Iterator<Item = &Held> {
         self.entries.values()
@@ -72,6 +80,7 @@ impl Unsettled {
     /// Adds one delivery, whose tag is the highest so far.
     pub(super) fn push(&mut self, tag: u64, mut held: Held) {
         self.len += 1;
+        self.fetched += usize::from(held.is_fetched);
         if let Some(mut last) = self.entries.last_entry()
             && (*last.key() + 1, last.get().tap, last.get().lane) == (tag, held.tap, held.lane)
             && held.since < self.began_at + SHARING_TIME_MAX
@@ -93,7 +102,10 @@ impl Unsettled {
         self.split_before(*tags.start());
         tags.end().checked_add(1).into_iter().for_each(|it| self.split_before(it));
         let taken = self.entries.extract_if(tags, move |_, it| which(it)).map(|it| it.1);
-        taken.inspect(|it| self.len -= it.len() as usize)
+        taken.inspect(|it| {
+            self.len -= it.len() as usize;
+            self.fetched -= if it.is_fetched { it.len() as usize } else { 0 };
+        })
     }
 
     /// Makes a tag the first of its entry.
@@ -115,8 +127,16 @@ mod tests {
         let mut unsettled = Unsettled::default();
         for (tag, offset) in (1..).zip(offsets) {
             let tickets = Tickets { offsets: offset..offset + 1, level: 0, epoch: 0 };
-            unsettled
-                .push(tag, Held { tap: Subscription(1), lane: 0, tickets, since: Duration::ZERO });
+            unsettled.push(
+                tag,
+                Held {
+                    tap: Subscription(1),
+                    lane: 0,
+                    tickets,
+                    since: Duration::ZERO,
+                    is_fetched: false,
+                },
+            );
         }
         unsettled
     }

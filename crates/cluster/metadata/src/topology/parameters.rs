@@ -1,0 +1,312 @@
+//! What operators set beside policies: descriptions of virtual hosts, limits and topic permissions.
+
+use std::fmt::Write;
+use std::sync::Arc;
+
+use access::Regex;
+use serde::{Deserialize, Serialize};
+
+use super::model::Name;
+use super::objection::Objection;
+use crate::limits::{ARGUMENTS_BYTES_MAX, EXCHANGES_MAX};
+use crate::shared_map::SharedMap;
+
+/// A value, or its removal.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Parameter {
+    /// The description of a virtual host. An empty one removes it.
+    Description(Arc<str>, Description),
+    /// A limit. `None` removes it.
+    Limit(Limit, Option<u64>),
+    /// The routing keys that a user may use at a topic exchange. `None` allows all again.
+    TopicPermission(TopicUser, Option<KeyPatterns>),
+}
+
+/// What people have noted about a virtual host.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Description {
+    /// Any text.
+    pub text: String,
+    /// Its tags.
+    pub tags: Vec<String>,
+}
+
+/// What a limit counts, in the whole cluster.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Limit {
+    /// The connections to a virtual host.
+    HostConnections(Arc<str>),
+    /// The queues of a virtual host.
+    HostQueues(Arc<str>),
+    /// The connections of a user.
+    UserConnections(Arc<str>),
+    /// The channels of a user.
+    UserChannels(Arc<str>),
+}
+
+/// A user at a topic exchange, which need not exist.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct TopicUser {
+    /// The name of the user.
+    pub user: Arc<str>,
+    /// The exchange.
+    pub exchange: Name,
+}
+
+/// Regular expressions for routing keys. They can contain `{username}` and `{vhost}`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyPatterns {
+    /// For the keys of messages.
+    pub write: String,
+    /// For the keys of bindings.
+    pub read: String,
+}
+
+/// A topic permission in force.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TopicPermission {
+    /// As the operator has written them.
+    pub patterns: KeyPatterns,
+    write: Regex,
+    read: Regex,
+}
+
+/// All parameters of a cluster.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Parameters {
+    descriptions: SharedMap<Arc<str>, Arc<Description>>,
+    limits: SharedMap<Limit, u64>,
+    topic_permissions: SharedMap<TopicUser, Arc<TopicPermission>>,
+}
+
+impl Limit {
+    /// Its name in RabbitMQ.
+    #[must_use]
+    pub fn name(&self) -> &'static str {
+        match self {
+            Limit::HostConnections(_) | Limit::UserConnections(_) => "max-connections",
+            Limit::HostQueues(_) => "max-queues",
+            Limit::UserChannels(_) => "max-channels",
+        }
+    }
+
+    /// Its virtual host, unless it is the limit of a user.
+    #[must_use]
+    pub fn host(&self) -> Option<&Arc<str>> {
+        match self {
+            Limit::HostConnections(host) | Limit::HostQueues(host) => Some(host),
+            Limit::UserConnections(_) | Limit::UserChannels(_) => None,
+        }
+    }
+
+    /// Its user, unless it is the limit of a virtual host.
+    #[must_use]
+    pub fn user(&self) -> Option<&Arc<str>> {
+        match self {
+            Limit::UserConnections(user) | Limit::UserChannels(user) => Some(user),
+            Limit::HostConnections(_) | Limit::HostQueues(_) => None,
+        }
+    }
+}
+
+/// A regular expression that matches a text and nothing else, whatever characters the text has.
+fn literal(text: &str) -> String {
+    let mut pattern = String::new();
+    for character in text.chars() {
+        match character.is_ascii() && !character.is_ascii_alphanumeric() {
+            true => _ = write!(pattern, "\\x{:02x}", u32::from(character)),
+            false => pattern.push(character),
+        }
+    }
+    pattern
+}
+
+impl TopicPermission {
+    fn new(of: &TopicUser, patterns: KeyPatterns) -> TopicPermission {
+        let expand = |pattern: &str| {
+            let pattern = pattern.replace("{username}", &literal(&of.user));
+            Regex::from(pattern.replace("{vhost}", &literal(&of.exchange.host)))
+        };
+        TopicPermission { write: expand(&patterns.write), read: expand(&patterns.read), patterns }
+    }
+
+    /// Whether the user may publish with a routing key.
+    #[must_use]
+    pub fn may_write(&self, key: &str) -> bool {
+        admits(&self.write, key)
+    }
+
+    /// Whether the user may publish with every routing key.
+    #[must_use]
+    pub fn may_write_all(&self) -> bool {
+        matches!(self.write.as_str(), ".*" | "^.*" | "^.*$")
+    }
+
+    /// Whether the user may bind with a key.
+    #[must_use]
+    pub fn may_read(&self, key: &str) -> bool {
+        admits(&self.read, key)
+    }
+}
+
+/// People write an empty pattern or `^$` to allow nothing. So those do not admit the empty key either.
+fn admits(pattern: &Regex, key: &str) -> bool {
+    !matches!(pattern.as_str(), "" | "^$") && pattern.is_match(key)
+}
+
+impl Parameter {
+    /// The virtual host that has to exist. An import restricts its users before it makes their virtual hosts.
+    pub(super) fn needed_host(&self) -> Option<&Arc<str>> {
+        match self {
+            Parameter::Description(host, _) => Some(host),
+            Parameter::Limit(limit, _) => limit.host(),
+            Parameter::TopicPermission(..) => None,
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        match self {
+            Parameter::Description(_, it) => {
+                it.text.len() + it.tags.iter().map(|tag| tag.len() + 1).sum::<usize>()
+            }
+            Parameter::Limit(limit, _) => limit.user().map_or(0, |user| user.len()),
+            Parameter::TopicPermission(of, _) => {
+                of.user.len() + of.exchange.host.len() + of.exchange.local.len()
+            }
+        }
+    }
+}
+
+impl Parameters {
+    /// The description of a virtual host, if it has one.
+    #[must_use]
+    pub fn description(&self, host: &str) -> Option<&Description> {
+        self.descriptions.get(host).map(|it| &**it)
+    }
+
+    /// The value of a limit, if it is set.
+    #[must_use]
+    pub fn limit(&self, limit: &Limit) -> Option<u64> {
+        self.limits.get(limit).copied()
+    }
+
+    /// All limits that are set.
+    pub fn limits(&self) -> impl Iterator<Item = (&Limit, u64)> {
+        self.limits.iter().map(|(limit, value)| (limit, *value))
+    }
+
+    /// The topic permission of a user at an exchange. Without one, all keys are allowed.
+    #[must_use]
+    pub fn topic_permission(&self, user: &str, exchange: &Name) -> Option<&TopicPermission> {
+        let wanted = (user, exchange);
+        let mut rest = self.topic_permissions.since(&|it| (&*it.user, &it.exchange) < wanted);
+        let (of, permission) = rest.next()?;
+        ((&*of.user, &of.exchange) == wanted).then_some(&**permission)
+    }
+
+    /// All topic permissions, sorted by user.
+    pub fn topic_permissions(&self) -> impl Iterator<Item = (&TopicUser, &KeyPatterns)> {
+        self.topic_permissions.iter().map(|(of, permission)| (of, &permission.patterns))
+    }
+
+    /// Checks a parameter, and returns whether it would change anything.
+    pub(super) fn is_changed_by(&self, parameter: &Parameter) -> Result<bool, Objection> {
+        if parameter.bytes() > ARGUMENTS_BYTES_MAX {
+            return Err(Objection::Refused(format!(
+                "names, descriptions and tags take at most {ARGUMENTS_BYTES_MAX} bytes"
+            )));
+        }
+
+        let is_new = match parameter {
+            Parameter::Description(host, new) => {
+                return Ok(self.description(host).unwrap_or(&Description::default()) != new);
+            }
+            Parameter::Limit(limit, new) => match self.limit(limit) {
+                known if known == *new => return Ok(false),
+                known => known.is_none(),
+            },
+            Parameter::TopicPermission(of, new) => {
+                if let Some(new) = new {
+                    let permission = TopicPermission::new(of, new.clone());
+                    permission.write.check().map_err(Objection::Refused)?;
+                    permission.read.check().map_err(Objection::Refused)?;
+                }
+                match self.topic_permissions.get(of).map(|it| &it.patterns) {
+                    known if known == new.as_ref() => return Ok(false),
+                    known => known.is_none(),
+                }
+            }
+        };
+
+        if is_new && self.limits.len() + self.topic_permissions.len() >= EXCHANGES_MAX {
+            return Err(Objection::Refused(format!(
+                "the cluster has {EXCHANGES_MAX} limits and topic permissions, which is its limit"
+            )));
+        }
+        Ok(true)
+    }
+
+    pub(super) fn apply(&mut self, parameter: Parameter) {
+        match parameter {
+            Parameter::Description(host, it) if it == Description::default() => {
+                self.descriptions.remove(&host);
+            }
+            Parameter::Description(host, it) => _ = self.descriptions.insert(host, Arc::new(it)),
+            Parameter::Limit(limit, Some(value)) => _ = self.limits.insert(limit, value),
+            Parameter::Limit(limit, None) => _ = self.limits.remove(&limit),
+            Parameter::TopicPermission(of, Some(patterns)) => {
+                let permission = TopicPermission::new(&of, patterns);
+                self.topic_permissions.insert(of, Arc::new(permission));
+            }
+            Parameter::TopicPermission(of, None) => _ = self.topic_permissions.remove(&of),
+        }
+    }
+
+    /// Removes the description and the limits of a virtual host. Topic permissions go with the permissions that they restrict.
+    pub(super) fn remove_host(&mut self, host: &Arc<str>) {
+        self.descriptions.remove(host);
+        self.limits.remove(&Limit::HostConnections(host.clone()));
+        self.limits.remove(&Limit::HostQueues(host.clone()));
+    }
+
+    /// All that are set.
+    pub(super) fn all(&self) -> impl Iterator<Item = Parameter> {
+        let descriptions = self.descriptions.iter();
+        let descriptions =
+            descriptions.map(|(host, it)| Parameter::Description(host.clone(), (**it).clone()));
+        let limits = self.limits().map(|(it, value)| Parameter::Limit(it.clone(), Some(value)));
+        let permissions = self
+            .topic_permissions()
+            .map(|(of, it)| Parameter::TopicPermission(of.clone(), Some(it.clone())));
+
+        descriptions.chain(limits).chain(permissions)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn writing(user: &str, pattern: &str) -> TopicPermission {
+        let of = TopicUser { user: user.into(), exchange: Name::new("a.b", "amq.topic") };
+        TopicPermission::new(&of, KeyPatterns { write: pattern.to_owned(), read: String::new() })
+    }
+
+    #[test]
+    fn the_names_in_a_pattern_are_no_patterns() {
+        let permission = writing("x|.*", r"^{username}\.{vhost}$");
+
+        assert!(permission.may_write("x|.*.a.b"));
+        for key in ["x", "other.a.b", "x|.*.aXb"] {
+            assert!(!permission.may_write(key), "{key}");
+        }
+    }
+
+    #[test]
+    fn an_empty_pattern_allows_nothing() {
+        for pattern in ["", "^$"] {
+            let permission = writing("ann", pattern);
+            assert!(!permission.may_write("") && !permission.may_write("key"));
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! Asks all nodes about their clients, their counts and their process. It travels by position, so new variants go to the end.
+//!
+//! All of it acts with a node's rights.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::topology::Limit;
+use broker::{Level, NodeId};
+use env::clock::timeout;
+use futures_util::future::join_all;
+use gateway::rpc::{Reply, Rpc};
+use gateway::{Result, unavailable};
+use serde::{Deserialize, Serialize};
+
+use super::clients::{Client, ClientView};
+use super::routing::{OpenPort, Routing};
+use super::traffic::{Subject, Totals};
+
+/// How long a node may take. A new connection waits for this if it has a limit.
+const ANSWER_WAIT: Duration = Duration::from_secs(2);
+const SUBJECTS_PER_QUESTION: usize = 4_096;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Question {
+    Usage(Limit),
+    /// Those with these ids, or all.
+    Clients(Option<BTreeSet<String>>),
+    Totals(Vec<Subject>),
+    Process,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Figures {
+    Usage(usize),
+    Clients(Vec<ClientView>),
+    Totals(Vec<Option<Totals>>),
+    Process(Process),
+}
+
+/// The process of a node. A figure is `None` if the system does not have it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Process {
+    pub uptime: Duration,
+    pub processors: Option<usize>,
+    pub resident_bytes: Option<u64>,
+    pub memory_bytes_max: Option<u64>,
+    pub open_files: Option<usize>,
+    pub open_files_max: Option<usize>,
+    /// Requests wait for memory.
+    pub lacks_memory: bool,
+    /// A disk takes no records once it has less room.
+    pub disk_reserve_bytes: Option<u64>,
+    pub ports: Vec<OpenPort>,
+}
+
+impl Rpc for Question {
+    const ID: &'static [u8] = &[19, 3];
+    const LEVEL: Level = Level::STREAMS;
+    type Reply = Figures;
+}
+
+impl Reply for Figures {
+    const ID: &'static [u8] = &[15];
+}
+
+pub(super) async fn answer(routing: Arc<Routing>, question: Question) -> Result<Figures> {
+    let clients = || Vec::from_iter(routing.connections.lock().values().cloned());
+    Ok(match question {
+        Question::Usage(limit) => Figures::Usage(clients().iter().map(|it| it.usage(&limit)).sum()),
+        Question::Clients(ids) => {
+            let all = clients();
+            Figures::Clients(all.iter().filter_map(|it| view(&routing, it, ids.as_ref())).collect())
+        }
+        Question::Totals(subjects) => {
+            Figures::Totals(subjects.iter().map(|it| routing.traffic.totals(it)).collect())
+        }
+        Question::Process => {
+            let routing = routing.clone();
+            Figures::Process(env::blocking(move || process(&routing)).await.map_err(unavailable)?)
+        }
+    })
+}
+
+fn view(routing: &Routing, client: &Client, ids: Option<&BTreeSet<String>>) -> Option<ClientView> {
+    let number = client.number?;
+    let id = format!("{}-{number}", routing.node().id);
+    if ids.is_some_and(|ids| !ids.contains(&id)) {
+        return None;
+    }
+
+    Some(ClientView {
+        id,
+        peer: routing.all_connections.get(number)?.peer,
+        host: client.host.clone(),
+        greeting: client.greeting.get()?.clone(),
+        channels: client.channels(),
+    })
+}
+
+/// This blocks.
+fn process(routing: &Routing) -> Process {
+    let env = &routing.node().env;
+    let replicas = &routing.remote.replicas;
+    Process {
+        uptime: routing.now().saturating_sub(routing.began_at),
+        processors: monitor::process::processors(),
+        resident_bytes: monitor::process::resident_bytes(env),
+        memory_bytes_max: monitor::process::memory_bytes_max(env),
+        open_files: monitor::process::open_files(env),
+        open_files_max: monitor::process::open_files_max(env),
+        lacks_memory: replicas.budget.has_line(),
+        disk_reserve_bytes: replicas.log_dirs.dirs().filter_map(|dir| dir.reserve_bytes()).max(),
+        ports: routing.ports.lock().clone(),
+    }
+}
+
+impl Routing {
+    /// The answer of each live node. It is `None` if the node is late, or is not upgraded yet.
+    async fn ask_all(&self, question: &Question) -> Vec<(NodeId, Option<Figures>)> {
+        let image = self.node().image();
+        let live = image.brokers().filter(|it| !it.fenced || it.id == self.node().id);
+        let asking = live.map(|node| async move {
+            let answer = timeout(ANSWER_WAIT, self.remote.router.at_node(node.id, question)).await;
+            (node.id, answer.and_then(Result::ok))
+        });
+        join_all(Vec::from_iter(asking)).await
+    }
+
+    /// Returns the value of a limit that is exceeded. The caller is counted already, so callers at the same moment cannot all pass.
+    pub(crate) async fn exceeded(&self, limit: Limit) -> Option<u64> {
+        let most = self.node().image().topology().parameters().limit(&limit)?;
+        let answers = Box::pin(self.ask_all(&Question::Usage(limit))).await;
+        let counts = answers.into_iter().map(|(_, answer)| match answer {
+            Some(Figures::Usage(count)) => count as u64,
+            _ => 0,
+        });
+        (counts.sum::<u64>() > most).then_some(most)
+    }
+}
+
+#[cfg_attr(not(all(feature = "amqp", feature = "http")), expect(dead_code))]
+impl Routing {
+    /// The connections with these ids, or all.
+    pub(crate) async fn clients(&self, ids: Option<BTreeSet<String>>) -> Vec<ClientView> {
+        if ids.as_ref().is_some_and(BTreeSet::is_empty) {
+            return Vec::new();
+        }
+
+        let mut all = Vec::new();
+        for (_, answer) in self.ask_all(&Question::Clients(ids)).await {
+            if let Some(Figures::Clients(some)) = answer {
+                all.extend(some);
+            }
+        }
+        all.sort_unstable_by(|one, other| one.id.cmp(&other.id));
+        all
+    }
+
+    /// The sums of all nodes. `None` if a live node does not answer, because a monitor takes a lower sum for a restart.
+    pub(crate) async fn totals(&self, subjects: &[Subject]) -> Option<Vec<Totals>> {
+        let mut sums = vec![Totals::default(); subjects.len()];
+        let parts =
+            subjects.chunks(SUBJECTS_PER_QUESTION).zip(sums.chunks_mut(SUBJECTS_PER_QUESTION));
+        for (subjects, sums) in parts {
+            for (_, answer) in self.ask_all(&Question::Totals(subjects.to_vec())).await {
+                let Figures::Totals(of_node) = answer? else { return None };
+                for (sum, totals) in sums.iter_mut().zip(of_node) {
+                    sum.add(&totals.unwrap_or_default());
+                }
+            }
+        }
+        Some(sums)
+    }
+
+    /// The processes of the nodes that answer.
+    pub(crate) async fn processes(&self) -> BTreeMap<NodeId, Process> {
+        let answers = self.ask_all(&Question::Process).await.into_iter();
+        let known = answers.filter_map(|(node, answer)| match answer? {
+            Figures::Process(process) => Some((node, process)),
+            _ => None,
+        });
+        known.collect()
+    }
+}

@@ -1,0 +1,102 @@
+//! The connections of this node to virtual hosts, with their channels.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock, Weak};
+
+use broker::topology::Limit;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+/// One connection.
+pub(crate) struct Client {
+    pub host: Arc<str>,
+    /// Its number among the connections of its node.
+    pub number: Option<u64>,
+    /// The requests of operators have none, and are neither listed nor limited.
+    pub greeting: OnceLock<Greeting>,
+    channels: Mutex<Vec<Weak<dyn ChannelProbe>>>,
+}
+
+/// What a client has said in its handshake.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Greeting {
+    /// Such as `AMQP 0-9-1`.
+    pub protocol: String,
+    /// On a broker without logins, the name that the client has given.
+    pub user: Arc<str>,
+    /// A table.
+    pub properties: Vec<u8>,
+    /// Only AMQP 0-9-1 agrees on these.
+    pub tuning: Option<Tuning>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Tuning {
+    pub channels_max: u16,
+    pub frame_bytes_max: u32,
+    pub heartbeat_seconds: u16,
+}
+
+/// Looks into a channel, for as long as that is open.
+pub(crate) trait ChannelProbe: Send + Sync {
+    fn view(&self) -> ChannelView;
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct ChannelView {
+    pub number: u16,
+    /// For new consumers.
+    pub prefetch: u16,
+    pub shared_prefetch: u32,
+    pub confirms: bool,
+    pub is_transactional: bool,
+    pub unacknowledged: usize,
+    /// The tag of each consumer.
+    pub consumers: Vec<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ClientView {
+    /// Its id in the list of connections.
+    pub id: String,
+    pub peer: SocketAddr,
+    pub host: Arc<str>,
+    pub greeting: Greeting,
+    pub channels: Vec<ChannelView>,
+}
+
+impl Greeting {
+    pub(crate) fn new(protocol: &str, user: &str) -> Greeting {
+        Greeting { protocol: protocol.to_owned(), user: user.into(), ..Greeting::default() }
+    }
+}
+
+impl Client {
+    pub(crate) fn new(host: Arc<str>, number: Option<u64>) -> Client {
+        Client { host, number, greeting: OnceLock::new(), channels: Mutex::default() }
+    }
+
+    pub(crate) fn add_channel(&self, probe: Weak<dyn ChannelProbe>) {
+        let mut channels = self.channels.lock();
+        channels.retain(|it| it.strong_count() > 0);
+        channels.push(probe);
+    }
+
+    pub(crate) fn channels(&self) -> Vec<ChannelView> {
+        let open = Vec::from_iter(self.channels.lock().iter().filter_map(Weak::upgrade));
+        open.iter().map(|probe| probe.view()).collect()
+    }
+
+    /// How much it takes of what a limit counts.
+    pub(crate) fn usage(&self, limit: &Limit) -> usize {
+        let Some(Greeting { user, .. }) = self.greeting.get() else { return 0 };
+        match limit {
+            Limit::HostConnections(host) => usize::from(*host == self.host),
+            Limit::UserConnections(name) => usize::from(name == user),
+            Limit::UserChannels(name) if name == user => {
+                self.channels.lock().iter().filter(|it| it.strong_count() > 0).count()
+            }
+            Limit::UserChannels(_) | Limit::HostQueues(_) => 0,
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! The health checks. Except for `alarms` and `node-is-quorum-critical`, each is about the node that answers.
+
+use axum::http::StatusCode;
+use axum::response::Response;
+use broker::access::{Action, Resource};
+use http::error::{Result, invalid};
+use insight::health;
+use serde_json::{Value as Json, json};
+
+use super::nodes::node_name;
+use super::request::{Request, ok, unknown};
+
+const DAY_MS: i64 = 86_400_000;
+
+/// What a check has found.
+struct Verdict {
+    /// Why it fails.
+    reasons: Vec<String>,
+    /// Further fields of the answer.
+    fields: Json,
+}
+
+impl From<Vec<String>> for Verdict {
+    fn from(reasons: Vec<String>) -> Verdict {
+        Verdict { reasons, fields: json!({}) }
+    }
+}
+
+/// RabbitMQ takes several names for each protocol.
+fn protocol_named(name: &str) -> String {
+    let name = name.trim().to_lowercase();
+    let usual = match &*name {
+        "amqp091" | "amqp0.9.1" | "amqp0-9-1" | "amqp0_9_1" | "amqp10" | "amqp1.0" | "amqp1-0"
+        | "amqp1_0" => "amqp",
+        "amqps" | "amqp/tls" | "amqp+tls" | "amqp+ssl" => "amqp/ssl",
+        "stomps" | "stomp/tls" | "stomp+tls" | "stomp+ssl" => "stomp/ssl",
+        "http_api" | "management" | "management_ui" | "ui" => "http",
+        other => other,
+    };
+    usual.to_owned()
+}
+
+impl Request {
+    pub(super) async fn check(&self, path: &[&str]) -> Result<Response> {
+        let agent = &self.agent;
+        let Verdict { mut reasons, mut fields } = match path {
+            ["alarms"] if agent.may(Action::Describe, Resource::CLUSTER) => {
+                let mut reasons = self.alarms(None).await;
+                reasons.extend(health::critical(agent).await?.iter().map(ToString::to_string));
+                reasons.into()
+            }
+            ["alarms"] => self.alarms(None).await.into(),
+            ["local-alarms"] => self.alarms(Some(&node_name(agent.gateway().node()))).await.into(),
+            ["virtual-hosts" | "is-in-service" | "ready-to-serve-clients"]
+            | ["metadata-store", "initialized"]
+            | ["metadata-store", "initialized", "with-data"] => Vec::new().into(),
+            ["node-is-quorum-critical"] => health::can_stop(agent, None).await?.1.into(),
+            ["below-node-connection-limit"] => self.check_connections().into(),
+            ["port-listener", port] => self.check_port(port)?,
+            ["protocol-listener", names] => self.check_protocols(names),
+            ["certificate-expiration", count, unit] => self.check_certificates(count, unit)?.into(),
+            _ => return Err(unknown("GET", &[&["health", "checks"], path].concat())),
+        };
+        reasons.extend(agent.gateway().obstacle().map(str::to_owned));
+
+        if reasons.is_empty() {
+            fields["status"] = json!("ok");
+            return Ok(ok(fields));
+        }
+        fields["status"] = json!("failed");
+        fields["reason"] = json!(reasons.join(" "));
+        Ok(http::response::json(StatusCode::SERVICE_UNAVAILABLE, &fields))
+    }
+
+    /// The alarms of one node, or of all.
+    async fn alarms(&self, name: Option<&str>) -> Vec<String> {
+        let mut reasons = Vec::new();
+        for node in self.described_nodes().await {
+            let own = node["name"].as_str().unwrap_or_default();
+            for (alarm, what) in [("disk_free_alarm", "disk space"), ("mem_alarm", "memory")] {
+                if node[alarm] == true && name.is_none_or(|name| name == own) {
+                    reasons.push(format!("The node {own} is low on {what}."));
+                }
+            }
+        }
+        reasons
+    }
+
+    fn check_connections(&self) -> Vec<String> {
+        let gateway = self.agent.gateway();
+        let open = gateway.connections().totals().get("amqp").map_or(0, |it| it.open);
+        let files_max = monitor::process::open_files_max(gateway.env()).unwrap_or(usize::MAX);
+        let (most, limit) = listeners::Limits::of_queue_clients(&gateway.config(), files_max).total;
+        Vec::from_iter((open >= most).then(|| format!("The connections have reached {limit}.")))
+    }
+
+    fn check_port(&self, port: &str) -> Result<Verdict> {
+        let port: u16 = port.parse().map_err(|_| invalid("Invalid port"))?;
+        let open =
+            Vec::from_iter(self.agent.routing.ports.lock().iter().map(|it| it.address.port()));
+        Ok(match open.contains(&port) {
+            true => Verdict { reasons: Vec::new(), fields: json!({ "port": port }) },
+            false => Verdict {
+                reasons: vec!["No active listener".to_owned()],
+                fields: json!({ "missing": port, "ports": open }),
+            },
+        })
+    }
+
+    fn check_protocols(&self, names: &str) -> Verdict {
+        let wanted = Vec::from_iter(names.split(',').map(protocol_named));
+        let open =
+            Vec::from_iter(self.agent.routing.ports.lock().iter().map(|it| it.protocol.clone()));
+        let missing = Vec::from_iter(wanted.iter().filter(|it| !open.contains(it)));
+        match missing.is_empty() {
+            true => Verdict { reasons: Vec::new(), fields: json!({ "protocols": open }) },
+            false => Verdict {
+                reasons: vec!["No active listener".to_owned()],
+                fields: json!({ "missing": missing, "protocols": open }),
+            },
+        }
+    }
+
+    fn check_certificates(&self, count: &str, unit: &str) -> Result<Vec<String>> {
+        let count: u16 = count.parse().map_err(|_| invalid("Invalid number"))?;
+        let days = match &*unit.to_lowercase() {
+            "days" => 1,
+            "weeks" => 7,
+            "months" => 30,
+            "years" => 365,
+            _ => return Err(invalid("The units are days, weeks, months and years.")),
+        };
+
+        let gateway = self.agent.gateway();
+        let until_ms = gateway.env().clock.wall_ms() + i64::from(count) * days * DAY_MS;
+        let expires = gateway.guard().certificates().iter().any(|it| it.expires_ms <= until_ms);
+        Ok(Vec::from_iter(expires.then(|| "Certificates expiring".to_owned())))
+    }
+}

@@ -1,0 +1,160 @@
+//! Limits, operator policies and topic permissions.
+
+use axum::response::Response;
+use broker::access::{Action, Resource};
+use broker::topology::Parameter;
+use http::error::{Result, invalid};
+use serde_json::json;
+
+use super::request::{Request, done, missing, ok, unknown};
+use crate::admin::definitions::read;
+use crate::admin::parameters::{Limited, TopicPermissionDefinition};
+
+impl Request {
+    /// `path` is what follows `vhost-limits` or `user-limits`.
+    pub(super) async fn serve_limits(
+        &self,
+        method: &str,
+        limited: Limited,
+        path: &[&str],
+    ) -> Result<Response> {
+        let agent = &self.agent;
+        let name = path.first().copied();
+        match (limited, name) {
+            (Limited::Host, _) => agent.require_host(name)?,
+            (Limited::User, None) => {}
+            (Limited::User, Some(user)) => {
+                if user != agent.caller().name() {
+                    agent.require(Action::Alter, Resource::CLUSTER)?;
+                }
+                if !self.knows_user(user) {
+                    return Err(if method == "PUT" { invalid("no_such_user") } else { missing() });
+                }
+            }
+        }
+
+        let parameter = match (method, path) {
+            ("GET", [] | [_]) => {
+                let hosts = agent.hosts();
+                let mut all = agent.limits(limited);
+                let sees_users = agent.may(Action::Alter, Resource::CLUSTER);
+                all.retain(|own, _| match limited {
+                    Limited::Host => hosts.iter().any(|it| **it == **own),
+                    Limited::User => sees_users || own == agent.caller().name(),
+                });
+                all.retain(|own, _| name.is_none_or(|name| own == name));
+
+                let field = if limited == Limited::Host { "vhost" } else { "user" };
+                let entries =
+                    all.iter().map(|(own, limits)| json!({ field: own, "value": limits }));
+                return Ok(ok(Vec::from_iter(entries)));
+            }
+            ("PUT", [name, key]) => limited.parameter(name, key, &self.body["value"])?,
+            ("DELETE", [name, key]) => Parameter::Limit(limited.limit(name, key)?, None),
+            _ => return Err(unknown(method, path)),
+        };
+        agent.set_parameter(parameter).await?;
+        Ok(done(false))
+    }
+
+    /// `path` is what follows `operator-policies`.
+    pub(super) async fn serve_operator_policies(
+        &self,
+        method: &str,
+        path: &[&str],
+    ) -> Result<Response> {
+        let agent = &self.agent;
+        let all = agent.operator_policies(path.first().copied())?;
+        let named = all.iter().find(|it| path.get(1) == Some(&&*it.name));
+        match (method, path) {
+            ("GET", [] | [_]) => Ok(self.show(json!(all))),
+            ("GET", [_, _]) => self.found(named),
+            ("PUT", [host, name]) => {
+                agent.set_operator_policy(&self.definition(host, name)?).await?;
+                Ok(done(named.is_none()))
+            }
+            ("DELETE", [host, name]) => {
+                agent.delete_operator_policy(host, name).await?;
+                Ok(done(false))
+            }
+            _ => Err(unknown(method, path)),
+        }
+    }
+
+    /// `path` is what follows `topic-permissions`: a virtual host, a user and an exchange.
+    pub(super) async fn serve_topic_permissions(
+        &self,
+        method: &str,
+        path: &[&str],
+    ) -> Result<Response> {
+        let mut found = self.agent.topic_permissions()?;
+        found.retain(|it| {
+            [&it.vhost, &it.user, &it.exchange].iter().zip(path).all(|(own, part)| own == part)
+        });
+
+        match (method, path) {
+            ("GET", []) => Ok(self.show(json!(found))),
+            ("PUT", [host, user]) => {
+                self.require_host_and_user(host, user)?;
+                let mut body = self.body.clone();
+                body["vhost"] = json!(host);
+                body["user"] = json!(user);
+                let new: TopicPermissionDefinition = read(body)?;
+                if new.exchange.is_empty() {
+                    return Err(invalid("A topic permission needs an exchange."));
+                }
+
+                self.agent.set_parameter(new.parameter()).await?;
+                Ok(done(found.is_empty()))
+            }
+            ("GET" | "DELETE", [_, _] | [_, _, _]) if found.is_empty() => Err(missing()),
+            ("GET", [_, _] | [_, _, _]) => Ok(self.show(json!(found))),
+            ("DELETE", [_, _] | [_, _, _]) => {
+                self.remove_topic_permissions(found).await.map(|()| done(false))
+            }
+            _ => Err(unknown(method, path)),
+        }
+    }
+
+    /// `kind` is `users` or `vhosts`.
+    pub(super) fn topic_permissions_of(
+        &self,
+        kind: &str,
+        name: &str,
+    ) -> Result<Vec<TopicPermissionDefinition>> {
+        let mut all = self.agent.topic_permissions()?;
+        all.retain(|it| name == if kind == "users" { &it.user } else { &it.vhost });
+        Ok(all)
+    }
+
+    pub(super) fn show_topic_permissions(&self, kind: &str, name: &str) -> Result<Response> {
+        let all = self.topic_permissions_of(kind, name)?;
+        let exists = if kind == "users" {
+            self.knows_user(name)
+        } else {
+            self.agent.require_host(Some(name)).is_ok()
+        };
+        self.found(exists.then_some(all))
+    }
+
+    pub(super) async fn remove_topic_permissions(
+        &self,
+        all: Vec<TopicPermissionDefinition>,
+    ) -> Result<()> {
+        for permission in all {
+            self.agent.set_parameter(permission.removal()).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes the limits and the topic permissions of a user who is gone.
+    pub(super) async fn remove_parameters_of(&self, user: &str) -> Result<()> {
+        let image = self.agent.gateway().image();
+        for limit in Limited::User.limits(user) {
+            if image.topology().parameters().limit(&limit).is_some() {
+                self.agent.set_parameter(Parameter::Limit(limit, None)).await?;
+            }
+        }
+        self.remove_topic_permissions(self.topic_permissions_of("users", user)?).await
+    }
+}

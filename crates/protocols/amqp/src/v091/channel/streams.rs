@@ -1,0 +1,92 @@
+//! What a stream queue demands of its consumers, and the methods that it refuses. The texts are RabbitMQ's.
+
+use broker::access::Action;
+use broker::topology::Queue;
+use fields::{Table, Value};
+
+use super::Channel;
+use crate::driver::rpc::{StreamFilter, StreamStart, Terms};
+use crate::v091::exception::{Code, Exception};
+
+const OFFSET: &str = "x-stream-offset";
+const FILTER: &str = "x-stream-filter";
+
+/// Fails if a consumer has an argument that the type of its queue does not take.
+fn refuse_argument(queue: &Queue, arguments: Table<'_>, key: &str) -> Result<(), Exception> {
+    Code::PRECONDITION_FAILED.unless(
+        arguments.get(key).is_none(),
+        format_args!(
+            "invalid arg '{key}' for queue {} of queue type rabbit_{}_queue",
+            queue.declared.name,
+            queue.rules.kind.name()
+        ),
+    )
+}
+
+fn start_in(arguments: Table<'_>) -> Option<StreamStart> {
+    match arguments.get(OFFSET) {
+        None => Some(StreamStart::Next),
+        Some(Value::Integer(offset, _)) => Some(StreamStart::Offset(offset)),
+        Some(Value::Time(seconds)) => {
+            Some(StreamStart::Time(seconds.saturating_mul(1_000).try_into().unwrap_or(i64::MAX)))
+        }
+        Some(other) => StreamStart::named(other.as_text()?),
+    }
+}
+
+/// One text, or a list of texts.
+fn filter_in(arguments: Table<'_>) -> Option<StreamFilter> {
+    let given = arguments.get(FILTER)?;
+    let texts = given.items().chain([given]).filter_map(Value::as_text);
+    let values = Vec::from_iter(texts.map(str::to_owned));
+    let matches_unfiltered = arguments.get("x-stream-match-unfiltered") == Some(Value::Bool(true));
+    (!values.is_empty()).then_some(StreamFilter { values, matches_unfiltered })
+}
+
+impl Channel {
+    /// Fails for a stream queue, which does not have this method.
+    pub(super) fn refuse_stream(&self, name: &str, method: &str) -> Result<(), Exception> {
+        let queue = self.terms.connection.queue(name, Action::Read)?;
+        Code::NOT_IMPLEMENTED.unless(
+            !queue.rules.is_stream(),
+            format_args!("{method} not supported by stream queues queue {}", queue.declared.name),
+        )
+    }
+
+    /// Adds to the terms of a new consumer what it reads of a stream queue. For another queue, they stay as they are.
+    pub(super) fn stream_terms(
+        &self,
+        name: &str,
+        terms: Terms,
+        arguments: Table<'_>,
+    ) -> Result<Terms, Exception> {
+        let queue = self.terms.connection.queue(name, Action::Read)?;
+        let name = &queue.declared.name;
+        if !queue.rules.is_stream() {
+            // The consumer would remove the messages that it means to replay.
+            refuse_argument(&queue, arguments, OFFSET)?;
+            return Ok(terms);
+        }
+
+        refuse_argument(&queue, arguments, "x-priority")?;
+        Code::PRECONDITION_FAILED.unless(
+            self.prefetch > 0,
+            format_args!("consumer prefetch count is not set for stream queue {name}"),
+        )?;
+        Code::NOT_IMPLEMENTED.unless(
+            !terms.is_settled,
+            format_args!("automatic acknowledgement not supported by stream queue {name}"),
+        )?;
+        Code::NOT_IMPLEMENTED.unless(
+            self.receiver.shared_prefetch() == 0,
+            format_args!("queue {name} does not support global qos"),
+        )?;
+
+        let start = start_in(arguments).ok_or_else(|| {
+            Code::PRECONDITION_FAILED.because(format_args!(
+                "invalid arg '{OFFSET}' for queue {name}: it is first, last, next, an offset, a timestamp, or an age such as 1h"
+            ))
+        })?;
+        Ok(Terms { start, stream_filter: filter_in(arguments), is_exclusive: false, ..terms })
+    }
+}
