@@ -173,7 +173,7 @@ impl Connection {
                         self.collect_answers(context);
                     }
                 }
-                Err(malformed) => self.closing = Some(Ended::Malformed(malformed)),
+                Err(ended) => self.closing = Some(ended),
             }
         }
         false

@@ -2,7 +2,8 @@
 //!
 //! ApiVersions advertises the APIs from the same table. A request in another version gets no reply, as
 //! the client might not be able to decode it: the connection is closed, as in Kafka. ApiVersions itself
-//! is answered in every version.
+//! is answered in every version. A client that is too old sees only the end of its connection, so the
+//! log and health name it.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use wire::{ApiKey, Message, Request};
 
 use crate::answer::{Answer, Reply};
 use crate::call::Call;
+use crate::connection::ended::Ended;
 use crate::handlers;
 use crate::rights::Rights;
 use crate::session::Session;
@@ -136,9 +138,9 @@ pub(crate) fn dispatch(
     shared: &Arc<Shared>,
     session: &mut Session,
     mut frame: Bytes,
-) -> Result<Reply, String> {
-    let header =
-        wire::frame::decode_request_header(&mut frame).map_err(|error| error.to_string())?;
+) -> Result<Reply, Ended> {
+    let header = wire::frame::decode_request_header(&mut frame)
+        .map_err(|error| Ended::Malformed(error.to_string()))?;
     let mut call = Call {
         version: header.api_version,
         client_id: session.client_id(header.client_id),
@@ -158,12 +160,30 @@ pub(crate) fn dispatch(
             session,
             (header.api_key, call.version),
             (call.peer, call.client_id.as_ref()),
-        )?;
+        )
+        .map_err(Ended::Malformed)?;
+    }
+    // After the login, so that a stranger cannot put findings into health.
+    if (0..*call.api.versions().start()).contains(&call.version) {
+        return Err(refuse_outdated(&call));
     }
     if handlers::unserved::is_switched_off(&shared.broker, header.api_key) {
-        return handlers::unserved::refuse(header.api_key, &call, frame);
+        return handlers::unserved::refuse(header.api_key, &call, frame).map_err(Ended::Malformed);
     }
-    route(shared, header.api_key, call, frame)
+    route(shared, header.api_key, call, frame).map_err(Ended::Malformed)
+}
+
+#[cold]
+fn refuse_outdated(call: &Call) -> Ended {
+    let what = format!(
+        "it sent {:?} version {}, and the oldest served is {}",
+        call.api,
+        call.version,
+        call.api.versions().start()
+    );
+    let client_id = call.client_id.as_deref().unwrap_or_default();
+    broker::refusals::note_outdated(call.peer, client_id, &what);
+    Ended::Outdated
 }
 
 /// Decodes a request, applies its row of the authorization table, and calls its handler.

@@ -11,6 +11,8 @@ pub(crate) enum Ended {
     BadLength(i32),
     /// A request could not be decoded or answered, so later replies would be out of order.
     Malformed(String),
+    /// A request had a version that is no longer served. [`broker::refusals`] has logged it.
+    Outdated,
     /// There was no request for `connections.max.idle.ms`.
     Idle,
     /// A partial frame did not progress.
