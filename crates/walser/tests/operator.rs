@@ -12,6 +12,7 @@ mod folders;
 mod founding;
 mod letters;
 mod members;
+mod outdated;
 mod publishers;
 mod recovery;
 mod retention;

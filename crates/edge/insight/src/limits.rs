@@ -15,6 +15,8 @@ pub(crate) const SCRAPED_AGE_MAX: Duration = Duration::from_mins(5);
 /// A count of the backlogs is used for so many times as long as it took, up to [`COUNT_AGE_MAX`].
 const COUNT_AGE_FACTOR: u32 = 10;
 const COUNT_AGE_MAX: Duration = Duration::from_secs(10);
+/// Health names a client that is too old for so long after its last attempt.
+pub(crate) const OUTDATED_SHOWN_MS: i64 = 5 * 60_000;
 /// The timestamps of oldest messages that a node remembers, so that it reads an idle log once.
 pub(crate) const TIMES_MAX: usize = 100_000;
 /// Groups, logs or topics that one view works on at a time.
