@@ -1,6 +1,7 @@
 //! Looks for problems. Every finding says how to fix it.
 
 mod mirrors;
+mod outdated;
 mod stopping;
 
 use std::borrow::Cow;
@@ -205,6 +206,8 @@ const RESTORE: Problem = (
     "If its command has ended, run that again, or give the restore up.",
     MIRROR,
 );
+const OUTDATED: Problem =
+    ("client_outdated", Warning, broker::refusals::OUTDATED_CURE, Some("walser message drops"));
 const UNPROTECTED: Problem = (
     "unprotected",
     Warning,
@@ -254,9 +257,10 @@ pub async fn show(agent: &Agent) -> Result<Health> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
     let (survey, mut findings) = (agent.gateway().surveyor().survey().await, Findings(Vec::new()));
     CHECKS.iter().for_each(|(_, check)| check(agent, &survey, &mut findings));
-    let (stuck, ()) =
-        futures_util::future::join(stuck_partitions(agent), mixed_groups(agent, &mut findings))
-            .await;
+    let asking = futures_util::future::join(stuck_partitions(agent), outdated::summaries(agent));
+    let ((stuck, outdated), ()) =
+        futures_util::future::join(asking, mixed_groups(agent, &mut findings)).await;
+    outdated.into_iter().for_each(|summary| findings.add(OUTDATED, summary));
     stuck.into_iter().for_each(|summary| findings.add(STUCK, summary));
     mirrors(agent, &mut findings).await;
     findings.0.extend(agent.damage().await?.into_iter().map(Finding::from));
