@@ -21,7 +21,8 @@ PINS = {
 }
 # The group of each file of scenarios.
 SUBJECTS = {"routing": "Routing", "declaring": "Queues", "sending": "Publishing", "consuming": "Consuming",
-            "limits": "Limits and dead letters", "errors": "Errors", "frames": "Frames"}
+            "limits": "Limits and dead letters", "streams": "Stream queues", "edges": "Edge cases", "errors": "Errors",
+            "frames": "Frames"}
 
 
 def write(outcomes: Outcomes) -> None:

@@ -24,6 +24,7 @@ import corners
 import counts
 import declaring  # noqa: F401
 import disk
+import edges  # noqa: F401
 import errors  # noqa: F401
 import failover
 import frames  # noqa: F401
@@ -36,6 +37,7 @@ import rights
 import routing  # noqa: F401
 import scene
 import sending  # noqa: F401
+import streams  # noqa: F401
 
 from harness import brokers, install, rabbitmq
 from harness.lab import PEER, Lab, Outcomes, on_walser
