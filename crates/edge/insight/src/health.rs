@@ -2,6 +2,7 @@
 
 mod mirrors;
 mod outdated;
+mod queues;
 mod stopping;
 
 use std::borrow::Cow;
@@ -19,11 +20,15 @@ use crate::nodes::{Ask, Told, ask_all_within};
 
 type Check = fn(&Agent, &Survey, &mut Findings);
 
+const PARTITIONS_CHECK: &str = "Every partition has a leader and its replicas";
+const GROUPS_CHECK: &str = "Groups keep up with their topics";
+const QUEUES_CHECK: &str = "Every queue with waiting messages has a consumer";
+
 const CHECKS: [(&str, Check); 6] = [
     ("All nodes answer, and a majority has a controller", nodes),
-    ("Every partition has a leader and its replicas", partitions),
+    (PARTITIONS_CHECK, partitions),
     ("All disks work and have room", disks),
-    ("Groups keep up with their topics", groups),
+    (GROUPS_CHECK, groups),
     ("No dead letter is open", letters),
     ("This node's listeners are protected, and its certificates are valid", security),
 ];
@@ -44,7 +49,10 @@ const GROWING_POINTS: usize = 6;
 pub struct Health {
     #[cfg_attr(feature = "http", schemars(extend("enum" = ["ok", "warning", "critical"])))]
     status: &'static str,
+    /// What was checked, whatever the outcome.
     checks: Vec<&'static str>,
+    /// The checks without a finding.
+    passed: Vec<&'static str>,
     /// The worst come first.
     findings: Vec<Finding>,
 }
@@ -98,6 +106,7 @@ impl Health {
         Health {
             status: "critical",
             checks: vec![CHECKS[0].0],
+            passed: Vec::new(),
             findings: problems.into_iter().map(Finding::from).collect(),
         }
     }
@@ -173,6 +182,12 @@ const MIXED: Problem = (
     "Give each kind of consumer a group of its own.",
     Some("walser backlog"),
 );
+const QUEUE_IDLE: Problem = (
+    "queue_idle",
+    Info,
+    "Start its consumers, or delete the queue if nobody uses it.",
+    Some("walser backlog --kind queue"),
+);
 const DEAD_LETTERS: Problem = (
     "dead_letters",
     Warning,
@@ -241,36 +256,73 @@ impl Findings {
 pub async fn check(agent: &Agent) -> Result<Vec<Finding>> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
     agent.gateway().surveyor().note_change(true);
-    let Health { mut findings, .. } = show(agent).await?;
+    let Health { mut findings, .. } = without_queues(agent).await?;
     findings.retain(|it| it.severity == Critical || ["clock", "settings"].contains(&&*it.id));
     Ok(findings)
 }
 
 /// The findings that keep records from being stored or read.
 pub async fn critical(agent: &Agent) -> Result<Vec<Finding>> {
-    Ok(show(agent).await?.findings.into_iter().filter(|it| it.severity == Critical).collect())
+    let Health { findings, .. } = without_queues(agent).await?;
+    Ok(findings.into_iter().filter(|it| it.severity == Critical).collect())
 }
 
 /// All findings.
 #[env::boxed]
 pub async fn show(agent: &Agent) -> Result<Health> {
+    let mut health = without_queues(agent).await?;
+    let idle = queues::idle(agent).await;
+
+    health.checks.push(QUEUES_CHECK);
+    if idle.is_complete && idle.summaries.is_empty() {
+        health.passed.push(QUEUES_CHECK);
+    }
+
+    // These findings have the lowest severity, so they change neither the order nor the status.
+    let mut findings = Findings(health.findings);
+    idle.summaries.into_iter().for_each(|summary| findings.add(QUEUE_IDLE, summary));
+    Ok(Health { findings: findings.0, ..health })
+}
+
+/// Probes use this, because counting all queues is costly and finds nothing critical.
+#[env::boxed]
+async fn without_queues(agent: &Agent) -> Result<Health> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
     let (survey, mut findings) = (agent.gateway().surveyor().survey().await, Findings(Vec::new()));
-    CHECKS.iter().for_each(|(_, check)| check(agent, &survey, &mut findings));
-    let asking = futures_util::future::join(stuck_partitions(agent), outdated::summaries(agent));
-    let ((stuck, outdated), ()) =
-        futures_util::future::join(asking, mixed_groups(agent, &mut findings)).await;
+
+    let mut passed = Vec::new();
+    for (name, check) in CHECKS {
+        let known = findings.0.len();
+        check(agent, &survey, &mut findings);
+        if findings.0.len() == known {
+            passed.push(name);
+        }
+    }
+
+    let (stuck, outdated, ()) = tokio::join!(
+        stuck_partitions(agent),
+        outdated::summaries(agent),
+        mixed_groups(agent, &mut findings)
+    );
     outdated.into_iter().for_each(|summary| findings.add(OUTDATED, summary));
     stuck.into_iter().for_each(|summary| findings.add(STUCK, summary));
     mirrors(agent, &mut findings).await;
     findings.0.extend(agent.damage().await?.into_iter().map(Finding::from));
+
+    let has = |(id, ..): Problem| findings.0.iter().any(|it| it.id == id);
+    passed.retain(|name| match *name {
+        PARTITIONS_CHECK => !has(STUCK),
+        GROUPS_CHECK => !has(MIXED),
+        _ => true,
+    });
+
     findings.0.sort_by_key(|it| it.severity);
     let status = match findings.0.first().map(|it| it.severity) {
         Some(Critical) => "critical",
         Some(Warning) => "warning",
         Some(Info) | None => "ok",
     };
-    Ok(Health { status, checks: CHECKS.map(|it| it.0).into(), findings: findings.0 })
+    Ok(Health { status, checks: CHECKS.map(|it| it.0).into(), passed, findings: findings.0 })
 }
 
 /// A summary for each leader whose records wait in vain, whatever the metadata says about their replicas.
