@@ -6,7 +6,7 @@ import { basename } from "node:path";
 import { build, transform } from "esbuild";
 
 /** For all files of the console together, before compression. */
-const BYTES_MAX = 150_000;
+const BYTES_MAX = 164_000;
 /** Other people's pages load the widget. */
 const WIDGET_BYTES_MAX = 15_000;
 

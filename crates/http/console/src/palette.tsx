@@ -1,6 +1,7 @@
 /** The dialog behind Ctrl-K, which jumps to a page, a topic, a group or a subject by name. */
 
 import { useState } from "preact/hooks";
+import { readable, topicSearch } from "./amqp/names";
 import { withQuery } from "./api/client";
 import { useResource } from "./api/hooks";
 import type { Page } from "./api/types";
@@ -44,7 +45,11 @@ export function Palette({ onClose }: { onClose(): void }) {
   const subjects = useResource<string[]>("registry/subjects", { polls: false }).data ?? [];
   const found = [
     ...PAGES.map(([id, name]) => ({ kind: "page", name, link: `#/${id}` })),
-    ...useNames("topics", q).map((name) => ({ kind: "topic", name, link: topicLink(name) })),
+    ...useNames("topics", topicSearch(q)).map((name) => ({
+      kind: "topic",
+      name: matches(name) && !matches(readable(name)) ? name : readable(name),
+      link: topicLink(name),
+    })),
     ...useNames("groups", q).map((name) => ({ kind: "group", name, link: groupLink(name) })),
     ...subjects
       .filter(matches)

@@ -110,7 +110,7 @@ function Content({ page, name, tab, isOpen }: { page: string; name?: string; tab
     case "backlog":
       return <Backlog tab={name} />;
     case "connections":
-      return <Connections />;
+      return <Connections tab={name} />;
     case "find":
       return <Find tab={name} />;
     case "schemas":

@@ -87,3 +87,23 @@ test("an operator follows messages from an exchange to their readers", async ({ 
   await user.follow("Drops");
   await expect(user.rows("Drops")).toHaveText([/unroutable1.*STOMP.*us\.paid/]);
 });
+
+test("links between nodes stand apart from the connections of clients", async ({ start, user, page }, info) => {
+  const broker = await start();
+  await start(`--join=${broker.address}`);
+  broker.run("topic create orders -p 2 -r 2");
+  broker.keepRunning("topic consume orders --follow");
+  const links = user.rows("Connections").filter({ hasText: /^walser-(node|replica|broker|rocketmq)/ });
+  await user.open(broker, "connections?protocol=kafka");
+  await expect(user.rows("Connections").filter({ hasText: "orders" })).toHaveCount(2);
+  await expect(links).toHaveCount(0);
+  await page.screenshot({ path: info.outputPath("clients.png") });
+
+  await user.follow("Overview");
+  await user.sees(/^Kafka[1-4]$/);
+  await user.open(broker, "connections/nodes");
+  await user.sees("walser-replica-2");
+  await expect(user.rows("Connections").filter({ hasText: "orders" })).toHaveCount(0);
+  await user.audit();
+  await page.screenshot({ path: info.outputPath("links.png") });
+});

@@ -17,6 +17,7 @@ test("an operator sees what a mirror leaves out, and pauses it", async ({ start,
   await user.sees("the topic taken is not copied");
   await expect(user.rows("Partitions of old")).toHaveCount(2);
   await expect(user.rows("Partitions of old").first()).toContainText("copying");
+  await expect(user.rows("Partitions of old")).toHaveText([/^orders0copying0/, /^orders1copying0/]);
   await user.audit();
   await page.screenshot({ path: info.outputPath("mirrors.png") });
 

@@ -25,6 +25,7 @@ export type Letters = Schemas["LetterPage"];
 export type AmqpBinding = Schemas["BindingDefinition"];
 export type AmqpExchange = Schemas["ExchangeDefinition"];
 export type AmqpHosts = Schemas["VirtualHostList"];
+export type AmqpPolicy = Schemas["PolicyDefinition"];
 export type AmqpQueue = Schemas["QueueView"];
 export type AmqpQueueActivity = Schemas["QueueActivity"];
 export type AmqpQueues = Schemas["AmqpQueues"];

@@ -12,6 +12,7 @@ import { Chart } from "../ui/chart";
 import { Action, ActionForm, DeleteForm } from "../ui/dialog";
 import { type Column, Table } from "../ui/table";
 import { Waiting } from "../ui/waiting";
+import { PolicyLink } from "./amqp-policies";
 import { argumentsText, Bindings } from "./amqp-routing";
 
 /** An hour of polls. */
@@ -94,7 +95,7 @@ export function Queue({ vhost, name }: { vhost: string; name: string }) {
                     ? "with its last consumer"
                     : "when deleted",
                 Arguments: argumentsText(definition.arguments) || NONE,
-                Policy: policy ?? NONE,
+                Policy: <PolicyLink of={{ definition, policy }} />,
                 Records: <a href={topicLink(topic)}>{topic}</a>,
                 "Age and dead letters": <a href={withQuery("#/backlog", { kind: "queue", topic })}>Its backlog</a>,
               }}

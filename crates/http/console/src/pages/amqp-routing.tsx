@@ -10,10 +10,10 @@ import { type Column, Table } from "../ui/table";
 
 type Arguments = Record<string, unknown>;
 
-export const argumentsText = (all: Arguments = {}) =>
+export const argumentsText = (all: Arguments = {}, separator = ", ") =>
   Object.entries(all)
     .map(([name, value]) => `${name}=${JSON.stringify(value)}`)
-    .join(", ");
+    .join(separator);
 
 /** Reads lines of NAME=VALUE. A value that is no JSON is a text. */
 export function argumentsOf(text: string): Arguments {
@@ -30,7 +30,15 @@ export function argumentsOf(text: string): Arguments {
   return Object.fromEntries(lines.map(entry));
 }
 
-export function ArgumentsField({ example, ...rest }: { example: string; value: string; onValue(text: string): void }) {
+export function ArgumentsField({
+  example,
+  ...rest
+}: {
+  label?: string;
+  example: string;
+  value: string;
+  onValue(text: string): void;
+}) {
   return <Field label="Arguments" rows={3} placeholder={example} hint="One NAME=VALUE on each line." {...rest} />;
 }
 

@@ -1,15 +1,24 @@
 /** What every reader has not finished, in all protocols. */
 
-import type { BacklogRow } from "../api/types";
+import { useState } from "preact/hooks";
+import { readable } from "../amqp/names";
 import { age, NONE, number, time } from "../format";
 import { setParams, topicLink, useRoute } from "../route";
 import { Button, Heading, Tabs } from "../ui/basics";
 import { Select } from "../ui/form";
 import { type Column, List } from "../ui/table";
+import { type CountedRow, lettersText, withOwnLetters } from "./backlog-letters";
 import { Flow } from "./flow";
 import { KINDS, kindText, known, ReaderName, readerId, waitingText } from "./readers";
 
-export const BACKLOG_COLUMNS: Column<BacklogRow>[] = [
+function topicCell({ reader, kind, topic }: CountedRow) {
+  if (!topic) return NONE;
+  // A second link with the name of the queue would seem to lead to the queue.
+  const isOwn = kind === "queue" && topic !== reader;
+  return <a href={topicLink(topic)}>{isOwn ? "its own" : readable(topic)}</a>;
+}
+
+export const BACKLOG_COLUMNS: Column<CountedRow>[] = [
   {
     name: "Reader",
     class: "wrap",
@@ -30,7 +39,11 @@ export const BACKLOG_COLUMNS: Column<BacklogRow>[] = [
     ),
   },
   { name: "Kind", cell: (it) => kindText(it.kind) },
-  { name: "Topic", class: "wrap minor", cell: ({ topic }) => (topic ? <a href={topicLink(topic)}>{topic}</a> : NONE) },
+  {
+    name: "Topic",
+    class: "wrap minor",
+    cell: topicCell,
+  },
   { name: "Waiting", class: "num", cell: waitingText },
   { name: "In flight", class: "num minor", cell: (it) => known(it.in_flight) },
   { name: "Delayed", class: "num minor", cell: (it) => number(it.delayed) },
@@ -40,7 +53,7 @@ export const BACKLOG_COLUMNS: Column<BacklogRow>[] = [
     cell: ({ oldest }) => (oldest === null ? NONE : <span title={time(oldest)}>{age(oldest)}</span>),
   },
   { name: "Consumers", class: "num minor", cell: (it) => known(it.consumers) },
-  { name: "Dead letters", class: "num minor", cell: (it) => number(it.dead_letters) },
+  { name: "Dead letters", class: "num minor", cell: lettersText },
 ];
 
 export function Backlog({ tab }: { tab?: string }) {
@@ -54,11 +67,13 @@ export function Backlog({ tab }: { tab?: string }) {
 
 function Readers() {
   const { kind = "", topic } = useRoute().params;
+  const [read] = useState(withOwnLetters);
   return (
     <>
       <List
         label="Backlogs"
         route="backlogs"
+        read={read}
         query={{ kind, topic }}
         search="Find a reader"
         columns={BACKLOG_COLUMNS}
@@ -72,7 +87,9 @@ function Readers() {
           onValue={(kind) => setParams({ kind, offset: null })}
         />
         {topic && (
-          <Button onClick={() => setParams({ topic: null, offset: null })}>All topics, not only {topic}</Button>
+          <Button onClick={() => setParams({ topic: null, offset: null })}>
+            All topics, not only {readable(topic)}
+          </Button>
         )}
       </List>
       <p class="muted">

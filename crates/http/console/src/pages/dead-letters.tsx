@@ -1,6 +1,7 @@
 /** Dead letters: their topics, and the open letters of one topic, grouped by error. */
 
 import { useState } from "preact/hooks";
+import { readable } from "../amqp/names";
 import { path, withQuery } from "../api/client";
 import { useScan } from "../api/hooks";
 import type { Letter, LetterErrors, Letters, TopicRow } from "../api/types";
@@ -20,7 +21,7 @@ const LETTERS_AT_ONCE = 50;
 const STEPS_AT_ONCE = 10;
 
 const TOPIC_COLUMNS: Column<TopicRow>[] = [
-  { name: "Topic", class: "wrap", cell: (it) => <a href={path`#/dead-letters/${it.name}`}>{it.name}</a> },
+  { name: "Topic", class: "wrap", cell: (it) => <a href={path`#/dead-letters/${it.name}`}>{readable(it.name)}</a> },
   { name: "Open letters", class: "num", cell: (it) => number(it.open_letters ?? null) },
   { name: "Open or settled", class: "num minor", cell: (it) => number(it.records) },
   { name: "Size", class: "num minor", cell: (it) => bytes(it.bytes) },
@@ -37,7 +38,7 @@ const CAUSE_COLUMNS: Column<Cause>[] = [
     ),
   },
   { name: "Group", class: "wrap minor", cell: (it) => it.group ?? NONE },
-  { name: "Source", class: "wrap minor", cell: (it) => it.source },
+  { name: "Source", class: "wrap minor", cell: (it) => readable(it.source) },
   { name: "Newest", class: "minor muted", cell: (it) => time(it.newest) },
   { name: "Letters", class: "num", cell: (it) => number(it.letters) },
 ];
@@ -70,7 +71,7 @@ export function DeadLetters({ topic }: { topic: string }) {
   const reload = () => setRound((round) => round + 1);
   return (
     <>
-      <Heading title={topic} parent={["Dead letters", "#/dead-letters"]}>
+      <Heading title={readable(topic)} parent={["Dead letters", "#/dead-letters"]}>
         <Button onClick={reload}>Refresh</Button>
       </Heading>
       <Causes key={round} route={route} />
@@ -132,7 +133,7 @@ function LetterList({ route, filter, onSettled }: { route: string; filter: Param
       class: "minor",
       cell: (it) => (
         <a href={recordLink(it.source, it.source_partition, it.source_offset)}>
-          {it.source}-{it.source_partition} at {it.source_offset}
+          {readable(it.source)}-{it.source_partition} at {it.source_offset}
         </a>
       ),
     },

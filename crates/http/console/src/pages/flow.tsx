@@ -1,5 +1,6 @@
 /** One picture of the busiest ways of messages: from publishers through exchanges and topics to readers. */
 
+import { readable } from "../amqp/names";
 import { get, path, withQuery } from "../api/client";
 import { useResource } from "../api/hooks";
 import type { AmqpBinding, BacklogRow, Connection, Page, TopicRow } from "../api/types";
@@ -14,6 +15,8 @@ const [WIDTH, HEIGHT, COLUMN, ROW, MARGIN] = [240, 46, 296, 56, 20];
 
 interface Box {
   name: string;
+  /** The real name of a topic. */
+  topic?: string;
   note: string;
   link?: string;
   column: number;
@@ -93,7 +96,14 @@ function arrange(
     const rate = rates.get(topic) ?? null;
     const queue = own.find((it) => it.kind === "queue");
     const note = `${queue ? "topic of a queue" : "topic"}${rate === null ? "" : ` · ${number(rate)} records/s`}`;
-    const store = { name: topic, note, link: topicLink(topic), column: 1, row: row + Math.max(own.length - 1, 0) / 2 };
+    const store = {
+      name: readable(topic),
+      topic,
+      note,
+      link: topicLink(topic),
+      column: 1,
+      row: row + Math.max(own.length - 1, 0) / 2,
+    };
     boxes.push(store);
     if (queue) bind(store, queueOf(queue).vhost, "queue", queueOf(queue).name);
     for (const [at, it] of own.entries()) {
@@ -113,7 +123,7 @@ function arrange(
   }
   // The loop also visits the exchanges that it adds.
   for (const { box, vhost } of exchanges.values()) bind(box, vhost, "exchange", box.name);
-  const targets = new Map(boxes.filter((it) => it.column === 1).map((it) => [it.name, it]));
+  const targets = new Map(boxes.filter((it) => it.column === 1).map((it) => [it.topic ?? it.name, it]));
   for (const { box, vhost } of exchanges.values()) targets.set(`@${escapedHost(vhost)}/${box.name}`, box);
   const senders = publishers(connections, targets, exchanges.size > 0 ? -1 : 0);
   return {

@@ -1,5 +1,6 @@
 /** What is wrong with the cluster, and how to fix it. */
 
+import { withReadableNames } from "../amqp/names";
 import { useResource } from "../api/hooks";
 import type { HealthReport } from "../api/types";
 import { Badge, Command, Heading, Loaded, Notice, Section } from "../ui/basics";
@@ -23,7 +24,7 @@ export function Health() {
     <>
       <Heading title="Health" />
       <Loaded of={health}>
-        {({ status, findings, checks }) => (
+        {({ status, findings, passed }) => (
           <>
             <Notice tone={status}>
               <strong>{VERDICTS[status]}</strong>
@@ -31,7 +32,7 @@ export function Health() {
             {findings.map((finding) => (
               <article key={finding.summary} class="card padded stack">
                 <h2>
-                  <Badge tone={finding.severity}>{finding.severity}</Badge> {finding.summary}
+                  <Badge tone={finding.severity}>{finding.severity}</Badge> {withReadableNames(finding.summary)}
                 </h2>
                 <p>
                   <strong>Fix:</strong> {finding.fix}
@@ -39,13 +40,15 @@ export function Health() {
                 {finding.command && <Command text={finding.command} />}
               </article>
             ))}
-            <Section title="What was checked">
-              <ul class="muted">
-                {checks.map((check) => (
-                  <li key={check}>{check}</li>
-                ))}
-              </ul>
-            </Section>
+            {passed.length > 0 && (
+              <Section title="Checks that passed">
+                <ul class="muted">
+                  {passed.map((check) => (
+                    <li key={check}>{check}</li>
+                  ))}
+                </ul>
+              </Section>
+            )}
           </>
         )}
       </Loaded>

@@ -1,6 +1,7 @@
 /** One topic: its records, partitions, groups and settings. */
 
 import { useState } from "preact/hooks";
+import { readable } from "../amqp/names";
 import { path, send, withQuery } from "../api/client";
 import { useResource } from "../api/hooks";
 import type { Partition, Setting, TopicRow } from "../api/types";
@@ -27,7 +28,7 @@ export function Topic({ name, tab }: { name: string; tab?: string }) {
   const onSent = () => setSent(sent + 1);
   return (
     <>
-      <Heading title={name} parent={["Topics", "#/topics"]}>
+      <Heading title={readable(name)} parent={["Topics", "#/topics"]}>
         {topic.data && <TopicBadges topic={topic.data} />}
         {topic.data && !topic.data.internal && (
           <>
@@ -50,6 +51,7 @@ export function Topic({ name, tab }: { name: string; tab?: string }) {
           <>
             <Facts
               of={{
+                ...(readable(name) !== name && { "Name in Kafka": name }),
                 Records: number(data.records),
                 "Records/s": number(data.records_per_second),
                 Size: bytes(data.bytes),

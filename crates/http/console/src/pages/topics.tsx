@@ -1,5 +1,6 @@
 /** The list of topics, and the form for a new one. */
 
+import { QueueBadge, readable, topicSearch } from "../amqp/names";
 import { send } from "../api/client";
 import type { TopicRow } from "../api/types";
 import { bytes, number } from "../format";
@@ -16,7 +17,10 @@ export const TOPIC_COLUMNS: Column<TopicRow>[] = [
     class: "wrap",
     cell: (it) => (
       <>
-        <a href={topicLink(it.name)}>{it.name}</a> <TopicBadges topic={it} />
+        <a href={topicLink(it.name)} title={it.name}>
+          {readable(it.name)}
+        </a>{" "}
+        <TopicBadges topic={it} />
       </>
     ),
   },
@@ -30,6 +34,7 @@ export const TOPIC_COLUMNS: Column<TopicRow>[] = [
 export function TopicBadges({ topic }: { topic: TopicRow }) {
   return (
     <>
+      <QueueBadge topic={topic.name} />
       {topic.internal && <Badge>internal</Badge>}
       {topic.offline > 0 && <Badge tone="critical">{topic.offline} offline</Badge>}
       {topic.under_replicated > 0 && <Badge tone="warning">{topic.under_replicated} under-replicated</Badge>}
@@ -55,6 +60,7 @@ export function Topics() {
         route="topics"
         query={{ internal }}
         search="Find a topic"
+        spell={topicSearch}
         sort="name"
         columns={TOPIC_COLUMNS}
         id={(it) => it.name}

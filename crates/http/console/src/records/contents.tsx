@@ -1,6 +1,7 @@
 /** Shows keys, values and headers. Their content only ever becomes text nodes. */
 
 import { useMemo, useState } from "preact/hooks";
+import { otherProperties, propertiesOf, type ShownHeader, shownHeaders } from "../amqp/properties";
 import type { StoredRecord } from "../api/types";
 import { schemaLink } from "../route";
 import { Badge, Button, Copy, Notice } from "../ui/basics";
@@ -70,29 +71,32 @@ export function SidePreview({ mark, ...props }: SideProps & { mark?: string }) {
 }
 
 export function Contents({ record }: { record: StoredRecord }) {
+  const properties = propertiesOf(record.headers);
   return (
     <div class="contents">
       <Pane title="Value" record={record} side="value" />
       <div class="stack">
         <Pane title="Key" record={record} side="key" />
-        {record.headers.length > 0 && (
-          <div>
-            <strong>Headers</strong>
-            <pre>
-              {record.headers.map(({ name, value, value_base64 }, at) => (
-                <div key={at}>
-                  <span class="muted">{visible(name)}:</span>{" "}
-                  {value && !isBinary({ text: value }) ? (
-                    visible(value)
-                  ) : (
-                    <Preview text={value} base64={value_base64} />
-                  )}
-                </div>
-              ))}
-            </pre>
-          </div>
-        )}
+        <Headers title="Headers" of={shownHeaders(record.headers, properties)} />
+        {properties && <Headers title="AMQP properties" of={otherProperties(properties)} />}
       </div>
+    </div>
+  );
+}
+
+function Headers({ title, of }: { title: string; of: ShownHeader[] }) {
+  if (of.length === 0) return null;
+  return (
+    <div>
+      <strong>{title}</strong>
+      <pre>
+        {of.map(({ name, text, base64 }, at) => (
+          <div key={at}>
+            <span class="muted">{visible(name)}:</span>{" "}
+            {text && !isBinary({ text }) ? visible(text) : <Preview text={text} base64={base64} />}
+          </div>
+        ))}
+      </pre>
     </div>
   );
 }

@@ -1,6 +1,9 @@
 /** The form that sends a new record, or an old one again. A field that nobody edits keeps its exact bytes. */
 
 import { useState } from "preact/hooks";
+import { hasParts, isString, typeName } from "../amqp/fields";
+import { propertiesOf, type ShownHeader, shownHeaders } from "../amqp/properties";
+import { resentHeaders } from "../amqp/resend";
 import { path, send, withQuery } from "../api/client";
 import { useResource } from "../api/hooks";
 import type { Produced, StoredRecord } from "../api/types";
@@ -21,6 +24,12 @@ interface Draft {
   choice?: { subject?: string; version?: string; message?: string };
 }
 
+interface HeaderDraft {
+  name: string;
+  value: Draft;
+  old?: ShownHeader;
+}
+
 function draft(text?: string | null, base64?: string | null): Draft {
   if (base64) return { encoding: "base64", text: base64 };
   return { encoding: typeof text === "string" ? "text" : "null", text: text ?? "" };
@@ -29,6 +38,15 @@ function draft(text?: string | null, base64?: string | null): Draft {
 function encode(name: string, { encoding, text }: Draft) {
   return encoding === "base64" ? { [`${name}_base64`]: text.trim() } : { [name]: encoding === "null" ? null : text };
 }
+
+function editedHeader({ name, value: { encoding, text }, old }: HeaderDraft) {
+  if (encoding !== "base64") return { name, old, text: encoding === "null" ? null : text };
+  if (!/^[A-Za-z\d+/]*=*$/.test(text.trim())) throw new Error(`The value of ${name} is not Base64.`);
+  return { name, old, text: "", base64: text.trim() };
+}
+
+/** Names the type of an AMQP header that is no string. */
+const typeHint = ({ old }: HeaderDraft) => (old?.field && !isString(old.field) ? ` (${typeName(old.field)})` : "");
 
 function schemaChoice({ encoding, choice: { subject, version = "", message } = {} }: Draft) {
   if (encoding !== "schema") return undefined;
@@ -73,12 +91,14 @@ function SchemaFields({
 
 function DraftFields({
   label,
+  note = "",
   rows,
   hasSchema,
   of,
   onChange,
 }: {
   label: string;
+  note?: string;
   rows?: number;
   hasSchema?: boolean;
   of: Draft;
@@ -88,7 +108,7 @@ function DraftFields({
   return (
     <>
       <Field
-        label={label}
+        label={label + note}
         rows={rows}
         value={isNull ? "" : of.text}
         onValue={(text) => onChange({ ...of, text, encoding: isNull ? "text" : of.encoding })}
@@ -113,8 +133,11 @@ export function Produce({ topic, like, onSent }: { topic: string; like?: StoredR
   const subjects = useResource<string[]>(withQuery("registry/subjects", { subjectPrefix: prefix }), { polls: false });
   const hasSchema = (side: "key" | "value") =>
     Boolean(like?.[`${side}_json`] || subjects.data?.includes(prefix + side));
-  const [headers, setHeaders] = useState(
-    like?.headers.map((it) => ({ name: it.name, value: draft(it.value, it.value_base64) })) ?? [],
+  const stored = like?.headers ?? [];
+  const [properties] = useState(() => propertiesOf(stored));
+  const [shown] = useState(() => shownHeaders(stored, properties));
+  const [headers, setHeaders] = useState<HeaderDraft[]>(
+    shown.map((old) => ({ name: old.name, value: draft(old.text, old.base64), old })),
   );
   // With another topic or key, the old partition would separate the record from the others of its key.
   const isSamePlace = form.topic.trim() === topic && key.text === (like?.key_base64 ?? like?.key ?? "");
@@ -123,7 +146,9 @@ export function Produce({ topic, like, onSent }: { topic: string; like?: StoredR
     const record = {
       ...encode("key", key),
       ...encode("value", value),
-      headers: headers.map(({ name, value }) => ({ name, ...encode("value", value) })),
+      headers: properties
+        ? resentHeaders(stored, properties, shown.length, headers.map(editedHeader))
+        : headers.map(({ name, value }) => ({ name, ...encode("value", value) })),
       partition: optionalNumber(form.partition) ?? usual,
     };
     const body = { records: [record], key_schema: schemaChoice(key), value_schema: schemaChoice(value) };
@@ -162,6 +187,8 @@ export function Produce({ topic, like, onSent }: { topic: string; like?: StoredR
           />
           <DraftFields
             label={`Value ${at + 1}`}
+            note={typeHint(header)}
+            rows={header.old?.field && hasParts(header.old.field) ? 4 : undefined}
             of={header.value}
             onChange={(value) => setHeaders(headers.with(at, { ...header, value }))}
           />

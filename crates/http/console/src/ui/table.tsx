@@ -159,12 +159,27 @@ interface ListProps<T> extends Omit<TableProps<T>, "rows">, Children {
   search?: string;
   /** Begins the sentence about a search without a match. */
   unmatched?: string;
+  /** Turns what was typed into what the broker searches for. */
+  spell?(text: string): string;
+  /** Loads a page, if one request is not enough. */
+  read?(route: string, signal?: AbortSignal): Promise<Page<T>>;
 }
 
 /** A table that the broker searches, sorts and pages. */
-export function List<T>({ route, query, search, unmatched = "No name contains", children, ...table }: ListProps<T>) {
+export function List<T>({
+  route,
+  query,
+  search,
+  unmatched = "No name contains",
+  spell = String,
+  read,
+  children,
+  ...table
+}: ListProps<T>) {
   const { q = "", sort = table.sort, offset } = useRoute().params;
-  const page = useResource<Page<T>>(withQuery(route, { ...query, q: q.trim(), sort, offset, limit: PAGE }));
+  const page = useResource<Page<T>>(withQuery(route, { ...query, q: spell(q.trim()), sort, offset, limit: PAGE }), {
+    read,
+  });
   return (
     <>
       {search && (
