@@ -73,9 +73,9 @@ def amqp_open(user: str) -> bytes:
 AMQP_OPEN = amqp_open("admin")
 
 
-def amqp_consume(queue: str, tag: str) -> bytes:
+def amqp_consume(queue: str, tag: str, *, no_wait: bool = False) -> bytes:
     """With acknowledgements, and without a limit on them."""
-    return amqp_method((60, 20), bytes(2) + sized(queue, 1) + sized(tag, 1) + bytes(5))
+    return amqp_method((60, 20), bytes(2) + sized(queue, 1) + sized(tag, 1) + bytes([8 * no_wait]) + bytes(4))
 
 
 def amqp_publish(key: str, body: bytes, properties: bytes = bytes(2), *, is_mandatory: bool = False, channel: int = 1) -> bytes:

@@ -13,6 +13,8 @@ from bounds.node import Node, until
 KIB, MIB = 1 << 10, 1 << 20
 PUBACK, CONFIRM, RECEIPT, PONG = b"\x40\2\0\1", b"\0\x3c\0\x50", b"RECEIPT", b"PONG"
 CONNECTIONS_MAX = 20
+# A channel may have 65,535. At about 9 KB each, so many would pass the bound on the node's memory.
+CONSUMERS = 2000
 
 
 class Limit(NamedTuple):
@@ -60,6 +62,12 @@ def stomp_head(more: str) -> bytes:
     return f"SEND\ndestination:/amq/queue/large\nreceipt:r\n{more}\n".encode()
 
 
+def consumers(count: int) -> bytes:
+    """Only the last asks for an answer, because the client reads nothing while it sends."""
+    others = b"".join(frames.amqp_consume(crowd.TOPIC, str(it), no_wait=True) for it in range(count - 1))
+    return frames.AMQP_OPEN + others + frames.amqp_consume(crowd.TOPIC, "<last>")
+
+
 def classic(body: bytes = b"x", properties: str = "") -> bytes:
     """A send of Remoting."""
     return frames.remoting(10, {"producerGroup": "p", "topic": "large", "queueId": 0, "sysFlag": 0, "bornTimestamp": 1, "flag": 0,
@@ -99,8 +107,6 @@ LIMITS = {
     "channels": Limit("amqp", 2047, lambda n: frames.AMQP_OPEN + b"".join(frames.amqp_method((20, 10), b"\0", it)
                                                                           for it in range(2, n + 1))
                       + frames.amqp_method((85, 10), b"\0", n), b"\0\x55\0\x0b", b"channel_max"),
-    "consumers": Limit("amqp", 1000, lambda n: frames.AMQP_OPEN + b"".join(frames.amqp_consume(crowd.TOPIC, f"<{n - it}>")
-                                                                           for it in range(n)), b"<1>", b"1000 consumers"),
     "a transfer": Limit("amqp", 16 * MIB + 64 * KIB, transfer, b"\0\x53\x24", b"message-size-exceeded", "16777216"),
     "a SEND": Limit("stomp", 16 * MIB, lambda n: frames.STOMP_OPEN + stomp_head(f"content-length:{n}\n") + bytes(n + 1), RECEIPT,
                     b"amqp.max.message.bytes="),
@@ -156,6 +162,15 @@ def connections_fault(node: Node, protocol: str) -> str:
     return "" if is_right else "one connection too many does not give one refusal"
 
 
+def consumers_fault(node: Node) -> str:
+    """What keeps a channel from having thousands of consumers, as it may in RabbitMQ."""
+    with node.connect("amqp") as client:
+        with suppress(OSError):
+            client.sendall(consumers(CONSUMERS))
+        got = until(client, b"<last>")
+    return "" if b"<last>" in got else f"{CONSUMERS} are refused: {got[-200:]!r}"
+
+
 def check() -> str:
     """Raises AssertionError."""
     node = Node("sizes", {"message.max.bytes": 17 * MIB, "mqtt.max.subscriptions": 1000}
@@ -164,6 +179,7 @@ def check() -> str:
         node.web("POST amqp/queues", {"vhost": "/", "name": "large"})
         faults = {f"{it}, connections": connections_fault(node, it) for it in ("mqtt", "amqp", "stomp", "nats", "remoting", "rocketmq")}
         faults |= {f"{limit.protocol}, {name}": fault(node, limit) for name, limit in LIMITS.items()}
+        faults["amqp, consumers"] = consumers_fault(node)
         assert not any(faults.values()), "".join(f"\n    {name}: {why}" for name, why in faults.items() if why)
         peak = node.memory_bytes("VmHWM") - node.memory_bytes("RssFile")
         assert peak < crowd.MEMORY_BYTES_MAX, f"the node has taken {peak} bytes"

@@ -16,6 +16,7 @@ mod full;
 mod fuzz;
 mod guide;
 mod import;
+mod limits;
 mod packages;
 mod parts;
 mod programs;
@@ -49,6 +50,11 @@ const VERBS: &[Verb] = &[
         name: "tidy",
         about: "layers, file headers, and the documents against the code",
         run: tidy::run,
+    },
+    Verb {
+        name: "limits",
+        about: "writes docs/guide/limits.md from the constants",
+        run: limits::run,
     },
     Verb {
         name: "compat",

@@ -8,6 +8,7 @@
 //! - the files, types and methods that ARCHITECTURE.md names exist;
 //! - no document links to a file that does not exist;
 //! - docs/reliability.md is made of the figures in docs/reliability.json;
+//! - docs/guide/limits.md has the protocols' limits as they are ([`limits`]);
 //! - no test is ignored or left out of the build, and no code is left to be written;
 //! - no file has a path of the machine it was written on.
 //!
@@ -19,7 +20,7 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, bail};
 
-use crate::reliability;
+use crate::{limits, reliability};
 
 mod parts;
 mod sharing;
@@ -142,6 +143,7 @@ pub fn check(root: &Path) -> Result<()> {
     complaints.extend(parts::check(&sources));
     complaints.extend(ways::check(&read(ways::TABLE)?, &sources));
     complaints.extend(architecture(&read("ARCHITECTURE.md")?, &files, &sources));
+    complaints.extend(limits::check(root, &files));
     if reliability::page_of(&read("docs/reliability.json")?)? != read("docs/reliability.md")? {
         complaints.push(
             "docs/reliability.md is out of date; `cargo xtask reliability --render` writes it"

@@ -1,4 +1,6 @@
 //! All limits of the HTTP front end.
+//!
+//! `cargo xtask limits` writes `docs/guide/limits.md` from this file. A constant stays off that page if its line ends with `// internal`.
 
 use std::time::Duration;
 
@@ -8,7 +10,7 @@ pub const CONNECTIONS_MAX: usize = 1024;
 /// Connections from one address that is not loopback, so that one peer cannot take them all.
 pub const CONNECTIONS_PER_ADDRESS_MAX: usize = 512;
 
-/// A request's line and headers. The cursor of [`PARTITIONS_MAX`] partitions fits.
+/// A request's line and headers. The cursor of the largest search fits.
 pub const HEAD_BYTES_MAX: usize = 64 << 10;
 
 /// The time for a TLS handshake, for the next request's head, and for its body.
@@ -36,7 +38,7 @@ pub const PAGE_MAX: usize = 1000;
 pub const FOUND_BYTES_MAX: usize = 8 << 20;
 
 /// One decompressed batch. The log accepts no larger one.
-pub const BATCH_BYTES_MAX: usize = 64 << 20;
+pub const BATCH_BYTES_MAX: usize = 64 << 20; // internal
 
 /// Partitions in one search or stream. Its cursor names each of them.
 pub const PARTITIONS_MAX: usize = 2000;
@@ -45,13 +47,13 @@ pub const PARTITIONS_MAX: usize = 2000;
 pub const SEARCHES_MAX: usize = 8;
 
 /// Threads that decode and filter records, or render metrics.
-pub const WORKERS_MAX: usize = 2;
+pub const WORKERS_MAX: usize = 2; // internal
 
 /// Open streams. Each holds one fetch for each node.
 pub const STREAMS_MAX: usize = 256;
 
 /// Remembered logins, of all users and of one.
-pub const LOGINS_MAX: (usize, usize) = (10_000, 100);
+pub const LOGINS_MAX: (usize, usize) = (10_000, 100); // internal
 
 /// How long a login is remembered: a working day.
 pub const LOGIN_LIFETIME: Duration = Duration::from_secs(12 * 3600);
@@ -60,7 +62,7 @@ pub const LOGIN_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 pub const SCHEMA_BODY_BYTES_MAX: usize = 3 << 20;
 
 /// The texts of the schemas that one search or stream holds.
-pub const SCHEMAS_BYTES_MAX: usize = 4 << 20;
+pub const SCHEMAS_BYTES_MAX: usize = 4 << 20; // internal
 
 /// One key or value as JSON.
 pub const DECODED_BYTES_MAX: usize = 4 << 20;

@@ -15,8 +15,9 @@ pub const SESSION_TIMEOUT_MAX: Duration = Duration::from_secs(30 * 60);
 /// that start together get one rebalance instead of one each.
 pub const INITIAL_REBALANCE_DELAY: Duration = Duration::from_secs(3);
 
-/// Members of a group. Kafka has no limit. The leader's reply and the group's record grow with the
-/// members, and each has to fit into one frame.
+/// Members of a classic group, unless `group.max.size` is set. The leader's reply and the group's record grow with the members,
+/// and each has to fit into one frame.
+/// Kafka: no limit.
 pub const GROUP_SIZE_MAX: u32 = 1_000;
 
 /// Pending members of a group: ids that were given out and have not joined. They expire with their
@@ -24,10 +25,12 @@ pub const GROUP_SIZE_MAX: u32 = 1_000;
 pub const PENDING_MEMBERS_MAX: usize = 1_000;
 
 /// Protocols that a member may offer. Clients offer one to three.
+/// Kafka: none found.
 pub const PROTOCOLS_PER_MEMBER_MAX: usize = 64;
 
 /// Protocol metadata of all members of a group, in bytes. The leader gets all of it in one reply, and
 /// part of it goes into one record.
+/// Kafka: none found.
 pub const GROUP_METADATA_BYTES_MAX: usize = 8 << 20;
 
 /// The records of one commit, or one group record, in bytes: Kafka's default for `message.max.bytes`
@@ -48,9 +51,11 @@ pub const OFFSETS_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 pub const NEW_MEMBER_JOIN_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Groups in one shard: about 100 MB of empty groups.
+/// Kafka: none found.
 pub const GROUPS_PER_SHARD_MAX: usize = 100_000;
 
 /// Committed offsets in one shard: about 150 MB without notes.
+/// Kafka: none found.
 pub const OFFSETS_PER_SHARD_MAX: usize = 1_000_000;
 
 /// The shortest time before a rebalance that no member has joined is checked again. A member may ask
@@ -60,19 +65,23 @@ pub const JOIN_RETRY_MIN: Duration = Duration::from_secs(1);
 /// The shortest interval between two expiry checks of a group's offsets.
 pub const OFFSETS_CHECK_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
-/// Members of a managed group, whatever its settings say: about 200 MB.
+/// Members of a consumer, share or streams group, whatever its settings say: about 200 MB.
+/// Kafka: no limit, and 200 in a share group.
 pub const MANAGED_SIZE_MAX: usize = 100_000;
 
 /// An id in a managed group, in bytes. The keys of its records repeat the ids.
 pub const ID_BYTES_MAX: usize = 1_024;
 
-/// The encoded profiles of one managed group: 5,000 members with 200 topics each.
+/// The encoded subscriptions of one such group: 5,000 members with 200 topics each.
+/// Kafka: none found.
 pub const PROFILES_BYTES_MAX: usize = 32 << 20;
 
 /// Distinct regular expressions in a group. Each is matched against every topic. Most groups have one.
+/// Kafka: none found.
 pub const REGEXES_PER_GROUP_MAX: usize = 64;
 
 /// The text of a regular expression: enough for a list of 100 topics.
+/// Kafka: none found.
 pub const REGEX_BYTES_MAX: usize = 4_096;
 
 /// A compiled regular expression. Its size bounds the work for each character of a name.
@@ -93,6 +102,7 @@ pub const BALANCE_PASSES_MAX: usize = 16;
 pub const TASK_CANDIDATES_MAX: usize = 64;
 
 /// Tasks of a streams group. One member must be able to hold them all in one record.
+/// Kafka: none found.
 pub const TASKS_MAX: usize = 50_000;
 
 /// A member keeps its equal share of this many task offsets. They are only hints for the assignor.
@@ -102,6 +112,7 @@ pub const TASK_OFFSETS_PER_GROUP: usize = 4 * TASKS_MAX;
 pub const OWNED_UNITS_MAX: usize = 100_000;
 
 /// Topics that a topology names. They are looked up after each change of the metadata.
+/// Kafka: none found.
 pub const TOPOLOGY_TOPICS_MAX: usize = 10_000;
 
 /// The time between two attempts to create the internal topics of a streams group.
@@ -110,7 +121,8 @@ pub const TOPIC_CREATION_INTERVAL: Duration = Duration::from_secs(2);
 /// Partitions of a topic in the record of a share group. No record can list more, so it is damaged.
 pub const SHARE_PARTITIONS_MAX: i32 = 1 << 20;
 
-/// The members of a member list. Each asks for the list of all whenever it changes.
+/// The members of a group of classic clients (a member list). Each asks for the list of all whenever it changes.
+/// RocketMQ: none found.
 pub const MEMBER_LIST_MEMBERS_MAX: usize = 1_000;
 
 /// The filters of one member of a member list, which share a record, and those of all members, which share an answer.
@@ -118,5 +130,6 @@ pub const MEMBER_FILTER_BYTES_MAX: usize = 128 << 10;
 /// See [`MEMBER_FILTER_BYTES_MAX`].
 pub const MEMBER_LIST_FILTER_BYTES_MAX: usize = 4 << 20;
 
-/// The locks of a member list.
+/// The queue locks of such a group.
+/// RocketMQ: none found.
 pub const MEMBER_LIST_LOCKS_MAX: usize = 10_000;

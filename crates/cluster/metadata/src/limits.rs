@@ -2,10 +2,12 @@
 
 /// Longest topic name, in characters. With `-` and the partition number it must fit into a file
 /// name (255 characters).
+/// Kafka: 249.
 pub const TOPIC_NAME_CHARS_MAX: usize = 249;
 
 /// Most partitions that one operation may create or move. An operation is one log entry, which is written,
 /// synced and replayed as a whole while all other operations wait.
+/// Kafka: 10,000.
 pub const PARTITIONS_PER_OPERATION_MAX: usize = 10_000;
 
 /// Most replicas of a partition. The smallest protocol field that holds the number is an `i16`.
@@ -19,13 +21,16 @@ pub const REPLICAS_DEFAULT: usize = 3;
 /// that other operations do not wait long and followers do not all begin to copy at once.
 pub const TENDED_PARTITIONS_MAX: usize = 2_000;
 
-/// Longest configuration value in bytes, as in Kafka, so that images stay small.
+/// Longest configuration value, so that images stay small.
+/// Kafka: 32,767 bytes.
 pub const CONFIG_VALUE_BYTES_MAX: usize = 32_767;
 
 /// Most groups with settings of their own. Settings outlive their group, and every node keeps them in memory.
+/// Kafka: none found.
 pub const CONFIGURED_GROUPS_MAX: usize = 20_000;
 
 /// Longest id of a group with settings, in bytes. A snapshot repeats the id for each setting.
+/// Kafka: none found.
 pub const CONFIGURED_GROUP_ID_BYTES_MAX: usize = 1_024;
 
 /// Most producer ids in one block. A node requests the next block long before it has used up one of
@@ -76,17 +81,22 @@ pub const DELETED_TOPICS_MAX: usize = 10_000;
 /// Nodes whose incarnations a folder remembers. Beyond that, it forgets those that have left the cluster.
 pub const INCARNATIONS_MAX: usize = 256;
 
-/// The most queues, exchanges and bindings of a cluster. Every node keeps them in memory.
+/// The queues of a cluster. Every node keeps them in memory.
+/// RabbitMQ: no limit.
 pub const QUEUES_MAX: usize = 100_000;
-/// See [`QUEUES_MAX`].
+/// The exchanges of a cluster. Every node keeps them in memory.
+/// RabbitMQ: no limit.
 pub const EXCHANGES_MAX: usize = 100_000;
-/// See [`QUEUES_MAX`].
+/// The bindings of a cluster. Every node keeps them in memory.
+/// RabbitMQ: none found.
 pub const BINDINGS_MAX: usize = 250_000;
 
 /// AMQP policies. Each new queue is compared with those of its virtual host, and NServiceBus makes one for each endpoint.
+/// RabbitMQ: none found.
 pub const POLICIES_MAX: usize = 5_000;
 
-/// The arguments of one of those. All of them together have to fit a snapshot.
+/// The arguments of a queue, exchange or binding. All of them together have to fit a snapshot.
+/// RabbitMQ: one frame of 128 KiB.
 pub const ARGUMENTS_BYTES_MAX: usize = 1_024;
 
 /// Mirrors of a cluster. Each has connections from all nodes to its source.

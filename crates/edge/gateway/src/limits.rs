@@ -4,12 +4,19 @@ use std::time::Duration;
 
 pub use messages::HEADERS_MAX;
 
-/// The id of a client, a message or an attempt.
+/// The id of a client, a message or an attempt, and a message group.
+/// RocketMQ: 63 bytes for a message group.
 pub const ID_BYTES_MAX: usize = 256;
-/// For a call without a deadline, or with a later one.
+/// The time for a call without a deadline, or with a later one.
+/// RocketMQ: none found.
 pub const CALL_TIME_MAX: Duration = Duration::from_secs(30);
-/// A filter runs for every record, and its parser recurses.
+/// A selector or SQL filter. It runs for every record.
+/// RabbitMQ: 4,096 characters.
+/// RocketMQ: none found.
 pub(crate) const FILTER_BYTES_MAX: usize = 64 << 10;
+/// The nesting of a selector or SQL filter. Its parser recurses.
+/// RabbitMQ: 200 tokens in all.
+/// RocketMQ: none found.
 pub(crate) const FILTER_DEPTH_MAX: usize = 100;
 /// Tasks and answers that wait for the connection to one node.
 pub(crate) const RELAY_BYTES_MAX: usize = 64 << 20;

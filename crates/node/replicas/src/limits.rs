@@ -31,6 +31,7 @@ pub const FRAME_PRESSED_SHARE: usize = 32;
 
 /// A client that reads nothing of a waiting reply for this long is disconnected, because the reply holds
 /// memory that others need.
+/// Kafka: none found.
 pub const READER_STALL_MAX: Duration = Duration::from_secs(30);
 
 /// The same limit while replies hold more than half the byte budget.
@@ -52,22 +53,26 @@ pub const OUTPUT_BYTES_MAX: usize = 1024 * 1024;
 
 /// Memory that the array entries of one request may take once decoded. This is enough to fetch 200,000
 /// partitions. Each thread decodes one request at a time.
+/// Kafka: none found.
 pub const REQUEST_ARRAY_BYTES_MAX: usize = 16 << 20;
 
 /// The replicas of a topic whose creator gave no number: one may be lost while another is being replaced.
 pub const COPIES_MAX: usize = 3;
 
 /// Topics that one Metadata request may create. The client asks again for the rest.
+/// Kafka: none found.
 pub const AUTO_CREATE_TOPICS_MAX: usize = 1000;
 
-/// Partitions in one DescribeTopicPartitions reply. Kafka has the same limit.
+/// Partitions in one DescribeTopicPartitions reply.
+/// Kafka: 2,000.
 pub const DESCRIBE_PARTITIONS_MAX: usize = 2000;
 
-/// The length of a group id, member id or instance id. Kafka sets no limit, and each record of a group
-/// contains them.
+/// The length of a group id, member id or instance id. Each record of a group contains them.
+/// Kafka: none found.
 pub const GROUP_NAME_BYTES_MAX: usize = 1024;
 
 /// How long a fetch may wait, whatever the client says: a longer wait only hides a dead peer.
+/// Kafka: none found.
 pub const FETCH_WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// Producer ids taken from the metadata at a time, as Kafka does: a block costs one metadata

@@ -1,73 +1,87 @@
 //! The limits of the MQTT that are no settings.
+//!
+//! `cargo xtask limits` writes `docs/guide/limits.md` from this file. Each constant ends its comment with `Mosquitto: …`, or its line with `// internal`.
 
 use std::time::Duration;
 
-/// For TLS, the WebSocket's request and CONNECT together.
-pub(crate) const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
+/// The time for TLS, the WebSocket's request and CONNECT together.
+/// Mosquitto: 30 s, and 90 s in 2.0.
+pub(crate) const HANDSHAKE_TIME: Duration = Duration::from_secs(30);
 /// For the login and the session. It covers a failover.
-pub(crate) const ADMISSION_TIME: Duration = Duration::from_secs(40);
-/// A stranger can make the node hold this much.
+pub(crate) const ADMISSION_TIME: Duration = Duration::from_secs(40); // internal
+/// A CONNECT with its will. A client can make the node hold this much before its login.
+/// Mosquitto: 100,000 bytes.
 pub(crate) const CONNECT_BYTES_MAX: usize = 128 << 10;
-/// Each record has the id of its publisher.
+/// A client id. Each record has the id of its publisher.
+/// Mosquitto: 65,535 bytes, the most that MQTT allows.
 pub(crate) const CLIENT_ID_BYTES_MAX: usize = 1_024;
-/// The user properties of a packet. Each becomes a header.
+/// The user properties of a packet. Each becomes a header, and readers look at 1,024 headers.
+/// Mosquitto: none found.
 pub(crate) const USER_PROPERTIES_MAX: usize = 1_000;
 /// The topic aliases of a client. Each can hold 64 KiB.
+/// Mosquitto: 10.
 pub(crate) const ALIASES_MAX: u16 = 32;
-/// What a client is told that it may send ahead. One that sends more is slowed down, and not refused.
+/// The Receive Maximum that a client is told. One that sends more is slowed down, and not refused.
+/// Mosquitto: 20.
 pub(crate) const RECEIVE_MAX: u16 = 1_024;
 
 /// Reads in a row, after which other connections get their turn.
-pub(crate) const READS_MAX: usize = 8;
-/// A packet that holds memory of the budget has to arrive within this time.
+pub(crate) const READS_MAX: usize = 8; // internal
+/// The time for a large packet to arrive. It holds memory of the node's budget meanwhile.
+/// Mosquitto: 1.5 times the keep-alive.
 pub(crate) const PACKET_TIME: Duration = Duration::from_secs(120);
 /// A connection reads no further while its requests take this much memory.
-pub(crate) const INTAKE_BYTES_MAX: usize = 2 << 20;
+pub(crate) const INTAKE_BYTES_MAX: usize = 2 << 20; // internal
 
 /// A connection takes no further message while so much is unsent.
-pub(crate) const DELIVERY_BYTES_MAX: usize = 64 << 10;
+pub(crate) const DELIVERY_BYTES_MAX: usize = 64 << 10; // internal
 /// It reads no further while so many answers are unsent.
-pub(crate) const ANSWER_BYTES_MAX: usize = 512 << 10;
+pub(crate) const ANSWER_BYTES_MAX: usize = 512 << 10; // internal
 /// A subscriber that takes nothing for so long keeps only its cursors.
-pub(crate) const STALL_TIME: Duration = Duration::from_secs(2);
+pub(crate) const STALL_TIME: Duration = Duration::from_secs(2); // internal
 
 /// If its node dies, a session repeats the QoS 1 messages of about this time.
-pub(crate) const SAVE_PERIOD: Duration = Duration::from_secs(1);
+pub(crate) const SAVE_PERIOD: Duration = Duration::from_secs(1); // internal
 /// How long a connection goes on reading after a takeover, if its client keeps sending.
-pub(crate) const TAKEOVER_READ_TIME: Duration = Duration::from_millis(500);
+pub(crate) const TAKEOVER_READ_TIME: Duration = Duration::from_millis(500); // internal
 /// How long an evicted connection goes on storing what has arrived.
-pub(crate) const EVICTED_TIME: Duration = Duration::from_secs(2);
+pub(crate) const EVICTED_TIME: Duration = Duration::from_secs(2); // internal
 /// How long a node that stops waits for its sessions to be stored.
-pub(crate) const STOP_TIME: Duration = Duration::from_secs(10);
+pub(crate) const STOP_TIME: Duration = Duration::from_secs(10); // internal
 /// A node that cannot serve for so many seconds sends its clients away.
-pub(crate) const OBSTACLE_SECONDS_MAX: u32 = 8;
+pub(crate) const OBSTACLE_SECONDS_MAX: u32 = 8; // internal
 
 /// Wills and other chores that a node works on at the same time. A lost node can leave very many.
-pub(crate) const CHORES_MAX: usize = 512;
+pub(crate) const CHORES_MAX: usize = 512; // internal
 /// How often a node looks for new rules, partitions, lost nodes and due wills.
-pub(crate) const PATROL_PERIOD: Duration = Duration::from_millis(250);
+pub(crate) const PATROL_PERIOD: Duration = Duration::from_millis(250); // internal
 /// A message of a shared subscription goes to another member so long after its node has died.
-pub(crate) const SHARED_LEASE: Duration = Duration::from_secs(15);
+pub(crate) const SHARED_LEASE: Duration = Duration::from_secs(15); // internal
 /// A message that waits for one member of a share is offered again after this time, in case its node has died or has missed
 /// the return of that member.
-pub(crate) const SHARED_KEPT_TIME: Duration = Duration::from_secs(60);
+pub(crate) const SHARED_KEPT_TIME: Duration = Duration::from_secs(60); // internal
 /// How long a lease waits for a message.
-pub(crate) const SHARED_WAIT: Duration = Duration::from_secs(2);
+pub(crate) const SHARED_WAIT: Duration = Duration::from_secs(2); // internal
 
-/// The copies of one message for the queues of `amq.topic`. They are in memory together, and with QoS 2 in a save of the session.
+/// The copies of one message for the queues of `amq.topic`. They are in memory together, and with QoS 2 in a save of the
+/// session.
+/// Mosquitto: has no AMQP queues.
 pub(crate) const COPIES_BYTES_MAX: usize = 16 << 20;
 
-/// The bytes of a session's subscriptions. Each change of them writes them all.
+/// The subscriptions of a session. Each change of them writes them all.
+/// Mosquitto: none found.
 pub(crate) const FILTERS_BYTES_MAX: usize = 12 << 20;
 /// So many subscriptions of a session count against no share.
-pub(crate) const SUBSCRIPTIONS_FREE: usize = 1_000;
-/// The memory of the sessions with more subscriptions, or with longer filters, in one shard. Users have shares of it.
+pub(crate) const SUBSCRIPTIONS_FREE: usize = 1_000; // internal
+/// The memory of all sessions with over 1,000 subscriptions, or with long filters, in one shard. Users have shares of it.
+/// Mosquitto: none found.
 pub(crate) const LARGE_SESSIONS_BYTES_MAX: usize = 128 << 20;
 /// What waits in memory for one subscriber, which shares it with all others. Beyond it, the subscriber reads the log.
-pub(crate) const INBOX_BYTES_MAX: usize = 8 << 20;
-pub(crate) const INBOX_CHUNKS_MAX: usize = 1_024;
+pub(crate) const INBOX_BYTES_MAX: usize = 8 << 20; // internal
+pub(crate) const INBOX_CHUNKS_MAX: usize = 1_024; // internal
 
-/// The default of `mqtt.max.packet.bytes`. It fits the default limit of topics.
+/// A packet, unless `mqtt.max.packet.bytes` is set. It fits the default limit of topics.
+/// Mosquitto: 2,000,000 bytes, and no limit in 2.0.
 pub(crate) const USUAL_PACKET_BYTES_MAX: u32 = 1 << 20;
 
 /// The `max.message.bytes` with which a topic takes packets of this size. A record adds the client id and other headers.

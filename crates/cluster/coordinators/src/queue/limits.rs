@@ -2,19 +2,21 @@
 
 use std::time::Duration;
 
-/// Records of one queue that were delivered and are not done: held, waiting for a retry, or on their way to
-/// the dead-letter topic. At this limit the queue delivers only retries. It bounds [`RANGES_MAX`].
+/// Records of a share group's partition that were delivered and are not done: held, waiting for a retry, or on their way to the
+/// dead-letter topic. At this limit the partition delivers only retries.
+/// Kafka: 2,000.
 pub const OPEN_RECORDS_MAX: i64 = 16_384;
 
-/// The same for a queue of AMQP or STOMP. Its open records have no timers, so neighbours share their memory. If they alternate
-/// with done ones, its state takes 80 MB.
+/// Unacknowledged messages in one partition of an AMQP or STOMP queue. They have no timers, so neighbours share their memory.
+/// If they alternate with done ones, its state takes 80 MB.
+/// RabbitMQ: none found.
 pub const DIRECT_RECORDS_MAX: i64 = 2_000_000;
 
 /// Stored ranges of such a queue.
 pub const DIRECT_RANGES_MAX: usize = 2 * 2_000_000 + 1;
 
-/// Stored ranges and holds of any other queue, if held and done records alternate. One record has no more ranges either. They
-/// take 960 KiB, which fits into a batch.
+/// Stored ranges and holds of any other queue, if its [`OPEN_RECORDS_MAX`] held records alternate with done ones. One record has no
+/// more ranges either. They take 960 KiB, which fits into a batch.
 pub const RANGES_MAX: usize = 3 * 16_384 + 1;
 
 /// How long a new leader keeps a stored hold at most. The clock that set its end may have been wrong.

@@ -15,9 +15,11 @@ pub const GATEWAY_ID_EXPIRATION: Duration = Duration::from_secs(120);
 
 /// Transactional ids in one shard: about 100 MB with ids of the usual length. Some applications use a new
 /// one for each process, and each lives for a week.
+/// Kafka: none found.
 pub const IDS_PER_SHARD_MAX: usize = 250_000;
 
-/// Length of a transactional id in bytes. Kafka has no limit but that of the encoding.
+/// Length of a transactional id.
+/// Kafka: only the limit of the encoding.
 pub const ID_BYTES_MAX: usize = 2_048;
 
 /// Bytes that the record of a transaction's end may be longer than those of the transaction. Partitions are
