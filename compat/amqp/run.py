@@ -33,6 +33,7 @@ import leftovers
 import limits  # noqa: F401
 import operating
 import page
+import replay
 import rights
 import routing  # noqa: F401
 import scene
@@ -46,7 +47,7 @@ WORK = install.RUNS / "amqp"
 # The checks that only Walser can take. Each function gets new nodes.
 OWN = {"rights": [rights.rights], "vhosts": [rights.vhosts], "operating": [operating.operating], "disk": [disk.disk],
        "leftovers": [leftovers.leftovers], "guards": [guards.guards, guards.secured], "corners": [corners.corners],
-       "counts": [counts.counts], "large-state": [counts.large_state],
+       "counts": [counts.counts], "replay": [replay.replay], "large-state": [counts.large_state],
        "commits": [commits.refusals, commits.crashes]}
 CHECKS = ["scenarios", "programs", "failover", *OWN]
 OUTCOMES = Outcomes("rabbitmq")

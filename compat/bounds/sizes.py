@@ -13,7 +13,7 @@ from bounds.node import Node, until
 KIB, MIB = 1 << 10, 1 << 20
 PUBACK, CONFIRM, RECEIPT, PONG = b"\x40\2\0\1", b"\0\x3c\0\x50", b"RECEIPT", b"PONG"
 CONNECTIONS_MAX = 20
-# A channel may have 65,535. At about 9 KB each, so many would pass the bound on the node's memory.
+# A channel may have 10,000, which a test of the crate reaches. On one queue, so many take too long here.
 CONSUMERS = 2000
 
 

@@ -28,7 +28,8 @@ pub(super) fn show(constant: &Constant<'_>, all: &[Constant<'_>]) -> Option<Stri
 
     let value = compute(constant.expression, all)?;
     // "24 h" avoids "1 days".
-    let fits = |size: u64, unit: &str| value % size == 0 && (unit != " days" || value > size);
+    let fits =
+        |size: u64, unit: &str| value.is_multiple_of(size) && (unit != " days" || value > size);
     let (size, unit) = units.iter().find(|(size, unit)| fits(*size, unit))?;
     Some(format!("{}{unit}", with_commas(value / size)))
 }

@@ -1,6 +1,7 @@
 //! A connection that has not logged in, in either version.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use broker::security::{Caller, Entrance};
@@ -13,6 +14,9 @@ pub(crate) struct Guest {
     pub counts: Arc<Counts>,
     pub duplex: Duplex,
     pub entrance: Entrance,
+    /// The address of its listener.
+    pub listener: Option<SocketAddr>,
+    pub has_tls: bool,
     /// Its login, if its certificate is one.
     pub certified: Option<Caller>,
 }

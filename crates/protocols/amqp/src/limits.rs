@@ -77,7 +77,7 @@ pub(crate) const CONSUMERS_WAIT: Duration = Duration::from_secs(30); // internal
 pub(crate) const LAST_READS_WAIT: Duration = Duration::from_secs(5); // internal
 /// The consumers of a channel.
 /// RabbitMQ: no limit.
-pub(crate) const SUBSCRIPTIONS_MAX: usize = 65_535;
+pub(crate) const SUBSCRIPTIONS_MAX: usize = 10_000;
 /// The direct replies that wait for one consumer.
 /// RabbitMQ: none found.
 pub(crate) const REPLIES_BYTES_MAX: usize = 8 << 20;

@@ -28,12 +28,14 @@ pub fn service(gateway: Arc<Gateway>, open_files_max: usize) -> Service {
 /// Serves the connections of a listener until the service stops.
 pub fn listen(service: &Service, gateway: Arc<Gateway>, listener: Listener, tls: Tls) {
     let counts = service.counts();
+    let address = listener.local_address().ok();
     service.listen(listener, move |stream, peer| {
         let (gateway, counts) = (gateway.clone(), counts.clone());
         async move {
             let _stranger = gateway.guard().count_stranger(peer.ip())?;
             let opened =
-                timeout(HANDSHAKE_TIME, open((gateway, counts), stream, peer, tls)).await?;
+                timeout(HANDSHAKE_TIME, open((gateway, counts), stream, peer, address, tls))
+                    .await?;
             opened.inspect_err(|error| tracing::debug!(%peer, %error, "AMQP handshake failed")).ok()
         }
     });
@@ -43,6 +45,7 @@ async fn open(
     (gateway, counts): (Arc<Gateway>, Arc<Counts>),
     stream: Stream,
     peer: SocketAddr,
+    listener: Option<SocketAddr>,
     tls: Tls,
 ) -> io::Result<Serving> {
     let mut entrance = Entrance::new(FrontEnd::Amqp, peer.ip());
@@ -51,6 +54,8 @@ async fn open(
     let mut guest = Guest {
         gateway,
         counts,
+        listener,
+        has_tls: matches!(stream, Stream::Layered(_)),
         duplex: Duplex::new(stream, Input::default()),
         entrance,
         certified,

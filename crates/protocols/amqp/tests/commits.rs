@@ -280,3 +280,15 @@ fn a_queue_is_not_empty_while_a_message_waits_behind_an_open_transaction() {
         assert_eq!(tokio::join!(bench.connection.purge("debits"), aborting).0.unwrap(), 1);
     });
 }
+
+#[test]
+fn a_channel_refuses_the_consumer_after_its_limit() {
+    live(&Sim::new(1), async |mut bench| {
+        for _ in 0..10_000 {
+            bench.receiver.subscribe_to_replies().unwrap();
+        }
+
+        let refusal = bench.receiver.subscribe_to_replies().unwrap_err();
+        assert!(refusal.message.contains("at most 10000 consumers"), "{refusal:?}");
+    });
+}

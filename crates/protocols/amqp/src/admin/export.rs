@@ -49,11 +49,16 @@ impl AmqpAgent {
             "queues": Vec::from_iter(queues.map(|it| typed(it.into()))),
             "bindings": Vec::from_iter(bindings.map(|it| BindingDefinition::from(&**it))),
         });
-        if host.is_some() {
+        if let Some(host) = host {
             let sections = file.as_object_mut().into_iter().flat_map(|it| it.values_mut());
             let entries =
                 sections.filter_map(Json::as_array_mut).flatten().filter_map(Json::as_object_mut);
             entries.for_each(|it| _ = it.remove("vhost"));
+
+            let described = self.describe_host(host);
+            file["description"] = described["description"].clone();
+            file["metadata"] = described["metadata"].clone();
+            file["limits"] = json!(self.limits(Limited::Host).remove(host).unwrap_or_default());
             return Ok(file);
         }
         file["vhosts"] = all.hosts().map(|it| self.describe_host(it)).collect();

@@ -12,6 +12,9 @@ use super::definitions::tags_in;
 use super::type_name;
 use crate::agent::AmqpAgent;
 
+/// Stands for a negative limit. Tools expect to read that back.
+const UNLIMITED: u64 = u64::MAX;
+
 /// The routing keys that a user may use at a topic exchange.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct TopicPermissionDefinition {
@@ -67,11 +70,11 @@ impl Limited {
         found.ok_or_else(|| Kind::Invalid.because(format_args!("the limits are {one} and {other}")))
     }
 
-    /// Reads the value of a limit. A negative one removes the limit.
+    /// Reads the value of a limit. A negative one allows everything.
     pub(crate) fn parameter(self, name: &str, key: &str, value: &Json) -> Result<Parameter> {
         let number = value.as_i64().or_else(|| value.as_str()?.parse().ok());
         let number = number.ok_or_else(|| Kind::Invalid.because("a limit is a whole number"))?;
-        Ok(Parameter::Limit(self.limit(name, key)?, number.try_into().ok()))
+        Ok(Parameter::Limit(self.limit(name, key)?, Some(number.try_into().unwrap_or(UNLIMITED))))
     }
 }
 
@@ -134,9 +137,8 @@ impl AmqpAgent {
         for (limit, value) in image.topology().parameters().limits() {
             let name = if limited == Limited::Host { limit.host() } else { limit.user() };
             if let Some(name) = name {
-                all.entry(name.to_string())
-                    .or_default()
-                    .insert(limit.name().to_owned(), value.into());
+                let shown = if value == UNLIMITED { json!(-1) } else { json!(value) };
+                all.entry(name.to_string()).or_default().insert(limit.name().to_owned(), shown);
             }
         }
         all

@@ -26,12 +26,17 @@ pub(crate) struct Greeting {
     pub user: Arc<str>,
     /// A table.
     pub properties: Vec<u8>,
-    /// Only AMQP 0-9-1 agrees on these.
+    /// Only AMQP 0-9-1 has this.
     pub tuning: Option<Tuning>,
 }
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+/// What the handshake has settled.
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Tuning {
+    /// The address of its listener.
+    pub listener: Option<SocketAddr>,
+    pub has_tls: bool,
+    pub mechanism: Box<str>,
     pub channels_max: u16,
     pub frame_bytes_max: u32,
     pub heartbeat_seconds: u16,
@@ -51,8 +56,13 @@ pub(crate) struct ChannelView {
     pub confirms: bool,
     pub is_transactional: bool,
     pub unacknowledged: usize,
-    /// The tag of each consumer.
-    pub consumers: Vec<String>,
+    pub consumers: Vec<ChannelConsumer>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ChannelConsumer {
+    pub tag: String,
+    pub is_exclusive: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

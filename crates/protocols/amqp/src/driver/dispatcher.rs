@@ -240,8 +240,8 @@ impl Dispatcher {
             if is_open {
                 self.limit_kept_letters(now);
             }
-            if self.queue.rules.has_single_consumer && self.queue.rules.kind == QueueType::Quorum {
-                self.members.promote();
+            if self.queue.rules.has_single_consumer {
+                self.members.promote(self.queue.rules.kind == QueueType::Quorum);
             }
             let is_complete = is_open && self.deal().await?;
             self.is_ending = now >= self.ends_at()

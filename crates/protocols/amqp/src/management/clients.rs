@@ -43,7 +43,11 @@ fn connection(open: &OpenConnection, client: Option<&ClientView>) -> Json {
 
     json["user"] = json!(*greeting.user);
     json["protocol"] = json!(greeting.protocol);
-    if let Some(tuning) = greeting.tuning {
+    if let Some(tuning) = &greeting.tuning {
+        json["host"] = json!(tuning.listener.map(|it| it.ip()));
+        json["port"] = json!(tuning.listener.map(|it| it.port()));
+        json["ssl"] = json!(tuning.has_tls);
+        json["auth_mechanism"] = json!(tuning.mechanism);
         json["client_properties"] = json!(arguments_of(&greeting.properties));
         json["channels"] = json!(channels.len());
         json["channel_max"] = json!(tuning.channels_max);
@@ -61,23 +65,29 @@ fn channel(client: &ClientView, channel: &ChannelView) -> Json {
         "confirm": channel.confirms, "transactional": channel.is_transactional,
         "prefetch_count": channel.prefetch, "global_prefetch_count": channel.shared_prefetch,
         "consumer_count": channel.consumers.len(), "messages_unacknowledged": channel.unacknowledged,
+        "consumer_details": Vec::from_iter(channel.consumers.iter().map(|it| json!({ "consumer_tag": it.tag, "exclusive": it.is_exclusive }))),
         "connection_details": { "name": connection, "peer_host": client.peer.ip(), "peer_port": client.peer.port() },
     })
 }
 
-/// The `channel_details` of a consumer. Only AMQP 0-9-1 has channels.
-pub(super) fn channel_details(client: &ClientView, tag: &str) -> Json {
+/// Tells a consumer's entry about its connection and its channel. Only AMQP 0-9-1 has channels.
+pub(super) fn add_channel(consumer: &mut Json, client: &ClientView) {
     let connection = name_of(client);
-    let mut json = json!({
+    let mut details = json!({
         "connection_name": connection, "node": node_of(&client.id), "user": *client.greeting.user,
         "peer_host": client.peer.ip(), "peer_port": client.peer.port(),
     });
-    if let Some(channel) = client.channels.iter().find(|it| it.consumers.iter().any(|it| it == tag))
-    {
-        json["name"] = json!(format!("{connection} ({})", channel.number));
-        json["number"] = json!(channel.number);
+
+    let found = client.channels.iter().find_map(|channel| {
+        let own = channel.consumers.iter().find(|it| consumer["consumer_tag"] == it.tag)?;
+        Some((channel.number, own.is_exclusive))
+    });
+    if let Some((number, is_exclusive)) = found {
+        details["name"] = json!(format!("{connection} ({number})"));
+        details["number"] = json!(number);
+        consumer["exclusive"] = json!(is_exclusive);
     }
-    json
+    consumer["channel_details"] = details;
 }
 
 impl Request {

@@ -10,7 +10,7 @@ use futures_util::{StreamExt, stream};
 use http::error::{Code, Result};
 use serde_json::{Value as Json, json};
 
-use super::clients::channel_details;
+use super::clients::add_channel;
 use super::nodes::node_name;
 use super::request::{Request, done};
 use crate::admin::LISTED_MAX;
@@ -22,11 +22,16 @@ use crate::driver::traffic::Subject;
 const CONNECTION: &str = "connection";
 
 fn consumer(queue: &Queue, it: &ActiveConsumer) -> Json {
-    json!({
+    let mut json = json!({
         "consumer_tag": it.tag, "prefetch_count": it.prefetch.unwrap_or(0), "ack_required": it.acknowledges, "arguments": {},
         "queue": { "name": *queue.declared.name.local, "vhost": *queue.declared.name.host },
         "channel_details": { "user": it.user, "peer_host": it.address }, CONNECTION: it.connection,
-    })
+    });
+    // The leader does not tell which of several is the single active one.
+    if !queue.rules.has_single_consumer {
+        json["active"] = json!(true);
+    }
+    json
 }
 
 impl Request {
@@ -75,8 +80,7 @@ impl Request {
         let by_id = HashMap::<_, _>::from_iter(clients.iter().map(|client| (&client.id, client)));
         for (id, consumer) in consumers {
             if let Some(client) = by_id.get(&id) {
-                let tag = consumer["consumer_tag"].as_str().unwrap_or_default();
-                consumer["channel_details"] = channel_details(client, tag);
+                add_channel(consumer, client);
             }
         }
     }

@@ -180,7 +180,14 @@ async fn negotiate(guest: &mut Guest) -> Result<Terms, Failure> {
         protocol: "AMQP 0-9-1".to_owned(),
         user: claimed_user.map_or(connection.user(), shortened).into(),
         properties: kept_properties(client),
-        tuning: Some(Tuning { channels_max, frame_bytes_max, heartbeat_seconds }),
+        tuning: Some(Tuning {
+            listener: guest.listener,
+            has_tls: guest.has_tls,
+            mechanism: shortened(mechanism).into(),
+            channels_max,
+            frame_bytes_max,
+            heartbeat_seconds,
+        }),
     };
     let admitted = connection.admit(greeting).await;
     admitted.map_err(|it| Code::NOT_ALLOWED.because(it.message).caused_by((10, 40)))?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use broker::budget::FREE_BYTES;
 use broker::entries::{Entry, Window};
 use broker::queues::{DirectQueue, Holder, Queue as Progress};
-use broker::topology::{Overflow, QueueType, Rules};
+use broker::topology::{Overflow, Rules};
 use bytes::Bytes;
 use gateway::Result;
 use records::Offset;
@@ -219,10 +219,8 @@ impl<'a> Deal<'a> {
             let (expires_ms, is_new) = (self.expiry(entry, facts), at >= progress.end());
             let is_expired = expires_ms.is_some_and(|it| it <= self.now_ms);
             let is_spent = self.is_spent(failures);
-            let is_displaced = is_over && self.drops_requeued(failures);
             // A time to live of zero lets a message pass if a consumer waits for it.
             let may_go = !is_spent
-                && !is_displaced
                 && (!is_expired || (is_new && at >= self.fresh_from))
                 && progress.reaches(at);
             let dealt = self.dealt(entry, failures, is_new);
@@ -344,12 +342,6 @@ impl<'a> Deal<'a> {
             progress.skip(at..gap_end);
         }
         Found::Gap
-    }
-
-    /// A classic queue applies its limit to requeued records before a consumer gets them. New records do not count for that,
-    /// because consumers may take those at once.
-    fn drops_requeued(&self, failures: i16) -> bool {
-        failures > 0 && self.rules.kind == QueueType::Classic && self.end == self.fresh_from
     }
 
     fn is_spent(&self, failures: i16) -> bool {

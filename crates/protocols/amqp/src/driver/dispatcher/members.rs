@@ -68,7 +68,9 @@ pub(super) struct Members {
     /// The member that has got the last message of each group.
     groups: HashMap<u16, u64>,
     pub had_consumer: bool,
-    /// The single active consumer gets nothing more, because one with a higher priority waits.
+    /// The id of the single active consumer, if the queue has such a rule.
+    active: Option<u64>,
+    /// That consumer gets nothing more, because one with a higher priority waits.
     is_handing_over: bool,
     /// The deliveries and settlements of the members that are gone.
     gone: [i64; 2],
@@ -176,18 +178,22 @@ impl Members {
         self.all.iter_mut()
     }
 
-    /// Makes the consumer with the highest priority the single active one, once the present one has settled its records.
-    pub(super) fn promote(&mut self) {
-        let mut consumers = self.all.iter().enumerate().filter(|it| !it.1.terms.is_passing);
-        self.is_handing_over = false;
-        let Some((_, active)) = consumers.next() else { return };
-        let higher = consumers.filter(|it| it.1.terms.priority > active.terms.priority);
-        let Some((place, _)) = higher.min_by_key(|it| Reverse(it.1.terms.priority)) else { return };
+    /// Keeps the single active consumer first. The one with the highest priority follows one that has left. With `displaces`, it also
+    /// follows a lower one that stays, once that has settled its records.
+    pub(super) fn promote(&mut self, displaces: bool) {
+        let consumers = self.all.iter().enumerate().filter(|it| !it.1.terms.is_passing);
+        let active = self.consumers().find(|it| Some(it.id) == self.active);
+        let best = consumers.min_by_key(|it| Reverse(it.1.terms.priority));
+        let Some((place, best)) = best else { return };
 
-        self.is_handing_over = active.held() > 0;
-        if !self.is_handing_over {
+        let is_outranked =
+            |active: &Member| displaces && best.terms.priority > active.terms.priority;
+        let is_handing_over = active.is_some_and(|it| is_outranked(it) && it.held() > 0);
+        if active.is_none_or(is_outranked) && !is_handing_over {
+            self.active = Some(best.id);
             self.all[..=place].rotate_right(1);
         }
+        self.is_handing_over = is_handing_over;
     }
 
     pub(super) fn find(&mut self, id: u64) -> Option<&mut Member> {
@@ -197,6 +203,9 @@ impl Members {
     /// The single active consumer of the last leader stays the first.
     pub(super) fn add(&mut self, member: Member, is_first: bool) {
         self.had_consumer |= !member.terms.is_passing;
+        if is_first && !member.terms.is_passing {
+            self.active = Some(member.id);
+        }
         self.all.insert(if is_first { 0 } else { self.all.len() }, member);
         self.priority_max = self.all.iter().map(|it| it.terms.priority).max().unwrap_or(0);
     }

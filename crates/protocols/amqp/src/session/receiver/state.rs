@@ -20,7 +20,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use self::unsettled::{Held, Unsettled};
 use super::events::{Allowance, Delivery, Event, Subscription};
-use crate::driver::clients::ChannelView;
+use crate::driver::clients::{ChannelConsumer, ChannelView};
 use crate::driver::routing::{Replier, Routing};
 use crate::driver::rpc::{Dealt, Outcome, Terms, Tickets, Update, keeps_turn};
 use crate::driver::traffic::{Event as Counted, HostTraffic};
@@ -340,7 +340,12 @@ impl State {
         ChannelView {
             shared_prefetch: self.shared_prefetch,
             unacknowledged: self.unsettled.len(),
-            consumers: consumers.map(|it| it.terms.tag.clone()).collect(),
+            consumers: consumers
+                .map(|it| ChannelConsumer {
+                    tag: it.terms.tag.clone(),
+                    is_exclusive: it.terms.is_exclusive,
+                })
+                .collect(),
             ..ChannelView::default()
         }
     }
