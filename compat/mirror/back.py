@@ -3,6 +3,7 @@
 import shutil
 import signal
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from typing import Any
 
@@ -78,6 +79,25 @@ def there_and_back(pair: Pair) -> None:
     processed += process(old, 6_100 - len(processed))
     expect("the processed records", sorted(processed), list(range(6_100)))
     expect("those of a group that began here", sorted(newcomer + process(old, 6_090, "newcomer")), list(range(6_100)))
+
+
+def two_runs(pair: Pair) -> None:
+    """Two runs at once copy each record once, and the status does not warn of their copies."""
+    old, new = pair.start()
+    old.create("orders")
+    old.write("orders", range(5))
+    pair.mirror()
+    new.walser("mirror", "promote", "old")
+    new.write("orders", range(5, 10))
+
+    back = ("mirror", "copy-back", "old", f"--target-server={old.brokers.bootstrap}", "--yes")
+    with ThreadPoolExecutor(3) as pool:
+        outcomes = list(pool.map(lambda _: new.run(*back), range(3)))
+
+    expect("the records", old.read("orders"), list(range(10)))
+    expect("whether a run succeeds", any(it.returncode == 0 for it in outcomes), True)
+    old.write("orders", [99])
+    until("a warning of only the last record", lambda: "offsets 10 to 10" in str(new.walser("mirror", "status", "old")))
 
 
 def late_at_source(pair: Pair) -> None:
@@ -160,7 +180,8 @@ def checklist(pair: Pair) -> None:
         member.subscribe(["orders"])
         until("the member", lambda: (member.poll(0.1), member.assignment())[1])
         found = {it["kind"]: it["text"] for it in new.walser("mirror", "promote", "old", "--dry-run")["checklist"]}
-    wanted = {"group_active": "copied-active", "group_not_copied": "forgotten is not copied, and may skip its backlog of 6",
+    wanted = {"group_active": "copied-active",
+              "group_not_copied": "backlog of 6; first run: walser mirror set old --groups 'copied-*,forgotten'",
               "group_deleted": "copied-gone", "records_deleted": "orders has 3 offsets", "topic_left_out": "other", "never_follows": "users"}
     expect("the checklist", {kind: wanted.get(kind, "?") in text for kind, text in found.items()}, dict.fromkeys(wanted, True))
 

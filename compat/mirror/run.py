@@ -46,6 +46,7 @@ CHECKS = {
     "there_and_back": ("back", (("walser", 1, 1), ("kafka", 1, 3))),
     "table_back": ("back", (("walser", 1, 1), ("kafka", 1, 1))),
     "diverged": ("back", (("walser", 1, 1),)),
+    "two_runs": ("back", (("walser", 1, 3),)),
     "late_at_source": ("back", (("walser", 1, 1),)),
     "standby": ("standby", (("walser", 1, 1), ("walser", 3, 3))),
     "streams": ("streams", (("kafka", 3, 3),)),

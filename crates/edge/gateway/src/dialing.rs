@@ -49,7 +49,7 @@ pub fn resolve(
         })?,
         None if given.user.is_some() => Security::SaslTls,
         None if given.ca.is_some() || given.cert.is_some() => Security::Tls,
-        None => Security::Plaintext,
+        None => file.require_plaintext().map(|()| Security::Plaintext)?,
     };
     let login =
         protocol.has_sasl().then(|| login(env, file, given.user, given.password)).transpose()?;

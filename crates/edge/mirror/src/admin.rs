@@ -19,6 +19,7 @@ use crate::mirrors::Mirrors;
 use crate::patterns;
 use crate::planted::is_off;
 use crate::request::{MirrorRequest, PromotedTopic, Promotion};
+use crate::returning::{COPY_BACK_GROUP, Claim, Keeper};
 use crate::source::{Source, check_name, level_of};
 use crate::status::{Status, restore_advice};
 
@@ -34,6 +35,7 @@ impl AdminRequest for MirrorRequest {
             MirrorRequest::Of(topic) => json(&Ok(it.mirror_of(&topic))),
             MirrorRequest::Checklist(name) => json(&it.checklist(&name).await),
             MirrorRequest::Promotion(name) => json(&it.promotion(&name)),
+            MirrorRequest::Claim(claim) => json(&it.claim(&claim).await),
             MirrorRequest::Create(name, source, choice) => {
                 json(&it.change("CreateMirror", &name, it.create(&name, source, choice)).await)
             }
@@ -189,7 +191,8 @@ impl Operator {
     async fn resumption(&self, name: &str, accepts_gaps: bool) -> Result<MirrorChange> {
         let mirror = self.find(name)?;
         refuse_restore(&mirror)?;
-        let cluster_id = self.connect(&mirror.source).await.map_or(mirror.cluster_id, |it| it.id());
+        let found = self.connect(&mirror.source).await.map(|source| source.id());
+        let cluster_id = found.ok().filter(|id| !id.is_empty()).unwrap_or(mirror.cluster_id);
         // Only a partition that has stopped may skip, and `status` names a gap before that.
         let until = Deadline::after(if accepts_gaps { 2 * DOUBT } else { Duration::ZERO });
         while !until.has_passed() && self.has_waiting_partition(name).await {
@@ -238,6 +241,14 @@ impl Operator {
             });
         }
         Ok(Promotion { cluster_id: mirror.cluster_id, choice: mirror.choice, topics })
+    }
+
+    /// Whoever may write the offsets of the run's group may hold its lease.
+    async fn claim(&self, claim: &Claim) -> Result<bool> {
+        self.promotion(&claim.name)?;
+        self.agent
+            .require(Action::Read, Resource::group(&format!("{COPY_BACK_GROUP}{}", claim.name)))?;
+        self.agent.gateway().part::<Keeper>().claim(claim).await
     }
 
     async fn promote(&self, name: &str) -> Result<MirrorChange> {

@@ -16,6 +16,7 @@ mod patterns;
 mod planted;
 mod progress;
 mod request;
+mod returning;
 #[cfg(feature = "http")]
 mod routes;
 mod source;
@@ -32,6 +33,8 @@ pub use self::following::groups::{offsets_of, set_offsets};
 use self::mirrors::Mirrors;
 pub use self::patterns::{has_topic, matches};
 pub use self::request::{MirrorRequest, PromotedTopic, Promotion};
+pub use self::returning::{COPY_BACK_GROUP, Claim, LEASE_TIME};
+use self::returning::{Keeper, Leases};
 #[cfg(feature = "http")]
 pub use self::routes::routes;
 pub use self::status::{PartitionStatus, Status};
@@ -42,6 +45,11 @@ pub fn attach(gateway: &Gateway, plain: Env) {
     gateway.remote().router.serve(&mirrors, status::report);
     gateway.remote().spawn(driver::run(mirrors.clone()));
     gateway.attach(&mirrors);
+
+    let keeper = Arc::new(Keeper { remote: gateway.remote().clone(), leases: Leases::default() });
+    gateway.remote().router.serve(&keeper, Keeper::answer);
+    gateway.attach(&keeper);
+
     insight::add(gateway, mirrors);
     gateway.administer::<MirrorRequest>();
 }

@@ -4,6 +4,8 @@ use metadata::mirrors::Choice;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::returning::Claim;
+
 /// A request about the mirror with a name. All changes answer with its [`Status`], unless they say otherwise.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum MirrorRequest {
@@ -34,6 +36,8 @@ pub enum MirrorRequest {
     Checklist(String),
     /// Answers with the [`Promotion`] of a promoted mirror.
     Promotion(String),
+    /// Answers whether the run of `copy-back` has the lease.
+    Claim(Claim),
 }
 
 /// Where a promoted mirror has stopped copying.

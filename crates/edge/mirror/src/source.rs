@@ -81,6 +81,10 @@ impl Source {
         };
         let cluster =
             Cluster::connect(&env, &bootstrap, options).await.map_err(|it| it.to_string())?;
+        // Kafka answers like this for some seconds after a pause, and then names no id either.
+        if cluster.info().brokers.is_empty() {
+            return Err("the source names no live broker".to_owned());
+        }
         Ok(Source { cluster, plain: plain.clone(), file })
     }
 
@@ -93,6 +97,7 @@ impl Source {
     pub(crate) fn expect(&self, id: &str) -> Result<(), String> {
         match self.id() {
             found if found == id => Ok(()),
+            found if found.is_empty() => Err("the source does not name its cluster yet".to_owned()),
             found => Err(format!(
                 "the source is now the cluster {found}, and was {id}; if that is right, 'walser mirror resume' goes on with it"
             )),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::path::Path;
 
+use broker::Security;
 use broker::access::Secret;
 use broker::config::{jaas_options, read_properties};
 use broker::security::limits::STORE_BYTES_MAX;
@@ -112,6 +113,19 @@ impl ClientFile {
             }
         }
         Ok(())
+    }
+
+    /// Refuses a file without `security.protocol` that names a protected protocol under another key.
+    pub(super) fn require_plaintext(&self) -> Result<(), Unusable> {
+        let is_protected =
+            |value: &str| Security::named(value).is_some_and(|it| it != Security::Plaintext);
+        let mut entries = self.entries.iter().filter(|(key, _)| !keys::is_ignored(key));
+        match entries.find(|(_, value)| is_protected(value)) {
+            None => Ok(()),
+            Some((key, value)) => Err(self.fault(format_args!(
+                "{key:.100} is {value}, but only the key security.protocol chooses the protocol"
+            ))),
+        }
     }
 
     /// Refuses a Java class that logs in by other means.

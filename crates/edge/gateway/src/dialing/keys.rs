@@ -152,6 +152,11 @@ pub(super) fn is_read(key: &str) -> bool {
         }
 }
 
+/// Whether a key about security changes nothing for a client.
+pub(super) fn is_ignored(key: &str) -> bool {
+    begins(split(key).1, &IGNORED)
+}
+
 /// What a file may say about a key.
 pub(super) enum Allowed<'a> {
     Anything,

@@ -125,3 +125,15 @@ fn no_mix_of_separators_panics() {
         assert!(!outcome(&lines).contains("secret"), "{lines}");
     }
 }
+
+#[test]
+fn a_protocol_under_a_wrong_key_gives_no_plaintext() {
+    let resolved =
+        |text: &str| resolve(&Env::system(), &parse(text).unwrap(), Given::default()).map(drop);
+
+    for key in ["securty.protocol", "SECURITY_PROTOCOL", "spring.kafka.security.protocol"] {
+        let error = resolved(&format!("{key}=SASL_SSL\nsasl.username=ada")).unwrap_err();
+        assert!(format!("{error:?}").contains(key), "{error:?}");
+    }
+    assert!(resolved("security.inter.broker.protocol=SSL\nssl.protocol=SSL").is_ok());
+}

@@ -233,13 +233,22 @@ impl Groups<'_> {
                 true => format!("may skip its backlog of {}", theirs.iter().map(lag).sum::<i64>()),
                 false => "has other offsets here".to_owned(),
             };
-            let text = format!(
-                "the group {id} is not copied, and {effect}; add it with 'walser mirror set {} --groups' first",
-                self.round.name
-            );
+            let text = format!("the group {id} is not copied, and {effect}; {}", self.advice(id));
             checks.push(Check::warning("group_not_copied", text));
         }
         Ok(checks)
+    }
+
+    /// How to make a group follow. `set` replaces the patterns, so the advice repeats the present ones.
+    fn advice(&self, id: &str) -> String {
+        let present = &self.round.mirror.choice.groups;
+        if patterns::matches(present, id) {
+            return "take it out of --exclude-groups first".to_owned();
+        }
+
+        let all = Vec::from_iter(present.iter().map(String::as_str).chain([id])).join(",");
+        let quoted = all.replace('\'', r"'\''");
+        format!("first run: walser mirror set {} --groups '{quoted}'", self.round.name)
     }
 
     /// Whether a group has members at the source that read the mirror's topics.

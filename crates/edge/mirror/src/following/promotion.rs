@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 
 use broker::Image;
-use client::{Isolation, OffsetSpec, TopicPartition};
+use client::{Admin, Isolation, OffsetSpec, TopicPartition};
 use metadata::Led;
 use metadata::mirrors::{Mirror, MirrorChange, Phase, Seal, Stage, Step};
 use records::Offset;
@@ -14,6 +14,7 @@ use records::Offset;
 use super::round::{Round, Text, all, offsets};
 use super::{groups, rules, schemas, settings};
 use crate::mirrors::Mirrors;
+use crate::returning::COPY_BACK_GROUP;
 
 type Sealed = (TopicPartition, Led, Seal);
 
@@ -107,6 +108,17 @@ pub(super) async fn finish(mirrors: &Mirrors, name: &str, mirror: &Mirror) -> Re
     Ok(())
 }
 
+/// Where the source ended after the last `copy-back`. That command has named the source's own records below.
+async fn returned_ends(round: &Round<'_>) -> HashMap<TopicPartition, i64> {
+    let group = format!("{COPY_BACK_GROUP}{}", round.name);
+    let offsets = groups::offsets_of(&Admin::new(&round.own), &group, false).await;
+    let ends = offsets.into_iter().flatten().filter_map(|it| {
+        let end = it.metadata?.rsplit_once(' ')?.1.parse().ok()?;
+        Some((it.place, end))
+    });
+    ends.collect()
+}
+
 /// Names the records that only the source has.
 pub(super) async fn late_records(round: &Round<'_>) -> Vec<String> {
     let Ok(topics) = round.source.cluster.topics().await else { return Vec::new() };
@@ -120,11 +132,12 @@ pub(super) async fn late_records(round: &Round<'_>) -> Vec<String> {
         epoch.is_none_or(|it| it.0 < seal.epoch)
     });
     let ends = source_ends(round, &sealed).await;
+    let returned = returned_ends(round).await;
     let late = sealed.iter().filter_map(|(place, _, seal)| {
-        let end = ends.get(place).filter(|it| it.0 > seal.source_end)?;
+        let start = returned.get(place).map_or(seal.source_end, |end| seal.source_end.max(*end));
+        let end = ends.get(place).filter(|it| it.0 > start)?;
         Some(format!(
-            "the source has the offsets {} to {} of {place}, which came after the promotion",
-            seal.source_end,
+            "the source has the offsets {start} to {} of {place}, which came after the promotion",
             *end - 1
         ))
     });

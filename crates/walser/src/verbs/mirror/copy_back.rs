@@ -6,13 +6,14 @@
 mod clusters;
 mod deletions;
 mod groups;
+mod lease;
 mod origins;
 mod sending;
 
 use std::collections::BTreeMap;
 
 use client::{Admin, Cluster, ConsumerOptions, Isolation, OffsetReset};
-use mirror::{MirrorRequest, Promotion};
+use mirror::{COPY_BACK_GROUP, MirrorRequest, Promotion};
 use serde_json::json;
 
 use self::clusters::Clusters;
@@ -26,9 +27,6 @@ use crate::failure::Failure;
 use crate::output::{self, Rows, thousands};
 use crate::verbs::ranges::{RangeReader, Ranges};
 use crate::verbs::{connect, credentials, has_consent};
-
-/// With the name of a mirror, the group here that remembers how far its records are copied back.
-const OWN_GROUP: &str = "walser-copy-back-";
 
 /// What a run has to do.
 struct Work {
@@ -45,7 +43,7 @@ pub(super) async fn run(args: &CopyBackArgs) -> Result<(), Failure> {
     let remote = &args.mirror.remote;
     let promotion: Promotion =
         ask(remote, MirrorRequest::Promotion(args.mirror.name.clone())).await?;
-    let own_group = format!("{OWN_GROUP}{}", args.mirror.name);
+    let own_group = format!("{COPY_BACK_GROUP}{}", args.mirror.name);
     let mut clusters =
         Clusters::open(connect(remote).await?, target(args).await?, &promotion, own_group).await?;
     clusters.require_same_history().await?;
@@ -70,7 +68,8 @@ pub(super) async fn run(args: &CopyBackArgs) -> Result<(), Failure> {
     eprint!("{shown}");
     has_consent(&args.consent, "Write these to the former source?")?;
 
-    let finishing = finish(&mut clusters, args).await;
+    let env = clusters.own.env().clone();
+    let finishing = lease::alone(&env, &args.mirror, Box::pin(finish(&mut clusters, args))).await;
     finishing.map_err(|mut failure| {
         failure.lines.push("the copy is incomplete; the same command goes on with it".to_owned());
         failure
@@ -86,7 +85,7 @@ impl Work {
         notes.extend(deleted);
 
         let mut excluded = args.exclude_groups.clone();
-        excluded.push(format!("{OWN_GROUP}*"));
+        excluded.push(format!("{COPY_BACK_GROUP}*"));
         let groups =
             groups::read(&clusters.own, &clusters.target, &clusters.partitions, &excluded).await?;
         let obstacles = Vec::from_iter(
@@ -129,7 +128,7 @@ fn plan(missing: &Ranges) -> String {
 
 /// Copies the records and the deletions, and then moves the groups.
 async fn finish(clusters: &mut Clusters, args: &CopyBackArgs) -> Result<(), Failure> {
-    // A person may have taken long to agree.
+    // A person may have taken long to agree, and another run may have copied meanwhile.
     let Work { held, missing, groups, .. } = Work::find(clusters, args).await?;
     let mut sender = Sender::open(&clusters.target, &held, args.compression).await?;
     let mut copied = copy(clusters, &mut sender, missing).await?;

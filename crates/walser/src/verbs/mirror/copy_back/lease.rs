@@ -1,0 +1,96 @@
+//! Keeps a second run from copying the same records at the same time.
+
+use std::future::poll_fn;
+use std::time::Duration;
+
+use env::Env;
+use env::clock::{Deadline, Timer, sleep, timeout};
+use mirror::{Claim, LEASE_TIME, MirrorRequest};
+
+use crate::cli::mirror::Named;
+use crate::failure::Failure;
+use crate::verbs::mirror::status::ask;
+
+const RENEW_EVERY: Duration = Duration::from_secs(1);
+/// A run stops so long before its lease may end, so that its last batches arrive before another run looks.
+const MARGIN: Duration = Duration::from_secs(5);
+
+struct Lease<'a> {
+    mirror: &'a Named,
+    token: u64,
+}
+
+/// Does some work while no other run does any. It drops the work if it loses the lease.
+pub(super) async fn alone(
+    env: &Env,
+    mirror: &Named,
+    work: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
+    let lease = Lease { mirror, token: env.random.next_u64() };
+    let safe_until = lease.take().await?;
+
+    // After a pause of the process, the lease is looked at before the work goes on.
+    let outcome = tokio::select! {
+        biased;
+        lost = lease.keep(safe_until) => Err(lost),
+        outcome = work => outcome,
+    };
+    // After a failure, batches may still be under way, so the lease runs out by itself.
+    if outcome.is_ok() {
+        timeout(MARGIN, lease.claim(false)).await;
+    }
+    outcome
+}
+
+impl Lease<'_> {
+    /// Returns until when the run may work, if it has the lease.
+    async fn claim(&self, is_wanted: bool) -> Result<Option<Deadline>, Failure> {
+        let safe_until = Deadline::after(LEASE_TIME.saturating_sub(MARGIN));
+        let claim = Claim { name: self.mirror.name.clone(), token: self.token, is_wanted };
+        let is_granted: bool = ask(&self.mirror.remote, MirrorRequest::Claim(claim)).await?;
+        Ok(is_granted.then_some(safe_until))
+    }
+
+    /// Waits for the lease of a run that has died.
+    async fn take(&self) -> Result<Deadline, Failure> {
+        let until = Deadline::after(LEASE_TIME + MARGIN);
+        let mut has_told = false;
+        loop {
+            if let Some(safe_until) = self.claim(true).await? {
+                return Ok(safe_until);
+            }
+            if until.has_passed() {
+                return Err(Failure::failed(
+                    "another run of copy-back still copies; wait for it, or stop it",
+                ));
+            }
+            if !std::mem::replace(&mut has_told, true) {
+                eprintln!("waiting for the end of another run");
+            }
+            sleep(RENEW_EVERY).await;
+        }
+    }
+
+    /// Returns once the lease may be lost.
+    async fn keep(&self, mut safe_until: Deadline) -> Failure {
+        loop {
+            let mut timer = Timer::at(safe_until);
+            let renewing = async {
+                sleep(RENEW_EVERY).await;
+                self.claim(true).await
+            };
+            let renewal = tokio::select! {
+                biased;
+                () = poll_fn(|context| timer.poll(context)) => break,
+                renewal = renewing => renewal,
+            };
+
+            match renewal {
+                Ok(Some(later)) => safe_until = later,
+                Ok(None) => return Failure::failed("another run of copy-back has taken over"),
+                Err(_) => {}
+            }
+        }
+        Failure::failed("this cluster does not answer, so another run could begin")
+    }
+}
