@@ -124,7 +124,18 @@ def other_protocols(lab: Lab, scene: Scene) -> None:
     with closing(BlockingConnection(url(lab))) as connection:
         for start, wanted in (("first", b"a"), (2, b"c")):
             receiver = connection.create_receiver(f"/queues/{queue}", name=str(start), options=Filter({name: Described(name, start)}))
-            expect(f"the message at {start} in AMQP 1.0", bytes(receiver.receive(10).body), wanted)
+            message = receiver.receive(10)
+            expect(f"the message at {start} in AMQP 1.0", bytes(message.body), wanted)
+
+
+def no_stream(lab: Lab, scene: Scene) -> None:
+    """A subscriber that asks to replay another type of queue is refused, and takes no message."""
+    queue = scene.filled("a")
+    with bare.dial(lab.ports["stomp"][-1]) as connection:
+        headers = f"id:1\ndestination:/amq/queue/{queue}\nx-stream-offset:first\n"
+        said = bare.ask(connection, f"CONNECT\naccept-version:1.2\nhost:/\n\n\0SUBSCRIBE\n{headers}\n\0".encode(), b"classic_queue")
+    expect("whether STOMP gets an error", b"ERROR" in said, True)
+    scene.holds(queue, "a")
 
 
 def forged_offset(_: Lab, scene: Scene) -> None:
@@ -138,5 +149,5 @@ def forged_offset(_: Lab, scene: Scene) -> None:
 
 def replay(lab: Lab) -> None:
     """All of these, on the same nodes."""
-    lab.start({"log.retention.check.interval.ms": "1000", "log.initial.task.delay.ms": "0"})
-    take(lab, kafka_topic, stalled, transactions, retention, other_protocols, forged_offset, failover)
+    lab.start({"log.retention.check.interval.ms": "1000"})
+    take(lab, kafka_topic, stalled, transactions, retention, other_protocols, no_stream, forged_offset, failover)

@@ -63,7 +63,7 @@ pub(crate) struct SetPolicyArgs {
     #[arg(required = true, value_name = "KEY=VALUE", value_parser = argument)]
     pub(crate) keys: Vec<(String, Value)>,
     /// What it is for.
-    #[arg(long, value_name = "KIND", default_value = "all", value_parser = ["all", "queues", "classic_queues", "quorum_queues", "exchanges"])]
+    #[arg(long, value_name = "KIND", default_value = "all", value_parser = ["all", "queues", "classic_queues", "quorum_queues", "streams", "exchanges"])]
     pub(crate) apply_to: String,
     /// Only the matching policy with the highest one applies.
     #[arg(long, value_name = "N", default_value_t = 0, allow_negative_numbers = true)]

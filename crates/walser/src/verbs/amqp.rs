@@ -396,6 +396,13 @@ fn covers(definition: &PolicyDefinition, reader: &insight::Backlog) -> bool {
 async fn warn_of_limits(remote: &Remote, policies: &[PolicyDefinition]) {
     const LIMITS: [&str; 5] =
         ["delivery-limit", "expires", "max-length", "max-length-bytes", "message-ttl"];
+    for policy in policies.iter().filter(|it| it.definition.contains_key("max-age")) {
+        let name = output::harmless(&policy.name);
+        eprintln!(
+            "warning: the policy {name} deletes the older messages of each stream queue that it matches"
+        );
+    }
+
     let limiting = Vec::from_iter(
         policies.iter().filter(|it| LIMITS.iter().any(|key| it.definition.contains_key(*key))),
     );

@@ -358,10 +358,22 @@ impl AmqpAgent {
                 read: text(entry, "read").to_owned(),
             };
             match self.set_parameters(vec![permission.parameter()], is_dry_run).await {
-                Ok(is_changed) => done.count(is_changed),
-                Err(error) => {
+                Ok(is_changed) => {
+                    done.count(is_changed);
+                    // An export writes a denial like this.
+                    let is_closed = |pattern: &str| pattern == "^$";
                     accounts.rules.extend(denials_for(
                         &permission,
+                        is_closed,
+                        "it allows no key",
+                        &mut done.notes,
+                    ));
+                }
+                Err(error) => {
+                    let is_limited = |pattern: &str| !matches!(pattern, ".*" | "^.*" | "^.*$");
+                    accounts.rules.extend(denials_for(
+                        &permission,
+                        is_limited,
                         &error.message,
                         &mut done.notes,
                     ));
@@ -491,9 +503,10 @@ fn read_user(entry: &Json, accounts: &mut Accounts, notes: &mut Vec<String>) -> 
     Ok(())
 }
 
-/// A user whose keys cannot be limited loses the whole exchange.
+/// Denies the whole exchange for each action whose pattern `is_denied` selects.
 fn denials_for(
     permission: &TopicPermissionDefinition,
+    is_denied: fn(&str) -> bool,
     why: &str,
     notes: &mut Vec<String>,
 ) -> Vec<Acl> {
@@ -501,10 +514,10 @@ fn denials_for(
     let resource = exchange_resource(vhost, exchange);
     let limited = [(Action::Write, write), (Action::Read, read)]
         .into_iter()
-        .filter(|(_, pattern)| !matches!(pattern.as_str(), ".*" | "^.*" | "^.*$"))
+        .filter(|(_, pattern)| is_denied(pattern))
         .map(|(action, _)| action);
     let deny = |action: Action| {
-        notes.push(format!("the user {user} may not {} the exchange {exchange} at all, because its topic permission is refused: {why}", action.name()));
+        notes.push(format!("the user {user} may not {} the exchange {exchange} at all, because of its topic permission: {why}", action.name()));
         Acl {
             allows: false,
             ..Acl::allowing(&principal_of(user), action, Resource::topic(&resource))

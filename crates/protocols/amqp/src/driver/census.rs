@@ -130,7 +130,13 @@ impl Routing {
 
     /// Returns the value of a limit that is exceeded. The caller is counted already, so callers at the same moment cannot all pass.
     pub(crate) async fn exceeded(&self, limit: Limit) -> Option<u64> {
-        let most = self.node().image().topology().parameters().limit(&limit)?;
+        let most = self
+            .node()
+            .image()
+            .topology()
+            .parameters()
+            .limit(&limit)
+            .filter(|most| *most < u64::MAX)?;
         let answers = Box::pin(self.ask_all(&Question::Usage(limit))).await;
         let counts = answers.into_iter().map(|(_, answer)| match answer {
             Some(Figures::Usage(count)) => count as u64,

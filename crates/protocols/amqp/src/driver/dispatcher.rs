@@ -90,6 +90,8 @@ struct Dispatcher {
     /// Set if the last deal has stopped at records in the bucket. The dispatcher must not end for that, which would count as
     /// a failed delivery of all that its members hold.
     stall: Option<ReadRefusal>,
+    /// A member of a stream queue can take the records of another read at once.
+    has_more_to_stream: bool,
 }
 
 struct Level {
@@ -196,6 +198,7 @@ impl Dispatcher {
             limits_kept_at: now,
             trimmed_to: partition.log_start(),
             stall: None,
+            has_more_to_stream: false,
             routing,
             queue,
             partition,
@@ -283,10 +286,10 @@ impl Dispatcher {
             if let Some((dead, is_last)) = self.letters.begin() {
                 storing = Some(self.attempt_letters(dead, is_last));
             }
-            let pause = match (is_open, is_complete) {
-                (false, _) => Duration::from_millis(10),
-                _ if stall.is_some() => STALL_WAIT,
-                (_, false) => {
+            let pause = match is_open {
+                false => Duration::from_millis(10),
+                _ if stall.is_some() && !self.has_more_to_stream => STALL_WAIT,
+                _ if !is_complete || self.has_more_to_stream => {
                     tokio::task::yield_now().await;
                     taken
                         .extend(std::iter::from_fn(|| requests.try_recv().ok()).take(REQUESTS_MAX));

@@ -90,8 +90,8 @@ pub(crate) enum Ask {
 pub(crate) struct StreamReading {
     /// The offset of its next record.
     pub position: i64,
-    /// Its client has named that offset, which may lie beyond the end of the log.
-    pub may_wait: bool,
+    /// The leader epoch in which the log has reached that offset. `None` if its client has named the offset.
+    pub epoch: Option<i32>,
     pub filter: Option<StreamFilter>,
 }
 
@@ -191,23 +191,22 @@ pub struct Terms {
     pub is_passing: bool,
     /// It gets only the messages that pass this selector of JMS.
     pub selector: Option<String>,
-    /// Where it begins in a stream queue. Its own node turns that into an offset.
+    /// Where it begins in a stream queue. Its own node turns that into an offset. Other queues refuse it.
     #[serde(skip)]
-    pub start: StreamStart,
+    pub start: Option<StreamStart>,
     /// Which messages of a stream queue it wants.
     #[serde(skip)]
     pub stream_filter: Option<StreamFilter>,
 }
 
 /// The value of `x-stream-offset`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamStart {
     /// The oldest message.
     First,
     /// The newest message.
     Last,
     /// The next message that is stored.
-    #[default]
     Next,
     /// The message with this offset, or the next one. The consumer waits for an offset that is still to come.
     Offset(i64),

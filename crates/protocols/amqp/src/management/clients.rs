@@ -136,8 +136,10 @@ impl Request {
 
     pub(super) async fn close_connections_of(&self, user: &str) -> Result<Response> {
         self.agent.require(Action::Alter, Resource::CLUSTER)?;
-        for client in self.clients(None).await.iter().filter(|it| *it.greeting.user == *user) {
-            match connections::close(&self.agent, &client.id).await {
+        let all = self.described_connections().await?;
+        for connection in all.iter().filter(|it| it["user"] == user) {
+            let name = connection["name"].as_str().unwrap_or_default();
+            match connections::close(&self.agent, id_in(name)).await {
                 Err(error) if !error.is(gateway::Kind::NotFound) => return Err(error.into()),
                 _ => {}
             }

@@ -1,7 +1,7 @@
 //! Limits, operator policies and topic permissions.
 
 use axum::response::Response;
-use broker::access::{Action, Resource};
+use broker::access::{Action, Resource, principal_of};
 use broker::topology::Parameter;
 use http::error::{Result, invalid};
 use serde_json::json;
@@ -147,6 +147,26 @@ impl Request {
         Ok(())
     }
 
+    /// Removes those of a deleted user or virtual host, unless they still restrict a rule that would apply to a new one of its name.
+    pub(super) async fn remove_needless(
+        &self,
+        mut all: Vec<TopicPermissionDefinition>,
+    ) -> Result<()> {
+        let policy = self.agent.gateway().guard().policy();
+        let is_open_to = |user: &str| {
+            let principal = principal_of(user);
+            policy.acls().iter().any(|rule| {
+                rule.allows
+                    && rule.amqp().is_none()
+                    && matches!(rule.action, Action::All | Action::Read | Action::Write)
+                    && (rule.principal == principal || rule.principal == "User:*")
+            })
+        };
+
+        all.retain(|permission| !is_open_to(&permission.user));
+        self.remove_topic_permissions(all).await
+    }
+
     /// Removes the limits and the topic permissions of a user who is gone.
     pub(super) async fn remove_parameters_of(&self, user: &str) -> Result<()> {
         let image = self.agent.gateway().image();
@@ -155,6 +175,6 @@ impl Request {
                 self.agent.set_parameter(Parameter::Limit(limit, None)).await?;
             }
         }
-        self.remove_topic_permissions(self.topic_permissions_of("users", user)?).await
+        self.remove_needless(self.topic_permissions_of("users", user)?).await
     }
 }

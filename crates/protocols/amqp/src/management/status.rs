@@ -61,7 +61,7 @@ impl Request {
             json!({ "publish_details": rate("publish_details"), "deliver_get_details": rate("deliver_get_details") }),
         );
 
-        Ok(self.show(json!({
+        let mut overview = json!({
             "product_name": "Walser", "product_version": env!("CARGO_PKG_VERSION"),
             "rabbitmq_version": RABBITMQ_VERSION, "management_version": RABBITMQ_VERSION,
             "erlang_version": "", "erlang_full_version": "", "rates_mode": "basic", "statistics_db_event_queue": 0,
@@ -69,12 +69,18 @@ impl Request {
             "listeners": listeners(&processes), "contexts": [],
             "exchange_types": EXCHANGE_TYPES.map(|it| json!({ "name": it.name(), "enabled": true, "description": "" })),
             "object_totals": {
-                "connections": connections?.len(), "channels": clients.iter().map(|it| it.channels.len()).sum::<usize>(),
+                "connections": connections?.len(),
                 "consumers": sum(&queues, "consumers"), "exchanges": self.agent.exchanges(None)?.len(), "queues": queues.len(),
             },
             "queue_totals": queue_totals(&queues),
             "message_stats": stats,
-        })))
+        });
+        // Without totals, a node has not answered.
+        if totals.is_some() {
+            overview["object_totals"]["channels"] =
+                json!(clients.iter().map(|it| it.channels.len()).sum::<usize>());
+        }
+        Ok(self.show(overview))
     }
 
     /// The sum of the virtual hosts that the caller sees.

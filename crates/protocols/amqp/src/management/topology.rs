@@ -222,7 +222,7 @@ impl Request {
         for permission in permissions.iter().filter(|it| it.vhost == host) {
             self.clear_permission(&permission.user, host).await?;
         }
-        self.remove_topic_permissions(self.topic_permissions_of("vhosts", host)?).await?;
+        self.remove_needless(self.topic_permissions_of("vhosts", host)?).await?;
         Ok(done(false))
     }
 

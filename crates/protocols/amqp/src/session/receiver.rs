@@ -104,6 +104,15 @@ impl Receiver {
         let (queue, routing) =
             (self.connection.queue(name, Action::Read)?, self.connection.routing().clone());
         terms.selector.as_deref().map_or(Ok(()), check_selector)?;
+        // The consumer would remove the messages that it means to replay.
+        Kind::Invalid.unless(
+            terms.start.is_none() || queue.rules.is_stream(),
+            format_args!(
+                "invalid arg 'x-stream-offset' for queue {} of queue type rabbit_{}_queue",
+                queue.declared.name,
+                queue.rules.kind.name()
+            ),
+        )?;
         self.note_read(&queue);
         let is_consumer = !terms.is_passing;
         let id = self.add(Tap::new(Some(queue.clone()), terms, allowance))?;

@@ -67,6 +67,16 @@ impl AmqpAgent {
         let (host, image) = (&*policy.name.host, self.gateway().image());
         let text = |key| policy.keys().get(key).and_then(Value::as_text);
         let letters = text("dead-letter-exchange").map(|it| (it, text("dead-letter-routing-key")));
+        if let (None, Some(key)) = (letters, text("dead-letter-routing-key")) {
+            // The arguments of any queue can name the exchange.
+            let all = image.topology().parameters().topic_permissions().map(|(of, _)| of);
+            for of in
+                all.filter(|of| *of.user == *self.caller().name() && *of.exchange.host == *host)
+            {
+                self.require_passing_on(&of.user, &of.exchange, Some(key))?;
+            }
+        }
+
         let mut resources = Vec::new();
         for target in letters.into_iter().chain(text("alternate-exchange").map(|it| (it, None))) {
             self.require_passing_on(self.caller().name(), &Name::new(host, target.0), target.1)?;

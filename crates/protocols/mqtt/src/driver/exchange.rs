@@ -1,4 +1,4 @@
-//! Chooses the queues of `amq.topic` that get a copy of an MQTT message. Denials on either side leave copies out.
+//! Chooses the queues of `amq.topic` that get a copy of an MQTT message. Denials on either side, and topic permissions, leave copies out.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use broker::access::Action;
 use broker::security::{Decision, Guard};
 use broker::topology::naming::exchange_resource;
-use broker::topology::{Binding, DEFAULT_HOST, Hop, Queue, Route, SHARED_EXCHANGE, Topology};
+use broker::topology::{Binding, DEFAULT_HOST, Hop, Name, Queue, Route, SHARED_EXCHANGE, Topology};
 
 /// An MQTT name that `mqtt.amq.topic.filters` shares with the exchange.
 pub(crate) struct SharedName<'a> {
@@ -29,6 +29,12 @@ impl SharedName<'_> {
         }
         let exchange = exchange_resource(DEFAULT_HOST, SHARED_EXCHANGE);
         if self.guard.denial(publisher, Action::Write, &exchange).is_some() {
+            return Vec::new();
+        }
+        let user = publisher.0.strip_prefix("User:").unwrap_or(publisher.0);
+        let permission =
+            topology.parameters().topic_permission(user, &Name::new(DEFAULT_HOST, SHARED_EXCHANGE));
+        if permission.is_some_and(|it| !it.may_write(key)) {
             return Vec::new();
         }
 

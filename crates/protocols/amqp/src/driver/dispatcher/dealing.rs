@@ -87,7 +87,7 @@ impl Dispatcher {
     /// Does all that can be done now. Returns false if it has to be called again.
     pub(super) async fn deal(&mut self) -> Result<bool> {
         if self.queue.rules.is_stream() {
-            return self.deal_stream().await;
+            return self.deal_stream().await.map(|()| true);
         }
 
         let is_complete = match self.deal_levels().await {

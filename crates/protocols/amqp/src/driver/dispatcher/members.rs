@@ -34,6 +34,8 @@ pub(super) struct Member {
     /// In a stream queue, where it stands, and the read that has its next record.
     pub stream: StreamReading,
     pub read: Option<Arc<KeptRead>>,
+    /// It has room for records that are not read yet.
+    pub awaits_read: bool,
     /// The last update that was applied.
     pub turn: u64,
     pub limit: u64,
@@ -203,6 +205,9 @@ impl Members {
     /// The single active consumer of the last leader stays the first.
     pub(super) fn add(&mut self, member: Member, is_first: bool) {
         self.had_consumer |= !member.terms.is_passing;
+        // A consumer that was displaced has been active too, but holds nothing.
+        let is_displaced = member.held() == 0 && self.consumers().any(|it| it.held() > 0);
+        let is_first = is_first && !is_displaced;
         if is_first && !member.terms.is_passing {
             self.active = Some(member.id);
         }

@@ -103,11 +103,19 @@ impl Dispatcher {
         });
     }
 
+    /// Whether records for a member have yet to be read.
+    fn awaits_read(&mut self, member: u64) -> bool {
+        match self.queue.rules.is_stream() {
+            true => self.members.find(member).is_some_and(|it| it.awaits_read),
+            false => self.stall.is_some(),
+        }
+    }
+
     pub(super) fn answer_later(&mut self) {
         for (ask, reply) in std::mem::take(&mut self.later) {
             // A declaration must not find a queue that is about to go, nor a drain an empty one while its head is in the bucket.
             if (self.is_ending && matches!(ask, Ask::Count { is_use: true }))
-                || (self.stall.is_some() && matches!(ask, Ask::Update { .. }))
+                || matches!(ask, Ask::Update { member, .. } if self.awaits_read(member))
             {
                 self.later.push((ask, reply));
                 continue;
@@ -187,8 +195,9 @@ impl Dispatcher {
                 Offset::ZERO;
                 if filter.is_some() || terms.is_browser { self.levels.len() } else { 0 }
             ],
-            stream,
+            stream: self.after_cut(stream),
             read: None,
+            awaits_read: false,
             filter,
             terms: *terms,
             room: (outboxes.room_for(&who.user, &self.partition.id().topic), outboxes.clone()),

@@ -6,27 +6,33 @@ use broker::budget::FREE_BYTES;
 use broker::entries::{Entry, Window};
 use fields::Value;
 use gateway::Result;
-use records::Offset;
+use records::{LeaderEpoch, Offset};
 
 use super::Dispatcher;
 use super::dealing::record_of;
 use super::members::{KeptRead, Member};
-use crate::driver::rpc::{Dealt, StreamFilter};
+use crate::driver::rpc::{Dealt, StreamFilter, StreamReading};
 use crate::message::Message;
 
 impl Dispatcher {
-    /// Reads at most once for each member, so that one who replays the log holds up no other. Returns false if there is more to send.
-    pub(super) async fn deal_stream(&mut self) -> Result<bool> {
+    /// After an unclean election, the log can have other records at offsets that a member has had. The member goes back to those.
+    pub(super) fn after_cut(&self, mut stream: StreamReading) -> StreamReading {
+        let Some(known) = stream.epoch.filter(|epoch| *epoch < self.epoch.0) else { return stream };
+        let has_remote = self.partition.remote().is_some();
+        let end = end_of_epoch(&self.earlier_epochs, LeaderEpoch(known), has_remote);
+        stream.position = stream.position.min(end.0);
+        stream
+    }
+
+    /// Reads at most once for each member, so that one who replays the log holds up no other.
+    pub(super) async fn deal_stream(&mut self) -> Result<()> {
         let start = self.partition.log_start();
         let end = self.partition.last_stable();
-        let mut is_complete = true;
+        self.has_more_to_stream = false;
         let mut last_read = None::<Arc<KeptRead>>;
 
         for member in self.members.all_mut() {
-            // After an unclean election, the log can end before the records that the member has had.
-            if !member.stream.may_wait {
-                member.go_back(self.partition.high_watermark().0);
-            }
+            member.awaits_read = false;
             let position = Offset(member.stream.position).max(start);
             if position >= end || !member.has_room() {
                 continue;
@@ -45,7 +51,7 @@ impl Dispatcher {
                         }
                         Err(_) if stall.is_some() => {
                             self.stall = stall;
-                            is_complete = false;
+                            member.awaits_read = true;
                             continue;
                         }
                         Err(error) => return Err(error),
@@ -54,13 +60,14 @@ impl Dispatcher {
             };
 
             let is_through = member.take_from(&read.window);
-            is_complete &=
-                !is_through || member.stream.position >= end.0 || read.window.offsets.is_empty();
+            member.awaits_read =
+                is_through && member.stream.position < end.0 && !read.window.offsets.is_empty();
+            self.has_more_to_stream |= member.awaits_read;
             let may_keep = read.permit.is_some() || read.window.bytes <= FREE_BYTES;
             member.read = (may_keep && !is_through).then(|| read.clone());
             last_read = Some(read);
         }
-        Ok(is_complete)
+        Ok(())
     }
 }
 
@@ -105,5 +112,33 @@ fn passes(filter: &StreamFilter, entry: &Entry) -> bool {
     match message.parsed().header("x-stream-filter-value").and_then(Value::as_text) {
         Some(value) => filter.values.iter().any(|wanted| wanted == value),
         None => filter.matches_unfiltered,
+    }
+}
+
+/// The offset from which on the log has only records of later epochs. `earlier` has the epochs of the local log, each with its end.
+fn end_of_epoch(
+    earlier: &[(Option<LeaderEpoch>, Offset)],
+    known: LeaderEpoch,
+    has_remote: bool,
+) -> Offset {
+    match earlier.iter().rfind(|(epoch, _)| *epoch <= Some(known)) {
+        Some((_, end)) => *end,
+        // The records of that epoch may be in the bucket.
+        None if has_remote => Offset::MAX,
+        None => Offset::ZERO,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_goes_back_to_the_first_record_of_a_later_epoch() {
+        let earlier = [(Some(LeaderEpoch(2)), Offset(80)), (Some(LeaderEpoch(5)), Offset(110))];
+        let end = |known, has_remote| end_of_epoch(&earlier, LeaderEpoch(known), has_remote);
+
+        assert_eq!([2, 4, 5, 6].map(|known| end(known, false).0), [80, 80, 110, 110]);
+        assert_eq!([end(1, false), end(1, true)], [Offset::ZERO, Offset::MAX]);
     }
 }

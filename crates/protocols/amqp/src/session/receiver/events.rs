@@ -62,9 +62,11 @@ impl Delivery {
         let message = message
             .named(|| full_id_of(&record, (topic, *partition), (dealt.offset, dealt.timestamp)));
         match self.queue.as_ref().filter(|it| it.rules.is_stream()) {
-            Some(queue) => {
-                with_offset(&message, dealt.offset, (!queue.owns_topic).then_some(*partition))
-            }
+            Some(queue) => with_offset(
+                &message,
+                dealt.offset,
+                (*partition > 0 || !queue.owns_topic).then_some(*partition),
+            ),
             None => message,
         }
     }
@@ -94,7 +96,7 @@ impl Delivery {
     }
 }
 
-/// Tells a consumer of a stream queue where the message is. Only a topic that is older than its queue has partitions to tell apart.
+/// Tells a consumer of a stream queue where the message is. A topic that was made for the queue usually has only one partition.
 fn with_offset<'a>(message: &Message<'a>, offset: i64, partition: Option<i32>) -> Message<'a> {
     const OFFSET: &[u8] = b"x-stream-offset";
     const PARTITION: &[u8] = b"x-stream-partition";

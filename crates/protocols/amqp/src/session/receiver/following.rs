@@ -15,7 +15,7 @@ use gateway::limits::WAITING_DELIVERY_BYTES_MAX;
 use gateway::{Kind, PartitionId, Position, Result, incomplete};
 
 use super::events::Subscription;
-use super::state::{Shared, Tap};
+use super::state::{Shared, StreamPosition, Tap};
 use crate::driver::rpc::{Answer, Ask, ConsumerView, Origin, StreamReading, StreamStart};
 use crate::limits::TAKE_WAIT;
 use crate::session::connection::HostConnection;
@@ -136,7 +136,7 @@ impl Follower<'_> {
     }
 
     /// The offset of the next message of a stream queue. It is looked up once, so that a failover skips nothing.
-    async fn position(&self, start: StreamStart) -> Result<i64> {
+    async fn position(&self, start: StreamStart) -> Result<StreamPosition> {
         let (id, lane) = self.place;
         if let Some(known) = self.look(|tap| tap.lanes[lane].position).flatten() {
             return Ok(known);
@@ -146,7 +146,8 @@ impl Follower<'_> {
         let topic = self.connection.agent().gateway().current(self.queue.topic)?;
         let partition = PartitionId::of(&topic, lane.try_into().unwrap_or(0));
         let locate = |at| remote.locate(partition, at);
-        let offset = match if self.is_added { StreamStart::First } else { start } {
+        let start = if self.is_added { StreamStart::First } else { start };
+        let offset = match start {
             StreamStart::First => 0,
             StreamStart::Last => locate(Position::End).await? - 1,
             StreamStart::Next => locate(Position::End).await?,
@@ -155,10 +156,13 @@ impl Follower<'_> {
             StreamStart::Age(ms) => locate(Position::Time((remote.now_ms() - ms).max(0))).await?,
         };
 
+        let is_named = matches!(start, StreamStart::Offset(_));
+        let position =
+            StreamPosition { offset, epoch: (!is_named).then(|| remote.epoch(partition)) };
         if let Some((tap, _)) = self.shared.lock().tap(id) {
-            tap.lanes[lane].position = Some(offset);
+            tap.lanes[lane].position = Some(position);
         }
-        Ok(offset)
+        Ok(position)
     }
 
     async fn attach(&self, was_active: bool) -> Result<u64> {
@@ -173,11 +177,16 @@ impl Follower<'_> {
         let member = self.connection.routing().node().env.random.next_u64();
         let is_settled = terms.is_settled;
         let stream = match self.queue.rules.is_stream() {
-            true => Some(Box::new(StreamReading {
-                position: Box::pin(self.position(terms.start)).await?,
-                may_wait: matches!(terms.start, StreamStart::Offset(_)) && !was_active,
-                filter: terms.stream_filter.clone(),
-            })),
+            true => {
+                let usual = if terms.is_browser { StreamStart::First } else { StreamStart::Next };
+                let StreamPosition { offset, epoch } =
+                    Box::pin(self.position(terms.start.unwrap_or(usual))).await?;
+                Some(Box::new(StreamReading {
+                    position: offset,
+                    epoch,
+                    filter: terms.stream_filter.clone(),
+                }))
+            }
             false => None,
         };
         let mut attach = Ask::Attach {

@@ -97,7 +97,7 @@ pub(super) struct Lane {
     /// The deliveries of the current member.
     pub received: u64,
     /// Where a new member goes on in a stream queue.
-    pub position: Option<i64>,
+    pub position: Option<StreamPosition>,
     waiting: u32,
     unsettled: u32,
     settlements: Vec<(Tickets, Outcome)>,
@@ -113,6 +113,13 @@ pub(super) struct Lane {
     has_cancelled: bool,
     ready: i64,
     task: Option<Waker>,
+}
+
+/// See [`StreamReading`](crate::driver::rpc::StreamReading).
+#[derive(Clone, Copy)]
+pub(super) struct StreamPosition {
+    pub offset: i64,
+    pub epoch: Option<i32>,
 }
 
 impl Shared {
@@ -443,7 +450,8 @@ impl State {
         }
         self.last_tag += 1;
         tap.is_stalled = false;
-        tap.lanes[lane].position = Some(dealt.offset + 1);
+        tap.lanes[lane].position =
+            Some(StreamPosition { offset: dealt.offset + 1, epoch: Some(epoch) });
 
         let tickets = tickets_of(&dealt, epoch);
         let held = Held { tap: id, lane, tickets, since: now, is_fetched: tap.is_getter };

@@ -32,9 +32,9 @@ fn durable_name(id: &str, (exchange, key): (&str, &str)) -> String {
     })
 }
 
-/// Reads `x-stream-offset`, which only a stream queue looks at.
-fn stream_start(frame: &Frame<'_>) -> Result<StreamStart, Error> {
-    let Some(text) = frame.get("x-stream-offset") else { return Ok(StreamStart::default()) };
+/// Reads `x-stream-offset`.
+fn stream_start(frame: &Frame<'_>) -> Result<Option<StreamStart>, Error> {
+    let Some(text) = frame.get("x-stream-offset") else { return Ok(None) };
     let start = match text.split_once('=') {
         Some(("offset", offset)) => offset.parse().ok().map(StreamStart::Offset),
         Some(("timestamp", seconds)) => seconds
@@ -43,7 +43,7 @@ fn stream_start(frame: &Frame<'_>) -> Result<StreamStart, Error> {
             .map(|seconds: i64| StreamStart::Time(seconds.saturating_mul(1_000))),
         _ => StreamStart::named(text),
     };
-    start.ok_or_else(|| {
+    start.map(Some).ok_or_else(|| {
         error(
             "Invalid header",
             "'x-stream-offset' is first, last, next, offset=NUMBER or timestamp=SECONDS.",

@@ -1,7 +1,7 @@
 //! What a stream queue demands of its consumers, and the methods that it refuses. The texts are RabbitMQ's.
 
 use broker::access::Action;
-use broker::topology::Queue;
+use broker::topology::Name;
 use fields::{Table, Value};
 
 use super::Channel;
@@ -11,27 +11,20 @@ use crate::v091::exception::{Code, Exception};
 const OFFSET: &str = "x-stream-offset";
 const FILTER: &str = "x-stream-filter";
 
-/// Fails if a consumer has an argument that the type of its queue does not take.
-fn refuse_argument(queue: &Queue, arguments: Table<'_>, key: &str) -> Result<(), Exception> {
-    Code::PRECONDITION_FAILED.unless(
-        arguments.get(key).is_none(),
-        format_args!(
-            "invalid arg '{key}' for queue {} of queue type rabbit_{}_queue",
-            queue.declared.name,
-            queue.rules.kind.name()
-        ),
-    )
-}
-
-fn start_in(arguments: Table<'_>) -> Option<StreamStart> {
-    match arguments.get(OFFSET) {
-        None => Some(StreamStart::Next),
+fn start_in(arguments: Table<'_>, name: &Name) -> Result<Option<StreamStart>, Exception> {
+    let start = match arguments.get(OFFSET) {
+        None => return Ok(None),
         Some(Value::Integer(offset, _)) => Some(StreamStart::Offset(offset)),
         Some(Value::Time(seconds)) => {
             Some(StreamStart::Time(seconds.saturating_mul(1_000).try_into().unwrap_or(i64::MAX)))
         }
-        Some(other) => StreamStart::named(other.as_text()?),
-    }
+        Some(other) => other.as_text().and_then(StreamStart::named),
+    };
+    Code::PRECONDITION_FAILED.unless(
+        start.is_some(),
+        format_args!("invalid arg '{OFFSET}' for queue {name}: it is first, last, next, an offset, a timestamp, or an age such as 1h"),
+    )?;
+    Ok(start)
 }
 
 /// One text, or a list of texts.
@@ -53,7 +46,7 @@ impl Channel {
         )
     }
 
-    /// Adds to the terms of a new consumer what it reads of a stream queue. For another queue, they stay as they are.
+    /// Adds to the terms of a new consumer what it reads of a stream queue.
     pub(super) fn stream_terms(
         &self,
         name: &str,
@@ -62,13 +55,17 @@ impl Channel {
     ) -> Result<Terms, Exception> {
         let queue = self.terms.connection.queue(name, Action::Read)?;
         let name = &queue.declared.name;
+        let start = start_in(arguments, name)?;
         if !queue.rules.is_stream() {
-            // The consumer would remove the messages that it means to replay.
-            refuse_argument(&queue, arguments, OFFSET)?;
-            return Ok(terms);
+            return Ok(Terms { start, ..terms });
         }
 
-        refuse_argument(&queue, arguments, "x-priority")?;
+        Code::PRECONDITION_FAILED.unless(
+            arguments.get("x-priority").is_none(),
+            format_args!(
+                "invalid arg 'x-priority' for queue {name} of queue type rabbit_stream_queue"
+            ),
+        )?;
         Code::PRECONDITION_FAILED.unless(
             self.prefetch > 0,
             format_args!("consumer prefetch count is not set for stream queue {name}"),
@@ -82,11 +79,6 @@ impl Channel {
             format_args!("queue {name} does not support global qos"),
         )?;
 
-        let start = start_in(arguments).ok_or_else(|| {
-            Code::PRECONDITION_FAILED.because(format_args!(
-                "invalid arg '{OFFSET}' for queue {name}: it is first, last, next, an offset, a timestamp, or an age such as 1h"
-            ))
-        })?;
         Ok(Terms { start, stream_filter: filter_in(arguments), is_exclusive: false, ..terms })
     }
 }

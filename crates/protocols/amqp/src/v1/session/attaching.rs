@@ -32,17 +32,16 @@ pub(super) fn filter<'a, 'b>(source: &'b Value<'a>, code: u64) -> Option<&'b Val
     source.at(FILTERS).entries().find(|it| it[1].code() == Some(code)).map(|it| it[1].inner())
 }
 
-/// Reads RabbitMQ's filter for the start in a stream queue. A browser wants all messages.
-fn stream_start(source: &Value<'_>, is_browser: bool) -> Result<StreamStart, Failure> {
+/// Reads RabbitMQ's filter for the start in a stream queue.
+fn stream_start(source: &Value<'_>) -> Result<Option<StreamStart>, Failure> {
     let start = match source.at(FILTERS).get("rabbitmq:stream-offset-spec").inner() {
-        Value::Null if is_browser => Some(StreamStart::First),
-        Value::Null => Some(StreamStart::Next),
+        Value::Null => return Ok(None),
         Value::Time(ms) => Some(StreamStart::Time(*ms)),
         other => {
             other.number().map(StreamStart::Offset).or_else(|| StreamStart::named(other.text()?))
         }
     };
-    start.ok_or_else(|| {
+    start.map(Some).ok_or_else(|| {
         failure(
             INVALID_FIELD,
             "a stream offset is first, last, next, a number, a timestamp, or an age such as 1h",
@@ -271,7 +270,7 @@ impl Session {
         };
         terms.is_browser = is_browser && !is_new_subscription;
         terms.is_passing = terms.is_browser;
-        terms.start = stream_start(source, terms.is_browser)?;
+        terms.start = stream_start(source)?;
         let subscription = self
             .receiver
             .subscribe(&queue, terms, Allowance::Credit(0))
