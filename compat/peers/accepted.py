@@ -11,3 +11,8 @@ def accept(*names: str) -> None:
     """Fails unless the guide lists these differences."""
     if missing := set(names) - LISTED:
         raise RuntimeError(f"{PAGE.name} does not list {sorted(missing)}")
+
+
+def is_accepted(name: str) -> bool:
+    """Whether the guide lists a difference. Until it does, the programs provoke it."""
+    return name in LISTED

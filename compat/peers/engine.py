@@ -77,9 +77,9 @@ class Pair:
         return None
 
     def find(self, steps: list[Step]) -> Difference | None:
-        """A difference that does not come from timing, with few steps."""
-        found = self.compare(steps, QUIET_SECONDS)
-        return shrunk(found, self.compare) if found and (found := self.compare(found.steps, SURE_SECONDS)) else None
+        """A difference that does not come from timing, with few steps. The second attempt plays all steps again."""
+        found = self.compare(steps, QUIET_SECONDS) and self.compare(steps, SURE_SECONDS)
+        return shrunk(found, self.compare) if found else None
 
 
 def _settled(player: Player, seconds: float) -> object:

@@ -23,7 +23,7 @@ def arguments(dice: random.Random) -> dict[str, Any]:
     is_quorum = dice.random() < 0.3
     choices: list[tuple[float, str, list[Any]]] = [
         (0.1, "message-ttl", [0, 600_000]), (0.25, "max-length", [1, 3]), (0.1, "max-length-bytes", [5]),
-        (0.2, "overflow", ["drop-head"]), (0.3 * (not is_quorum), "max-priority", [1, 5]),
+        (0.2, "overflow", ["drop-head"]), (0.3 * (not is_quorum), "max-priority", [1, 5, 32, 255]),
         (0.6, "dead-letter-exchange", ["", *EXCHANGES]), (0.5 * is_quorum, "delivery-limit", [0, 1, 2]),
         (0.1, "single-active-consumer", [True]), (is_quorum, "queue-type", ["quorum"]),
     ]
@@ -53,13 +53,16 @@ def declarations(dice: random.Random) -> list[Step]:
 def draw(dice: random.Random) -> list[Step]:
     """A program."""
     numbers = iter(range(10_000))
+    queues = declarations(dice)
+    has_quorum_queue = any("x-queue-type" in given for _, _, given in queues)
+    priorities = [None, None, 0, 1, 3, 4] if has_quorum_queue else [None, None, 0, 1, 4, 31, 32, 200]
 
     def message() -> Step:
         choices: list[tuple[float, str, list[Any]]] = [(0.3, "h", [1, 2]), (0.2, "g", ["x"]), (0.1, "CC", [["q1"], ["a", "q2"]]),
                                                        (0.1, "BCC", [["q0"]])]
         headers = {name: dice.choice(values) for chance, name, values in choices if dice.random() < chance}
         return (dice.choice(["", "", "", *EXCHANGES]), dice.choice(KEYS), str(next(numbers)), headers,
-                dice.choice([None, None, 0, 1, 3, 4]), dice.choice([None] * 8 + ["0", "600000"]))
+                dice.choice(priorities), dice.choice([None] * 8 + ["0", "600000"]))
 
     def queue() -> str:
         return dice.choice(QUEUES)
@@ -67,7 +70,7 @@ def draw(dice: random.Random) -> list[Step]:
     def bind() -> Step:
         return "bind", dice.choice(EXCHANGES), dice.choice(QUEUES * 3 + EXCHANGES), dice.choice(PATTERNS), dice.choice(MATCHES)
 
-    return [*declarations(dice), *(bind() for _ in range(4))] + weighted(dice, [
+    return [*queues, *(bind() for _ in range(4))] + weighted(dice, [
         (2, bind),
         (1, lambda: ("unbind", *bind()[1:])),
         (22, lambda: ("publish", message())),

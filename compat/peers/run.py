@@ -15,6 +15,7 @@ from harness import brokers, install, natsserver, rabbitmq
 CLIENTS = install.python_tool("amqp-python", HERE.parent / "amqp/requirements.txt")
 sys.path.append(str(next(CLIENTS.ready().glob("lib/python*/site-packages"))))
 
+import channels
 import exchanges
 import lives
 import pulls
@@ -26,7 +27,7 @@ from lab import mosquitto, start_mosquitto
 
 from harness.lab import Lab
 
-MODELS = {"nats": subjects.MODEL, "mqtt": sessions.MODEL, "amqp": exchanges.MODEL}
+MODELS = {"nats": subjects.MODEL, "mqtt": sessions.MODEL, "amqp": exchanges.MODEL, "amqp-channels": channels.MODEL}
 ROCKETMQ = {"remoting": pulls.MODEL, "grpc": receipts.MODEL}
 WORK = install.RUNS / "peers"
 
@@ -47,6 +48,11 @@ def start(protocol: str, nodes: int, cleanup: ExitStack) -> tuple[Lab, Pair | li
         lab.start(lives.WALSER_SETTINGS)
         apache = lives.start_apache(WORK / f"apache-{protocol}", cleanup, protocol == "grpc")
         return lab, lives.Pair(ROCKETMQ[protocol], apache, [lab.ports[it][-1] for it in listeners])
+    if protocol == "amqp-channels":
+        lab = Lab(WORK / protocol, nodes, cleanup, ["amqp", "amqp.management"])
+        lab.start()
+        peer = rabbitmq.start(WORK / "rabbitmq-channels", cleanup, ["amqp", "management"])
+        return lab, Pair(MODELS[protocol], [*peer.ports.values()], [*lab.ports["amqp"], lab.ports["amqp.management"][0]])
     lab = Lab(WORK / protocol, nodes, cleanup, [protocol])
     lab.start()
     if protocol == "mqtt":
@@ -91,7 +97,7 @@ def main() -> int:
     parser.add_argument("--differences", type=int, default=5, help="no program begins after so many")
     options = parser.parse_args()
     brokers.Broker.binary = options.binary.resolve()
-    if {"amqp", *ROCKETMQ} & {*options.protocol}:
+    if {"amqp", "amqp-channels", *ROCKETMQ} & {*options.protocol}:
         installers = {"mqtt": mosquitto, "nats": natsserver.server} | dict.fromkeys(ROCKETMQ, lives.prepare)
         rabbitmq.isolate(lambda: [installers[it]() for it in options.protocol if it in installers])
     outcomes = []
