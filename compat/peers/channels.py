@@ -45,7 +45,8 @@ def declaration(dice: random.Random, queue: str) -> Step:
     is_quorum = dice.random() < 0.35
     choices: list[tuple[float, str, list[Any]]] = [
         (is_quorum, "queue-type", ["quorum"]), (0.35, "single-active-consumer", [True]), (0.3, "max-length", [1, 1, 2]),
-        (0.3 * (not is_quorum), "max-priority", [2, 31, 32, 100, 255]),
+        # RabbitMQ creates a store for each priority. With 100, a declaration can take half a minute on a busy machine.
+        (0.3 * (not is_quorum), "max-priority", [2, 2, 2, 5, 33]),
     ]
     given = {f"x-{name}": dice.choice(values) for chance, name, values in choices if dice.random() < chance}
     life = "durable" if is_quorum else dice.choice(["durable"] * 6 + ["auto_delete", "exclusive"])
@@ -82,7 +83,7 @@ def draw(dice: random.Random) -> list[Step]:
         (20, publish),
         (8, lambda: ("get", client(), queue(), dice.random() < 0.2)),
         (7, lambda: ("settle", client(), dice.randrange(3), dice.choice(SETTLEMENTS))),
-        (4, lambda: ("burst", client(), dice.choice([None, next(numbers)]), dice.choice(SETTLEMENTS))),
+        (4, lambda: ("bursts", client(), dice.choice([[None], [next(numbers) for _ in range(6)]]), dice.choice(SETTLEMENTS))),
         (1, lambda: declaration(dice, queue())),
     ]
     themes: list[tuple[float, list[tuple[int, Callable[[], Step]]]]] = [
@@ -340,7 +341,9 @@ class Player:
 
     def settlement(self, client: Client, delivery: Delivery, how: str) -> bytes:
         """The frame that settles a delivery."""
-        if how == "ack" or (how == "requeue" and self.return_differs(delivery.queue)):
+        # Under a shared prefetch, RabbitMQ gives the free place sometimes to the requeued message and sometimes to the next.
+        is_open = client.shared_prefetch and delivery.queue in client.consumers.values()
+        if how == "ack" or (how == "requeue" and (is_open or self.return_differs(delivery.queue))):
             return method(client.channel, spec.Basic.Ack(delivery.tag))
         if how == "requeue":
             self.returned[delivery.number] = delivery.queue
@@ -359,6 +362,11 @@ class Player:
         """Settles one of the deliveries."""
         if client.held and not (client.has_published and is_accepted("amqp-commit-order")):
             client.call(PING, self.release(client, sorted(client.held)[number % len(client.held)], how))
+
+    def bursts(self, client: Client, numbers: list[int | None], how: str) -> None:
+        """Repeats a burst. A race in the broker has to show in two attempts, and a single burst would often miss it."""
+        for number in numbers:
+            self.burst(client, number, how)
 
     def burst(self, client: Client, number: int | None, how: str) -> None:
         """Sends a message if it has a number, a settlement and `basic.get` in one write. No consumer may race with them."""

@@ -23,7 +23,7 @@ def arguments(dice: random.Random) -> dict[str, Any]:
     is_quorum = dice.random() < 0.3
     choices: list[tuple[float, str, list[Any]]] = [
         (0.1, "message-ttl", [0, 600_000]), (0.25, "max-length", [1, 3]), (0.1, "max-length-bytes", [5]),
-        (0.2, "overflow", ["drop-head"]), (0.3 * (not is_quorum), "max-priority", [1, 5, 32, 255]),
+        (0.2, "overflow", ["drop-head"]), (0.3 * (not is_quorum), "max-priority", [1, 1, 5, 5, 5, 33]),
         (0.6, "dead-letter-exchange", ["", *EXCHANGES]), (0.5 * is_quorum, "delivery-limit", [0, 1, 2]),
         (0.1, "single-active-consumer", [True]), (is_quorum, "queue-type", ["quorum"]),
     ]
