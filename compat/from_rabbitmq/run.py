@@ -1,6 +1,6 @@
 """Checks a move from RabbitMQ: definitions, policies, the management API, the exchanges of its plugins, and its tools.
 
-It installs what it needs. Logs are in target/checks/from_rabbitmq. The checks `moving` and `api` start a real RabbitMQ.
+It installs what it needs. Logs are in target/checks/from_rabbitmq. The checks in COMPARING start a real RabbitMQ.
 """
 
 import argparse
@@ -23,13 +23,15 @@ import exchanges
 import files
 import logins
 import meeting
+import monitoring
 import moving
 import policies
+import provisioning
 import tools
 from servers import Lab
 
-QUICK = (*policies.ALL, *exchanges.ALL, *meeting.ALL, *logins.ALL, *files.ALL, *corners.ALL)
-COMPARING = (moving.moving, api.api)
+QUICK = (*policies.ALL, *exchanges.ALL, *meeting.ALL, *logins.ALL, *files.ALL, *corners.ALL, provisioning.lasting_settings)
+COMPARING = (moving.moving, api.api, *monitoring.ALL, *provisioning.ALL)
 CHECKS = {it.__name__: it for it in (*QUICK, *COMPARING, *tools.ALL)}
 GROUPS = {"quick": QUICK, "tools": tools.ALL, "all": tuple(CHECKS.values())}
 
