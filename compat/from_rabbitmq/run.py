@@ -18,6 +18,7 @@ PYTHON = install.python_tool("pairs-python", HERE.parent / "pairs" / "requiremen
 sys.path.insert(1, str(next(PYTHON.ready().glob("lib/python*/site-packages"))))
 
 import api
+import applications
 import corners
 import exchanges
 import files
@@ -31,9 +32,9 @@ import tools
 from servers import Lab
 
 QUICK = (*policies.ALL, *exchanges.ALL, *meeting.ALL, *logins.ALL, *files.ALL, *corners.ALL, provisioning.lasting_settings)
-COMPARING = (moving.moving, api.api, *monitoring.ALL, *provisioning.ALL)
+COMPARING = (moving.moving, api.api, *monitoring.ALL, *provisioning.ALL, *applications.ALL)
 CHECKS = {it.__name__: it for it in (*QUICK, *COMPARING, *tools.ALL)}
-GROUPS = {"quick": QUICK, "tools": tools.ALL, "all": tuple(CHECKS.values())}
+GROUPS = {"quick": QUICK, "tools": tools.ALL, "applications": applications.ALL, "all": tuple(CHECKS.values())}
 
 
 def main() -> None:
@@ -47,7 +48,7 @@ def main() -> None:
     brokers.Broker.binary = options.binary.resolve()
     checks = [it for name in options.check for it in GROUPS.get(name) or [CHECKS[name]]]
     if any(it in COMPARING for it in checks):
-        rabbitmq.isolate(lambda: [tool.ready() for check, tool in tools.NEEDS.items() if check in checks])
+        rabbitmq.isolate(lambda: [tool.ready() for check, tool in (tools.NEEDS | applications.NEEDS).items() if check in checks])
     # Each client has exceptions of its own.
     outcomes = Outcomes("", [Exception])
     for nodes in options.nodes:
