@@ -26,7 +26,7 @@ use http::routes::{Additions, Need, Route};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value as Json, json};
 
-use self::request::{Request, done, ok};
+use self::request::{OUT_OF_RANGE, Request, done, ok};
 use crate::admin::parameters::Limited;
 use crate::agent::AmqpAgent;
 
@@ -52,6 +52,9 @@ fn failure(Error { code, message, .. }: Error) -> Response {
             (StatusCode::UNAUTHORIZED, "not_authorised")
         }
         Code::NotFound => (StatusCode::NOT_FOUND, "Object Not Found"),
+        Code::Invalid if message.starts_with(OUT_OF_RANGE) => {
+            (StatusCode::BAD_REQUEST, OUT_OF_RANGE)
+        }
         Code::Invalid | Code::Conflict => (StatusCode::BAD_REQUEST, "bad_request"),
         _ => (code.status(), code.status().canonical_reason().unwrap_or_default()),
     };

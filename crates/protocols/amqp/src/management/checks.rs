@@ -54,6 +54,10 @@ impl Request {
             ["virtual-hosts" | "is-in-service" | "ready-to-serve-clients"]
             | ["metadata-store", "initialized"]
             | ["metadata-store", "initialized", "with-data"] => Vec::new().into(),
+            // As in RabbitMQ: a single node has no other to wait for.
+            ["node-is-quorum-critical"] if agent.gateway().image().brokers().count() == 1 => {
+                Vec::new().into()
+            }
             ["node-is-quorum-critical"] => health::can_stop(agent, None).await?.1.into(),
             ["below-node-connection-limit"] => self.check_connections().into(),
             ["port-listener", port] => self.check_port(port)?,

@@ -73,7 +73,7 @@ impl Request {
         let all = self.described_nodes().await;
         match name {
             Some(name) => self.found(all.iter().find(|it| it["name"] == name)),
-            None => Ok(self.show(all.into())),
+            None => Ok(self.whole_list(all)),
         }
     }
 

@@ -153,7 +153,7 @@ impl Request {
     pub(super) async fn consumers(&self, host: Option<&str>) -> Result<Response> {
         let queues = self.describe(self.shown_queues(host)?).await;
         let consumers = queues.iter().filter_map(|it| it["consumer_details"].as_array()).flatten();
-        Ok(self.show(consumers.cloned().collect()))
+        Ok(self.whole_list(consumers.cloned().collect()))
     }
 
     pub(super) async fn delete_queue(&self, host: &str, name: &str) -> Result<Response> {

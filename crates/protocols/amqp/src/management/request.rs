@@ -15,6 +15,8 @@ use crate::agent::AmqpAgent;
 
 /// RabbitMQ's largest page.
 const PAGE_MAX: usize = 500;
+/// The error for a page that does not exist. Its reason begins with this too.
+pub(super) const OUT_OF_RANGE: &str = "page_out_of_range";
 
 /// One request.
 pub(super) struct Request {
@@ -59,6 +61,17 @@ impl Request {
     /// An entry or a list, with the columns that the caller wants.
     pub(super) fn show(&self, value: Json) -> Response {
         ok(shaping::select(value, &self.query.columns))
+    }
+
+    /// A list that RabbitMQ sorts, but does not cut into pages.
+    pub(super) fn whole_list(&self, mut all: Vec<Json>) -> Response {
+        if let Some(field) = &self.query.sort {
+            shaping::sort(&mut all, field);
+        }
+        if self.query.sort_reverse == "true" {
+            all.reverse();
+        }
+        self.show(all.into())
     }
 
     pub(super) fn found(&self, value: Option<impl serde::Serialize>) -> Result<Response> {
@@ -106,7 +119,7 @@ impl Request {
                 || number > filtered.div_ceil(size).max(1)
             {
                 return Err(invalid(format_args!(
-                    "page_out_of_range: page begins at 1, and page_size is 1 to {PAGE_MAX}"
+                    "{OUT_OF_RANGE}: page begins at 1, and page_size is 1 to {PAGE_MAX}"
                 )));
             }
             all = all.into_iter().skip((number - 1) * size).take(size).collect();

@@ -48,7 +48,7 @@ impl Request {
     pub(super) async fn serve_topology(&self, method: &str, path: &[&str]) -> Result<Response> {
         let (agent, host) = (&self.agent, path.get(1).copied());
         let bindings = |is_wanted: &dyn Fn(&BindingDefinition) -> bool| -> Result<Response> {
-            Ok(self.show(
+            Ok(self.whole_list(
                 self.bindings(host)?.iter().filter(|it| is_wanted(it)).map(binding).collect(),
             ))
         };
