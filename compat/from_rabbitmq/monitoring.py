@@ -72,6 +72,7 @@ WHOLE = [
     "connections?columns=vhost,user_provided_name",
     "bindings/shop?columns=destination&sort=destination",
 ]
+DISK_FULL = "the disk is nearly full"
 NODE = "disk_free disk_free_limit mem_used mem_limit fd_used fd_total uptime processors"
 # Only Erlang has these, so Walser must leave them out.
 ERLANG = {
@@ -239,6 +240,11 @@ def disk_alarm(lab: Lab) -> None:
 
     lab.start({"log.dir.reserve.bytes": str(reserved_bytes)})
     compare(alarmed(lab.server()), wanted)
+
+    # Each node must log the full disk. Any other error still fails the check.
+    complaints = lab.brokers.complaints
+    expect("the nodes that log the full disk", sum(DISK_FULL in it for it in complaints()), len(lab.nodes))
+    lab.brokers.complaints = lambda: [it for it in complaints() if DISK_FULL not in it]
 
 
 def stream_answers(server: Server) -> Table:
