@@ -17,7 +17,8 @@ from comparing import Table, answers, catch_up, side_by_side
 from pika.exceptions import AMQPConnectionError, ChannelClosedByBroker, ConnectionClosedByBroker
 from servers import Lab, Login, Server, close, compare, drain, send
 
-from harness.lab import PASSWORD
+from harness import brokers
+from harness.lab import PASSWORD, until
 
 ANN = ("ann", PASSWORD)
 BOB = ("bob", PASSWORD)
@@ -257,7 +258,12 @@ def lasting_settings(lab: Lab) -> None:
     server.api("GET operator-policies/shop/cap")
     before = answers(server, "settings", READING) | enforced(server, "settings")
 
-    lab.restart()
+    # `Lab.restart` asks the nodes for their state without TLS, so it cannot be used here.
+    for node in lab.nodes:
+        node.kill()
+        node.start()
+        until("the ports", lambda: all(map(brokers.listening, lab.all_ports)))
+    until("all nodes", lambda: all(it["running"] for it in server.api("GET nodes")))
     compare(answers(server, "settings", READING) | enforced(server, "settings"), before)
 
 
