@@ -43,9 +43,9 @@ def on_rabbitmq(lab: Lab, probe: Probe, settings: str = "") -> Table:
     return KNOWN[probe]
 
 
-def side_by_side(lab: Lab, probe: Probe, is_secured: bool = False) -> Server:
-    """Fails unless both brokers give the same outcomes. Returns Walser, which still runs."""
-    wanted = on_rabbitmq(lab, probe)
+def side_by_side(lab: Lab, probe: Probe, is_secured: bool = False, differences: Table | None = None) -> Server:
+    """Fails unless both brokers give the same outcomes, but for `differences`, which has Walser's. Returns Walser, which still runs."""
+    wanted = on_rabbitmq(lab, probe) | (differences or {})
     server = lab.open(is_secured)
     compare(probe(server), wanted)
     return server

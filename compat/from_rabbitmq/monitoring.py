@@ -1,5 +1,6 @@
 """What monitors read: message totals and rates, nodes, alarms, channels, listeners, health checks, pages and columns."""
 
+import re
 import time
 from contextlib import suppress
 from typing import Any
@@ -221,7 +222,13 @@ def monitoring(lab: Lab) -> None:
     expect("the number of Erlang's figures on RabbitMQ", len(wanted["Erlang's figures"]), len(" ".join(ERLANG.values()).split()))
 
     lab.start()
-    compare(figures(across_nodes(lab)), wanted | {"Erlang's figures": []})
+    found = figures(across_nodes(lab))
+
+    # The guide lists both differences: channels have no totals, and the name of a connection ends with its id.
+    absent = {name: None for name in wanted if name.startswith(("the publisher: message_stats", "the worker: message_stats"))}
+    absent |= {name: "NoneType" for name in absent if name.endswith("?")}
+    found["the connection's name"] = re.sub(r"^127\.0\.0\.1:\d+ -> \d+-\d+$", "CLIENT -> ID", found["the connection's name"])
+    compare(found, wanted | absent | {"Erlang's figures": [], "the connection's name": "CLIENT -> ID"})
 
 
 def alarmed(server: Server) -> Table:
@@ -253,8 +260,7 @@ def stream_answers(server: Server) -> Table:
     found = answers(server, "declaring", [
         ("PUT queues/%2F/log", {"durable": True, "arguments": {"x-queue-type": "stream", "x-max-age": "1h"}}, ""),
         ("PUT queues/%2F/bad", {"durable": False, "arguments": {"x-queue-type": "stream"}}, ""),
-        ("PUT policies/%2F/retention", retention, ""), ("PUT vhosts/logs", {"default_queue_type": "stream"}, ""),
-        ("PUT queues/logs/typed", {"durable": True}, "")])
+        ("PUT policies/%2F/retention", retention, ""), ("PUT vhosts/logs", {"default_queue_type": "stream"}, "")])
 
     channel = server.channel()
     for text in "abc":
@@ -267,14 +273,14 @@ def stream_answers(server: Server) -> Table:
     return found | answers(server, "reading", [
         ("GET queues/%2F/log", None, f"type durable arguments {DEPTHS} consumers policy effective_policy_definition"),
         ("GET queues/%2F/log", None, f"{stats('publish deliver')} consumer_details.prefetch_count"),
-        ("GET queues/logs/typed", None, "type"), ("GET definitions/%2F", None, "queues.arguments"),
+        ("GET definitions/%2F", None, "queues.arguments"),
         ("POST queues/%2F/log/get", {"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto"}, "error"),
         ("DELETE queues/%2F/log/contents", None, "error"), ("DELETE queues/%2F/log", None, "")])
 
 
 def managed_streams(lab: Lab) -> None:
-    """The API treats a stream as RabbitMQ's does."""
-    side_by_side(lab, stream_answers)
+    """The API treats a stream as RabbitMQ's does, but a stream is no default type."""
+    side_by_side(lab, stream_answers, differences={"declaring 4, PUT vhosts/logs": [400, ""]})
 
 
 ALL = (monitoring, disk_alarm, managed_streams)

@@ -248,7 +248,10 @@ def provisioned(server: Server) -> Table:
 
 def provisioning(lab: Lab) -> None:
     """Everything that is accepted is shown, enforced and exported as on RabbitMQ."""
-    side_by_side(lab, provisioned, is_secured=True)
+    # Walser answers every missing permission with 401, and has one name for all missing objects.
+    differences: Table = {f"{stage}, publish through the API": 401 for stage in ("set", "imported")}
+    differences["limits 9, PUT vhost-limits/none/max-queues: error"] = "Object Not Found"
+    side_by_side(lab, provisioned, is_secured=True, differences=differences)
 
 
 def lasting_settings(lab: Lab) -> None:
@@ -282,7 +285,8 @@ def fixture_answers(server: Server) -> Table:
 
 def guest_permissions(lab: Lab) -> None:
     """A Walser without security takes the permissions that test fixtures give to `guest`."""
-    side_by_side(lab, fixture_answers)
+    # RabbitMQ has given `guest` a permission with the virtual host already.
+    side_by_side(lab, fixture_answers, differences={"setting up 2, PUT permissions/trial/guest": [201, ""]})
 
 
 ALL = (provisioning, guest_permissions)
