@@ -218,6 +218,20 @@ def scattered(lab: Lab, scene: Scene) -> None:
     scene.has(queue, count // 2)
 
 
+def many_consumers(_: Lab, scene: Scene) -> None:
+    """One channel has more than 1,000 consumers, and each gets its share."""
+    queue = scene.queue()
+    channel = scene.channel()
+    channel.basic_qos(prefetch_count=1)
+    consumers = [Consumer(channel, queue) for _count in range(1100)]
+    scene.has(queue, 0, len(consumers))
+
+    for _consumer in consumers:
+        scene.admin.basic_publish("", queue, "m")
+    for consumer in consumers:
+        consumer.gets("m")
+
+
 def counts(lab: Lab) -> None:
     """All of these, on the same nodes."""
     lab.start()
@@ -228,4 +242,4 @@ def counts(lab: Lab) -> None:
 def large_state(lab: Lab) -> None:
     """It takes too long for CI."""
     lab.start({"message.max.bytes": "131072"})
-    take(lab, scattered)
+    take(lab, scattered, many_consumers)

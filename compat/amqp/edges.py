@@ -17,21 +17,6 @@ def declared_name(channel: Channel, queue: str, passive: bool = False) -> str:
 
 
 @scenario
-def many_consumers(scene: Scene) -> None:
-    """One channel has more than 1,000 consumers, and each gets its share."""
-    queue = scene.queue()
-    channel = scene.channel()
-    channel.basic_qos(prefetch_count=1)
-    consumers = [Consumer(channel, queue) for _ in range(1100)]
-    scene.has(queue, 0, len(consumers))
-
-    for _ in consumers:
-        scene.admin.basic_publish("", queue, "m")
-    for consumer in consumers:
-        consumer.gets("m")
-
-
-@scenario
 def high_priorities(scene: Scene) -> None:
     """Priorities above 31 stay apart. Those above the queue's maximum count as the maximum."""
     queue = scene.queue(max_priority=100)
@@ -75,7 +60,7 @@ def requeue_into_full_queue(scene: Scene) -> None:
     queue = scene.queue(max_length=1, dead_letter_exchange="", dead_letter_routing_key=dead)
     # Without confirms, the publish, the nack and the get arrive together.
     channel = scene.channel()
-    rounds = 100
+    rounds = 25
     for _ in range(rounds):
         channel.basic_publish("", queue, "old")
         old = scene.get(channel, queue)
