@@ -84,7 +84,7 @@ def transactions(_: Lab, scene: Scene) -> None:
     """A consumer passes over the markers of commits, and a rejection brings nothing back."""
     queues, channel = [scene.queue(it, queue_type="stream") for it in "ab"], scene.channel()
     channel.tx_select()
-    for body in (b"1", b"2", b"3"):
+    for body in "123":
         for queue in queues:
             channel.basic_publish("", queue, body)
         channel.tx_commit()

@@ -225,7 +225,7 @@ def monitoring(lab: Lab) -> None:
     found = figures(across_nodes(lab))
 
     # The guide lists both differences: channels have no totals, and the name of a connection ends with its id.
-    absent = {name: None for name in wanted if name.startswith(("the publisher: message_stats", "the worker: message_stats"))}
+    absent: Table = {name: None for name in wanted if name.startswith(("the publisher: message_stats", "the worker: message_stats"))}
     absent |= {name: "NoneType" for name in absent if name.endswith("?")}
     found["the connection's name"] = re.sub(r"^127\.0\.0\.1:\d+ -> \d+-\d+$", "CLIENT -> ID", found["the connection's name"])
     compare(found, wanted | absent | {"Erlang's figures": [], "the connection's name": "CLIENT -> ID"})
