@@ -309,8 +309,27 @@ class Player:
 
     def cancel_tag(self, client: Client, tag: str) -> None:
         """Ends a consumer."""
+        self.finish_takeover(tag)
         client.consumers.pop(tag, None)
         client.call(spec.Basic.Cancel(consumer_tag=tag))
+
+    def finish_takeover(self, tag: str) -> None:
+        """Lets a single active consumer of a quorum queue take over before it ends, by settling what the others hold."""
+        name = tag.split()[0]
+        queue = self.queues[name]
+        if queue.is_quorum and "x-single-active-consumer" in queue.given and is_accepted("amqp-active-resumes"):
+            for client in self.clients.values():
+                takers = {it for it, consumed in client.consumers.items() if consumed == name and it != tag}
+                self.acknowledge(client, [it for it in client.held + client.uncommitted if it.taker in takers])
+
+    def acknowledge(self, client: Client, deliveries: list[Delivery]) -> None:
+        """Acknowledges deliveries for good. An open transaction is rolled back first."""
+        if deliveries:
+            self.finish(client, commits=False)
+            for delivery in sorted(deliveries):
+                client.held.remove(delivery)
+                client.call(PING, self.settlement(client, delivery, "ack"))
+            self.finish(client, commits=True)
 
     def share(self, client: Client, prefetch: int) -> None:
         """Sets the prefetch that the consumers of the channel share."""
@@ -407,6 +426,8 @@ class Player:
     def prepare_end(self, client: Client) -> None:
         """Avoids the accepted differences among the messages that come back when the channel ends."""
         self.narrow()
+        for tag in sorted(client.consumers):
+            self.finish_takeover(tag)
         for name, queue in self.queues.items():
             if not (queue.is_quorum or self.return_differs(name)):
                 continue
@@ -419,12 +440,7 @@ class Player:
             for tag in own:
                 self.cancel_tag(client, tag)
             kept = 0 if self.return_differs(name) else 1
-            if len(unsettled) > kept:
-                self.finish(client, commits=False)
-                for delivery in sorted(it for it in client.held if it.queue == name)[kept:]:
-                    client.held.remove(delivery)
-                    client.call(PING, self.settlement(client, delivery, "ack"))
-                self.finish(client, commits=True)
+            self.acknowledge(client, sorted(unsettled)[kept:])
         self.returned.update({it.number: it.queue for it in client.held + client.uncommitted})
 
     def leave(self, client: Client, how: str, queue: str) -> None:
