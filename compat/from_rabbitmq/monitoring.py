@@ -280,7 +280,7 @@ def stream_answers(server: Server) -> Table:
 
 def managed_streams(lab: Lab) -> None:
     """The API treats a stream as RabbitMQ's does, but a stream is no default type."""
-    side_by_side(lab, stream_answers, differences={"declaring 4, PUT vhosts/logs": [400, ""]})
+    side_by_side(lab, stream_answers, differences={"declaring 4, PUT vhosts/logs": (400, "")})
 
 
 ALL = (monitoring, disk_alarm, managed_streams)

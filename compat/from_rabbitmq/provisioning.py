@@ -286,7 +286,7 @@ def fixture_answers(server: Server) -> Table:
 def guest_permissions(lab: Lab) -> None:
     """A Walser without security takes the permissions that test fixtures give to `guest`."""
     # RabbitMQ has given `guest` a permission with the virtual host already.
-    side_by_side(lab, fixture_answers, differences={"setting up 2, PUT permissions/trial/guest": [201, ""]})
+    side_by_side(lab, fixture_answers, differences={"setting up 2, PUT permissions/trial/guest": (201, "")})
 
 
 ALL = (provisioning, guest_permissions)
