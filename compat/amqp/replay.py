@@ -49,8 +49,6 @@ def kafka_topic(lab: Lab, scene: Scene) -> None:
 
 def failover(lab: Lab, scene: Scene) -> None:
     """Consumers at different places go on without a gap or a repeat when the leader dies."""
-    if len(lab.nodes) == 1:
-        return
     queue = scene.queue(queue_type="stream")
     doomed = leader(lab, queue)
     avoid(lab, scene, doomed)
@@ -148,6 +146,12 @@ def forged_offset(_: Lab, scene: Scene) -> None:
 
 
 def replay(lab: Lab) -> None:
-    """All of these, on the same nodes."""
+    """All but the failover, on the same nodes."""
     lab.start({"log.retention.check.interval.ms": "1000"})
-    take(lab, kafka_topic, stalled, transactions, retention, other_protocols, no_stream, forged_offset, failover)
+    take(lab, kafka_topic, stalled, transactions, retention, other_protocols, no_stream, forged_offset)
+
+
+def replay_failover(lab: Lab) -> None:
+    """It needs three nodes."""
+    lab.start()
+    take(lab, failover)

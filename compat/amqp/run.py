@@ -47,7 +47,8 @@ WORK = install.RUNS / "amqp"
 # The checks that only Walser can take. Each function gets new nodes.
 OWN = {"rights": [rights.rights], "vhosts": [rights.vhosts], "operating": [operating.operating], "disk": [disk.disk],
        "leftovers": [leftovers.leftovers], "guards": [guards.guards, guards.secured], "corners": [corners.corners],
-       "counts": [counts.counts], "replay": [replay.replay], "large-state": [counts.large_state],
+       "counts": [counts.counts], "replay": [replay.replay],
+       "replay-failover": [replay.replay_failover], "large-state": [counts.large_state],
        "commits": [commits.refusals, commits.crashes]}
 CHECKS = ["scenarios", "programs", "failover", *OWN]
 OUTCOMES = Outcomes("rabbitmq")
@@ -85,7 +86,7 @@ def run(size: int, options: argparse.Namespace) -> None:
             with ExitStack() as cleanup:
                 portable(WORK / "rabbitmq", [rabbitmq.start(WORK / "rabbitmq", cleanup).ports["amqp"]], size, options)
         return
-    checks |= {it.__name__: it for name in options.check for it in OWN.get(name, ()) if size > 1 or name != "leftovers"}
+    checks |= {it.__name__: it for name in options.check for it in OWN.get(name, ()) if size > 1 or name not in ("leftovers", "replay-failover")}
     if "failover" in options.check:
         checks |= {f"failover-{it}": partial(failover.failover, client=it) for it in options.client if it in apps.RECOVERING}
     for name, check in checks.items():

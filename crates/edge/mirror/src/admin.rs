@@ -243,7 +243,7 @@ impl Operator {
         Ok(Promotion { cluster_id: mirror.cluster_id, choice: mirror.choice, topics })
     }
 
-    /// Whoever may write the offsets of the run's group may hold its lease.
+    /// The lease needs the same permission as a commit of the run's offsets.
     async fn claim(&self, claim: &Claim) -> Result<bool> {
         self.promotion(&claim.name)?;
         self.agent

@@ -1,4 +1,4 @@
-//! Commits of routed messages, on a node with a simulated machine.
+//! Commits of routed messages and the limit of a receiver, on a node with a simulated machine.
 
 #![expect(clippy::unwrap_used, reason = "a test says what broke by panicking")]
 

@@ -25,7 +25,7 @@ pub(crate) struct TopicPermissionDefinition {
     pub read: String,
 }
 
-/// Who has limits.
+/// Whether a limit belongs to a virtual host or to a user.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Limited {
     Host,

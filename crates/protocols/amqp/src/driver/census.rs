@@ -129,6 +129,7 @@ impl Routing {
     }
 
     /// Returns the value of a limit that is exceeded. The caller is counted already, so callers at the same moment cannot all pass.
+    /// The highest value stands for no limit, and needs no count.
     pub(crate) async fn exceeded(&self, limit: Limit) -> Option<u64> {
         let most = self
             .node()

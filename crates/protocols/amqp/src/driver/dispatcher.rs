@@ -2,6 +2,7 @@
 //!
 //! Progress is stored by the queue engine, once for each priority. Members and what they hold are not stored: after a
 //! failover they attach again, and claim it. A dispatcher without work ends, and leaves a note of a few bytes.
+//! A stream queue has no progress: each member has its own position (`streaming`).
 
 mod backlog;
 mod counting;

@@ -47,7 +47,7 @@ impl Inspect for Queues {
             let (image, mut counting) = (node.image(), Vec::new());
             // Somebody has to report a partition without a leader.
             let first = image.brokers().find(|it| !it.fenced).map(|it| it.id);
-            // Nothing waits in a stream queue: it keeps its messages for whoever wants them.
+            // A stream queue has no backlog, because its consumers remove no message.
             let queues = image.topology().queues().filter(|it| !it.rules.is_stream());
             for (queue, topic) in queues.filter_map(|it| Some((it, image.topic_by_id(it.topic)?))) {
                 let own = (0..)
