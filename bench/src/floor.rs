@@ -206,7 +206,7 @@ impl Floor {
                 Ok(Filled::Closed) | Err(_) => return false,
             }
         }
-        Self::answer(token, connection, (&mut self.store, &mut self.copies), &mut self.parked)
+        Self::answer(token, connection, &mut self.store, &mut self.copies, &mut self.parked)
             && (self.copies.is_some() || connection.flush(token, &self.poller).is_ok())
     }
 
@@ -214,7 +214,8 @@ impl Floor {
     fn answer(
         token: usize,
         connection: &mut Connection,
-        (store, copies): (&mut Store, &mut Option<Copies>),
+        store: &mut Store,
+        copies: &mut Option<Copies>,
         parked: &mut Vec<usize>,
     ) -> bool {
         while connection.parked.is_none() {
@@ -263,12 +264,8 @@ impl Floor {
                 continue;
             }
             self.store.finish(&fetch, &mut connection.output);
-            if !Self::answer(
-                token,
-                connection,
-                (&mut self.store, &mut self.copies),
-                &mut self.parked,
-            ) || connection.flush(token, &self.poller).is_err()
+            if !Self::answer(token, connection, &mut self.store, &mut self.copies, &mut self.parked)
+                || connection.flush(token, &self.poller).is_err()
             {
                 lost.push(token);
             }

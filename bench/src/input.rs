@@ -90,7 +90,8 @@ impl Input {
 
     fn make_room(&mut self) -> io::Result<()> {
         if self.start == self.end {
-            (self.start, self.end) = (0, 0);
+            self.start = 0;
+            self.end = 0;
         }
         let needed = self.frame_len()?.unwrap_or(0);
         let short = needed.saturating_sub(self.buffer.len() - self.start);

@@ -82,7 +82,8 @@ impl Poller {
         }
         let mut rang = false;
         for event in &self.events {
-            let (flags, data) = (event.flags, event.data);
+            let flags = event.flags;
+            let data = event.data;
             match usize::try_from(data.u64()) {
                 _ if data.u64() == TIMER => rang = true,
                 Ok(token) => ready.push(Ready {

@@ -59,7 +59,8 @@ fn check(data: &[u8]) {
     let Some((text, value)) = str::from_utf8(data).ok().and_then(|it| it.split_once('\n')) else { return };
     filter::check(text, value);
     if names::is_filter(text) && names::is_name(value) {
-        let (mut trie, mut is_selected) = (names::Trie::<()>::default(), false);
+        let mut trie = names::Trie::<()>::default();
+let mut is_selected = false;
         trie.update(text, |it| *it = Some(()));
         trie.select(value, &mut |()| is_selected = true);
         assert_eq!(is_selected, names::matches(text, value));

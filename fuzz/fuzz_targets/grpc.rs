@@ -40,7 +40,9 @@ fn survives<M: Message + Default>(data: &[u8]) -> Option<M> {
 }
 
 fn check(data: &[u8]) {
-    let (mut whole, mut pieces, mut scanner) = (data.to_vec(), data.to_vec(), Scanner::new());
+    let mut whole = data.to_vec();
+let mut pieces = data.to_vec();
+let mut scanner = Scanner::new();
     Scanner::new().scan(&mut whole);
     pieces.chunks_mut(1 + data.len() % 7).for_each(|piece| scanner.scan(piece));
     assert_eq!(whole, pieces);

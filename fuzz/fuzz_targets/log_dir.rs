@@ -82,7 +82,8 @@ fn check(data: &[u8]) {
     let value = walser_fuzz::sample_batch(Codec::None, 0);
     let _ = log.append_as_leader(&value, LeaderEpoch(i32::MAX - 1), Origin::Client);
     let _ = log.sync();
-    let (start, end) = (log.log_start(), log.log_end());
+    let start = log.log_start();
+let end = log.log_end();
     let fenced = log.fenced().is_some();
     drop(log);
     let closed = dir.close();

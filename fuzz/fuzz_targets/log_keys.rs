@@ -53,7 +53,8 @@ fn seeds() -> Vec<Vec<u8>> {
         let dir = LogDir::open(&env, Path::new("/data"), 1).expect("a new directory");
         let config = LogConfig { key_index: Some(&[]), ..LogConfig::default() };
         let log = dir.open_log("t", 0, Uuid::from_u128(77), config).expect("a new log");
-        let (mut batch, value) = (BatchBuilder::new(Codec::None), vec![0; 70_000 / count as usize]);
+        let mut batch = BatchBuilder::new(Codec::None);
+let value = vec![0; 70_000 / count as usize];
         for number in 0..count {
             batch.push(Timestamp(1), Some(&number.to_be_bytes()), Some(&value), &[]);
         }

@@ -67,7 +67,8 @@ fn check(data: &[u8]) {
                 for filter in wishes.iter().flatten().map(|it| &*it.subscription.filter) {
                     let mut trie = names::Trie::<_>::default();
                     trie.update(filter, |it| *it = Some(()));
-                    let (name, mut is_found) = (filter.replace(['+', '#'], "x"), false);
+                    let name = filter.replace(['+', '#'], "x");
+let mut is_found = false;
                     trie.select(&name, &mut |()| is_found = true);
                     assert!(is_found && names::matches(filter, &name));
                 }
@@ -78,7 +79,9 @@ fn check(data: &[u8]) {
 }
 
 fn survives(message: &machine::Message, version: Version) {
-    let (qos, is_retained, mut out) = (message.qos, message.is_retained, Vec::new());
+    let qos = message.qos;
+let is_retained = message.is_retained;
+let mut out = Vec::new();
     let outgoing = Outgoing { message, qos, id: 1, is_retained, is_repeated: false, subscription_ids: &[], now_ms: 0 };
     assert!(encode::publish(&mut out, (version, usize::MAX), &outgoing));
     out.extend_from_slice(&message.payload);

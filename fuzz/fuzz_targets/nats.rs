@@ -7,7 +7,8 @@ use subjects::{Message, Peer, Router, headers};
 const PAYLOAD_MAX: usize = 1 << 10;
 
 fn check(mut data: &[u8]) {
-    let (mut router, mut filters) = (Router::default(), Vec::new());
+    let mut router = Router::default();
+let mut filters = Vec::new();
     loop {
         let (op, len) = match codec::parse(data, PAYLOAD_MAX) {
             Ok(Parsed::Whole(op, len)) => (op, len),

@@ -55,7 +55,8 @@ impl Build {
             println!("    waiting: another checkout builds {name}");
             lock.lock()?;
         }
-        let (source, target) = (directory.join("source"), directory.join("target"));
+        let source = directory.join("source");
+        let target = directory.join("target");
         fs::create_dir_all(&source)?;
         let checkout = tidy::root()?;
         for part in SOURCES {

@@ -35,7 +35,8 @@ const HOST: &str = "broker.example";
 const START_SECONDS_MAX: u64 = 30;
 
 pub fn run(arguments: &[String]) -> Result<ExitCode> {
-    let (mut check, mut profile) = (false, "dist".to_owned());
+    let mut check = false;
+    let mut profile = "dist".to_owned();
     let mut arguments = arguments.iter();
     while let Some(argument) = arguments.next() {
         match argument.as_str() {
@@ -179,7 +180,8 @@ impl Dist {
     }
 
     fn buildah(&self, arguments: &[&str]) -> Command {
-        let (mut command, storage) = (as_root("buildah"), self.directory.join("buildah"));
+        let mut command = as_root("buildah");
+        let storage = self.directory.join("buildah");
         command.args(["--storage-driver", "vfs", "--root"]).arg(storage.join("root"));
         command.arg("--runroot").arg(storage.join("run")).args(arguments).stdin(Stdio::null());
         command

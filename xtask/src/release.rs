@@ -26,7 +26,9 @@ Makes an archive, a Debian package, a container image and a Python wheel in targ
 ";
 
 pub fn run(arguments: &[String]) -> Result<ExitCode> {
-    let (mut checks, mut may_be_dirty, mut profile) = (false, false, "dist");
+    let mut checks = false;
+    let mut may_be_dirty = false;
+    let mut profile = "dist";
     let mut architectures = Architecture::ALL.to_vec();
     let mut arguments = arguments.iter().map(String::as_str);
     while let Some(argument) = arguments.next() {

@@ -102,7 +102,8 @@ fn children_cpu_seconds() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/self/stat").ok()?;
     // After the program's name, which may hold anything: fields 16 and 17 of proc(5), of which 3 is the first here.
     let mut fields = text.rsplit_once(") ")?.1.split(' ').skip(13);
-    let (user, system): (u64, u64) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+    let user: u64 = fields.next()?.parse().ok()?;
+    let system: u64 = fields.next()?.parse().ok()?;
     Some((user + system) / TICKS_PER_SECOND)
 }
 

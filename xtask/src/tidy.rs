@@ -323,7 +323,8 @@ fn is_path(name: &str) -> bool {
 fn is_file(name: &str, files: &[String]) -> bool {
     let name = name.trim_end_matches('/');
     let below = format!("{name}/");
-    let (end, inside) = (format!("/{name}"), format!("/{name}/"));
+    let end = format!("/{name}");
+    let inside = format!("/{name}/");
     files.iter().any(|file| {
         file == name || file.starts_with(&below) || file.ends_with(&end) || file.contains(&inside)
     })

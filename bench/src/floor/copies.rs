@@ -104,8 +104,8 @@ impl SyncedFile {
     /// Writes and syncs the first `len` bytes of [`SyncedFile::pages`].
     fn sync(&mut self, len: usize) -> io::Result<()> {
         self.pages(len);
-        let (skip, len) =
-            (self.memory.as_ptr().align_offset(PAGE_BYTES), len.next_multiple_of(PAGE_BYTES));
+        let skip = self.memory.as_ptr().align_offset(PAGE_BYTES);
+        let len = len.next_multiple_of(PAGE_BYTES);
         if self.position + len > FILE_BYTES {
             self.position = 0;
         }

@@ -96,7 +96,9 @@ impl Store {
     /// Answers a request. Returns `None` if the floor server does not support it.
     pub(super) fn answer(&mut self, request: &mut [u8], out: &mut Output) -> Option<Answer> {
         let mut head = Cursor::new(request);
-        let (key, version, correlation_id) = (head.int16()?, head.int16()?, head.int32()?);
+        let key = head.int16()?;
+        let version = head.int16()?;
+        let correlation_id = head.int32()?;
         if key == ApiKey::Produce.number() && version == PRODUCE {
             return self.produce(request, correlation_id, out).map(|()| Answer::Done);
         }
@@ -256,7 +258,8 @@ impl Store {
                 let (code, end, start) = match partition {
                     None => (ErrorCode::UnknownTopicOrPartition, -1, -1),
                     Some(found) => {
-                        let (start, end) = (found.log_start(), found.next_offset);
+                        let start = found.log_start();
+                        let end = found.next_offset;
                         let code = if (start..=end).contains(&asked.fetch_offset) {
                             ErrorCode::None
                         } else {

@@ -80,7 +80,8 @@ impl EndToEnd {
     fn is_there(&self, consumer: &Consumer) -> bool {
         consumer.partitions.iter().zip(&consumer.offsets).all(|(partition, offset)| {
             let at = *partition as usize;
-            let (first, acked) = (self.firsts.get(at), self.acked.get(at));
+            let first = self.firsts.get(at);
+            let acked = self.acked.get(at);
             offset - first.unwrap_or(&0) >= acked.unwrap_or(&0) * self.records
         })
     }
@@ -153,7 +154,9 @@ impl Load for EndToEnd {
     ) -> Result<(), BenchError> {
         let Some(number) = sent.link.checked_sub(self.producer_count) else {
             let mut wrong = None;
-            let (firsts, acked, records) = (&self.firsts, &mut self.acked, self.records);
+            let firsts = &self.firsts;
+            let acked = &mut self.acked;
+            let records = self.records;
             let each = |batch: &Acked| {
                 let at = batch.partition as usize;
                 if let (Some(first), Some(acked)) = (firsts.get(at), acked.get_mut(at)) {

@@ -40,7 +40,8 @@ impl Fetch {
         let bytes = i32::try_from(response_bytes).unwrap_or(i32::MAX);
         let limits = FetchLimits { max_wait_ms: 500, max_bytes: bytes, partition_max_bytes: bytes };
         let mut readers = Vec::new();
-        let (connections, window) = (workload.connections as usize, window as usize);
+        let connections = workload.connections as usize;
+        let window = window as usize;
         for number in 0..connections * window {
             let led = leaders.share(number / window, connections).partitions;
             let partition = led.get(number % led.len().max(1)).copied().unwrap_or(0);

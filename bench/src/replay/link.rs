@@ -82,7 +82,8 @@ impl Link {
         let mut full = false;
         while !self.unsent.is_empty() && !full {
             let mut slices = [IoSlice::new(&[]); 3 * FRAMES_AT_ONCE];
-            let (mut count, mut asked) = (0, 0);
+            let mut count = 0;
+            let mut asked = 0;
             for (three, unsent) in slices.chunks_exact_mut(3).zip(&self.unsent) {
                 let (front, tail) = unsent.frame.pieces();
                 let head = unsent.head.get(unsent.gone..).unwrap_or_default();

@@ -55,10 +55,12 @@ mod tests {
     fn count(arrivals: Arrivals) -> (u64, u64) {
         let mut schedule = Schedule::new(arrivals).unwrap();
         let end = schedule.next() + 10_000_000_000;
-        let (mut count, mut last) = (0, 0);
+        let mut count = 0;
+        let mut last = 0;
         while let Some(due) = schedule.take(end) {
             assert!(due >= last, "times rise");
-            (count, last) = (count + 1, due);
+            count += 1;
+            last = due;
         }
         (count, last)
     }

@@ -52,7 +52,9 @@ impl Tally {
     }
 
     pub(super) fn open(&mut self, from: u64, to: u64) {
-        (self.counting, self.from, self.to) = (true, from, to);
+        self.counting = true;
+        self.from = from;
+        self.to = to;
     }
 
     pub(super) fn close(&mut self) {
@@ -83,7 +85,8 @@ impl Tally {
     /// Lists the first offset of an acknowledged batch, with the start and the end of its request.
     pub(super) fn list(&mut self, partition: u32, offset: i64, (intended, now): (u64, u64)) {
         if self.second_of(intended).is_some() {
-            let (sent_us, answered_us) = (clock::to_wall_us(intended), clock::to_wall_us(now));
+            let sent_us = clock::to_wall_us(intended);
+            let answered_us = clock::to_wall_us(now);
             self.answers.push(Answered { partition, offset, sent_us, answered_us });
         }
     }

@@ -117,8 +117,10 @@ pub(crate) fn run(walser: &Path, file: &Path, scratch: &Path, write: bool) -> Re
     };
     let mut counted = Record::default();
     for subject in SUBJECTS {
-        let (name, requests) = (subject.name.to_owned(), u64::from(subject.requests));
-        let (mut once, mut twice) = (Cost::MAX, Cost::MAX);
+        let name = subject.name.to_owned();
+        let requests = u64::from(subject.requests);
+        let mut once = Cost::MAX;
+        let mut twice = Cost::MAX;
         let mut each = Cost::MAX;
         for _ in 0..TRIES_MAX {
             once = once.min(total(walser, scratch, subject, subject.requests)?);
@@ -186,7 +188,8 @@ fn compare(recorded: &Record, counted: &Record) -> Result<ExitCode> {
     if worse == 0 {
         return Ok(ExitCode::SUCCESS);
     }
-    let (rustc, processor) = (rustc()?, crate::machine::processor()?);
+    let rustc = rustc()?;
+    let processor = crate::machine::processor()?;
     if rustc != recorded.rustc {
         eprintln!("recorded with {}, counted with {rustc}", recorded.rustc);
     }

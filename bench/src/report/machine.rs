@@ -67,7 +67,9 @@ pub(crate) fn processor() -> Result<String> {
             .map_or_else(String::new, |(_, value)| value.trim().to_owned())
     };
     // Virtual machines often hide the product name. Family and model still identify the generation.
-    let (name, family, model) = (field("model name"), field("cpu family"), field("model\t"));
+    let name = field("model name");
+    let family = field("cpu family");
+    let model = field("model\t");
     Ok(format!("{name} (family {family}, model {model})"))
 }
 

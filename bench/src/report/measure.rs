@@ -179,7 +179,7 @@ impl Session {
                         self.compaction(kind, &storage, *bytes, load).map(whole)
                     }
                     Work::Backlog { bytes, cache_bytes, load } => {
-                        self.backlog(kind, &storage, (*bytes, *cache_bytes), load).map(whole)
+                        self.backlog(kind, &storage, *bytes, *cache_bytes, load).map(whole)
                     }
                     Work::Failover { partitions, kills, rest_seconds } => {
                         self.failover(kind, &storage, *partitions, *kills, *rest_seconds).map(whole)
@@ -193,7 +193,8 @@ impl Session {
             return Ok(());
         };
         let storage = self.storage(place)?;
-        let (programs, count) = (self.programs.clone(), self.options.nodes);
+        let programs = self.programs.clone();
+        let count = self.options.nodes;
         let start = |name: &str| cluster::start(&programs, kind, &storage.path().join(name), count);
         let mut nodes = start("broker")?;
         self.warm(kind, &nodes)?;

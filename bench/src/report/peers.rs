@@ -409,7 +409,8 @@ fn ports(dir: &Path) -> Result<(u16, u16)> {
             return Ok((one, other));
         }
     }
-    let (one, other) = (free_port()?, free_port()?);
+    let one = free_port()?;
+    let other = free_port()?;
     std::fs::write(file, format!("{one} {other}\n"))?;
     Ok((one, other))
 }

@@ -125,8 +125,8 @@ fn draw_panel(svg: &mut String, panel: &Panel, left: f64, top: f64, width: f64, 
             y,
             row - 6.0
         );
-        let (from, to) =
-            (left + NAMES + bar.value.min * scale, left + NAMES + bar.value.max * scale);
+        let from = left + NAMES + bar.value.min * scale;
+        let to = left + NAMES + bar.value.max * scale;
         if to - from > 2.0 {
             line(svg, "whisker", (from, middle), (to, middle));
             line(svg, "whisker", (from, middle - 4.0), (from, middle + 4.0));
@@ -167,7 +167,10 @@ impl Axis {
 }
 
 fn draw_chart(svg: &mut String, chart: &Chart, top: f64) {
-    let (left, right, upper, lower) = (78.0, 800.0, top + 40.0, top + 320.0);
+    let left = 78.0;
+    let right = 800.0;
+    let upper = top + 40.0;
+    let lower = top + 320.0;
     let ys = chart.lines.iter().flat_map(|line| line.points.iter());
     let positive = |value: f64| value > 0.0;
     let smallest = ys.clone().map(|(_, y)| y.min).filter(|y| positive(*y)).fold(f64::MAX, f64::min);

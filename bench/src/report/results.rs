@@ -112,7 +112,8 @@ impl Results {
 /// The minimum, median and maximum; `None` if there are no values.
 pub(crate) fn spread(mut values: Vec<f64>) -> Option<Spread> {
     values.sort_by(f64::total_cmp);
-    let (min, max) = (*values.first()?, *values.last()?);
+    let min = *values.first()?;
+    let max = *values.last()?;
     let middle = values.len() / 2;
     let median = if values.len() % 2 == 1 {
         *values.get(middle)?

@@ -114,7 +114,8 @@ fn usage(image: &Image) -> BTreeMap<NodeId, Usage> {
 /// Prints the table of `docs/design/scale.md`.
 pub(crate) fn run() -> Result<()> {
     let resident = || crate::usage::footprint(std::process::id()).map(|it| it.rss_mb);
-    let (before, image) = (resident()?, cluster());
+    let before = resident()?;
+    let image = cluster();
     println!(
         "The image takes {:.0} MB.\n\n| step | ms | result |\n|---|--:|---|",
         resident()? - before
@@ -149,7 +150,8 @@ pub(crate) fn run() -> Result<()> {
         |(image, _)| format!("{} topics", image.topic_count()),
     )?;
     let grown = after(&image, &registration(NODES + 1));
-    let (usage, dead) = (usage(&grown), BTreeSet::new());
+    let usage = usage(&grown);
+    let dead = BTreeSet::new();
     let situation = Situation {
         usage: &usage,
         dead: &dead,

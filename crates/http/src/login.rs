@@ -52,7 +52,8 @@ impl Logins {
 
     /// At a limit, the oldest login makes room.
     pub fn remember(&self, secret: Secret<'_>, peer: Peer, caller: &Caller) {
-        let (digest, mut known) = (self.digest(secret, peer), self.known.lock());
+        let digest = self.digest(secret, peer);
+        let mut known = self.known.lock();
         let is_own = |other: &Caller| other.principal() == caller.principal();
         let has_many = known.values().filter(|it| is_own(&it.0)).count() >= LOGINS_MAX.1;
         if has_many || known.len() >= LOGINS_MAX.0 {

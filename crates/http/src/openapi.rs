@@ -11,8 +11,8 @@ use crate::table;
 /// The document for the common routes and some more.
 #[must_use]
 pub fn document(more: &[Routes]) -> Value {
-    let (mut requests, mut responses) =
-        (settings().into_generator(), settings().for_serialize().into_generator());
+    let mut requests = settings().into_generator();
+    let mut responses = settings().for_serialize().into_generator();
     let mut paths = json!({});
     for route in table::all(more) {
         let operation = Operation {

@@ -44,12 +44,15 @@ const PROTECTION: [(&str, &str); 5] = [
 ];
 
 pub(crate) fn build(app: &Arc<App>, additions: &Additions) -> Router {
-    let (is_own, mut router) = (app.alone.is_none(), Router::new());
+    let is_own = app.alone.is_none();
+    let mut router = Router::new();
     let prefix = if is_own { &*app.config.path_prefix } else { "" };
     let foreign = additions.foreign_routes.iter().flat_map(|it| it());
     for route in table::all(&additions.routes).into_iter().filter(|_| is_own).chain(foreign) {
         let Ok(method) = MethodFilter::try_from(route.method.clone()) else { continue };
-        let (path, app, route) = (format!("{prefix}{}", route.path), app.clone(), Arc::new(route));
+        let path = format!("{prefix}{}", route.path);
+        let app = app.clone();
+        let route = Arc::new(route);
         let handler = async move |request: Request| {
             let respond = failure_for(&app, request.uri());
             run(app, route, request).await.unwrap_or_else(respond)
@@ -70,7 +73,8 @@ pub(crate) fn build(app: &Arc<App>, additions: &Additions) -> Router {
             "This port serves only routes below /api. The console has a port of its own.".to_owned()
         }
     });
-    let (one, other) = (app.clone(), app.clone());
+    let one = app.clone();
+    let other = app.clone();
     router
         .method_not_allowed_fallback(async move |uri: Uri| {
             failure_for(&one, &uri)(Code::WrongMethod.says("The route has no such method."))
@@ -180,9 +184,11 @@ async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Respo
     if is_public || is_by_token || route.is_brief {
         return handle(&route, call, body).await;
     }
-    let (place, (sender, outcome)) = (app.changes.take(call.user(), 1).await, oneshot::channel());
+    let place = app.changes.take(call.user(), 1).await;
+    let (sender, outcome) = oneshot::channel();
     app.tasks.spawn(async move {
-        let (app, _held) = (call.app.clone(), (place, room));
+        let app = call.app.clone();
+        let _held = (place, room);
         let outcome = handle(&route, call, body).await;
         app.gateway.surveyor().note_change(false);
         let _ = sender.send(outcome);

@@ -72,19 +72,21 @@ impl Server {
     /// Serves the connections of a listener.
     pub fn listen(&self, mut listener: Listener, tls: Tls) {
         let local_port = listener.local_address().map_or(0, |it| it.port());
-        let (server, counts) = (self.clone(), self.counts.clone());
+        let server = self.clone();
+        let counts = self.counts.clone();
         let serve = move |stream, from: SocketAddr, place| {
             let entrance = Entrance::new(FrontEnd::Http, from.ip());
             server.clone().serve(
                 stream,
                 Peer { entrance, local_port, is_tls: tls != Tls::Off },
-                (tls, place),
+                tls,
+                place,
             )
         };
         listeners::Backlog::prepare(&listener);
         let table = self.app.gateway.connections().clone();
         self.app.tasks.spawn_supervised(&self.app.gateway.env().supervisor, async move {
-            listeners::accept(&mut listener, (&counts, Some(&table)), serve).await
+            listeners::accept(&mut listener, &counts, Some(&table), serve).await
         });
     }
 
@@ -98,10 +100,11 @@ impl Server {
         self.app.tasks.stop().await;
     }
 
-    async fn serve(self, stream: Stream, mut peer: Peer, (tls, place): (Tls, Place)) {
-        let (guard, offer) = (self.app.gateway.guard(), (tls, socket::PROTOCOLS));
+    async fn serve(self, stream: Stream, mut peer: Peer, tls: Tls, place: Place) {
+        let guard = self.app.gateway.guard();
+        let offer = (tls, socket::PROTOCOLS);
         let Ok(stream) =
-            listeners::secure(guard, (stream, &mut peer.entrance), offer, RECEIVE_WAIT).await
+            listeners::secure(guard, stream, &mut peer.entrance, offer, RECEIVE_WAIT).await
         else {
             return;
         };
@@ -115,10 +118,9 @@ impl Server {
         let service = service_fn(move |mut request: hyper::Request<Incoming>| {
             request.extensions_mut().insert(peer);
             request.extensions_mut().insert(slot.clone());
-            let (app, router) = (
-                self.app.clone(),
-                self.router.get_or_init(|| router::build(&self.app, &self.additions)).clone(),
-            );
+            let app = self.app.clone();
+            let router =
+                self.router.get_or_init(|| router::build(&self.app, &self.additions)).clone();
             async move {
                 let response = router::answer(&app, router, request.map(Body::new)).await;
                 Ok::<_, Infallible>(response.map(|it| Counted::new(it, app.gateway.budget())))

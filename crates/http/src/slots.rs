@@ -27,8 +27,9 @@ pub(crate) struct Slot {
 impl Slots {
     /// One request takes at most `largest` of the `total`.
     pub fn new(total: usize, largest: usize) -> Slots {
-        let (all, users, returned) =
-            (Semaphore::new(total).into(), Pool::default(), Arc::default());
+        let all = Semaphore::new(total).into();
+        let users = Pool::default();
+        let returned = Arc::default();
         Slots { all, users, shared: total - largest, returned }
     }
 
@@ -72,7 +73,9 @@ mod tests {
 
     #[test]
     fn the_waiting_requests_of_one_user_hold_up_no_other() {
-        let (slots, greedy, other) = (Slots::new(8, 1), "greedy".into(), "other".into());
+        let slots = Slots::new(8, 1);
+        let greedy = "greedy".into();
+        let other = "other".into();
         let mut held =
             Vec::from_iter((0..8).map_while(|_| slots.take(Some(&greedy), 1).now_or_never()));
         let mut waiting = Box::pin(slots.take(Some(&greedy), 1));

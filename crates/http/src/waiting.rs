@@ -35,12 +35,12 @@ pub async fn serve_waiting(waiting: &Waiting, listener: &mut Listener, tls: Tls)
             Box::pin(serve(waiting.clone(), stream, Entrance::new(FrontEnd::Http, from.ip()), tls));
         async move { drop((timeout(RECEIVE_WAIT, serving).await, place)) }
     };
-    listeners::accept(listener, (&socket::counts(), None), serve).await
+    listeners::accept(listener, &socket::counts(), None, serve).await
 }
 
 async fn serve(waiting: Waiting, stream: Stream, mut entrance: Entrance, tls: Tls) -> Option<()> {
     let offer = (tls, socket::PROTOCOLS);
-    let stream = listeners::secure(waiting.guard(), (stream, &mut entrance), offer, RECEIVE_WAIT)
+    let stream = listeners::secure(waiting.guard(), stream, &mut entrance, offer, RECEIVE_WAIT)
         .await
         .ok()?;
     let service = service_fn(move |request: hyper::Request<Incoming>| {

@@ -91,10 +91,8 @@ impl Upgrade {
 
 fn fragments(text: Bytes) -> impl Iterator<Item = Message> {
     (0..text.len()).step_by(FRAGMENT_BYTES).map(move |start| {
-        let (end, kind) = (
-            text.len().min(start + FRAGMENT_BYTES),
-            if start == 0 { Data::Text } else { Data::Continue },
-        );
+        let end = text.len().min(start + FRAGMENT_BYTES);
+        let kind = if start == 0 { Data::Text } else { Data::Continue };
         Message::Frame(Frame::message(
             text.slice(start..end),
             OpCode::Data(kind),

@@ -56,7 +56,8 @@ async fn work(address: &str) -> Result<(), Box<dyn Error>> {
 }
 
 async fn measure(link: &str, bus: &Bus) -> Result<(), Box<dyn Error>> {
-    let (clock, bus) = (Env::system().clock, bus.clone());
+    let clock = Env::system().clock;
+    let bus = bus.clone();
     // The future of `main` is woken more slowly than a task.
     let measuring = tokio::spawn(async move {
         let mut times = Vec::with_capacity(WARM_UP + REQUESTS);

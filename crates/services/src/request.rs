@@ -44,7 +44,8 @@ impl Bus {
         A: Serialize,
         F: Future<Output = Result<A, Failure>>,
     {
-        let (inbox, payload) = (self.client().new_inbox(), json::encode(value)?);
+        let inbox = self.client().new_inbox();
+        let payload = json::encode(value)?;
         let mut questions = Feed::open(self, &inbox, None).await?;
         let block = Block::default().with(headers::CALLBACK, &inbox);
         let mut replied = pin!(self.exchange(subject, block, &payload));
@@ -90,10 +91,12 @@ impl Bus {
         id: &str,
         payload: &[u8],
     ) -> Result<R, Error> {
-        let (clock, limit) = (&self.env().clock, self.timeout.min(REPEATS));
+        let clock = &self.env().clock;
+        let limit = self.timeout.min(REPEATS);
         let until = clock.monotonic() + limit;
         let left = || until.saturating_sub(clock.monotonic());
-        let (mut pause, mut unknown) = (PAUSE_MIN, None);
+        let mut pause = PAUSE_MIN;
+        let mut unknown = None;
         loop {
             // A node that dies sends no error, so one attempt must not take all the time.
             let attempt = self.with_timeout(left().min(limit / 3));

@@ -58,9 +58,11 @@ impl Bus {
         F: Future<Output = Result<R, Failure>> + Send,
     {
         let (mut intake, stop) = Intake::open(self, filter, None).await?;
-        let (listing, handler) = (intake.listing.clone(), Arc::new(handler));
+        let listing = intake.listing.clone();
+        let handler = Arc::new(handler);
         let run = move |call: Owned| {
-            let (listing, handler) = (listing.clone(), handler.clone());
+            let listing = listing.clone();
+            let handler = handler.clone();
             async move {
                 let began = listing.now();
                 let handling = async {

@@ -100,7 +100,8 @@ impl Options {
         let temporary =
             self.folder.is_none().then(|| Temporary::new(folder.clone())).transpose()?;
         let config = self.config(&folder.to_string_lossy())?;
-        let ((ready, started), (stop, stopped)) = (mpsc::channel(), oneshot::channel());
+        let (ready, started) = mpsc::channel();
+        let (stop, stopped) = oneshot::channel();
         let thread = std::thread::Builder::new().name("walser".to_owned());
         let thread =
             thread.spawn(move || run(config, self.patience, &ready, stopped)).map_err(system)?;
@@ -126,7 +127,8 @@ impl Options {
             own.extend(cfg!(feature = "http").then_some(("http.listeners", "127.0.0.1:0")));
             own.extend(cfg!(feature = "rocketmq").then_some(("rocketmq.listeners", "127.0.0.1:0")));
         }
-        let (mut settings, source) = (Settings::new(), Source::Flag(Arc::from("Options::set")));
+        let mut settings = Settings::new();
+        let source = Source::Flag(Arc::from("Options::set"));
         for (name, value) in
             own.into_iter().chain(self.settings.iter().map(|(name, value)| (&**name, &**value)))
         {

@@ -95,7 +95,8 @@ where
         if !IS_JSON.load(Ordering::Relaxed) {
             return self.0.format_event(context, line, event);
         }
-        let (mut fields, mut time) = (Fields(Map::new()), String::new());
+        let mut fields = Fields(Map::new());
+        let mut time = String::new();
         SystemTime.format_time(&mut Writer::new(&mut time))?;
         fields.add("time", time);
         fields.add("level", event.metadata().level().as_str());

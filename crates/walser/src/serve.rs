@@ -146,7 +146,8 @@ pub async fn serve_on(
     let for_nodes = listeners.iter().position(|listener| listener.name == config.node_listener);
     let failed = |error| translate(directory.clone(), error);
     let starting = Broker::open(env.clone(), config, endpoints).await.map_err(failed)?;
-    let (waiting, mut start) = (starting.waiting(), starting.finish());
+    let waiting = starting.waiting();
+    let mut start = starting.finish();
     let broker = tokio::select! {
         started = &mut start => started.map_err(failed)?,
         () = waiting.begun() => {
@@ -184,7 +185,9 @@ pub async fn serve_on(
         front.listen_as(&listener.name, socket);
     }
     #[cfg(feature = "http")]
-    let (urls, http_server) = (http.urls.clone(), http.serve(&gateway));
+    let urls = http.urls.clone();
+    #[cfg(feature = "http")]
+    let http_server = http.serve(&gateway);
     #[cfg(not(feature = "http"))]
     let urls = Vec::new();
     #[cfg(feature = "rocketmq")]
@@ -193,15 +196,14 @@ pub async fn serve_on(
         rocketmq.serve(|| rocketmq::Server::new(gateway.clone()), rocketmq::Server::listen),
     );
     #[cfg(not(feature = "rocketmq"))]
-    let (rocketmq, rocketmq_remoting) = (Vec::new(), Vec::new());
+    let rocketmq = Vec::new();
+    #[cfg(not(feature = "rocketmq"))]
+    let rocketmq_remoting = Vec::new();
     #[cfg(feature = "rocketmq")]
-    let (rocketmq_remoting, remoting_server) = (
-        remoting.addresses(),
-        remoting.serve(
-            || rocketmq::RemotingServer::new(gateway.clone()),
-            rocketmq::RemotingServer::listen,
-        ),
-    );
+    let rocketmq_remoting = remoting.addresses();
+    #[cfg(feature = "rocketmq")]
+    let remoting_server = remoting
+        .serve(|| rocketmq::RemotingServer::new(gateway.clone()), rocketmq::RemotingServer::listen);
     #[cfg(feature = "mqtt")]
     let (mqtt, mqtt_server) = (
         mqtt.addresses(),
@@ -224,23 +226,24 @@ pub async fn serve_on(
         ),
     );
     #[cfg(not(feature = "amqp"))]
-    let (amqp, amqp_service) = (Vec::new(), None);
+    let amqp = Vec::new();
+    #[cfg(not(feature = "amqp"))]
+    let amqp_service = None;
     #[cfg(all(feature = "amqp", feature = "http"))]
-    let (amqp_management, management_server) = (
-        management.addresses(),
-        management.serve(
-            || {
-                ::http::Server::new(
-                    gateway.clone(),
-                    open_files::open_files_max(),
-                    amqp::management::additions(),
-                )
-            },
-            |it, socket, tls| {
-                amqp::note_listener(&gateway, "http", &socket, tls);
-                it.listen(socket, tls);
-            },
-        ),
+    let amqp_management = management.addresses();
+    #[cfg(all(feature = "amqp", feature = "http"))]
+    let management_server = management.serve(
+        || {
+            ::http::Server::new(
+                gateway.clone(),
+                open_files::open_files_max(),
+                amqp::management::additions(),
+            )
+        },
+        |it, socket, tls| {
+            amqp::note_listener(&gateway, "http", &socket, tls);
+            it.listen(socket, tls);
+        },
     );
     #[cfg(not(all(feature = "amqp", feature = "http")))]
     let amqp_management = Vec::new();
@@ -258,12 +261,16 @@ pub async fn serve_on(
         ),
     );
     #[cfg(not(feature = "stomp"))]
-    let (stomp, stomp_service) = (Vec::new(), None);
+    let stomp = Vec::new();
+    #[cfg(not(feature = "stomp"))]
+    let stomp_service = None;
     #[cfg(feature = "nats")]
     let ((nats, nats_websocket), nats_server) =
         (nats.addresses(), nats.serve(&gateway, open_files::open_files_max()));
     #[cfg(not(feature = "nats"))]
-    let (nats, nats_websocket) = (Vec::new(), Vec::new());
+    let nats = Vec::new();
+    #[cfg(not(feature = "nats"))]
+    let nats_websocket = Vec::new();
     Ok(Some(Running {
         addresses,
         admin_password,
@@ -295,7 +302,8 @@ pub async fn serve_on(
 
 /// Refuses a protocol that does not exist, or that this build lacks.
 fn check_protocols(config: &BrokerConfig) -> Result<(), StartError> {
-    let (named, names) = (config.protocols(), Protocol::ALL.map(|it| it.name));
+    let named = config.protocols();
+    let names = Protocol::ALL.map(|it| it.name);
     if let Some(name) =
         named.iter().find(|it| !names.iter().chain(&["kafka", "all"]).any(|name| it == name))
     {

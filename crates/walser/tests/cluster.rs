@@ -115,7 +115,8 @@ async fn a_commit_that_too_few_nodes_store_is_refused_in_time() {
 async fn a_node_whose_disk_fails_leaves_its_partitions_to_the_others() {
     let homes = [(); 3].map(|()| Sandbox::new("node"));
     // With this signal ignored, a limit on the size of files makes every write fail.
-    let (start, mut shell) = (homes[0].start_command(&[]), Command::new("sh"));
+    let start = homes[0].start_command(&[]);
+    let mut shell = Command::new("sh");
     shell.args(["-c", "trap '' XFSZ; exec \"$@\"", "sh"]).stderr(Stdio::null());
     shell.arg(start.get_program()).args(start.get_args());
     let failing = Broker::spawn_as_is(shell);

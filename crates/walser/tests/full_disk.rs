@@ -176,7 +176,8 @@ fn a_full_disk_does_not_affect_the_other_disk() {
     let (full, roomy): (Vec<&str>, Vec<&str>) =
         topics.iter().partition(|topic| is_in_second(topic));
     assert_eq!((full.len(), roomy.len()), (1, 1), "{full:?} {roomy:?}");
-    let (full, roomy) = (full[0], roomy[0]);
+    let full = full[0];
+    let roomy = roomy[0];
     // Another program uses part of the disk.
     let filler = second.0.join("filler");
     crate::support::disk().replace(&filler, &vec![1; 16 << 20]).unwrap();

@@ -23,7 +23,8 @@ fn put(dir: &Path, name: &str, text: &str) {
 #[test]
 fn only_a_cleanly_closed_kafka_directory_is_imported() {
     let sandbox = Sandbox::new("import");
-    let (kafka, data) = (sandbox.path("kafka"), sandbox.path("data"));
+    let kafka = sandbox.path("kafka");
+    let data = sandbox.path("data");
     let refused = |part: &str, code: i32| {
         let done = import(&kafka, &data);
         assert_eq!(done.code, code, "{done:?}");
@@ -49,7 +50,8 @@ fn only_a_cleanly_closed_kafka_directory_is_imported() {
 #[test]
 fn import_overwrites_nothing() {
     let sandbox = Sandbox::new("import-over");
-    let (kafka, data) = (sandbox.path("kafka"), sandbox.path("data"));
+    let kafka = sandbox.path("kafka");
+    let data = sandbox.path("data");
     put(&data.with_file_name("data.importing"), "something", "");
     let done = import(&kafka, &data);
     assert!(done.err.contains("an interrupted import; delete it"), "{done:?}");
@@ -80,8 +82,10 @@ fn kafka_directory(dir: &Path, topic: &str, epochs: &str, segments: &[(i64, Vec<
     put(dir, "meta.properties", "version=1\ncluster.id=qWeRtYuIoPaSdFgHjKlZxC\nnode.id=1\n");
     put(dir, ".kafka_cleanshutdown", "{}");
     let id = [7; 16];
-    let (name_len, one) = ([u8::try_from(topic.len()).unwrap() + 1], [2, 0, 0, 0, 1]);
-    let (leader, epoch) = (1_i32.to_be_bytes(), 3_i32.to_be_bytes());
+    let name_len = [u8::try_from(topic.len()).unwrap() + 1];
+    let one = [2, 0, 0, 0, 1];
+    let leader = 1_i32.to_be_bytes();
+    let epoch = 3_i32.to_be_bytes();
     let topic_record = metadata(2, 0, &[&name_len, topic.as_bytes(), &id, &[0]]);
     let fields: [&[u8]; 11] =
         [&[0; 4], &id, &one, &one, &[1], &[1], &leader, &epoch, &epoch, &[2], &[0; 17]];
@@ -103,12 +107,14 @@ fn kafka_directory(dir: &Path, topic: &str, epochs: &str, segments: &[(i64, Vec<
 /// Imports the directory, and returns the offset and value of each record and the log start offset.
 fn imported(name: &str, epochs: &str, segments: &[(i64, Vec<u8>)]) -> (Vec<(i64, String)>, i64) {
     let sandbox = Sandbox::new(name);
-    let (kafka, data) = (sandbox.path("kafka"), sandbox.path("data"));
+    let kafka = sandbox.path("kafka");
+    let data = sandbox.path("data");
     kafka_directory(&kafka, "t", epochs, segments);
     let mut dry = walser();
     let list = format!("{},{}", kafka.display(), kafka.display());
     dry.arg("import").arg("--from").arg(list).arg("--data-dir").arg(&data).arg("--dry-run");
-    let (dry, done) = (finished(dry, ""), import(&kafka, &data));
+    let dry = finished(dry, "");
+    let done = import(&kafka, &data);
     assert_eq!((dry.code, done.code), (0, 0), "{dry:?} {done:?}");
     let broker = sandbox.start(&["--set", "log.retention.ms=-1"]);
     let meta = disk().read(&data.join("meta.properties"), 1000).unwrap();
@@ -153,8 +159,11 @@ fn offsets_removed_by_compaction_or_retention_are_not_damage() {
 #[test]
 fn aborted_transactions_stay_aborted() {
     let sandbox = Sandbox::new("import-aborted");
-    let (kafka, data) = (sandbox.path("kafka"), sandbox.path("data"));
-    let (id, epoch, now) = (ProducerId(5), ProducerEpoch(0), Timestamp(1_700_000_000_000));
+    let kafka = sandbox.path("kafka");
+    let data = sandbox.path("data");
+    let id = ProducerId(5);
+    let epoch = ProducerEpoch(0);
+    let now = Timestamp(1_700_000_000_000);
     let transaction = |at: i64| {
         let mut record = BatchBuilder::new(Codec::None)
             .base_offset(Offset(at))

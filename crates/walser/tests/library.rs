@@ -19,8 +19,8 @@ async fn exchange(
         Cluster::connect(&Env::system(), broker.bootstrap(), ClientOptions::named("test")).await?;
     let producer = Producer::new(&cluster, ProducerOptions::default());
     producer.send(NewRecord::new("t", value).to_partition(0)).await?.wait().await?;
-    let (mut consumer, mut values) =
-        (Consumer::new(&cluster, ConsumerOptions::default()), Vec::new());
+    let mut consumer = Consumer::new(&cluster, ConsumerOptions::default());
+    let mut values = Vec::new();
     consumer.assign_topic("t", OffsetSpec::Earliest).await?;
     for _ in 0..100 {
         let records = consumer.poll(Duration::from_millis(200)).await?;
@@ -49,7 +49,8 @@ async fn a_folder_keeps_its_records_and_has_one_broker() {
 
 #[tokio::test]
 async fn temporary_brokers_run_side_by_side_and_free_their_ports() {
-    let (one, two) = (Options::temporary().start().unwrap(), Options::temporary().start().unwrap());
+    let one = Options::temporary().start().unwrap();
+    let two = Options::temporary().start().unwrap();
     assert_eq!(exchange(&one, "a", 1).await.unwrap(), ["a"]);
     assert_eq!(exchange(&two, "b", 1).await.unwrap(), ["b"]);
     assert_eq!(

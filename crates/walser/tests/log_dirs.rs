@@ -29,7 +29,8 @@ fn has(dir: &Path, topic: &str) -> bool {
 #[test]
 fn a_directory_that_is_unusable_is_offline_and_comes_back_whole() {
     let sandbox = Sandbox::new("log-dirs");
-    let (first, second): (PathBuf, PathBuf) = (sandbox.path("one"), sandbox.path("two"));
+    let first: PathBuf = sandbox.path("one");
+    let second: PathBuf = sandbox.path("two");
     let broker = Broker::spawn(command(&sandbox, &["one", "two"]));
     for topic in TOPICS {
         broker.out(&["topic", "create", topic, "--partitions", "1"]);

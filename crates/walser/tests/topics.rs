@@ -194,7 +194,8 @@ fn an_invalid_line_is_reported_with_the_number_of_records_sent() {
     let broker = sandbox.start(&[]);
     broker.out(&["topic", "create", "t"]);
     let produce = |input: &str| broker.run_with(&["topic", "produce", "t", "--json"], input);
-    let (good, bad) = ("{\"value\": \"good\"}\n", "{\"valu\": \"bad\"}\n");
+    let good = "{\"value\": \"good\"}\n";
+    let bad = "{\"valu\": \"bad\"}\n";
     for (input, code, part) in [
         (format!("{bad}{good}"), 2, "line 1 is not a record: it has 'valu'"),
         (format!("{bad}{good}"), 2, "; nothing was sent\n"),

@@ -45,13 +45,15 @@ impl Lines {
 /// Makes the handshake. Returns what serves the connection after it.
 pub(crate) async fn open(
     gateway: Arc<Gateway>,
-    (stream, peer): (Stream, SocketAddr),
+    stream: Stream,
+    peer: SocketAddr,
     tls: Tls,
 ) -> Option<Serving> {
-    let (guard, mut entrance) = (gateway.guard(), Entrance::new(FrontEnd::Other, peer.ip()));
+    let guard = gateway.guard();
+    let mut entrance = Entrance::new(FrontEnd::Other, peer.ip());
     let _stranger = guard.count_stranger(peer.ip())?;
     let logging_in = async {
-        let securing = listeners::secure_with_login(guard, (stream, &mut entrance), (tls, &[]));
+        let securing = listeners::secure_with_login(guard, stream, &mut entrance, tls, &[]);
         let (stream, certified) = securing.await.ok()?;
         let mut lines = Lines(BufReader::new(stream));
         let first = lines.read().await?;
@@ -100,7 +102,8 @@ async fn answer(agent: &Agent, line: &str) -> Result<String> {
 async fn send(agent: &Agent, topic: &str, text: &str) -> Result<String> {
     // Before the look-up, so that a stranger does not learn which topics exist.
     agent.require_change(broker::access::Action::Write, topic)?;
-    let (topic, mut batch) = (agent.gateway().topic(topic)?, BatchBuilder::new(Codec::None));
+    let topic = agent.gateway().topic(topic)?;
+    let mut batch = BatchBuilder::new(Codec::None);
     batch.push(
         Timestamp(agent.gateway().env().clock.latest_ms()),
         None,
@@ -108,7 +111,7 @@ async fn send(agent: &Agent, topic: &str, text: &str) -> Result<String> {
         &[],
     );
     let batch = batch.build().map_err(|it| Kind::TooLarge.because(it))?;
-    Ok(format!("OK {}", agent.send((&topic, 0), batch, Hiding::None, CALL_TIME_MAX).await?))
+    Ok(format!("OK {}", agent.send(&topic, 0, batch, Hiding::None, CALL_TIME_MAX).await?))
 }
 
 async fn receive(agent: &Agent, group: &str, topic: &str) -> Result<String> {
@@ -118,7 +121,7 @@ async fn receive(agent: &Agent, group: &str, topic: &str) -> Result<String> {
         offset => offset?,
     };
     let times = (RECEIVE_WAIT, CALL_TIME_MAX);
-    let read = agent.pull((topic.into(), 0), (from, 1), Expression::default(), times).await?;
+    let read = agent.pull((topic.into(), 0), from, 1, Expression::default(), times).await?;
     let Some(message) = read.messages.first() else { return Ok("EMPTY".to_owned()) };
     let value = gateway::stored::parse(&message.record).value.unwrap_or_default();
     Ok(format!("MESSAGE {} {}", message.offset, String::from_utf8_lossy(value)))

@@ -36,8 +36,7 @@ pub fn listen(gateway: Arc<Gateway>, listener: Listener, tls: Tls) -> Service {
     let limits = Limits::of(&gateway.config());
     let service = Service::new(Counts::new("lines", move |_| limits, None), gateway.connections())
         .supervised_by(gateway.env().supervisor.clone());
-    service.listen(listener, move |stream, peer| {
-        connection::open(gateway.clone(), (stream, peer), tls)
-    });
+    service
+        .listen(listener, move |stream, peer| connection::open(gateway.clone(), stream, peer, tls));
     service
 }

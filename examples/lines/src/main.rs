@@ -8,7 +8,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use walser::serve::{runtime, serve};
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let (mut arguments, mut settings) = (std::env::args().skip(1), Settings::new());
+    let mut arguments = std::env::args().skip(1);
+    let mut settings = Settings::new();
     let address = arguments.next().ok_or("the first argument is HOST:PORT")?;
     arguments.try_for_each(|it| settings.set_flag(&it).map_err(|it| it.to_string()))?;
     let config = BrokerConfig::from_settings(settings).map_err(|it| format!("{it:?}"))?;
@@ -18,7 +19,8 @@ fn main() -> Result<(), Box<dyn Error>> {
 async fn run(config: BrokerConfig, address: &str) -> Result<(), Box<dyn Error>> {
     let allows_insecure = config.security.allows_insecure;
     let running = serve(config, std::future::pending()).await?.ok_or("stopped")?;
-    let (gateway, mut terminate) = (running.gateway().clone(), signal(SignalKind::terminate())?);
+    let gateway = running.gateway().clone();
+    let mut terminate = signal(SignalKind::terminate())?;
     walser_lines::attach(&gateway);
     let (listener, address) = listeners::bind::bind(gateway.env(), address, false).await?;
     let is_trusted = address.ip().is_loopback() || allows_insecure;

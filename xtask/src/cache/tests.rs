@@ -9,7 +9,8 @@ use super::mirror;
 #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
 fn only_what_differs_is_written() {
     let scratch = std::env::temp_dir().join(format!("walser-mirror-{}", std::process::id()));
-    let (from, to) = (scratch.join("from"), scratch.join("to"));
+    let from = scratch.join("from");
+    let to = scratch.join("to");
     fs::create_dir_all(from.join("src/old")).unwrap();
     fs::create_dir_all(from.join("target")).unwrap();
     fs::write(from.join("src/same.rs"), "same").unwrap();
@@ -19,7 +20,8 @@ fn only_what_differs_is_written() {
     mirror(&from, &to).unwrap();
 
     let time = |name: &str| fs::metadata(to.join(name)).unwrap().modified().unwrap();
-    let (same, changed) = (time("src/same.rs"), time("src/changed.rs"));
+    let same = time("src/same.rs");
+    let changed = time("src/changed.rs");
     // A new content of the same length, in a file that claims to be older than the copy.
     fs::write(from.join("src/changed.rs"), "after.").unwrap();
     let file = fs::File::options().write(true).open(from.join("src/changed.rs")).unwrap();

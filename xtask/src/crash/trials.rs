@@ -55,7 +55,10 @@ const COMPACTION: Kind = Kind {
 };
 
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
-    let (mut trials, mut from, mut seed, mut only) = (TRIALS, 0, None, None);
+    let mut trials = TRIALS;
+    let mut from = 0;
+    let mut seed = None;
+    let mut only = None;
     let mut rest = arguments.iter();
     while let Some(name) = rest.next() {
         let mut value = || rest.next().with_context(|| format!("{name} needs a value"));

@@ -72,7 +72,8 @@ impl Release<'_> {
     }
 
     fn debian_package(&self, archive: &Path) -> Result<()> {
-        let (stage, ours) = (self.stage("debian")?, self.root.join("packaging/debian"));
+        let stage = self.stage("debian")?;
+        let ours = self.root.join("packaging/debian");
         copy(&archive.join("walser"), &stage.join("usr/bin/walser"))?;
         copy(&archive.join("LICENSE"), &stage.join("usr/share/doc/walser/copyright"))?;
         copy(&archive.join(NOTICES), &stage.join("usr/share/doc/walser").join(NOTICES))?;
@@ -100,7 +101,8 @@ impl Release<'_> {
 
     /// pip puts the binary beside the other programs of its environment. It is static, so any C library will do.
     fn wheel(&self, archive: &Path) -> Result<()> {
-        let (stage, name) = (self.stage("wheel")?, self.architecture.name);
+        let stage = self.stage("wheel")?;
+        let name = self.architecture.name;
         copy_files(&self.root.join("packaging/python/walser"), &stage.join("walser"))?;
         copy(&self.dist.binary, &stage.join(format!("walser-{VERSION}.data/scripts/walser")))?;
         let info = stage.join(format!("walser-{VERSION}.dist-info"));

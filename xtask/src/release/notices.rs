@@ -36,7 +36,8 @@ pub(super) fn text(root: &Path, architecture: Architecture) -> Result<String> {
         BTreeSet::from_iter(tree.lines().map(|it| Vec::from_iter(it.split(' ').take(2)).join(" ")));
     let metadata: Value =
         serde_json::from_str(&cargo("metadata --format-version 1 --filter-platform")?)?;
-    let (mut all, mut texts) = (format!("{OPENING}\n"), BTreeMap::<String, Vec<String>>::new());
+    let mut all = format!("{OPENING}\n");
+    let mut texts = BTreeMap::<String, Vec<String>>::new();
     texts.insert(fs::read_to_string(LGPL).context(LGPL)?, vec!["The GNU C Library".to_owned()]);
     for package in metadata["packages"].as_array().context("the packages")? {
         let field = |name: &str| package[name].as_str().unwrap_or_default();

@@ -124,7 +124,8 @@ fn paths(code: &str) -> impl Iterator<Item = &str> {
 
 /// Writes `a::{b, c}` as `a::b, a::c`. Our imports have no group inside a group.
 fn ungrouped(code: &str) -> String {
-    let (mut text, mut rest) = (String::new(), code);
+    let mut text = String::new();
+    let mut rest = code;
     while let Some((before, after)) = rest.split_once("::{") {
         let (group, after) = after.split_once('}').unwrap_or((after, ""));
         let prefix = paths(before).last().unwrap_or_default();
@@ -209,8 +210,8 @@ mod tests {
 
     #[test]
     fn a_planted_circle_is_found() {
-        let (parent, other) =
-            (("node/drivers/src/a.rs", "mod b;\nuse self::b::B;"), "node/drivers/src/c.rs");
+        let parent = ("node/drivers/src/a.rs", "mod b;\nuse self::b::B;");
+        let other = "node/drivers/src/c.rs";
         let child = ("node/drivers/src/a/b.rs", "fn f() { crate::c::g() }");
         assert_eq!(check(&[parent, child, (other, "// crate::a::A")]), "");
         assert!(

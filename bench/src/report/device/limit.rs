@@ -231,8 +231,8 @@ mod tests {
 
     #[test]
     fn or_better_takes_the_higher_limits() {
-        let (first, second) =
-            (Limits { over: 3.0, growing: 1.0 }, Limits { over: 2.0, growing: 2.0 });
+        let first = Limits { over: 3.0, growing: 1.0 };
+        let second = Limits { over: 2.0, growing: 2.0 };
         assert_eq!(first.or_better(second), Limits { over: 3.0, growing: 2.0 });
     }
 }

@@ -60,7 +60,8 @@ impl Scan {
     }
 
     fn put(&self, figures: &mut Figures, prefix: &str) {
-        let (bytes, disk_bytes) = (float(self.bytes), float(self.disk_bytes));
+        let bytes = float(self.bytes);
+        let disk_bytes = float(self.disk_bytes);
         figures.insert(format!("{prefix}scan_mb_per_second"), bytes / self.seconds / 1e6);
         figures.insert(format!("{prefix}scan_disk_share"), disk_bytes / bytes.max(1.0));
     }
@@ -73,7 +74,8 @@ impl Session {
         &self,
         kind: Kind,
         storage: &Storage,
-        (bytes, cache_bytes): (u64, u64),
+        bytes: u64,
+        cache_bytes: u64,
         load: &Workload,
     ) -> Result<Figures> {
         let peer = Peer::start(&self.programs, kind, &storage.path().join("broker"), &[])?;
@@ -94,7 +96,7 @@ impl Session {
         let mut beside = Scan::default();
         let mut tail = |prefix, synced| {
             alternate(&mut figures, prefix, |alone, scanned| {
-                beside.add(&self.round(&peer, load, (synced, &next()?), (alone, scanned))?);
+                beside.add(&self.round(&peer, load, synced, &next()?, alone, scanned)?);
                 Ok(())
             })
         };
@@ -113,8 +115,10 @@ impl Session {
         &self,
         peer: &Peer,
         load: &Workload,
-        (synced, backlog): (bool, &str),
-        (alone, beside): (&mut LatencySamples, &mut LatencySamples),
+        synced: bool,
+        backlog: &str,
+        alone: &mut LatencySamples,
+        beside: &mut LatencySamples,
     ) -> Result<Scan> {
         let seconds = self.options.seconds;
         let load = Workload { seconds, warm_up_seconds: (seconds / 2.0).min(1.0), ..load.clone() };
@@ -168,10 +172,8 @@ fn scan(peer: &Peer, topic: &str, seconds: f64, rate_max: Option<f64>) -> Result
     let outcome =
         walser_bench::run_marked(&workload, peer.address, &mut { note }).map_err(refused)?;
     let mut read = read.into_inner().map_err(|_| anyhow!("a mark callback panicked"))?.into_iter();
-    let (from, to) = (
-        read.next().context("the start mark is missing")??,
-        read.next().context("the end mark is missing")??,
-    );
+    let from = read.next().context("the start mark is missing")??;
+    let to = read.next().context("the end mark is missing")??;
     Ok(Scan { bytes: outcome.bytes, seconds: outcome.seconds, disk_bytes: to.saturating_sub(from) })
 }
 

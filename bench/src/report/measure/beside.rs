@@ -47,7 +47,8 @@ pub(super) fn alternate(
     prefix: &str,
     mut round: impl FnMut(&mut LatencySamples, &mut LatencySamples) -> Result<()>,
 ) -> Result<()> {
-    let (mut alone, mut beside) = (LatencySamples::default(), LatencySamples::default());
+    let mut alone = LatencySamples::default();
+    let mut beside = LatencySamples::default();
     for _ in 0..ROUNDS {
         round(&mut alone, &mut beside)?;
     }

@@ -95,7 +95,9 @@ impl Session {
         create(&peer, load.partitions, kind != Kind::Kafka)?;
         let load = Workload { seconds: self.options.seconds, warm_up_seconds: 0.5, ..load.clone() };
         let run = load.warm_up_seconds + load.seconds;
-        let (mut took, mut share, mut rounds) = (0.0_f64, 1.0_f64, 0);
+        let mut took = 0.0_f64;
+        let mut share = 1.0_f64;
+        let mut rounds = 0;
         alternate(&mut figures, "", |alone, beside| {
             // Use a new topic each time. The broker may not have finished deleting the previous
             // one.
@@ -137,7 +139,8 @@ fn compact(peer: &Peer, topic: &str, may_end: &AtomicBool) -> Result<Cleaned> {
     let cpu = CpuClock::read(peer.pid())?;
     client.set_topic(topic, "cleanup.policy", "compact")?;
     let began: Instant = now();
-    let (mut bytes, mut last_change) = (before, None);
+    let mut bytes = before;
+    let mut last_change = None;
     loop {
         let size = client.topic_bytes(topic)?;
         if size != bytes {
@@ -177,7 +180,8 @@ fn fill(peer: &Peer, topic: &str, bytes: u64, segment_bytes: u64) -> Result<()> 
     ]);
     client.create_topic(topic, 1, &topic_settings)?;
     let keys = bytes / (VALUE_BYTES as u64) / RECORDS_PER_KEY;
-    let (mut sent, mut random) = (0, 0x9e37_79b9_7f4a_7c15);
+    let mut sent = 0;
+    let mut random = 0x9e37_79b9_7f4a_7c15;
     while sent < bytes {
         let batch = batch(keys.max(1), &mut random)?;
         let length = batch.len() as u64;

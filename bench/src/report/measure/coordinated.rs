@@ -70,7 +70,8 @@ struct Took {
 
 impl Took {
     fn of<T>(peer: &Peer, work: impl FnOnce() -> Result<T>) -> Result<(T, Took)> {
-        let (cpu, began) = (CpuClock::read(peer.pid())?, now());
+        let cpu = CpuClock::read(peer.pid())?;
+        let began = now();
         let done = work()?;
         let seconds = began.elapsed().as_secs_f64();
         Ok((done, Took { seconds, cpu_seconds: CpuClock::read(peer.pid())?.since(&cpu).seconds }))

@@ -155,7 +155,8 @@ pub(super) fn generate(workload: &Workload, nodes: impl AsRef<[Peer]>) -> Result
             });
             let outcome = outcome.map_err(refused)?;
             let [Some(from), Some(to)] = clocks else { bail!("the generator gave no marks") };
-            let ((from, stolen_before), (to, stolen_after)) = (from?, to?);
+            let (from, stolen_before) = from?;
+            let (to, stolen_after) = to?;
             let footprint = footprint.context("the generator gave no end mark")??;
             let stolen_seconds = stolen_after - stolen_before;
             Ok((outcome, Used { cpu: to.since(&from), footprint, stolen_seconds }))

@@ -98,9 +98,11 @@ impl Session {
 /// The CPU time of each node while no client is connected, as a share of a core.
 fn rest(nodes: &[Peer], seconds: f64) -> Result<Figures> {
     let read = || nodes.iter().map(|node| CpuClock::read(node.pid())).collect::<Result<Vec<_>>>();
-    let (before, began) = (read()?, now());
+    let before = read()?;
+    let began = now();
     pause(Duration::from_secs_f64(seconds));
-    let (after, seconds) = (read()?, began.elapsed().as_secs_f64());
+    let after = read()?;
+    let seconds = began.elapsed().as_secs_f64();
     let mut figures = Figures::new();
     let mut most = 0.0_f64;
     for (number, (after, before)) in (1..).zip(after.iter().zip(&before)) {
@@ -127,8 +129,9 @@ impl Probes {
         let count = partitions.min(PROBES_MAX);
         for probe in 0..count {
             let frame = Frame::replicated(TOPIC, i32::try_from(probe * partitions / count)?)?;
-            let (addresses, acks, stop) =
-                (addresses.clone(), Arc::default(), Arc::clone(&probes.stop));
+            let addresses = addresses.clone();
+            let acks = Arc::default();
+            let stop = Arc::clone(&probes.stop);
             probes.acks.push(Arc::clone(&acks));
             // A thread may wait for a broker that is gone, so nobody waits for the thread.
             std::thread::spawn(move || write(&addresses, &frame, &acks, &stop));

@@ -20,7 +20,8 @@ pub(super) fn figures(outcome: &Outcome, used: &Used) -> Figures {
             figures.insert(name.to_owned(), value);
         }
     };
-    let (cpu, seconds) = (used.cpu.seconds, outcome.seconds);
+    let cpu = used.cpu.seconds;
+    let seconds = outcome.seconds;
     let per = |amount: f64| if amount > 0.0 { cpu / amount } else { f64::NAN };
     let rate = |count: u64| if count > 0 { count as f64 / seconds } else { f64::NAN };
     put("seconds", seconds);
@@ -70,7 +71,8 @@ pub(super) fn figures(outcome: &Outcome, used: &Used) -> Figures {
 /// Adds the limits of the device measured next to the run, and the share of them that was reached.
 pub(super) fn add_limits(figures: &mut Figures, limits: Limits) {
     let of = |name: &str| figures.get(name).copied().unwrap_or(0.0);
-    let (reached, mb) = (of("requests_per_second"), of("mb_per_second"));
+    let reached = of("requests_per_second");
+    let mb = of("mb_per_second");
     for (name, per_second) in [("device", limits.over), ("growing", limits.growing)] {
         figures.insert(format!("{name}_per_second"), per_second);
         figures.insert(format!("{name}_share"), reached / per_second);

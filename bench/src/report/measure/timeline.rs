@@ -80,7 +80,8 @@ pub(crate) fn run(
 
 /// The times in which a thread that only sleeps did not run. A host may withhold the processors of a virtual machine.
 fn pauses(is_done: &AtomicBool) -> Timeline {
-    let (mut found, mut before) = (Vec::new(), jiff::Timestamp::now().as_microsecond());
+    let mut found = Vec::new();
+    let mut before = jiff::Timestamp::now().as_microsecond();
     while !is_done.load(Ordering::Relaxed) {
         pause(Duration::from_millis(1));
         let now = jiff::Timestamp::now().as_microsecond();
@@ -128,8 +129,8 @@ fn stages(batch: &Answered, nodes: &[Timeline]) -> Option<[i64; STAGES.len()]> {
         nodes.iter().find_map(|it| Some((it, it.reached("appended", batch)?)))?;
     let copy = |it: &Timeline| Some((it.reached("durable", batch)?, it.reached("copied", batch)?));
     let (synced, copied) = nodes.iter().filter_map(copy).max()?;
-    let (durable, committed) =
-        (leader.reached("durable", batch)?, leader.reached("committed", batch)?);
+    let durable = leader.reached("durable", batch)?;
+    let committed = leader.reached("committed", batch)?;
     Some([
         appended - batch.sent_us,
         durable - appended,
@@ -174,7 +175,8 @@ fn tables(mut all: Vec<Answered>, nodes: &[Timeline]) -> Result<String> {
             100 * i64::from(begun.clone().any(|(_, end)| *end > it.sent_us))
         };
         let [others, slow] = [others, slow].map(|it| mean(it.iter().map(meets)));
-        let (count, usual) = (spans.len(), mean(durations.into_iter()));
+        let count = spans.len();
+        let usual = mean(durations.into_iter());
         writeln!(text, "| {kind} | {count} | {usual} | {longest} | {others} | {slow} |")?;
     }
     Ok(text)

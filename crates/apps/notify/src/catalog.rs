@@ -65,7 +65,8 @@ impl NotifyAgent {
 
     /// Lists the applications that the caller may describe.
     pub async fn notify_apps(&self) -> Outcome<Vec<App>> {
-        let (ledgers, mut figures) = (self.ledgers(), BTreeMap::<String, Figures>::new());
+        let ledgers = self.ledgers();
+        let mut figures = BTreeMap::<String, Figures>::new();
         let catalog = ledgers.catalog();
         let visible =
             Vec::from_iter(catalog.apps().filter(|it| self.may_on_app(Action::Describe, &it.name)));
@@ -133,7 +134,8 @@ impl NotifyAgent {
         definition: Definition,
     ) -> Outcome<Template> {
         self.require_on_app(Action::Alter, app)?;
-        let (ledgers, definition) = (self.ledgers(), definition.complete()?);
+        let ledgers = self.ledgers();
+        let definition = definition.complete()?;
         let known = ledgers
             .catalog()
             .template(app, name)

@@ -68,7 +68,8 @@ impl LedgerClient {
 
     /// Checks a request against its template.
     fn draft(&self, app: &str, sending: &Sending) -> Outcome<ledger::Message> {
-        let (template, data) = (self.template(app, &sending.template)?, texts(&sending.data)?);
+        let template = self.template(app, &sending.template)?;
+        let data = texts(&sending.data)?;
         check_item(sending.item.as_ref())?;
         sending.page.iter().try_for_each(|it| check_page(it))?;
         let version = sending.version.unwrap_or(template.number());
@@ -129,7 +130,8 @@ impl NotifyAgent {
         sending: &Sending,
         key: Option<&[u8]>,
     ) -> Outcome<(Message, bool)> {
-        let (ledgers, app) = (self.ledgers(), self.app(Action::Write, app)?);
+        let ledgers = self.ledgers();
+        let app = self.app(Action::Write, app)?;
         let person = Person::new(
             app,
             sending.user.as_deref().ok_or_else(|| invalid("A message needs a user."))?,
@@ -175,7 +177,8 @@ impl NotifyAgent {
         sending: &Sending,
         key: Option<&[u8]>,
     ) -> Outcome<Broadcast> {
-        let (ledgers, app) = (self.ledgers(), self.app(Action::Write, app)?);
+        let ledgers = self.ledgers();
+        let app = self.app(Action::Write, app)?;
         if sending.user.is_some() {
             return Err(invalid("A broadcast has no user."));
         }
@@ -201,7 +204,8 @@ impl NotifyAgent {
         app: &str,
         Cancel { template, item, user, all_users }: Cancel,
     ) -> Outcome<Cancelled> {
-        let (ledgers, app) = (self.ledgers(), self.app(Action::Write, app)?);
+        let ledgers = self.ledgers();
+        let app = self.app(Action::Write, app)?;
         check_item(item.as_ref())?;
         if user.is_some() == all_users {
             return Err(invalid("Give either a user, or all_users as true."));
@@ -218,7 +222,7 @@ impl NotifyAgent {
 
     /// Cancels one message. The answer has its data only if the caller may read it.
     pub async fn cancel_notice(&self, app: &str, user: &str, id: &str) -> Outcome<Message> {
-        self.change_notice((app, user), Ask::CancelOne(id_of(id)?)).await
+        self.change_notice(app, user, Ask::CancelOne(id_of(id)?)).await
     }
 
     /// Opens a delivery again that its channel has given up.
@@ -226,12 +230,13 @@ impl NotifyAgent {
         &self,
         app: &str,
         user: &str,
-        (id, channel): (&str, String),
+        id: &str,
+        channel: String,
     ) -> Outcome<Message> {
-        self.change_notice((app, user), Ask::Resend(id_of(id)?, channel)).await
+        self.change_notice(app, user, Ask::Resend(id_of(id)?, channel)).await
     }
 
-    async fn change_notice(&self, (app, user): (&str, &str), ask: Ask) -> Outcome<Message> {
+    async fn change_notice(&self, app: &str, user: &str, ask: Ask) -> Outcome<Message> {
         let (mut message, _) = self
             .ledgers()
             .ask_message(&Person::new(self.app(Action::Write, app)?, user)?, ask)
@@ -256,9 +261,11 @@ impl NotifyAgent {
         filter: Option<Filter>,
         (cursor, limit): (Option<&str>, usize),
     ) -> Outcome<Paged<Message>> {
-        let (ledgers, app) = (self.ledgers(), self.app(Action::Read, app)?);
-        let (mut at, mut items, until) =
-            (Cursor::read(&app.name, cursor)?, Vec::new(), Deadline::after(LIST_TIME_MAX));
+        let ledgers = self.ledgers();
+        let app = self.app(Action::Read, app)?;
+        let mut at = Cursor::read(&app.name, cursor)?;
+        let mut items = Vec::new();
+        let until = Deadline::after(LIST_TIME_MAX);
         while items.len() < limit && ledgers.partitions().contains(&at.0) && !until.has_passed() {
             let scan = Scan::Messages { filter, skip: at.1, limit: limit - items.len() };
             let Reply::Messages(found, next) = ledgers.step(at.0, &app, at.2.clone(), scan).await?

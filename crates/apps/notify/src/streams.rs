@@ -77,7 +77,8 @@ impl LedgerClient {
 impl Subscriber {
     /// Follows the inbox after a position, or else from now on.
     pub async fn follow(self, after: Option<i64>) -> Outcome<InboxStream> {
-        let (ledgers, bell) = (self.ledgers.clone(), Arc::new(Notify::new()));
+        let ledgers = self.ledgers.clone();
+        let bell = Arc::new(Notify::new());
         let place = (ledgers.partition_of(&self.person.key)?, ledger::tag_of(&self.person.key));
         {
             let mut feeds = ledgers.feeds.lock();
@@ -104,7 +105,8 @@ impl Subscriber {
         let Inbox { items: newest, unread, .. } =
             Box::pin(stream.subscriber.notices(Reading::Before(i64::MAX, 1))).await?;
         let end = newest.first().map_or(0, |it| it.position);
-        (stream.position, stream.unread) = (after.map_or(end, |it| it.min(end)), unread);
+        stream.position = after.map_or(end, |it| it.min(end));
+        stream.unread = unread;
         stream.events.push_back(InboxEvent::Ready(unread, stream.position));
         if stream.position < end {
             stream.bell.notify_one();
@@ -162,7 +164,8 @@ impl InboxStream {
 
 impl Drop for InboxStream {
     fn drop(&mut self) {
-        let (mut feeds, (partition, tag)) = (self.subscriber.ledgers.feeds.lock(), self.place);
+        let mut feeds = self.subscriber.ledgers.feeds.lock();
+        let (partition, tag) = self.place;
         let Some(feed) = feeds.get_mut(&partition) else { return };
         let bells = feed.by_tag.entry(tag).or_default();
         bells.retain(|it| !Arc::ptr_eq(it, &self.bell));

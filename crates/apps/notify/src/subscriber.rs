@@ -122,7 +122,8 @@ impl LedgerClient {
         &self,
         person: &Person,
         prompted: &Prompted,
-        (origin, key): (Origin, Option<&[u8]>),
+        origin: Origin,
+        key: Option<&[u8]>,
     ) -> Outcome<Results> {
         check_item(prompted.item.as_ref())?;
         let offered = self.offer(
@@ -153,7 +154,7 @@ impl LedgerClient {
                 origin,
             });
             let Reply::Accepted(accepted) =
-                self.ask_as((person.app.id, &person.key), u64::from_be_bytes(number), ask).await?
+                self.ask_as(person.app.id, &person.key, u64::from_be_bytes(number), ask).await?
             else {
                 return Err(unexpected());
             };
@@ -193,7 +194,8 @@ impl Subscriber {
         let (head, waiting, unread) = self.read(Reading::Standing).await?;
         let catalog = self.ledgers.catalog();
         let (consents, choices) = views::agreements(&catalog, &head);
-        let (app, user) = (self.person.app.name.clone(), self.person.user.clone());
+        let app = self.person.app.name.clone();
+        let user = self.person.user.clone();
         let waiting = views::all(waiting, |it| Upcoming::of(&catalog, it))?;
         Ok(Standing { app, user, enabled: !head.is_off, unread, consents, choices, waiting })
     }
@@ -219,7 +221,7 @@ impl Subscriber {
 
     /// Records the answers to a prompt.
     pub async fn answer(&self, prompted: &Prompted, key: Option<&[u8]>) -> Outcome<Results> {
-        self.ledgers.answer(&self.person, prompted, (Origin::User, key)).await
+        self.ledgers.answer(&self.person, prompted, Origin::User, key).await
     }
 
     /// Withdraws the consents to a template, and cancels their waiting messages. An empty item names the consent without one.
@@ -262,8 +264,10 @@ impl Subscriber {
         else {
             return Err(unexpected());
         };
-        let (catalog, mut messages, mut items, mut bytes) =
-            (self.ledgers.catalog(), messages.into_iter(), Vec::<Notice>::new(), 0);
+        let catalog = self.ledgers.catalog();
+        let mut messages = messages.into_iter();
+        let mut items = Vec::<Notice>::new();
+        let mut bytes = 0;
         while bytes < PAGE_BYTES_MAX
             && let Some(message) = messages.next()
         {

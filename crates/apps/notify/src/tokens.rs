@@ -64,11 +64,9 @@ mod tests {
     #[test]
     fn a_token_with_any_bit_changed_or_of_an_earlier_application_is_refused() {
         let app = App { id: 1, name: "a".repeat(64), secret: Secret([7; 32]), token_epoch: 0 };
-        let (mut catalog, user, grant) = (
-            Catalog::default(),
-            "u".repeat(128),
-            Grant::User { epoch: u32::MAX, expires: i64::MAX },
-        );
+        let mut catalog = Catalog::default();
+        let user = "u".repeat(128);
+        let grant = Grant::User { epoch: u32::MAX, expires: i64::MAX };
         catalog.apply(&Change::App(app.clone()));
         let token = sign(&app, &user, grant);
         assert_eq!(verify(&catalog, &token), Some((Arc::new(app.clone()), user, grant)));

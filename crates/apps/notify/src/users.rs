@@ -37,10 +37,13 @@ impl NotifyAgent {
     pub async fn notify_users(
         &self,
         app: &str,
-        (cursor, limit): (Option<&str>, usize),
+        cursor: Option<&str>,
+        limit: usize,
     ) -> Outcome<Paged<Summary>> {
-        let (ledgers, app) = (self.ledgers(), self.app(Action::Read, app)?);
-        let (mut at, mut items) = (Cursor::read(&app.name, cursor)?, Vec::new());
+        let ledgers = self.ledgers();
+        let app = self.app(Action::Read, app)?;
+        let mut at = Cursor::read(&app.name, cursor)?;
+        let mut items = Vec::new();
         while items.len() < limit && ledgers.partitions().contains(&at.0) {
             let Reply::Users(found, next) =
                 ledgers.step(at.0, &app, at.2.clone(), Scan::Users(limit - items.len())).await?
@@ -55,13 +58,15 @@ impl NotifyAgent {
 
     /// Everything about a user.
     pub async fn export_user(&self, app: &str, user: &str) -> Outcome<Export> {
-        let (ledgers, person) = (self.ledgers(), Person::new(self.app(Action::Read, app)?, user)?);
+        let ledgers = self.ledgers();
+        let person = Person::new(self.app(Action::Read, app)?, user)?;
         let Reply::Account { head, history, messages, .. } =
             ledgers.ask(&person, Ask::Read(Reading::All)).await?
         else {
             return Err(unexpected());
         };
-        let (head, catalog) = (head.ok_or_else(|| missing("user", user))?, ledgers.catalog());
+        let head = head.ok_or_else(|| missing("user", user))?;
+        let catalog = ledgers.catalog();
         let (consents, choices) = views::agreements(&catalog, &head);
         Ok(Export {
             user: person.user,
@@ -115,7 +120,8 @@ impl NotifyAgent {
         let given = |text: Option<String>| {
             text.map(|it| it.trim_matches(' ').to_owned()).filter(|it| !it.is_empty())
         };
-        let (email, openid) = (given(email), given(openid));
+        let email = given(email);
+        let openid = given(openid);
         email.iter().try_for_each(|it| channels::check_address(it)).map_err(invalid)?;
         openid.iter().try_for_each(|it| check_id("The openid", it))?;
         self.ledgers().ask(&person, Ask::Contact(email, openid)).await.map(drop)
@@ -131,7 +137,7 @@ impl NotifyAgent {
     ) -> Outcome<Results> {
         let person = Person::new(self.app(Action::Alter, app)?, user)?;
         self.ledgers()
-            .answer(&person, prompted, (Origin::Import(self.caller().principal().to_owned()), key))
+            .answer(&person, prompted, Origin::Import(self.caller().principal().to_owned()), key)
             .await
     }
 }

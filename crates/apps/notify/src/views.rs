@@ -305,7 +305,8 @@ impl Notice {
             return Ok(None);
         };
         let templates::Rendering { title, text, fields } = definition.render(&message.values);
-        let (id, template) = (id.to_string(), template.to_owned());
+        let id = id.to_string();
+        let template = template.to_owned();
         Ok(Some(Notice {
             id,
             position,

@@ -264,7 +264,8 @@ impl RegistryAgent {
             return Err(unexpected());
         };
         if !uses.iter().any(|it| self.may_subject(Action::Read, &it.0.subject)) {
-            let (caller, what) = (self.caller(), format!("schema {mark}"));
+            let caller = self.caller();
+            let what = format!("schema {mark}");
             self.gateway().guard().denied(
                 caller,
                 Action::Read.name(),

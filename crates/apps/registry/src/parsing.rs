@@ -100,7 +100,8 @@ impl RegistryAgent {
             self.work(move || parse_submitted(submission, resolved, normalize)).await?;
         // Release 4a70d7a normalized Protobuf without sorting its fields, and such a version is still the caller's schema.
         if let Some(unsorted) = unsorted {
-            let (subject, digest) = (subject.to_owned(), unsorted.digest);
+            let subject = subject.to_owned();
+            let digest = unsorted.digest;
             if self.ask(&Request::LookUp { subject, digest, shown: Shown::Live }).await.is_ok() {
                 return Ok((unsorted, schema));
             }
@@ -222,7 +223,8 @@ fn breaks(
     new: &Schema,
     Earlier { stamp: Stamp { level, .. }, versions }: &Earlier,
 ) -> Result<Vec<String>, Refusal> {
-    let (mut messages, mut budget) = (Vec::new(), Budget::default());
+    let mut messages = Vec::new();
+    let mut budget = Budget::default();
     for (number, bundle) in versions.iter().filter(|_| level.is_backward() || level.is_forward()) {
         let old = parse_stored(bundle)?.schema;
         let ways = [

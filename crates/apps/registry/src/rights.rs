@@ -24,7 +24,8 @@ impl RegistryAgent {
             Action::Write => &[Action::Write],
             _ => &[],
         };
-        let (guard, caller) = (self.gateway().guard(), self.caller());
+        let guard = self.gateway().guard();
+        let caller = self.caller();
         let of_subject =
             || guard.explain(caller.principal(), caller.address(), action, Resource::topic(&name));
         match (of_subject(), topic) {
@@ -54,7 +55,8 @@ impl RegistryAgent {
         if self.may_subject(action, subject) {
             return Ok(());
         }
-        let (user, action) = (self.caller().principal(), action.name());
+        let user = self.caller().principal();
+        let action = action.name();
         let what = format!("topic {SCHEMAS}{subject}");
         self.gateway().guard().denied(
             self.caller(),

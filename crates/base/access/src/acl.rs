@@ -43,7 +43,9 @@ impl Acl {
     /// A rule that allows a principal an action on one resource, from every address.
     #[must_use]
     pub fn allowing(principal: &str, action: Action, Resource { kind, name }: Resource<'_>) -> Acl {
-        let (name, principal, host) = (name.to_owned(), principal.to_owned(), WILDCARD.to_owned());
+        let name = name.to_owned();
+        let principal = principal.to_owned();
+        let host = WILDCARD.to_owned();
         Acl { kind, name, is_prefix: false, principal, host, action, allows: true }
     }
 
@@ -104,7 +106,8 @@ pub fn is_in_network(text: &str, address: IpAddr) -> Option<bool> {
         Some((network, prefix)) => (network, Some(prefix.parse().ok()?)),
         None => (text, None),
     };
-    let ((network, width), (address, address_width)) = (bits(network.parse().ok()?), bits(address));
+    let (network, width) = bits(network.parse().ok()?);
+    let (address, address_width) = bits(address);
     let free = width.checked_sub(prefix.unwrap_or(width))?;
     Some(width == address_width && (network ^ address).unbounded_shr(free) == 0)
 }
@@ -390,7 +393,8 @@ impl Acls {
         &self,
         (principal, address): (&str, IpAddr),
         action: Action,
-        (host, name): (&str, &str),
+        host: &str,
+        name: &str,
     ) -> Option<&Acl> {
         let action = if action == Action::Delete { Action::Create } else { action };
         let own = [principal, EVERY_PRINCIPAL].into_iter().filter_map(|it| self.of_amqp.get(it));

@@ -66,13 +66,15 @@ impl Credential {
     }
 
     fn imported(scheme: &str, salt: &[u8], iterations: u32, digest: &[u8]) -> Credential {
-        let (stored_key, server_key) = (Secret::new(digest), Secret::new(scheme));
+        let stored_key = Secret::new(digest);
+        let server_key = Secret::new(scheme);
         Credential { salt: salt.to_vec(), iterations, stored_key, server_key }
     }
 
     /// The check takes at least as long as a native one. So guessing is no faster, and timing does not reveal that the user exists.
     pub(crate) fn accepts_as_imported(&self, password: &[u8]) -> bool {
-        let (salt, mut spent) = (&self.salt[..], 0);
+        let salt = &self.salt[..];
+        let mut spent = 0;
         let digest = match self.server_key.expose_text() {
             MOSQUITTO_SHA512 => Hash::Sha512.digest(&[password, salt].concat()),
             MOSQUITTO_PBKDF2 => {

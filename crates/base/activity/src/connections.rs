@@ -109,9 +109,11 @@ impl Connections {
         peer: SocketAddr,
         socket: Option<Arc<Socket>>,
     ) -> Registration {
-        let (since_ms, mut table) = (self.env.clock.wall_ms(), self.table.lock());
+        let since_ms = self.env.clock.wall_ms();
+        let mut table = self.table.lock();
         table.last_number += 1;
-        let (number, notes) = (table.last_number, Mutex::default());
+        let number = table.last_number;
+        let notes = Mutex::default();
         let connection = Arc::new(Connection { number, protocol, peer, since_ms, socket, notes });
         table.open.insert(number, connection.clone());
         table.ended.entry(protocol).or_default();
@@ -147,7 +149,8 @@ impl Connections {
     /// The traffic of one protocol. Counting visits all connections, so the result is cached for five seconds.
     #[must_use]
     pub fn traffic_of(&self, protocol: &str) -> [u64; 2] {
-        let (now_ms, mut last) = (self.env.clock.wall_ms(), self.counted.lock());
+        let now_ms = self.env.clock.wall_ms();
+        let mut last = self.counted.lock();
         if now_ms.abs_diff(last.0) >= COUNT_AGE_MS {
             *last = (now_ms, self.totals());
         }

@@ -74,22 +74,27 @@ pub fn note(protocol: &'static str, reason: &'static str, count: u64, about: Abo
     let connection = CURRENT.try_with(Clone::clone).ok().flatten();
     let (user, client) = connection.as_ref().map(|it| it.identity()).unwrap_or_default();
     let (protocol, peer) = connection.map_or((protocol, None), |it| (it.protocol, Some(it.peer)));
-    let (About { topic, place, .. }, detail) = (about, cut(about.detail));
+    let About { topic, place, .. } = about;
+    let detail = cut(about.detail);
     let is_alike = |it: &&mut Entry| {
         it.place.as_ref().map(|(partition, offsets)| (*partition, offsets.end)) == place
             && (it.topic.as_deref(), &*it.detail) == (topic, detail)
             && (it.peer.map(|it| it.ip()), &it.user, &it.client)
                 == (peer.map(|it| it.ip()), &user, &client)
     };
-    let (at, mut all) = (Deadline::after(Duration::ZERO), KEPT.lock());
+    let at = Deadline::after(Duration::ZERO);
+    let mut all = KEPT.lock();
     let kept = all.entry([protocol, reason]).or_default();
     if let Some(known) = kept.iter_mut().take(COMPARED_MAX).find(is_alike) {
-        (known.at, known.peer, known.count) = (at, peer, known.count + count);
+        known.at = at;
+        known.peer = peer;
+        known.count += count;
         known.place.iter_mut().for_each(|it| it.1.end += 1);
         return;
     }
     kept.truncate(KEPT_MAX - 1);
-    let (topic, detail) = (topic.map(|it| cut(it).into()), detail.into());
+    let topic = topic.map(|it| cut(it).into());
+    let detail = detail.into();
     let place = place.map(|(partition, offset)| (partition, offset..offset + 1));
     kept.push_front(Entry {
         protocol,

@@ -8,10 +8,12 @@ use super::{Connections, Registration, Totals, note_client, note_filter, note_to
 
 #[tokio::test]
 async fn a_connection_is_listed_with_its_traffic_until_it_is_closed() {
-    let (env, address) = (Env::system(), "127.0.0.1:0".parse().unwrap());
+    let env = Env::system();
+    let address = "127.0.0.1:0".parse().unwrap();
     let mut listener = env.net.listen(address).await.unwrap();
     let mut client = env.net.connect(listener.local_address().unwrap()).await.unwrap();
-    let ((mut stream, peer), table) = (listener.accept().await.unwrap(), Connections::new(env));
+    let (mut stream, peer) = listener.accept().await.unwrap();
+    let table = Connections::new(env);
     let registration = table.register("echo", peer, stream.socket());
     let serving =
         tokio::spawn(Registration::scope(Some(registration), |registration| async move {

@@ -233,7 +233,8 @@ impl<'a> Table<'a> {
     /// The table sorted by name, with numbers of one width. Tables that mean the same are then equal.
     #[must_use]
     pub fn normalized(self) -> Vec<u8> {
-        let (mut entries, mut table): (Vec<_>, _) = (self.collect(), TableBuilder::default());
+        let mut entries: Vec<_> = self.collect();
+        let mut table = TableBuilder::default();
         entries.sort_by_key(|it| it.0);
         entries.dedup_by_key(|it| it.0);
         for (name, value) in entries {

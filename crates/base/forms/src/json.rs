@@ -3,7 +3,8 @@
 /// Valid JSON without the white space between its tokens.
 #[must_use]
 pub fn compact(json: &str) -> String {
-    let (mut is_in_string, mut is_escaped) = (false, false);
+    let mut is_in_string = false;
+    let mut is_escaped = false;
     let mut compact = json.to_owned();
     compact.retain(|it| {
         is_in_string ^= it == '"' && !is_escaped;

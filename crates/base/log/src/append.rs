@@ -115,7 +115,8 @@ impl Log {
             match admission {
                 Admission::New => {}
                 Admission::Duplicate(known) => {
-                    let (first, last) = (known.first_offset(), known.last_offset);
+                    let first = known.first_offset();
+                    let last = known.last_offset;
                     let append_time = stamp(&config, known.timestamp);
                     return Ok(self.duplicate(first, last, append_time));
                 }
@@ -336,7 +337,8 @@ impl Log {
             )?;
         }
         let active = Arc::new(Segment::active(path, base, file.clone()));
-        let (sealed, sealed_file) = (writer.active.clone(), writer.file.clone());
+        let sealed = writer.active.clone();
+        let sealed_file = writer.file.clone();
         writer.switch_to(active, file);
         let unsynced = &mut writer.unsynced;
         if std::mem::take(&mut unsynced.active) {

@@ -195,7 +195,8 @@ impl Catalogue {
 
     /// Decodes the file, or says what is wrong with it.
     pub fn decode(bytes: &[u8]) -> Result<Catalogue, &'static str> {
-        let (mut from, covered) = (Cursor(bytes), bytes.get(COVERED_FROM..).unwrap_or_default());
+        let mut from = Cursor(bytes);
+        let covered = bytes.get(COVERED_FROM..).unwrap_or_default();
         let magic = from.u32();
         if magic != Some(MAGIC) && magic != Some(MAGIC_WITH_MARKS_FROM) {
             return Err("it is not a catalogue or has an unsupported version");
@@ -358,7 +359,8 @@ mod tests {
             durable_end: Offset(durable_end),
         };
         let mut catalogue = Catalogue { journal_start: 77, marks_from: 77, ..Catalogue::default() };
-        let (a, b) = (Uuid::from_u128(1), Uuid::from_u128(2));
+        let a = Uuid::from_u128(1);
+        let b = Uuid::from_u128(2);
         *catalogue.entry((a, 0), "größe") =
             listed(marks(1, 5, 9), None, Some(6), &[(3, 1), (5, 2)]);
         let rest = Rest {

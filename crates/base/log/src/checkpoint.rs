@@ -32,7 +32,8 @@ pub(crate) fn encode<'a>(entries: impl Iterator<Item = (&'a Key, Offset)>) -> St
 
 /// The content of the file, with the checksum of what it would be without.
 pub(crate) fn encode_checked(entries: &BTreeMap<Key, Offset>) -> String {
-    let (key, checksum) = ((CHECKSUM.to_owned(), 0), checksum(entries));
+    let key = (CHECKSUM.to_owned(), 0);
+    let checksum = checksum(entries);
     encode(entries.iter().map(|(key, offset)| (key, *offset)).chain([(&key, checksum)]))
 }
 

@@ -297,7 +297,8 @@ impl Log {
         let mut looked_up = Vec::with_capacity(LOOKED_UP_TOGETHER);
         let cap = self.config.load().decompressed_bytes_max;
         for segment in segments.iter().filter(|segment| segment.extent().next > from) {
-            let (path, extent) = (segment.path(), segment.extent());
+            let path = segment.path();
+            let extent = segment.extent();
             let file = segment.file(disk, &warm)?;
             let start = match segment.base < from {
                 true => self

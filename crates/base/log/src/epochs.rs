@@ -156,7 +156,8 @@ impl Epochs {
         let mut epochs = Epochs::default();
         for line in lines.by_ref().take(count) {
             let (epoch, start) = line.split_once(' ')?;
-            let (epoch, start) = (LeaderEpoch(epoch.parse().ok()?), Offset(start.parse().ok()?));
+            let epoch = LeaderEpoch(epoch.parse().ok()?);
+            let start = Offset(start.parse().ok()?);
             if !epochs.push((epoch, start)) {
                 return None;
             }

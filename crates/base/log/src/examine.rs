@@ -175,7 +175,9 @@ impl Window<'_, '_> {
     /// Reads the batch at `position` and checks its length, its checksum and the bounds of its
     /// offsets.
     fn batch_at(&mut self, position: u32) -> Result<Result<ValidBatch, Fault>, Unexamined> {
-        let (size, base, end) = (self.plot.size, self.plot.base, self.plot.end);
+        let size = self.plot.size;
+        let base = self.plot.base;
+        let end = self.plot.end;
         let fault =
             |what: String, header, end_position| Ok(Err(Fault { what, header, end_position }));
         let header = match BatchHeader::parse(self.bytes(position, HEADER_LEN)?) {
@@ -248,7 +250,8 @@ impl Window<'_, '_> {
             return Ok(Ok(whole));
         }
         let what = format!("the leader epoch is {}, expected {epoch}", whole.header.leader_epoch);
-        let (header, end_position) = (Some(whole.header), Some(whole.end_position));
+        let header = Some(whole.header);
+        let end_position = Some(whole.end_position);
         Ok(Err(Fault { what, header, end_position }))
     }
 
@@ -268,7 +271,8 @@ impl Window<'_, '_> {
         from: Offset,
         tries: &mut u32,
     ) -> Result<Option<u32>, Unexamined> {
-        let (size, end) = (self.plot.size, self.plot.end);
+        let size = self.plot.size;
+        let end = self.plot.end;
         let header_len = u32::try_from(HEADER_LEN).unwrap_or(u32::MAX);
         while *tries > 0 && position.saturating_add(header_len) <= size {
             let bytes = self.bytes(position, HEADER_LEN)?;
@@ -323,7 +327,8 @@ struct Progress<'a> {
 
 impl<'a> Progress<'a> {
     fn new(plot: &'a Plot<'a>) -> Progress<'a> {
-        let (flaws, end) = (Vec::new(), plot.base);
+        let flaws = Vec::new();
+        let end = plot.base;
         Progress { plot, flaws, end, open: None, unconfirmed: None, is_searched: false }
     }
 

@@ -113,7 +113,8 @@ mod tests {
     fn files_shrink_in_steps_and_missing_ones_are_ignored() {
         let sim = Sim::new(1);
         let env = sim.env();
-        let (disk, path): (&dyn Disk, _) = (&*sim.disk, Path::new("/large"));
+        let disk: &dyn Disk = &*sim.disk;
+        let path = Path::new("/large");
         write(disk, path, &[7; 120]).unwrap();
         let before = sim.disk.changes();
         shrink(&env, path);

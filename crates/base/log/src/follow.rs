@@ -40,7 +40,8 @@ impl Log {
             room.admit_own(u64::try_from(bytes.len()).unwrap_or(u64::MAX))?;
         }
         let copied = check(bytes)?;
-        let (log_start, log_end) = (self.log_start(), self.log_end());
+        let log_start = self.log_start();
+        let log_end = self.log_end();
         let begins_inside = |batch: &Batch<'_>| {
             batch.header.base_offset < log_end && batch.header.next_offset() > log_end
         };
@@ -64,7 +65,8 @@ impl Log {
         let (Some(first), Some(last)) = (copied.first(), copied.last()) else {
             return Err(AppendError::invalid("there is no record batch to append"));
         };
-        let (first, last) = (first.header, last.header);
+        let first = first.header;
+        let last = last.header;
         let config = self.config.load();
         let now = self.env.clock.wall_ms();
         let mut info = AppendInfo {
@@ -108,14 +110,16 @@ impl Log {
             }
             let end = written.batches.last().map_or(info.log_end, |last| last.last.next());
             self.log_end.store(end.0, Ordering::Release);
-            (left, bytes) = (after, rest);
+            left = after;
+            bytes = rest;
         }
         Ok(info)
     }
 
     /// Checks that the first batch can follow the last record.
     fn check_first(&self, header: &BatchHeader) -> Result<(), AppendError> {
-        let (first, log_end) = (header.base_offset, self.log_end());
+        let first = header.base_offset;
+        let log_end = self.log_end();
         if first < log_end {
             return Err(AppendError::OutOfOrder { first, log_end });
         }
@@ -154,7 +158,8 @@ impl Log {
             return 0;
         }
         let extent = writer.active.extent();
-        let (mut position, mut end) = (u64::from(extent.size), extent.next);
+        let mut position = u64::from(extent.size);
+        let mut end = extent.next;
         let fits = |batch: &&Batch<'_>| {
             let header = &batch.header;
             let is_possible = !is_confusable(position, end, header.base_offset);
@@ -177,7 +182,8 @@ fn check(bytes: &[u8]) -> Result<SmallVec<[Batch<'_>; 4]>, AppendError> {
         batch.check_crc()?;
         let header = &batch.header;
         if header.size_in_bytes() > usize::try_from(i32::MAX).unwrap_or(usize::MAX) {
-            let (size, max) = (header.size_in_bytes(), i32::MAX.unsigned_abs());
+            let size = header.size_in_bytes();
+            let max = i32::MAX.unsigned_abs();
             return Err(AppendError::LargerThanSegment { size, max });
         }
         if i64::from(header.record_count) > i64::from(header.last_offset_delta) + 1 {

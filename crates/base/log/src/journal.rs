@@ -343,7 +343,8 @@ impl Journal {
         pending.is_proof |= reason == Reason::Proof;
         pending.needs_proof |= reason != Reason::Proof;
         if reason == Reason::Truncated {
-            let (topic_id, partition) = (member.topic_id, member.partition);
+            let topic_id = member.topic_id;
+            let partition = member.partition;
             let below = Offset::MAX;
             Record::Forget { topic_id, partition, below }.put(pending.body.records());
             // Replay must not apply the forget record without the marks. With the definition in the

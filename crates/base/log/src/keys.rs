@@ -52,7 +52,8 @@ fn segment_of(segments: &[Arc<Segment>], offset: Offset) -> Option<&Arc<Segment>
 
 /// The parts of `whole` outside of `covered`, which is sorted by its starts.
 fn gaps(whole: Range<Offset>, covered: impl Iterator<Item = Range<Offset>>) -> Vec<Range<Offset>> {
-    let (mut gaps, mut next) = (Vec::new(), whole.start);
+    let mut gaps = Vec::new();
+    let mut next = whole.start;
     for range in covered.take_while(|range| range.start < whole.end) {
         gaps.push(next..range.start);
         next = next.max(range.end);
@@ -124,7 +125,8 @@ impl Log {
     ) -> Option<Run> {
         let segment = segment_of(segments, offsets.start)?;
         let head = self.open_run(offsets).ok()?.1.head;
-        let (extent, mut last) = (segment.extent(), [0; HEADER_LEN]);
+        let extent = segment.extent();
+        let mut last = [0; HEADER_LEN];
         let file = segment.file(&*self.env.disk, &self.warm).ok()?;
         file.read_exact_at(&mut last, head.last_position.into()).ok()?;
         let is_there = head.last_position < extent.size

@@ -333,7 +333,8 @@ impl Log {
     /// The log start, recovery point and durable end, which a restart needs.
     pub(crate) fn marks(&self) -> Marks {
         // A truncation may be lowering both, the durable end first.
-        let (synced_end, durable_end) = (self.synced_end(), self.durable_end());
+        let synced_end = self.synced_end();
+        let durable_end = self.durable_end();
         let recovery_point = synced_end.min(durable_end);
         Marks { log_start: self.log_start(), recovery_point, durable_end }
     }

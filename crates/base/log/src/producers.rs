@@ -142,7 +142,8 @@ impl Producers {
         origin: Origin,
     ) -> Result<Admission, AppendError> {
         let Some(producer_id) = header.producer_id else { return Ok(Admission::New) };
-        let (epoch, first) = (header.producer_epoch, header.base_sequence);
+        let epoch = header.producer_epoch;
+        let first = header.base_sequence;
         let out_of_order = |expected| {
             Err(AppendError::OutOfOrderSequence { producer_id, epoch, sequence: first, expected })
         };

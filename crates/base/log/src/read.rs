@@ -145,7 +145,8 @@ impl Log {
     /// The error for a segment that could not be read. If the segment was deleted because the log
     /// start rose, the offset is out of range.
     fn gone(&self, from: Offset, error: LogError) -> ReadError {
-        let (log_start, log_end) = (self.log_start(), self.log_end());
+        let log_start = self.log_start();
+        let log_end = self.log_end();
         if from < log_start {
             return ReadError::OutOfRange { from, log_start, log_end };
         }
@@ -252,8 +253,8 @@ impl Log {
         }
         let at = relative(segment.base, from);
         let hint = self.with_index(segment, wait, |index| index.entry_at(at))?;
-        let (mut walk, mut end) =
-            (segment.headers_hinted(file, hint, 0, extent.size), segment.base);
+        let mut walk = segment.headers_hinted(file, hint, 0, extent.size);
+        let mut end = segment.base;
         while let Some((position, header)) =
             walk.next().map_err(|error| segment.fault(error, from))?
         {

@@ -172,7 +172,7 @@ impl Log {
         opening.settle_quarantine(&segments, log_start, log_end)?;
         let epochs = opening.load_epochs(&names, &segments, log_start, log_end)?;
         let (producers, transactions) = loop {
-            match opening.load_producers(&segments, (log_start, log_end)) {
+            match opening.load_producers(&segments, log_start, log_end) {
                 Err(LogError::Damaged { path, .. })
                     if opening.finds_more_damage(&segments, &path)? =>
                 {
@@ -184,7 +184,8 @@ impl Log {
         let Opening { clean, recovery_point, durable, .. } = opening;
         // Nothing exists before the log start that could be lost.
         let mark = |unclean: Offset| if clean { log_end } else { unclean }.max(log_start);
-        let (synced_end, durable_end) = (mark(recovery_point), mark(durable));
+        let synced_end = mark(recovery_point);
+        let durable_end = mark(durable);
 
         let first_timestamp = first_timestamp(&*writer_file, active)?;
         let writer = Writer {
@@ -211,7 +212,8 @@ impl Log {
         // Records that came from the journal are durable there, and a checkpoint will sync them.
         // Only other recovered records need a sync now.
         let recovered = opening.cut || (!clean && log_end > durable_end);
-        let (quarantine, is_remade) = (opening.published(), opening.is_remade);
+        let quarantine = opening.published();
+        let is_remade = opening.is_remade;
         let log = Log {
             env: env.clone(),
             dir: dir.to_owned(),

@@ -109,7 +109,8 @@ impl Region {
             memory = BytesMut::zeroed(PAGE_BYTES + pages);
         }
         let start = memory.as_ptr().align_offset(PAGE_BYTES);
-        let (mut read, from) = (0, self.position - before as u64);
+        let mut read = 0;
+        let from = self.position - before as u64;
         while read < before + len {
             let rest = memory.get_mut(start + read..start + pages).unwrap_or_default();
             match self.file.read_uncached(rest, from + read as u64) {
@@ -127,7 +128,8 @@ impl Region {
     /// than the last time.
     fn probes(&self, len: usize) -> impl Iterator<Item = u64> + use<> {
         static LOOKS: AtomicUsize = AtomicUsize::new(0);
-        let (position, len) = (self.position, len.min(self.len));
+        let position = self.position;
+        let len = len.min(self.len);
         let look = LOOKS.fetch_add(1, Ordering::Relaxed);
         (0..len).step_by(PROBE_STRIDE).enumerate().map(move |(at, begin)| {
             let page = look.wrapping_add(at).wrapping_mul(PAGES_SKIPPED) % PAGES_IN_STRIDE;

@@ -41,7 +41,8 @@ impl Replayed {
 /// its open transactions may be gone, and those would then stay open for ever: retention has deleted them, or compaction,
 /// which may have reached every segment that ends at or before `compacted_to`.
 pub(crate) fn can_resume(
-    (offset, producers): (Offset, &Producers),
+    offset: Offset,
+    producers: &Producers,
     segments: &[Arc<Segment>],
     compacted_to: Option<Offset>,
 ) -> bool {

@@ -37,7 +37,8 @@ impl Log {
         let _one_at_a_time = self.syncing.lock();
         self.check_open()?;
         if start < Offset::ZERO {
-            let (log_start, log_end) = (self.log_start(), self.log_end());
+            let log_start = self.log_start();
+            let log_end = self.log_end();
             return Err(LogError::OutOfRange { offset: start, log_start, log_end });
         }
         // After this, no sync has to write files for segments that are removed now.

@@ -148,7 +148,8 @@ impl Log {
         let now = self.env.clock.wall_ms();
         let log_start = self.log_start();
         let mut left: u64 = segments.iter().map(|segment| u64::from(segment.extent().size)).sum();
-        let (mut count, (retention_ms, retention_bytes)) = (0, config.local_retention());
+        let mut count = 0;
+        let (retention_ms, retention_bytes) = config.local_retention();
         // Do not use `self.warm`. The log would then keep a file and indexes open that nobody
         // reads.
         let passing = Mutex::default();
@@ -280,7 +281,8 @@ impl Log {
     pub fn advance_log_start(&self, to: Offset) -> Result<(), LogError> {
         let _one_at_a_time = self.syncing.lock();
         self.check_open()?;
-        let (log_start, log_end) = (self.log_start(), self.log_end());
+        let log_start = self.log_start();
+        let log_end = self.log_end();
         if to > log_end || to < Offset::ZERO {
             return Err(LogError::OutOfRange { offset: to, log_start, log_end });
         }

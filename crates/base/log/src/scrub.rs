@@ -190,7 +190,9 @@ fn decode(bytes: &[u8]) -> Option<Pass> {
     };
     let mut counts = lines.next()?.split(' ').map(str::parse);
     let mut count = || counts.next()?.ok();
-    let (logs, bytes, found) = (count()?, count()?, count()?);
+    let logs = count()?;
+    let bytes = count()?;
+    let found = count()?;
     Some(Pass { began_ms, after, is_over: place == "over", logs, bytes, found })
 }
 

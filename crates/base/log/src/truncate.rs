@@ -75,7 +75,8 @@ impl Log {
     fn truncate_unless_damaged(&self, to: Offset) -> Result<(), LogError> {
         let _one_at_a_time = self.syncing.lock();
         self.check_open()?;
-        let (log_start, log_end) = (self.log_start(), self.log_end());
+        let log_start = self.log_start();
+        let log_end = self.log_end();
         if to < log_start {
             return Err(LogError::OutOfRange { offset: to, log_start, log_end });
         }
@@ -136,7 +137,7 @@ impl Log {
         quarantine.retain(|range| range.end <= limit);
         active.set_holes(quarantine.holes(kept.base));
         let interval = self.config.load().index_interval_bytes;
-        resume(&active, &*file, (index, later.is_empty()), limit, position);
+        resume(&active, &*file, index, later.is_empty(), limit, position);
         let mut walk = active.headers(&*file, active.extent().size, position);
         loop {
             active.skip_hole();
@@ -161,7 +162,8 @@ impl Log {
         left.push(active.clone());
         let (producers, snapshots) = self.producers_before(&left, end)?;
         let first_timestamp = first_timestamp(&*file, &active)?;
-        let (kept, later) = (kept.clone(), later.to_vec());
+        let kept = kept.clone();
+        let later = later.to_vec();
         Ok(Some(Truncation {
             end,
             position,
@@ -179,7 +181,8 @@ impl Log {
     /// Durably records the new end of the log, so that nothing after it counts as durable. Restores
     /// the old state if the disk is full or there is no file descriptor.
     fn lower_ends(&self, writer: &mut Writer, end: Offset) -> Result<(), LogError> {
-        let (log_end, durable_end) = (self.log_end(), self.durable_end());
+        let log_end = self.log_end();
+        let durable_end = self.durable_end();
         self.durable_end.fetch_min(end.0, Ordering::AcqRel);
         self.synced_end.fetch_min(end.0, Ordering::AcqRel);
         self.compaction.cut(end);
@@ -281,9 +284,10 @@ impl Log {
                 Err(error) if error.is_too_many_open() => return Err(error),
                 Ok(bytes)
                     if let Ok(read) = Producers::decode(&bytes, now)
-                        && can_resume((offset, &read), segments, compacted_to) =>
+                        && can_resume(offset, &read, segments, compacted_to) =>
                 {
-                    (from, producers) = (offset, read);
+                    from = offset;
+                    producers = read;
                 }
                 Ok(_) | Err(_) => {}
             }
@@ -302,7 +306,8 @@ impl Log {
 pub(crate) fn resume(
     segment: &Segment,
     file: &dyn File,
-    (mut index, is_sure): (Index, bool),
+    mut index: Index,
+    is_sure: bool,
     end: Offset,
     size: u32,
 ) {

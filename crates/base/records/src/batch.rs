@@ -100,7 +100,8 @@ pub fn in_transaction(
     base_sequence: i32,
 ) -> Result<bytes::Bytes, BatchError> {
     let batch = Batch::parse(batch)?;
-    let (producer_id, attributes) = (Some(id), batch.header.attributes.with_transactional(true));
+    let producer_id = Some(id);
+    let attributes = batch.header.attributes.with_transactional(true);
     let header =
         BatchHeader { attributes, producer_id, producer_epoch, base_sequence, ..batch.header };
     Ok(with_header(&batch, &header))

@@ -146,7 +146,8 @@ mod tests {
     fn marker_round_trips() {
         for committed in [false, true] {
             let marker = EndTxnMarker { committed, coordinator_epoch: 77 };
-            let (key, value) = (marker.kind().key(), marker.value());
+            let key = marker.kind().key();
+            let value = marker.value();
             assert_eq!(EndTxnMarker::parse(&record(Some(&key), Some(&value))), Ok(marker));
         }
         assert_eq!(ControlKind::Commit.key(), [0, 0, 0, 1]);

@@ -92,9 +92,11 @@ pub fn parse(bytes: &[u8], payload_max: usize) -> Result<Parsed<'_>, Fault> {
     let upper = upper.get_mut(..verb.len()).ok_or(Fault::Unknown)?;
     upper.iter_mut().zip(verb).for_each(|(to, from)| *to = from.to_ascii_uppercase());
 
-    let (mut words, mut count) = ([&[][..]; 6], 0);
+    let mut words = [&[][..]; 6];
+    let mut count = 0;
     for (slot, word) in words.iter_mut().zip(rest.split(is_space).filter(|it| !it.is_empty())) {
-        (*slot, count) = (word, count + 1);
+        *slot = word;
+        count += 1;
     }
     let (names, header_len, len) = match (&*upper, words.get(..count).unwrap_or_default()) {
         (b"PUB" | b"MSG", [names @ .., len]) => (names, 0, number(len)?),

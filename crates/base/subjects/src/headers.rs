@@ -141,7 +141,8 @@ pub struct Block(Vec<u8>);
 impl Block {
     /// Adds a header. A line break becomes a space, and a name that is no token is left out.
     pub fn with(mut self, name: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Block {
-        let (name, value) = (name.as_ref(), value.as_ref());
+        let name = name.as_ref();
+        let value = value.as_ref();
         if !name.is_empty() && name.iter().all(|it| it.is_ascii_graphic() && *it != b':') {
             if self.0.is_empty() {
                 self.0.reserve(256);

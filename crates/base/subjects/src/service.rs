@@ -81,7 +81,9 @@ impl Keyed {
     pub fn with(
         per: Per,
         is_durable: bool,
-        (idle_ms, timeout_ms, mailbox): (Option<u64>, Option<u64>, Option<u32>),
+        idle_ms: Option<u64>,
+        timeout_ms: Option<u64>,
+        mailbox: Option<u32>,
     ) -> Keyed {
         let usual = Keyed::default();
         Keyed {

@@ -28,13 +28,16 @@ impl Syntax for Dots {
 
 /// `None` if the text is no filter. Otherwise, whether it has a wildcard.
 fn has_wildcard(text: &str) -> Option<bool> {
-    let (mut count, mut is_wild, mut has_ended) = (0, false, false);
+    let mut count = 0;
+    let mut is_wild = false;
+    let mut has_ended = false;
     for token in text.as_bytes().split(|it| *it == b'.') {
         if has_ended || token.is_empty() || token.iter().any(|it| *it <= b' ' || *it == 0x7f) {
             return None;
         }
         has_ended = token == b">";
-        (count, is_wild) = (count + 1, is_wild || has_ended || token == b"*");
+        count += 1;
+        is_wild = is_wild || has_ended || token == b"*";
     }
     (count <= LEVELS_MAX && text.len() < LINE_BYTES_MAX).then_some(is_wild)
 }

@@ -105,7 +105,8 @@ fn a_caller_cannot_pose_as_the_broker() {
 
 #[test]
 fn a_subject_has_one_declaration() {
-    let (mut services, keyed) = (Services::default(), Mode::Keyed(Keyed::default()));
+    let mut services = Services::default();
+    let keyed = Mode::Keyed(Keyed::default());
     for pattern in ["cart.*", "cart-2.*", "cart.*.>"] {
         assert_eq!(services.check(pattern, &keyed), Ok(()), "{pattern}");
         services.set(pattern, Some(keyed.clone()));

@@ -185,7 +185,7 @@ impl Catalog {
         let delete = |it: &Arc<Template>| Change::NoTemplate(it.id);
         Ok(match wish {
             Wish::Put(app, name, definition, secret) => {
-                return self.put((app, name), definition, *secret);
+                return self.put(app, name, definition, *secret);
             }
             Wish::DeleteTemplate(app, name) => Vec::from_iter(self.template(app, name).map(delete)),
             Wish::DeleteApp(app) => self
@@ -219,7 +219,8 @@ impl Catalog {
 
     fn put(
         &self,
-        (app, name): (&str, &str),
+        app: &str,
+        name: &str,
         definition: &Definition,
         secret: Secret,
     ) -> Result<Vec<Change>, String> {

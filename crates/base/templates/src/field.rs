@@ -119,7 +119,8 @@ impl TemplateField {
     /// Checks a value.
     pub(crate) fn check(&self, value: &str) -> Result<(), String> {
         check_line("The value", value, usize::MAX)?;
-        let (kind, count) = (self.kind.unwrap_or(FieldType::Text), value.chars().count());
+        let kind = self.kind.unwrap_or(FieldType::Text);
+        let count = value.chars().count();
         let all =
             |limit: usize, takes: fn(char) -> bool| count <= limit && value.chars().all(takes);
         let length = self.max_length.unwrap_or(TEXT_CHARS.0) as usize;

@@ -12,7 +12,8 @@ fn definition(names: &[&str]) -> Definition {
 
 #[test]
 fn each_type_takes_its_values_and_refuses_others_by_name() {
-    let (wide, digits) = (|count| "课".repeat(count), |count| "7".repeat(count));
+    let wide = |count| "课".repeat(count);
+    let digits = |count| "7".repeat(count);
     #[rustfmt::skip]
     let cases: [(&str, &[&str], &[&str]); 14] = [
         ("thing1", &[&wide(20), "<b>"], &[&wide(21), "", " ", "a\nb", "a\u{202e}b"]),
@@ -61,8 +62,8 @@ fn missing_unknown_and_doubled_fields_are_named() {
 
 #[test]
 fn a_value_is_never_read_as_a_placeholder() {
-    let (plain, values) =
-        (definition(&["thing1", "thing2"]), ["{{thing2}}".to_owned(), "b".to_owned()]);
+    let plain = definition(&["thing1", "thing2"]);
+    let values = ["{{thing2}}".to_owned(), "b".to_owned()];
     assert_eq!(plain.render(&values).text, "thing1: {{thing2}}\nthing2: b");
     let text = Some("{{thing1}}\r\n{{ thing2.DATA }} {{".into());
     assert_eq!(

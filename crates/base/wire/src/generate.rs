@@ -99,7 +99,8 @@ impl Generate for bool {
 
 impl Generate for Uuid {
     fn generate(dice: &mut Dice, _version: Version) -> Self {
-        let (high, low) = (dice.roll(), dice.roll());
+        let high = dice.roll();
+        let low = dice.roll();
         dice.plain.unwrap_or(Uuid::from_u64_pair(high, low))
     }
 }

@@ -125,15 +125,14 @@ impl Cache {
     /// The default is for a node without a bucket.
     #[must_use]
     pub fn new(env: &Env, bucket: Bucket, bytes_max: u64) -> Cache {
-        let (lists, state, turn) = Default::default();
         Cache(Some(Arc::new(Shared {
             env: env.clone(),
             runtime: Handle::current(),
             bucket,
             bytes_max,
-            lists,
-            state,
-            turn,
+            lists: Default::default(),
+            state: Default::default(),
+            turn: Default::default(),
         })))
     }
 
@@ -157,11 +156,10 @@ impl Cache {
 
     /// The object with the first of these offsets. It downloads ahead up to their end.
     pub fn object(&self, manifest: &Arc<str>, offsets: Range<Offset>) -> Result<Arc<Object>, Miss> {
-        let (shared, folder) = (
-            self.shared().map_err(Miss::Failed)?,
-            self.folder(Folder::name_of(manifest)).map_err(Miss::Failed)?,
-        );
-        let (offset, mut state) = (offsets.start, shared.state.lock());
+        let shared = self.shared().map_err(Miss::Failed)?;
+        let folder = self.folder(Folder::name_of(manifest)).map_err(Miss::Failed)?;
+        let offset = offsets.start;
+        let mut state = shared.state.lock();
         let next = state
             .slots
             .range_mut((folder.name.clone(), offset.next())..)
@@ -199,7 +197,8 @@ impl Cache {
         }
         let (failure, download) = watch::channel(None);
         state.downloads.insert(place.clone(), Download(download.clone()));
-        let (task, manifest) = (shared.clone(), manifest.clone());
+        let task = shared.clone();
+        let manifest = manifest.clone();
         shared.spawn(async move {
             if let Err(error) = task.download(&folder, &manifest, offset).await {
                 failure.send_replace(Some(error));
@@ -228,7 +227,8 @@ impl Cache {
         offsets: Range<Offset>,
         time: Timestamp,
     ) -> Result<Option<TimedOffset>, BucketError> {
-        let (folder, mut from) = (self.folder(Folder::name_of(manifest))?, offsets.start);
+        let folder = self.folder(Folder::name_of(manifest))?;
+        let mut from = offsets.start;
         loop {
             from = match next_since(&folder, manifest, from..offsets.end, time).await {
                 Ok(Some(next)) => next,
@@ -329,7 +329,8 @@ impl Shared {
             },
         };
         let lack = if matches!(error, BucketError::Failed(_)) { Lack::Answer } else { lack };
-        let (manifest, seen) = (manifest.clone(), self.env.clock.monotonic());
+        let manifest = manifest.clone();
+        let seen = self.env.clock.monotonic();
         let loss = Loss { offsets, error: error.clone(), lack, manifest, seen };
         self.state.lock().losses.insert(folder.name.clone(), loss);
         // The leader makes a new list from the names of the objects, so the reader only has to wait.
@@ -356,7 +357,8 @@ impl Shared {
             };
             offsets.start = Offset(entry.end);
             if !cell.initialized() {
-                let (task, folder) = (self.clone(), folder.clone());
+                let task = self.clone();
+                let folder = folder.clone();
                 self.spawn(async move { drop(task.fill(&folder, &entry, &cell).await) });
             }
         }
@@ -364,11 +366,9 @@ impl Shared {
 
     /// The place for an object, if there is room for it.
     fn admit(&self, folder: &Folder, entry: &Entry) -> Option<Cell> {
-        let (place, now, mut state) = (
-            (folder.name.clone(), Offset(entry.end)),
-            self.env.clock.monotonic(),
-            self.state.lock(),
-        );
+        let place = (folder.name.clone(), Offset(entry.end));
+        let now = self.env.clock.monotonic();
+        let mut state = self.state.lock();
         // A rebuilt manifest can give an earlier first offset to the object with this end.
         let is_same = |it: &&Slot| it.cell.get().is_none_or(|it| it.offsets.start.0 <= entry.first);
         if let Some(slot) = state.slots.get(&place).filter(is_same) {
@@ -406,11 +406,13 @@ impl Shared {
     async fn fill(&self, folder: &Folder, entry: &Entry, cell: &Cell) -> Result<(), BucketError> {
         let outcome =
             cell.get_or_try_init(async || folder.object(entry).await.map(Arc::new)).await.map(drop);
-        let (place, mut state) = ((folder.name.clone(), Offset(entry.end)), self.state.lock());
+        let place = (folder.name.clone(), Offset(entry.end));
+        let mut state = self.state.lock();
         match state.slots.get_mut(&place).filter(|it| Arc::ptr_eq(&it.cell, cell)) {
             // The reader that has waited for it gets its turn.
             Some(slot) if outcome.is_ok() => {
-                (slot.used, slot.is_finished) = (self.env.clock.monotonic(), false);
+                slot.used = self.env.clock.monotonic();
+                slot.is_finished = false;
             }
             Some(_) => drop(state.slots.remove(&place)),
             None => {}

@@ -75,7 +75,8 @@ impl Folder {
     /// Downloads and checks an object with batches.
     #[env::boxed]
     pub async fn object(&self, entry: &Entry) -> Result<Object, BucketError> {
-        let (name, entry) = (self.path(entry), entry.clone());
+        let name = self.path(entry);
+        let entry = entry.clone();
         let stored = self.bucket.get(&name, entry.bytes).await?;
         let opening = env::blocking(move || Object::open(&name, &entry, &stored));
         opening.await.map_err(|error| BucketError::Failed(error.to_string()))?
@@ -196,10 +197,8 @@ impl Folder {
     /// The manifests from a revision on: the name and the revision of each, and the epoch in the name of its last object.
     #[env::boxed]
     pub async fn newest_from(&self, revision: u64) -> Result<Vec<(String, u64, i32)>, BucketError> {
-        let (names, mut found) = (
-            self.bucket.list(&format!("{}/{MANIFESTS}", self.name), usize::MAX).await?,
-            Vec::new(),
-        );
+        let names = self.bucket.list(&format!("{}/{MANIFESTS}", self.name), usize::MAX).await?;
+        let mut found = Vec::new();
         for (name, own) in
             names.iter().filter_map(|it| Some((it, number(it).filter(|it| *it >= revision)?)))
         {
@@ -266,8 +265,10 @@ impl Folder {
     pub async fn rebuild(&self, offsets: Range<i64>, now_ms: i64) -> Result<Manifest, BucketError> {
         let mut found = self.objects(now_ms).await?;
         found.sort_unstable_by_key(|(it, _)| it.first);
-        let (mut later, mut covering) = (found.into_iter().peekable(), Vec::new());
-        let (mut manifest, mut at) = (Manifest::default(), offsets.start);
+        let mut later = found.into_iter().peekable();
+        let mut covering = Vec::new();
+        let mut manifest = Manifest::default();
+        let mut at = offsets.start;
         while at < offsets.end {
             covering.extend(std::iter::from_fn(|| later.next_if(|(it, _)| it.first <= at)));
             covering.retain(|(it, _)| it.end > at);

@@ -38,7 +38,8 @@ impl Entry {
     /// The end comes first, so that a listing begins with what retention has passed.
     pub(crate) fn named(self, epoch: LeaderEpoch, crc: &str, ending: &str) -> Entry {
         let Entry { first, end, bytes, max_timestamp, .. } = self;
-        let (time, epoch) = (max_timestamp.cast_unsigned(), epoch.0.max(0));
+        let time = max_timestamp.cast_unsigned();
+        let epoch = epoch.0.max(0);
         Entry { name: format!("{end:020}-{first}-{bytes}-{time:x}-{epoch}-{crc}.{ending}"), ..self }
     }
 

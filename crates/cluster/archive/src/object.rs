@@ -139,13 +139,16 @@ impl Object {
             first: Offset(it.get_i64()),
             last: Offset(it.get_i64()),
         });
-        let (mut index, mut position, mut end) = (Vec::new(), 0, Offset::ZERO);
+        let mut index = Vec::new();
+        let mut position = 0;
+        let mut end = Offset::ZERO;
         for batch in batches(all) {
             let batch = batch.ok().filter(|it| it.header.base_offset >= end)?;
             if index.last().is_none_or(|(_, last)| position >= last + INDEX_STEP_BYTES) {
                 index.push((batch.header.base_offset, position));
             }
-            (position, end) = (position + batch.bytes.len(), batch.header.next_offset());
+            position += batch.bytes.len();
+            end = batch.header.next_offset();
         }
         let offsets = Offset(entry.first)..Offset(entry.end);
         (end >= offsets.end).then(|| Object {
@@ -168,7 +171,8 @@ impl Object {
     /// Like [`log::Log::read`].
     #[must_use]
     pub fn read(&self, offsets: Range<Offset>, bytes_max: usize, at_least_one: bool) -> Slice {
-        let (mut slice, mut taken) = (Slice::empty(offsets.start), 0..0);
+        let mut slice = Slice::empty(offsets.start);
+        let mut taken = 0..0;
         for batch in
             self.batches(offsets.start).take_while(|it| it.header.next_offset() <= offsets.end)
         {
@@ -177,9 +181,11 @@ impl Object {
             }
             if taken.is_empty() {
                 let position = batch.bytes.as_ptr().addr() - self.batches.as_ptr().addr();
-                (slice.start, taken) = (batch.header.base_offset, position..position);
+                slice.start = batch.header.base_offset;
+                taken = position..position;
             }
-            (slice.next, taken.end) = (batch.header.next_offset(), taken.end + batch.bytes.len());
+            slice.next = batch.header.next_offset();
+            taken.end += batch.bytes.len();
         }
         slice.regions.extend((!taken.is_empty()).then(|| Region::of(self.batches.slice(taken))));
         slice
@@ -195,8 +201,8 @@ impl Object {
     #[must_use]
     pub fn first_since(&self, from: Offset, time: Timestamp) -> Option<TimedOffset> {
         self.batches(from).filter(|it| it.header.max_timestamp >= time).find_map(|batch| {
-            let (header, leader_epoch) =
-                (&batch.header, Some(batch.header.leader_epoch).filter(|it| it.0 >= 0));
+            let header = &batch.header;
+            let leader_epoch = Some(batch.header.leader_epoch).filter(|it| it.0 >= 0);
             let Ok(section) = batch.uncompressed_records(UNPACKED_BYTES_MAX) else {
                 // Too early is better than too late.
                 return Some(TimedOffset {

@@ -40,11 +40,13 @@ struct Bench {
 impl Bench {
     /// Eight objects with ten offsets each.
     async fn new() -> Bench {
-        let (sim, url, login) =
-            (Sim::new(1), "file:///bucket".to_owned(), BucketLogin::Environment);
+        let sim = Sim::new(1);
+        let url = "file:///bucket".to_owned();
+        let login = BucketLogin::Environment;
         let config = BucketConfig { url, login, ..BucketConfig::at("") };
         let bucket = Bucket::open(&sim.env(), &config).unwrap();
-        let (folder, mut manifest) = (Folder::new(&bucket, FOLDER), Manifest::default());
+        let folder = Folder::new(&bucket, FOLDER);
+        let mut manifest = Manifest::default();
         bucket.put(&marker_of(FOLDER), bytes::Bytes::new()).await.unwrap();
         for first in (0..80).step_by(10) {
             let (entry, content) = object(first..first + 10);
@@ -102,7 +104,8 @@ fn a_read_takes_whole_batches_within_its_limits() {
 /// Also with a right checksum, which a hostile store could give.
 #[test]
 fn damage_is_refused_and_never_panics() {
-    let ((entry, content), random) = (object(0..4), Sim::new(3).env().random);
+    let (entry, content) = object(0..4);
+    let random = Sim::new(3).env().random;
     let below = |bound: usize| usize::try_from(random.next_u64()).unwrap() % bound;
     for _ in 0..2_000 {
         let mut damaged = content.to_vec();
@@ -162,10 +165,10 @@ async fn only_what_the_start_has_passed_is_deleted() {
 #[tokio::test]
 async fn a_reader_downloads_each_object_once_in_a_small_cache() {
     let bench = Bench::new().await;
-    let (size, read) = (bench.manifest.objects[0].bytes, || {
-        bench.bucket.traffic().bytes_read.load(Ordering::Relaxed)
-    });
-    let (cache, before) = (bench.cache(3 * size), read());
+    let size = bench.manifest.objects[0].bytes;
+    let read = || bench.bucket.traffic().bytes_read.load(Ordering::Relaxed);
+    let cache = bench.cache(3 * size);
+    let before = read();
     for offset in (0..80).step_by(5) {
         let object = bench.read(&cache, offset).await.unwrap();
         assert!(object.offsets.contains(&Offset(offset)));
@@ -195,7 +198,8 @@ async fn an_object_is_lost_only_in_the_right_bucket() {
 async fn a_missing_manifest_is_no_loss_of_records() {
     let bench = Bench::new().await;
     bench.folder.delete_before(2).await.unwrap();
-    let (cache, mut losses) = (bench.cache(1 << 20), Vec::new());
+    let cache = bench.cache(1 << 20);
+    let mut losses = Vec::new();
     let searched = cache.first_since(&bench.name, Offset(0)..Offset(80), Timestamp(0)).await;
     assert!(matches!(searched, Err(BucketError::Failed(_))));
     cache.review_losses(|_, it| {

@@ -86,10 +86,12 @@ impl Connections {
     }
 
     async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, Failure> {
-        let (Shared { plain, with_tls, idle, .. }, (head, body)) = (&*self.0, request.into_parts());
+        let Shared { plain, with_tls, idle, .. } = &*self.0;
+        let (head, body) = request.into_parts();
         let server = format!("{:?}{:?}", head.uri.scheme(), head.uri.authority());
         let kept = {
-            let (mut idle, now) = (idle.lock(), plain.clock.monotonic());
+            let mut idle = idle.lock();
+            let now = plain.clock.monotonic();
             idle.retain(|(_, connection, used)| {
                 now.saturating_sub(*used) < IDLE_MAX && !connection.is_closed()
             });

@@ -38,11 +38,9 @@ impl Directory {
         work: impl FnOnce(&dyn Disk, &Path) -> io::Result<T> + Send + 'static,
     ) -> Request<'a, T> {
         Box::pin(async move {
-            let (disk, path, thread) = (
-                self.env.disk.clone(),
-                self.root.join(name),
-                self.threads.clone().acquire_owned().await,
-            );
+            let disk = self.env.disk.clone();
+            let path = self.root.join(name);
+            let thread = self.threads.clone().acquire_owned().await;
             let working = env::blocking(move || {
                 let _thread = thread;
                 work(&*disk, &path)

@@ -119,10 +119,8 @@ impl Cluster {
         place: &TopicPartition,
         producer: ProducerId,
     ) -> Result<Option<i32>, ClientError> {
-        let (api, leader) = (
-            DescribeProducersRequest::KEY.name(),
-            self.leader(&place.topic, place.partition).await?,
-        );
+        let api = DescribeProducersRequest::KEY.name();
+        let leader = self.leader(&place.topic, place.partition).await?;
         let topic =
             TopicRequest { name: (&*place.topic).into(), partition_indexes: vec![place.partition] };
         let request = DescribeProducersRequest { topics: vec![topic] };

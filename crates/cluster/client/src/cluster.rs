@@ -199,7 +199,8 @@ impl Cluster {
     /// Connections to all nodes that can be reached. Fails if there is none.
     pub(crate) async fn all(&self) -> Result<Vec<(i32, Connection)>, ClientError> {
         let ids: Vec<_> = self.info().brokers.iter().map(|broker| broker.id).collect();
-        let (mut connections, mut failure) = (Vec::with_capacity(ids.len()), None);
+        let mut connections = Vec::with_capacity(ids.len());
+        let mut failure = None;
         for id in ids {
             match self.node(id).await {
                 Ok(connection) => connections.push((id, connection)),

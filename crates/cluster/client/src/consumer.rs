@@ -107,7 +107,8 @@ impl Consumer {
     pub fn seek(&mut self, place: &TopicPartition, position: Offset) -> bool {
         match self.partitions.get_mut(place) {
             Some(state) => {
-                (state.position, state.checked_in) = (position, None);
+                state.position = position;
+                state.checked_in = None;
                 true
             }
             None => false,
@@ -155,7 +156,8 @@ impl Consumer {
         self.round = self.round.wrapping_add(1);
         let mut asking = JoinSet::new();
         while let Some((node, request)) = by_node.pop_first() {
-            let (cluster, options) = (self.cluster.clone(), self.options.clone());
+            let cluster = self.cluster.clone();
+            let options = self.options.clone();
             asking.spawn(async move {
                 let answer = fetch(&cluster, &options, node, &request, wait).await;
                 (request, answer)
@@ -221,7 +223,8 @@ impl Consumer {
                 let end = asking.await.inspect_err(|_| self.cluster.forget_topic(&place.topic))?;
                 if let Some(end) = end.filter(|it| *it < state.position) {
                     tracing::warn!(partition = %place, from = %state.position, to = %end, "the log has lost its end; going back");
-                    (state.position, state.leader_epoch) = (end, None);
+                    state.position = end;
+                    state.leader_epoch = None;
                 }
             }
             state.checked_in = state.checked_in.map(|it| it.max(epoch));

@@ -149,7 +149,8 @@ impl Connection {
 }
 
 fn to_reset(queue: &QueueState) -> initialize::PartitionData {
-    let (partition, state_epoch) = (queue.id.partition, queue.state_epoch);
+    let partition = queue.id.partition;
+    let state_epoch = queue.state_epoch;
     initialize::PartitionData { partition, state_epoch, start_offset: queue.start_field() }
 }
 

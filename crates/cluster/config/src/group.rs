@@ -122,8 +122,8 @@ pub(crate) fn assignors(read: Reader<'_>, errors: &mut Vec<ConfigError>) -> Vec<
     };
     let names = list::items(&value).map(short).collect::<Option<Vec<_>>>().unwrap_or_default();
     if let Some(setting) = read.settings.explicit(key).first().filter(|_| names.is_empty()) {
-        let (expected, at) =
-            ("uniform, range or both".to_owned(), At::source(setting.source.clone()));
+        let expected = "uniform, range or both".to_owned();
+        let at = At::source(setting.source.clone());
         errors.push(ConfigError::Value { key, value, expected, at });
     }
     names
@@ -202,8 +202,8 @@ impl GroupSettings {
         for (kind, members) in
             [("consumer", self.consumer), ("share", self.share), ("streams", self.streams)]
         {
-            let (interval, timeout) =
-                (members.heartbeat_interval.as_millis(), members.session_timeout.as_millis());
+            let interval = members.heartbeat_interval.as_millis();
+            let timeout = members.session_timeout.as_millis();
             if interval >= timeout {
                 return Err(ConfigError::Conflict {
                     problem: format!(
@@ -252,7 +252,8 @@ pub(crate) fn own_value(
 
 /// The broker setting that forbids this value of a group setting, and its limit.
 fn broken_bound(settings: &Settings, name: &str, value: &str) -> Option<(&'static str, i64)> {
-    let (value, (kind, rest)) = (value.parse::<i64>().ok()?, name.split_once('.')?);
+    let value = value.parse::<i64>().ok()?;
+    let (kind, rest) = name.split_once('.')?;
     let bound = |side: &str| {
         let key = lookup(
             Scope::Broker,

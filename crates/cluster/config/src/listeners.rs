@@ -24,7 +24,8 @@ pub(crate) fn set_port(
     let read = Reader { settings };
     let list = |key: &str| read.text(key).and_then(|text| parse_list(&text)).unwrap_or_default();
     let controllers = read.text("controller.listener.names").unwrap_or_default();
-    let (mut listeners, mut advertised) = (list("listeners"), list("advertised.listeners"));
+    let mut listeners = list("listeners");
+    let mut advertised = list("advertised.listeners");
     let mut for_clients =
         listeners.iter_mut().filter(|listener| !is_for_controllers(&controllers, listener));
     let (Some(listener), None) = (for_clients.next(), for_clients.next()) else {
@@ -93,7 +94,8 @@ pub(crate) fn members_to_join(
     let list = |key: &str| read.text(key).and_then(|text| parse_list(&text)).unwrap_or_default();
     let own: Vec<Listener> =
         list("listeners").into_iter().chain(list("advertised.listeners")).collect();
-    let (mut members, mut is_listed) = (Vec::new(), false);
+    let mut members = Vec::new();
+    let mut is_listed = false;
     // A token ends with the address of a member.
     let addresses = setting.value.rsplit('@').next().unwrap_or_default();
     for item in list::items(addresses) {
@@ -158,7 +160,8 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
         .collect();
     let is_open = read.boolean("allow.insecure.listeners");
 
-    let (mut found, mut of_security) = (Listeners::default(), Vec::new());
+    let mut found = Listeners::default();
+    let mut of_security = Vec::new();
     for mut listener in list("listeners").into_iter().filter(is_served) {
         let protocol = protocols.get(&listener.name).and_then(|name| Security::named(name));
         if protocol.is_none() {

@@ -54,7 +54,8 @@ impl MqttConfig {
         let text = |name| read.text(name).unwrap_or_default();
         let mut refuse = |key: &'static str, value: &str, expected: &str| {
             if let Some(setting) = read.settings.explicit(key).first() {
-                let (value, expected) = (value.to_owned(), expected.to_owned());
+                let value = value.to_owned();
+                let expected = expected.to_owned();
                 let at = At::source(setting.source.clone());
                 errors.push(ConfigError::Value { key, value, expected, at });
             }

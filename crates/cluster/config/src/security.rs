@@ -83,12 +83,11 @@ impl SecurityConfig {
         }
         let items =
             |key| Vec::from_iter(list::items(&text(key).unwrap_or_default()).map(str::to_owned));
-        let (proxies, ports) = (items("proxy.protocol.addresses"), items("proxy.protocol.ports"));
+        let proxies = items("proxy.protocol.addresses");
+        let ports = items("proxy.protocol.ports");
         for item in proxies.iter().filter(|it| access::is_in_network(it, [0; 4].into()).is_none()) {
-            let (key, fix) = (
-                "proxy.protocol.addresses",
-                "write addresses or networks, such as 10.0.0.7,10.1.0.0/16",
-            );
+            let key = "proxy.protocol.addresses";
+            let fix = "write addresses or networks, such as 10.0.0.7,10.1.0.0/16";
             errors.push(conflict(
                 settings,
                 key,
@@ -97,7 +96,8 @@ impl SecurityConfig {
             ));
         }
         for item in ports.iter().filter(|it| it.parse::<u16>().is_err()) {
-            let (key, fix) = ("proxy.protocol.ports", "write numbers, such as 1883,5672");
+            let key = "proxy.protocol.ports";
+            let fix = "write numbers, such as 1883,5672";
             errors.push(conflict(
                 settings,
                 key,

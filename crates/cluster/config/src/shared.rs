@@ -37,7 +37,8 @@ impl BrokerConfig {
         let names = Vec::from_iter(
             shared.into_iter().chain(changed.flat_map(|it| it.keys().map(String::as_str))),
         );
-        let (mut config, mut taken) = (self.clone(), Vec::new());
+        let mut config = self.clone();
+        let mut taken = Vec::new();
         // Twice, because a value may fit only after another.
         for more in [&shared[..]].into_iter().chain(names.chunks(1)).chain(names.chunks(1)) {
             if let Ok(next) =

@@ -14,7 +14,8 @@ use crate::topic_keys::TOPIC_KEYS;
 #[must_use]
 pub fn acknowledgement(durability: &str, flush_messages: &str, flush_ms: &str) -> Option<String> {
     let bounded = |text: &str| text.parse::<i64>().ok().filter(|bound| *bound < i64::MAX);
-    let (messages, ms) = (bounded(flush_messages), bounded(flush_ms));
+    let messages = bounded(flush_messages);
+    let ms = bounded(flush_ms);
     match durability {
         "fsync" => Some("once on stable storage".to_owned()),
         "relaxed" if messages == Some(1) || ms == Some(0) => {

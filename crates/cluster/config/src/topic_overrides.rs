@@ -18,7 +18,8 @@ impl TopicConfig {
     #[must_use]
     pub fn in_force(broker: &BrokerConfig, overrides: &BTreeMap<String, String>) -> TopicConfig {
         let mut config = TopicConfig::unchecked(broker, overrides);
-        let (min, max) = (config.log.min_compaction_lag_ms, config.log.max_compaction_lag_ms);
+        let min = config.log.min_compaction_lag_ms;
+        let max = config.log.max_compaction_lag_ms;
         match overrides.contains_key("min.compaction.lag.ms") {
             true => config.log.max_compaction_lag_ms = max.max(min),
             false => config.log.min_compaction_lag_ms = min.min(max),
@@ -50,12 +51,13 @@ impl TopicConfig {
         broker: &BrokerConfig,
         overrides: &BTreeMap<String, String>,
     ) -> Result<TopicConfig, ConfigError> {
-        let (built, at) =
-            (TopicConfig::unchecked(broker, overrides), At::source(Source::DynamicTopic));
+        let built = TopicConfig::unchecked(broker, overrides);
+        let at = At::source(Source::DynamicTopic);
         if overrides.is_empty() {
             return Ok(built);
         }
-        let (min, max) = (built.log.min_compaction_lag_ms, built.log.max_compaction_lag_ms);
+        let min = built.log.min_compaction_lag_ms;
+        let max = built.log.max_compaction_lag_ms;
         if min > max {
             return Err(ConfigError::Conflict {
                 problem: format!(

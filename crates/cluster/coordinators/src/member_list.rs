@@ -138,7 +138,8 @@ impl GroupMembers {
             }
             records.push(put(group, &Entry::Member(member.id.clone()), &(&member, &filters)));
         }
-        let (connection, until) = (Some(connection), now + MEMBER_TIME);
+        let connection = Some(connection);
+        let until = now + MEMBER_TIME;
         self.members.insert(
             member.id.clone(),
             Present { member, filters, queues, connection, is_guest, until },
@@ -172,7 +173,8 @@ impl GroupMembers {
     pub(crate) fn lock(
         &mut self,
         (group, now): (&str, Duration),
-        (client, mut queues): (&Arc<str>, Vec<Queue>),
+        client: &Arc<str>,
+        mut queues: Vec<Queue>,
         records: &mut Records,
     ) -> Vec<Queue> {
         queues.retain(|queue| {
@@ -193,7 +195,8 @@ impl GroupMembers {
     pub(crate) fn unlock(
         &mut self,
         group: &str,
-        (client, queues): (&str, Vec<Queue>),
+        client: &str,
+        queues: Vec<Queue>,
         records: &mut Records,
     ) {
         for queue in queues {
@@ -215,7 +218,8 @@ impl GroupMembers {
         let until = Duration::ZERO;
         match (entry, value) {
             (Entry::Member(id), Some(value)) => {
-                let ((member, filters), queues) = (stored::value(value)?, Queues::new());
+                let (member, filters) = stored::value(value)?;
+                let queues = Queues::new();
                 self.members.insert(
                     id,
                     Present { member, filters, queues, connection: None, is_guest: false, until },

@@ -108,7 +108,8 @@ impl GroupOffsets {
         records: &mut Vec<CoordinatorRecord>,
         mut selects: impl FnMut(&str, &CommittedOffset) -> bool,
     ) -> (usize, bool) {
-        let (mut bytes, mut removed) = (0, 0);
+        let mut bytes = 0;
+        let mut removed = 0;
         self.topics.retain(|topic, partitions| {
             partitions.retain(|&partition, offset| {
                 if bytes >= bytes_max || !selects(topic, offset) {

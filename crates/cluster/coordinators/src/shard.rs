@@ -96,7 +96,8 @@ impl GroupShard {
         token: Token,
         request: GroupRequest,
     ) -> Effects {
-        let (wall, mut effects) = (wall.plus_ms(self.doubt_ms), Effects::default());
+        let wall = wall.plus_ms(self.doubt_ms);
+        let mut effects = Effects::default();
         let refused = match self.phase {
             Phase::Loaded => self.refusal_by_member_list(&request),
             Phase::Loading => Some(GroupError::CoordinatorLoadInProgress),
@@ -108,7 +109,9 @@ impl GroupShard {
         }
         let group = request.group_id().and_then(|id| self.groups.get_mut(id));
         if let Some(group) = group.filter(|it| it.managed.is_none() && !it.has_member_list()) {
-            let (config, timers, effects) = (&self.config, &mut self.timers, &mut effects);
+            let config = &self.config;
+            let timers = &mut self.timers;
+            let effects = &mut effects;
             let turn = &mut Turn { config, timers, now, wall, effects };
             group.follow_recoveries(turn, &*self.cluster.topics());
         }
@@ -167,7 +170,8 @@ impl GroupShard {
             GroupRequest::MemberList { group_id, call } => {
                 effects.barrier = true;
                 Some(GroupReply::MemberList(self.call_member_list(
-                    (now, wall),
+                    now,
+                    wall,
                     &group_id,
                     *call,
                     &mut effects,
@@ -215,7 +219,8 @@ impl GroupShard {
             return self.sweep_member_list(&group_id, now, key, effects);
         }
         let Some(group) = self.groups.get_mut(&group_id) else { return };
-        let (config, timers) = (&self.config, &mut self.timers);
+        let config = &self.config;
+        let timers = &mut self.timers;
         let turn = &mut Turn { config, timers, now, wall, effects };
         if let Some(managed) = &mut group.managed
             && let TimerKey::Session { member, .. } | TimerKey::Rebalance { member, .. } = &key

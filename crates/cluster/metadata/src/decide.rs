@@ -275,7 +275,7 @@ fn settle(
     if partition.is_whole() || is_planted(Mutant::SettlesWithoutAll) {
         next.safety = next.safety.settled_at(Offset(*offset));
     }
-    Ok((view.change((topic, led.partition), next, None), ()))
+    Ok((view.change(topic, led.partition, next, None), ()))
 }
 
 fn bootstrap(
@@ -294,7 +294,8 @@ fn bootstrap(
 
 /// The records that raise the cluster to a level. They also do what each level on the way demands once.
 fn upgrade(image: &Image, to: Level, random: &dyn Random) -> Vec<MetadataRecord> {
-    let (reaches, mut records) = (|level: Level| !image.knows(level) && level <= to, Vec::new());
+    let reaches = |level: Level| !image.knows(level) && level <= to;
+    let mut records = Vec::new();
     if reaches(Level::IDENTITY) {
         let id = Uuid::from_bytes(random.id());
         records.push(MetadataRecord::Identity(Identity { id, recovery: None }));

@@ -502,7 +502,8 @@ impl Safety {
         partition: i32,
     ) -> impl Iterator<Item = MetadataRecord> + use<> {
         let rest = |it: &Safety| Safety { losses: Losses::default(), ..it.clone() };
-        let (safety, losses) = (rest(self), self.losses);
+        let safety = rest(self);
+        let losses = self.losses;
         let safety =
             (safety != rest(before)).then_some(MetadataRecord::Safety { topic, partition, safety });
         safety.into_iter().chain((losses != before.losses).then_some(MetadataRecord::Losses {

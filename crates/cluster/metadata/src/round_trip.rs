@@ -28,8 +28,10 @@ pub fn snapshot(bytes: &[u8]) -> Result<Vec<u8>, String> {
 /// # Errors
 /// If `bytes` is not a valid vote.
 pub fn vote(bytes: &[u8]) -> Result<Vec<u8>, String> {
-    let (sim, dir) = (env::sim::Sim::new(0), Path::new("/"));
-    let (env, path) = (sim.env(), dir.join("vote"));
+    let sim = env::sim::Sim::new(0);
+    let dir = Path::new("/");
+    let env = sim.env();
+    let path = dir.join("vote");
     env.disk.replace(&path, bytes).map_err(|error| error.to_string())?;
     let read = vote::read(&*env.disk, dir).map_err(|error| error.to_string())?;
     vote_bytes(&read.ok_or("no vote")?)
@@ -55,7 +57,8 @@ pub fn sample_incarnation() -> Vec<u8> {
 }
 
 fn vote_bytes(vote: &Vote) -> Result<Vec<u8>, String> {
-    let (sim, dir) = (env::sim::Sim::new(0), Path::new("/"));
+    let sim = env::sim::Sim::new(0);
+    let dir = Path::new("/");
     let env = sim.env();
     vote::write(&*env.disk, dir, vote).map_err(|error| error.to_string())?;
     env.disk.read(&dir.join("vote"), 4_096).map_err(|error| error.to_string())

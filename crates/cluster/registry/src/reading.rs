@@ -176,7 +176,8 @@ impl Registry {
     }
 
     pub(crate) fn several(&self, uses: &[Use]) -> Result<Reply, Refusal> {
-        let (mut versions, mut bytes) = (Vec::new(), 0);
+        let mut versions = Vec::new();
+        let mut bytes = 0;
         for Use { subject, version } in uses {
             let Some(entry) = self.entry(subject, *version) else { continue };
             // Damage may have taken the schema.
@@ -324,7 +325,9 @@ impl Registry {
                 versions = vec![found.map_err(|it| Code::NO_VERSION.because(it))?];
             }
         }
-        let (stamp, mut bundles, mut bytes) = (stamp(level, &versions), Vec::new(), 0);
+        let stamp = stamp(level, &versions);
+        let mut bundles = Vec::new();
+        let mut bytes = 0;
         for (number, entry) in versions {
             let body = self.body(entry.id)?;
             let gathered = self.gather(&body.references)?;

@@ -28,7 +28,8 @@ impl Registry {
         subject: Option<&str>,
         default_to_global: bool,
     ) -> Result<Config, Refusal> {
-        let (own, global) = (self.own(subject), self.own(None));
+        let own = self.own(subject);
+        let global = self.own(None);
         let Some(subject) = subject.filter(|_| !default_to_global) else {
             return Ok(Config {
                 compatibility_level: Some(own.level.or(global.level).unwrap_or_default()),
@@ -52,8 +53,8 @@ impl Registry {
         self.require_writable(subject.as_deref())?;
         self.require_room()?;
         let old = self.own(subject.as_deref());
-        let (level, normalize) =
-            (config.compatibility_level.or(old.level), config.normalize.or(old.normalize));
+        let level = config.compatibility_level.or(old.level);
+        let normalize = config.normalize.or(old.normalize);
         self.put(subject, Settings { level, normalize, ..old });
         Ok(Reply::Config(config))
     }

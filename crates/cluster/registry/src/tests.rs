@@ -46,7 +46,8 @@ impl Led {
 
     /// Returns the id and the version.
     fn submit(&mut self, subject: &str, draft: Draft) -> Result<(i32, i32), u32> {
-        let (draft, mut checked) = (Box::new(draft), None);
+        let draft = Box::new(draft);
+        let mut checked = None;
         loop {
             match self.ask(Request::Register {
                 subject: subject.to_owned(),
@@ -74,10 +75,12 @@ impl Led {
         &mut self,
         subject: &str,
         text: u8,
-        (id, version): (i32, i32),
+        id: i32,
+        version: i32,
     ) -> Result<(i32, i32), u32> {
         let mut draft = self.draft(subject, text, &[])?;
-        (draft.definition.id, draft.version) = (id, Some(version));
+        draft.definition.id = id;
+        draft.version = Some(version);
         self.submit(subject, draft)
     }
 
@@ -179,14 +182,14 @@ fn a_reference_keeps_its_schema() {
 fn modes_decide_who_chooses_ids() {
     let mut led = Led::default();
     led.register("a", 1, &[]).unwrap();
-    assert_eq!(led.import("a", 2, (50, 2)), Err(42205));
+    assert_eq!(led.import("a", 2, 50, 2), Err(42205));
     assert_eq!(led.set_mode(None, Mode::Import, false), Err(42205));
     led.set_mode(Some("b"), Mode::Import, false).unwrap();
     assert_eq!(led.register("b", 2, &[]), Err(42205));
-    assert_eq!(led.import("b", 2, (1, 1)), Err(42205), "the id is taken");
-    assert_eq!(led.import("b", 2, (50, 4)), Ok((50, 4)));
-    assert_eq!(led.import("b", 2, (50, 4)), Ok((50, 4)));
-    assert_eq!(led.import("b", 3, (51, 4)), Err(42205), "the version is taken");
+    assert_eq!(led.import("b", 2, 1, 1), Err(42205), "the id is taken");
+    assert_eq!(led.import("b", 2, 50, 4), Ok((50, 4)));
+    assert_eq!(led.import("b", 2, 50, 4), Ok((50, 4)));
+    assert_eq!(led.import("b", 3, 51, 4), Err(42205), "the version is taken");
     assert_eq!(led.register("a", 3, &[]), Ok((51, 2)));
     led.set_mode(Some("a"), Mode::ReadWrite, false).unwrap();
     led.set_mode(None, Mode::ReadOnlyOverride, false).unwrap();
@@ -204,7 +207,7 @@ fn reserved_ids_are_only_for_imports() {
     led.registry = led.replayed();
     assert_eq!(led.register("a", 1, &[]), Ok((41, 1)));
     led.set_mode(Some("b"), Mode::Import, false).unwrap();
-    assert_eq!(led.import("b", 2, (40, 1)), Ok((40, 1)));
+    assert_eq!(led.import("b", 2, 40, 1), Ok((40, 1)));
 }
 
 #[test]
@@ -287,7 +290,7 @@ proptest! {
                 2 => drop(led.register(subject, text, &[(other, -1)])),
                 3 => drop(led.delete(subject, Some(number), text > 2)),
                 4 | 5 => drop(led.delete(subject, None, kind == 5)),
-                6 => drop(led.import(subject, text, (number + i32::from(text), number))),
+                6 => drop(led.import(subject, text, number + i32::from(text), number)),
                 7 => drop(led.set_mode(Some(subject), if text == 1 { Mode::Import } else { Mode::ReadWrite }, true)),
                 8 => led.compact(),
                 _ => led.registry = led.replayed(),

@@ -97,7 +97,8 @@ impl Replica {
         }
         let recalled = ends.and_then(|ends| self.recall(ends));
         let is_new_epoch = image.leader_epoch > self.epoch;
-        (self.epoch, self.partition_epoch) = (image.leader_epoch, image.partition_epoch);
+        self.epoch = image.leader_epoch;
+        self.partition_epoch = image.partition_epoch;
         match &mut self.role {
             Role::Leader(leader) if !is_new_epoch && image.leader == Some(self.node) => {
                 leader.set_members(self.node, image);
@@ -325,7 +326,8 @@ impl Replica {
 /// the high watermark was reached by the records that were appended, and not by others in their place.
 #[must_use]
 pub fn is_committed(
-    (offset, epoch): (Offset, LeaderEpoch),
+    offset: Offset,
+    epoch: LeaderEpoch,
     high_watermark: Offset,
     current: LeaderEpoch,
 ) -> Option<bool> {

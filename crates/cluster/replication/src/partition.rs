@@ -401,7 +401,7 @@ impl Partition {
     ) -> Result<Appended, AppendRefusal> {
         // Borrows an open log instead of cloning the `Arc`: this is the hot path.
         if let Some(log) = &*self.log.load() {
-            match self.append_to(log, (writer, replicas_min), &write) {
+            match self.append_to(log, writer, replicas_min, &write) {
                 // Closed because it was idle.
                 Err(AppendRefusal::Log(AppendError::Storage(LogError::Closed))) => {}
                 appended => return appended,
@@ -411,7 +411,7 @@ impl Partition {
         loop {
             Partition::admit(*self.leading.read(), replicas_min)?;
             let log = self.log().map_err(AppendError::Storage)?;
-            match self.append_to(&log, (writer, replicas_min), &write) {
+            match self.append_to(&log, writer, replicas_min, &write) {
                 Err(AppendRefusal::Log(AppendError::Storage(LogError::Closed))) => {}
                 appended => return appended,
             }
@@ -434,7 +434,8 @@ impl Partition {
     fn append_to(
         self: &Arc<Partition>,
         log: &Arc<Log>,
-        (writer, replicas_min): (Writer, usize),
+        writer: Writer,
+        replicas_min: usize,
         write: &impl Fn(&Log, LeaderEpoch) -> Result<AppendInfo, AppendError>,
     ) -> Result<Appended, AppendRefusal> {
         let leading = self.leading.read();
@@ -471,7 +472,7 @@ impl Partition {
         // In this order; see `is_committed`.
         let high_watermark = self.high_watermark();
         let current = self.leader_epoch();
-        match machine::is_committed((offset, epoch), high_watermark, current) {
+        match machine::is_committed(offset, epoch, high_watermark, current) {
             Some(true) => Some(Ok(())),
             Some(false) => Some(Err(Unacknowledged::NotLeader)),
             None if self.is_retired() => Some(Err(Unacknowledged::Deleted)),

@@ -103,7 +103,9 @@ mod tests {
 
     #[test]
     fn pieces_follow_the_rate_also_when_it_changes() {
-        let (throttle, mut now, mut sent) = (Throttle::default(), Duration::from_secs(5), 0);
+        let throttle = Throttle::default();
+        let mut now = Duration::from_secs(5);
+        let mut sent = 0;
         throttle.set_rate(1_000_000, now);
         while now < Duration::from_secs(15) {
             match throttle.wait(now) {

@@ -192,7 +192,8 @@ impl Scene {
 }
 
 async fn ask(peers: Arc<Peers>, what: Ask) -> Result<(), ClientError> {
-    let (producer_id, epoch) = (ProducerId(1), ProducerEpoch(0));
+    let producer_id = ProducerId(1);
+    let epoch = ProducerEpoch(0);
     match what {
         Ask::Markers(partitions) => {
             let marker =

@@ -106,8 +106,8 @@ impl Audit {
         if !can_write && !pending.has_folder {
             return;
         }
-        let (text, events) =
-            (std::mem::take(&mut pending.text), std::mem::take(&mut pending.events));
+        let text = std::mem::take(&mut pending.text);
+        let events = std::mem::take(&mut pending.events);
         drop(pending);
         if text.is_empty() {
             return;
@@ -158,7 +158,8 @@ mod tests {
 
     #[test]
     fn lines_wait_for_the_folder_of_a_new_node() {
-        let (env, folder) = (env::sim::Sim::new(1).env(), PathBuf::from("/data/security"));
+        let env = env::sim::Sim::new(1).env();
+        let folder = PathBuf::from("/data/security");
         let audit = Audit::new(env.clone(), folder.join("audit.log"));
         audit.pending.lock().text.push_str("login\n");
         audit.flush();

@@ -214,6 +214,7 @@ fn parameters(env: &Env, name: &str, days: u32) -> CertificateParams {
     wanted.distinguished_name = DistinguishedName::new();
     wanted.distinguished_name.push(DnType::CommonName, name);
     // The clock of a peer may be behind.
-    (wanted.not_before, wanted.not_after) = (in_days(-1), in_days(days.min(AUTHORITY_DAYS).into()));
+    wanted.not_before = in_days(-1);
+    wanted.not_after = in_days(days.min(AUTHORITY_DAYS).into());
     wanted
 }

@@ -50,8 +50,9 @@ impl Keyring {
         authority: Option<&Authority>,
         folder: &Folder,
     ) -> Result<Keyring, SetupError> {
-        let (mut settings, mut first, mut managed) =
-            (listener.tls.clone(), listener.tls.clone(), None);
+        let mut settings = listener.tls.clone();
+        let mut first = listener.tls.clone();
+        let mut managed = None;
         if let Some(authority) = authority.filter(|_| listener.is_managed()) {
             settings.keys = Some(Store::File(folder.node(), Secret::default()));
             first.keys =

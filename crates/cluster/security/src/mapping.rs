@@ -22,8 +22,10 @@ impl Mapping {
         let regex = |text: &str| Regex::new(text).map_err(because("ssl.principal.mapping.rules"));
         let syntax =
             regex(r"^\s*(?:DEFAULT|RULE:((?:\\.|[^\\/])*)/((?:\\.|[^\\/])*)/([LU]?))\s*(?:,|$)")?;
-        let (group, escaped) = (regex(r"\$(\d)")?, regex(r"\\(.)")?);
-        let (mut rules, mut rest) = (Vec::new(), text.trim());
+        let group = regex(r"\$(\d)")?;
+        let escaped = regex(r"\\(.)")?;
+        let mut rules = Vec::new();
+        let mut rest = text.trim();
         while !rest.is_empty() {
             let Some(found) = syntax.captures(rest) else {
                 return Err(SetupError(format!(

@@ -75,7 +75,8 @@ mod tests {
 
     #[test]
     fn a_client_that_pauses_as_told_gets_its_rate() {
-        let (mut meters, mut now) = (Meters::default(), Duration::ZERO);
+        let mut meters = Meters::default();
+        let mut now = Duration::ZERO;
         for _ in 0..404 {
             now += meters.charge("a", 250.0, 1000.0, now, Duration::MAX);
         }

@@ -141,7 +141,8 @@ fn address(url: &Uri, allows_insecure: bool) -> Option<String> {
 
 /// Where a `Location` header leads from `url`. `None` if it changes the scheme, which Kafka does not follow either.
 fn redirected(url: &Uri, location: &str) -> Option<Uri> {
-    let (scheme, authority) = (url.scheme_str()?, url.authority()?);
+    let scheme = url.scheme_str()?;
+    let authority = url.authority()?;
     let whole = match location.split('#').next()? {
         whole if whole.split(['/', '?']).next()?.ends_with(':') => whole.to_owned(),
         rest if rest.starts_with("//") => format!("{scheme}:{rest}"),

@@ -52,7 +52,8 @@ impl Pool {
 impl Portion {
     /// Returns false, and changes nothing, if it cannot grow so much.
     pub fn resize(&mut self, amount: usize, max: usize) -> bool {
-        let (mut all, owner) = (self.pool.0.lock(), self.owner.as_deref());
+        let mut all = self.pool.0.lock();
+        let owner = self.owner.as_deref();
         match amount.saturating_sub(self.amount) {
             0 => all.remove(owner, self.amount - amount),
             more if all.admit(owner, more, max) => all.add(owner, more),

@@ -202,7 +202,8 @@ impl Dialer {
 
 impl Handshake for Dialer {
     fn run(&self, stream: Stream, host: &str) -> PendingStream {
-        let (config, name) = (self.0.load_full(), ServerName::try_from(host.to_owned()));
+        let config = self.0.load_full();
+        let name = ServerName::try_from(host.to_owned());
         Box::pin(async move {
             Ok(stream::connect(config, name.map_err(io::Error::other)?, stream).await?.stream)
         })

@@ -69,8 +69,8 @@ impl Encryption {
 
     fn key(&self, password: &str) -> Result<LessSafeKey, BackupError> {
         let rounds = NonZeroU32::new(self.rounds).filter(|it| it.get() <= ROUNDS_MAX);
-        let (rounds, mut key) =
-            (rounds.ok_or_else(|| malformed("the backup's encryption is not valid"))?, [0; 32]);
+        let rounds = rounds.ok_or_else(|| malformed("the backup's encryption is not valid"))?;
+        let mut key = [0; 32];
         pbkdf2::derive(
             pbkdf2::PBKDF2_HMAC_SHA256,
             rounds,

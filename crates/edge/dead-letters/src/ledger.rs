@@ -30,7 +30,8 @@ impl Ranges {
     pub fn add(&mut self, partition: i32, mut first: i64, mut end: i64) {
         while let Some((from, to)) = self.before(partition, end).filter(|(_, to)| *to >= first) {
             self.0.remove(&(partition, from));
-            (first, end) = (first.min(from), end.max(to));
+            first = first.min(from);
+            end = end.max(to);
         }
         self.0.insert((partition, first), end);
     }

@@ -70,7 +70,8 @@ impl Reader {
 
     /// Reads this next, and nothing else.
     pub fn seek(&mut self, extent: Extent) {
-        (self.unread, self.fetched) = ([extent].into(), VecDeque::new());
+        self.unread = [extent].into();
+        self.fetched = VecDeque::new();
     }
 
     /// A record that was fetched but not returned yet.
@@ -111,7 +112,8 @@ impl Reader {
             self.fetched.extend(records.filter(|record| range.contains(&record.offset)));
             match self.consumer.state(place).filter(|state| state.position > range.start) {
                 Some(state) => {
-                    (range.start, deadline) = (state.position, Deadline::after(PATIENCE));
+                    range.start = state.position;
+                    deadline = Deadline::after(PATIENCE);
                 }
                 None if deadline.has_passed() => {
                     return Err(Error::Stuck { place: place.clone(), offset: range.start });

@@ -160,7 +160,8 @@ impl<'a> Settlement<'a> {
     /// Sends the record of a letter. [`Settlement::save`] settles the letter.
     #[env::boxed]
     pub async fn take(&mut self, letter: DeadLetter) -> Result<(), Error> {
-        let (source, mut delivery) = ((letter.source.clone(), letter.source_offset), None);
+        let source = (letter.source.clone(), letter.source_offset);
+        let mut delivery = None;
         if let Action::Redrive { to } = self.action
             && !self.sent.contains(&source)
         {
@@ -193,7 +194,9 @@ impl<'a> Settlement<'a> {
     /// Waits for the records that were sent, and enters their letters in the ledger.
     #[env::boxed]
     pub async fn save(&mut self, letters: &mut Letters) -> Result<(), Error> {
-        let (mut ranges, mut count, mut outcome) = (Ranges::default(), 0, Ok(()));
+        let mut ranges = Ranges::default();
+        let mut count = 0;
+        let mut outcome = Ok(());
         for (partition, offset, delivery) in std::mem::take(&mut self.unsaved) {
             let sent = match delivery {
                 Some(delivery) => delivery.wait().await.map(drop),

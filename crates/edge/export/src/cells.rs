@@ -77,7 +77,8 @@ mod tests {
 
     #[test]
     fn the_last_day_of_9999_is_text_like_any_other() {
-        let (day, end) = (2_932_896, 253_402_300_800);
+        let day = 2_932_896;
+        let end = 253_402_300_800;
         for (cell, kind, expected) in [
             (Cell::Int(day), ColumnType::Date, "9999-12-31"),
             (Cell::Int(day + 1), ColumnType::Date, "2932897"),

@@ -65,7 +65,8 @@ impl Union {
             let kind = old.map_or(column.kind, |old| wider(old, column.kind));
             if old != Some(kind) {
                 let layout = Arc::make_mut(&mut self.layout);
-                (layout.generation, *changed) = (next, next);
+                layout.generation = next;
+                *changed = next;
                 match layout.columns.get_mut(*index) {
                     Some(known) => known.kind = kind,
                     None => layout.columns.push(column),

@@ -54,7 +54,8 @@ impl Folder {
         let to = std::path::absolute(&options.to).map_err(at(&options.to))?;
         let name = escaped(&options.topic);
         disk.create_dir_all(&to).map_err(at(&to))?;
-        let (dir, lock) = (to.join(format!("topic={name}")), to.join(format!(".{name}.lock")));
+        let dir = to.join(format!("topic={name}"));
+        let lock = to.join(format!(".{name}.lock"));
         let lock = disk.lock(&lock).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => ExportError::Locked(dir.clone()),
             _ => at(&lock)(error),
@@ -131,7 +132,8 @@ impl Folder {
         for folder in [&self.dir, &dir] {
             self.disk.sync_dir(folder).map_err(at(folder))?;
         }
-        let (mut files, mut bookmarks) = (Vec::new(), Vec::new());
+        let mut files = Vec::new();
+        let mut bookmarks = Vec::new();
         for entry in self.disk.read_dir(&dir).map_err(at(&dir))? {
             let path = dir.join(&entry.name);
             match Name::of(&entry.name) {
@@ -152,7 +154,8 @@ impl Folder {
         for ((first, cursor), path) in bookmarks {
             // A bookmark that does not follow the last file is old, or someone has removed files to export them again.
             if found.bookmark.is_none() && end.is_none_or(|end| end == first && end < cursor.next) {
-                (found.cursor, found.bookmark) = (Some(cursor), Some((first, path)));
+                found.cursor = Some(cursor);
+                found.bookmark = Some((first, path));
             } else {
                 self.remove(&path).map_err(at(&path))?;
             }
@@ -163,14 +166,16 @@ impl Folder {
     /// Of the files with one first offset, keeps the longest that ends before the next file. A write of an earlier run can land in
     /// a bucket after another has taken its place. Returns the last file.
     fn remove_doubles(&self, files: &[File]) -> Result<Option<File>, ExportError> {
-        let (mut last, mut following) = (None, i64::MAX);
+        let mut last = None;
+        let mut following = i64::MAX;
         for same in files.chunk_by(|one, other| one.0 == other.0).rev() {
             let end = |it: &&File| it.2.map(|it| it.next).filter(|it| *it <= following);
             let Some(kept) = same.iter().max_by_key(end) else { continue };
             for (_, path, _) in same.iter().filter(|it| it.1 != kept.1) {
                 self.remove(path).map_err(at(path))?;
             }
-            (last, following) = (last.or_else(|| Some(kept.clone())), kept.0);
+            last = last.or_else(|| Some(kept.clone()));
+            following = kept.0;
         }
         Ok(last)
     }
@@ -181,7 +186,9 @@ impl Folder {
         partition: usize,
         mut cursor: Cursor,
     ) -> Result<Vec<String>, ExportError> {
-        let (dir, cut, mut beyond) = (self.of(partition), cursor.next, Vec::new());
+        let dir = self.of(partition);
+        let cut = cursor.next;
+        let mut beyond = Vec::new();
         let mut is_past_files = false;
         for entry in self.disk.read_dir(&dir).map_err(at(&dir))?.into_iter().rev() {
             match Name::of(&entry.name) {

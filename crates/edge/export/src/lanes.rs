@@ -56,11 +56,14 @@ struct Yielding {
 impl Lanes {
     pub(crate) fn start(folder: &Arc<Folder>) -> Result<Lanes, ExportError> {
         let room = Arc::new(Semaphore::new(QUEUED_BYTES_MAX));
-        let (queues, threads, yielding) = (vec![], vec![], Arc::default());
+        let queues = vec![];
+        let threads = vec![];
+        let yielding = Arc::default();
         let mut lanes = Lanes { queues, threads, room, folder: folder.clone(), yielding };
         for _ in 0..(2 * folder.disk.threads_max() - 1).min(LANES_MAX) {
             let (queue, jobs) = mpsc::channel();
-            let (folder, room) = (folder.clone(), lanes.room.clone());
+            let folder = folder.clone();
+            let room = lanes.room.clone();
             let yielding = lanes.yielding.clone();
             let lane = Lane { folder, room, yielding, open: HashMap::new(), written: (0, 0) };
             let thread = std::thread::Builder::new().name("export".to_owned());
@@ -229,7 +232,8 @@ mod tests {
     #[test]
     fn a_lane_that_yields_syncs_in_small_steps() {
         for (yields, durable) in [(false, 0), (true, 2 * YIELDING_SYNC_BYTES)] {
-            let (disk, path) = (SimDisk::new(), "/lake/file".as_ref());
+            let disk = SimDisk::new();
+            let path = "/lake/file".as_ref();
             disk.create_dir_all("/lake".as_ref()).unwrap();
             let file = disk.open(path, OpenMode::CreateNew).unwrap();
             ["/", "/lake"].iter().for_each(|it| disk.sync_dir(it.as_ref()).unwrap());

@@ -73,7 +73,8 @@ impl Encoder {
             let mut piece =
                 Piece { position: self.position, range: leaf.range, ..Piece::default() };
             for page in leaf.full.into_iter().chain([leaf.page]) {
-                let (count, plain) = (page.count, page.into_bytes(column));
+                let count = page.count;
+                let plain = page.into_bytes(column);
                 let plain_len = plain.len();
                 let stored = Page::DataPage {
                     buf: compressed(self.compression, plain)?,

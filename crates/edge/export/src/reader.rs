@@ -80,7 +80,8 @@ fn offset_of(listed: &ListedOffset) -> i64 {
 impl Reader {
     pub(crate) async fn open(cluster: &Cluster, options: &Options) -> Result<Reader, ExportError> {
         let topic = cluster.topic(&options.topic).await?;
-        let (id, count) = (topic.id.unwrap_or_default(), topic.partitions.len());
+        let id = topic.id.unwrap_or_default();
+        let count = topic.partitions.len();
         let mut reader = Reader {
             sink: Sink::open(cluster.env(), options)?,
             cluster: cluster.with_own_connections(),
@@ -100,7 +101,8 @@ impl Reader {
         reader.sink.progress.was_continued = !reader.sink.folder.is_new()?;
         if !reader.sink.progress.was_continued {
             let find = |spec| reader.offsets(0..count, spec, Isolation::ReadCommitted);
-            let (firsts, wanted) = (find(OffsetSpec::Earliest).await?, find(options.from).await?);
+            let firsts = find(OffsetSpec::Earliest).await?;
+            let wanted = find(options.from).await?;
             let starts = wanted.iter().zip(firsts).zip(&ends).zip(reader.newest_ms().await?);
             let starts = starts.map(|(((wanted, first), end), newest_ms)| {
                 let next = first.max(offset_of(end).min(*wanted));
@@ -116,7 +118,8 @@ impl Reader {
             for ((part, state), end) in
                 reader.sink.parts.iter_mut().zip(&mut reader.states).zip(ends.iter().map(offset_of))
             {
-                (part.end, state.is_reached) = (end, part.cursor.next <= end);
+                part.end = end;
+                state.is_reached = part.cursor.next <= end;
                 total += end.saturating_sub(part.cursor.next).max(0).unsigned_abs();
             }
             reader.sink.progress.offsets_total = Some(total);
@@ -164,7 +167,8 @@ impl Reader {
     }
 
     fn is_done(&self, partition: usize) -> bool {
-        let (part, state) = (&self.sink.parts[partition], &self.states[partition]);
+        let part = &self.sink.parts[partition];
+        let state = &self.states[partition];
         let is_valid = part.cursor.epoch.is_none() || state.checked.is_some();
         let is_compared = state.is_compared || part.cursor.next == 0;
         part.cursor.next >= part.end && state.is_reached && is_valid && is_compared
@@ -175,7 +179,8 @@ impl Reader {
         schemas: &impl Schemas,
         report: &mut dyn FnMut(&Progress),
     ) -> Result<(), ExportError> {
-        let (mut patience, mut quiet) = (Deadline::after(STUCK_AFTER), Deadline::after(WAIT));
+        let mut patience = Deadline::after(STUCK_AFTER);
+        let mut quiet = Deadline::after(WAIT);
         let mut failure = None::<ExportError>;
         while let Some(partition) = (0..self.states.len()).find(|it| !self.is_done(*it)) {
             if !self.options.follows && patience.has_passed() {
@@ -194,7 +199,8 @@ impl Reader {
                         tracing::warn!(%error, "reading failed, trying again");
                         quiet = Deadline::after(METADATA_EVERY);
                     }
-                    (self.refresh, failure) = (Deadline::after(Duration::ZERO), Some(error));
+                    self.refresh = Deadline::after(Duration::ZERO);
+                    failure = Some(error);
                     sleep(WAIT).await;
                 }
                 other => other?,
@@ -278,7 +284,7 @@ impl Reader {
                 for data in all {
                     let Some((&partition, &epoch)) = known(data.partition_index) else { continue };
                     self.states[partition].checked = Some(epoch);
-                    let taken = self.take(partition, (&data, bytes == 0), schemas).await;
+                    let taken = self.take(partition, &data, bytes == 0, schemas).await;
                     let is_registry = matches!(taken, Err(ExportError::Registry(_)));
                     note(taken)?;
                     if is_registry {
@@ -308,7 +314,8 @@ impl Reader {
         }
         let is_led = topic.partitions.iter().all(|it| it.leader.is_some());
         self.refresh = Deadline::after(if is_led { METADATA_EVERY } else { WAIT });
-        (self.topic, self.unknown_until) = (topic, None);
+        self.topic = topic;
+        self.unknown_until = None;
         Ok(())
     }
 
@@ -326,9 +333,11 @@ impl Reader {
         }
         for (node, mut led) in by_node {
             led.sort_by_key(|it| self.states[it.0].served);
-            let (mut checks, mut fetches) = (Vec::new(), Vec::new());
+            let mut checks = Vec::new();
+            let mut fetches = Vec::new();
             for &(index, partition, current_leader_epoch) in &led {
-                let (cursor, state) = (self.sink.parts[index].cursor, &mut self.states[index]);
+                let cursor = self.sink.parts[index].cursor;
+                let state = &mut self.states[index];
                 state.is_compared &= state.node.replace(node) == Some(node);
                 let again = cursor.last.filter(|_| !state.is_compared).map(|it| it.0);
                 state.is_comparing = !state.is_compared;
@@ -353,7 +362,8 @@ impl Reader {
                 self.states[index].is_asked = true;
             }
             self.busy_nodes.insert(node);
-            let (cluster, topic) = (self.cluster.clone(), self.topic.clone());
+            let cluster = self.cluster.clone();
+            let topic = self.topic.clone();
             let manner = (self.options.follows, self.pausing_nodes.contains_key(&node));
             let compares = led.iter().any(|it| self.states[it.0].is_comparing);
             let wait = if compares { Duration::ZERO } else { WAIT };
@@ -382,7 +392,8 @@ impl Reader {
     async fn take(
         &mut self,
         partition: usize,
-        (data, is_response_empty): (&PartitionData, bool),
+        data: &PartitionData,
+        is_response_empty: bool,
         schemas: &impl Schemas,
     ) -> Result<(), ExportError> {
         match check("Fetch", &self.place(partition), data.error_code) {
@@ -391,7 +402,8 @@ impl Reader {
             }
             other => other?,
         }
-        let (bytes, cursor) = (batches_in(data), self.sink.parts[partition].cursor);
+        let bytes = batches_in(data);
+        let cursor = self.sink.parts[partition].cursor;
         if self.states[partition].is_comparing {
             if cursor.last.is_some() && data.high_watermark < cursor.next {
                 return self.out_of_range(partition).await;
@@ -417,8 +429,10 @@ impl Reader {
             let found = self.offsets(partition..partition + 1, spec, Isolation::ReadUncommitted);
             found.await.map(|it| it.first().copied().unwrap_or(0))
         };
-        let (start, end) = (find(OffsetSpec::Earliest).await?, find(OffsetSpec::Latest).await?);
-        let (place, next) = (self.place(partition), self.sink.parts[partition].cursor.next);
+        let start = find(OffsetSpec::Earliest).await?;
+        let end = find(OffsetSpec::Latest).await?;
+        let place = self.place(partition);
+        let next = self.sink.parts[partition].cursor.next;
         if next > end {
             return Err(self.cut(partition, end).await);
         } else if next >= start {

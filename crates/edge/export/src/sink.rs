@@ -185,7 +185,8 @@ impl Sink {
     ) -> Result<(), ExportError> {
         let section = batch.uncompressed_records(BATCH_BYTES_MAX);
         let section = section.map_err(|error| self.damaged(partition, &error))?;
-        let (now, mut last) = (self.clock.monotonic(), None);
+        let now = self.clock.monotonic();
+        let mut last = None;
         for record in batch.records(&section) {
             let record = record.map_err(|error| self.damaged(partition, &error))?;
             let offset = batch.header.base_offset.0.saturating_add(record.offset_delta.into());
@@ -265,7 +266,8 @@ impl Sink {
         let part = &mut self.parts[partition];
         if next > part.cursor.next {
             self.progress.offsets += next.abs_diff(part.cursor.next);
-            (part.cursor.next, part.cursor.epoch) = (next, epoch);
+            part.cursor.next = next;
+            part.cursor.epoch = epoch;
             part.moved.get_or_insert_with(|| self.clock.monotonic());
         }
     }
@@ -296,7 +298,8 @@ impl Sink {
                 jobs.push(Job::Bookmark(path));
             }
             jobs.extend(old.map(|it| Job::Remove(it.1)));
-            (part.saved, part.moved) = (part.cursor.next, None);
+            part.saved = part.cursor.next;
+            part.moved = None;
         }
         self.lanes.send(partition, jobs, room);
         Ok(())

@@ -47,7 +47,8 @@ impl Upload {
     {
         let name =
             path.strip_prefix(&self.root).map_err(io::Error::other)?.to_string_lossy().into_owned();
-        let ((answer, answered), request) = (mpsc::channel(), request(self.bucket.clone(), name));
+        let (answer, answered) = mpsc::channel();
+        let request = request(self.bucket.clone(), name);
         let _entered = self.runtime.as_ref().map(Runtime::enter);
         env::spawn(async move { drop(answer.send(request.await)) });
         answered.recv().map_err(io::Error::other)?.map_err(io::Error::other)

@@ -81,7 +81,8 @@ impl Gateway {
         self.administer::<ConsumedLetters>();
         self.administer::<Accounts>();
         self.administer::<BackupRequest>();
-        let (link, gateway) = (Arc::downgrade(&self.router.link), Arc::downgrade(self));
+        let link = Arc::downgrade(&self.router.link);
+        let gateway = Arc::downgrade(self);
         self.count_letters_of_queues();
         let inbox = self.broker.inbox();
         inbox.deliver_to(move |mail| link.upgrade().is_some_and(|it| it.open_mail(mail)));

@@ -75,7 +75,8 @@ impl Agent {
 
     /// Fails unless the caller has the permission. A refusal goes to the audit log.
     pub fn require(&self, action: Action, resource: Resource<'_>) -> Result<()> {
-        let (user, name) = (self.caller.principal(), action.name());
+        let user = self.caller.principal();
+        let name = action.name();
         Kind::Denied.unless(
             self.gateway.guard().allows(&self.caller, action, resource),
             format_args!("{user} lacks the permission '{name}' on {resource}."),

@@ -132,10 +132,8 @@ impl Term {
         let has_id = |id| match values(ID_HEADER).filter_map(|it| str::from_utf8(it).ok()).last() {
             Some(own) => own == id,
             None => {
-                let (id, first) = (
-                    without_checksum(id),
-                    values(FIRST_ID).filter_map(|it| str::from_utf8(it).ok()),
-                );
+                let id = without_checksum(id);
+                let first = values(FIRST_ID).filter_map(|it| str::from_utf8(it).ok());
                 first.map(without_checksum).any(|it| it == id)
                     || derived().is_some_and(|derived| derived == id)
             }

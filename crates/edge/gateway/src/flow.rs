@@ -59,7 +59,8 @@ impl Flow {
     /// A flow whose appends also count for this one.
     #[must_use]
     pub fn part(&self) -> Flow {
-        let (router, tenure) = (self.0.router.clone(), self.0.tenure);
+        let router = self.0.router.clone();
+        let tenure = self.0.tenure;
         Flow(Arc::new(Inner { router, tenure, held: 0.into(), whole: Some(self.clone()) }))
     }
 
@@ -71,7 +72,8 @@ impl Flow {
 
     /// Runs the last work of a connection. Gives up after `time`, which begins anew while an append is held.
     pub async fn finish<T>(&self, time: Duration, work: impl Future<Output = T>) -> Option<T> {
-        let (mut work, mut left) = (pin!(work), time);
+        let mut work = pin!(work);
+        let mut left = time;
         while !left.is_zero() {
             if let Some(outcome) = timeout(HELD_AFTER.min(left), &mut work).await {
                 return Some(outcome);

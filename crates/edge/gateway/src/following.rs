@@ -107,7 +107,8 @@ impl Remote {
         (from, known): (i64, i32),
         wait: Duration,
     ) -> Result<Followed> {
-        let (place, patience) = (self.place_of(partition)?, self.router.within(wait + NODE_WAIT));
+        let place = self.place_of(partition)?;
+        let patience = self.router.within(wait + NODE_WAIT);
         let go_on = || {
             Kind::Unavailable.unless(self.renew(partition, known).is_some(), "the log may be cut")
         };

@@ -36,8 +36,9 @@ impl Gateway {
     /// Starts it. `pipes` lead to this node's Kafka listener, with a node's rights. [`Gateway::open`] lets others reach it.
     #[must_use]
     pub fn start(broker: Arc<Broker>, pipes: Pipes) -> Arc<Gateway> {
-        let (node, replicas, drivers) =
-            (broker.member(), broker.replicas().clone(), broker.drivers().clone());
+        let node = broker.member();
+        let replicas = broker.replicas().clone();
+        let drivers = broker.drivers().clone();
         let here = Arc::new(Leader::new(node.clone(), replicas, drivers));
         let link = Arc::new(Link::new(here.clone()));
         here.serve(&link.services);
@@ -47,8 +48,15 @@ impl Gateway {
         remote.when_given_up(|| {});
         let peers = Arc::new(Peers::new(node.clone(), pipes));
         let surveyor = Arc::new(Surveyor::new(broker.clone(), peers.clone(), remote.clone()));
-        let (parts, metrics) = Default::default();
-        Arc::new(Gateway { broker, router, peers, remote, surveyor, parts, metrics })
+        Arc::new(Gateway {
+            broker,
+            router,
+            peers,
+            remote,
+            surveyor,
+            parts: Default::default(),
+            metrics: Default::default(),
+        })
     }
 
     /// The node is about to fence itself. Its clients' last writes still count.

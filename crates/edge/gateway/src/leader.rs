@@ -71,11 +71,11 @@ impl Leader {
             Request::Owned { owner, task } => self.perform_as(Some(owner), *task),
             Request::Append { place, batch, is_delayed } => {
                 // Release 4ae1dc5 knows no reply with a time.
-                let appending = self.append((place, None), batch, (is_delayed, false));
+                let appending = self.append((place, None), batch, is_delayed, false);
                 appending.map_ok(|it| Response { timestamp: None, ..it }).boxed()
             }
             Request::Store { place, topic, batch, is_delayed } => {
-                self.append((place, Some(topic)), batch, (is_delayed, false)).boxed()
+                self.append((place, Some(topic)), batch, is_delayed, false).boxed()
             }
             Request::Prepare { place, batch, check_after_ms } => {
                 self.prepare(place, batch, check_after_ms, false).boxed()
@@ -102,7 +102,7 @@ impl Leader {
             }
             Request::Wait { source } => self.wait(source).boxed(),
             Request::Settle { place, group, offset, token, disposition } => {
-                self.settle(place, group, (offset, token), disposition).boxed()
+                self.settle(place, group, offset, token, disposition).boxed()
             }
             Request::Pull { place, offset, count, filter, wait } => {
                 self.pull(Pull { place, offset, count, bytes: usize::MAX, filter, wait }).boxed()

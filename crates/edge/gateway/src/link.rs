@@ -84,9 +84,17 @@ impl Drop for Asking<'_> {
 
 impl Link {
     pub(crate) fn new(leader: Arc<Leader>) -> Link {
-        let (node, next) = (leader.node.clone(), leader.node.env.random.next_u64().into());
-        let (outboxes, asked, running, services) = Default::default();
-        Link { node, leader, next, outboxes, asked, running, services }
+        let node = leader.node.clone();
+        let next = leader.node.env.random.next_u64().into();
+        Link {
+            node,
+            leader,
+            next,
+            outboxes: Default::default(),
+            asked: Default::default(),
+            running: Default::default(),
+            services: Default::default(),
+        }
     }
 
     pub(crate) fn stop(&self) {

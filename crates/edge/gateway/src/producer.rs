@@ -134,17 +134,19 @@ impl Producer {
         let is_small = batch.len() <= MESSAGE_BYTES_MAX
             && Batch::parse(&batch)
                 .is_ok_and(|it| it.header.record_count == 1 && it.header.codec() == Codec::None);
-        let (lane, tenure) = (self.lane(topic, partition), self.router.here.tenures.current());
+        let lane = self.lane(topic, partition);
+        let tenure = self.router.here.tenures.current();
         if !is_small
             && self.router.now() < patience.until
             && let Some(mut taken) = lane.take_if_idle()
         {
             let callers = Callers { patience, tenure, is_sure, group: &[] };
-            return Box::pin(lane.send(&mut taken.slot, (batch, is_delayed), callers)).await;
+            return Box::pin(lane.send(&mut taken.slot, batch, is_delayed, callers)).await;
         }
         let (outcome, done) = oneshot::channel();
         {
-            let (mut state, stays_alone) = (lane.state.lock(), !is_small);
+            let mut state = lane.state.lock();
+            let stays_alone = !is_small;
             if lane.is_stuck.load(Relaxed) && self.router.now() >= state.sweep_at {
                 state.sweep_at = self.router.now() + HELD_AFTER;
                 state.waiting.retain(|it| !it.outcome.is_closed());
@@ -180,9 +182,15 @@ impl Producer {
             let image = self.router.here.node.image();
             lanes.retain(|(id, _), _| image.topic_by_id(*id).is_some());
         }
-        let (router, place) = (self.router.clone(), (topic.name.clone(), partition));
-        let (state, is_stuck) = Default::default();
-        let lane = Arc::new(Lane { router, topic: topic.id, place, state, is_stuck });
+        let router = self.router.clone();
+        let place = (topic.name.clone(), partition);
+        let lane = Arc::new(Lane {
+            router,
+            topic: topic.id,
+            place,
+            state: Default::default(),
+            is_stuck: Default::default(),
+        });
         lanes.insert((topic.id, partition), lane.clone());
         lane
     }
@@ -192,7 +200,8 @@ impl Lane {
     /// Starts a free slot for the waiting messages.
     fn wake(self: &Arc<Lane>, state: &mut State) {
         if !state.waiting.is_empty() && !state.is_collected && state.busy < BATCHES_IN_FLIGHT_MAX {
-            (state.busy, state.is_collected) = (state.busy + 1, true);
+            state.busy += 1;
+            state.is_collected = true;
             self.router
                 .here
                 .node
@@ -245,7 +254,8 @@ impl Lane {
 
     /// The messages of the next batch. Those whose callers have left are dropped.
     fn collect(self: &Arc<Lane>) -> Vec<Waiting> {
-        let (mut state, mut group) = (self.state.lock(), Vec::<Waiting>::new());
+        let mut state = self.state.lock();
+        let mut group = Vec::<Waiting>::new();
         let most = if self.is_stuck.load(Relaxed) { 1 } else { MESSAGES_MAX };
         let terms = |it: &Waiting| (it.is_delayed, it.tenure, it.patience.is_endless());
         let fits = |group: &[Waiting], next: &Waiting| {
@@ -270,16 +280,18 @@ impl Lane {
         };
         let patience = group.iter().map(|it| it.patience).max().unwrap_or_default();
         let is_sure = group.len() > 1 || group.iter().any(|it| it.is_sure);
-        self.send(slot, (batch, is_delayed), Callers { patience, tenure, is_sure, group }).await
+        self.send(slot, batch, is_delayed, Callers { patience, tenure, is_sure, group }).await
     }
 
     async fn send(
         &self,
         slot: &mut ProducerSlot,
-        (batch, is_delayed): (Bytes, bool),
+        batch: Bytes,
+        is_delayed: bool,
         callers: Callers<'_>,
     ) -> Result<Response> {
-        let (node, place) = (&self.router.here.node, self.place.clone());
+        let node = &self.router.here.node;
+        let place = self.place.clone();
         // A leader of release 4ae1dc5 would pack the batch anew, without its producer id.
         if !node.image().is_upgraded() {
             return self.store(&Request::Append { place, batch, is_delayed }, callers).await;
@@ -350,8 +362,8 @@ pub fn join<'a>(batches: impl IntoIterator<Item = &'a Bytes>) -> Result<Bytes> {
     for batch in batches {
         let batch = Batch::parse(batch).map_err(|it| Kind::Invalid.because(it))?;
         for record in batch.records(batch.record_section()) {
-            let (record, offset_delta) =
-                (record.map_err(|it| Kind::Invalid.because(it))?, joined.record_count());
+            let record = record.map_err(|it| Kind::Invalid.because(it))?;
+            let offset_delta = joined.record_count();
             joined.push_record(record.timestamp(&batch.header), &Record { offset_delta, ..record });
         }
     }

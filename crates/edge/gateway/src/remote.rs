@@ -206,7 +206,8 @@ impl Remote {
         batch: Bytes,
         patience: Patience,
     ) -> Result<Response> {
-        let (place, topic) = (self.place_of(partition)?, partition.topic_id());
+        let place = self.place_of(partition)?;
+        let topic = partition.topic_id();
         let request = Request::Store { place: place.clone(), topic, batch, is_delayed: false };
         self.router.at_leader(&place, &request, patience).await
     }

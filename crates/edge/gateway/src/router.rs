@@ -113,7 +113,8 @@ impl Router {
     pub(crate) async fn at_leader_then<R: Rpc>(
         &self,
         place: &Place,
-        (first, again): (&R, &R),
+        first: &R,
+        again: &R,
         patience: Patience,
     ) -> Result<R::Reply> {
         typed(self.in_tenure(place, (first, again), patience).await)
@@ -149,7 +150,8 @@ impl Router {
         patience: Patience,
         go_on: &(dyn Fn() -> Result<()> + Sync),
     ) -> Outcome {
-        let (mut task, mut pause) = (first, RETRY_MIN);
+        let mut task = first;
+        let mut pause = RETRY_MIN;
         loop {
             // In this order: a node regains contact only after it has learned that it was given up.
             let is_unsure = task.effect().is_write() && self.here.node.is_cut_off();
@@ -163,7 +165,8 @@ impl Router {
                 return outcome;
             }
             sleep(pause).await;
-            (task, pause) = (again, RETRY_MAX.min(2 * pause));
+            task = again;
+            pause = RETRY_MAX.min(2 * pause);
         }
     }
 

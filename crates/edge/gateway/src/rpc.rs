@@ -208,7 +208,8 @@ impl Services {
     /// Performs a request on this node.
     pub(crate) async fn perform(&self, request: Box<dyn AnyRpc>) -> Outcome {
         let handling = {
-            let (all, kind) = (self.all.load(), (&*request as &dyn Any).type_id());
+            let all = self.all.load();
+            let kind = (&*request as &dyn Any).type_id();
             let service = all.iter().find(|it| it.kind == kind).ok_or_else(unserved)?;
             (service.handler)(request)
         };

@@ -72,9 +72,18 @@ struct Times {
 
 impl Surveyor {
     pub(crate) fn new(broker: Arc<Broker>, peers: Arc<Peers>, remote: Arc<Remote>) -> Surveyor {
-        let (last, wanted, times, history, letter_queues) = Default::default();
         let has_started = Once::new();
-        Surveyor { broker, peers, remote, has_started, letter_queues, last, wanted, times, history }
+        Surveyor {
+            broker,
+            peers,
+            remote,
+            has_started,
+            letter_queues: Default::default(),
+            last: Default::default(),
+            wanted: Default::default(),
+            times: Default::default(),
+            history: Default::default(),
+        }
     }
 
     /// Begins the history. The first request for a survey does so too.
@@ -99,7 +108,8 @@ impl Surveyor {
             times.changed
         };
         let last = self.last.borrow().clone();
-        let (age, age_max) = (now.saturating_sub(last.taken), age_max(&last));
+        let age = now.saturating_sub(last.taken);
+        let age_max = age_max(&last);
         let is_usable = last.taken > changed && age < 3 * age_max.max(PERIOD);
         if is_usable && age < age_max {
             return last;
@@ -118,11 +128,13 @@ fn age_max(survey: &Survey) -> Duration {
 
 async fn run(surveyor: Arc<Surveyor>) {
     let clock = &surveyor.broker.env().clock;
-    let (mut seen, mut ledger) = (surveyor.broker.image(), None);
+    let mut seen = surveyor.broker.image();
+    let mut ledger = None;
     loop {
         let is_wanted = timeout(TICK, surveyor.wanted.notified()).await.is_some();
-        let (image, now, times) =
-            (surveyor.broker.image(), clock.monotonic(), *surveyor.times.lock());
+        let image = surveyor.broker.image();
+        let now = clock.monotonic();
+        let times = *surveyor.times.lock();
         if image.version() != seen.version() {
             surveyor.history.lock().compare(&seen, &image, clock.wall_ms());
         }
@@ -157,7 +169,8 @@ async fn renew(
         .map(|it| it.id)
         .collect();
     let reports = join_all(live.iter().map(|node| report(surveyor, *node))).await;
-    let (broker, reports) = (surveyor.broker.clone(), live.into_iter().zip(reports).collect());
+    let broker = surveyor.broker.clone();
+    let reports = live.into_iter().zip(reports).collect();
     let joining = env::blocking(move || Survey::join(&broker, now, reports, &last));
     let Ok(mut survey) = joining.await else { return };
     timeout(REPORT_WAIT, Box::pin(read_ledger(surveyor, &survey, ledger))).await;

@@ -36,8 +36,13 @@ impl Tenure {
 
 impl Tenures {
     pub(crate) fn new(node: Arc<Node>) -> Tenures {
-        let (number, has_joined, is_leaving, counting) = Default::default();
-        Tenures { node, number, has_joined, is_leaving, counting }
+        Tenures {
+            node,
+            number: Default::default(),
+            has_joined: Default::default(),
+            is_leaving: Default::default(),
+            counting: Default::default(),
+        }
     }
 
     /// Whether the node neither starts nor stops.
@@ -75,7 +80,8 @@ impl Tenures {
     /// Looks at each version of the metadata, and calls `ended` when the cluster has given the node up. The node cannot be
     /// admitted again before it has applied that version.
     pub(crate) async fn watch(&self, ended: impl Fn()) {
-        let (mut applied, mut known) = (self.node.applied.subscribe(), self.current());
+        let mut applied = self.node.applied.subscribe();
+        let mut known = self.current();
         while applied.changed().await.is_ok() {
             let before = std::mem::replace(&mut known, self.current());
             if before != known && !before.is_gap() {

@@ -73,7 +73,8 @@ impl Transactor {
 
     /// A slot keeps its first timeout, so only those with the usual one are used again.
     fn take_slot(&self, timeout: Duration) -> Producer {
-        let (mut idle, now) = (self.idle.lock(), self.router.now());
+        let mut idle = self.idle.lock();
+        let now = self.router.now();
         let stale = idle.partition_point(|it| it.1 + SLOT_IDLE_MAX < now);
         idle.drain(..stale);
         idle.pop_if(|_| timeout == COMMIT_TIMEOUT).map_or_else(
@@ -119,8 +120,8 @@ impl Transaction<'_> {
         sequence: i32,
     ) -> Result<()> {
         let batch = records::batch::in_transaction(&batch, self.slot.id, self.slot.epoch, sequence);
-        let (place, batch) =
-            ((topic.name.clone(), partition), batch.map_err(|it| Kind::Invalid.because(it))?);
+        let place = (topic.name.clone(), partition);
+        let batch = batch.map_err(|it| Kind::Invalid.because(it))?;
         let task = Step::Store { place: place.clone(), topic: topic.id, batch, is_delayed };
         let go_on = || self.require_topic(topic.id).and_then(|()| self.flow.require_tenure());
         self.transactor.router.repeat(&place, &task, self.patience, go_on).await.map(drop)
@@ -147,10 +148,8 @@ impl Transaction<'_> {
 
     /// Waits a while for the markers of a transaction that has ended. Readers see its outcome then.
     pub async fn close(self) {
-        let (is_marked, next) = (
-            self.ask_briefly(Step::AwaitMarkers(self.slot.id.0)).await.is_ok(),
-            self.slot.raised(),
-        );
+        let is_marked = self.ask_briefly(Step::AwaitMarkers(self.slot.id.0)).await.is_ok();
+        let next = self.slot.raised();
         // The end of the next transaction raises the epoch again.
         if is_marked && self.timeout == COMMIT_TIMEOUT && !next.raised().is_exhausted() {
             let mut idle = self.transactor.idle.lock();

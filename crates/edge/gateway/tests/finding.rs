@@ -43,10 +43,12 @@ fn one(time: i64, key: &str, value_bytes: usize, headers: &[(&str, &str)]) -> Ba
 impl Bench {
     /// A node with a topic of two partitions.
     async fn start(is_indexed: bool) -> Bench {
-        let (sim, mut settings) = (Sim::new(7), Settings::new());
+        let sim = Sim::new(7);
+        let mut settings = Settings::new();
         settings.set_flag("log.dirs=/data").unwrap();
         let config = BrokerConfig::from_settings(settings).unwrap();
-        let (name, host) = ("PLAINTEXT".to_owned(), "127.0.0.1".to_owned());
+        let name = "PLAINTEXT".to_owned();
+        let host = "127.0.0.1".to_owned();
         let endpoint = Endpoint { name, host, port: 1, security: Security::Plaintext };
         let starting = Broker::open(sim.env(), config, vec![endpoint]).await.unwrap();
         let broker = starting.finish().await.unwrap();
@@ -130,22 +132,24 @@ async fn the_newest_matches_of_all_partitions_come_first() {
 #[tokio::test]
 async fn only_what_a_committed_reader_sees_is_found() {
     let bench = Bench::start(true).await;
-    let (now, partition) = (bench.sim.env().clock.wall_ms(), bench.partition(0));
+    let now = bench.sim.env().clock.wall_ms();
+    let partition = bench.partition(0);
     let send = async |headers: &[(&str, &str)], hiding| {
         let batch = one(now, "a", 1, headers).build().unwrap();
-        bench.agent.send((&bench.topic, 0), batch, hiding, WITHIN).await.unwrap()
+        bench.agent.send(&bench.topic, 0, batch, hiding, WITHIN).await.unwrap()
     };
     send(&[("walser-deliver-after", "3600000")], Hiding::Delayed).await;
     let half = send(&[(ID_HEADER, "half")], Hiding::Half { check_after_ms: 3_600_000 }).await;
     bench.index().await;
     assert_eq!(bench.all(key("a")).await, []);
     let place = (bench.topic.name.clone(), 0);
-    bench.agent.end_hidden(place, (half, "half"), Ending::Commit, WITHIN).await.unwrap();
+    bench.agent.end_hidden(place, half, "half", Ending::Commit, WITHIN).await.unwrap();
     let mut visible = bench.all(Term::Id("half".into())).await;
     assert!(matches!(visible[..], [(0, copy)] if copy > half), "{visible:?}");
 
     for (producer, committed) in [(1, false), (2, true)] {
-        let (producer_id, epoch) = (ProducerId(producer), ProducerEpoch(0));
+        let producer_id = ProducerId(producer);
+        let epoch = ProducerEpoch(0);
         let batch = one(now, "a", 1, &[]).producer(producer_id, epoch, 0).transactional();
         let admission = partition.verification(producer_id, epoch).unwrap();
         let offset = partition.high_watermark().0;
@@ -179,7 +183,8 @@ async fn an_answer_that_is_cut_short_says_so() {
 #[tokio::test]
 async fn the_pages_of_any_stretch_have_each_match_once() {
     for (seed, is_indexed) in [(1, true), (2, false)] {
-        let (bench, random) = (Bench::start(is_indexed).await, Sim::new(seed).env().random);
+        let bench = Bench::start(is_indexed).await;
+        let random = Sim::new(seed).env().random;
         let below = |end: usize| usize::try_from(random.next_u64() % end as u64).unwrap();
         let mut keys = Vec::new();
         for round in 0..70 {
@@ -200,7 +205,8 @@ async fn the_pages_of_any_stretch_have_each_match_once() {
         }
         for case in 0..24 {
             let (wanted, count) = if case < 4 { (20, 700) } else { (below(20), 1 + below(9)) };
-            let (wanted, is_backward) = (wanted.to_string(), case % 2 == 0);
+            let wanted = wanted.to_string();
+            let is_backward = case % 2 == 0;
             let ends = [below(keys.len() / 2), keys.len() / 2 + below(keys.len())];
             let offsets = i64::try_from(ends[0]).unwrap()..i64::try_from(ends[1]).unwrap();
             let matching = (0..).zip(&keys).filter(|it| offsets.contains(&it.0) && *it.1 == wanted);

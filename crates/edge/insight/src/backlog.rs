@@ -40,7 +40,8 @@ pub struct Wanted {
 /// Lists them, the longest first.
 #[env::boxed]
 pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Backlog>> {
-    let (page, text) = (page(wanted.offset, wanted.limit)?, wanted.q.to_lowercase());
+    let page = page(wanted.offset, wanted.limit)?;
+    let text = wanted.q.to_lowercase();
     let is_known = wanted.kind.as_deref().is_none_or(|it| KINDS.contains(&it));
     Kind::Invalid.unless(is_known, format_args!("The kinds are {}.", KINDS.join(", ")))?;
     let (answers, survey) =
@@ -87,7 +88,8 @@ pub(crate) fn joined(mut parts: Vec<Reader>) -> Vec<Reader> {
     parts.dedup_by(|part, sum| {
         let is_same = name(part) == name(sum);
         if is_same {
-            let (part, sum) = (&part.backlog, &mut sum.backlog);
+            let part = &part.backlog;
+            let sum = &mut sum.backlog;
             (sum.waiting, sum.in_flight) =
                 (both(sum.waiting, part.waiting), both(sum.in_flight, part.in_flight));
             (sum.delayed, sum.consumers) =

@@ -69,14 +69,15 @@ pub struct OpenConnection {
 /// Lists them.
 #[env::boxed]
 pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<OpenConnection>> {
-    let (page, sees_all) =
-        (page(wanted.offset, wanted.limit)?, agent.may(Action::Describe, Resource::CLUSTER));
-    let (mut principal, own) =
-        (wanted.user.as_deref().map(principal_of), agent.caller().principal());
+    let page = page(wanted.offset, wanted.limit)?;
+    let sees_all = agent.may(Action::Describe, Resource::CLUSTER);
+    let mut principal = wanted.user.as_deref().map(principal_of);
+    let own = agent.caller().principal();
     if !sees_all && principal.get_or_insert_with(|| own.to_owned()) != own {
         agent.require(Action::Describe, Resource::CLUSTER)?;
     }
-    let (protocol, text) = (wanted.protocol.map(|it| it.to_lowercase()), wanted.q.to_lowercase());
+    let protocol = wanted.protocol.map(|it| it.to_lowercase());
+    let text = wanted.q.to_lowercase();
     let selection = Selection {
         protocol: protocol.clone(),
         principal,
@@ -84,8 +85,9 @@ pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<OpenConnectio
         is_by_rate: wanted.busiest,
         count: page.end,
     };
-    let (answers, mut all, mut total) =
-        (ask_all(agent, &Ask::Connections(selection)).await, Vec::new(), 0);
+    let answers = ask_all(agent, &Ask::Connections(selection)).await;
+    let mut all = Vec::new();
+    let mut total = 0;
     for (node, told) in answers.told {
         if let Told::Connections(some, count) = told {
             all.extend(some.into_iter().map(|it| row(agent, node, it)));
@@ -135,7 +137,8 @@ pub async fn close(agent: &Agent, id: &str) -> Result<()> {
     let (node, number) =
         parts.ok_or_else(|| Kind::Invalid.because("The id of a connection looks like 1-4711."))?;
     agent.gateway().image().broker(node).ok_or_else(|| no_such("connection", id))?;
-    let (router, ask) = (&agent.gateway().remote().router, Ask::Close(number));
+    let router = &agent.gateway().remote().router;
+    let ask = Ask::Close(number);
     let told = timeout(NODE_WAIT, router.at_node(node, &ask)).await;
     match told.ok_or_else(|| unavailable(format_args!("Node {node} does not answer.")))?? {
         Told::Closed(Some(what)) => {

@@ -26,7 +26,8 @@ pub struct Wanted {
 #[env::boxed]
 pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Dropped>> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
-    let (page, text) = (page(wanted.offset, wanted.limit)?, wanted.q.to_lowercase());
+    let page = page(wanted.offset, wanted.limit)?;
+    let text = wanted.q.to_lowercase();
     let (mut all, missing) = of_visible_topics(agent).await;
     if !agent.may(Action::Alter, Resource::CLUSTER) {
         // These name exchanges, keys, groups or MQTT names, which a rule may hide.

@@ -28,7 +28,8 @@ type Subscription<'a> = (&'a Group, &'a Arc<str>, &'a [Position]);
 impl Groups {
     /// A user without rights can cause this call, so the cache limits the CPU time that it takes.
     async fn list(here: &Inspector) -> Arc<[Group]> {
-        let (remote, mut last) = (&here.remote, here.groups.lock().await);
+        let remote = &here.remote;
+        let mut last = here.groups.lock().await;
         let began = remote.router.now();
         if began >= last.1 {
             let (mut groups, _) = monitor::groups(remote.node(), &remote.drivers, true).await;
@@ -77,7 +78,8 @@ fn warning(group: &Group) -> Option<&'static str> {
 impl Inspect for Groups {
     fn readers<'a>(&'a self, here: &'a Inspector, _: bool) -> BoxFuture<'a, Vec<Reader>> {
         Box::pin(async move {
-            let (node, image) = (here.remote.node(), here.remote.node().image());
+            let node = here.remote.node();
+            let image = here.remote.node().image();
             let groups = Groups::list(here).await;
             let (queues, offsets): (Vec<_>, Vec<_>) =
                 subscriptions(&groups).partition(|it| is_share(it.0));
@@ -136,7 +138,8 @@ impl Inspect for Groups {
 
     fn pending<'a>(&'a self, here: &'a Inspector, name: &'a str) -> BoxFuture<'a, Vec<Pending>> {
         Box::pin(async move {
-            let (node, image) = (here.remote.node(), here.remote.node().image());
+            let node = here.remote.node();
+            let image = here.remote.node().image();
             let groups = Groups::list(here).await;
             let own = subscriptions(&groups).filter(|it| *it.0.name == *name);
             let pending = |(group, topic, _): Subscription<'_>, (partition, offset)| {
@@ -229,7 +232,8 @@ async fn count_queues(
         .filter_map(|it| Some(((topic.clone(), it.partition), (Offset(it.offset), it.lag?))));
     let counting = here.remote.drivers.queues.count_queues(&group.name, known.collect());
     let counts = timeout(LEADER_WAIT, counting).await.unwrap_or_default();
-    let (backlog, is_whole) = (&mut reader.backlog, counts.len() == at.len());
+    let backlog = &mut reader.backlog;
+    let is_whole = counts.len() == at.len();
     backlog.waiting = is_whole.then(|| counts.values().map(|it| it.ready + it.retrying).sum());
     backlog.in_flight = is_whole.then(|| counts.values().map(|it| it.held).sum());
     backlog.delayed = counts.values().map(|it| it.delayed).sum();

@@ -288,7 +288,8 @@ pub async fn show(agent: &Agent) -> Result<Health> {
 #[env::boxed]
 async fn without_queues(agent: &Agent) -> Result<Health> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
-    let (survey, mut findings) = (agent.gateway().surveyor().survey().await, Findings(Vec::new()));
+    let survey = agent.gateway().surveyor().survey().await;
+    let mut findings = Findings(Vec::new());
 
     let mut passed = Vec::new();
     for (name, check) in CHECKS {

@@ -89,19 +89,29 @@ enum First {
 
 impl Inspector {
     pub(crate) fn new(gateway: &Gateway) -> Inspector {
-        let (protocols, groups, counted, finished, times) = Default::default();
-        let (remote, connections) = (gateway.remote().clone(), gateway.connections().clone());
-        Inspector { remote, connections, protocols, groups, counted, finished, times }
+        let remote = gateway.remote().clone();
+        let connections = gateway.connections().clone();
+        Inspector {
+            remote,
+            connections,
+            protocols: Default::default(),
+            groups: Default::default(),
+            counted: Default::default(),
+            finished: Default::default(),
+            times: Default::default(),
+        }
     }
 
     /// The readers of this node. `None` if it stops. The count goes on if the caller leaves.
     pub(crate) async fn readers(self: &Arc<Inspector>, all: bool) -> Option<Arc<[Reader]>> {
-        let (here, (done, counted)) = (self.clone(), oneshot::channel());
+        let here = self.clone();
+        let (done, counted) = oneshot::channel();
         self.remote.spawn(async move {
             let mut last = here.counted[usize::from(all)].lock().await;
             let began = here.remote.router.now();
             if began >= last.1 && !done.is_closed() {
-                let (readers, now) = (here.count(all).await, here.remote.router.now());
+                let readers = here.count(all).await;
+                let now = here.remote.router.now();
                 *last = (readers.into(), expiry(began, now));
                 if !all {
                     *here.finished.lock() = (last.0.clone(), now);
@@ -149,7 +159,8 @@ impl Inspector {
         &self,
         mut places: Vec<(PartitionId, i64)>,
     ) -> HashMap<(PartitionId, i64), Head> {
-        let (image, mut by_leader) = (self.remote.node().image(), BTreeMap::<_, Vec<_>>::new());
+        let image = self.remote.node().image();
+        let mut by_leader = BTreeMap::<_, Vec<_>>::new();
         places.sort_unstable();
         places.dedup();
         for place in places {
@@ -209,7 +220,8 @@ impl Inspector {
 
     async fn head(&self, (id, offset): (PartitionId, i64)) -> Option<Head> {
         let partition = self.led(id)?;
-        let (from, end) = (Offset(offset).max(partition.log_start()), partition.high_watermark());
+        let from = Offset(offset).max(partition.log_start());
+        let end = partition.high_watermark();
         let mut head = Head {
             offsets: (end - from).max(0),
             timestamp: None,

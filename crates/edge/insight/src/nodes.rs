@@ -167,7 +167,8 @@ impl<T> Listing<T> {
         page: std::ops::Range<usize>,
         missing_nodes: Vec<i32>,
     ) -> Listing<T> {
-        let (total, as_of) = (all.len(), agent.gateway().env().clock.wall_ms());
+        let total = all.len();
+        let as_of = agent.gateway().env().clock.wall_ms();
         let items = all.into_iter().skip(page.start).take(page.len()).collect();
         Listing { items, total, as_of, missing_nodes }
     }
@@ -188,7 +189,8 @@ pub(crate) async fn ask_all(agent: &Agent, ask: &Ask) -> Answers {
 }
 
 pub(crate) async fn ask_all_within(agent: &Agent, ask: &Ask, time: Duration) -> Answers {
-    let (gateway, image) = (agent.gateway(), agent.gateway().image());
+    let gateway = agent.gateway();
+    let image = agent.gateway().image();
     let asking = image.brokers().map(|node| async move {
         let is_up = !node.fenced || node.id == gateway.node();
         let asking = async {

@@ -46,8 +46,11 @@ pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Unsettled>> {
     for topic in shown.iter().filter_map(|it| it.reader.backlog.topic.as_deref()) {
         agent.require(Action::Read, Resource::topic(topic))?;
     }
-    let (here, mut found, mut total) = (agent.gateway().part::<Inspector>(), Vec::new(), 0);
-    let (router, here) = (&here.remote.router, &here);
+    let here = agent.gateway().part::<Inspector>();
+    let mut found = Vec::new();
+    let mut total = 0;
+    let router = &here.remote.router;
+    let here = &here;
     let until = router.now() + agent.throttle(QuotaKind::Fetch, SEARCH_TIME).await?;
     let scanning = shown
         .into_iter()

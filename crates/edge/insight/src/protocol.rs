@@ -82,7 +82,9 @@ impl Reader {
     /// One without messages.
     #[must_use]
     pub fn new(kind: &str, name: &str, topic: Option<&str>, need: Need) -> Reader {
-        let (kind, reader, topic) = (kind.to_owned(), name.to_owned(), topic.map(str::to_owned));
+        let kind = kind.to_owned();
+        let reader = name.to_owned();
+        let topic = topic.map(str::to_owned);
         let backlog = Backlog { kind, reader, topic, waiting: Some(0), ..Backlog::default() };
         Reader { backlog, need, ..Reader::default() }
     }

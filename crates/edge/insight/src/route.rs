@@ -86,7 +86,8 @@ async fn readers(
             all = vec![all.swap_remove(at)];
             stored = Step::new("topic", &stored.name, false, "its queue is full");
         } else {
-            (all[at].state, all[at].detail) = (State::Waiting, String::new());
+            all[at].state = State::Waiting;
+            all[at].detail = String::new();
         }
     }
     let steps = all.into_iter().map(|Standing { reader, state, detail, .. }| {

@@ -20,8 +20,10 @@ pub(crate) async fn scan(here: &Inspector, pending: &Pending, count: usize) -> R
         .ok_or_else(|| unavailable("the partition has another leader"))?;
     let selector = here.protocols.read().iter().find_map(|it| it.selects(pending));
     let excerpt = excerpt(here, pending).await?;
-    let (mut from, end) = (excerpt.start().max(partition.log_start()), partition.last_stable());
-    let (mut scanned, mut bytes) = (Scanned::default(), 0);
+    let mut from = excerpt.start().max(partition.log_start());
+    let end = partition.last_stable();
+    let mut scanned = Scanned::default();
+    let mut bytes = 0;
     while from < end && bytes < SCAN_BYTES_MAX && (count == 0 || scanned.first.len() < count) {
         let window =
             here.remote.replicas.read_entries(&partition, from, Isolation::Committed).await?;
@@ -54,10 +56,8 @@ pub(crate) async fn scan(here: &Inspector, pending: &Pending, count: usize) -> R
         // What is done between two runs need not be read.
         let next = window.offsets.end.max(from.next());
         let run = excerpt.open.get(excerpt.open.partition_point(|it| it.0.end <= next));
-        (from, bytes) = (
-            next.max(run.map_or(excerpt.end, |it| it.0.start)),
-            bytes + window.bytes.max(WINDOW_BYTES_MIN),
-        );
+        from = next.max(run.map_or(excerpt.end, |it| it.0.start));
+        bytes += window.bytes.max(WINDOW_BYTES_MIN);
         tokio::task::consume_budget().await;
     }
     scanned.waiting += (end - from).max(0);
@@ -75,7 +75,7 @@ async fn excerpt(
             here.remote
                 .drivers
                 .queues
-                .excerpt(name, id, (Offset::ZERO, RUNS_MAX))
+                .excerpt(name, id, Offset::ZERO, RUNS_MAX)
                 .await?
                 .ok_or_else(incomplete)
         }

@@ -57,9 +57,9 @@ pub(crate) async fn answer(here: Arc<Inspector>, ask: Ask) -> Result<Told> {
             Told::Scanned(crate::scan::scan(&here, &pending, count).await?)
         }
         Ask::InQueue(name, id, offset) => {
-            let (queue, offset) =
-                (QueueId { topic: id.topic, partition: id.number }, Offset(offset));
-            let excerpt = here.remote.drivers.queues.excerpt(&name, queue, (offset, 1)).await?;
+            let queue = QueueId { topic: id.topic, partition: id.number };
+            let offset = Offset(offset);
+            let excerpt = here.remote.drivers.queues.excerpt(&name, queue, offset, 1).await?;
             Told::Standings(vec![match excerpt {
                 Some(it) => Standing::in_queue(Reader::default(), it.standing(offset)),
                 None => Standing::new(
@@ -77,8 +77,8 @@ async fn connections(here: &Inspector, selection: &Selection) -> Told {
     all.retain(|it| selection.matches(here.remote.node().id, it));
     let total = all.len();
     all.truncate(if selection.is_by_rate { total } else { selection.count });
-    let (began, mut measured) =
-        (here.remote.router.now(), Vec::from_iter(all.iter().map(|it| (it, it.traffic()))));
+    let began = here.remote.router.now();
+    let mut measured = Vec::from_iter(all.iter().map(|it| (it, it.traffic())));
     if !all.is_empty() {
         sleep(RATE_TIME).await;
     }

@@ -89,16 +89,19 @@ pub async fn open(
     agent: &Agent,
     subscribing: impl Future<Output = Result<impl Subscriber>>,
 ) -> Result<String> {
-    let (gateway, (requests, inbox)) = (agent.gateway(), mpsc::channel(1));
+    let gateway = agent.gateway();
+    let (requests, inbox) = mpsc::channel(1);
     let all = gateway.part_or(Subscriptions::default);
     let portion = all.room.take(agent.caller(), 1, SUBSCRIPTIONS_MAX).ok_or_else(|| {
         Kind::Busy.because("Too many commands subscribe at this node, or too many of this user.")
     })?;
     let mut subscriber: Box<dyn Subscriber> = Box::new(subscribing.await?);
     let token = random_text(gateway.env());
-    let (key, logout) = ((agent.caller().principal().to_owned(), token.clone()), agent.logout());
+    let key = (agent.caller().principal().to_owned(), token.clone());
+    let logout = agent.logout();
     all.open.lock().insert(key.clone(), requests);
-    let (connections, number) = (gateway.connections().clone(), activity::current_number());
+    let connections = gateway.connections().clone();
+    let number = activity::current_number();
     let disconnected = async move {
         while number.is_none_or(|it| connections.is_open(it)) {
             sleep(RECEIVE_WAIT).await;
@@ -145,8 +148,8 @@ async fn serve(
 
 /// The next messages of a subscription. There are none after a second without any.
 pub async fn receive(agent: &Agent, token: String, next: Next) -> Result<Vec<Received>> {
-    let (key, (reply, answer)) =
-        ((agent.caller().principal().to_owned(), token), oneshot::channel());
+    let key = (agent.caller().principal().to_owned(), token);
+    let (reply, answer) = oneshot::channel();
     let requests = agent.gateway().part_or(Subscriptions::default).open.lock().get(&key).cloned();
     let asking = async {
         requests?.send((next, reply)).await.ok()?;

@@ -88,7 +88,8 @@ pub async fn follow(agent: &Agent, wanted: Wanted) -> Result<Trace> {
     Kind::Invalid.unless(!wanted.id.is_empty(), "The id is empty.")?;
     let (found, complete) = search(agent, &wanted).await?;
     let asking = found.iter().map(|(topic, it)| {
-        let (partition, entry) = (PartitionId::of(topic, it.partition), it.entry());
+        let partition = PartitionId::of(topic, it.partition);
+        let entry = it.entry();
         let key = entry.record().key.map(<[u8]>::to_vec);
         let has_qos_0 = messages::text(&entry.record(), "mqtt.qos") == Some("0");
         standings(
@@ -137,8 +138,8 @@ pub async fn follow(agent: &Agent, wanted: Wanted) -> Result<Trace> {
 
 /// The newest matches, the oldest of them first, and whether those are all.
 async fn search(agent: &Agent, wanted: &Wanted) -> Result<(Vec<(Arc<TopicImage>, Stored)>, bool)> {
-    let (gateway, sought) =
-        (agent.gateway(), Sought::ever(Term::Any(wanted.id.clone()), MATCHES_MAX + 1));
+    let gateway = agent.gateway();
+    let sought = Sought::ever(Term::Any(wanted.id.clone()), MATCHES_MAX + 1);
     let topics = match &wanted.topic {
         Some(name) => {
             agent.require(Action::Read, Resource::topic(name))?;
@@ -153,14 +154,16 @@ async fn search(agent: &Agent, wanted: &Wanted) -> Result<(Vec<(Arc<TopicImage>,
             gateway.image().topics().filter(is_searched).cloned().collect()
         }
     };
-    let (router, sought) = (&gateway.remote().router, &sought);
+    let router = &gateway.remote().router;
+    let sought = &sought;
     let until = router.now() + SEARCH_TIME;
     let searching = topics.into_iter().map(|topic| async move {
         let left = until.checked_sub(router.now())?;
         Some((agent.find(&topic, sought, left).await.ok()?, topic))
     });
     let mut searching = stream::iter(Vec::from_iter(searching)).buffer_unordered(AT_ONCE);
-    let (mut all, mut is_complete) = (Vec::new(), true);
+    let mut all = Vec::new();
+    let mut is_complete = true;
     while let Some(outcome) = searching.next().await {
         is_complete &= outcome.as_ref().is_some_and(|it| it.0.is_complete);
         let Some((found, topic)) = outcome else { continue };

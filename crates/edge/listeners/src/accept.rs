@@ -26,10 +26,12 @@ const HEADER_WAIT: Duration = Duration::from_secs(5);
 /// Operators see the connections in `table`.
 pub async fn accept<F: Future<Output = ()> + Send + 'static>(
     listener: &mut Listener,
-    (counts, table): (&Arc<Counts>, Option<&Arc<Connections>>),
+    counts: &Arc<Counts>,
+    table: Option<&Arc<Connections>>,
     serve: impl Fn(Stream, SocketAddr, Place) -> F,
 ) -> Infallible {
-    let (mut connections, mut proxied) = (JoinSet::new(), JoinSet::new());
+    let mut connections = JoinSet::new();
+    let mut proxied = JoinSet::new();
     loop {
         let (stream, peer) = tokio::select! {
             biased;

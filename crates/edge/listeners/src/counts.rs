@@ -127,7 +127,8 @@ impl Counts {
     /// `None` if a limit is reached.
     pub(crate) fn take(self: &Arc<Counts>, peer: SocketAddr) -> Option<Place> {
         let address = peer.ip();
-        let (Limits { total, of_address }, mut open) = ((self.limits)(address), self.open.lock());
+        let Limits { total, of_address } = (self.limits)(address);
+        let mut open = self.open.lock();
         let here = open.by_address.get(&address).copied().unwrap_or(0);
         let reached = [(open.total, total), (here, of_address)]
             .into_iter()
@@ -137,7 +138,8 @@ impl Counts {
             open.refused += 1;
             if open.silent_until.is_none_or(Deadline::has_passed) {
                 tracing::warn!(%peer, limit, count = open.refused, "connection refused: limit reached");
-                (open.refused, open.silent_until) = (0, Some(Deadline::after(REFUSALS_PERIOD)));
+                open.refused = 0;
+                open.silent_until = Some(Deadline::after(REFUSALS_PERIOD));
             }
             return None;
         }

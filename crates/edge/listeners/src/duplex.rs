@@ -100,7 +100,8 @@ struct Sending {
 impl Sending {
     fn cut(&mut self) {
         self.output.clear();
-        (self.is_closed, self.is_cut) = (true, true);
+        self.is_closed = true;
+        self.is_cut = true;
         self.watching.drain(..).chain(self.waiting.drain(..)).for_each(Waker::wake);
     }
 }
@@ -418,10 +419,8 @@ impl Duplex {
         self.read(context, budget, protocol)?;
         let was_paused = !self.may_read();
         protocol.work(context)?;
-        let (may_read, (incomplete, _)) = (
-            self.outlet.0.queued.load(Relaxed) < QUEUED_BYTES_MAX,
-            protocol.incomplete(&self.input),
-        );
+        let may_read = self.outlet.0.queued.load(Relaxed) < QUEUED_BYTES_MAX;
+        let (incomplete, _) = protocol.incomplete(&self.input);
         self.input.settle(incomplete + self.outlet.0.queued.load(Relaxed), may_read);
         let is_paused = was_paused && !may_read || self.input.waits_for_memory();
         let is_blocked = is_due(&mut self.pause, is_paused, BLOCKED_AFTER, context);
@@ -459,10 +458,10 @@ impl Duplex {
             }
             let before = self.outlet.0.queued.load(Relaxed);
             while protocol.take(&mut self.input)? {}
-            let (queued, (incomplete, missing)) =
-                (self.outlet.0.queued.load(Relaxed), protocol.incomplete(&self.input));
+            let queued = self.outlet.0.queued.load(Relaxed);
+            let (incomplete, missing) = protocol.incomplete(&self.input);
             self.arrival.take_if(|_| queued > before);
-            if self.input.poll_room(context, budget, (queued + incomplete, missing)).is_pending() {
+            if self.input.poll_room(context, budget, queued + incomplete, missing).is_pending() {
                 return Ok(());
             }
             match self.input.poll_fill(context, &mut self.stream) {
@@ -483,8 +482,8 @@ impl Duplex {
         };
         while timer.poll(context).is_ready() {
             timer.set(Deadline::after(*period));
-            (sent.1, heard.1) =
-                (sent.1 + *period, if is_paused { Duration::ZERO } else { heard.1 + *period });
+            sent.1 += *period;
+            heard.1 = if is_paused { Duration::ZERO } else { heard.1 + *period };
             if !sent.0.is_zero() && sent.1 >= sent.0 {
                 self.outlet.write(|it| (it.len() == 0).then(|| it.tail().extend_from_slice(frame)));
             }

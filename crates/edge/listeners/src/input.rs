@@ -29,7 +29,8 @@ pub struct Input {
 impl Input {
     /// Counts its memory for a user, from the next read on.
     pub fn charge_to(&mut self, payer: Payer) {
-        (self.grant, self.payer) = (None, payer);
+        self.grant = None;
+        self.payer = payer;
     }
 
     /// What has arrived, and is no frame yet.
@@ -75,7 +76,8 @@ impl Input {
         &mut self,
         context: &mut Context<'_>,
         budget: &Budget,
-        (requests, rest): (usize, usize),
+        requests: usize,
+        rest: usize,
     ) -> Poll<()> {
         let held = self.buffer.len() + requests;
         if held <= UNCOUNTED_BYTES {

@@ -139,12 +139,15 @@ impl Output {
             if self.parts.is_empty() && self.tail_after <= saved {
                 self.seal();
             }
-            let (mut slices, mut count) = ([IoSlice::new(&[]); PARTS_MAX], 0);
+            let mut slices = [IoSlice::new(&[]); PARTS_MAX];
+            let mut count = 0;
             for (slice, part) in
                 slices.iter_mut().zip(self.parts.iter().take_while(|it| it.after <= saved))
             {
                 let len = part.bytes.len().min(room);
-                (*slice, count, room) = (IoSlice::new(&part.bytes[..len]), count + 1, room - len);
+                *slice = IoSlice::new(&part.bytes[..len]);
+                count += 1;
+                room -= len;
                 if room == 0 {
                     break;
                 }
@@ -177,7 +180,8 @@ impl Output {
     ) -> Poll<io::Result<()>> {
         if self.needs_flush {
             ready!(Pin::new(stream).poll_flush(context))?;
-            (self.needs_flush, self.handed) = (false, self.sent);
+            self.needs_flush = false;
+            self.handed = self.sent;
         }
         Poll::Ready(Ok(()))
     }

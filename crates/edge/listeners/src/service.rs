@@ -58,7 +58,8 @@ impl Service {
     ) where
         F: Future<Output = Option<Serving>> + Send + 'static,
     {
-        let (counts, is_closed) = (self.counts.clone(), self.is_closed.clone());
+        let counts = self.counts.clone();
+        let is_closed = self.is_closed.clone();
         let serve = move |stream, peer, mut place: Place| {
             let opening =
                 (!is_closed.load(Ordering::Acquire)).then(|| Box::pin(open(stream, peer)));
@@ -74,7 +75,7 @@ impl Service {
         crate::backlog::Backlog::prepare(&listener);
         let table = self.table.clone();
         self.tasks.spawn_supervised(&self.supervisor, async move {
-            accept(&mut listener, (&counts, Some(&table)), serve).await
+            accept(&mut listener, &counts, Some(&table), serve).await
         });
     }
 

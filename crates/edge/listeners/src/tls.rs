@@ -21,7 +21,8 @@ pub enum Tls {
 #[env::boxed]
 pub async fn secure(
     guard: &Guard,
-    (stream, entrance): (Stream, &mut Entrance),
+    stream: Stream,
+    entrance: &mut Entrance,
     (tls, protocols): (Tls, &[&[u8]]),
     within: Duration,
 ) -> io::Result<Stream> {
@@ -42,8 +43,10 @@ pub async fn secure(
 #[env::boxed]
 pub async fn secure_with_login(
     guard: &Guard,
-    (stream, entrance): (Stream, &mut Entrance),
-    (tls, protocols): (Tls, &[&[u8]]),
+    stream: Stream,
+    entrance: &mut Entrance,
+    tls: Tls,
+    protocols: &[&[u8]],
 ) -> io::Result<(Stream, Option<Caller>)> {
     match tls == Tls::Required || (tls == Tls::Optional && stream.starts_with_tls().await) {
         true => guard.accept_tls_with_login(stream, protocols, entrance).await,

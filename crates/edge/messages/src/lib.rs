@@ -64,7 +64,8 @@ pub const UNRESOLVED: &str = "unresolved.";
 pub fn full_id_of<'a>(
     record: &Record<'a>,
     (topic, partition): (&str, i32),
-    (offset, timestamp): (i64, i64),
+    offset: i64,
+    timestamp: i64,
 ) -> Cow<'a, str> {
     let derive = || {
         full_id(
@@ -83,7 +84,8 @@ pub fn full_id_of<'a>(
 pub fn id_of<'a>(
     record: &Record<'a>,
     (topic, partition): (&str, i32),
-    (offset, timestamp): (i64, i64),
+    offset: i64,
+    timestamp: i64,
 ) -> Cow<'a, str> {
     let stored =
         stored_id(record, ID_HEADER).or_else(|| stored_id(record, FIRST_ID).map(without_checksum));

@@ -107,7 +107,8 @@ impl Operator {
     pub(crate) async fn list(&self, name: Option<&str>) -> Result<Vec<Status>> {
         self.agent.require(Action::Describe, Resource::CLUSTER)?;
         name.map(|it| self.find(it)).transpose()?;
-        let (image, mut all) = (self.mirrors.node().image(), Vec::new());
+        let image = self.mirrors.node().image();
+        let mut all = Vec::new();
         for name in Vec::from_iter(
             image.mirrors().map(|it| it.0).filter(|it| name.is_none_or(|name| name == *it)),
         ) {
@@ -300,8 +301,10 @@ impl Operator {
     /// The choice of the promoted mirrors of a cluster, the rules that they have copied, and their topics.
     fn promoted(&self, cluster_id: &str) -> Result<(Choice, BTreeSet<Acl>, Vec<Reversal>)> {
         self.agent.require(Action::DescribeConfigs, Resource::CLUSTER)?;
-        let (image, mut choice, mut acls, mut topics) =
-            (self.mirrors.node().image(), Choice::default(), BTreeSet::new(), Vec::new());
+        let image = self.mirrors.node().image();
+        let mut choice = Choice::default();
+        let mut acls = BTreeSet::new();
+        let mut topics = Vec::new();
         for (name, mirror) in image
             .mirrors()
             .filter(|it| it.1.cluster_id == cluster_id && it.1.stage == Stage::Promoted)
@@ -320,8 +323,8 @@ impl Operator {
                     .filter(|_| self.agent.may(Action::Describe, Resource::CLUSTER))
                     .cloned(),
             );
-            (choice.acls, choice.schemas) =
-                (choice.acls || mirror.choice.acls, choice.schemas || mirror.choice.schemas);
+            choice.acls = choice.acls || mirror.choice.acls;
+            choice.schemas = choice.schemas || mirror.choice.schemas;
             topics.extend(
                 image.topics_of_mirror(name).filter(|it| self.sees(&it.name)).filter_map(|topic| {
                     // A mark is about this copy, and not about the log of the former source.
@@ -361,7 +364,8 @@ impl Operator {
             self.find(name).is_err(),
             format_args!("There is a mirror '{name}' already. If it is promoted, remove it with 'walser mirror delete'."),
         )?;
-        let (other, image) = (self.connect(&source).await?, self.mirrors.node().image());
+        let other = self.connect(&source).await?;
+        let image = self.mirrors.node().image();
         let connection = other.cluster.any().await?;
         Kind::Invalid.unless(
             connection.versions().feature(wire::WALSER).is_some(),

@@ -60,19 +60,18 @@ struct Copying {
 pub(crate) async fn run(mirrors: Arc<Mirrors>, name: String) {
     let mut applied = mirrors.node().applied.subscribe();
     let tasks = JoinSet::supervised(&mirrors.node().env.supervisor);
-    let (idle, busy, asked, connects_at, paid_until) = Default::default();
     let mut it = Copying {
         mirrors,
         name,
         link: None,
-        connects_at,
-        idle,
-        busy,
-        asked,
+        connects_at: Default::default(),
+        idle: Default::default(),
+        busy: Default::default(),
+        asked: Default::default(),
         preparing: 0,
         is_stepping: false,
         tasks,
-        paid_until,
+        paid_until: Default::default(),
     };
     let mut has_changed = true;
     loop {
@@ -126,9 +125,12 @@ impl Copying {
 
     /// Starts the tasks that can run now. Returns when to look again.
     fn dispatch(&mut self, image: &Arc<Image>, mirror: &Mirror) -> Duration {
-        let (now, mut pause) = (self.now(), LATER);
-        let (mut steps, mut unready, mut fetches, mut lacks_link) =
-            (Vec::new(), Vec::new(), BTreeMap::<i32, Vec<Key>>::new(), false);
+        let now = self.now();
+        let mut pause = LATER;
+        let mut steps = Vec::new();
+        let mut unready = Vec::new();
+        let mut fetches = BTreeMap::<i32, Vec<Key>>::new();
+        let mut lacks_link = false;
         for (key, lane) in &mut self.idle {
             lane.look_at(image);
             match lane.need(mirror.stage, now) {
@@ -149,7 +151,8 @@ impl Copying {
             self.link = None;
             self.connects_at = self.connects_at.min(now + RETRY_PAUSE);
         } else if lacks_link && now >= self.connects_at {
-            let (mirrors, source) = (self.mirrors.clone(), mirror.source.clone());
+            let mirrors = self.mirrors.clone();
+            let source = mirror.source.clone();
             self.connects_at = now + RECONNECT;
             self.tasks
                 .spawn(async move { Done::Connected(Box::new(mirrors.connect(&source).await)) });
@@ -159,7 +162,8 @@ impl Copying {
                 .into_iter()
                 .take(STEPS_AT_ONCE)
                 .filter_map(|(key, step)| Some((self.lend(key)?, step)));
-            let (wanted, mirrors) = (Vec::from_iter(wanted), self.mirrors.clone());
+            let wanted = Vec::from_iter(wanted);
+            let mirrors = self.mirrors.clone();
             self.is_stepping = true;
             self.tasks.spawn(async move { Done::Stepped(steps::take(&mirrors, wanted).await) });
         }
@@ -178,10 +182,8 @@ impl Copying {
             });
         }
         for (node, keys) in fetches {
-            let (lanes, rate) = (
-                Vec::from_iter(keys.into_iter().filter_map(|it| self.lend(it))),
-                mirror.choice.rate,
-            );
+            let lanes = Vec::from_iter(keys.into_iter().filter_map(|it| self.lend(it)));
+            let rate = mirror.choice.rate;
             let name = self.name.clone();
             self.asked.insert(node);
             self.tasks.spawn(async move {

@@ -9,7 +9,8 @@ use crate::mirrors::Mirrors;
 use crate::{copying, following};
 
 pub(crate) async fn run(mirrors: Arc<Mirrors>) {
-    let (mut applied, mut running) = (mirrors.node().applied.subscribe(), HashMap::new());
+    let mut applied = mirrors.node().applied.subscribe();
+    let mut running = HashMap::new();
     loop {
         let image = mirrors.node().image();
         // A mirror can be deleted and created again between two looks.

@@ -30,10 +30,12 @@ pub(crate) async fn run(mirrors: Arc<Mirrors>, name: String) {
 }
 
 async fn repeat(mirrors: &Mirrors, name: &str, part: Part) {
-    let (mut source, mut sent) = (None, groups::Sent::default());
+    let mut source = None;
+    let mut sent = groups::Sent::default();
     let mut reconnects_at = Deadline::after(SLOW_ROUND_PAUSE);
     loop {
-        let (image, began) = (mirrors.node().image(), Deadline::after(Duration::ZERO));
+        let image = mirrors.node().image();
+        let began = Deadline::after(Duration::ZERO);
         let Some(mirror) = image.mirror(name) else { return };
         let is_controller = mirrors.node().quorum_status().leader == Some(mirrors.node().id);
         // A round with a source that hangs must not outlast a forced promotion.
@@ -49,16 +51,18 @@ async fn repeat(mirrors: &Mirrors, name: &str, part: Part) {
                 }
                 (true, Stage::Copying | Stage::Promoting, _)
                 | (true, Stage::Promoted, Part::Slow) => {
-                    work((mirrors, name, mirror), part, &mut source, &mut sent).await
+                    work(mirrors, name, mirror, part, &mut source, &mut sent).await
                 }
                 _ => {
-                    (source, sent) = (None, groups::Sent::default());
+                    source = None;
+                    sent = groups::Sent::default();
                     Vec::new()
                 }
             };
             // A person may have corrected the source's file.
             if !problems.is_empty() && reconnects_at.has_passed() {
-                (source, reconnects_at) = (None, Deadline::after(SLOW_ROUND_PAUSE));
+                source = None;
+                reconnects_at = Deadline::after(SLOW_ROUND_PAUSE);
             }
             // The quick part names all that a promotion waits for.
             let is_shown = part == Part::Quick || mirror.stage != Stage::Promoting;
@@ -81,7 +85,8 @@ async fn repeat(mirrors: &Mirrors, name: &str, part: Part) {
 
 /// Returns when a person has changed the mirror, or the controller is another.
 async fn changed(mirrors: &Mirrors, name: &str, known: &Mirror, was_controller: bool) {
-    let (node, mut applied) = (mirrors.node(), mirrors.node().applied.subscribe());
+    let node = mirrors.node();
+    let mut applied = mirrors.node().applied.subscribe();
     let is_same = |it: &Mirror| {
         (it.stage, &it.choice, &it.cluster_id) == (known.stage, &known.choice, &known.cluster_id)
     };
@@ -97,7 +102,9 @@ async fn changed(mirrors: &Mirrors, name: &str, known: &Mirror, was_controller: 
 /// One round. Returns its problems.
 #[env::boxed]
 async fn work(
-    (mirrors, name, mirror): (&Mirrors, &str, &Mirror),
+    mirrors: &Mirrors,
+    name: &str,
+    mirror: &Mirror,
     part: Part,
     kept: &mut Option<Source>,
     sent: &mut groups::Sent,
@@ -150,7 +157,8 @@ async fn work(
 
 /// Names the patterns that may be mistyped. No promotion waits for them, and the quick part reports a source that fails.
 async fn unmatched(round: &Round<'_>) -> Vec<String> {
-    let (choice, mut problems) = (&round.mirror.choice, Vec::new());
+    let choice = &round.mirror.choice;
+    let mut problems = Vec::new();
     let mut check = |kind: &str, patterns: &[String], names: Vec<&str>| {
         problems.extend(
             patterns::unmatched(patterns, &names)

@@ -93,7 +93,8 @@ impl Reply for Reported {
 }
 
 pub(crate) async fn report(mirrors: Arc<Mirrors>, Report(name): Report) -> Result<Reported> {
-    let (image, mut reported) = (mirrors.node().image(), Reported::default());
+    let image = mirrors.node().image();
+    let mut reported = Reported::default();
     for topic in image.topics_of_mirror(&name) {
         reported
             .partitions
@@ -119,7 +120,8 @@ impl Mirrors {
         };
         let name = topic.mirror.as_ref().map_or("", |it| &it.mirror);
         let led = here.partitions().into_iter().filter(|it| it.is_mirror()).map(|it| {
-            let (number, end) = (it.id().index, it.high_watermark());
+            let number = it.id().index;
+            let end = it.high_watermark();
             let mut progress = self.progress_of(name, topic.id, number);
             progress.has_open_transaction |= it.last_stable() < end;
             (number, Led { end: end.0, progress })
@@ -150,7 +152,8 @@ impl Mirrors {
             .brokers()
             .filter(|it| !it.fenced)
             .map(|it| timeout(REPORT_WITHIN, self.remote.router.at_node(it.id, &request)));
-        let (mut led, mut problems) = (HashMap::new(), Vec::new());
+        let mut led = HashMap::new();
+        let mut problems = Vec::new();
         for reported in join_all(Vec::from_iter(asking)).await.into_iter().flatten().flatten() {
             led.extend(reported.partitions);
             problems.extend(reported.problems);
@@ -172,14 +175,16 @@ impl Mirrors {
             problems.dedup();
         }
 
-        let (now_ms, mut partitions) = (self.remote.now_ms(), Vec::new());
+        let now_ms = self.remote.now_ms();
+        let mut partitions = Vec::new();
         for topic in image.topics_of_mirror(name) {
             partitions.extend(topic.mirrored().map(|(at, known)| {
                 let led = led.remove(&(at.topic, at.partition));
-                describe((&topic.name, at.partition), (mirror.stage, known), led, now_ms)
+                describe(&topic.name, at.partition, mirror.stage, known, led, now_ms)
             }));
         }
-        let (source, choice) = (mirror.source.clone(), mirror.choice.clone());
+        let source = mirror.source.clone();
+        let choice = mirror.choice.clone();
         Some(Status {
             name: name.to_owned(),
             source,
@@ -202,8 +207,10 @@ pub(crate) fn restore_advice(mirror: &Mirror) -> Option<String> {
 }
 
 fn describe(
-    (topic, partition): (&str, i32),
-    (stage, known): (Stage, &MirroredPartition),
+    topic: &str,
+    partition: i32,
+    stage: Stage,
+    known: &MirroredPartition,
     led: Option<Led>,
     now_ms: i64,
 ) -> PartitionStatus {
@@ -233,7 +240,8 @@ fn describe(
     };
     match &known.phase {
         Phase::Open(seal) => {
-            let (end, lag) = (Some(seal.end), Some(seal.source_end.saturating_sub(seal.end)));
+            let end = Some(seal.end);
+            let lag = Some(seal.source_end.saturating_sub(seal.end));
             PartitionStatus { end, lag, lag_seconds: None, ..status("promoted", None) }
         }
         Phase::Stopped(reason) => status("stopped", Some(reason.clone())),
@@ -267,7 +275,8 @@ impl Inspect for Mirrors {
     }
 
     fn readers<'a>(&'a self, _: &'a Inspector, _: bool) -> BoxFuture<'a, Vec<Reader>> {
-        let (image, mut readers) = (self.node().image(), Vec::new());
+        let image = self.node().image();
+        let mut readers = Vec::new();
         for (name, mirror) in image.mirrors() {
             for topic in image.topics_of_mirror(name) {
                 readers.extend(self.led(topic).into_iter().map(|(_, Led { end, progress })| {

@@ -51,7 +51,8 @@ impl Database {
         };
         let mut attempts: FuturesUnordered<_> =
             address.servers.iter().map(String::as_str).map(attempt).collect();
-        let (mut reasons, mut refusal) = (Vec::new(), None);
+        let mut reasons = Vec::new();
+        let mut refusal = None;
         while let Some((server, outcome)) = attempts.next().await {
             match outcome {
                 Ok(database) => return Ok(database),

@@ -74,7 +74,8 @@ impl From<tokio_postgres::Error> for OutboxError {
                 None => OutboxError::Invalid(format!("cannot use PostgreSQL: {text}")),
             };
         };
-        let (text, code) = (said.message().to_owned(), said.code());
+        let text = said.message().to_owned();
+        let code = said.code();
         match code.code().get(..2) {
             _ if *code == SqlState::INSUFFICIENT_PRIVILEGE => OutboxError::Denied(text),
             _ if *code == SqlState::UNDEFINED_TABLE => OutboxError::NotSetUp(text),

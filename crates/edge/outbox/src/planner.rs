@@ -135,7 +135,8 @@ impl Planner {
         if self.producer.replace(producer) != Some(producer) {
             self.sequences.clear();
         }
-        let (mut verdicts, mut held_keys) = (Verdicts::default(), HashSet::new());
+        let mut verdicts = Verdicts::default();
+        let mut held_keys = HashSet::new();
         let mut batches = BTreeMap::<Place, (Batch, i64)>::new();
         for row in rows {
             let key = row.key.as_deref().map(|key| (&*row.topic, key));
@@ -188,7 +189,8 @@ impl Planner {
         (outcome, was_repeated): (Outcome, bool),
         verdicts: &mut Verdicts,
     ) {
-        let (place, last) = (batch.place(), batch.rows.last().copied().unwrap_or(0));
+        let place = batch.place();
+        let last = batch.rows.last().copied().unwrap_or(0);
         // That attempt may still arrive, and the broker would then take the next batch for a copy of it.
         if was_repeated && !matches!(outcome, Outcome::Stored) {
             self.producer = None;

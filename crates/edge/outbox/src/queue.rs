@@ -139,7 +139,8 @@ impl<'a> Queue<'a> {
         );
         let begin =
             format!("UPDATE {round} SET version = version + 1, batches = $2 WHERE version = $1");
-        let (stored, held) = (among("$2"), among("$3"));
+        let stored = among("$2");
+        let held = among("$3");
         // The next round syncs this change too. If a crash loses it before, the broker recognizes the batches.
         // A stored row that still has its error was a retry, so its topic takes records again.
         let end = format!(
@@ -233,7 +234,8 @@ impl<'a> Queue<'a> {
             .iter()
             .map(|(row, reason)| (*row, reason.as_ref().map(|it| it.replace('\0', ""))))
             .unzip();
-        let (client, open) = (&self.database.client, listed(&verdicts.open)?);
+        let client = &self.database.client;
+        let open = listed(&verdicts.open)?;
         let changed = in_time(
             client.execute(&self.end, &[&self.version, &verdicts.stored, &held, &reasons, &open]),
         )

@@ -42,8 +42,14 @@ pub async fn run(
     options: &Options,
     stop: Pin<&mut dyn Future<Output = ()>>,
 ) -> Result<(), OutboxError> {
-    let (counters, is_stopping, has_started, failures) = Default::default();
-    let relay = Relay { env, options, counters, is_stopping, has_started, failures };
+    let relay = Relay {
+        env,
+        options,
+        counters: Default::default(),
+        is_stopping: Default::default(),
+        has_started: Default::default(),
+        failures: Default::default(),
+    };
     let stopping = async {
         stop.await;
         relay.is_stopping.set(true);
@@ -75,8 +81,8 @@ impl Relay<'_> {
                 },
                 1,
             );
-            let (earlier, text) =
-                (self.failures.replace(self.failures.get().saturating_add(1)), error.to_string());
+            let earlier = self.failures.replace(self.failures.get().saturating_add(1));
+            let text = error.to_string();
             if earlier == 0 || text != last {
                 tracing::warn!(error = text, "the relay cannot publish, and tries again");
             }
@@ -144,7 +150,7 @@ impl Relay<'_> {
                     .retain(|it| find(&rows, *it).is_some_and(|it| it.created <= batch.newest));
                 !batch.rows.is_empty()
             });
-            rounds.finish((inherited, &rows), true, Verdicts::default()).await?;
+            rounds.finish(inherited, &rows, true, Verdicts::default()).await?;
         }
         let mut troubled = Vec::<Arc<str>>::new();
         while !self.is_stopping.get() {
@@ -164,7 +170,7 @@ impl Relay<'_> {
                 };
                 let (batches, verdicts) = rounds.planner.plan(producer, &rows, &topics);
                 rounds.queue.begin(&batches).await?;
-                troubled = rounds.finish((batches, &rows), false, verdicts).await?.troubled;
+                troubled = rounds.finish(batches, &rows, false, verdicts).await?.troubled;
                 if !troubled.is_empty() {
                     troubled.extend(earlier);
                 }
@@ -216,7 +222,8 @@ impl Rounds<'_> {
     /// Sends the batches of a round side by side, and stores what has become of their rows.
     async fn finish(
         &mut self,
-        (batches, rows): (Vec<Batch>, &[Row]),
+        batches: Vec<Batch>,
+        rows: &[Row],
         is_repeated: bool,
         mut verdicts: Verdicts,
     ) -> Result<Verdicts, OutboxError> {

@@ -93,8 +93,8 @@ impl<'a> Sender<'a> {
         rows: &[Row],
         mut is_repeated: bool,
     ) -> Result<(Outcome, bool), ClientError> {
-        let (env, place) =
-            (self.cluster.env(), TopicPartition::new(batch.topic.clone(), batch.partition));
+        let env = self.cluster.env();
+        let place = TopicPartition::new(batch.topic.clone(), batch.partition);
         let records = encode(batch, rows, Timestamp(env.clock.wall_ms()))?;
         let mut backoff = Backoff::new(env, PAUSES.0, PAUSES.1 / 4, BROKER_WAIT);
         let mut unknown_until = None;

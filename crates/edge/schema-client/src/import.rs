@@ -27,7 +27,8 @@ pub async fn read(source: &Server, skip: &[String]) -> Result<(Contents, i32), F
     }
     let mut contents = Contents::default();
     contents.config = config_of(source, None, &mut contents.uncopied).await?;
-    let (mut bytes, mut last_id) = (0, 0);
+    let mut bytes = 0;
+    let mut last_id = 0;
     // A context has ids of its own.
     for subject in subjects.into_iter().filter(|it| !(skip.contains(it) && it.starts_with(":."))) {
         for (number, deleted) in source.numbers(&subject).await? {
@@ -121,7 +122,8 @@ async fn take(step: &Step<'_>, target: &Server) -> Result<(), Failure> {
             };
         }
         Step::Delete(it) => {
-            let (subject, which) = (it.subject.clone(), Which::Number(it.version));
+            let subject = it.subject.clone();
+            let which = Which::Number(it.version);
             Call::DeleteVersion { subject, which, permanent: false }
         }
         Step::Configure(subject, config) => {

@@ -89,7 +89,8 @@ impl Rest {
         match call {
             // Before version 8, Confluent's registry answers with the id alone.
             Call::Register { subject, submission, normalize } if answer["schema"].is_null() => {
-                let (subject, normalize) = (subject.clone(), *normalize);
+                let subject = subject.clone();
+                let normalize = *normalize;
                 let submission =
                     registry::Submission { id: None, version: None, ..submission.clone() };
                 let call = Call::LookUp { subject, submission, normalize, shown: Shown::Live };
@@ -115,7 +116,8 @@ impl Rest {
         let mut all = BTreeSet::new();
         loop {
             let more: Vec<T> = serde_json::from_value(page).map_err(|_| self.is_other())?;
-            let (before, is_full) = (all.len(), more.len() >= FULL_PAGE);
+            let before = all.len();
+            let is_full = more.len() >= FULL_PAGE;
             all.extend(more);
             if !is_full || all.len() == before {
                 return Ok(Ok(all));
@@ -188,7 +190,8 @@ impl Rest {
     }
 
     fn refusal(&self, status: StatusCode, body: &[u8]) -> Refusal {
-        let (base, option) = (&self.base, self.option);
+        let base = &self.base;
+        let option = self.option;
         let plain = Code(status.as_u16().into());
         match serde_json::from_slice::<Refusal>(body) {
             _ if status == StatusCode::UNAUTHORIZED => plain.because(match self.authorization {

@@ -169,7 +169,8 @@ impl Server {
 
     /// A version by its number, also a soft-deleted one.
     pub(crate) async fn version(&self, subject: &str, number: i32) -> Result<Version, Failure> {
-        let (subject, which) = (subject.to_owned(), Which::Number(number));
+        let subject = subject.to_owned();
+        let which = Which::Number(number);
         self.get(Call::Version { subject, which, shown: Shown::All }).await
     }
 

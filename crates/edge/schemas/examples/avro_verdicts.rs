@@ -31,7 +31,8 @@ fn answer(question: &Value) -> Result<Value, Box<dyn Error>> {
         match both.and_then(|value| Ok((writer.encode(&value, None)?, value))) {
             Ok((encoded, value)) => {
                 answer["again"] = writer.decode(&encoded)?;
-                (answer["payload"], answer["value"]) = (STANDARD.encode(encoded).into(), value);
+                answer["payload"] = STANDARD.encode(encoded).into();
+                answer["value"] = value;
             }
             Err(misfit) => answer["misfit"] = misfit.to_string().into(),
         }

@@ -94,7 +94,8 @@ pub(crate) fn repeats_a_name(value: &Value, json: &str) -> bool {
             _ => 0,
         }
     }
-    let (mut is_quoted, mut is_escaped) = (false, false);
+    let mut is_quoted = false;
+    let mut is_escaped = false;
     let colons = json.bytes().filter(|&it| {
         is_quoted ^= it == b'"' && !is_escaped;
         is_escaped = it == b'\\' && !is_escaped;
@@ -111,7 +112,8 @@ pub(crate) fn is_leap_second(time: &str) -> bool {
 
 /// The numbers that parse to a double.
 fn doubles(json: &str) -> impl Iterator<Item = (&str, f64)> {
-    let (mut is_quoted, mut is_escaped) = (false, false);
+    let mut is_quoted = false;
+    let mut is_escaped = false;
     let words = json.split(move |it: char| {
         is_quoted ^= it == '"' && !is_escaped;
         is_escaped = it == '\\' && !is_escaped;

@@ -143,13 +143,14 @@ impl Schema {
 
     /// The payload for JSON such as [`Schema::decode`] gives. `message` names a Protobuf message other than the first.
     pub fn encode(&self, value: &Value, message: Option<&str>) -> Result<Vec<u8>, Misfit> {
-        self.encode_parsed((value, ""), message)
+        self.encode_parsed(value, "", message)
     }
 
     /// The same for a value with the text that it was parsed from. Only the text has all digits of a long number.
     pub fn encode_parsed(
         &self,
-        (value, text): (&Value, &str),
+        value: &Value,
+        text: &str,
         message: Option<&str>,
     ) -> Result<Vec<u8>, Misfit> {
         if repeats_a_name(value, text) {

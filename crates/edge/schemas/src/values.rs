@@ -13,14 +13,19 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Value, String> {
 
 /// Counts before the parser allocates anything.
 fn check_bounds(bytes: &[u8]) -> Result<(), String> {
-    let (mut depth, mut values, mut is_quoted) = (0_usize, 0_usize, false);
+    let mut depth = 0_usize;
+    let mut values = 0_usize;
+    let mut is_quoted = false;
     let mut bytes = bytes.iter();
     while let Some(byte) = bytes.next() {
         match byte {
             b'"' => is_quoted = !is_quoted,
             b'\\' if is_quoted => _ = bytes.next(),
             _ if is_quoted => {}
-            b'[' | b'{' => (depth, values) = (depth + 1, values + 1),
+            b'[' | b'{' => {
+                depth += 1;
+                values += 1;
+            }
             b']' | b'}' => depth = depth.saturating_sub(1),
             b',' => values += 1,
             _ => {}

@@ -125,8 +125,8 @@ impl Acl {
     fn into_rule(self) -> Result<access::Acl> {
         let (action, Resource { kind, name }) =
             parse(&self.action, &self.resource_type, &self.name)?;
-        let (is_prefix, allows) =
-            (self.pattern == Pattern::Prefixed, self.permission == Permission::Allow);
+        let is_prefix = self.pattern == Pattern::Prefixed;
+        let allows = self.permission == Permission::Allow;
         Ok(access::Acl {
             kind,
             name: name.to_owned(),
@@ -159,7 +159,8 @@ pub(crate) async fn set_user(
     if password.is_empty() {
         return Err(invalid("The password is empty."));
     }
-    let (user, salt) = (call.name("user").to_owned(), call.gateway().env().random.id());
+    let user = call.name("user").to_owned();
+    let salt = call.gateway().env().random.id();
     let ending =
         disconnect.then(|| Change::EndLogins(user.clone(), call.gateway().env().random.next_u64()));
     let mut changes = call.app.work(move || Ok(Change::password(&user, &password, salt))).await?;
@@ -172,7 +173,8 @@ pub(crate) async fn user_remains(call: Call, (): ()) -> Result<Json<insight::acc
 }
 
 pub(crate) async fn delete_user(call: Call, (): ()) -> Result<()> {
-    let (user, policy) = (call.name("user"), call.gateway().guard().policy());
+    let user = call.name("user");
+    let policy = call.gateway().guard().policy();
     let hashes = policy.users().get(user).ok_or_else(|| no_such("user", user))?.keys();
     let changes = hashes
         .map(|&hash| Change::SetCredential { user: user.to_owned(), hash, credential: None })
@@ -211,7 +213,8 @@ pub(crate) async fn test(call: Call, Query(asked): Query<Question>) -> Result<Js
     if !asked.principal.contains(':') {
         return Err(invalid("A principal has the form User:NAME."));
     }
-    let (guard, config) = (call.gateway().guard(), call.gateway().config());
+    let guard = call.gateway().guard();
+    let config = call.gateway().config();
     let address = asked.host.unwrap_or(call.peer.entrance.address);
     let decision = match resource.names() {
         Some(name) => {

@@ -99,9 +99,10 @@ fn address(node: &BrokerImage) -> String {
 }
 
 pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Cluster>> {
-    let (survey, gateway) = (call.gateway().surveyor().survey().await, call.gateway());
-    let ([records_per_second, bytes, lag], image) =
-        (call.gateway().surveyor().history.lock().totals(), gateway.image());
+    let survey = call.gateway().surveyor().survey().await;
+    let gateway = call.gateway();
+    let [records_per_second, bytes, lag] = call.gateway().surveyor().history.lock().totals();
+    let image = gateway.image();
     let sizes: Vec<_> =
         image.topics().filter(|it| !it.internal).map(|it| it.partitions.len()).collect();
     Ok(Json(Cluster {
@@ -128,11 +129,9 @@ pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Cluster>> {
 }
 
 pub(crate) async fn nodes(call: Call, (): ()) -> Result<Json<Page<Node>>> {
-    let (survey, image, quorum) = (
-        call.gateway().surveyor().survey().await,
-        call.gateway().image(),
-        call.gateway().quorum_status(),
-    );
+    let survey = call.gateway().surveyor().survey().await;
+    let image = call.gateway().image();
+    let quorum = call.gateway().quorum_status();
     let disk = |monitor::Disk { path, total_bytes, free_bytes, used_bytes, error, .. }| Disk {
         path,
         total_bytes,

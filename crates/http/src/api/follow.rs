@@ -107,7 +107,8 @@ async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> 
         None => {
             let last =
                 |it: &i32| (*it, source.topic.partition(*it).map_or(0, |it| it.leader_epoch.0));
-            let (epochs, from) = (partitions.iter().map(last).collect(), wanted.from.as_deref());
+            let epochs = partitions.iter().map(last).collect();
+            let from = wanted.from.as_deref();
             (source.locate(&partitions, Origin::parse("from", from)?).await?, epochs)
         }
     };

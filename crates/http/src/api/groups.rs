@@ -81,7 +81,8 @@ pub(crate) struct Listing {
 
 pub(crate) async fn list(call: Call, Query(listing): Query<Listing>) -> Result<Json<Page<Group>>> {
     let survey = call.gateway().surveyor().survey().await;
-    let (matches, mut groups) = (page::containing(&listing.q), Vec::new());
+    let matches = page::containing(&listing.q);
+    let mut groups = Vec::new();
     for group in survey
         .groups
         .iter()
@@ -116,7 +117,8 @@ pub(crate) async fn list(call: Call, Query(listing): Query<Listing>) -> Result<J
 
 pub(crate) async fn show(call: Call, (): ()) -> Result<Json<GroupDetails>> {
     let (group, mut committed, sees_all) = call.agent.describe_group(call.name("group")).await?;
-    let (survey, image) = (call.gateway().surveyor().survey().await, call.gateway().image());
+    let survey = call.gateway().surveyor().survey().await;
+    let image = call.gateway().image();
     let owners: HashMap<_, _> = group
         .members
         .iter()

@@ -136,8 +136,8 @@ impl<'a> Walk<'a> {
         };
         let narrow = move |(place, held): Extent| {
             let Some((starts, ends)) = &rest else { return Some((place, held)) };
-            let (start, end) =
-                (Offset(*starts.get(&place.partition)?), Offset(*ends.get(&place.partition)?));
+            let start = Offset(*starts.get(&place.partition)?);
+            let end = Offset(*ends.get(&place.partition)?);
             Some((place, held.start.max(start)..held.end.min(end)))
         };
         let place = Some(call.app.searches.take(call.user(), 1).await);
@@ -184,7 +184,8 @@ impl<'a> Walk<'a> {
 }
 
 pub(crate) async fn errors(call: Call, Query(wanted): Query<Wanted>) -> Result<Json<LetterErrors>> {
-    let (limit, mut counts) = (page::limit(wanted.limit, PAGE_MAX)?, BTreeMap::new());
+    let limit = page::limit(wanted.limit, PAGE_MAX)?;
+    let mut counts = BTreeMap::new();
     let topic = call.topic()?;
     let mut walk = Walk::open(&call, &topic, wanted).await?;
     while counts.len() < limit
@@ -215,7 +216,8 @@ pub(super) async fn count_by_source(
     group: &str,
 ) -> Result<(BTreeMap<TopicPartition, u64>, bool)> {
     let wanted = Wanted { group: Some(group.to_owned()), ..Wanted::default() };
-    let (mut walk, mut counts) = (Walk::open(call, topic, wanted).await?, BTreeMap::new());
+    let mut walk = Walk::open(call, topic, wanted).await?;
+    let mut counts = BTreeMap::new();
     while let Some(letter) = walk.next().await? {
         *counts.entry(letter.source).or_default() += 1;
     }
@@ -223,7 +225,8 @@ pub(super) async fn count_by_source(
 }
 
 pub(crate) async fn list(call: Call, Query(wanted): Query<Wanted>) -> Result<Json<LetterPage>> {
-    let (limit, mut items) = (page::limit(wanted.limit, 50)?, Vec::new());
+    let limit = page::limit(wanted.limit, 50)?;
+    let mut items = Vec::new();
     let topic = call.topic()?;
     let mut walk = Walk::open(&call, &topic, wanted).await?;
     while items.len() < limit
@@ -288,7 +291,7 @@ async fn settle(
         Ok(())
     };
     let taken: gateway::Result<()> = taking.await;
-    let ((settled, skipped), remaining) =
-        (walk.letters.save(taken.err()).await?, walk.letters.rest().1);
+    let (settled, skipped) = walk.letters.save(taken.err()).await?;
+    let remaining = walk.letters.rest().1;
     Ok(Json(Settled { settled, skipped, remaining, cursor: walk.finish().await }))
 }

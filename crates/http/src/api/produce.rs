@@ -246,8 +246,8 @@ fn idempotency_key(call: &Call, drafts: &[Draft]) -> Result<Option<IdempotencyKe
 fn batch_of<'a>(drafts: impl Iterator<Item = &'a Draft>, now: i64) -> Result<Bytes> {
     let mut builder = BatchBuilder::new(Codec::None);
     for draft in drafts {
-        let (time, headers) =
-            (Timestamp(draft.timestamp.unwrap_or(now)), Vec::from_iter(draft.headers.iter()));
+        let time = Timestamp(draft.timestamp.unwrap_or(now));
+        let headers = Vec::from_iter(draft.headers.iter());
         builder.push(time, draft.key.as_deref(), draft.value.as_deref(), &headers);
     }
     if builder.is_empty() { Ok(Bytes::new()) } else { builder.build().map_err(invalid) }
@@ -258,20 +258,22 @@ type Batch = Vec<(usize, Draft)>;
 
 async fn append(call: &Call, drafts: Vec<Draft>) -> Result<Vec<Result<Stored>>> {
     let key = idempotency_key(call, &drafts)?;
-    let (topic, env) = (topic_or_create(call).await?, call.gateway().env());
+    let topic = topic_or_create(call).await?;
+    let env = call.gateway().env();
     let config = call.gateway().wait_for_config(topic.id).await?;
     let bytes_max = config.log.max_message_bytes.min(config.log.segment_bytes) as usize;
     // Records without a key stay together, and so in order.
     let shared_key = key.as_ref().map_or_else(|| env.random.id().to_vec(), |it| it.seed().to_vec());
     let is_append_time = config.log.timestamp_type == TimestampType::LogAppendTime;
-    let lanes = deal(&topic, drafts, (&shared_key, bytes_max))?;
-    let (now, mut encoded) = (env.clock.latest_ms(), Vec::new());
+    let lanes = deal(&topic, drafts, &shared_key, bytes_max)?;
+    let now = env.clock.latest_ms();
+    let mut encoded = Vec::new();
     for (partition, batches) in &lanes {
         let batches = batches.iter().map(|batch| batch_of(batch.iter().map(|it| &it.1), now));
         encoded.push((*partition, batches.collect::<Result<_>>()?));
     }
-    let (done, mut outcomes) =
-        (call.agent.append(&topic, encoded, key.as_ref()).await?, Vec::new());
+    let done = call.agent.append(&topic, encoded, key.as_ref()).await?;
+    let mut outcomes = Vec::new();
     for ((partition, batches), done) in lanes.into_iter().zip(done) {
         for (batch, done) in batches.into_iter().zip(done) {
             // The time of a repeated batch is that of its first record.
@@ -296,7 +298,8 @@ async fn append(call: &Call, drafts: Vec<Draft>) -> Result<Vec<Result<Stored>>> 
 fn deal(
     topic: &TopicImage,
     drafts: Vec<Draft>,
-    (shared_key, bytes_max): (&[u8], usize),
+    shared_key: &[u8],
+    bytes_max: usize,
 ) -> Result<Vec<(i32, Vec<Batch>)>> {
     let mut lanes = BTreeMap::<i32, (Vec<Batch>, usize)>::new();
     for (at, draft) in drafts.into_iter().enumerate() {
@@ -306,7 +309,8 @@ fn deal(
                 topic.partitions.len(),
             )
         };
-        let (partition, size) = (draft.partition.unwrap_or_else(by_key), size_max(&draft));
+        let partition = draft.partition.unwrap_or_else(by_key);
+        let size = size_max(&draft);
         topic.partition(partition).ok_or_else(|| no_such("partition", partition))?;
         if draft.timestamp.is_some_and(|it| it < -i64::from(draft.is_copy)) {
             return Err(invalid("A timestamp cannot be negative."));

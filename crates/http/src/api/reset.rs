@@ -130,7 +130,8 @@ impl Reset {
         let look_up = |at| call.agent.offsets(&topic, partitions, at, Isolation::ReadUncommitted);
         let timed =
             if self.to == ResetTarget::Time { look_up(value()?).await? } else { Offsets::new() };
-        let (starts, ends) = (look_up(START).await?, look_up(END).await?);
+        let starts = look_up(START).await?;
+        let ends = look_up(END).await?;
         let mut changes = Vec::new();
         for ((partition, start), end) in starts.into_iter().zip(ends.into_values()) {
             let place = TopicPartition::new(topic.name.clone(), partition);
@@ -143,7 +144,8 @@ impl Reset {
                 (ResetTarget::Shift, Some(before)) => before.saturating_add(value()?),
                 (ResetTarget::Shift, None) => continue,
             };
-            let (after, extent) = (wanted.max(start).min(end), Extent { start, end, bytes: 0 });
+            let after = wanted.max(start).min(end);
+            let extent = Extent { start, end, bytes: 0 };
             let lag_before = lag.or(before.map(|it| extent.lag(it)));
             changes.push(OffsetChange {
                 topic: place.topic,

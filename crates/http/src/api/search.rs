@@ -73,7 +73,8 @@ pub(crate) async fn many(call: Call, Query(wanted): Query<Wanted>) -> Result<Jso
 }
 
 pub(crate) async fn one(call: Call, (): ()) -> Result<Json<Record>> {
-    let (partition, offset): (i32, i64) = (call.number("partition")?, call.number("offset")?);
+    let partition: i32 = call.number("partition")?;
+    let offset: i64 = call.number("offset")?;
     let wanted = Wanted {
         from: Some(offset.to_string()),
         partition: Some(partition),
@@ -104,20 +105,22 @@ async fn search(call: &Call, wanted: Wanted) -> Result<Found> {
     let filter =
         Filter::new(wanted.key.clone(), wanted.contains.as_deref(), wanted.filter.as_deref())?
             .and_message_key(wanted.message_key.clone());
-    let (source, origin) =
-        (Source::of(call, wanted.uncommitted)?, Origin::parse("from", wanted.from.as_deref())?);
+    let source = Source::of(call, wanted.uncommitted)?;
+    let origin = Origin::parse("from", wanted.from.as_deref())?;
     let id = wanted.id.clone().map(|id| Filter::Id(source.topic.name.clone(), id));
     let filter = Filter::All(id.into_iter().chain([filter]).collect());
     let filter = Arc::new(Selector { filter, decoder: call.decoder() });
     let key = || wanted.key.clone().or(wanted.message_key.clone()).map(|key| Term::Key(key.into()));
     let indexed = wanted.id.clone().map(Term::Id).or_else(key).filter(|_| source.has_key_index());
-    let (limit, is_backward) = (page::limit(wanted.limit, 50)?, origin == Origin::Lookup(END));
+    let limit = page::limit(wanted.limit, 50)?;
+    let is_backward = origin == Origin::Lookup(END);
     let ranges = ranges(&source, &wanted, origin).await?;
-    let (place, clock) =
-        (call.app.searches.take(call.user(), 1).await, &call.gateway().env().clock);
+    let place = call.app.searches.take(call.user(), 1).await;
+    let clock = &call.gateway().env().clock;
     // The answer counts once it exists. So no search begins while unread ones have taken all room.
     call.gateway().budget().deliveries().until_room().await;
-    let (began, until) = (clock.monotonic(), Deadline::after(Duration::from_millis(budget_ms)));
+    let began = clock.monotonic();
+    let until = Deadline::after(Duration::from_millis(budget_ms));
     let search = Search {
         source,
         filter,

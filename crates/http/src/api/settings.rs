@@ -71,7 +71,8 @@ fn owner(call: &Call) -> Result<SettingsOf<'_>> {
 }
 
 async fn settings(call: &Call, owner: SettingsOf<'_>) -> Result<Vec<Setting>> {
-    let (config, none) = (call.gateway().config(), BTreeMap::new());
+    let config = call.gateway().config();
+    let none = BTreeMap::new();
     let (own, inherited) = match owner {
         SettingsOf::Topic(name) => (call.agent.topic_settings(name)?, config.describe_topic(&none)),
         SettingsOf::Group(name) => (call.agent.group_settings(name)?, config.describe_group(&none)),
@@ -143,7 +144,8 @@ pub(crate) async fn change(
     Json(new): Json<NewSettings>,
 ) -> Result<Json<SettingChanges>> {
     let owner = owner(&call)?;
-    let (settings, mut changes) = (settings(&call, owner).await?, Vec::new());
+    let settings = settings(&call, owner).await?;
+    let mut changes = Vec::new();
     for (name, value) in &new.changes {
         let Some(old) = settings.iter().find(|it| it.name == *name) else {
             let hint = broker::config::nearest(owner.scope(), &format!("{name:.100}"))

@@ -139,7 +139,8 @@ async fn select(
     is_wanted: &(dyn Fn(&TopicImage) -> bool + Sync),
 ) -> Result<Json<Page<Topic>>> {
     let survey = call.gateway().surveyor().survey().await;
-    let (image, matches) = (call.gateway().image(), page::containing(&listing.q));
+    let image = call.gateway().image();
+    let matches = page::containing(&listing.q);
     let topics =
         image.topics().filter(|it| matches(&it.name) && is_wanted(it) && call.sees_topic(&it.name));
     let mut topics: Vec<_> = topics.map(|it| (it, survey.topic(it.id))).collect();
@@ -168,7 +169,8 @@ pub(crate) async fn partitions(
     call: Call,
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<Partition>>> {
-    let (topic, survey) = (call.topic()?, call.gateway().surveyor().survey().await);
+    let topic = call.topic()?;
+    let survey = call.gateway().surveyor().survey().await;
     let ids = |nodes: &[NodeId]| nodes.iter().map(|it| it.0).collect();
     let all: Vec<_> = (0..).zip(&topic.partitions).collect();
     let page = Page::of(&survey, &all, (paging.offset, paging.limit), |&(partition, state)| {

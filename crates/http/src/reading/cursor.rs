@@ -66,7 +66,8 @@ pub(crate) type Epochs = BTreeMap<i32, i32>;
 
 /// Reads the cursor of a stream. That of another topic has no positions.
 pub(crate) fn parse_dated(text: &str, topic: TopicId) -> Result<(Offsets, Epochs)> {
-    let (mut offsets, mut epochs) = (Offsets::new(), Epochs::new());
+    let mut offsets = Offsets::new();
+    let mut epochs = Epochs::new();
     let named = text.split_once('/').and_then(|(id, rest)| Some((TopicId(id.parse().ok()?), rest)));
     let (own, text) = named.unwrap_or((topic, text));
     for part in text.split(',') {

@@ -69,7 +69,7 @@ impl Source {
         max_wait_ms: i32,
     ) -> Result<Vec<Result<Chunk>>> {
         let source = (&*self.topic, self.isolation);
-        let all = self.agent.fetch(source, leader, from, (max_bytes, max_wait_ms)).await?;
+        let all = self.agent.fetch(source, leader, from, max_bytes, max_wait_ms).await?;
         Ok(all.into_iter().map(|it| Ok(it?.into())).collect())
     }
 
@@ -77,7 +77,7 @@ impl Source {
     pub async fn read(&self, partition: i32, offset: i64, max_bytes: i32) -> Result<Chunk> {
         Ok(self
             .agent
-            .read((&self.topic, self.isolation), (partition, offset), max_bytes)
+            .read((&self.topic, self.isolation), partition, offset, max_bytes)
             .await?
             .into())
     }
@@ -90,7 +90,8 @@ impl Source {
     /// Some records with a key or an id, from the beginning of `offsets` or from their end. The caller has paid for them.
     pub async fn look_up(
         &self,
-        (term, count): (&Term, usize),
+        term: &Term,
+        count: usize,
         (partition, offsets): (i32, Range<i64>),
         is_backward: bool,
     ) -> Result<Page> {
@@ -123,7 +124,8 @@ impl Chunk {
         until: Deadline,
         visitor: &mut dyn FnMut(&Seen<'_>) -> ControlFlow<()>,
     ) -> Result<bool> {
-        let (partition, from) = (self.partition, self.next);
+        let partition = self.partition;
+        let from = self.next;
         let damaged = |cause: &dyn Display| {
             Code::Internal
                 .says(format!("Partition {partition} cannot be read after offset {from}: {cause}"))
@@ -147,8 +149,9 @@ impl Chunk {
                     }
                     headers.clear();
                     headers.extend(record.headers.take(HEADERS_MAX));
-                    let (timestamp, key, value) =
-                        (record.timestamp(&batch.header).0, record.key, record.value);
+                    let timestamp = record.timestamp(&batch.header).0;
+                    let key = record.key;
+                    let value = record.value;
                     self.next = offset + 1;
                     if visitor(&Seen {
                         partition,

@@ -103,7 +103,8 @@ impl Seen<'_> {
         };
         let (key_schema_id, key_decoded, key_schema_error) = fields(decoded.key);
         let (value_schema_id, value_decoded, value_schema_error) = fields(decoded.value);
-        let ((key, key_base64), (value, value_base64)) = (encode(self.key), encode(self.value));
+        let (key, key_base64) = encode(self.key);
+        let (value, value_base64) = encode(self.value);
         let headers = self.headers.iter().map(|&(name, value)| {
             let (value, value_base64) = encode(value);
             Header { name: String::from_utf8_lossy(name).into_owned(), value, value_base64 }
@@ -133,9 +134,11 @@ impl Record {
     pub fn of(record: &ConsumedRecord) -> Record {
         let headers: Vec<_> =
             record.headers.iter().map(|it| (it.name.as_bytes(), it.value.as_deref())).collect();
-        let (partition, offset, timestamp) =
-            (record.partition, record.offset.0, record.timestamp.0);
-        let (key, value) = (record.key.as_deref(), record.value.as_deref());
+        let partition = record.partition;
+        let offset = record.offset.0;
+        let timestamp = record.timestamp.0;
+        let key = record.key.as_deref();
+        let value = record.value.as_deref();
         Seen { partition, offset, timestamp, key, value, headers: &headers }
             .to_record(Decoded::default())
     }

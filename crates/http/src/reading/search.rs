@@ -107,8 +107,10 @@ impl Search {
             first.window = 1;
         }
         let mut turns: BinaryHeap<_> = (0..lanes.len()).map(|at| (i64::MAX, at)).collect();
-        let (mut records, mut scanned, mut held, mut stopped) =
-            (Vec::new(), Scanned::default(), 0, None);
+        let mut records = Vec::new();
+        let mut scanned = Scanned::default();
+        let mut held = 0;
+        let mut stopped = None;
         let mut has_moved = false;
         while records.len() < self.limit
             && let Some((_, at)) = turns.pop()
@@ -168,9 +170,10 @@ impl Search {
         term: &Term,
         scanned: &mut Scanned,
     ) -> Result<usize> {
-        let (partition, count) = (lane.partition, lane.window.try_into().unwrap_or(usize::MAX));
+        let partition = lane.partition;
+        let count = lane.window.try_into().unwrap_or(usize::MAX);
         let unread = (partition, lane.unread.clone());
-        let mut page = self.source.look_up((term, count), unread, self.is_backward).await?;
+        let mut page = self.source.look_up(term, count, unread, self.is_backward).await?;
         lane.unread = match page.rest.pop() {
             Some(rest) => rest.offsets,
             None if self.is_backward => lane.unread.start..lane.unread.start,
@@ -183,7 +186,9 @@ impl Search {
         let filtering = app.work(move || {
             let mut window = Window::default();
             for stored in page.messages {
-                let (entry, offset, timestamp) = (stored.entry(), stored.offset, stored.timestamp);
+                let entry = stored.entry();
+                let offset = stored.offset;
+                let timestamp = stored.timestamp;
                 let records::Record { key, value, headers, .. } = entry.record();
                 let headers: Vec<_> = headers.take(HEADERS_MAX).collect();
                 let seen = Seen { partition, offset, timestamp, key, value, headers: &headers };
@@ -208,12 +213,14 @@ impl Search {
         may_give_up: bool,
         scanned: &mut Scanned,
     ) -> Result<usize> {
-        let (Range { start, end }, is_backward) = (lane.unread.clone(), self.is_backward);
+        let Range { start, end } = lane.unread.clone();
+        let is_backward = self.is_backward;
         let (start, end) = match is_backward {
             true => (start.max(end - lane.window), end),
             false => (start, end.min(start.saturating_add(lane.window))),
         };
-        let (mut window, mut next) = (Window::default(), start);
+        let mut window = Window::default();
+        let mut next = start;
         let mut fetch_bytes = i32::try_from(lane.window.min(1024) << 10).unwrap_or(i32::MAX);
         while next < end && (is_backward || !window.is_full) {
             if (may_give_up || next > start)
@@ -221,8 +228,8 @@ impl Search {
             {
                 break;
             }
-            let (mut chunk, filter) =
-                (self.source.read(lane.partition, next, fetch_bytes).await?, self.filter.clone());
+            let mut chunk = self.source.read(lane.partition, next, fetch_bytes).await?;
+            let filter = self.filter.clone();
             let until = self.until;
             let visiting = app.work(move || {
                 let turn = Deadline::after(TURN);
@@ -278,8 +285,9 @@ impl Window {
         while (self.found.len() > wanted || (self.cost > WINDOW_BYTES && self.found.len() > 1))
             && let Some(oldest) = self.found.pop_back()
         {
-            (self.cost, self.reached, self.is_full) =
-                (self.cost - oldest.cost(), Some(oldest.timestamp), true);
+            self.cost -= oldest.cost();
+            self.reached = Some(oldest.timestamp);
+            self.is_full = true;
         }
         ControlFlow::Continue(())
     }

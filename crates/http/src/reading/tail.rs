@@ -249,7 +249,8 @@ impl Tail {
         }
         let filter = self.plan.filter.clone();
         let visiting = self.plan.call.app.work(move || {
-            let (mut records, mut cost) = (Vec::new(), 0);
+            let mut records = Vec::new();
+            let mut cost = 0;
             let has_more = chunk.visit(i64::MAX, Deadline::after(TURN), &mut |seen| {
                 if let Some(record) = filter.select(seen) {
                     cost += record.cost();
@@ -264,7 +265,8 @@ impl Tail {
             Ok((chunk, records, has_more))
         });
         let (chunk, records, has_more) = visiting.await?;
-        let (count, mut events) = (records.len(), Events::new());
+        let count = records.len();
+        let mut events = Events::new();
         self.second.1 += count;
         for (partition, offset, record) in records {
             self.positions.insert(partition, offset + 1);
@@ -281,7 +283,8 @@ impl Tail {
         let ends = self.plan.source.locate(&partitions, Origin::Lookup(END)).await?;
         let skipped: i64 =
             ends.values().zip(self.positions.values()).map(|(end, at)| (end - at).max(0)).sum();
-        (self.positions, self.chunks) = (ends, Vec::new());
+        self.positions = ends;
+        self.chunks = Vec::new();
         Ok((skipped > 0).then(|| (Event::Skipped(skipped), self.cursor())).into_iter().collect())
     }
 }

@@ -171,8 +171,8 @@ impl Cluster {
 
     /// What the live nodes have, as far as they answer.
     pub(crate) async fn usages(&self, with_sizes: bool) -> BTreeMap<NodeId, NodeUsage> {
-        let (mut asked, within) =
-            (JoinSet::new(), if with_sizes { SIZES_WITHIN } else { DISKS_WITHIN });
+        let mut asked = JoinSet::new();
+        let within = if with_sizes { SIZES_WITHIN } else { DISKS_WITHIN };
         for node in
             self.node.image().brokers().filter(|broker| !broker.fenced).map(|broker| broker.id)
         {
@@ -186,7 +186,8 @@ impl Cluster {
 
     /// The nodes whose replicas are rebuilt elsewhere.
     pub(crate) fn dead(&self) -> BTreeSet<NodeId> {
-        let (config, now) = (self.node.config().balance, self.node.env.clock.monotonic());
+        let config = self.node.config().balance;
+        let now = self.node.env.clock.monotonic();
         let is_dead = |since: Duration| {
             config.is_enabled
                 && config.dead_after.is_some_and(|after| now.saturating_sub(since) >= after)
@@ -203,8 +204,9 @@ impl Cluster {
     pub(crate) async fn look(&self, evening: Option<Tolerance>, moves_max: usize) -> Option<Look> {
         let usage =
             self.usages(true).await.into_iter().map(|(node, used)| (node, used.usage)).collect();
-        let (image, config, mut dead) =
-            (self.node.image(), self.node.config().balance, self.dead());
+        let image = self.node.image();
+        let config = self.node.config().balance;
+        let mut dead = self.dead();
         dead.retain(|node| !image.is_alive(*node));
         let look = move || {
             let sheds = config.is_enabled && image.balancing().is_awake;
@@ -229,8 +231,8 @@ impl Cluster {
     pub async fn overview(&self, as_if_asked: bool) -> Overview {
         let evening = (as_if_asked || self.node.image().balancing().round.is_some())
             .then_some(Tolerance::TIGHT);
-        let (look, is_enabled) =
-            (self.look(evening, PLANNED_MAX).await, self.node.config().balance.is_enabled);
+        let look = self.look(evening, PLANNED_MAX).await;
+        let is_enabled = self.node.config().balance.is_enabled;
         let describe =
             move || look.map(|look| Overview { is_enabled, ..look.describe(evening.is_some()) });
         env::blocking(describe).await.ok().flatten().unwrap_or_default()
@@ -240,7 +242,8 @@ impl Cluster {
 impl Look {
     fn describe(&self, is_evening: bool) -> Overview {
         let Look { image, plan, .. } = self;
-        let (sizes, mut nodes) = (self.sizes_of_moving(), self.nodes());
+        let sizes = self.sizes_of_moving();
+        let mut nodes = self.nodes();
         let running = plan.running.iter().filter_map(|it| {
             let topic = image.topic_by_id(it.topic)?;
             let moving = topic.reassignments.get(&it.partition)?;
@@ -249,8 +252,9 @@ impl Look {
                 .iter()
                 .filter_map(|node| sizes.get(&(it.topic, it.partition, *node)))
                 .sum();
-            let (from, to, bytes) =
-                (moving.origin.to_vec(), moving.target.to_vec(), it.bytes * it.added.len() as u64);
+            let from = moving.origin.to_vec();
+            let to = moving.target.to_vec();
+            let bytes = it.bytes * it.added.len() as u64;
             Some(MoveView {
                 topic: topic.name.to_string(),
                 partition: it.partition,
@@ -262,10 +266,8 @@ impl Look {
             })
         });
         let planned = plan.moves.iter().filter(|it| it.reason != Reason::Cancel).filter_map(|it| {
-            let (topic, bytes) = (
-                image.topic_by_id(it.topic)?.name.to_string(),
-                it.bytes * it.added().count() as u64,
-            );
+            let topic = image.topic_by_id(it.topic)?.name.to_string();
+            let bytes = it.bytes * it.added().count() as u64;
             Some(MoveView {
                 topic,
                 partition: it.partition,
@@ -276,7 +278,8 @@ impl Look {
                 reason: Some(it.reason),
             })
         });
-        let (mut running, mut planned) = (Vec::from_iter(running), Vec::from_iter(planned));
+        let mut running = Vec::from_iter(running);
+        let mut planned = Vec::from_iter(planned);
         for MoveView { from, to, reason, .. } in running.iter().chain(&planned) {
             for view in nodes
                 .values_mut()
@@ -290,7 +293,8 @@ impl Look {
         }
         let bytes_left =
             running.iter().chain(&planned).map(|it| it.bytes.saturating_sub(it.copied)).sum();
-        let (running_count, planned_count) = (running.len(), planned.len());
+        let running_count = running.len();
+        let planned_count = planned.len();
         running.truncate(LISTED_MAX);
         planned.truncate(LISTED_MAX);
         Overview {
@@ -311,10 +315,8 @@ impl Look {
         let Look { image, plan, .. } = self;
         let stalled = plan.running.iter().find_map(|it| {
             let topic = image.topic_by_id(it.topic)?;
-            let (target, isr) = (
-                &topic.reassignments.get(&it.partition)?.target,
-                &topic.partition(it.partition)?.isr,
-            );
+            let target = &topic.reassignments.get(&it.partition)?.target;
+            let isr = &topic.partition(it.partition)?.isr;
             let is_copied = it.added.iter().all(|node| isr.contains(node));
             target
                 .iter()

@@ -46,7 +46,8 @@ struct Balancer {
 
 /// Runs until the task is aborted. Has a timer only on the controller of a cluster.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
-    let (node, mut applied) = (cluster.node.clone(), cluster.node.applied.subscribe());
+    let node = cluster.node.clone();
+    let mut applied = cluster.node.applied.subscribe();
     let looked = (node.env.clock.monotonic(), 0);
     let mut balancer = Balancer {
         vetting: Vetting::new(cluster.replicas.clone()),
@@ -57,7 +58,8 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         is_round_due: false,
     };
     loop {
-        let (image, begun) = (node.image(), node.env.clock.monotonic());
+        let image = node.image();
+        let begun = node.env.clock.monotonic();
         balancer.note_nodes(&image);
         if image.controller() == Some(node.id) && image.is_upgraded() && !node.quorum.is_alone() {
             if !node.is_cut_off() {
@@ -103,7 +105,8 @@ impl Balancer {
 
     fn note_nodes(&mut self, image: &Image) {
         self.is_round_due |= self.cluster.dead().into_iter().any(|node| image.is_alive(node));
-        let (now, mut since) = (self.now(), self.cluster.down_since.lock());
+        let now = self.now();
+        let mut since = self.cluster.down_since.lock();
         let down = image.brokers().filter(|broker| broker.fenced).map(|broker| broker.id);
         *since = down.map(|node| (node, since.get(&node).copied().unwrap_or(now))).collect();
     }
@@ -117,8 +120,8 @@ impl Balancer {
     }
 
     async fn is_look_due(&mut self, image: &Image, may_begin: bool) -> bool {
-        let (age, dead_count) =
-            (self.now().saturating_sub(self.looked.0), self.cluster.dead().len());
+        let age = self.now().saturating_sub(self.looked.0);
+        let dead_count = self.cluster.dead().len();
         let has_died = std::mem::replace(&mut self.dead_count, dead_count) < dead_count;
         if self.vetting.has_news() || has_died || (may_begin && age >= COMPARED_EVERY) {
             return true;
@@ -136,8 +139,8 @@ impl Balancer {
     }
 
     async fn step(&mut self, image: &Image) {
-        let (state, is_enabled) =
-            (image.balancing(), self.cluster.node.config().balance.is_enabled);
+        let state = image.balancing();
+        let is_enabled = self.cluster.node.config().balance.is_enabled;
         if state.round == Some(Round::Due) && !is_enabled {
             self.steer(Steer::End).await;
             return;

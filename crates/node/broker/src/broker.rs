@@ -116,7 +116,8 @@ impl Broker {
         if is_doubted {
             broker.replicas.replicator.context.doubt_folder();
         }
-        let (image, applier) = (node.image(), broker.applier.clone());
+        let image = node.image();
+        let applier = broker.applier.clone();
         applier.take_over_configuration(&image);
         broker.guard.set_policy(image.policy());
         let opened = env::blocking(move || {
@@ -184,8 +185,8 @@ impl Broker {
 
     /// Starts the work that happens by itself.
     fn spawn(self: &Arc<Broker>, changes: Watch) {
-        let (mut tasks, Applier { node, replicas, observer, upkeep, .. }) =
-            (self.tasks.lock(), &*self.applier);
+        let mut tasks = self.tasks.lock();
+        let Applier { node, replicas, observer, upkeep, .. } = &*self.applier;
         tasks.spawn(self.clone().follow_metadata(changes));
         tasks.spawn(self.guard.clone().watch_certificates());
         tasks.spawn(replicas.clone().report_in_sync());

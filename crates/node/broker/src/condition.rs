@@ -89,7 +89,8 @@ impl Cluster {
     /// What keeps the cluster from working, as this node sees it.
     #[must_use]
     pub fn condition(&self) -> Condition {
-        let (image, status) = (self.node.image(), self.node.quorum.status());
+        let image = self.node.image();
+        let status = self.node.quorum.status();
         let mut condition = Condition::of(self.node.id, &self.node.quorum, &status);
         condition.problems.extend(self.slow_nodes(&image));
         if condition.has_majority {
@@ -146,7 +147,8 @@ impl Cluster {
 
 impl Condition {
     fn of(node: NodeId, quorum: &Quorum, status: &QuorumStatus) -> Condition {
-        let (has_majority, image) = (!quorum.is_cut_off(), quorum.image());
+        let has_majority = !quorum.is_cut_off();
+        let image = quorum.image();
         let is_silent = |peer: &&PeerStatus| {
             !has_majority && matches!(peer.reach, Reach::Silent | Reach::Refuses(_))
         };
@@ -351,7 +353,8 @@ fn ailing(image: &Image, also: Option<NodeId>) -> impl Iterator<Item = Problem> 
 
 fn clocks(status: &QuorumStatus, is_disputed: bool) -> impl Iterator<Item = Problem> {
     status.clocks_far_off.iter().map(move |(node, ahead_ms)| {
-        let (seconds, side) = (ahead_ms.unsigned_abs().saturating_add(500) / 1_000, if *ahead_ms > 0 { "ahead of" } else { "behind" });
+        let seconds = ahead_ms.unsigned_abs().saturating_add(500) / 1_000;
+let side = if *ahead_ms > 0 { "ahead of" } else { "behind" };
         if is_disputed {
             return warning(
                 "clock",

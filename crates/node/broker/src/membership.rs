@@ -35,8 +35,12 @@ pub struct Membership {
 
 impl Membership {
     pub(crate) fn new(replicas: Arc<Replicas>) -> Membership {
-        let (leaving, fenced) = Default::default();
-        Membership { node: replicas.node.clone(), replicas, leaving, fenced }
+        Membership {
+            node: replicas.node.clone(),
+            replicas,
+            leaving: Default::default(),
+            fenced: Default::default(),
+        }
     }
 
     fn is_leaving(&self) -> bool {

@@ -41,8 +41,9 @@ impl Accounts {
             let why = "Hashes can be imported once all nodes of the cluster are upgraded.";
             return Ok(vec![Err(Invalid::Value(why.to_owned())); changes.len()]);
         }
-        let (quorum, guard, caller) =
-            (self.node.quorum.clone(), self.guard.clone(), caller.clone());
+        let quorum = self.node.quorum.clone();
+        let guard = self.guard.clone();
+        let caller = caller.clone();
         // In a task of its own, so that a client cannot escape the audit log by leaving.
         let audited = env::spawn(async move {
             let outcome = match quorum.submit(Operation::ChangePolicy(changes.clone())).await {
@@ -76,7 +77,8 @@ impl Accounts {
     /// in which nobody could log in makes up a password, and returns it.
     #[env::boxed]
     pub async fn ensure_admin(&self) -> Result<Option<Secret>, QuorumUnavailable> {
-        let (config, policy) = (self.node.config(), self.guard.policy());
+        let config = self.node.config();
+        let policy = self.guard.policy();
         let listeners = &config.security.listeners;
         let has_passwords =
             listeners.iter().flat_map(|it| &it.mechanisms).any(|it| *it != Mechanism::OauthBearer);

@@ -89,7 +89,8 @@ impl Starting {
         quorum_config.defaults = defaults(&config, node);
         let metadata_dir = config.metadata_log_dir.join(METADATA_DIR);
         let quorum = Quorum::open(env.clone(), metadata_dir, node, quorum_config).await?;
-        let (members, admitting) = (quorum.clone(), config.cluster_join.clone());
+        let members = quorum.clone();
+        let admitting = config.cluster_join.clone();
         guard.know_members(move || {
             let known = members.status().peers.into_iter().filter_map(|peer| peer.address);
             known.chain(admitting.iter().cloned()).collect()

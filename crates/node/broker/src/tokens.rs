@@ -47,7 +47,8 @@ impl Accounts {
         if !renewers.iter().chain([&owner]).all(|it| it.starts_with("User:")) {
             return Err(TokenRefusal::NotUser);
         }
-        let (config, now_ms) = (self.node.config(), self.node.env.clock.wall_ms());
+        let config = self.node.config();
+        let now_ms = self.node.env.clock.wall_ms();
         let lifetime_ms =
             lifetime_ms.unwrap_or(i64::MAX).min(config.security.token_lifetime_ms_max);
         let token = Token {
@@ -77,7 +78,8 @@ impl Accounts {
         period_ms: Option<i64>,
     ) -> Result<i64, TokenRefusal> {
         self.token_secret(caller, "")?;
-        let (policy, now_ms) = (self.newest_policy().await?, self.node.env.clock.wall_ms());
+        let policy = self.newest_policy().await?;
+        let now_ms = self.node.env.clock.wall_ms();
         let has_secret = |token: &&Token| {
             self.guard.token_secret(&token.id).is_some_and(|it| it.matches(secret))
         };
@@ -97,7 +99,8 @@ impl Accounts {
     /// The valid tokens that a caller may see. It gets the secrets of its own alone.
     pub fn tokens(&self, caller: &Caller) -> Result<Vec<(Token, Secret)>, TokenRefusal> {
         self.token_secret(caller, "")?;
-        let (policy, now_ms) = (self.guard.policy(), self.node.env.clock.wall_ms());
+        let policy = self.guard.policy();
+        let now_ms = self.node.env.clock.wall_ms();
         let may =
             |action, kind, name: &str| self.guard.permits(caller, action, Resource { kind, name });
         let valid = policy.tokens().values().filter(|it| now_ms < it.expires_ms);

@@ -33,8 +33,13 @@ pub(crate) struct Vetting {
 impl Vetting {
     pub fn new(replicas: Arc<Replicas>) -> Vetting {
         let tasks = JoinSet::supervised(&replicas.node.env.supervisor);
-        let (running, intact) = Default::default();
-        Vetting { replicas, turns: Arc::new(Semaphore::new(AT_ONCE)), tasks, running, intact }
+        Vetting {
+            replicas,
+            turns: Arc::new(Semaphore::new(AT_ONCE)),
+            tasks,
+            running: Default::default(),
+            intact: Default::default(),
+        }
     }
 
     pub fn is_busy(&self) -> bool {
@@ -67,7 +72,8 @@ impl Vetting {
         if let Some(&node) = staying.iter().find(is_fit)
             && self.running.insert((topic, partition, node))
         {
-            let (replicas, turns) = (self.replicas.clone(), self.turns.clone());
+            let replicas = self.replicas.clone();
+            let turns = self.turns.clone();
             self.tasks.spawn(async move {
                 let turn = turns.acquire().await;
                 let is_intact = replicas.is_intact(node, topic, partition).await;

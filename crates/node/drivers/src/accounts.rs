@@ -17,7 +17,8 @@ impl Accounts for NodeAccounts {
     fn has_rights(&self, principal: &str) -> bool {
         let config = self.0.config();
         security::Decision::may_use_names(
-            (&config.security, &config.mqtt),
+            &config.security,
+            &config.mqtt,
             self.policy().acls(),
             principal,
         )

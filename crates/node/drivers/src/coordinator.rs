@@ -173,11 +173,13 @@ impl<M: Machine> Coordinator<M> {
         partitions: &[Arc<Partition>],
         partition_count: u32,
     ) {
-        let (mut begun, mut ended) = (Vec::new(), Vec::new());
+        let mut begun = Vec::new();
+        let mut ended = Vec::new();
         {
             let mut shards = self.shards.write();
             for partition in partitions {
-                let (number, epoch) = (partition.id().index, partition.leader_epoch());
+                let number = partition.id().index;
+                let epoch = partition.leader_epoch();
                 let is_leader = partition.is_leader();
                 if shards.get(&number).is_some_and(|shard| is_leader && shard.epoch == epoch) {
                     continue;
@@ -282,7 +284,7 @@ impl<M: Machine> Coordinator<M> {
             };
             let (now, wall) = self.now_for(machine);
             let step = machine.take(now, wall, token, request);
-            self.carry_out(shard, &mut state, step, (Some(token), verification))
+            self.carry_out(shard, &mut state, step, Some(token), verification)
         };
         let answered = match waiting {
             Ok(answer) => Ok(answer),
@@ -321,7 +323,7 @@ impl<M: Machine> Coordinator<M> {
         if let Some(machine) = state.machine.as_mut() {
             let (now, wall) = self.now_for(machine);
             let step = change(machine, now, wall);
-            let _ = self.carry_out(shard, &mut state, step, (None, None));
+            let _ = self.carry_out(shard, &mut state, step, None, None);
         }
     }
 
@@ -348,7 +350,8 @@ impl<M: Machine> Coordinator<M> {
         shard: &Arc<Shard<M>>,
         state: &mut State<M>,
         mut step: Step<M>,
-        (own, verification): (Option<Token>, Option<Verification>),
+        own: Option<Token>,
+        verification: Option<Verification>,
     ) -> Result<Answer<M::Reply>, oneshot::Receiver<Answer<M::Reply>>> {
         let visible_at = if step.records.is_empty() {
             if step.barrier { state.appended } else { Offset::ZERO }
@@ -372,7 +375,8 @@ impl<M: Machine> Coordinator<M> {
             }
         };
         for task in std::mem::take(&mut step.tasks) {
-            let (shard, epoch) = (shard.partition.id().index, shard.epoch);
+            let epoch = shard.epoch;
+            let shard = shard.partition.id().index;
             // Fails if the broker is stopping.
             let _ = self.tasks.send(Due { shard, epoch, after: visible_at, task });
         }
@@ -492,7 +496,7 @@ impl<M: Machine> Coordinator<M> {
                 Some(machine) => {
                     let (now, wall) = self.now_for(machine);
                     let step = machine.run_timers(now, wall);
-                    let _ = self.carry_out(&shard, &mut state, step, (None, None));
+                    let _ = self.carry_out(&shard, &mut state, step, None, None);
                 }
                 None => state.deadline = None,
             }

@@ -80,8 +80,8 @@ impl Drops {
     ) {
         if messages > 0 {
             self.count(reader, reason, messages);
-            let (group, reason) =
-                ((reader == Reader::Group).then_some(name), LABELS[reason as usize]);
+            let group = (reader == Reader::Group).then_some(name);
+            let reason = LABELS[reason as usize];
             let detail = format!("partition {partition}, before its readers had them");
             let about = About { topic: Some(topic), place: None, detail: &detail };
             activity::drops::note("", reason, messages.unsigned_abs(), about);

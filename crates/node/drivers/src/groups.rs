@@ -30,9 +30,10 @@ pub struct Groups(pub(crate) Arc<Coordinator<GroupShard>>, Arc<Replicas>);
 impl Groups {
     pub(crate) fn new(replicas: Arc<Replicas>) -> Groups {
         let node = &replicas.node;
-        let (env, all) = (node.env.clone(), node.config());
-        let (config, commit_timeout) =
-            (group_config(&all), Duration::from_millis(all.offsets_commit_timeout_ms));
+        let env = node.env.clone();
+        let all = node.config();
+        let config = group_config(&all);
+        let commit_timeout = Duration::from_millis(all.offsets_commit_timeout_ms);
         let cluster = GroupCluster::new(node.quorum.clone(), &all, node.group_settings.clone());
         // The machine has no tasks.
         let (tasks, _) = mpsc::unbounded_channel();
@@ -46,7 +47,8 @@ impl Groups {
         let GroupRequest::FetchOffsets(fetch) = &request else {
             return self.request_in_transaction(request, None).await;
         };
-        let (group, is_listed) = (fetch.group_id.clone(), fetch.topics.is_some());
+        let group = fetch.group_id.clone();
+        let is_listed = fetch.topics.is_some();
         match self.request_in_transaction(request, None).await {
             GroupReply::FetchOffsets(Ok(topics)) => {
                 GroupReply::FetchOffsets(self.correct(&group, topics, is_listed).await)

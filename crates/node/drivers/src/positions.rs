@@ -80,7 +80,8 @@ pub(crate) async fn ends_of_epochs(
     replicas: &Replicas,
     epochs: &[Epoch],
 ) -> BTreeMap<Epoch, Offset> {
-    let (image, mut by_leader) = (replicas.node.image(), BTreeMap::<NodeId, Vec<Epoch>>::new());
+    let image = replicas.node.image();
+    let mut by_leader = BTreeMap::<NodeId, Vec<Epoch>>::new();
     for epoch in epochs {
         if let Some(leader) =
             image.topic_by_id(epoch.0).and_then(|it| it.partition(epoch.1)?.leader)

@@ -135,7 +135,8 @@ mod tests {
 
     fn survey(second: u32, groups: &[&str], missing: &[i32]) -> Survey {
         let mut survey = Survey::default();
-        (survey.taken, survey.time_ms) = (Duration::from_secs(second.into()), second.into());
+        survey.taken = Duration::from_secs(second.into());
+        survey.time_ms = second.into();
         survey.missing = missing.to_vec();
         survey.groups.extend(groups.iter().map(|&name| Group {
             name: name.into(),

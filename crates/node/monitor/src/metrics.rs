@@ -44,7 +44,8 @@ impl Scrape {
     /// The metrics as OpenMetrics text. With many partitions, this takes too long for a thread that serves
     /// connections.
     pub fn render(self) -> Result<String, fmt::Error> {
-        let (mut registry, mut output) = (Registry::default(), String::new());
+        let mut registry = Registry::default();
+        let mut output = String::new();
         registry.register_collector(Box::new(self));
         text::encode(&mut output, &registry).map(|()| output)
     }

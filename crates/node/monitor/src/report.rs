@@ -137,7 +137,8 @@ fn partitions(broker: &Broker) -> Report {
                 report.disks[at].used_bytes += bytes;
             }
             if replica.is_leader() {
-                let (start, end) = (replica.log_start().0, replica.high_watermark().0);
+                let start = replica.log_start().0;
+                let end = replica.high_watermark().0;
                 led.push((replica.id().index, Extent { start, end: end.max(start), bytes }));
             }
         }
@@ -168,14 +169,16 @@ fn disk(dir: &LogDir) -> Disk {
 /// The groups that this node coordinates, and whether some or their offsets are missing. Only share groups have a lag yet.
 #[env::boxed]
 pub async fn groups(node: &Node, drivers: &Drivers, has_interests: bool) -> (Vec<Group>, bool) {
-    let (image, until) = (node.image(), Deadline::after(GROUPS_WAIT));
+    let image = node.image();
+    let until = Deadline::after(GROUPS_WAIT);
     let listed = timeout(
         GROUPS_WAIT,
         drivers.groups.list(&ListFilter { has_interests, ..ListFilter::default() }),
     )
     .await
     .and_then(Result::ok);
-    let (mut groups, mut lacks_some) = (Vec::new(), listed.is_none());
+    let mut groups = Vec::new();
+    let mut lacks_some = listed.is_none();
     for group in listed.unwrap_or_default() {
         let wait = if until.has_passed() { Duration::ZERO } else { GROUP_WAIT };
         let topics = timeout(wait, positions(drivers, &image, &group)).await.flatten();

@@ -126,7 +126,8 @@ impl Survey {
         reports: Vec<(NodeId, Option<Report>)>,
         before: &Survey,
     ) -> Survey {
-        let (image, time_ms) = (broker.image(), broker.env().clock.wall_ms());
+        let image = broker.image();
+        let time_ms = broker.env().clock.wall_ms();
         let nodes = image.brokers().map(|node| (node.id, NodeFigures::default())).collect();
         let mut survey =
             Survey { taken, time_ms, image: image.clone(), nodes, ..Survey::default() };
@@ -230,7 +231,8 @@ impl Survey {
         self.rated = if window.is_some() { self.taken } else { before.rated };
         let mut total_growth = 0;
         for (id, figures) in &mut self.topics {
-            let (earlier, mut growth) = (before.topic(*id), 0);
+            let earlier = before.topic(*id);
+            let mut growth = 0;
             let is_new = before.time_ms > 0 && before.image.topic_by_id(*id).is_none();
             for (number, extent) in (0..).zip(&figures.partitions) {
                 let Some(extent) = extent else { continue };

@@ -142,7 +142,8 @@ impl Replicas {
     }
 
     fn check(&self, replica: &Arc<Partition>) -> Option<i64> {
-        let (log, stop) = (replica.log().ok()?, Stop::default());
+        let log = replica.log().ok()?;
+        let stop = Stop::default();
         if unreadable(&log).next().is_none() {
             log.scrub(&WhileOpen(
                 &log,

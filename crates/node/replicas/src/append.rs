@@ -52,7 +52,8 @@ pub fn append(
 #[cold]
 fn hide_delayed(partition: &Partition, batch: &[u8]) -> Result<Option<Vec<u8>>, AppendError> {
     let config = partition.config();
-    let (size, max) = (batch.len(), config.max_message_bytes);
+    let size = batch.len();
+    let max = config.max_message_bytes;
     if size > usize::try_from(max).unwrap_or(usize::MAX) {
         return Err(AppendError::BatchTooLarge { size, max });
     }
@@ -128,7 +129,8 @@ impl Acknowledgement {
     /// Why the wait is given up.
     #[must_use]
     pub fn too_late(&self) -> TooLate {
-        let (in_sync, needed) = (self.partition.in_sync_count(), self.partition.min_in_sync());
+        let in_sync = self.partition.in_sync_count();
+        let needed = self.partition.min_in_sync();
         if in_sync < needed { TooLate::NotEnoughReplicas } else { TooLate::TimedOut }
     }
 

@@ -125,7 +125,9 @@ impl Budget {
             lines: Lines::default(),
             gates: Gates::default(),
         };
-        let (replies, pool, users) = (AtomicI64::new(0), Mutex::new(pool), Mutex::default());
+        let replies = AtomicI64::new(0);
+        let pool = Mutex::new(pool);
+        let users = Mutex::default();
         Budget(Arc::new(Shared { total, replies, pool, users, deliveries, outboxes }))
     }
 
@@ -238,7 +240,7 @@ impl Pool {
     fn first_served(&self) -> Option<Waker> {
         let mut heads = self.lines.heads().take(LINES_AHEAD_MAX).enumerate();
         heads.find_map(|(at, (payer, wish))| {
-            self.source(payer, (wish.whole, wish.whole), at == 0).map(|_| wish.waker.clone())
+            self.source(payer, wish.whole, wish.whole, at == 0).map(|_| wish.waker.clone())
         })
     }
 
@@ -249,7 +251,7 @@ impl Pool {
 
     /// Which part would provide `more` bytes. The reserve lends the `whole` rest of a frame or nothing, and only to the
     /// payer that `has_turn`. A request larger than the reserve may borrow when nobody else does.
-    fn source(&self, payer: &Payer, (more, whole): (i64, i64), has_turn: bool) -> Option<Source> {
+    fn source(&self, payer: &Payer, more: i64, whole: i64, has_turn: bool) -> Option<Source> {
         let free = self.free();
         if free >= more && payer.may_take(more, free) {
             Some(Source::Open)
@@ -280,7 +282,7 @@ impl Grant {
         let held = budget.change(|pool, _| {
             let place = pool.lines.place_of(payer, *ticket);
             let more = if ticket.is_some() { whole } else { more };
-            match place.and_then(|has_turn| pool.source(payer, (more, whole), has_turn)) {
+            match place.and_then(|has_turn| pool.source(payer, more, whole, has_turn)) {
                 Some(Source::Open) => {
                     pool.open -= more;
                     *open += more;

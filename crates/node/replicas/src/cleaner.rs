@@ -77,7 +77,8 @@ pub fn start(cleaners: &Cleaners, replicas: &Arc<Replicas>) {
     }
     let supervisor = &replicas.node.env.supervisor;
     let start = |n: usize| {
-        let (shared, replicas) = (cleaners.shared.clone(), Arc::downgrade(replicas));
+        let shared = cleaners.shared.clone();
+        let replicas = Arc::downgrade(replicas);
         match supervisor.spawn_thread(format!("cleaner-{n}"), move || run(&shared, &replicas)) {
             Ok(thread) => Some(thread),
             Err(error) => {
@@ -149,11 +150,13 @@ impl Replicas {
         }
 
         // A restored reader may still be before a tombstone whose time is over.
-        let (topics, is_held) = (self.topics.topics(), self.node.config().remote.holds_retention);
+        let topics = self.topics.topics();
+        let is_held = self.node.config().remote.holds_retention;
         let compacted =
             topics.iter().filter(|it| it.config().log.cleanup.compact && (it.internal || !is_held));
         let of_topic = |topic: &Arc<crate::topic_table::Topic>| {
-            let (name, is_internal) = (topic.name.clone(), topic.internal);
+            let name = topic.name.clone();
+            let is_internal = topic.internal;
             topic.partitions().into_iter().filter_map(move |partition| {
                 if !Arc::ptr_eq(partition.storage(), storage) {
                     return None;

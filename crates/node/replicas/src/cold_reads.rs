@@ -92,7 +92,8 @@ impl ColdReads {
         };
         let memory = oldest.map(|part| part.read.into_memory()).unwrap_or_default();
         let read = region.load_uncached(COLD_READ_BYTES, memory)?;
-        let (file, bytes) = (Arc::downgrade(&region.file), read.bytes());
+        let file = Arc::downgrade(&region.file);
+        let bytes = read.bytes();
         let mut recent = self.recent.lock();
         recent.parts.truncate(COLD_PARTS_KEPT - 1);
         recent.parts.push_front(Part { file, position: region.position, read });

@@ -80,16 +80,18 @@ impl Window {
             Cow::Owned(section) => section.into(),
         };
         self.bytes += section.len();
-        let (mut records, mut position) = (batch.records(&section), 0);
+        let mut records = batch.records(&section);
+        let mut position = 0;
         while let Some(record) = records.next() {
-            let (record, end) = (record?, section.len() - records.rest().len());
+            let record = record?;
+            let end = section.len() - records.rest().len();
             let offset = batch.header.base_offset.plus(record.offset_delta.into());
             if self.entries.len() >= ENTRIES_MAX {
                 return Ok(());
             }
             if offset >= self.offsets.end {
-                let (timestamp, bytes) =
-                    (record.timestamp(&batch.header), section.slice(position..end));
+                let timestamp = record.timestamp(&batch.header);
+                let bytes = section.slice(position..end);
                 self.entries.push(Entry { offset, timestamp, bytes });
                 self.offsets.end = offset.next();
                 self.bytes += size_of::<Entry>();
@@ -134,7 +136,8 @@ impl Replicas {
     ) -> Result<Window, ReadRefusal> {
         let outcome = match window(&self.downloads, partition, from, isolation, Wait::Never) {
             Err(ReadRefusal::NotInMemory) => {
-                let (downloads, partition) = (self.downloads.clone(), partition.clone());
+                let downloads = self.downloads.clone();
+                let partition = partition.clone();
                 downloaded(&self.cold_reads, wait, move || {
                     window(&downloads, &partition, from, isolation, Wait::ForDisk)
                 })
@@ -169,7 +172,8 @@ impl Replicas {
             return Err(ReadRefusal::Repairing);
         }
         let Some(damage) = damage.filter(|it| partition.is_lost(it)) else { return Ok(None) };
-        let (id, end) = (partition.id(), damage.end.min(partition.high_watermark()));
+        let id = partition.id();
+        let end = damage.end.min(partition.high_watermark());
         self.mended.passed.fetch_add((end - from).unsigned_abs(), Ordering::Relaxed);
         tracing::warn!(topic = %id.topic, partition = id.index, %from, %end, "a reader passes over damaged records");
         Ok(Some(Window { offsets: from..end, ..Window::default() }))

@@ -28,7 +28,8 @@ impl Indexer {
     /// Starts the thread.
     pub fn start(&self, replicas: &Arc<Replicas>) {
         let supervisor = &replicas.node.env.supervisor;
-        let (stop, replicas) = (self.stop.clone(), Arc::downgrade(replicas));
+        let stop = self.stop.clone();
+        let replicas = Arc::downgrade(replicas);
         match supervisor.spawn_thread("key-index".to_owned(), move || run(&stop, &replicas)) {
             Ok(thread) => *self.thread.lock() = Some(thread),
             Err(error) => tracing::error!(%error, "keys are not indexed; restart the broker"),
@@ -45,13 +46,15 @@ impl Indexer {
 
 /// Whether a closed log lacks a part of its index, or has one that it should not have.
 pub(crate) fn is_due(partition: &Partition) -> bool {
-    let (id, is_indexed) = (partition.id(), partition.config().key_index.is_some());
+    let id = partition.id();
+    let is_indexed = partition.config().key_index.is_some();
     partition.storage().dir.are_keys_due(&id.topic, (id.topic_id.0, id.index), is_indexed)
 }
 
 fn run(stop: &Stop, replicas: &Weak<Replicas>) {
     env::thread::yield_to_others();
-    let (mut wait, mut is_first) = (LOOKS_EVERY, true);
+    let mut wait = LOOKS_EVERY;
+    let mut is_first = true;
     while stop.wait(wait) {
         let Some(replicas) = replicas.upgrade() else { return };
         if std::mem::take(&mut is_first) {

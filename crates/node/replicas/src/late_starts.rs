@@ -22,16 +22,18 @@ const LOOK_SOON: Duration = Duration::from_millis(300);
 
 /// Runs until the task is aborted. A node that is alone has no timer.
 pub async fn run(replicas: Arc<Replicas>) {
-    let (node, mut since) = (&replicas.node, BTreeMap::new());
-    let (mut applied, waiting) =
-        (node.applied.subscribe(), &replicas.replicator.context.late_start);
+    let node = &replicas.node;
+    let mut since = BTreeMap::new();
+    let mut applied = node.applied.subscribe();
+    let waiting = &replicas.replicator.context.late_start;
     loop {
         // The sender lives as long as `replicas`.
         let _ = applied.wait_for(|_| !node.quorum.is_alone()).await.map(drop);
         // Meanwhile a new leader of a queue deletes what the one before had deleted.
         let patience = Duration::from_millis(node.config().replica_lag_time_max_ms);
         env::clock::timeout(LOOK_EVERY.min(patience / 2), waiting.notified()).await;
-        let (now, mut before) = (node.env.clock.monotonic(), std::mem::take(&mut since));
+        let now = node.env.clock.monotonic();
+        let mut before = std::mem::take(&mut since);
         for partition in replicas.topics.topics().iter().flat_map(|topic| topic.partitions()) {
             for (follower, start, is_out) in partition.followers_that_start_later() {
                 let key = (partition.id().clone(), follower);
@@ -73,7 +75,8 @@ impl Replicas {
 
     /// Whether writers need not wait for a follower, and it has not the only second copy of the newer records.
     fn can_spare(&self, partition: &Partition, node: NodeId) -> bool {
-        let (image, id) = (self.node.image(), partition.id());
+        let image = self.node.image();
+        let id = partition.id();
         image.topic_by_id(id.topic_id).and_then(|it| it.partition(id.index)).is_some_and(|it| {
             let others = it.isr.iter().filter(|other| **other != node).count();
             others >= partition.min_in_sync().max(2).min(it.replicas.len() - 1)
@@ -82,8 +85,8 @@ impl Replicas {
 
     /// Makes such a follower copy the partition anew.
     async fn replace_late(self: &Arc<Self>, partition: &Partition, node: NodeId, start: Offset) {
-        let (PartitionId { topic_id: topic, index, .. }, own) =
-            (partition.id().clone(), self.node.id);
+        let PartitionId { topic_id: topic, index, .. } = partition.id().clone();
+        let own = self.node.id;
         let image = self.node.image();
         let epochs = image
             .broker(node)
@@ -109,7 +112,8 @@ fn keeps_below(leader: &Arc<Partition>, start: Offset) -> Result<bool, LogError>
     if leader.remote().is_some_and(|it| it.end >= start.0) {
         return Ok(false);
     }
-    let (log, (ms, bytes)) = (leader.log()?, leader.config().local_retention());
+    let log = leader.log()?;
+    let (ms, bytes) = leader.config().local_retention();
     // The leader has no cheap way to the size from `start` on, so it counts all records as equally large, and leaves room for error.
     let records = |from: Offset| u128::try_from(log.log_end() - from).unwrap_or(0);
     let kept = u128::from(log.size_bytes()) * records(start) / records(log.log_start()).max(1);

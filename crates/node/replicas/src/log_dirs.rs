@@ -201,7 +201,7 @@ impl Claimed {
         }
         let old_home = Some(metadata_id).filter(|_| !is_lost);
         let directories =
-            directories(image, node, &known, &online, &mut offline, (metadata_id, old_home));
+            directories(image, node, &known, &online, &mut offline, metadata_id, old_home);
         let home = directories.first().map(|home| home.id).unwrap_or_default();
         online.iter().for_each(|dir| dir.share_handles(online.len()));
         let online = online.into_iter().map(|dir| storage(node, dir)).collect::<Result<_, _>>()?;
@@ -220,7 +220,8 @@ fn directories(
     known: &[Directory],
     online: &[LogDir],
     offline: &mut Vec<OfflineLogDir>,
-    (metadata_id, old_home): (Uuid, Option<Uuid>),
+    metadata_id: Uuid,
+    old_home: Option<Uuid>,
 ) -> Vec<Directory> {
     let open = |id: Uuid| online.iter().find(|dir| dir.identity().directory_id == id);
     let path = |dir: &LogDir| dir.path().to_string_lossy().into_owned();

@@ -80,16 +80,15 @@ impl Moves {
     /// No replica moves until one is asked to.
     #[must_use]
     pub fn new(replicas: Arc<Replicas>, observer: Arc<dyn Observer>) -> Moves {
-        let (wanted, added, saved, copying, switching) = Default::default();
         Moves {
             node: replicas.node.clone(),
             replicas,
             observer,
-            wanted,
-            added,
-            saved,
-            copying,
-            switching,
+            wanted: Default::default(),
+            added: Default::default(),
+            saved: Default::default(),
+            copying: Default::default(),
+            switching: Default::default(),
         }
     }
 
@@ -170,17 +169,16 @@ impl Moves {
     }
 
     fn write_lists(&self) {
-        let (mut saved, disk) = (self.saved.lock(), &self.node.env.disk);
+        let mut saved = self.saved.lock();
+        let disk = &self.node.env.disk;
         for storage in self.replicas.log_dirs.online().iter().filter(|it| it.dir.fenced().is_none())
         {
             let line = |(id, wish): (&PartitionId, &Arc<Move>)| {
                 Arc::ptr_eq(&wish.target, storage)
                     .then(|| format!("{} {}\n", id.topic_id.0, id.index))
             };
-            let (path, list): (_, String) = (
-                storage.dir.path().join(LIST),
-                self.wanted.lock().iter().filter_map(line).collect(),
-            );
+            let path = storage.dir.path().join(LIST);
+            let list: String = self.wanted.lock().iter().filter_map(line).collect();
             if saved.get(&path).map_or("", String::as_str) == list {
                 continue;
             }
@@ -243,7 +241,9 @@ impl Moves {
     }
 
     async fn carry_out(self: &Arc<Moves>, replica: &Arc<Partition>, wish: &Arc<Move>) {
-        let (moves, moved, wished) = (self.clone(), replica.clone(), wish.clone());
+        let moves = self.clone();
+        let moved = replica.clone();
+        let wished = wish.clone();
         let copied = env::blocking(move || moves.transfer(&moved, &wished)).await;
         let PartitionId { topic, index: partition, .. } = replica.id();
         let to = wish.target.dir.path().display().to_string();
@@ -272,7 +272,8 @@ impl Moves {
         storage: &Storage,
     ) -> Option<DirectoryChange> {
         // The image first: its partition epoch must not be that of a later replica.
-        let (image, id) = (self.node.image(), replica.id());
+        let image = self.node.image();
+        let id = replica.id();
         self.replica_of(id).filter(|now| Arc::ptr_eq(now, replica) && now.is_retired())?;
         Some(DirectoryChange {
             topic: id.topic_id,
@@ -291,7 +292,9 @@ impl Moves {
             (wish.cancel.wait(after) && !replica.is_retired()).then_some(()).ok_or(LogError::Closed)
         };
         go_on(Duration::ZERO)?;
-        let (id, source, target) = (replica.id(), &replica.storage().dir, &wish.target.dir);
+        let id = replica.id();
+        let source = &replica.storage().dir;
+        let target = &wish.target.dir;
         let throttle = Mutex::new(Throttle::new(&wish.cancel, &self.node.env, source, f64::MAX));
         let rate = Rate { node: &self.node, replica, throttle };
         let mut transfer = Transfer::begin(target, &id.topic, id.topic_id.0, id.index)?;

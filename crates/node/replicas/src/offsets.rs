@@ -99,9 +99,11 @@ impl Replicas {
         let local = self.cold_reads.run(move || find(&replica, at, isolation)).await;
         let local = local.map_err(|_| PartitionError::Offline)??;
         // Read after the search, so that nothing has left the disk unseen.
-        let (local_start, remote) = (partition.local_start(), partition.remote());
+        let local_start = partition.local_start();
+        let remote = partition.remote();
         let Some(remote) = remote else { return Ok(local) };
-        let (start, latest) = (Offset(remote.start), Timestamp(remote.max_timestamp));
+        let start = Offset(remote.start);
+        let latest = Timestamp(remote.max_timestamp);
         let time = match at {
             OffsetAt::Time(time) => Some(time),
             OffsetAt::MaxTimestamp => {
@@ -152,8 +154,8 @@ pub fn find(
         timestamp: None,
         leader_epoch: log.epoch_of(offset).or_else(|| log.latest_epoch()),
     };
-    let (local_start, remote) =
-        (log.log_start(), partition.remote().filter(|it| it.manifest.is_some()));
+    let local_start = log.log_start();
+    let remote = partition.remote().filter(|it| it.manifest.is_some());
     let start = partition.start_beside(local_start);
     let in_bucket = |offset: Offset, leader_epoch| TimedOffset {
         offset: Some(offset),

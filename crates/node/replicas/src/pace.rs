@@ -59,7 +59,8 @@ impl<'a> Throttle<'a> {
 
     /// How long to wait after a step of `bytes` that took `worked`.
     fn pause(&self, bytes: u64, worked: Duration) -> Duration {
-        let (budget, now) = (self.dir.budget(), self.env.clock.monotonic());
+        let budget = self.dir.budget();
+        let now = self.env.clock.monotonic();
         let least = if budget.is_busy(now) { worked.min(YIELD_MAX) } else { Duration::ZERO };
         let yielded = budget.pause_after(bytes, worked, now).max(least);
         yielded.max(time_for(bytes, self.bytes_per_second).saturating_sub(worked))

@@ -86,9 +86,12 @@ impl Replicas {
         let partition = partition.clone();
         let search = move || {
             let log = partition.log()?;
-            let (mut found, mut low, end) = (Vec::new(), log.log_start(), log.log_end());
+            let mut found = Vec::new();
+            let mut low = log.log_start();
+            let end = log.log_end();
             while low < end && log.epoch_of(low) < Some(epoch) {
-                let (earlier, mut high) = (log.epoch_of(low), end);
+                let earlier = log.epoch_of(low);
+                let mut high = end;
                 low = low.next();
                 while low < high {
                     let middle = low + (high - low) / 2;

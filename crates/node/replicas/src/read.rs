@@ -215,7 +215,8 @@ pub fn read_own(
     offsets: std::ops::Range<Offset>,
     bytes_max: usize,
 ) -> Result<Slice, ReadError> {
-    let (from, is_checked) = (offsets.start, partition.is_read_checked(offsets.start));
+    let from = offsets.start;
+    let is_checked = partition.is_read_checked(offsets.start);
     Ok(log
         .try_read(offsets, (bytes_max, true), Wait::ForDisk, is_checked)?
         .unwrap_or_else(|| Slice::empty(from)))

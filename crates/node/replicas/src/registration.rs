@@ -45,10 +45,13 @@ pub async fn register(
     config: &BrokerConfig,
     (claimed, endpoints): (Claimed, Vec<Endpoint>),
 ) -> Result<Registered, StartError> {
-    let (node, image, is_alone) = (NodeId(config.node_id), quorum.image(), quorum.is_alone());
+    let node = NodeId(config.node_id);
+    let image = quorum.image();
+    let is_alone = quorum.is_alone();
     let is_relaxed = config.topic_defaults.log.durability == Durability::Relaxed;
     let loss = quorum.loss(is_relaxed);
-    let (is_lost, is_unsure) = (loss == Some(Loss::Everything), loss == Some(Loss::Unsure));
+    let is_lost = loss == Some(Loss::Everything);
+    let is_unsure = loss == Some(Loss::Unsure);
     let (log_dirs, mut directories) = claimed.open(env, &image, node, is_lost)?;
     let mut runs = quorum.directory_runs();
     let has_crashed = log_dirs.dirs().any(|dir| !dir.was_clean());
@@ -155,7 +158,8 @@ pub async fn announce_when_possible(node: Arc<Node>) {
             env::clock::sleep(TRY_AGAIN_AFTER).await;
             continue;
         }
-        let (image, values) = (node.image(), node.config_at_start.shared_values());
+        let image = node.image();
+        let values = node.config_at_start.shared_values();
         let has_agreed =
             metadata::SHARED_SETTINGS.iter().all(|(key, _)| image.shared_setting(key).is_some())
                 && !lacks_mark(&image, &node.config_at_start);

@@ -90,12 +90,12 @@ struct Mender {
 
 impl Mender {
     async fn run(self, turns: &Semaphore) {
-        let (mut pause, mut copy_at) = (PAUSE_MIN, Duration::ZERO);
-        let (unrepaired, key) = (
-            &self.replicas.mended.unrepaired,
-            (self.replica.id().topic_id, self.replica.id().index),
-        );
-        let (clock, id) = (&self.replicas.node.env.clock, self.replica.id());
+        let mut pause = PAUSE_MIN;
+        let mut copy_at = Duration::ZERO;
+        let unrepaired = &self.replicas.mended.unrepaired;
+        let key = (self.replica.id().topic_id, self.replica.id().index);
+        let clock = &self.replicas.node.env.clock;
+        let id = self.replica.id();
         while !self.replica.is_retired() {
             // Damage that is found during this attempt gets another.
             let tried = self.replica.damage_digest();
@@ -167,21 +167,26 @@ impl Mender {
             }
             Ok(Err(_)) => return Ending::NeedsCopy,
         };
-        let (mut worst, mut has_hope, mut hopeless) = (Ending::Whole, false, Vec::new());
+        let mut worst = Ending::Whole;
+        let mut has_hope = false;
+        let mut hopeless = Vec::new();
         for damage in Vec::from_iter(unreadable(&log)) {
             let offsets = damage.first..damage.end;
             let ending = self.overwrite(&log, damage).await;
             hopeless.extend((ending == Ending::Hopeless).then_some(offsets));
-            (worst, has_hope) = (worst.max(ending), has_hope || ending == Ending::Later);
+            worst = worst.max(ending);
+            has_hope = has_hope || ending == Ending::Later;
         }
         self.replica.set_lost(hopeless);
         if has_hope { Ending::Later } else { worst }
     }
 
     async fn overwrite(&self, log: &Arc<Log>, damage: Damage) -> Ending {
-        let (id, mut repair) = (self.replica.id(), Repair::of(damage.clone()));
+        let id = self.replica.id();
+        let mut repair = Repair::of(damage.clone());
         'pieces: loop {
-            let (missing, mut best) = (repair.missing(), Ending::Hopeless);
+            let missing = repair.missing();
+            let mut best = Ending::Hopeless;
             let request = Request::Batches {
                 topic: id.topic_id,
                 partition: id.index,
@@ -232,10 +237,13 @@ impl Mender {
 
     /// Step 3.
     async fn copy_anew(&self) -> Ending {
-        let (id, mut best) = (self.replica.id(), Ending::Hopeless);
-        let (topic, partition) = (id.topic_id, id.index);
+        let id = self.replica.id();
+        let mut best = Ending::Hopeless;
+        let topic = id.topic_id;
+        let partition = id.index;
         for node in self.others() {
-            let (image, committed) = (self.replicas.node.image(), self.replica.committed());
+            let image = self.replicas.node.image();
+            let committed = self.replica.committed();
             let is_in_sync = self.image().is_some_and(|it| it.isr.contains(&node));
             let answer = match image.broker(node).filter(|it| is_in_sync && !it.fenced) {
                 Some(broker) => self

@@ -63,7 +63,8 @@ impl Replicas {
     /// No partition is known until the metadata is applied.
     #[must_use]
     pub fn new(node: Arc<Node>, log_dirs: LogDirs, bucket: Option<Bucket>) -> Replicas {
-        let (config, replicator) = (node.config(), Replicator::new(node.env.clone(), node.id));
+        let config = node.config();
+        let replicator = Replicator::new(node.env.clone(), node.id);
         replicator.set_lag_max(Duration::from_millis(config.replica_lag_time_max_ms));
         Replicas {
             peers: Peers::new(node.env.clone(), node.id, replicator.clone()),
@@ -159,7 +160,8 @@ impl Replicas {
         let left = Vec::from_iter(partitions.filter(|partition| {
             partition.storage().dir.is_unrecovered(partition.id().topic_id.0, partition.id().index)
         }));
-        let (count, left) = (left.len(), parking_lot::Mutex::new(left.into_iter()));
+        let count = left.len();
+        let left = parking_lot::Mutex::new(left.into_iter());
         let open_all = || {
             loop {
                 let Some(partition) = left.lock().next() else { return };

@@ -119,7 +119,8 @@ impl SchemaGate {
                 return Err(Barred::refused(fault));
             }
             let answer = self.registry.get().ok_or(Barred::Unknown)?(subject.clone()).await;
-            let (is_answered, now) = (answer.is_some(), self.node.env.clock.monotonic());
+            let is_answered = answer.is_some();
+            let now = self.node.env.clock.monotonic();
             let marks = answer.map_or_else(
                 || self.known(&subject).marks,
                 |it| Arc::new(it.into_iter().collect()),
@@ -164,7 +165,8 @@ fn check(
             if mark.is_none_or(|it| !known.marks.contains(&it)) {
                 let has = mark
                     .map_or_else(|| "no schema id".to_owned(), |it| format!("the schema id {it}"));
-                let (part, subject) = (side.name(), side.subject(&topic.name));
+                let part = side.name();
+                let subject = side.subject(&topic.name);
                 let message = format!(
                     "the record's {part} has {has}, and the topic demands one of the subject {subject}"
                 );

@@ -70,7 +70,8 @@ impl Scrub {
 pub fn start(scrub: &Scrub, replicas: &Arc<Replicas>) {
     let supervisor = &replicas.node.env.supervisor;
     let start = |(n, shared): (usize, &Arc<Shared>)| {
-        let (shared, weak) = (shared.clone(), Arc::downgrade(replicas));
+        let shared = shared.clone();
+        let weak = Arc::downgrade(replicas);
         match supervisor.spawn_thread(format!("scrub-{n}"), move || run(&shared, &weak, n)) {
             Ok(thread) => Some(thread),
             Err(error) => {
@@ -94,7 +95,8 @@ fn run(shared: &Shared, replicas: &Weak<Replicas>, directory: usize) {
 
 /// Checks some partitions of the pass if one is due. Returns how long to wait.
 fn step(shared: &Shared, replicas: &Replicas, storage: &Arc<Storage>) -> Duration {
-    let (config, dir) = (replicas.node.config(), &storage.dir);
+    let config = replicas.node.config();
+    let dir = &storage.dir;
     let pace =
         Throttle::new(&shared.stop, &replicas.node.env, dir, config.log_scrub_bytes_per_second);
     examine_suspects(shared, replicas, dir);

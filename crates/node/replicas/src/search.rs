@@ -162,7 +162,8 @@ impl Search<'_> {
         range: &Range<Offset>,
         step: &mut Step,
     ) -> Result<bool, ReadRefusal> {
-        let (mut span, mut read_bytes) = (WINDOW_MIN, step.read_bytes);
+        let mut span = WINDOW_MIN;
+        let mut read_bytes = step.read_bytes;
         loop {
             let left = range.start.max(step.rest.start)..range.end.min(step.rest.end);
             if left.is_empty() {
@@ -289,9 +290,11 @@ impl Search<'_> {
         batch.check_crc()?;
         let section = batch.uncompressed_records(SECTION_BYTES_MAX)?;
         window.read_bytes += section.len().saturating_sub(batch.bytes.len());
-        let (mut records, mut before) = (batch.records(&section), &*section);
+        let mut records = batch.records(&section);
+        let mut before = &*section;
         while let Some(record) = records.next() {
-            let (record, after) = (record?, records.rest());
+            let record = record?;
+            let after = records.rest();
             let bytes = std::mem::replace(&mut before, after);
             let offset = batch.header.base_offset.plus(record.offset_delta.into());
             let timestamp = record.timestamp(&batch.header);

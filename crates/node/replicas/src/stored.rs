@@ -87,7 +87,8 @@ impl Replicas {
         if self.node.may_be_deposed() {
             return Err(PartitionError::NotLeader.into());
         }
-        let (image, id) = (self.node.image(), partition.id());
+        let image = self.node.image();
+        let id = partition.id();
         let safety = image
             .topic_by_id(id.topic_id)
             .and_then(|it| it.partition(id.index))
@@ -95,11 +96,13 @@ impl Replicas {
         let doubted = last.filter(|last| {
             is_old || safety.is_none_or(|it| it.may_be_cut_after(LeaderEpoch(last.epoch)))
         });
-        let (downloads, replica, clock) =
-            (self.downloads.clone(), partition.clone(), self.node.env.clock.clone());
+        let downloads = self.downloads.clone();
+        let replica = partition.clone();
+        let clock = self.node.env.clock.clone();
         let reading = downloaded(&self.cold_reads, BUCKET_WAIT, move || {
             let began = clock.monotonic();
-            let (stored, now) = (read(&downloads, &replica, from, doubted)?, clock.monotonic());
+            let stored = read(&downloads, &replica, from, doubted)?;
+            let now = clock.monotonic();
             let pause = replica.storage().dir.budget().pause_after(
                 stored.batches.len() as u64,
                 now.saturating_sub(began),
@@ -138,7 +141,8 @@ fn read(
     if !partition.knows_high_watermark() {
         return Err(PartitionError::EndUnknown.into());
     }
-    let (start, end) = (partition.log_start(), partition.high_watermark());
+    let start = partition.log_start();
+    let end = partition.high_watermark();
     let batches_at = |at: Offset, bytes_max| {
         let slice = match log.try_read(at..end, (bytes_max, true), Wait::ForDisk, true) {
             // The caller asks again, and hears of the new start.

@@ -128,7 +128,8 @@ impl Tiers {
 
     /// The tiered partitions that this node leads.
     fn jobs(&self, notes: &mut HashMap<(PartitionId, u32), Notes>) -> Vec<Job> {
-        let (image, mut jobs) = (self.node().image(), Vec::new());
+        let image = self.node().image();
+        let mut jobs = Vec::new();
         for topic in
             self.replicas.topics.topics().iter().filter(|it| it.config().log.tiering.is_some())
         {
@@ -240,7 +241,9 @@ impl Tiers {
         previous: Option<&Remote>,
         remote: Remote,
     ) -> Result<(), Setback> {
-        let (of, generation, previous) = (job.led, job.generation, previous.map(|it| it.revision));
+        let of = job.led;
+        let generation = job.generation;
+        let previous = previous.map(|it| it.revision);
         submit(self.node(), Tier::Commit { of, generation, previous, remote: Box::new(remote) })
             .await
             .map_err(Setback::Passing)

@@ -31,7 +31,8 @@ impl Replicas {
 
     /// Keeps the metadata's lists of this node's ailing directories and damaged replicas true. A node that is alone has no timer.
     pub async fn watch_disks(self: Arc<Replicas>) {
-        let (mut applied, mut seen) = (self.node.applied.subscribe(), 0);
+        let mut applied = self.node.applied.subscribe();
+        let mut seen = 0;
         loop {
             let image = self.node.image();
             let is_well =

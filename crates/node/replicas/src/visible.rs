@@ -60,7 +60,8 @@ impl Found {
         if self.unpacked >= UNPACKED_BYTES_MAX {
             return Ok(());
         }
-        let (header, before) = (batch.header, self.visible.len());
+        let header = batch.header;
+        let before = self.visible.len();
         if has_hidden(&header) {
             let (bytes, unpacked) = reveal(batch, from)?;
             self.visible.extend_from_slice(&bytes);

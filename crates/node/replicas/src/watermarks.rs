@@ -38,7 +38,8 @@ impl Marks {
         loop {
             let cut = self.replicas.replicator.context.until_committed().await;
             self.node.quorum.note_progress();
-            let (marks, begun) = (self.clone(), self.node.env.clock.monotonic());
+            let marks = self.clone();
+            let begun = self.node.env.clock.monotonic();
             let save = move || {
                 cut.iter().for_each(|partition| marks.cleaners.forget_partition(partition));
                 marks.save_high_watermarks();
@@ -57,8 +58,8 @@ impl Marks {
             self.replicas.log_dirs.online().iter().filter(|_| !self.node.quorum.is_alone())
         {
             let saved = storage.dir.save_high_watermarks(|saved| {
-                (saved.run, saved.offsets) =
-                    (run.or(saved.run), self.high_watermarks(storage).collect());
+                saved.run = run.or(saved.run);
+                saved.offsets = self.high_watermarks(storage).collect();
             });
             if let Err(error) = saved {
                 // The log directory reports a failed or full disk itself. The old values only claim less.
@@ -126,7 +127,8 @@ impl Marks {
             .into_iter()
             .filter(|topic| topic.config().log.cleanup.compact);
         let unsettled = topics.flat_map(|topic| topic.partitions()).filter_map(|replica| {
-            let (topic, partition) = (replica.id().topic_id, replica.id().index);
+            let topic = replica.id().topic_id;
+            let partition = replica.id().index;
             let known = image.topic_by_id(topic)?.partition(partition)?;
             let offset = replica.open_log()?.cleaned_end()?.min(replica.high_watermark());
             let is_led = known.leader == Some(self.node.id) && known.is_whole();

@@ -90,8 +90,8 @@ impl AmqpAgent {
     /// The virtual hosts.
     #[must_use]
     pub fn hosts(&self) -> Vec<Arc<str>> {
-        let (image, sees_all) =
-            (self.gateway().image(), self.may(Action::Describe, Resource::CLUSTER));
+        let image = self.gateway().image();
+        let sees_all = self.may(Action::Describe, Resource::CLUSTER);
         image
             .topology()
             .hosts()
@@ -137,9 +137,10 @@ impl AmqpAgent {
     /// The exchanges of a virtual host, or of all.
     pub fn exchanges(&self, host: Option<&str>) -> Result<Vec<ExchangeDefinition>> {
         self.require_host(host)?;
-        let (image, is_shown) = (self.gateway().image(), |it: &Name| {
+        let image = self.gateway().image();
+        let is_shown = |it: &Name| {
             host.is_none_or(|host| *it.host == *host) && self.sees_exchange(&it.host, &it.local)
-        });
+        };
         Ok(image
             .topology()
             .exchanges()
@@ -261,8 +262,9 @@ impl AmqpAgent {
         let is_step = |Queue { rules, .. }: &Queue| {
             are_final && rules.message_ttl_ms.is_some() && rules.dead_letter_exchange.is_some()
         };
-        let (image, mut exchanges, mut queues) =
-            (self.gateway().image(), BTreeSet::new(), BTreeSet::new());
+        let image = self.gateway().image();
+        let mut exchanges = BTreeSet::new();
+        let mut queues = BTreeSet::new();
         for Queue { declared, rules, .. } in
             image.topology().queues().map(|it| &**it).filter(|it| !is_step(it))
         {

@@ -163,8 +163,8 @@ impl<'a> Message<'a> {
         let Jms { group, sequence, created_ms } = self.jms;
         // Clients of STOMP name a group by this header.
         let group = group.or_else(|| properties.header("JMSXGroupID")?.as_text());
-        let (sequence, created) =
-            (sequence.map(|it| it.to_string()), created_ms.map(|it| it.to_string()));
+        let sequence = sequence.map(|it| it.to_string());
+        let created = created_ms.map(|it| it.to_string());
         let own = [
             (EXCHANGE, Some(self.exchange.as_bytes()).filter(|it| !it.is_empty())),
             (EXPIRES, expires.as_ref().map(String::as_bytes)),

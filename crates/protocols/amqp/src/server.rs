@@ -30,19 +30,20 @@ pub fn listen(service: &Service, gateway: Arc<Gateway>, listener: Listener, tls:
     let counts = service.counts();
     let address = listener.local_address().ok();
     service.listen(listener, move |stream, peer| {
-        let (gateway, counts) = (gateway.clone(), counts.clone());
+        let gateway = gateway.clone();
+        let counts = counts.clone();
         async move {
             let _stranger = gateway.guard().count_stranger(peer.ip())?;
             let opened =
-                timeout(HANDSHAKE_TIME, open((gateway, counts), stream, peer, address, tls))
-                    .await?;
+                timeout(HANDSHAKE_TIME, open(gateway, counts, stream, peer, address, tls)).await?;
             opened.inspect_err(|error| tracing::debug!(%peer, %error, "AMQP handshake failed")).ok()
         }
     });
 }
 
 async fn open(
-    (gateway, counts): (Arc<Gateway>, Arc<Counts>),
+    gateway: Arc<Gateway>,
+    counts: Arc<Counts>,
     stream: Stream,
     peer: SocketAddr,
     listener: Option<SocketAddr>,
@@ -50,7 +51,7 @@ async fn open(
 ) -> io::Result<Serving> {
     let mut entrance = Entrance::new(FrontEnd::Amqp, peer.ip());
     let (stream, certified) =
-        listeners::secure_with_login(gateway.guard(), (stream, &mut entrance), (tls, &[])).await?;
+        listeners::secure_with_login(gateway.guard(), stream, &mut entrance, tls, &[]).await?;
     let mut guest = Guest {
         gateway,
         counts,

@@ -60,7 +60,8 @@ impl Bench {
             settings.set_flag(flag).unwrap();
         }
         let config = BrokerConfig::from_settings(settings).unwrap();
-        let (name, host) = ("PLAINTEXT".to_owned(), "127.0.0.1".to_owned());
+        let name = "PLAINTEXT".to_owned();
+        let host = "127.0.0.1".to_owned();
         let endpoint = Endpoint { name, host, port: 1, security: Security::Plaintext };
         let starting = Broker::open(sim.env(), config, vec![endpoint]).await.unwrap();
         let broker = starting.finish().await.unwrap();
@@ -122,7 +123,8 @@ fn a_power_cut_at_any_step_leaves_a_commit_whole_or_absent() {
             bench.commit(&QUEUES.map(message), &[]).await.unwrap();
             let order = bench.receiver.get("orders", false).await.unwrap().unwrap().0.tag;
             sim.disk.stop_at(step);
-            let (transfer, acks) = (TRANSFER.map(message), [order]);
+            let transfer = TRANSFER.map(message);
+            let acks = [order];
             let mut committing = pin!(bench.commit(&transfer, &acks));
             loop {
                 match timeout(PAUSE, &mut committing).await {
@@ -262,9 +264,10 @@ fn clients_reach_no_transactional_id_of_a_gateway() {
 fn a_queue_is_not_empty_while_a_message_waits_behind_an_open_transaction() {
     live(&Sim::new(1), async |mut bench| {
         let agent = bench.connection.agent().clone();
-        let (gateway, flow) = (agent.gateway(), agent.flow());
-        let (transactor, topic) =
-            (Transactor::new(gateway.remote().router.clone()), gateway.topic("debits").unwrap());
+        let gateway = agent.gateway();
+        let flow = agent.flow();
+        let transactor = Transactor::new(gateway.remote().router.clone());
+        let topic = gateway.topic("debits").unwrap();
         let places = vec![(topic.name.clone(), 0)];
         let open = transactor.begin(&flow, places, Duration::from_secs(50)).await.unwrap();
         let mut batch = BatchBuilder::new(Codec::None);

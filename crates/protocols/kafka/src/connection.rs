@@ -244,7 +244,8 @@ impl Connection {
 
     /// The check that the timer makes. Returns the time until the next one, or why the connection ends.
     fn check(&mut self) -> Result<Duration, Ended> {
-        let (budget, config) = (self.shared.broker.budget(), self.shared.broker.config());
+        let budget = self.shared.broker.budget();
+        let config = self.shared.broker.config();
         self.watch.check(&Situation {
             now: self.shared.broker.env().clock.monotonic(),
             idle_max: config.connections_max_idle_ms.map_or(Duration::MAX, Duration::from_millis),

@@ -74,7 +74,7 @@ async fn serve(node: Node, mut listener: Listener, closed: oneshot::Receiver<()>
     tokio::select! {
         biased;
         _ = closed => {}
-        never = listeners::accept(&mut listener, (&counts, None), serve) => match never {},
+        never = listeners::accept(&mut listener, &counts, None, serve) => match never {},
     }
     listener
 }
@@ -96,7 +96,8 @@ async fn answer_all(node: Node, stream: Stream, address: IpAddr) -> Option<()> {
     loop {
         while let Some(mut request) = frame::take_frame(&mut buffer, FRAME_BYTES_MAX).ok()? {
             let header = frame::decode_request_header(&mut request).ok()?;
-            let (version, id) = (header.api_version, header.correlation_id);
+            let version = header.api_version;
+            let id = header.correlation_id;
             let is_node = header.client_id.as_deref().is_some_and(|id| CLIENT_IDS.contains(&id));
             let answer = match header.api_key {
                 // The connection ends when the start is complete, and the client connects again.

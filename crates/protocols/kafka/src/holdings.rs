@@ -20,10 +20,10 @@ impl Call {
     /// Its user is a member of a classic group.
     pub(crate) fn holds_membership(&self, broker: &Arc<Broker>, group: &str, member: &str) {
         let Some(rights) = &self.rights else { return };
-        broker.guard().hold((&rights.caller, ("member", group, member)), MEMBER_TIME, || {
+        broker.guard().hold(&rights.caller, ("member", group, member), MEMBER_TIME, || {
             let members = vec![LeavingMember { member_id: member.to_owned(), instance_id: None }];
-            let (broker, leave) =
-                (Arc::downgrade(broker), LeaveRequest { group_id: group.to_owned(), members });
+            let broker = Arc::downgrade(broker);
+            let leave = LeaveRequest { group_id: group.to_owned(), members };
             async move {
                 if let Some(broker) = broker.upgrade() {
                     broker.groups().request(GroupRequest::Leave(leave)).await;
@@ -36,14 +36,15 @@ impl Call {
     pub(crate) fn ends_membership(&self, broker: &Broker, group: &str, member: &str) {
         self.rights
             .iter()
-            .for_each(|it| broker.guard().let_go((&it.caller, ("member", group, member))));
+            .for_each(|it| broker.guard().let_go(&it.caller, ("member", group, member)));
     }
 
     /// Its user is this producer of a transactional id. A new epoch aborts its transaction, and is refused if a successor has the id.
     pub(crate) fn holds_producer(&self, broker: &Arc<Broker>, id: &str, producer: Producer) {
         let Some(rights) = &self.rights else { return };
-        broker.guard().hold((&rights.caller, ("producer", id)), PRODUCER_TIME, || {
-            let (broker, known) = (Arc::downgrade(broker), Some(producer));
+        broker.guard().hold(&rights.caller, ("producer", id), PRODUCER_TIME, || {
+            let broker = Arc::downgrade(broker);
+            let known = Some(producer);
             let init = InitRequest {
                 transactional_id: id.to_owned(),
                 timeout_ms: 1_000,

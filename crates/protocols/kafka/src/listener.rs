@@ -53,12 +53,13 @@ impl Server {
     }
 
     fn accept(&self, shared: Arc<Shared>, mut listener: Listener) {
-        let (tasks, counts) = (self.tasks.clone(), self.counts.clone());
+        let tasks = self.tasks.clone();
+        let counts = self.counts.clone();
         let serve =
             move |stream, peer, place| serve(tasks.hold(), shared.clone(), stream, peer, place);
         let table = self.shared.broker.connections().clone();
         self.tasks.spawn_supervised(&self.shared.broker.env().supervisor, async move {
-            listeners::accept(&mut listener, (&counts, Some(&table)), serve).await
+            listeners::accept(&mut listener, &counts, Some(&table), serve).await
         });
     }
 

@@ -42,21 +42,24 @@ impl NewProducers {
     #[inline]
     pub(crate) fn refusal(
         &self,
-        (broker, call): (&Broker, &Call),
+        broker: &Broker,
+        call: &Call,
         partition: &Arc<Partition>,
         batch: &[u8],
     ) -> Option<AppendRefusal> {
-        if self.is_near.load(Relaxed) { self.check((broker, call), partition, batch) } else { None }
+        if self.is_near.load(Relaxed) { self.check(broker, call, partition, batch) } else { None }
     }
 
     #[cold]
     fn check(
         &self,
-        (broker, call): (&Broker, &Call),
+        broker: &Broker,
+        call: &Call,
         partition: &Arc<Partition>,
         batch: &[u8],
     ) -> Option<AppendRefusal> {
-        let (user, id) = (call.user()?, BatchHeader::parse(batch).ok()?.producer_id?);
+        let user = call.user()?;
+        let id = BatchHeader::parse(batch).ok()?.producer_id?;
         let log = partition.log().ok().filter(|it| !it.knows_producer(id))?;
         let expiration = Duration::from_millis(log.config().producer_id_expiration_ms);
         if self.change(broker, expiration, |counts, _, max| counts.all.admit(Some(user), 1, max)) {
@@ -83,7 +86,8 @@ impl NewProducers {
         expiration: Duration,
         change: impl FnOnce(&mut Counts, Duration, usize) -> T,
     ) -> T {
-        let (now, max) = (broker.env().clock.monotonic(), broker.config().max_new_producers);
+        let now = broker.env().clock.monotonic();
+        let max = broker.config().max_new_producers;
         let mut counts = self.counts.lock();
         counts.expire(now, expiration);
         let outcome = change(&mut counts, now, max);
@@ -120,7 +124,8 @@ mod tests {
 
     #[test]
     fn a_producer_counts_for_the_expiration_time() {
-        let (mut counts, hours) = (Counts::default(), |it: u64| Duration::from_secs(it * 3_600));
+        let mut counts = Counts::default();
+        let hours = |it: u64| Duration::from_secs(it * 3_600);
         for at in [0, 0, 5] {
             counts.add(&"a".into(), hours(at), hours(24));
         }

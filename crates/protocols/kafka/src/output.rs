@@ -105,7 +105,8 @@ impl FilePiece {
                     self.read = read;
                     return Poll::Ready(Ok(()));
                 }
-                let (region, reads) = (self.region.clone(), cold_reads.clone());
+                let region = self.region.clone();
+                let reads = cold_reads.clone();
                 cold_read.insert(Box::pin(cold_reads.run(move || reads.load(&region))))
             }
         };

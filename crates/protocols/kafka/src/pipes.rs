@@ -17,7 +17,8 @@ impl Server {
     pub fn pipes(&self) -> impl Fn() -> Stream + Send + Sync + use<> {
         let mut shared = (*self.shared).clone();
         shared.listener = shared.broker.config().node_listener.as_str().into();
-        let (shared, tasks) = (Arc::new(shared), self.tasks.clone());
+        let shared = Arc::new(shared);
+        let tasks = self.tasks.clone();
         move || {
             let (near, far) = tokio::io::duplex(PIPE_BYTES);
             let mut session = Session::new((Ipv4Addr::LOCALHOST, 0).into());

@@ -52,7 +52,8 @@ impl Rights {
         (key, version): (ApiKey, i16),
         (address, client_id): (SocketAddr, Option<&Str>),
     ) -> Result<Option<Arc<Rights>>, String> {
-        let (guard, client_id) = (broker.guard(), client_id.cloned().unwrap_or_default());
+        let guard = broker.guard();
+        let client_id = client_id.cloned().unwrap_or_default();
         if guard.is_open() && NODE_CLIENT_IDS.iter().any(|it| client_id.starts_with(it)) {
             return Ok(None);
         }

@@ -55,7 +55,8 @@ impl ShareSessions {
                 "The group id cannot have the byte 0x1F.",
             ));
         }
-        let (mut sessions, peer) = (self.table.lock(), call.peer);
+        let mut sessions = self.table.lock();
+        let peer = call.peer;
         if epoch == OPENING && !sessions.contains_key(&key) {
             let user = call.user().cloned();
             let Some(share) = self.users.take_for(user, 1, broker.config().share_sessions_max)
@@ -78,7 +79,8 @@ impl ShareSessions {
             let message = format!("The share session expects the epoch {}.", session.epoch);
             return Err(Fault::new(ErrorCode::InvalidShareSessionEpoch, message));
         }
-        (session.epoch, session.peer) = (epoch.checked_add(1).unwrap_or(1), peer);
+        session.epoch = epoch.checked_add(1).unwrap_or(1);
+        session.peer = peer;
         let consumer = session.consumer.clone();
         if epoch == CLOSING {
             sessions.remove(&key);

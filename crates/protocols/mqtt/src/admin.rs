@@ -49,10 +49,8 @@ impl MqttAgent {
     pub async fn sessions(&self, prefix: &str, after: &str, count: usize) -> Result<Vec<Summary>> {
         self.require_for_cluster(Action::Describe)?;
         let count = count.min(LISTED_MAX);
-        let (request, mut all) = (
-            Request::List { prefix: prefix.to_owned(), after: after.to_owned(), count },
-            Vec::new(),
-        );
+        let request = Request::List { prefix: prefix.to_owned(), after: after.to_owned(), count };
+        let mut all = Vec::new();
         for reply in self.fanout.remote.ask_all(request).await? {
             let Reply::Listed(some) = reply else { return Err(incomplete()) };
             all.extend(some);
@@ -104,7 +102,8 @@ impl MqttAgent {
             names::is_filter(filter),
             "A filter has levels between slashes. + and a final # are whole levels.",
         )?;
-        let (remote, config) = (&self.fanout.remote, self.gateway().config());
+        let remote = &self.fanout.remote;
+        let config = self.gateway().config();
         self.require_name(Action::Read, filter, &config.mqtt.rule_for(filter).topic)?;
         self.require_service()?;
         // The caller sees what it has published before.
@@ -127,7 +126,8 @@ impl MqttAgent {
         let remote = &self.fanout.remote;
         let barrier = remote.barrier(&crate::driver::mapping::all(remote.node(), |_| true)).await?;
         remote.ask_all(Request::after(barrier)).await?;
-        let (mut all, mut has_more) = (Vec::new(), false);
+        let mut all = Vec::new();
+        let mut has_more = false;
         for reply in self.fanout.remote.ask_all(Request::Branches(prefix.to_owned())).await? {
             let Reply::Branches(some, is_cut) = reply else { return Err(incomplete()) };
             all.extend(some);
@@ -147,7 +147,8 @@ impl MqttAgent {
             "A name is not empty, and has no +, # or control character.",
         )?;
         Kind::Invalid.unless(message.qos <= 2, "The QoS is 0, 1 or 2.")?;
-        let (remote, config) = (&self.fanout.remote, self.gateway().config());
+        let remote = &self.fanout.remote;
+        let config = self.gateway().config();
         self.require_publishing(&config.mqtt, &message.name)?;
         self.require_service()?;
         if message.is_retained {

@@ -49,9 +49,11 @@ impl MqttAgent {
 
     /// Whether the caller may publish or read anything.
     pub(crate) fn has_names(&self) -> bool {
-        let (config, policy) = (self.gateway().config(), self.gateway().guard().policy());
+        let config = self.gateway().config();
+        let policy = self.gateway().guard().policy();
         Decision::may_use_names(
-            (&config.security, &config.mqtt),
+            &config.security,
+            &config.mqtt,
             policy.acls(),
             self.caller().principal(),
         )
@@ -62,7 +64,8 @@ impl MqttAgent {
         if self.may_name(action, name, topic) {
             return Ok(());
         }
-        let (user, action) = (self.caller().principal(), action.name());
+        let user = self.caller().principal();
+        let action = action.name();
         // A line of the audit log must not grow with what a client sends.
         let name = &name[..name.floor_char_boundary(ID_BYTES_MAX)];
         self.gateway().guard().denied(

@@ -240,7 +240,8 @@ impl Client {
             unsent,
         );
         if is_in_the_way || matches!(sent, None | Some(Poll::Ready(Err(_)))) {
-            (self.output, self.is_deaf) = (Output::default(), true);
+            self.output = Output::default();
+            self.is_deaf = true;
         }
         if is_in_the_way {
             self.session.stall();
@@ -258,10 +259,8 @@ impl Client {
         for _ in 0..READS_MAX {
             while let Some(frame) = next_frame(
                 &mut self.input,
-                (
-                    self.terms.received_bytes_max as usize,
-                    "the packet is larger than mqtt.max.packet.bytes",
-                ),
+                self.terms.received_bytes_max as usize,
+                "the packet is larger than mqtt.max.packet.bytes",
             )? {
                 self.deadlines.packet = None;
                 self.take(codec::packet(&frame, self.terms.version)?, frame.len())?;
@@ -271,7 +270,7 @@ impl Client {
             }
             let rest = codec::frame_len(self.input.bytes())?.unwrap_or(0);
             let budget = self.session.agent().gateway().budget();
-            if self.input.poll_room(context, budget, (self.intake.bytes, rest)).is_pending() {
+            if self.input.poll_room(context, budget, self.intake.bytes, rest).is_pending() {
                 return Ok(false);
             }
             match self.input.poll_fill(context, &mut self.stream) {

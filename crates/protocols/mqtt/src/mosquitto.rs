@@ -99,7 +99,8 @@ fn first_word(line: &str) -> (&str, &str) {
 
 /// Reads `mosquitto.conf` and what it names. A file that is missing is an error, because the rights could come out wider.
 pub fn translate(text: &str, files: &mut dyn Files) -> Result<Translation, String> {
-    let (mut it, mut options) = (Translation::default(), Options::default());
+    let mut it = Translation::default();
+    let mut options = Options::default();
     it.read_options(text, &mut options, files, true)?;
     if lines(text).any(|it| first_word(it.1).0 == "pattern")
         || lines(text).all(|it| ["user", "topic"].contains(&first_word(it.1).0))
@@ -253,7 +254,8 @@ impl Translation {
         let mut names = BTreeSet::new();
         for (number, line) in lines(text) {
             let user = line.split_once(':').ok_or("it has no colon").and_then(|(name, hash)| {
-                let (name, hash) = (name.trim(), hash.split(':').next().unwrap_or_default().trim());
+                let name = name.trim();
+                let hash = hash.split(':').next().unwrap_or_default().trim();
                 Accounts::check_name(name)?;
                 let credential = Credential::of_mosquitto(hash)?;
                 names
@@ -271,7 +273,8 @@ impl Translation {
 
     /// A line that cannot be read is an error, because it may be a denial, or begin the rules of another user.
     fn read_rules(&mut self, path: &str, text: &str, users: &[String]) -> Result<(), String> {
-        let (mut user, has_users) = (None, lines(text).any(|it| first_word(it.1).0 == "user"));
+        let mut user = None;
+        let has_users = lines(text).any(|it| first_word(it.1).0 == "user");
         for (number, line) in lines(text) {
             let (word, rest) = first_word(line);
             let (access, filter) = match first_word(rest) {
@@ -342,10 +345,11 @@ impl Translation {
         fn first(rule: &Acl) -> &str {
             rule.names().and_then(|it| it.split('/').next()).unwrap_or_default()
         }
-        let (allowing, everybody) =
-            (self.accounts.rules.iter().filter(|it| it.allows), principal_of(WILDCARD));
+        let allowing = self.accounts.rules.iter().filter(|it| it.allows);
+        let everybody = principal_of(WILDCARD);
         let named = Vec::from_iter(allowing.clone().filter(|it| first(it).starts_with('$')));
-        let (mut denials, mut open) = (BTreeSet::new(), BTreeSet::new());
+        let mut denials = BTreeSet::new();
+        let mut open = BTreeSet::new();
         for level in BTreeSet::from_iter(named.iter().map(|it| first(it)).chain(["$SYS"])) {
             let name = format!("{NAMES}{level}/#");
             for wide in allowing.clone().filter(|it| matches!(first(it), "#" | "+")) {
@@ -377,7 +381,8 @@ impl Translation {
     }
 
     fn add_rules(&mut self, user: &str, access: &str, filter: &str) {
-        let (name, allows) = (format!("{NAMES}{filter}"), access != "deny");
+        let name = format!("{NAMES}{filter}");
+        let allows = access != "deny";
         let actions = [Action::Read, Action::Write]
             .into_iter()
             .filter(|it| !allows || access.contains(it.name()));

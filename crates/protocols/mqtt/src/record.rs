@@ -50,7 +50,8 @@ pub(crate) fn push(
     more: Option<(&str, &str)>,
 ) {
     let digit = |number: u8| -> &[u8] { [b"0", b"1", b"2"][usize::from(number.min(2))] };
-    let (none, expires) = (Properties::default(), message.expires_ms.map(|it| it.to_string()));
+    let none = Properties::default();
+    let expires = message.expires_ms.map(|it| it.to_string());
     let properties = message.properties.as_deref().unwrap_or(&none);
     let own = [
         (CLIENT, Some(publisher.as_bytes())),

@@ -147,8 +147,8 @@ impl MqttAgent {
     /// its progress, and whether that is older than what its client has seen.
     pub async fn attach(self, arrival: Arrival) -> Result<(Session, Option<(Progress, bool)>)> {
         let fanout = self.fanout.clone();
-        let (gateway, Arrival { level, is_clean, expiry_seconds, mut will, window }) =
-            (self.gateway().clone(), arrival);
+        let gateway = self.gateway().clone();
+        let Arrival { level, is_clean, expiry_seconds, mut will, window } = arrival;
         let remote = &fanout.remote;
         if let Some(Will { message, .. }) = will.as_deref() {
             let config = gateway.config();
@@ -177,15 +177,16 @@ impl MqttAgent {
         }
         self.require_service()?;
         remote.ensure_shards().await?;
-        let (node, token) = (gateway.node(), gateway.env().random.next_u64());
+        let node = gateway.node();
+        let token = gateway.env().random.next_u64();
         let epoch = gateway.image().broker(node).ok_or_else(incomplete)?.epoch;
         let peer = Peer {
             principal: self.caller().principal().into(),
             address: self.caller().address(),
             level,
         };
-        let (holder, is_guarded) =
-            (Holder { node: node.0, epoch, token }, !gateway.guard().is_open());
+        let holder = Holder { node: node.0, epoch, token };
+        let is_guarded = !gateway.guard().is_open();
         let mut claim =
             Claim { holder, peer, is_guarded, is_clean, expiry_seconds, will, replaces: None };
         // From here on, a failure releases the session: a claim may count although its answer was lost.
@@ -311,7 +312,8 @@ impl Session {
     ///
     /// After a failure, the connection has to end. [`Kind::NotHeld`] says that the session is another one's.
     pub fn save(&mut self, progress: Progress) -> impl Future<Output = Result<()>> + Send + use<> {
-        let (agent, flow) = (self.agent.clone(), self.flow.clone());
+        let agent = self.agent.clone();
+        let flow = self.flow.clone();
         let save = self.snapshot(Some(progress));
         async move {
             agent.pay(QuotaKind::Produce, size_of(&save)).await;
@@ -410,13 +412,16 @@ fn size_of(Save { subscriptions, progress, .. }: &Save) -> usize {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        let (progress, release) = (self.farewell.0.take(), self.farewell.1);
-        let (save, fanout) = (self.snapshot(progress.map(|it| *it)), &self.agent.fanout);
+        let progress = self.farewell.0.take();
+        let release = self.farewell.1;
+        let save = self.snapshot(progress.map(|it| *it));
+        let fanout = &self.agent.fanout;
         fanout.remove(self.filters());
         self.stop_sharing();
         self.inbox.clear();
-        let (remote, client, token) =
-            (fanout.remote.clone(), self.agent.client().clone(), self.token);
+        let remote = fanout.remote.clone();
+        let client = self.agent.client().clone();
+        let token = self.token;
         fanout.remote.spawn(async move {
             // Otherwise the session would stay held, and its will unsent, as long as this node lives.
             let request = Request::Release(client.clone(), save, release);

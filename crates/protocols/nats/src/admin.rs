@@ -67,7 +67,8 @@ impl NatsAgent {
     /// Declares a service, or changes its options. Returns once all live nodes act on it.
     pub async fn declare_service(&self, pattern: &str, mode: Mode) -> Result<()> {
         self.require_for_cluster(Action::Alter)?;
-        let (image, remote) = (self.gateway().image(), self.router.remote());
+        let image = self.gateway().image();
+        let remote = self.router.remote();
         Kind::Unavailable.unless(
             image.is_upgraded(),
             "Services work once all nodes of the cluster are upgraded.",
@@ -97,7 +98,8 @@ impl NatsAgent {
     /// Deletes a declaration. With `purges`, the states, reminders and replies of its actors go too, also those of an earlier one.
     pub async fn delete_service(&self, pattern: &str, purges: bool) -> Result<()> {
         self.require_for_cluster(Action::Alter)?;
-        let (image, router) = (self.gateway().image(), &self.router);
+        let image = self.gateway().image();
+        let router = &self.router;
         let mut is_found = image.services().get(pattern).is_some();
         if is_found {
             self.audit("DeleteService", pattern, router.declare(pattern, None).await)?;
@@ -127,7 +129,8 @@ impl NatsAgent {
     /// The declared services, with the figures of the nodes that answer.
     pub async fn services(&self) -> Result<Vec<Service>> {
         self.require_for_cluster(Action::Describe)?;
-        let (router, services) = (&self.router, self.gateway().image().services().clone());
+        let router = &self.router;
+        let services = self.gateway().image().services().clone();
         if services.iter().next().is_none() {
             return Ok(Vec::new());
         }
@@ -179,7 +182,8 @@ impl NatsAgent {
             .services()
             .get(pattern)
             .ok_or_else(|| no_such("service", pattern))?;
-        let (count, mut all) = (count.min(LISTED_MAX), Vec::new());
+        let count = count.min(LISTED_MAX);
+        let mut all = Vec::new();
         for told in self.router.ask_all(Question::Actors(pattern.to_owned(), count)).await {
             all.extend(if let Told::Actors(some) = told { some } else { Vec::new() });
         }

@@ -57,21 +57,20 @@ impl Conversation {
         let logout = client.agent().logout();
         let session =
             Session { client, outbox, manners, pause: None, owes_pong: false, has_ponged: false };
-        let (sending, backlog, arrival, stall, throttle) = Default::default();
         Conversation {
             stream,
             input,
             session,
             door,
-            sending,
+            sending: Default::default(),
             taken: 0,
-            backlog,
+            backlog: Default::default(),
             logout,
             ping,
             unanswered: 0,
-            arrival,
-            stall,
-            throttle,
+            arrival: Default::default(),
+            stall: Default::default(),
+            throttle: Default::default(),
         }
     }
 
@@ -120,13 +119,15 @@ impl Conversation {
         for _ in 0..READS_MAX {
             if self.session.is_paused(context) {
                 self.input.settle(0, false);
-                (self.unanswered, self.arrival) = (0, None);
+                self.unanswered = 0;
+                self.arrival = None;
                 return Ok(());
             }
             let (used, next) = self.session.take(self.input.bytes());
             if used > 0 {
                 self.input.take(used);
-                (self.unanswered, self.arrival) = (0, None);
+                self.unanswered = 0;
+                self.arrival = None;
             }
             self.session.end_round();
             self.input.settle(0, true);
@@ -134,7 +135,7 @@ impl Conversation {
             if self.session.pause.is_some() {
                 continue;
             }
-            if self.input.poll_room(context, self.door.gateway.budget(), (0, whole)).is_pending() {
+            if self.input.poll_room(context, self.door.gateway.budget(), 0, whole).is_pending() {
                 return Ok(());
             }
             match self.input.poll_fill(context, &mut self.stream) {
@@ -172,7 +173,8 @@ impl Conversation {
         let mut is_sent = (before == 0 && self.stall.is_none()) || self.send(context);
         self.throttle.take_if(|it| it.poll(context).is_ready());
         let (is_cut, must_end, left, (messages, bytes)) = {
-            let (mut held, mut taken) = (self.session.outbox.held.lock(), (0, 0));
+            let mut held = self.session.outbox.held.lock();
+            let mut taken = (0, 0);
             if is_sent && self.throttle.is_none() && held.output.len() > 0 {
                 std::mem::swap(&mut self.sending, &mut held.output);
                 taken = (std::mem::take(&mut held.messages), self.sending.len());
@@ -212,7 +214,8 @@ impl Conversation {
 
     /// Whether the node cannot afford what is unsent. The outbox has `all` bytes, of which the budget does not know its `own`.
     fn takes_too_much(&mut self, context: &mut Context<'_>, (own, all): (usize, usize)) -> bool {
-        let (budget, all) = (self.door.gateway.budget(), all + self.sending.len());
+        let budget = self.door.gateway.budget();
+        let all = all + self.sending.len();
         let sent = self.taken - self.sending.len() as u64;
         let unsent =
             (all > UNCOUNTED_BYTES).then(|| Unsent { own: own + self.sending.own_len(), sent });

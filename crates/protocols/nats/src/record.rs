@@ -57,8 +57,8 @@ pub(crate) fn headers_of(record: &Record<'_>, id: &str, partition: i32, offset: 
         .with(headers::ID, &id[..id.floor_char_boundary(ID_BYTES_MAX)]);
     let mut room = FOREIGN_HEADERS_BYTES_MAX;
     let carried = record.headers.take(HEADERS_MAX).filter_map(|(name, value)| {
-        let (name, value) =
-            (str::from_utf8(name).ok()?, str::from_utf8(value.unwrap_or_default()).ok()?);
+        let name = str::from_utf8(name).ok()?;
+        let value = str::from_utf8(value.unwrap_or_default()).ok()?;
         let shown = if name == CONTENT_TYPE {
             MEDIA_TYPE
         } else {
@@ -97,7 +97,8 @@ mod tests {
     #[test]
     fn headers_come_back_and_cannot_pose_as_those_of_other_protocols() {
         let own = "Content-Type: a/b\r\nmqtt.retain: 1\r\nnats.x: 2\r\nA: 3\r\n\r\n";
-        let (headers, mut batch) = (format!("NATS/1.0\r\n{own}"), BatchBuilder::new(Codec::None));
+        let headers = format!("NATS/1.0\r\n{own}");
+        let mut batch = BatchBuilder::new(Codec::None);
         push(
             &mut batch,
             Timestamp(1),

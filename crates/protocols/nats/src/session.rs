@@ -67,16 +67,15 @@ impl NatsAgent {
             principal: self.caller().principal().into(),
             address: self.caller().address(),
         });
-        let (is_known, subscriptions, grants) = Default::default();
         let client = Arc::new(ClientState {
             id: router.next_id(),
             sink,
             who,
             caller: self.caller().clone(),
             has_echo,
-            is_known,
-            subscriptions,
-            grants,
+            is_known: Default::default(),
+            subscriptions: Default::default(),
+            grants: Default::default(),
         });
         let mut table = router.table.write();
         Kind::Unavailable.unless(!table.is_leaving, "The node stops.")?;
@@ -101,10 +100,8 @@ impl Client {
 
     /// Publishes a message. Its subscribers are woken by [`Client::end_round`]. A request to the broker runs as a pause.
     pub fn publish(&mut self, message: Message<'_>) -> std::result::Result<Option<Pause>, Refusal> {
-        let (
-            Client { agent, client, round, published, backlog, .. },
-            Message { subject, reply, .. },
-        ) = (self, message);
+        let Client { agent, client, round, published, backlog, .. } = self;
+        let Message { subject, reply, .. } = message;
         let router = &agent.router;
         *published = (published.0 + 1, published.1 + message.size());
         if subject.starts_with(RESULTS) {
@@ -112,11 +109,12 @@ impl Client {
             return Ok(None);
         }
         let checked = headers::checked(message.headers);
-        let (message, table) = (Message { headers: &checked, ..message }, router.table.read());
+        let message = Message { headers: &checked, ..message };
+        let table = router.table.read();
         let tell = |table: &Table, headers: &[u8], round: &mut Round| {
             let status = Message { subject: reply, headers, ..Message::default() };
             subjects::is_subject(reply)
-                .then(|| router.hand_to_client((table, client.id), status, |_| true, round));
+                .then(|| router.hand_to_client(table, client.id, status, |_| true, round));
         };
         let nobody = |table: &Table, round: &mut Round| tell(table, headers::NO_RESPONDERS, round);
         if !subjects::is_subject(subject) || !(reply.is_empty() || subjects::is_subject(reply)) {
@@ -196,7 +194,8 @@ impl Client {
         filter: &str,
         queue: Option<&str>,
     ) -> std::result::Result<Option<Pause>, Refusal> {
-        let (router, client) = (self.agent.router.clone(), self.client.clone());
+        let router = self.agent.router.clone();
+        let client = self.client.clone();
         if !subjects::is_filter(filter) {
             return Err(Refusal::Invalid);
         }
@@ -220,7 +219,9 @@ impl Client {
         } else {
             filter
         });
-        let (delivered, most, filter) = (0.into(), u64::MAX.into(), Arc::<str>::from(filter));
+        let delivered = 0.into();
+        let most = u64::MAX.into();
+        let filter = Arc::<str>::from(filter);
         let size = 64 + sid.len() + filter.len() + queue.map_or(0, str::len);
         let share =
             router.table.read().bytes.take(self.agent.caller(), size, SUBSCRIPTIONS_BYTES_MAX);
@@ -257,10 +258,8 @@ impl Client {
     pub fn flush(&mut self) -> Option<Pause> {
         let must_ask = std::mem::take(&mut self.has_changed)
             && self.agent.gateway().image().brokers().nth(1).is_some();
-        let (router, backlog) = (
-            must_ask.then(|| self.router().clone()),
-            self.backlog.clone().filter(|it| it.bytes() > 0),
-        );
+        let router = must_ask.then(|| self.router().clone());
+        let backlog = self.backlog.clone().filter(|it| it.bytes() > 0);
         (router.is_some() || backlog.is_some()).then(|| {
             let flushing = async move {
                 OptionFuture::from(router.as_ref().map(SubjectRouter::flush)).await;
@@ -278,8 +277,8 @@ impl Client {
 
     /// Wakes the subscribers of what it has published. It has to pause if they, the log or its quota cannot keep up.
     pub fn end_round(&mut self) -> Option<Pause> {
-        let (Round { is_crowded, bytes: delivered, .. }, (count, bytes)) =
-            (std::mem::take(&mut self.round), std::mem::take(&mut self.published));
+        let Round { is_crowded, bytes: delivered, .. } = std::mem::take(&mut self.round);
+        let (count, bytes) = std::mem::take(&mut self.published);
         if count == 0 {
             return None;
         }
@@ -340,7 +339,8 @@ fn check(
     message: &Message<'_>,
     is_service: bool,
 ) -> std::result::Result<(), Refusal> {
-    let (Message { subject, reply, .. }, Who { principal, address }) = (*message, &*client.who);
+    let Message { subject, reply, .. } = *message;
+    let Who { principal, address } = &*client.who;
     let may_write = |subject: &str| {
         (subjects::inbox_of(subject).is_some() && client.is_granted(subject))
             || agent.gateway().guard().permits_subjects(

@@ -43,7 +43,8 @@ impl Call {
             .unwrap_or(CALL_TIME_MAX)
             .min(CALL_TIME_MAX);
         let until = peer.shared.now() + time - MARGIN_MAX.min(time / 10);
-        let (caller, client) = (peer.identify(&headers).await?, header(&headers, "x-mq-client-id"));
+        let caller = peer.identify(&headers).await?;
+        let client = header(&headers, "x-mq-client-id");
         Code::NoClientId.unless(
             (1..=ID_BYTES_MAX).contains(&client.len()),
             "x-mq-client-id is missing or too long",

@@ -27,7 +27,9 @@ impl Checker for Shared {
 impl Shared {
     /// Sends a half message to one of this node's producers. It answers with EndTransaction, at any node.
     async fn ask_producer(&self, topic: &str, half: &Stored, only_proven: bool) -> Option<()> {
-        let (guard, now, entry) = (self.gateway.guard(), self.now(), half.entry());
+        let guard = self.gateway.guard();
+        let now = self.now();
+        let entry = half.entry();
         // That is the transaction of a classic client.
         if text(&entry.record(), PRODUCER_GROUP_HEADER).is_some() {
             return None;
@@ -47,7 +49,7 @@ impl Shared {
         });
         let producers: Vec<_> = producers.collect();
         let (name, commands) = producers.get(self.dice.below(producers.len()))?;
-        let message = to_message(half, (topic, name), false);
+        let message = to_message(half, topic, name, false);
         let ticket = Ticket {
             partition: half.partition,
             offset: half.offset,

@@ -26,7 +26,8 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executo
 impl Executor {
     /// Runs a connection and its calls. The calls end with it.
     pub(crate) async fn drive<F: Future>(&self, connection: F) -> F::Output {
-        let (mut connection, mut calls) = (pin!(connection), FuturesUnordered::new());
+        let mut connection = pin!(connection);
+        let mut calls = FuturesUnordered::new();
         poll_fn(|context| {
             let outcome = connection.as_mut().poll(context);
             calls.extend(self.0.lock().drain(..));

@@ -33,7 +33,8 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
     loop {
         sleep(PAUSE).await;
         timeout(PERIOD, shared.sessions.registered.notified()).await;
-        let (now, mut due) = (shared.now(), Vec::new());
+        let now = shared.now();
+        let mut due = Vec::new();
         for session in shared.sessions.all() {
             let mut state = session.lock();
             if now < state.alive_until && now >= state.shown_until && !state.read.is_empty() {

@@ -43,9 +43,15 @@ pub use self::remoting::RemotingServer;
 /// Starts what every node runs for RocketMQ. Any node may lead its partitions, so that does not depend on a listener.
 pub fn attach(gateway: &Gateway) {
     let remote = gateway.remote();
-    let (node, delays) = (remote.replicas.node.clone(), remote.drivers.delays.clone());
-    let ((trace, events), (checkers, audience)) = (Trace::new(node.clone()), Default::default());
-    let driver = Arc::new(Driver { remote: remote.clone(), trace, checkers, audience });
+    let node = remote.replicas.node.clone();
+    let delays = remote.drivers.delays.clone();
+    let (trace, events) = Trace::new(node.clone());
+    let driver = Arc::new(Driver {
+        remote: remote.clone(),
+        trace,
+        checkers: Default::default(),
+        audience: Default::default(),
+    });
     remote.router.serve(&driver, Driver::answer);
     remote.router.serve(&driver, Driver::ask_producer);
     remote.spawn(trace::write(remote.clone(), events));

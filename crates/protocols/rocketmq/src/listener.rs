@@ -52,10 +52,8 @@ impl Server {
         let shared =
             Arc::new(Shared { gateway: gateway.clone(), sessions: Sessions::default(), dice });
         gateway.part::<Driver>().checkers.lock().push(Arc::<Shared>::downgrade(&shared));
-        let (tasks, counts) = (
-            Tasks::default(),
-            Counts::new("rocketmq", move |_| Limits::of(&gateway.config()), None),
-        );
+        let tasks = Tasks::default();
+        let counts = Counts::new("rocketmq", move |_| Limits::of(&gateway.config()), None);
         tasks.spawn_supervised(&shared.gateway.env().supervisor, sessions::keep(shared.clone()));
         tasks.spawn_supervised(&shared.gateway.env().supervisor, guests::keep(shared.clone()));
         Server { shared, tasks, counts }
@@ -63,7 +61,8 @@ impl Server {
 
     /// Serves the connections of a listener until the server stops.
     pub fn listen(&self, mut listener: Listener, tls: Tls) {
-        let (shared, counts) = (self.shared.clone(), self.counts.clone());
+        let shared = self.shared.clone();
+        let counts = self.counts.clone();
         let serve = move |stream, peer: SocketAddr, place: Place| {
             serve(shared.clone(), stream, place, tls).map(move |ended| {
                 if let Err(error) = ended {
@@ -74,7 +73,7 @@ impl Server {
         Backlog::prepare(&listener);
         let table = self.shared.gateway.connections().clone();
         self.tasks.spawn_supervised(&self.shared.gateway.env().supervisor, async move {
-            listeners::accept(&mut listener, (&counts, Some(&table)), serve).await
+            listeners::accept(&mut listener, &counts, Some(&table), serve).await
         });
     }
 
@@ -88,24 +87,23 @@ async fn serve(shared: Arc<Shared>, stream: Stream, place: Place, tls: Tls) -> i
     if shared.gateway.is_isolated() {
         return Err(io::Error::other(ISOLATED));
     }
-    let (guard, address, place) =
-        (shared.gateway.guard(), place.address(), Mutex::new(Some(place)));
+    let guard = shared.gateway.guard();
+    let address = place.address();
+    let place = Mutex::new(Some(place));
     let stranger =
         Mutex::new(Some(guard.count_stranger(address).ok_or(io::ErrorKind::QuotaExceeded)?));
     let mut entrance = Entrance::new(FrontEnd::RocketMq, address);
     let stream =
-        listeners::secure(guard, (stream, &mut entrance), (tls, &[b"h2"]), HANDSHAKE_TIMEOUT)
-            .await?;
-    let (login, is_active, period, progress, logout) = Default::default();
+        listeners::secure(guard, stream, &mut entrance, (tls, &[b"h2"]), HANDSHAKE_TIMEOUT).await?;
     let peer = Arc::new(Peer {
         shared,
         entrance,
-        login,
+        login: Default::default(),
         stranger,
-        is_active,
-        period,
-        progress,
-        logout,
+        is_active: Default::default(),
+        period: Default::default(),
+        progress: Default::default(),
+        logout: Default::default(),
         place,
     });
     let mut backlog = Backlog::default();

@@ -16,12 +16,13 @@ const SKEW_MS_MAX: u64 = 2 * 24 * 3_600_000;
 
 impl Peer {
     pub(crate) async fn identify(&self, headers: &HeaderMap) -> Result<Caller> {
-        let (gateway, guard) = (&self.shared.gateway, self.shared.gateway.guard());
+        let gateway = &self.shared.gateway;
+        let guard = self.shared.gateway.guard();
         if guard.is_open() {
             return Ok(guard.anonymous(self.entrance.address));
         }
-        let (authorization, time) =
-            (header(headers, "authorization"), header(headers, "x-mq-date-time"));
+        let authorization = header(headers, "authorization");
+        let time = header(headers, "x-mq-date-time");
         if let Some((known, at, caller)) = &*self.login.0.lock()
             && bool::from(known.as_bytes().ct_eq(authorization.as_bytes()))
             && at == time

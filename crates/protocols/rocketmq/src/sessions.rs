@@ -49,7 +49,8 @@ impl Call {
 
     /// The caller's session, which counts as alive now.
     pub(crate) fn session(&self) -> Result<Arc<Mutex<Session>>> {
-        let (key, mut table) = (self.session_key(), self.shared.sessions.table.lock());
+        let key = self.session_key();
+        let mut table = self.shared.sessions.table.lock();
         let session = match table.entry(key) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(free) => {
@@ -73,30 +74,32 @@ impl Call {
     pub(crate) fn read<'a>(
         &self,
         session: &'a mut Session,
-        (group, topic): (&Arc<str>, &Arc<str>),
+        group: &Arc<str>,
+        topic: &Arc<str>,
     ) -> Result<&'a mut Read> {
         let read = match session.read.entry((group.clone(), topic.clone())) {
             Entry::Occupied(read) => read.into_mut(),
             Entry::Vacant(entry) => {
-                let (attempt, filter, lite_topics, lite_items, registered, marked) =
-                    Default::default();
                 let _item = self.items(1)?;
                 session.shown_until = Duration::ZERO;
                 entry.insert(Read {
                     agent: self.agent.clone(),
-                    attempt,
-                    filter,
-                    lite_topics,
-                    lite_items,
-                    registered,
-                    marked,
+                    attempt: Default::default(),
+                    filter: Default::default(),
+                    lite_topics: Default::default(),
+                    lite_items: Default::default(),
+                    registered: Default::default(),
+                    marked: Default::default(),
                     _item,
                 })
             }
         };
-        let (age, now) = (self.age(topic)?, self.shared.now());
+        let age = self.age(topic)?;
+        let now = self.shared.now();
         if read.registered.is_none_or(|(then, at)| then != age || now > at + REGISTER_EVERY) {
-            let (agent, group, topic) = (self.agent.clone(), group.clone(), topic.clone());
+            let agent = self.agent.clone();
+            let group = group.clone();
+            let topic = topic.clone();
             let room = self.items(BATCH_MAX / 16)?;
             let shared = self.shared.clone();
             env::spawn(async move {
@@ -138,7 +141,9 @@ impl Call {
 pub(crate) async fn keep(shared: Arc<Shared>) {
     loop {
         env::clock::sleep(RENEWAL_PERIOD).await;
-        let (now, mut renewals, shared) = (shared.now(), Vec::new(), &shared);
+        let now = shared.now();
+        let mut renewals = Vec::new();
+        let shared = &shared;
         shared
             .sessions
             .table
@@ -181,7 +186,8 @@ async fn hold(
     time: Duration,
 ) -> bool {
     let Receipt { partition, offset, token, .. } = *receipt;
-    let (place, group) = ((topic, partition), receipt.queue(&group));
+    let place = (topic, partition);
+    let group = receipt.queue(&group);
     let outcome = agent
         .settle((group, place), (offset, token), Disposition::Renew(time), RENEWAL_PERIOD)
         .await;

@@ -55,7 +55,8 @@ impl Bus {
         create: impl Fn(&str) -> A + Send + Sync + 'static,
     ) -> Result<Service, Error> {
         let (intake, stop) = Intake::open(self, A::PATTERN, Some(DEACTIVATED)).await?;
-        let (listing, create) = (intake.listing.clone(), Arc::new(create));
+        let listing = intake.listing.clone();
+        let create = Arc::new(create);
         let host = Host { listing, create, slots: HashMap::new(), tasks: JoinSet::new() };
         Ok(Service { stop, task: tokio::spawn(host.run(intake)) })
     }
@@ -114,9 +115,11 @@ impl<A: Actor, F: Fn(&str) -> A + Send + Sync + 'static> Host<F> {
         }
         let previous = self.slots.remove(key).map(|it| it.gone);
         let (calls, mailbox) = mpsc::unbounded_channel();
-        let ((lease, revoked), (alive, gone)) = (oneshot::channel(), oneshot::channel());
-        let instance = Instance::new(self.listing.clone(), (key, epoch), &call, mailbox);
-        let (create, own_key) = (self.create.clone(), key.to_owned());
+        let (lease, revoked) = oneshot::channel();
+        let (alive, gone) = oneshot::channel();
+        let instance = Instance::new(self.listing.clone(), key, epoch, &call, mailbox);
+        let create = self.create.clone();
+        let own_key = key.to_owned();
         let task = self.tasks.spawn(async move {
             if let Some(previous) = previous {
                 let _ = previous.await;

@@ -30,7 +30,8 @@ pub(super) struct Instance {
 impl Instance {
     pub(super) fn new(
         listing: Arc<Listing>,
-        (key, epoch): (&str, &str),
+        key: &str,
+        epoch: &str,
         first: &Owned,
         mailbox: mpsc::UnboundedReceiver<Box<Owned>>,
     ) -> Instance {
@@ -39,7 +40,9 @@ impl Instance {
             true => Some(pattern.replacen('*', key, 1)),
             false => (key == "-").then(|| pattern.clone()),
         };
-        let (bus, key, epoch) = (listing.bus.clone(), key.to_owned(), epoch.to_owned());
+        let bus = listing.bus.clone();
+        let key = key.to_owned();
+        let epoch = epoch.to_owned();
         let activation = Activation { bus, key, epoch, timers: Vec::new() };
         Instance { listing, activation, mailbox, own }
     }

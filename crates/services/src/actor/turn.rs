@@ -108,7 +108,8 @@ impl<'a, S: Serialize + DeserializeOwned + Default> Turn<'a, S> {
                 .map_err(|it| Failure::new(500, format!("The stored state is unreadable: {it}")))?,
             None => S::default(),
         };
-        let (before, caller) = (json::encode(&state)?, Caller::of(&activation.bus, call));
+        let before = json::encode(&state)?;
+        let caller = Caller::of(&activation.bus, call);
         Ok(Turn { state, activation, caller, before, reminders: BTreeMap::new(), is_last: false })
     }
 

@@ -54,7 +54,8 @@ impl Client {
         let outbox = Arc::new(Outbox::default());
         outbox.put_line(&format!("SUB {}* {INBOX_SID}", self.inbox));
         state.subscriptions.iter().for_each(|(sid, it)| outbox.put_line(&it.line(*sid)));
-        (state.outbox, state.payload_max) = (Some(outbox.clone()), payload_max);
+        state.outbox = Some(outbox.clone());
+        state.payload_max = payload_max;
         self.changed.notify_waiters();
         Some(outbox)
     }

@@ -182,7 +182,8 @@ impl Dialer {
             "protocol": 1, "verbose": false, "echo": true, "headers": true, "no_responders": true,
         });
         if let Some((user, password)) = &self.options.user {
-            (login["user"], login["pass"]) = (json!(user), json!(password));
+            login["user"] = json!(user);
+            login["pass"] = json!(password);
         }
         if let Some(token) = &self.options.token {
             login["auth_token"] = json!(token);

@@ -143,7 +143,8 @@ impl Switch {
 
     /// Whether a change has made something due before the planned tick.
     pub(super) fn is_due_earlier(&mut self) -> bool {
-        let (planned_ms, due_ms) = (self.tick_ms, self.due_ms());
+        let planned_ms = self.tick_ms;
+        let due_ms = self.due_ms();
         self.tick_ms = planned_ms.min(due_ms);
         due_ms < planned_ms
     }

@@ -113,7 +113,8 @@ impl Table {
         if self.bytes + new.size() > SUBSCRIPTION_BYTES_MAX {
             return Err("Maximum Subscriptions Exceeded");
         }
-        (self.bytes, self.last_id) = (self.bytes + new.size(), self.last_id + 1);
+        self.bytes += new.size();
+        self.last_id += 1;
         let route = Route { id: self.last_id, connection };
         owner.sids.insert(sid.into(), route.id);
         self.router.insert(filter, group, peer(route.id), route);

@@ -82,7 +82,10 @@ impl Listing {
             json!({ "name": self.name, "subject": self.filter, "queue_group": self.bus.group() });
         match verb {
             "PING" => return Some(reply),
-            "INFO" => (reply["description"], endpoint["metadata"]) = (json!(""), json!({})),
+            "INFO" => {
+                reply["description"] = json!("");
+                endpoint["metadata"] = json!({});
+            }
             "STATS" => {
                 let figures = self.figures.lock();
                 let busy_ns = u64::try_from(figures.busy.as_nanos()).unwrap_or(u64::MAX);

@@ -183,7 +183,8 @@ pub async fn a_timer_ends_with_the_activation(bus: Bus) {
 
 pub async fn a_cycle_is_refused(bus: Bus) {
     let (_host, _) = start::<Cycle>(&bus, Keyed::default()).await;
-    let (other, via) = (bus.connect_again().await.unwrap(), "via");
+    let other = bus.connect_again().await.unwrap();
+    let via = "via";
     let pass_on = async |order: Order, caller: Caller| match order {
         Order::Relay(subjects) => Ok(caller.bus().request(&subjects[0], &Order::Count).await?),
         _ => Ok(0_u32),

@@ -20,7 +20,8 @@ async fn a_hub_does_not_pretend_to_be_protected() {
 
 #[tokio::test]
 async fn a_hub_replaces_only_the_socket_of_a_dead_process() {
-    let (path, disk) = (SocketPath::new(), Env::system().disk);
+    let path = SocketPath::new();
+    let disk = Env::system().disk;
     drop(std::os::unix::net::UnixListener::bind(&path.0).unwrap());
     let hub = Bus::listen(&path.address()).await.unwrap();
     assert_refused(Bus::listen(&path.address()).await, "in use");

@@ -88,7 +88,8 @@ async fn a_refused_login_says_why() {
 async fn a_refusal_reaches_the_operation_that_caused_it() {
     let (bus, mut client) = Node::start().await.open_bus("").await;
     let denial = |what: &str| format!("-ERR 'Permissions Violation for {what} to \"a\"'\n");
-    let (reading, writing) = (denial("Subscription"), denial("Publish"));
+    let reading = denial("Subscription");
+    let writing = denial("Publish");
 
     let (refused, ()) = tokio::join!(bus.subscribe::<()>("a"), answer_ping(&mut client, &reading));
     assert!(matches!(refused, Err(Error::Denied(_))), "a subscription: {refused:?}");
@@ -111,7 +112,8 @@ async fn a_refusal_reaches_the_operation_that_caused_it() {
 
 #[tokio::test]
 async fn a_bus_moves_to_a_node_that_it_has_discovered() {
-    let (mut first, mut second) = (Node::start().await, Node::start().await);
+    let mut first = Node::start().await;
+    let mut second = Node::start().await;
     let others = format!("\"connect_urls\":[\"{}\"],", second.address);
     let (bus, mut client) = first.open_bus(&others).await;
     let subscribing = bus.subscribe_in_group::<u8>("jobs", "pullers");

@@ -81,7 +81,8 @@ impl FromStr for Assignment {
     fn from_str(text: &str) -> Result<Self, String> {
         match text.split_once('=') {
             Some((key, value)) if !key.trim().is_empty() => {
-                let (key, value) = (key.trim().to_owned(), value.trim().to_owned());
+                let key = key.trim().to_owned();
+                let value = value.trim().to_owned();
                 Ok(match in_unit_of(&key, &value)? {
                     Some(number) => Assignment { key, value: number, given: Some(value) },
                     None => Assignment { key, value, given: None },

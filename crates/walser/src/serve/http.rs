@@ -27,7 +27,8 @@ pub(super) struct Bound {
 }
 
 pub(super) async fn bind(env: &Env, config: &BrokerConfig) -> Result<Bound, StartError> {
-    let (http, mut bound) = (config.http(), Bound::default());
+    let http = config.http();
+    let mut bound = Bound::default();
     if !http.path_prefix.bytes().all(|it| it.is_ascii_alphanumeric() || b"/-_.".contains(&it)) {
         return Err(invalid(
             "http.path.prefix",

@@ -20,8 +20,9 @@ impl Sockets {
         protocol: Protocol,
         own: &[String],
     ) -> Result<Sockets, StartError> {
-        let (mut sockets, setting, is_default) =
-            (Vec::new(), protocol.setting(), !config.has_listeners_of(protocol));
+        let mut sockets = Vec::new();
+        let setting = protocol.setting();
+        let is_default = !config.has_listeners_of(protocol);
         let beside = config.beside_kafka(protocol);
         // RocketMQ's own listeners take both on loopback. Its classic client for Go has no TLS.
         let is_secure = !config.security.allows_insecure

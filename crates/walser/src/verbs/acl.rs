@@ -31,14 +31,15 @@ pub(crate) async fn run(verb: AclVerb) -> Result<(), Failure> {
 }
 
 async fn add(args: &RuleArgs, allows: bool) -> Result<(), Failure> {
-    let (actions, mut acls) = (actions(args), Vec::new());
+    let actions = actions(args);
+    let mut acls = Vec::new();
     for (kind, name, is_prefix) in patterns(args)? {
         let name = name.as_str();
         if let Some((kind, name, is_prefix)) =
-            purge_pattern((kind, name, is_prefix)).filter(|_| args.no_purge)
+            purge_pattern(kind, name, is_prefix).filter(|_| args.no_purge)
         {
-            let (principal, host) =
-                (principal_of(&args.of.name), args.host.as_deref().unwrap_or(WILDCARD).to_owned());
+            let principal = principal_of(&args.of.name);
+            let host = args.host.as_deref().unwrap_or(WILDCARD).to_owned();
             acls.push(Acl {
                 kind,
                 name,
@@ -81,7 +82,9 @@ async fn add(args: &RuleArgs, allows: bool) -> Result<(), Failure> {
 
 /// The pattern of a rule about purging the queues of some topics.
 fn purge_pattern(
-    (kind, name, is_prefix): (ResourceKind, &str, bool),
+    kind: ResourceKind,
+    name: &str,
+    is_prefix: bool,
 ) -> Option<(ResourceKind, String, bool)> {
     let (name, is_prefix) = if name == WILDCARD { ("", true) } else { (name, is_prefix) };
     (kind == ResourceKind::Topic && !name.contains(['@', ':']))
@@ -89,10 +92,11 @@ fn purge_pattern(
 }
 
 async fn remove(args: &RuleArgs) -> Result<(), Failure> {
-    let (actions, mut patterns) = (actions(args), patterns(args)?);
+    let actions = actions(args);
+    let mut patterns = patterns(args)?;
     if args.no_purge {
         let purges =
-            Vec::from_iter(patterns.iter().filter_map(|it| purge_pattern((it.0, &it.1, it.2))));
+            Vec::from_iter(patterns.iter().filter_map(|it| purge_pattern(it.0, &it.1, it.2)));
         if purges.is_empty() {
             return Err(Failure::usage("--no-purge needs --queue or --topic"));
         }
@@ -143,7 +147,8 @@ async fn list(args: &ListAclsArgs) -> Result<(), Failure> {
 async fn test(args: &TestAclArgs) -> Result<(), Failure> {
     let cluster = connect(&args.of.remote).await?;
     let admin = Admin::new(&cluster);
-    let (mut config, mut acls) = (BrokerConfig::default().security, Acls::default());
+    let mut config = BrokerConfig::default().security;
+    let mut acls = Acls::default();
     let mut rules = Settings::new();
     match admin.acls().await {
         Err(error) if error.code() == Some(ErrorCode::SecurityDisabled) => {}
@@ -215,13 +220,14 @@ async fn test(args: &TestAclArgs) -> Result<(), Failure> {
             let (host, name) = text.split_once('/').ok_or_else(|| {
                 Failure::usage("write amqp:VHOST/NAME, or amqp:/NAME for the virtual host /")
             })?;
-            let (host, who) = (if host.is_empty() { "/" } else { host }, (&*principal, address));
+            let host = if host.is_empty() { "/" } else { host };
+            let who = (&*principal, address);
             let found = [topic_of, exchange_resource].map(|it| {
                 Decision::of(&config, &acls, who, args.action, Resource::topic(&it(host, name)))
             });
             let denial = found.iter().find(|it| matches!(it, Decision::Rule(rule) if !rule.allows));
             let pattern =
-                || acls.allowing_amqp(who, args.action, (&escaped_host(host), name)).cloned();
+                || acls.allowing_amqp(who, args.action, &escaped_host(host), name).cloned();
             let direct = denial.or(found.iter().find(|it| it.is_allowed())).cloned();
             direct.or_else(|| pattern().map(Decision::Rule)).unwrap_or(Decision::NoRule)
         }

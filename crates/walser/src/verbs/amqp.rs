@@ -58,8 +58,8 @@ pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
         AmqpVerb::Exchanges(args) => exchanges(args).await,
         AmqpVerb::Bindings(args) => bindings(args).await,
         AmqpVerb::Queue(QueueVerb::Declare(args)) => {
-            let (NameArgs { name, of }, arguments) =
-                (args.queue, args.arguments.into_iter().collect());
+            let NameArgs { name, of } = args.queue;
+            let arguments = args.arguments.into_iter().collect();
             let queue = QueueDefinition {
                 vhost: of.vhost,
                 name,
@@ -84,8 +84,8 @@ pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
             drop_messages(&of.remote, AmqpRequest::DeleteQueue(of.vhost, name), "deleted").await
         }
         AmqpVerb::Exchange(ExchangeVerb::Declare(args)) => {
-            let (NameArgs { name, of }, arguments) =
-                (args.exchange, args.arguments.into_iter().collect());
+            let NameArgs { name, of } = args.exchange;
+            let arguments = args.arguments.into_iter().collect();
             let exchange = ExchangeDefinition {
                 vhost: of.vhost,
                 name,
@@ -199,7 +199,8 @@ fn flags<const N: usize>(flags: [(&str, bool); N]) -> Value {
 async fn all_queues(
     ListQueuesArgs { prefix, of }: &ListQueuesArgs,
 ) -> Result<Vec<QueueView>, Failure> {
-    let (node, mut all) = (Node::reach(&of.remote).await?, Vec::<QueueView>::new());
+    let node = Node::reach(&of.remote).await?;
+    let mut all = Vec::<QueueView>::new();
     loop {
         let after = all
             .last()
@@ -448,8 +449,8 @@ async fn import(
     }
     warn_of_limits(&remote, &policies_in(&definitions, &vhost)).await;
 
-    let (node, rehearsal) =
-        (Node::reach(&remote).await?, AmqpRequest::Rehearse(definitions.clone(), vhost.clone()));
+    let node = Node::reach(&remote).await?;
+    let rehearsal = AmqpRequest::Rehearse(definitions.clone(), vhost.clone());
     // An older node has no dry run, and a user who may only declare gets none.
     let mut imported: Imported = match node.administer(rehearsal).await {
         Err(_) if !consent.dry_run => Imported::default(),

@@ -60,7 +60,9 @@ pub(super) async fn follow(
         .unwrap_or_else(|_| ProgressStyle::default_bar());
     let bar =
         ProgressBar::with_draw_target(Some(1), ProgressDrawTarget::stderr()).with_style(style);
-    let (clock, mut patience, mut most) = (env::Env::system().clock, Deadline::after(PATIENCE), 1);
+    let clock = env::Env::system().clock;
+    let mut patience = Deadline::after(PATIENCE);
+    let mut most = 1;
     let mut told = None;
     loop {
         let begun = clock.monotonic();
@@ -103,7 +105,8 @@ pub(super) async fn follow(
 }
 
 pub(super) async fn serve(args: &NodeArgs, service: Service) -> Result<(), Failure> {
-    let (remote, node) = (&args.remote, args.node);
+    let remote = &args.remote;
+    let node = args.node;
     addresses(&Admin::new(&connect(remote).await?), Some(node)).await?;
     wish(remote, Wish::Serve(NodeId(node), service)).await?;
     let nodes = overview(remote, &remote.bootstrap_server, false).await?.nodes;

@@ -41,7 +41,8 @@ async fn consume(args: &BenchConsumeArgs) -> Result<(), Failure> {
             args.topic
         )));
     }
-    let (mut tally, mut signals) = (Tally::new()?, StopSignals::listen()?);
+    let mut tally = Tally::new()?;
+    let mut signals = StopSignals::listen()?;
     let bar = output::progress(Some(total));
     let clock = &cluster.env().clock;
     let began = clock.monotonic();

@@ -108,7 +108,7 @@ async fn describe(
             dir.broker
         )
     }));
-    let rows = node_rows((&nodes, condition), &quorum, &topics, &log_dirs, &versions);
+    let rows = node_rows(&nodes, condition, &quorum, &topics, &log_dirs, &versions);
     let lacking = lacking(&topics);
     if args.remote.output == OutputFormat::Table {
         let controller = quorum.leader.map_or("none".to_owned(), |id| format!("node {id}"));
@@ -159,13 +159,15 @@ fn expiring(expiries: &BTreeMap<i32, String>, now_ms: i64) -> Vec<String> {
 }
 
 fn node_rows(
-    (nodes, condition): (&ClusterNodes, Option<&Condition>),
+    nodes: &ClusterNodes,
+    condition: Option<&Condition>,
     quorum: &QuorumMembers,
     topics: &[Arc<Topic>],
     log_dirs: &[LogDir],
     versions: &BTreeMap<i32, String>,
 ) -> Rows {
-    let (mut leaders, mut replicas) = (BTreeMap::<i32, u64>::new(), BTreeMap::<i32, u64>::new());
+    let mut leaders = BTreeMap::<i32, u64>::new();
+    let mut replicas = BTreeMap::<i32, u64>::new();
     for partition in topics.iter().flat_map(|topic| &topic.partitions) {
         if let Some(leader) = partition.leader {
             *leaders.entry(leader).or_default() += 1;

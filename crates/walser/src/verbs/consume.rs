@@ -248,7 +248,8 @@ impl<'a> Printer<'a> {
     ) -> Result<BTreeMap<TopicPartition, Offset>, Failure> {
         let mut next = BTreeMap::new();
         for run in records.chunk_by(|a, b| a.partition == b.partition && a.topic == b.topic) {
-            let (mut rest, mut last) = (run.iter(), None);
+            let mut rest = run.iter();
+            let mut last = None;
             while self.left > 0
                 && let Some(record) = rest.next()
             {

@@ -53,7 +53,9 @@ async fn list(args: &ListLettersArgs) -> Result<(), Failure> {
             let at = record.timestamp;
             let (count, oldest, newest) =
                 counts.entry((group, source.topic)).or_insert((0_u64, at, at));
-            (*count, *oldest, *newest) = (*count + 1, at.min(*oldest), at.max(*newest));
+            *count += 1;
+            *oldest = at.min(*oldest);
+            *newest = at.max(*newest);
         }
         let topic = || json!(target.topic);
         if counts.is_empty() {
@@ -78,7 +80,8 @@ async fn list(args: &ListLettersArgs) -> Result<(), Failure> {
 }
 
 async fn dead_letter_topics(cluster: &Cluster, node: &Node) -> Result<Vec<String>, Failure> {
-    let (admin, mut names) = (Admin::new(cluster), of_exchanges(node).await);
+    let admin = Admin::new(cluster);
+    let mut names = of_exchanges(node).await;
     for topic in admin.list_topics().await? {
         let resource = ConfigResource::topic(&*topic.name);
         let settings = admin.describe_configs(&resource, Some(&[ENABLED]), false).await?;

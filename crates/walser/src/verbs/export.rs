@@ -73,7 +73,8 @@ pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
         keeps_bytes: args.keep_bytes,
         skips_missing: args.skip_missing,
     };
-    let (mut signals, mut bar) = (StopSignals::listen()?, None);
+    let mut signals = StopSignals::listen()?;
+    let mut bar = None;
     let mut show = |progress: &Progress| {
         let total = progress.offsets_total;
         let position = if total.is_some() { progress.offsets } else { progress.records };

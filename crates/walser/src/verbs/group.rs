@@ -106,7 +106,8 @@ async fn describe_one(
 ) -> Result<(GroupDescription, Rows, Rows), Failure> {
     let admin = Admin::new(cluster);
     let group = admin.describe_group(name).await.map_err(|error| unknown(name, error.into()))?;
-    let (members, offsets) = (member_rows(&group), offset_rows(&admin, &group).await?);
+    let members = member_rows(&group);
+    let offsets = offset_rows(&admin, &group).await?;
     Ok((group, members, offsets))
 }
 
@@ -117,8 +118,10 @@ fn member_rows(group: &GroupDescription) -> Rows {
         false => &["member", "instance", "client", "host", "partitions"],
     });
     for it in &group.members {
-        let (id, instance) = (json!(it.id), json!(it.instance_id));
-        let (client, host) = (json!(it.client_id), json!(it.host));
+        let id = json!(it.id);
+        let instance = json!(it.instance_id);
+        let client = json!(it.client_id);
+        let host = json!(it.host);
         if has_tasks {
             rows.push([
                 id,
@@ -246,7 +249,8 @@ async fn targets(
                 places.insert(TopicPartition::new(topic.name.clone(), partition));
             }
             Some(partition) => {
-                let (topic, count) = (target.topic.clone(), topic.partitions.len());
+                let count = topic.partitions.len();
+                let topic = target.topic.clone();
                 return Err(
                     client::ClientError::UnknownPartition { topic, partition, count }.into()
                 );
@@ -276,7 +280,8 @@ async fn positions(
     let mut moves = Vec::new();
     for (place, ((start, end), at)) in places.iter().zip(starts.into_iter().zip(ends).zip(by_time))
     {
-        let (start, end) = (start.unwrap_or(0), end.unwrap_or(0));
+        let start = start.unwrap_or(0);
+        let end = end.unwrap_or(0);
         let wanted = match (to, before.get(place)) {
             (Move::To(Position::Start), _) => start,
             (Move::To(Position::End), _) => end,

@@ -115,7 +115,8 @@ fn report(args: &ImportArgs, plan: &Plan) -> Result<(), Failure> {
         }
     }
     if !args.dry_run {
-        let (program, data) = (output::program(), args.data_dir.display());
+        let program = output::program();
+        let data = args.data_dir.display();
         let secure = if plan.is_secured { " --secure" } else { "" };
         text.push_str(&format!("next       {program} start --data-dir {data}{secure}\n"));
     }

@@ -145,7 +145,8 @@ pub(crate) async fn backlog(args: BacklogArgs) -> Result<(), Failure> {
             "{}{count}",
             if it.estimated { "~" } else { "" }
         )));
-        let (oldest, letters) = (age(it.oldest, listing.as_of), json!(it.dead_letters));
+        let oldest = age(it.oldest, listing.as_of);
+        let letters = json!(it.dead_letters);
         rows.push([
             json!(it.kind),
             json!(it.reader),
@@ -187,8 +188,8 @@ async fn unsettled(wanted: peek::Wanted, remote: &Remote) -> Result<(), Failure>
     for it in &listing.items {
         let [key, value] =
             [&it.key, &it.value].map(|it| super::dlq::preview(it.clone().map(Into::into).as_ref()));
-        let (since, state) =
-            (age(Some(it.time), listing.as_of), json!(if it.held { "held" } else { "waiting" }));
+        let since = age(Some(it.time), listing.as_of);
+        let state = json!(if it.held { "held" } else { "waiting" });
         rows.push([
             json!(it.kind),
             json!(it.topic),
@@ -234,8 +235,8 @@ pub(super) async fn drops(args: DropsArgs) -> Result<(), Failure> {
         let place = it.partition.zip(it.offsets).map(|(partition, [first, last])| {
             format!("partition {partition}, offsets {first} to {last}")
         });
-        let (since, detail) =
-            (age(Some(it.time), listing.as_of), some(place.as_ref().unwrap_or(&it.detail)));
+        let since = age(Some(it.time), listing.as_of);
+        let detail = some(place.as_ref().unwrap_or(&it.detail));
         rows.push([
             since,
             json!(it.protocol),
@@ -253,8 +254,8 @@ pub(super) async fn drops(args: DropsArgs) -> Result<(), Failure> {
 /// Its JSON is a list of events, like that of a recorded trace.
 #[env::boxed(?Send)]
 pub(super) async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
-    let (remote, wanted) =
-        (&args.span.remote, trace::Wanted { id: args.id.clone(), topic: args.topic.clone() });
+    let remote = &args.span.remote;
+    let wanted = trace::Wanted { id: args.id.clone(), topic: args.topic.clone() };
     let found: trace::Trace = ask(remote, InsightRequest::Trace(wanted)).await?;
     if !found.complete && found.items.is_empty() {
         let mut failure = Failure::failed("the search is incomplete, so the message may be stored");

@@ -21,8 +21,8 @@ use crate::output::{self, Rows, harmless};
 pub(crate) async fn run(verb: MirrorVerb) -> Result<(), Failure> {
     match verb {
         MirrorVerb::Create(args) => {
-            let (name, choice) =
-                (args.of.mirror.name.clone(), chosen(args.choice, Choice::default()));
+            let name = args.of.mirror.name.clone();
+            let choice = chosen(args.choice, Choice::default());
             change(
                 &args.of.mirror,
                 MirrorRequest::Create(name, source_of(&args.of), choice),

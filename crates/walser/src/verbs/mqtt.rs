@@ -112,7 +112,8 @@ fn rows_of(sessions: &[Summary]) -> Rows {
 }
 
 async fn clients(args: &ListClientsArgs) -> Result<(), Failure> {
-    let (node, mut all) = (Node::reach(&args.remote).await?, Vec::<Summary>::new());
+    let node = Node::reach(&args.remote).await?;
+    let mut all = Vec::<Summary>::new();
     while all.len() <= args.max {
         let after = all.last().map(|it| it.client.to_string()).unwrap_or_default();
         let page: Vec<Summary> =
@@ -163,8 +164,9 @@ fn payload(kept: &Kept) -> Value {
 }
 
 async fn retained(args: &RetainedArgs) -> Result<(), Failure> {
-    let (node, mut all, mut resume) =
-        (Node::reach(&args.remote).await?, Vec::new(), Some(String::new()));
+    let node = Node::reach(&args.remote).await?;
+    let mut all = Vec::new();
+    let mut resume = Some(String::new());
     while let Some(after) = resume.filter(|_| all.len() <= args.max) {
         let page: Page = node.administer(MqttRequest::Retained(args.filter.clone(), after)).await?;
         all.extend(page.found);

@@ -77,8 +77,8 @@ impl NewFolder<'_> {
                 data.display()
             )));
         }
-        let (resolved, device) =
-            (self.resolved()?, |path: &Path| Some(path.metadata().ok()?.dev()));
+        let resolved = self.resolved()?;
+        let device = |path: &Path| Some(path.metadata().ok()?.dev());
         if device(&resolved).is_some_and(|own| resolved.parent().and_then(device) != Some(own)) {
             return Err(Failure::usage(format!(
                 "{} is a mount point, which {article} {noun} cannot replace; name a new folder inside it",
@@ -109,7 +109,9 @@ impl NewFolder<'_> {
         cluster_id: &str,
         operations: Vec<Operation>,
     ) -> Result<(), Failure> {
-        let (disk, building, node) = (&*env.disk, self.unfinished()?, NodeId(self.node));
+        let disk = &*env.disk;
+        let building = self.unfinished()?;
+        let node = NodeId(self.node);
         let quorum =
             Quorum::start(env.clone(), building.join(METADATA_DIR), node, QuorumConfig::default())
                 .await

@@ -55,7 +55,8 @@ pub(crate) async fn run(args: &ProduceArgs) -> Result<(), Failure> {
 
 async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
-    let (clock, producer) = (&cluster.env().clock, producer(args, &cluster));
+    let clock = &cluster.env().clock;
+    let producer = producer(args, &cluster);
     let encoder = Box::pin(Encoder::new(args)).await?;
     let is_json = args.json || encoder.has_values();
     // Create the topic before the user types the first line.

@@ -41,8 +41,8 @@ pub(crate) fn run(args: &QuickstartArgs) -> Result<(), Failure> {
     if args.nodes > 1 {
         return super::on_client_runtime(failover::run(args));
     }
-    let (mut dir, mut port) =
-        (args.data_dir.clone().unwrap_or(USUAL_DIR.into()), args.port.unwrap_or(USUAL_PORT));
+    let mut dir = args.data_dir.clone().unwrap_or(USUAL_DIR.into());
+    let mut port = args.port.unwrap_or(USUAL_PORT);
     // Only what the user has left open may change.
     loop {
         match alone(args, &dir, port)? {
@@ -67,7 +67,8 @@ fn alone(args: &QuickstartArgs, dir: &Path, port: u16) -> Result<Option<Failure>
     let env = Env::system();
     let began = env.clock.monotonic();
     let config = configuration(dir, port)?;
-    let (runtime, data) = (start::runtime(&config)?, config.log_dirs.clone());
+    let runtime = start::runtime(&config)?;
+    let data = config.log_dirs.clone();
     let mut signals = runtime.block_on(async { StopSignals::listen() })?;
     let mut is_stopped = false;
     let gives_up = async { is_stopped = timeout(CLUSTER_WAIT, signals.asked()).await.is_some() };
@@ -106,7 +107,8 @@ fn alone(args: &QuickstartArgs, dir: &Path, port: u16) -> Result<Option<Failure>
             output::print(&protocols::examples(kafka, console, &start::served(&running)))?;
         }
 
-        let (walser, bootstrap) = (output::program(), start::bootstrap(&running));
+        let walser = output::program();
+        let bootstrap = start::bootstrap(&running);
         output::print(&format!(
             "\nThe broker keeps serving; Ctrl-C stops it. In another terminal:\n\
              \x20 {walser} topic create hello --if-not-exists{bootstrap}\n\

@@ -46,7 +46,8 @@ pub(super) async fn between(
     let held = find(Position::Start).await?.into_iter().zip(find(Position::End).await?);
     let wanted = find(span.start).await?.into_iter().zip(find(span.end).await?);
     let ranges = held.zip(wanted).filter_map(|((start, end), (from, before))| {
-        let (start, end) = (start.offset?, end.offset?);
+        let start = start.offset?;
+        let end = end.offset?;
         // A time after the last record means the end.
         let inside = |offset: Option<Offset>| offset.unwrap_or(end).min(end).max(start);
         Some((from.place, inside(from.offset)..inside(before.offset)))
@@ -81,7 +82,8 @@ impl RangeReader {
 
     /// The records of the next round of fetches, which may be none. `None` at the end.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<ConsumedRecord>>, Failure> {
-        let (left, deadline) = (self.left(), Deadline::after(STUCK_AFTER));
+        let left = self.left();
+        let deadline = Deadline::after(STUCK_AFTER);
         while let Some((place, range)) = self.unread.first_key_value() {
             if deadline.has_passed() {
                 return Err(Failure::failed(format!(

@@ -45,7 +45,8 @@ pub(crate) async fn run(verb: SchemaVerb) -> Result<(), Failure> {
 }
 
 async fn list(args: &ListArgs) -> Result<(), Failure> {
-    let (server, prefix) = (open(&args.target)?, args.prefix.clone().unwrap_or_default());
+    let server = open(&args.target)?;
+    let prefix = args.prefix.clone().unwrap_or_default();
     let subjects =
         |shown| server.get::<Vec<String>>(Call::Subjects { prefix: prefix.clone(), shown });
     let live = subjects(Shown::Live).await?;
@@ -67,7 +68,8 @@ async fn list(args: &ListArgs) -> Result<(), Failure> {
         let is_live = live.contains(&subject);
         let mut found = latest.remove(&subject);
         if found.is_none() && is_live {
-            let (subject, which) = (subject.clone(), Which::Latest);
+            let subject = subject.clone();
+            let which = Which::Latest;
             // A user may be allowed to see a subject's name, and not its schemas.
             let answer = server.call(Call::Version { subject, which, shown: Shown::Live }).await?;
             found = answer.ok().as_ref().map(summary);
@@ -136,16 +138,19 @@ async fn versions(args: &VersionsArgs) -> Result<(), Failure> {
 async fn register(args: &RegisterArgs) -> Result<(), Failure> {
     let server = open(&args.target)?;
     let submission = file::submission(&server, &args.file, &args.how).await?;
-    let (subject, normalize) = (args.subject.clone(), args.how.normalize);
+    let subject = args.subject.clone();
+    let normalize = args.how.normalize;
     let it: Version = server.get(Call::Register { subject, submission, normalize }).await?;
-    let (subject, id) = (harmless(&it.subject), it.definition.id);
+    let subject = harmless(&it.subject);
+    let id = it.definition.id;
     let text = format!("the schema is version {} of {subject}, with id {id}\n", it.version);
     Ok(output::report(args.target.remote.output, &json!(it), &text)?)
 }
 
 async fn check(args: &CheckArgs) -> Result<(), Failure> {
     let server = open(&args.target)?;
-    let (subject, against) = (args.place.subject.clone(), args.place.version);
+    let subject = args.place.subject.clone();
+    let against = args.place.version;
     let submission = file::submission(&server, &args.file, &args.how).await?;
     let call = Call::Check { subject, submission, normalize: args.how.normalize, against };
     let verdict: Verdict = server.get(call).await?;
@@ -165,7 +170,8 @@ async fn check(args: &CheckArgs) -> Result<(), Failure> {
 }
 
 async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
-    let (server, name) = (open(&args.target)?, &args.place.subject);
+    let server = open(&args.target)?;
+    let name = &args.place.subject;
     let mut doomed = server.numbers(name).await?;
     if doomed.is_empty() {
         return Err(no_subject(&server, name).await);

@@ -82,7 +82,9 @@ fn mode_of(args: &DeclareArgs) -> Mode {
         Mode::Keyed(Keyed::with(
             per,
             args.durable,
-            (args.idle.map(ms), args.timeout.map(ms), args.mailbox),
+            args.idle.map(ms),
+            args.timeout.map(ms),
+            args.mailbox,
         ))
     };
     match (&args.topic, args.every) {

@@ -59,7 +59,8 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
             output::print(&format!("attention  {problem}\n"))?;
         }
         output::print(&listen::how_to_connect(&config, &running))?;
-        let (program, bootstrap) = (output::program(), bootstrap(&running));
+        let program = output::program();
+        let bootstrap = bootstrap(&running);
         output::print(&format!("next       {program} topic create hello{bootstrap}\n"))?;
         until_stopped(running, signals).await
     });

@@ -28,7 +28,8 @@ pub(super) async fn run(request: impl AdminRequest, args: &ReceiveArgs) -> Resul
 #[env::boxed(?Send)]
 async fn follow(node: &Node, token: String, args: &ReceiveArgs) -> Result<(), Failure> {
     let ask = |next| node.administer::<Vec<Received>>(InsightRequest::Receive(token.clone(), next));
-    let (mut signals, mut left) = (StopSignals::listen()?, args.max);
+    let mut signals = StopSignals::listen()?;
+    let mut left = args.max;
     eprintln!("subscribed");
     while left != Some(0) {
         let mut asking = std::pin::pin!(ask(Next::Take(left.unwrap_or(u32::MAX))));
@@ -68,7 +69,8 @@ pub(super) fn is_piped() -> bool {
 
 /// Prints on a thread of its own, so that a blocked output does not hold up signals.
 async fn print_aside(messages: Vec<Received>, args: &ReceiveArgs) -> Result<(), Failure> {
-    let (format, is_verbose) = (args.remote.output, args.verbose);
+    let format = args.remote.output;
+    let is_verbose = args.verbose;
     let (done, outcome) = tokio::sync::oneshot::channel();
     std::thread::Builder::new().spawn(move || done.send(print(&messages, format, is_verbose)))?;
     Ok(outcome.await.map_err(|_| Failure::failed("the output has failed"))??)

@@ -89,7 +89,8 @@ struct Update<'a> {
 
 impl Update<'_> {
     fn text(&self, cluster: &Cluster) -> String {
-        let (topics, groups) = (self.topics(), self.groups());
+        let topics = self.topics();
+        let groups = self.groups();
         let all = self.now.bounds.ends.keys().cloned();
         let rate = self.rate(all, &self.before.bounds.ends, &self.now.bounds.ends).unwrap_or(0);
         let brokers = cluster.info().brokers.len();
@@ -149,7 +150,8 @@ impl Update<'_> {
             let rate = earlier.get(&(&it.group.id, &it.topic)).and_then(|earlier| {
                 self.rate(offsets.keys().cloned(), &earlier.offsets(), &offsets)
             });
-            let (rate, lag) = (self.cell(rate, thousands), self.cell(lag, thousands));
+            let rate = self.cell(rate, thousands);
+            let lag = self.cell(lag, thousands);
             rows.push([json!(it.group.id), json!(it.group.state), json!(*it.topic), rate, lag]);
         }
         rows

@@ -17,7 +17,8 @@ fn hex(text: &str) -> Vec<u8> {
 #[test]
 fn arrays_of_a_billion_entries_close_the_connection_and_cost_nothing() {
     let target = Target::start("hostile-arrays", &[]);
-    let (wide, compact) = (&BILLION[..], &COMPACT_BILLION[..]);
+    let wide = &BILLION[..];
+    let compact = &COMPACT_BILLION[..];
     // API key, version, and the fields before the array: no transactional id, acks, timeout and so
     // on.
     for (what, key, version, before, billion) in [

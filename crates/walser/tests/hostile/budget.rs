@@ -29,7 +29,8 @@ fn clients_that_hold_the_whole_budget_between_them_all_finish() {
     std::thread::scope(|scope| {
         for _ in 0..count {
             scope.spawn(|| {
-                let (frame, mut peer) = (large(), target.connect());
+                let frame = large();
+                let mut peer = target.connect();
                 let (first, second) = frame.split_at(450_000);
                 assert!(peer.send(first));
                 // All have sent half of their request, together fourteen times the budget.

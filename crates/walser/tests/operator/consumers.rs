@@ -78,7 +78,8 @@ fn numbers(bytes: &[u8], end: &[u8]) -> Vec<usize> {
 }
 
 fn fill(fleet: &Fleet, queue: &str, numbers: std::ops::Range<usize>) {
-    let (mut line, padding) = (Line::stomp(fleet, 1), "x".repeat(1_000));
+    let mut line = Line::stomp(fleet, 1);
+    let padding = "x".repeat(1_000);
     for number in numbers {
         line.send(format!("SEND\ndestination:/queue/{queue}\n\n{padding}[{number:04}]\0"));
     }
@@ -103,7 +104,8 @@ impl Consumer {
     }
 
     fn subscribe(&mut self, has_heartbeats: bool) {
-        let (queue, line) = (self.queue.clone(), &mut self.line);
+        let queue = self.queue.clone();
+        let line = &mut self.line;
         if self.way == Way::WebSocket {
             line.send("GET / HTTP/1.1\r\nhost: localhost\r\nconnection: upgrade\r\nupgrade: websocket\r\nsec-websocket-version: 13\r\nsec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n");
             line.expect("\r\n\r\n");

@@ -93,10 +93,8 @@ fn a_lower_factor_keeps_an_intact_copy() {
 fn damage_on_all_replicas_does_not_make_other_damage_count_as_hopeless() {
     let (fleet, intact) = filled();
     let flip = |node: i32, batch: usize| {
-        let (at, file) = (
-            batch * intact.len() / 6 - 2,
-            disk().open(&segment(&fleet, node), OpenMode::Write).unwrap(),
-        );
+        let at = batch * intact.len() / 6 - 2;
+        let file = disk().open(&segment(&fleet, node), OpenMode::Write).unwrap();
         file.write_all_at(&[IoSlice::new(&[content(&fleet, node)[at] ^ 4])], at as u64).unwrap();
     };
     (1..=3).for_each(|node| flip(node, 1));

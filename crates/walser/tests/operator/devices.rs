@@ -76,10 +76,12 @@ impl Line {
     /// Reads up to the end of these bytes.
     #[track_caller]
     pub fn expect(&mut self, wanted: impl AsRef<[u8]>) {
-        let (wanted, mut seen) = (wanted.as_ref(), Vec::new());
+        let wanted = wanted.as_ref();
+        let mut seen = Vec::new();
         while !seen.ends_with(wanted) {
             let read = self.0.read_until(*wanted.last().unwrap(), &mut seen);
-            let (wanted, seen) = (wanted.escape_ascii(), seen.escape_ascii());
+            let wanted = wanted.escape_ascii();
+            let seen = seen.escape_ascii();
             assert!(read.is_ok_and(|it| it > 0), "{wanted} never came, only {seen}");
         }
     }
@@ -91,7 +93,8 @@ impl Line {
 
     /// Reads all that comes, or only up to the end of `last`.
     pub fn read_up_to(&mut self, last: Option<&[u8]>) -> Vec<u8> {
-        let (mut seen, end) = (Vec::new(), last.and_then(<[u8]>::last).map_or(0, |it| *it));
+        let mut seen = Vec::new();
+        let end = last.and_then(<[u8]>::last).map_or(0, |it| *it);
         while last.is_none_or(|it| !seen.ends_with(it))
             && self.0.read_until(end, &mut seen).is_ok_and(|it| it > 0)
         {}

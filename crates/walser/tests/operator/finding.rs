@@ -33,7 +33,8 @@ fn api(fleet: &Fleet, node: i32, query: &str) -> Value {
 
 /// The records of all pages.
 fn pages(fleet: &Fleet, node: i32, query: &str) -> String {
-    let (mut page, mut records) = (api(fleet, node, query), Vec::new());
+    let mut page = api(fleet, node, query);
+    let mut records = Vec::new();
     loop {
         records.append(page["records"].as_array_mut().unwrap());
         let Some(cursor) = page["cursor"].as_str() else { return json!(records).to_string() };

@@ -173,10 +173,8 @@ impl Fleet {
     /// Puts the copy in the place of the folder. Files keep their identity if `is_in_place`, as after the rollback of a
     /// disk's snapshot.
     pub fn restore(&self, node: i32, is_in_place: bool) {
-        let (file, kept) = (
-            self.folder(node).join("__cluster_metadata/incarnation"),
-            self.sandbox.path("incarnation"),
-        );
+        let file = self.folder(node).join("__cluster_metadata/incarnation");
+        let kept = self.sandbox.path("incarnation");
         disk().rename(&file, &kept).unwrap();
         self.wipe(node);
         copy(self.sandbox.path(&format!("backup-{node}")), self.folder(node));
@@ -194,8 +192,8 @@ impl Fleet {
 
     /// Restores the records and keeps the metadata, so that nothing shows the folder to be old.
     pub fn restore_unnoticed(&self, node: i32) {
-        let (metadata, kept) =
-            (self.folder(node).join("__cluster_metadata"), self.sandbox.path("metadata"));
+        let metadata = self.folder(node).join("__cluster_metadata");
+        let kept = self.sandbox.path("metadata");
         disk().rename(&metadata, &kept).unwrap();
         self.restore_records(node);
         disk().remove_dir_all(&metadata).unwrap();

@@ -50,8 +50,8 @@ fn a_node_that_wakes_stores_nothing_of_clients_that_have_moved_on() {
     fleet.until_whole(1, 3);
     let healthy = leader(&fleet, "mqtt");
     let frozen = healthy % 3 + 1;
-    let (mut device, mut nats) =
-        (Device::connect(&fleet, frozen, "device"), Line::nats(&fleet, frozen));
+    let mut device = Device::connect(&fleet, frozen, "device");
+    let mut nats = Line::nats(&fleet, frozen);
     fleet.freeze(frozen, |fleet| {
         device.post(1, "valve", "old");
         nats.send("PUB events 3\r\nold\r\n");
@@ -79,8 +79,10 @@ fn a_lone_node_that_was_paused_stores_what_has_arrived_meanwhile() {
 fn a_full_disk_holds_publishers_back_for_longer_than_a_call_may_take() {
     let fleet = Fleet::of(1, &[PROTOCOLS]);
     fleet.out(1, "service declare events --topic mqtt");
-    let (mut stomp, mut amqp) = (Line::stomp(&fleet, 1), Line::amqp(&fleet, 1));
-    let (mut leaving, mut nats) = (Line::amqp(&fleet, 1), Line::nats(&fleet, 1));
+    let mut stomp = Line::stomp(&fleet, 1);
+    let mut amqp = Line::amqp(&fleet, 1);
+    let mut leaving = Line::amqp(&fleet, 1);
+    let mut nats = Line::nats(&fleet, 1);
     let mut devices = [0, 1, 2].map(|qos| (qos, Device::connect(&fleet, 1, &format!("d{qos}"))));
     devices[1].1.publish(1, "name", "before");
     send(&mut stomp, "before");
@@ -143,7 +145,8 @@ fn subscribers_get_what_is_published_after_a_recovery_of_its_topic() {
     back_up(&mut fleet, lost);
 
     let subscribe = |id, filter| Device::connect(&fleet, node, id).subscribe(filter);
-    let (mut online, mut away) = (subscribe("clean", "name"), subscribe("away", "name"));
+    let mut online = subscribe("clean", "name");
+    let mut away = subscribe("away", "name");
     let mut silent = subscribe("silent", "name");
     let mut nats = Line::nats(&fleet, node);
     nats.send("SUB name 1\r\nPING\r\n");

@@ -136,7 +136,9 @@ async fn describe(cluster: &Cluster, sandbox: &Sandbox) -> Result<String, Client
     let mut text = contents(cluster, &GROUPS).await?;
     writeln!(text, "share group {SHARE_GROUP}").unwrap();
     for queue in Admin::new(cluster).share_offsets(SHARE_GROUP).await? {
-        let (topic, partition, left) = (queue.place.topic, queue.place.partition, queue.lag);
+        let topic = queue.place.topic;
+        let partition = queue.place.partition;
+        let left = queue.lag;
         writeln!(text, "  {topic} {partition}: from {}, {left:?} left", queue.start).unwrap();
     }
     let login = sandbox.write("app.properties", APP_LOGIN);

@@ -142,9 +142,11 @@ impl Amqp {
         }
         assert_eq!(answer[..4], [0, 60, 0, 71], "{}", answer.escape_ascii());
         let mut names = &answer[13..];
-        let (_exchange, key) = (take_sized(1, &mut names), text(take_sized(1, &mut names)));
+        let _exchange = take_sized(1, &mut names);
+        let key = text(take_sized(1, &mut names));
         let header = self.frame();
-        let (flags, mut rest) = (header[12], &header[14..]);
+        let flags = header[12];
+        let mut rest = &header[14..];
         // The properties up to the priority; 0 stands for a single byte.
         let [_, _, table, _, priority] =
             [(7, 1), (6, 1), (5, 4), (4, 0), (3, 0)].map(|(bit, width)| {

@@ -205,7 +205,8 @@ fn three_nodes_report_lag_and_return_what_bench_wrote() {
     broker.out(&words("group seek ahead t --to 9"));
     broker.out(&words("group seek behind u --to 2"));
     let row = |group, topic, lag| json!({"group": group, "state": "Empty", "topic": topic, "partitions": 3, "lag": lag});
-    let (ahead, behind) = (row("ahead", "t", 3), row("behind", "u", 24));
+    let ahead = row("ahead", "t", 3);
+    let behind = row("behind", "u", 24);
     assert_eq!(broker.json(&words("group lag")), json!([behind, ahead]));
     assert_eq!(broker.json(&words("group lag --topic t")), json!([ahead]));
     assert_eq!(broker.json(&words("group lag behind")), json!([behind]));

@@ -52,7 +52,8 @@ impl Log {
     }
 
     fn copy_and_truncate(&self, to: &str) {
-        let (disk, log) = (disk(), self.home.path("app.log"));
+        let disk = disk();
+        let log = self.home.path("app.log");
         disk.copy(&log, &self.home.path(to)).unwrap();
         disk.open(&log, OpenMode::Write).unwrap().set_len(0).unwrap();
     }

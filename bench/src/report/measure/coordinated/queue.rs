@@ -39,7 +39,8 @@ pub(super) fn fill(peer: &Peer) -> Result<()> {
 pub(super) fn run(peer: &Peer, group: &str, members: u32) -> Result<Figures> {
     Client::connect(peer.address)?.set_group(group, "share.auto.offset.reset", "earliest")?;
     let connect = |number| {
-        let (client, id) = (coordinator(peer, GROUP, group)?, member_id(number));
+        let client = coordinator(peer, GROUP, group)?;
+        let id = member_id(number);
         Ok(Member { client, group: group.into(), id, epoch: 0, assigned: Vec::new() })
     };
     let mut members = (0..members).map(connect).collect::<Result<Vec<_>>>()?;
@@ -116,7 +117,8 @@ impl Member {
             topics: self.assigned.iter().map(topic).collect(),
             ..Default::default()
         };
-        let (began, mut held) = (now(), 0);
+        let began = now();
+        let mut held = 0;
         while accepted.load(Relaxed) < written && began.elapsed() < PATIENCE {
             let answer = self.client.ask(VERSION, &request)?;
             refuse(answer.error_code, "share fetch")?;

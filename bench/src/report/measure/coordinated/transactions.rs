@@ -26,7 +26,8 @@ pub(super) fn run(peer: &Peer, name: &str, partitions: u32, seconds: f64) -> Res
     let mut producers = (0..PRODUCERS).map(start).collect::<Result<Vec<_>>>()?;
     let (counts, took) = Took::of(peer, || {
         at_once(&mut producers, |producer| {
-            let (began, mut count) = (now(), 0_u32);
+            let began = now();
+            let mut count = 0_u32;
             while began.elapsed().as_secs_f64() < seconds {
                 producer.write(partitions)?;
                 producer.commit()?;

@@ -109,7 +109,8 @@ pub(crate) async fn http(
 ) -> (String, Arc<Mutex<Vec<Request>>>) {
     let (mut listener, address) = listen().await;
     let requests = Arc::new(Mutex::new(Vec::new()));
-    let (seen, script) = (requests.clone(), Arc::new(script));
+    let seen = requests.clone();
+    let script = Arc::new(script);
     let (last, mut ended) = tokio::sync::mpsc::unbounded_channel();
     env::spawn(async move {
         for connection in 0.. {
@@ -117,8 +118,10 @@ pub(crate) async fn http(
                 accepted = listener.accept() => accepted.unwrap().0,
                 _ = ended.recv() => return,
             };
-            let (seen, script, tls, last) =
-                (seen.clone(), script.clone(), tls.clone(), last.clone());
+            let seen = seen.clone();
+            let script = script.clone();
+            let tls = tls.clone();
+            let last = last.clone();
             env::spawn(async move {
                 let mut stream = BufStream::<Box<dyn Io>>::new(match tls {
                     Some(tls) => Box::new(tls.accept(stream).await.ok()?),

@@ -104,14 +104,12 @@ impl Slot {
         let count = |test: fn(Progress) -> bool| {
             message.deliveries.iter().filter(|it| test(it.progress)).count() as u8
         };
-        let (open_count, given_up_count) =
-            (count(|it| it.next().is_some()), count(Progress::is_given_up));
+        let open_count = count(|it| it.next().is_some());
+        let given_up_count = count(Progress::is_given_up);
         let attempts = || message.deliveries.iter().filter_map(|it| it.progress.attempt_end());
         let open_ms = attempts().fold(message.expires, i64::max).saturating_sub(time).max(0);
-        let (is_trying, open_secs) = (
-            attempts().next().is_some(),
-            open_ms.unsigned_abs().div_ceil(1000).try_into().unwrap_or(u32::MAX),
-        );
+        let is_trying = attempts().next().is_some();
+        let open_secs = open_ms.unsigned_abs().div_ceil(1000).try_into().unwrap_or(u32::MAX);
         Slot {
             id,
             template: message.template,

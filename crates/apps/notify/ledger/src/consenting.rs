@@ -85,7 +85,8 @@ impl<'b> Visit<'_, 'b> {
         answers: &Answers,
         number: u64,
     ) -> Entry {
-        let (id, item) = (template.id, answers.item.as_deref());
+        let id = template.id;
+        let item = answers.item.as_deref();
         match (accepts, template.latest.kind) {
             (true, kind) => self.credit(id, item, kind, self.turn.now),
             (false, _) if answers.are_kept => drop(self.withdraw(id, None, number)),
@@ -185,7 +186,8 @@ impl<'b> Visit<'_, 'b> {
         origin: Origin,
         number: u64,
     ) -> Counts {
-        let (mut counts, named) = (Counts::default(), item.filter(|it| !it.is_empty()));
+        let mut counts = Counts::default();
+        let named = item.filter(|it| !it.is_empty());
         self.note_if_changed(|visit| {
             counts = visit.withdraw(template, item, number);
             // A page must ask again.
@@ -208,7 +210,8 @@ impl<'b> Visit<'_, 'b> {
     }
 
     fn note_if_changed(&mut self, change: impl FnOnce(&mut Self) -> Entry) {
-        let (head, records) = (self.head.clone(), self.turn.records.len());
+        let head = self.head.clone();
+        let records = self.turn.records.len();
         let entry = change(self);
         if head != self.head || records != self.turn.records.len() {
             self.note(vec![entry]);

@@ -36,7 +36,9 @@ impl Delivery {
 
 impl Ledger {
     pub(crate) fn begin_attempts(&mut self, turn: &mut Turn<'_>, terms: &Terms) -> Vec<Parcel> {
-        let (mut parcels, mut busy, mut after) = (Vec::new(), BTreeSet::new(), Bound::Unbounded);
+        let mut parcels = Vec::new();
+        let mut busy = BTreeSet::new();
+        let mut after = Bound::Unbounded;
         while parcels.len() < terms.count && !turn.is_spent() {
             let due = self
                 .queues
@@ -65,8 +67,10 @@ impl Visit<'_, '_> {
     }
 
     fn begin_attempt(&mut self, id: Id, terms: &Terms) -> Option<Parcel> {
-        let (mut message, now) = (self.message(id)?, self.turn.now);
-        let (is_barred, has_expired) = (self.obstacle(&message).is_some(), now >= message.expires);
+        let mut message = self.message(id)?;
+        let now = self.turn.now;
+        let is_barred = self.obstacle(&message).is_some();
+        let has_expired = now >= message.expires;
         let is_due = |it: &&mut Delivery| {
             it.channel == terms.channel && it.progress.next().is_some_and(|it| it <= now)
         };
@@ -85,7 +89,8 @@ impl Visit<'_, '_> {
         };
         let begins = delivery.progress.next().is_some();
         if begins {
-            (delivery.attempts, delivery.ticket) = (delivery.attempts + 1, terms.ticket);
+            delivery.attempts += 1;
+            delivery.ticket = terms.ticket;
         }
         self.put(id, &message);
         let contact = (self.head.email.clone(), self.head.openid.clone());
@@ -99,8 +104,8 @@ impl Visit<'_, '_> {
         number: u64,
     ) -> Reply {
         let Some(mut message) = self.message(id) else { return Reply::Done };
-        let (now, is_withdrawn) =
-            (self.turn.now, matches!(self.obstacle(&message), Some(Ending::Withdrawn(_))));
+        let now = self.turn.now;
+        let is_withdrawn = matches!(self.obstacle(&message), Some(Ending::Withdrawn(_)));
         let is_awaited = |it: &&mut Delivery| match it.progress {
             _ if it.channel != channel || it.ticket != ticket => false,
             // The outcome has only come late.
@@ -135,7 +140,8 @@ impl Visit<'_, '_> {
     }
 
     pub fn resend(&mut self, id: Id, channel: &str) -> Outcome {
-        let (mut message, now) = (self.message(id).ok_or(Refusal::NoMessage)?, self.turn.now);
+        let mut message = self.message(id).ok_or(Refusal::NoMessage)?;
+        let now = self.turn.now;
         match self.obstacle(&message) {
             Some(Ending::SwitchedOff) => return Err(Refusal::SwitchedOff),
             Some(Ending::Banned) => return Err(Refusal::Banned),
@@ -147,7 +153,8 @@ impl Visit<'_, '_> {
             .iter_mut()
             .find(|it| it.channel == channel && it.progress.is_given_up());
         let delivery = delivery.ok_or(Refusal::NotGivenUp)?;
-        (delivery.progress, delivery.failures) = (Progress::Waiting(now), 0);
+        delivery.progress = Progress::Waiting(now);
+        delivery.failures = 0;
         message.expires = message.expires.max(now + self.turn.doubt_ms + RESEND_MS);
         self.put(id, &message);
         Ok(Reply::Message(id, Box::new(message), false))

@@ -172,7 +172,7 @@ impl Ledger {
                     Scan::Cancel(which, number) => Ok(self.cancel_all(turn, range, &which, number)),
                     Scan::Users(limit) => Ok(self.list_users(turn.catalog, range, limit)),
                     Scan::Messages { filter, skip, limit } => {
-                        Ok(self.list_messages(range, filter, (skip, limit)))
+                        Ok(self.list_messages(range, filter, skip, limit))
                     }
                 }
             }
@@ -294,7 +294,8 @@ impl Ledger {
     }
 
     fn changes_since(&mut self, since: Option<Mark>) -> Reply {
-        let (changes, (life, end)) = (self.changes.get_or_insert_default(), self.mark);
+        let changes = self.changes.get_or_insert_default();
+        let (life, end) = self.mark;
         let count = since
             .filter(|it| it.0 == life)
             .and_then(|it| usize::try_from(end.checked_sub(it.1)?).ok());

@@ -85,8 +85,8 @@ impl Ledger {
             Reading::Standing => Message { values: Vec::new(), page: None, ..slot.message() },
             _ => slot.message(),
         };
-        let (has_more, messages) =
-            (slots.len() < count, slots.into_iter().map(|it| (it.id, shown(it))).collect());
+        let has_more = slots.len() < count;
+        let messages = slots.into_iter().map(|it| (it.id, shown(it))).collect();
         Ok(Reply::Account { head, history, messages, unread: account.unread(catalog), has_more })
     }
 
@@ -109,9 +109,11 @@ impl Ledger {
         &self,
         range: (&str, &str),
         filter: Option<Filter>,
-        (skip, limit): (usize, usize),
+        skip: usize,
+        limit: usize,
     ) -> Reply {
-        let (mut found, mut seen) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut seen = 0;
         let figures = self.by_app.get(range.0).copied().unwrap_or_default();
         let count = match filter {
             None => figures.waiting + figures.ended,

@@ -28,7 +28,8 @@ impl Ledger {
         draft: &Draft,
     ) -> Outcome {
         let Message { template, item, .. } = &draft.message;
-        let (audience, mut counts) = (audience_of(*template, item.as_deref()), Counts::default());
+        let audience = audience_of(*template, item.as_deref());
+        let mut counts = Counts::default();
         let users =
             self.audiences.range((audience, Arc::from(from))..).take_while(|it| it.0 == audience);
         for key in Vec::from_iter(users.take(STEP_MAX + 1).map(|it| it.1.clone())) {
@@ -67,7 +68,8 @@ impl Ledger {
         which: &Cancellation,
         number: u64,
     ) -> Reply {
-        let (mut counts, mut seen) = (Counts::default(), 0);
+        let mut counts = Counts::default();
+        let mut seen = 0;
         let users = self.users_of(range).take(STEP_MAX + 1).map(|(key, account)| {
             (key.clone(), account.slots.iter().filter(|it| it.template == which.template).count())
         });
@@ -173,7 +175,8 @@ impl Visit<'_, '_> {
     }
 
     pub fn do_due(&mut self) {
-        let (now, retention_ms) = (self.turn.now, self.retention_ms());
+        let now = self.turn.now;
+        let retention_ms = self.retention_ms();
         if self.account.next_wake(retention_ms).is_none_or(|it| it > now) {
             return;
         }
@@ -195,7 +198,8 @@ impl Visit<'_, '_> {
 
     /// Returns the counts, and whether the last of the messages that had ended before was sent.
     pub fn cancel(&mut self, which: &Cancellation, ending: Ending) -> (Counts, bool) {
-        let (mut counts, mut last) = (Counts::default(), (i64::MIN, false));
+        let mut counts = Counts::default();
+        let mut last = (i64::MIN, false);
         for (id, mut message) in self
             .select(|it| it.template == which.template)
             .into_iter()

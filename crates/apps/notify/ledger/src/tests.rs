@@ -77,8 +77,8 @@ impl Bench {
     }
 
     fn take(&mut self, request: Request) -> Result<Reply, Refusal> {
-        let (may_write, mut turn) =
-            (request.may_write(), Turn::new(self.now, &self.catalog, self.bytes_max));
+        let may_write = request.may_write();
+        let mut turn = Turn::new(self.now, &self.catalog, self.bytes_max);
         let outcome = self.ledger.take(&mut turn, request);
         assert!(may_write || turn.records.is_empty());
         self.log.extend(turn.records);
@@ -152,7 +152,9 @@ impl Bench {
     }
 
     fn scan(&mut self, scan: &Scan) -> (Counts, usize) {
-        let (mut all, mut next, mut steps) = (Counts::default(), Some(String::new()), 0);
+        let mut all = Counts::default();
+        let mut next = Some(String::new());
+        let mut steps = 0;
         while let Some(from) = next {
             let Ok(Reply::Counts(counts, rest)) =
                 self.take(Request::Scan { app: (APP, "a".into()), from, scan: scan.clone() })
@@ -160,7 +162,8 @@ impl Bench {
                 panic!()
             };
             all += counts;
-            (next, steps) = (rest, steps + 1);
+            next = rest;
+            steps += 1;
         }
         (all, steps)
     }
@@ -349,7 +352,8 @@ fn retries_end_with_the_message_and_a_person_can_resend_it() {
 
 #[test]
 fn a_broadcast_takes_several_steps_and_its_repetition_reaches_only_newcomers() {
-    let (mut bench, count) = (Bench::new(), 2 * STEP_MAX as u64 + 1);
+    let mut bench = Bench::new();
+    let count = 2 * STEP_MAX as u64 + 1;
     (0..count).for_each(|it| bench.accept(&it.to_string(), LONG, Some("x")));
     bench.accept("other", LONG, None);
     let broadcast = Scan::Broadcast(draft(LONG, Some("x"), "1", 9));
@@ -395,8 +399,8 @@ fn one_application_leaves_memory_for_others() {
         let is_taken = |user: &u64| {
             let mut turn = Turn::new(1, &bench.catalog, 1_000_000);
             turn.has_logins = true;
-            let (key, ask) =
-                (key_of(name, &user.to_string()), Ask::Contact(Some("u@a.test".into()), None));
+            let key = key_of(name, &user.to_string());
+            let ask = Ask::Contact(Some("u@a.test".into()), None);
             bench.ledger.take(&mut turn, Request::User { app, key, number: *user, ask }).is_ok()
         };
         (1..100_000).take_while(is_taken).count()
@@ -511,7 +515,8 @@ fn a_used_key_with_other_content_is_refused_in_answers_and_broadcasts() {
 
 #[test]
 fn messages_outlast_the_end_of_a_dispute_about_the_time() {
-    let (mut bench, doubt_ms) = (Bench::new(), RETENTION_MS + DAY_MS);
+    let mut bench = Bench::new();
+    let doubt_ms = RETENTION_MS + DAY_MS;
     bench.accept("u", LONG, None);
     for (number, due) in [(100, 0), (101, 1_000)] {
         let mut turn = Turn { doubt_ms, ..Turn::new(bench.now, &bench.catalog, usize::MAX) };

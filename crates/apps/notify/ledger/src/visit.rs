@@ -27,7 +27,8 @@ impl Ledger {
     ) -> R {
         let (key, account) =
             self.users.remove_entry(key).unwrap_or_else(|| (key.into(), Account::default()));
-        let (figures, head) = (account.figures(&key), account.head());
+        let figures = account.figures(&key);
+        let head = account.head();
         turn.visits += 1;
         turn.slots += account.slots.len();
         let mut visit =
@@ -66,7 +67,8 @@ impl Visit<'_, '_> {
             Ask::Switch(is_on) => self.switch(is_on, number),
             Ask::Contact(email, openid) => {
                 self.require_room(false)?;
-                (self.head.email, self.head.openid) = (email, openid);
+                self.head.email = email;
+                self.head.openid = openid;
                 Ok(Reply::Done)
             }
             Ask::Send(draft) => self

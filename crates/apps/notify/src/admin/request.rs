@@ -113,10 +113,10 @@ impl AdminRequest for NotifyRequest {
                 answer(agent.notices(&app, filter, (cursor.as_deref(), PAGE)).await)
             }
             NotifyRequest::Resend(app, user, id, channel) => {
-                answer(agent.resend_notice(&app, &user, (&id, channel)).await)
+                answer(agent.resend_notice(&app, &user, &id, channel).await)
             }
             NotifyRequest::Users(app, cursor) => {
-                answer(agent.notify_users(&app, (cursor.as_deref(), PAGE)).await)
+                answer(agent.notify_users(&app, cursor.as_deref(), PAGE).await)
             }
             NotifyRequest::Export(app, user) => answer(agent.export_user(&app, &user).await),
             NotifyRequest::Contact(app, user, contact) => {

@@ -169,7 +169,7 @@ async fn cancel_one(call: Call, (): ()) -> Result<Json<Message>> {
 async fn resend(call: Call, Json(Resending { channel }): Json<Resending>) -> Result<Json<Message>> {
     Ok(Json(
         agent(&call)
-            .resend_notice(call.name("app"), call.name("user"), (call.name("id"), channel))
+            .resend_notice(call.name("app"), call.name("user"), call.name("id"), channel)
             .await?,
     ))
 }
@@ -177,7 +177,7 @@ async fn resend(call: Call, Json(Resending { channel }): Json<Resending>) -> Res
 async fn users(call: Call, Query(wanted): Query<Users>) -> Result<Json<Paged<Summary>>> {
     Ok(Json(
         agent(&call)
-            .notify_users(call.name("app"), (wanted.cursor.as_deref(), limit(wanted.limit, 100)?))
+            .notify_users(call.name("app"), wanted.cursor.as_deref(), limit(wanted.limit, 100)?)
             .await?,
     ))
 }

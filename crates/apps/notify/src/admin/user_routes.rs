@@ -264,7 +264,8 @@ fn subscriber(call: &Call) -> Result<&Subscriber> {
 /// Counts the connections that have become inbox streams. A proxy has all of them from one address.
 fn stream_counts(app: &App) -> Arc<Counts> {
     struct Streams(Arc<Counts>);
-    let (node, open_files_max) = (Arc::downgrade(&app.gateway), app.open_files_max);
+    let node = Arc::downgrade(&app.gateway);
+    let open_files_max = app.open_files_max;
     let at_start = app.gateway.config();
     let limits = move |_| {
         let config = node.upgrade().map_or_else(|| at_start.clone(), |it| it.config());

@@ -135,7 +135,8 @@ impl LedgerClient {
             !self.remote.node().is_cut_off(),
             "The node cannot reach a majority of the cluster.",
         )?;
-        let (router, task) = (&self.remote.router, AskLedger(partition, request));
+        let router = &self.remote.router;
+        let task = AskLedger(partition, request);
         let mut patience = router.within(CALL_TIME_MAX);
         patience.retries_until = router.now() + NODE_WAIT;
         let Noted(noted) =
@@ -144,13 +145,14 @@ impl LedgerClient {
     }
 
     pub(crate) async fn ask(&self, person: &Person, ask: Ask) -> Outcome<Reply> {
-        self.ask_as((person.app.id, &person.key), self.random(), ask).await
+        self.ask_as(person.app.id, &person.key, self.random(), ask).await
     }
 
     /// The same under a number that a repetition by the client has too.
     pub(crate) async fn ask_as(
         &self,
-        (app, key): (u32, &str),
+        app: u32,
+        key: &str,
         number: u64,
         ask: Ask,
     ) -> Outcome<Reply> {
@@ -171,7 +173,8 @@ impl LedgerClient {
     /// Takes a scan through all partitions. One that fails does not keep the others from their end.
     pub(crate) async fn scan(&self, app: &App, scan: &Scan) -> Outcome<Counts> {
         let through = |partition| async move {
-            let (mut all, mut next) = (Counts::default(), Some(String::new()));
+            let mut all = Counts::default();
+            let mut next = Some(String::new());
             while let Some(from) = next {
                 let Reply::Counts(counts, rest) =
                     self.step(partition, app, from, scan.clone()).await?
@@ -203,7 +206,8 @@ impl LedgerClient {
         };
         let noted = match request {
             Request::Changes(since) => {
-                let (mut news, until) = (self.ledgers.news(), Deadline::after(CHANGES_WAIT));
+                let mut news = self.ledgers.news();
+                let until = Deadline::after(CHANGES_WAIT);
                 loop {
                     news.mark_unchanged();
                     match ask(Request::Changes(since)).await? {

@@ -32,8 +32,8 @@ fn ms(time: Duration) -> i64 {
 
 /// Ends all senders once their attempts have reported.
 pub(crate) async fn finish(client: &LedgerClient) {
-    let (closing, (closed, is_closed)) =
-        (client.is_closed.clone(), tokio::sync::oneshot::channel());
+    let closing = client.is_closed.clone();
+    let (closed, is_closed) = tokio::sync::oneshot::channel();
     // A writer that waits keeps new attempts from beginning, so it must outlast this call.
     client.remote.spawn(async move {
         *closing.write().await = true;
@@ -47,7 +47,8 @@ pub(crate) async fn patrol(client: Arc<LedgerClient>) {
     let mut quiet = 0;
     loop {
         sleep(PATROL.0).await;
-        let (mut stranded, mut full) = (BTreeMap::<String, usize>::new(), 0);
+        let mut stranded = BTreeMap::<String, usize>::new();
+        let mut full = 0;
         client.ledgers.look(|ledger, bytes_max| {
             full += usize::from(ledger.total().bytes >= bytes_max);
             for (channel, count) in
@@ -79,10 +80,12 @@ pub(crate) async fn patrol(client: Arc<LedgerClient>) {
 
 pub(crate) async fn run(client: Arc<LedgerClient>, channel: Arc<Channel>) {
     let ledgers = &client.ledgers;
-    let (mut news, mut running) = (ledgers.news(), JoinSet::new());
+    let mut news = ledgers.news();
+    let mut running = JoinSet::new();
     loop {
         news.mark_unchanged();
-        let (now, mut next) = (client.remote.now_ms(), ledgers.next_attempts(&channel.name));
+        let now = client.remote.now_ms();
+        let mut next = ledgers.next_attempts(&channel.name);
         next.sort_unstable_by_key(|it| it.1);
         for (partition, _) in next.iter().filter(|it| it.1 <= now) {
             while running.try_join_next().is_some() {}
@@ -107,8 +110,8 @@ pub(crate) async fn run(client: Arc<LedgerClient>, channel: Arc<Channel>) {
                 _ => continue,
             };
             for parcel in parcels {
-                let (attempt, open) =
-                    (deliver(client.clone(), channel.clone(), parcel, is_recorded), open.clone());
+                let attempt = deliver(client.clone(), channel.clone(), parcel, is_recorded);
+                let open = open.clone();
                 running.spawn(attempt.map(|()| drop(open)));
             }
         }
@@ -167,7 +170,7 @@ async fn deliver(
     let number = client.random();
     // The partition may have another leader by now. Without the report, that would repeat the attempt or call it unknown.
     while let Err(failure) =
-        client.ask_as((parcel.app, &parcel.key), number, Ask::Report(report.clone())).await
+        client.ask_as(parcel.app, &parcel.key, number, Ask::Report(report.clone())).await
         && matches!(
             failure.error.kind,
             gateway::Kind::Unavailable | gateway::Kind::TimedOut | gateway::Kind::Busy
@@ -181,7 +184,8 @@ fn notice_of(
     client: &LedgerClient,
     Parcel { app, key, contact, id, message }: &Parcel,
 ) -> Option<Notice> {
-    let (catalog, user) = (client.catalog(), user_in(key));
+    let catalog = client.catalog();
+    let user = user_in(key);
     let (template, definition) = version_of(&catalog, message).ok()??;
     let app = catalog.app(&catalog.by_id(message.template)?.app).filter(|it| it.id == *app)?;
     let (State::Sent { position, .. }, shown) = (message.state, definition.render(&message.values))

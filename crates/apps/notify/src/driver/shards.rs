@@ -43,7 +43,9 @@ pub(crate) struct Hosted {
 
 impl Ledgers {
     pub(crate) fn new(node: Arc<Node>) -> Ledgers {
-        let (news, env, quorum) = (watch::Sender::new(()), node.env.clone(), node.quorum.clone());
+        let news = watch::Sender::new(());
+        let env = node.env.clone();
+        let quorum = node.quorum.clone();
         let coordinator = Coordinator::new(
             env,
             (node, news.clone()),
@@ -109,7 +111,8 @@ impl Hosted {
 
     fn step(
         &mut self,
-        (now, Timestamp(wall)): (Duration, Timestamp),
+        now: Duration,
+        Timestamp(wall): Timestamp,
         change: impl FnOnce(&mut Ledger, &mut Turn<'_>) -> Option<(Token, Answer)>,
     ) -> Step<Hosted> {
         let image = self.node.image();
@@ -165,7 +168,7 @@ impl Machine for Hosted {
         token: Token,
         request: Request,
     ) -> Step<Self> {
-        self.step((now, wall), |ledger, turn| Some((token, Ok(ledger.take(turn, request)))))
+        self.step(now, wall, |ledger, turn| Some((token, Ok(ledger.take(turn, request)))))
     }
 
     fn deadline(&self) -> Option<Duration> {
@@ -173,7 +176,7 @@ impl Machine for Hosted {
     }
 
     fn run_timers(&mut self, now: Duration, wall: Timestamp) -> Step<Self> {
-        self.step((now, wall), |ledger, turn| {
+        self.step(now, wall, |ledger, turn| {
             ledger.tick(turn);
             None
         })

@@ -59,9 +59,11 @@ impl Schemas {
                 None => {}
             }
         }
-        let ((sender, answer), agent) = (tokio::sync::oneshot::channel(), self.agent.clone());
+        let (sender, answer) = tokio::sync::oneshot::channel();
+        let agent = self.agent.clone();
         self.runtime.spawn(async move { drop(sender.send(agent.schema_of(mark).await)) });
-        let (answer, mut known) = (answer.blocking_recv().ok()?, self.known.lock());
+        let answer = answer.blocking_recv().ok()?;
+        let mut known = self.known.lock();
         known.is_away = answer.as_ref().is_err_and(|it| it.error_code.status() >= 500);
         let found = answer.ok().flatten().map(Arc::new);
         known.bytes += 64 + found.as_ref().map_or(0, |it| it.bytes);
@@ -108,8 +110,9 @@ pub(super) async fn encode(
                     Side::Value => (&mut draft.value, draft.is_value_text),
                 };
                 let Some(given) = part else { continue };
-                let (message, text) = (message.as_deref(), String::from_utf8_lossy(given));
-                let encode = |json| parsed.schema.encode_parsed((&json, &text), message);
+                let message = message.as_deref();
+                let text = String::from_utf8_lossy(given);
+                let encode = |json| parsed.schema.encode_parsed(&json, &text, message);
                 let as_text = || parsed.schema.encode(&(*text).into(), message);
                 let payload = match serde_json::from_slice(given) {
                     // A string can hold the JSON, as when it comes from a topic without a schema.

@@ -92,8 +92,9 @@ fn check(request: &Request<'_>) -> Result<Step> {
         .filter(|it| !it.is_empty())
         .map(str::parse)
         .transpose()?;
-    let (subject, submission, normalize) =
-        (request.subject(), request.submission()?, request.flag("normalize"));
+    let subject = request.subject();
+    let submission = request.submission()?;
+    let normalize = request.flag("normalize");
     Ok(Step::Ask(Asked::Check { subject, submission, normalize, against }, |request, verdict| {
         if request.flag("verbose") {
             verdict

@@ -42,8 +42,9 @@ pub(crate) struct Hosted {
 impl Schemas {
     pub(crate) fn new(replicas: Arc<Replicas>) -> Schemas {
         let node = &replicas.node;
-        let (env, quorum, tasks) =
-            (node.env.clone(), node.quorum.clone(), mpsc::unbounded_channel().0);
+        let env = node.env.clone();
+        let quorum = node.quorum.clone();
+        let tasks = mpsc::unbounded_channel().0;
         Schemas {
             coordinator: Arc::new(Coordinator::new(env, replicas, COMMIT_TIMEOUT, quorum, tasks)),
         }
@@ -57,7 +58,8 @@ impl Schemas {
             && draft.definition.id == 0
             && !Hosted::has_room(shard.partition(), None)
         {
-            let (subject, digest) = (subject.clone(), draft.digest);
+            let subject = subject.clone();
+            let digest = draft.digest;
             let look_up = Request::LookUp { subject, digest, shown: registry::Shown::Live };
             if let Ok(known) = self.coordinator.ask(&shard, look_up, None).await? {
                 return Ok(Ok(known));

@@ -55,7 +55,8 @@ fn a_snapshot_keeps_everything_and_tokens_go_with_their_user() {
         expires_ms: 2,
         expires_ms_max: 3,
     };
-    let (mut policy, mut copy) = (Policy::default(), Policy::default());
+    let mut policy = Policy::default();
+    let mut copy = Policy::default();
     let changes = Change::password("u", "secret", b"salt");
     changes
         .iter()

@@ -53,8 +53,15 @@ fn add(count: &AtomicU64, bytes: usize) {
 impl Tcp {
     pub(super) fn new(stream: TcpStream) -> io::Result<Tcp> {
         stream.set_nodelay(true)?;
-        let ((half, other), (received, sent)) = (stream.into_split(), Default::default());
-        Ok(Tcp { half, socket: Arc::new(Socket { half: Mutex::new(Some(other)), received, sent }) })
+        let (half, other) = stream.into_split();
+        Ok(Tcp {
+            half,
+            socket: Arc::new(Socket {
+                half: Mutex::new(Some(other)),
+                received: Default::default(),
+                sent: Default::default(),
+            }),
+        })
     }
 
     pub(super) fn stream(&self) -> &TcpStream {

@@ -124,7 +124,8 @@ mod tests {
 
     #[test]
     fn a_sync_reaches_every_file_and_directory_and_passes_one_that_goes() {
-        let (root, mut seen) = (folder("tree"), Vec::new());
+        let root = folder("tree");
+        let mut seen = Vec::new();
         for name in ["a/b/deep", "gone", "top"] {
             std::fs::write(root.join(name), name).unwrap();
         }
@@ -146,12 +147,10 @@ mod tests {
     async fn a_part_of_a_file_reaches_the_peer() {
         let root = folder("send");
         std::fs::write(root.join("file"), "0123456789").unwrap();
-        let (file, listener) = (
-            File::open(root.join("file")).unwrap(),
-            TcpListener::bind("127.0.0.1:0").await.unwrap(),
-        );
-        let (near, mut text) =
-            (TcpStream::connect(listener.local_addr().unwrap()).await.unwrap(), String::new());
+        let file = File::open(root.join("file")).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut text = String::new();
         near.writable().await.unwrap();
         assert_eq!(send_more(&near, &[IoSlice::new(b"head ")]).unwrap(), 5);
         assert_eq!(send_file(&near, file.as_fd(), 3, 4).unwrap(), 4);

@@ -94,7 +94,8 @@ impl SimDisk {
     #[must_use]
     pub fn of_process(&self) -> SimDisk {
         let process = Some(self.state.lock().generation);
-        let (stall, read_stall) = (self.stall.clone(), self.read_stall.clone());
+        let stall = self.stall.clone();
+        let read_stall = self.read_stall.clone();
         let clock = self.clock.clone();
         SimDisk { state: self.state.clone(), stall, read_stall, process, clock }
     }

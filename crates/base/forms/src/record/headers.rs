@@ -32,7 +32,8 @@ impl Headers {
 
     /// Names and values.
     pub fn iter(&self) -> impl Iterator<Item = (&str, Option<&[u8]>)> {
-        let (mut names, mut values) = (self.names.as_str(), self.values.as_slice());
+        let mut names = self.names.as_str();
+        let mut values = self.values.as_slice();
         self.lengths.iter().map(move |&(name_len, value_len)| {
             let name;
             (name, names) = names.split_at(name_len as usize);

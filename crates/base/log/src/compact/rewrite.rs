@@ -230,7 +230,8 @@ fn finish(
     }
     files::sync_dir(disk, dir)?;
     let extent = Extent { size: extent.size, next };
-    let (log, aborted) = (path.to_owned(), Arc::new(aborted));
+    let log = path.to_owned();
+    let aborted = Arc::new(aborted);
     Ok(Cleaned { base, log, extent, index, aborted, beside })
 }
 

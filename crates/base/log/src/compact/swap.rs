@@ -104,7 +104,8 @@ impl Log {
 
         // Keep the new index in memory: until the renames below, the index file may still be the
         // old one.
-        let (base, extent) = (cleaned.base, cleaned.extent);
+        let base = cleaned.base;
+        let extent = cleaned.extent;
         let new = Arc::new(Segment::compacted(swap, base, extent, &cleaned.index));
         new.aborted.set_filed(&cleaned.aborted);
         {

@@ -515,7 +515,8 @@ fn running_out_of_descriptors_does_not_fence_the_log() {
         seal(&bench);
         // The journal must open its file before descriptors run out.
         bench.log.persist_marks().unwrap();
-        let (sim, first) = (bench.sim.clone(), bench.log.segments.load()[0].clone());
+        let sim = bench.sim.clone();
+        let first = bench.log.segments.load()[0].clone();
         match nth {
             0 => sim.disk.limit_handles(0),
             nth => {

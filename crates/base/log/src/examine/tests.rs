@@ -21,7 +21,8 @@ struct TestSegment {
 
 impl TestSegment {
     fn of(batches: &[(i64, u32)]) -> TestSegment {
-        let (mut bytes, mut places) = (Vec::new(), vec![0]);
+        let mut bytes = Vec::new();
+        let mut places = vec![0];
         for (base, count) in batches {
             let mut builder = BatchBuilder::new(Codec::None);
             for n in 0..*count {
@@ -167,7 +168,8 @@ fn missing_and_zeroed_bytes_are_damage() {
     assert_eq!(segment.flaws(true).len(), 1);
     assert_eq!((segment.flaws(true)[0].first.0, segment.flaws(true)[0].end.0), (15, 22));
     let mut segment = without_gaps();
-    let (from, to) = (segment.places[1], segment.places[4]);
+    let from = segment.places[1];
+    let to = segment.places[4];
     segment.bytes[from..to].fill(0);
     segment.check(&[(1, 4, 12, 20)]);
     let mut segment = without_gaps();
@@ -185,7 +187,8 @@ fn a_batch_inside_a_record_is_not_part_of_the_log() {
     let mut outer = builder.build().unwrap().to_vec();
     outer[..8].copy_from_slice(&12_i64.to_be_bytes());
     outer[12..16].copy_from_slice(&7_i32.to_be_bytes());
-    let (first, last) = (TestSegment::of(&[(10, 2)]), TestSegment::of(&[(13, 2), (15, 1)]));
+    let first = TestSegment::of(&[(10, 2)]);
+    let last = TestSegment::of(&[(13, 2), (15, 1)]);
     let mut segment = TestSegment::of(&[(10, 2), (12, 1), (13, 2), (15, 1)]);
     segment.bytes = [&first.bytes[..], &outer, &last.bytes].concat();
     let ends = first.bytes.len() + outer.len();

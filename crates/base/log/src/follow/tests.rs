@@ -30,7 +30,8 @@ fn compact(bench: &Bench, limit: Offset) {
 fn leader() -> Bench {
     let bench = Bench::new(config());
     for n in 0..120 {
-        let (id, epoch) = (n % 7, LeaderEpoch(n / 40));
+        let id = n % 7;
+        let epoch = LeaderEpoch(n / 40);
         let sequence = n / 7 * 3;
         let mut batch = BatchBuilder::new(if n % 5 == 0 { Codec::Lz4 } else { Codec::None });
         if id < 4 {
@@ -49,7 +50,8 @@ fn leader() -> Bench {
         produce(log, &batch.build().unwrap(), epoch).unwrap();
         if id == 3 {
             let marker = EndTxnMarker { committed: n % 2 == 0, coordinator_epoch: n };
-            let (producer, now) = (ProducerId(3), bench.now());
+            let producer = ProducerId(3);
+            let now = bench.now();
             let marker = BatchBuilder::end_txn(marker, producer, ProducerEpoch(0), now).unwrap();
             log.append_as_leader(&marker, epoch, Origin::Coordinator).unwrap();
         }
@@ -73,7 +75,8 @@ fn follow(leader: &Bench, follower: &Bench, bytes_max: usize) {
 
 fn check_same(leader: &Bench, follower: &Bench, story: &str) {
     assert!(leader.bytes() == follower.bytes(), "{story}: the batches differ");
-    let (one, other) = (&leader.log, &follower.log);
+    let one = &leader.log;
+    let other = &follower.log;
     assert_eq!(one.log_end(), other.log_end(), "{story}");
     let producers = |log: &Log| {
         let entries = log.active_producers().into_iter();

@@ -55,7 +55,8 @@ impl Buffer {
     /// Removes the body but keeps the memory.
     pub fn clear(&mut self) {
         self.bytes.clear();
-        (self.body, self.filler) = (0, 0);
+        self.body = 0;
+        self.filler = 0;
     }
 
     /// Returns `front` followed by the body, padded to whole pages. It can be called again with
@@ -89,7 +90,8 @@ impl Buffer {
         if body == self.body {
             return;
         }
-        let (from, end) = (self.body..self.bytes.len(), body + self.len());
+        let from = self.body..self.bytes.len();
+        let end = body + self.len();
         self.bytes.resize(self.bytes.len().max(end), 0);
         self.bytes.copy_within(from, body);
         self.bytes.truncate(end);

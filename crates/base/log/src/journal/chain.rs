@@ -239,7 +239,8 @@ impl Chain {
     ) -> Result<(), LogError> {
         let mut expected = None;
         let mut bytes = Vec::new();
-        let (forgotten, defined) = (&mut self.forgotten, &mut self.defined);
+        let forgotten = &mut self.forgotten;
+        let defined = &mut self.defined;
         let mut see = |header: &Header, bytes: &[u8]| {
             let body = bytes.get(HEADER_LEN..).unwrap_or_default();
             for (at, record) in records(body).flatten().enumerate() {
@@ -422,7 +423,9 @@ pub(crate) fn describe(
     let prefetched = AtomicU64::new(0);
     let file = JournalFile { path: path.to_owned(), file, len, first, prefetched };
     let mut described = Vec::new();
-    let (mut position, mut next, mut life) = (0, first.sequence, first.life);
+    let mut position = 0;
+    let mut next = first.sequence;
+    let mut life = first.life;
     while position < len {
         let found = file.entry(position, first.directory, |header| header.sequence == next)?;
         if let Some((header, bytes)) = found {
@@ -433,13 +436,15 @@ pub(crate) fn describe(
             });
             described.push((position, Described::Entry(header.to_string(), all.collect())));
             position += header.footprint();
-            (next, life) = (next + 1, header.life);
+            next += 1;
+            life = header.life;
         } else if let Some(Later { at, header, is_proof: true }) =
             find_later(&file, position, next, life, first.directory)?
         {
             let what = format!("entries {next} to {} are not whole", header.sequence - 1);
             described.push((position, Described::Damage(what)));
-            (position, next) = (at, header.sequence);
+            position = at;
+            next = header.sequence;
         } else {
             break;
         }
@@ -464,7 +469,8 @@ fn check_owner(file: &JournalFile, directory: Uuid) -> Result<(), LogError> {
     let Some(header) = Header::parse(&head) else { return Ok(()) };
     let foreign = header.directory != directory && u64::from(header.len) <= file.len;
     if foreign && header.is_whole(&file.load(&header, 0)?) {
-        let (owner, ours) = (id_text(header.directory), id_text(directory));
+        let owner = id_text(header.directory);
+        let ours = id_text(directory);
         return Err(LogError::Damaged {
             path: file.path.clone(),
             position: 0,

@@ -179,7 +179,9 @@ impl Header {
             return None;
         }
         from.u32()?;
-        let (sequence, life, len) = (from.u64()?, from.u64()?, from.u32()?);
+        let sequence = from.u64()?;
+        let life = from.u64()?;
+        let len = from.u32()?;
         let behind = from.u32()?;
         let directory = Uuid::from_bytes(from.array()?);
         let fits = (HEADER_LEN..=ENTRY_MAX).contains(&usize::try_from(len).ok()?);
@@ -234,23 +236,28 @@ fn take_record<'a>(from: &mut Cursor<'a>) -> Option<Record<'a>> {
     let [kind] = from.array()?;
     Some(match kind {
         DEFINE => {
-            let (log, topic_id, partition) =
-                (from.u32()?, Uuid::from_bytes(from.array()?), from.i32()?);
+            let log = from.u32()?;
+            let topic_id = Uuid::from_bytes(from.array()?);
+            let partition = from.i32()?;
             let len = from.u16()?;
             let topic = std::str::from_utf8(from.take(usize::from(len))?).ok()?;
             Record::Define { log, topic_id, partition, topic }
         }
         WRITE => {
-            let (log, base, position) = (from.u32()?, Offset(from.i64()?), from.u32()?);
+            let log = from.u32()?;
+            let base = Offset(from.i64()?);
+            let position = from.u32()?;
             Record::Write { log, base, position, batches: from.sized()? }
         }
         FORGET => {
-            let (topic_id, partition) = (Uuid::from_bytes(from.array()?), from.i32()?);
+            let topic_id = Uuid::from_bytes(from.array()?);
+            let partition = from.i32()?;
             Record::Forget { topic_id, partition, below: Offset(from.i64()?) }
         }
         MARKS => {
             let log = from.u32()?;
-            let (log_start, recovery_point) = (Offset(from.i64()?), Offset(from.i64()?));
+            let log_start = Offset(from.i64()?);
+            let recovery_point = Offset(from.i64()?);
             let durable_end = Offset(from.i64()?);
             Record::Marks { log, marks: Marks { log_start, recovery_point, durable_end } }
         }

@@ -47,7 +47,9 @@ impl Member {
     }
 
     pub(super) fn definition(&self) -> Record<'_> {
-        let (log, topic_id, partition) = (self.number, self.topic_id, self.partition);
+        let log = self.number;
+        let topic_id = self.topic_id;
+        let partition = self.partition;
         Record::Define { log, topic_id, partition, topic: &self.topic }
     }
 }

@@ -202,7 +202,8 @@ pub(super) fn write_due(
         let own = share();
         others.into_iter().fold(own, |all, other| {
             let more = other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            let (mut all, more) = (all?, more?);
+            let mut all = all?;
+            let more = more?;
             all.add(more);
             Ok(all)
         })
@@ -245,7 +246,8 @@ impl Work<'_> {
         if partition.lacks_room {
             return Ok(());
         }
-        let (mut left, mut segment) = (due, None);
+        let mut left = due;
+        let mut segment = None;
         while !left.is_empty() {
             let (joined, rest) = left.split_at(joined(left));
             done.bytes += partition.write(self, &mut segment, joined)?;

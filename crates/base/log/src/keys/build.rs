@@ -51,8 +51,8 @@ impl Log {
             return Ok(false);
         }
         let mut progress = self.keys.progress.lock();
-        let (seen, now) =
-            ((self.log_end(), Arc::downgrade(&self.segments.load())), self.env.clock.monotonic());
+        let seen = (self.log_end(), Arc::downgrade(&self.segments.load()));
+        let now = self.env.clock.monotonic();
         let outcome = match headers {
             Some(_) if now < progress.retry_at => Ok(false),
             Some(headers) => self.fill_a_gap(headers, &mut progress, pace),
@@ -85,7 +85,8 @@ impl Log {
         progress: &mut Progress,
         pace: &dyn Pace,
     ) -> Result<bool, LogError> {
-        let (log_end, damages) = (self.log_end(), self.damages());
+        let log_end = self.log_end();
+        let damages = self.damages();
         let (runs, segments) = self.current_runs(headers);
         // A new run may get the name of a void one.
         self.remove_void_runs()?;
@@ -106,7 +107,7 @@ impl Log {
             {
                 let is_tail = age == 0 && gap.end == whole.end;
                 let bytes_min = if is_tail { TAIL_BYTES } else { 1 };
-                let draft = self.read_gap(headers, segment, (gap, bytes_min), pace);
+                let draft = self.read_gap(headers, segment, gap, bytes_min, pace);
                 if !self.has_segment(segment) {
                     // Its file may have been cut and written again meanwhile.
                     return Ok(true);
@@ -132,20 +133,24 @@ impl Log {
         &self,
         headers: IndexedHeaders,
         segment: &Segment,
-        (gap, bytes_min): (&Range<Offset>, u32),
+        gap: &Range<Offset>,
+        bytes_min: u32,
         pace: &dyn Pace,
     ) -> Result<Option<Draft>, LogError> {
-        let (file, extent) = (segment.file(&*self.env.disk, &self.warm)?, segment.extent());
+        let file = segment.file(&*self.env.disk, &self.warm)?;
+        let extent = segment.extent();
         let found = self.find(segment, &*file, extent, gap.start, Wait::ForDisk);
         let found = self.reporting_damage(found)?;
         let Some((from, _)) = found.filter(|(from, _)| extent.size - from >= bytes_min) else {
             return Ok(None);
         };
-        let (offsets, times) =
-            (gap.start..gap.start, std::ops::RangeInclusive::new(i64::MAX, i64::MIN));
+        let offsets = gap.start..gap.start;
+        let times = std::ops::RangeInclusive::new(i64::MAX, i64::MIN);
         let head = Head { offsets, times, last_position: 0, fingerprint: 0, entries: 0 };
-        let (mut draft, mut last) = (Draft { head, entries: Vec::new() }, [0; HEADER_LEN]);
-        let (mut walk, mut unpaced) = (segment.batches(&*file, from, extent.size), 0);
+        let mut draft = Draft { head, entries: Vec::new() };
+        let mut last = [0; HEADER_LEN];
+        let mut walk = segment.batches(&*file, from, extent.size);
+        let mut unpaced = 0;
         while draft.head.offsets.end < gap.end && draft.entries.len() < RUN_ENTRIES {
             let end = draft.head.offsets.end;
             let (position, batch) = match walk.next() {
@@ -163,8 +168,8 @@ impl Log {
                 break;
             }
             unpaced += batch.bytes.len().max(self.add_batch(headers, &batch, &mut draft));
-            (draft.head.offsets.end, draft.head.last_position) =
-                (batch.header.next_offset(), position);
+            draft.head.offsets.end = batch.header.next_offset();
+            draft.head.last_position = position;
             last = batch.bytes.first_chunk().copied().unwrap_or(last);
             if unpaced >= STEP_BYTES && !pace.spent(std::mem::take(&mut unpaced) as u64) {
                 return Ok(None);
@@ -176,14 +181,16 @@ impl Log {
 
     /// Returns the unpacked size. Records that nobody can read get no entries.
     fn add_batch(&self, headers: IndexedHeaders, batch: &Batch<'_>, draft: &mut Draft) -> usize {
-        let (header, Draft { head, entries }) = (&batch.header, draft);
+        let header = &batch.header;
+        let Draft { head, entries } = draft;
         let section = batch.uncompressed_records(self.config.load().decompressed_bytes_max);
         let Some(section) = section.ok().filter(|_| !header.attributes.is_control()) else {
             return 0;
         };
         for record in batch.records(&section).map_while(Result::ok) {
             let offset = header.base_offset.plus(record.offset_delta.into());
-            let (at, time) = (relative(head.offsets.start, offset), record.timestamp(header).0);
+            let at = relative(head.offsets.start, offset);
+            let time = record.timestamp(header).0;
             head.times = time.min(*head.times.start())..=time.max(*head.times.end());
             let is_indexed = |name: &[u8]| headers.iter().any(|it| it.as_bytes() == name);
             let values = record.headers.filter(|it| is_indexed(it.0)).filter_map(|it| it.1);
@@ -218,8 +225,10 @@ impl Log {
             let shift = u64::from(relative(older.offsets.start, older.offsets.end));
             merged.reserve_exact(entries.len());
             merged.extend(entries.iter().map(|entry| entry + shift));
-            (entries, head.offsets.start) = (merged, older.offsets.start);
-            let (own, its) = (&head.times, &older.times);
+            entries = merged;
+            head.offsets.start = older.offsets.start;
+            let own = &head.times;
+            let its = &older.times;
             head.times = *own.start().min(its.start())..=*own.end().max(its.end());
         }
         entries.sort_unstable();

@@ -65,7 +65,8 @@ impl Head {
         let checksum = rest.u32()?;
         rest.array().filter(|magic| *magic == MAGIC)?;
         let mut long = || rest.i64();
-        let (offsets, times) = (Offset(long()?)..Offset(long()?), long()?..=long()?);
+        let offsets = Offset(long()?)..Offset(long()?);
+        let times = long()?..=long()?;
         let mut int = || rest.u32();
         let head =
             Head { offsets, times, last_position: int()?, fingerprint: int()?, entries: int()? };
@@ -85,7 +86,8 @@ impl Head {
     /// Writes a run into an empty file. `entries` are sorted, and as many as the head says.
     pub fn write(&self, file: &dyn File, entries: &[Entry]) -> io::Result<()> {
         let mut table = MAGIC.to_vec();
-        let (offsets, times) = (&self.offsets, &self.times);
+        let offsets = &self.offsets;
+        let times = &self.times;
         let longs = [offsets.start.0, offsets.end.0, *times.start(), *times.end()];
         table.extend(longs.into_iter().flat_map(i64::to_be_bytes));
         let ints = [self.last_position, self.fingerprint, self.entries];

@@ -82,13 +82,15 @@ impl Log {
             parts.extend(gaps(gap, bases).into_iter().map(|part| (part, None)));
         }
         parts.extend(runs.into_iter().filter_map(|run| {
-            let (its, of_run) = (&run.head.offsets, &run.head.times);
+            let its = &run.head.offsets;
+            let of_run = &run.head.times;
             let part = its.start.max(offsets.start)..its.end.min(offsets.end);
             let is_in_time = of_run.start() <= times.end() && times.start() <= of_run.end();
             (is_in_time && !part.is_empty()).then_some((part, Some(run.head)))
         }));
         parts.sort_by_key(|(part, _)| part.start);
-        let (hash, parts) = (self.hash_of_term(term), parts.into_iter());
+        let hash = self.hash_of_term(term);
+        let parts = parts.into_iter();
         Lookup { log: self, segments, hash, times, direction, parts, reading: None }
     }
 }
@@ -101,7 +103,8 @@ impl Lookup<'_> {
         }
         let at = |offset| entry(self.hash, relative(head.offsets.start, offset));
         let wanted = at(rest.start)..=at(rest.end.plus(-1));
-        let (blocks, hits) = (table.blocks_with(&wanted), Vec::new().into_iter());
+        let blocks = table.blocks_with(&wanted);
+        let hits = Vec::new().into_iter();
         Ok(Reading { file, table, rest, wanted, blocks, hits })
     }
 

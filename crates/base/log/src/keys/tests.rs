@@ -23,7 +23,8 @@ fn config() -> LogConfig {
 fn put(bench: &Bench, numbers: &[u8]) {
     let mut batch = BatchBuilder::new(if numbers.len() > 5 { Codec::Lz4 } else { Codec::None });
     for number in numbers {
-        let (key, id) = (format!("k{number}"), format!("i{}", number + 1));
+        let key = format!("k{number}");
+        let id = format!("i{}", number + 1);
         let headers = [("other", Some(&b"k0"[..])), ("id", Some(id.as_bytes()))];
         batch.push(bench.now(), Some(key.as_bytes()), Some(b"value"), &headers);
     }
@@ -63,7 +64,8 @@ fn cost(bench: &Bench, term: &str) -> i64 {
 /// Checks that the candidates are in order and have every record of every term.
 #[track_caller]
 fn check(bench: &Bench) {
-    let (bytes, mut places) = (bench.bytes(), BTreeMap::<String, Vec<Offset>>::new());
+    let bytes = bench.bytes();
+    let mut places = BTreeMap::<String, Vec<Offset>>::new();
     for batch in batches(&bytes).map(Result::unwrap) {
         let section = batch.uncompressed_records(1 << 20).unwrap();
         for record in batch.records(&section).map(Result::unwrap) {
@@ -91,7 +93,8 @@ fn check(bench: &Bench) {
 }
 
 fn reopen(bench: Bench, loss: CrashLoss) -> Bench {
-    let (sim, config) = (bench.sim.clone(), (*bench.log.config()).clone());
+    let sim = bench.sim.clone();
+    let config = (*bench.log.config()).clone();
     sim.disk.crash(loss);
     drop(bench);
     Bench::on(sim, config)
@@ -131,8 +134,10 @@ fn small_runs_are_merged() {
 fn no_flipped_bit_hides_a_record_and_the_run_is_built_again() {
     let bench = filled();
     index(&bench);
-    let (before, tail) = (runs(&bench), cost(&bench, "absent"));
-    let (file, disk) = (path(&bench, &before[0]), &*bench.log.env.disk);
+    let before = runs(&bench);
+    let tail = cost(&bench, "absent");
+    let file = path(&bench, &before[0]);
+    let disk = &*bench.log.env.disk;
     let intact = disk.read(&file, 1 << 20).unwrap();
     for position in 0..intact.len() as u64 {
         assert!(bench.sim.disk.flip_bit(&file, position, 3));
@@ -173,7 +178,8 @@ fn repaired_records_are_indexed() {
     bench.log.scrub(&FullSpeed).unwrap();
     index(&bench);
     let damage = bench.log.damages().remove(0);
-    let (number, tail) = (damage.first.0, cost(&bench, "absent") - 1);
+    let number = damage.first.0;
+    let tail = cost(&bench, "absent") - 1;
     let bytes = &intact[damage.position as usize..damage.end_position as usize];
     assert_eq!(bench.log.repair(&mut Repair::of(damage), bytes).unwrap(), Repaired::Wholly);
     check(&bench);
@@ -245,7 +251,9 @@ fn event() -> impl Strategy<Value = Event> {
 }
 
 fn apply(bench: Bench, event: Event) -> Bench {
-    let (log, (start, end)) = (&bench.log, (bench.log.log_start(), bench.log.log_end()));
+    let log = &bench.log;
+    let start = bench.log.log_start();
+    let end = bench.log.log_end();
     match event {
         Event::Put(numbers) => put(&bench, &numbers),
         Event::IndexOnce => drop(log.index_keys(&FullSpeed).unwrap()),

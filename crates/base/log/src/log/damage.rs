@@ -181,7 +181,8 @@ impl Log {
         }
         let known = self.quarantine.load_full();
         let mut quarantine = known.map_or(Quarantine::default(), |known| (*known).clone());
-        let (now, durable_end) = (self.env.clock.wall_ms(), self.durable_end());
+        let now = self.env.clock.wall_ms();
+        let durable_end = self.durable_end();
         let mut new = Vec::new();
         // Ignore records that are not durable: recovery would truncate them.
         for flaw in flaws.into_iter().filter(|flaw| flaw.end <= durable_end) {

@@ -56,7 +56,8 @@ impl Writer {
     /// The next sync will write the files of the active segment, and a producer snapshot at the log
     /// end.
     fn schedule_files(&mut self, log_end: Offset) {
-        let (active, index) = (self.active.clone(), Arc::new(self.active.finished_index()));
+        let active = self.active.clone();
+        let index = Arc::new(self.active.finished_index());
         let pending = &mut self.unsynced.pending;
         let aborted = active.aborted.complete();
         pending.extend(aborted.map(|list| Pending::Aborted(active.clone(), list)));
@@ -422,7 +423,8 @@ impl Log {
         let in_order =
             self.is_closed() && !self.is_deleted() && self.synced_end() == self.log_end();
         let segments = self.segments.load();
-        let (first, last) = (segments.first()?, segments.last()?);
+        let first = segments.first()?;
+        let last = segments.last()?;
         let oldest = self.retained_since(first, &self.config.load(), &self.warm).ok();
         in_order.then(|| Rest {
             last_base: last.base,

@@ -56,11 +56,13 @@ impl Log {
     pub fn repair(&self, repair: &mut Repair, bytes: &[u8]) -> Result<Repaired, LogError> {
         let _one_at_a_time = self.syncing.lock();
         self.check_open()?;
-        let (damage, segments) = (&repair.damage, self.segments.load_full());
+        let damage = &repair.damage;
+        let segments = self.segments.load_full();
         if !self.damages().contains(damage) {
             return Ok(Repaired::Gone);
         }
-        let (mut next, mut has_gap) = (repair.next, false);
+        let mut next = repair.next;
+        let mut has_gap = false;
         for batch in batches(bytes) {
             let Ok(header) = batch.and_then(|batch| batch.check_crc().map(|()| batch.header))
             else {
@@ -100,7 +102,8 @@ impl Log {
             write().map_err(|error| LogError::of_write(&path, "repair", error)),
         )?;
         if !is_whole {
-            (repair.position, repair.next) = (u32::try_from(end).unwrap_or(u32::MAX), next);
+            repair.position = u32::try_from(end).unwrap_or(u32::MAX);
+            repair.next = next;
             return Ok(Repaired::Partly);
         }
         // The holes first: a reader that is let into the range must not skip it.

@@ -331,7 +331,8 @@ mod at_once {
         log.set_listener(weak);
         std::thread::scope(|scope| {
             for writer in 0..WRITERS {
-                let (log, syncer) = (&log, &syncer);
+                let log = &log;
+                let syncer = &syncer;
                 scope.spawn(move || {
                     for n in 0..EACH {
                         let bytes = batch(&[&format!("{writer}-{n}")]);
@@ -419,7 +420,8 @@ fn a_durable_snapshot_survives_the_next_close() {
     let lives = |stop: Option<u64>| {
         let sim = Sim::new(1);
         let open = || {
-            let (config, id) = (LogConfig::default(), Uuid::from_u128(1));
+            let config = LogConfig::default();
+            let id = Uuid::from_u128(1);
             Log::open(&sim.env(), Path::new("/t-0"), id, config, true, Offset::ZERO).unwrap()
         };
         let log = open();

@@ -71,7 +71,8 @@ fn marks_of(disk: &dyn Disk, dir: &Path) -> Result<Option<Marks>, LogError> {
 fn end_of(file: &dyn File, path: &Path, base: Offset) -> Result<Offset, LogError> {
     let failed = |error| LogError::io(path, "read", error);
     let size = u32::try_from(file.len().map_err(failed)?).unwrap_or(u32::MAX);
-    let (end, contiguous_from) = (Offset::MAX, Offset::MAX);
+    let end = Offset::MAX;
+    let contiguous_from = Offset::MAX;
     let plot =
         Plot { file, base, size, end, is_exact: false, contiguous_from, epoch_of: &|_| None };
     let flaws = match examine(&plot, &mut |_| true) {

@@ -376,7 +376,8 @@ fn damaged_files_do_not_cause_panics() {
     dir.close().unwrap();
     let clean = sim.disk.duplicate();
     let partition = Path::new(DATA).join("t-0");
-    let (mut opened, mut refused) = (0, 0);
+    let mut opened = 0;
+    let mut refused = 0;
     for round in 0..3_000_u64 {
         let base = if round % 2 == 0 { &clean } else { &unclean };
         let sim = Sim { disk: Arc::new(base.duplicate()), ..Sim::new(round) };

@@ -106,13 +106,15 @@ impl<'a> Transfer<'a> {
         progress: &Transferred,
     ) -> Result<(), LogError> {
         let disk = &*log.env.disk;
-        let (synced_end, extent) = (log.synced_end(), segment.extent());
+        let synced_end = log.synced_end();
+        let extent = segment.extent();
         let name = names::segment_file(segment.base, names::LOG);
-        let (from, to) = (self.len_of(&name), u64::from(extent.size));
+        let from = self.len_of(&name);
+        let to = u64::from(extent.size);
         progress.bytes.fetch_add(from, Ordering::Relaxed);
         if from < to {
             self.copied.insert(name.clone(), (Arc::downgrade(segment), from));
-            self.copy(&*segment.file(disk, &log.warm)?, &name, (from, to), |bytes| {
+            self.copy(&*segment.file(disk, &log.warm)?, &name, from, to, |bytes| {
                 // A log that is closed as idle gets new segments, which would all be copied again.
                 log.touch();
                 progress.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -130,7 +132,7 @@ impl<'a> Transfer<'a> {
                 && let Some((file, len)) = open_index(log, segment, kind)
             {
                 self.copied.insert(name.clone(), (Arc::downgrade(segment), 0));
-                self.copy(&*file, &name, (0, len), |bytes| pace.spent(bytes))?;
+                self.copy(&*file, &name, 0, len, |bytes| pace.spent(bytes))?;
                 self.copied.insert(name, (Arc::downgrade(segment), len));
             }
         }
@@ -157,11 +159,12 @@ impl<'a> Transfer<'a> {
             let path = log.dir.join(&entry.name);
             let failed = |error| LogError::io(&path, "read", error);
             let file = disk.open(&path, OpenMode::Read).map_err(failed)?;
-            let (copied, len) = (self.len_of(&entry.name), file.len().map_err(failed)?);
+            let copied = self.len_of(&entry.name);
+            let len = file.len().map_err(failed)?;
             if copied != len || len == 0 {
                 let has_grown = copied < len && entry.name.ends_with(names::LOG);
                 let from = if has_grown { copied } else { 0 };
-                self.copy(&*file, &entry.name, (from, len), |_| true)?;
+                self.copy(&*file, &entry.name, from, len, |_| true)?;
             }
         }
         files::sync_dir(disk, &self.staging)?;
@@ -169,7 +172,8 @@ impl<'a> Transfer<'a> {
     }
 
     fn install(&self, listed: Listed) -> Result<(), LogError> {
-        let (target, disk) = (self.target, &*self.target.env.disk);
+        let target = self.target;
+        let disk = &*self.target.env.disk;
         let dir = target.path.join(names::partition_dir(self.topic, self.key.1));
         if disk.exists(&dir) {
             let aside = target.set_aside(&dir, self.key)?;
@@ -220,7 +224,8 @@ impl<'a> Transfer<'a> {
         &self,
         source: &(dyn File + 'static),
         name: &str,
-        (mut at, end): (u64, u64),
+        mut at: u64,
+        end: u64,
         spent: impl Fn(u64) -> bool,
     ) -> Result<(), LogError> {
         let path = self.staging.join(name);

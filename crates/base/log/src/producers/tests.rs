@@ -118,7 +118,8 @@ fn earlier_batches_need_a_last_one_and_valid_sequences() {
 #[test]
 fn the_newest_idempotency_keys_are_remembered_also_after_a_snapshot() {
     let id = |n: i64| ProducerId::of_key(n.wrapping_mul(0x1e37_79b9_7f4a_7c15).to_be_bytes()).0;
-    let (mut producers, count) = (Producers::default(), i64::try_from(KEYS_REMEMBERED).unwrap());
+    let mut producers = Producers::default();
+    let count = i64::try_from(KEYS_REMEMBERED).unwrap();
     producers.enter(&header(7, 0, 0, 1, 0), None, 0);
     for n in 1..=count + 2 {
         producers.enter(&header(id(n), 0, 9, 1, n), None, 0);
@@ -134,7 +135,8 @@ fn the_newest_idempotency_keys_are_remembered_also_after_a_snapshot() {
 
 #[test]
 fn a_new_era_forgets_the_producers_of_another_cluster() {
-    let (copied, mut producers) = (header(1, 0, 0, 1, 0), Producers::default());
+    let copied = header(1, 0, 0, 1, 0);
+    let mut producers = Producers::default();
     producers.enter(&copied, None, 0);
     let is_new = |it: &Producers| it.admit(&copied, Origin::Client).unwrap() == Admission::New;
     producers.enter_era(LeaderEpoch(5_000));

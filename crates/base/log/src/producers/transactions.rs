@@ -39,7 +39,8 @@ impl Producer {
         if let Some(marker) = marker {
             self.coordinator_epoch = Some(marker.coordinator_epoch);
         }
-        let (first, last) = (self.txn_start.take()?, header.base_offset);
+        let first = self.txn_start.take()?;
+        let last = header.base_offset;
         let is_aborted = marker.is_some_and(|marker| !marker.committed);
         Some(Change::Ended(Ended { producer_id, first, last, is_aborted }))
     }
@@ -129,7 +130,8 @@ impl Producers {
     ) -> Result<Admission, AppendError> {
         let Some(producer_id) = header.producer_id else { return Ok(Admission::New) };
         let Some(producer) = self.table.get(&producer_id) else { return Ok(Admission::New) };
-        let (epoch, current) = (header.producer_epoch, producer.epoch);
+        let epoch = header.producer_epoch;
+        let current = producer.epoch;
         producer.check_epoch(producer_id, epoch)?;
         if version >= EPOCH_RISES_SINCE && epoch == current {
             // The marker of the transaction before the one that is open, if any, has this epoch.

@@ -79,7 +79,7 @@ impl Opening<'_> {
                 "the segment ends at offset {}, but records up to {end} were durable",
                 extent.next
             );
-            self.add_missing(found.base, extent.size, (extent.next, end), what);
+            self.add_missing(found.base, extent.size, extent.next, end, what);
             read.0.set_holes(self.quarantine.holes(found.base));
             read.0.skip_hole();
         }
@@ -102,7 +102,7 @@ impl Opening<'_> {
         }
         if self.clean || self.durable > log_start {
             let end = first.base;
-            self.add_missing(log_start, 0, (log_start, end), "segments are missing".to_owned());
+            self.add_missing(log_start, 0, log_start, end, "segments are missing".to_owned());
             return Ok(());
         }
         self.cut = true;
@@ -204,7 +204,8 @@ impl Opening<'_> {
         &mut self,
         segment: Offset,
         position: u32,
-        (first, end): (Offset, Offset),
+        first: Offset,
+        end: Offset,
         what: String,
     ) {
         self.add_flaw(segment, Flaw { position, end_position: position, first, end, what });

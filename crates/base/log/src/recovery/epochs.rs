@@ -86,7 +86,8 @@ impl Opening<'_> {
         segments: &[Arc<Segment>],
         log_start: Offset,
     ) -> Result<Epochs, LogError> {
-        let (point, listed_to) = (self.recovery_point, self.epochs_to);
+        let point = self.recovery_point;
+        let listed_to = self.epochs_to;
         if listed_to < point {
             let last = point.max(log_start.next()) - 1;
             let seen = self.epochs_from(segments, last, Epochs::default())?;

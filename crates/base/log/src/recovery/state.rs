@@ -28,7 +28,8 @@ impl Opening<'_> {
     pub(super) fn load_producers(
         &mut self,
         segments: &[Arc<Segment>],
-        (log_start, log_end): (Offset, Offset),
+        log_start: Offset,
+        log_end: Offset,
     ) -> Result<(Producers, Transactions), LogError> {
         let now = self.env.clock.wall_ms();
         let entries = self
@@ -48,8 +49,10 @@ impl Opening<'_> {
             }
             if chosen.is_none() {
                 match self.snapshot(offset) {
-                    Some(read) if can_resume((offset, &read), segments, compacted_to) => {
-                        (chosen, from, producers) = (Some(offset), offset, read);
+                    Some(read) if can_resume(offset, &read, segments, compacted_to) => {
+                        chosen = Some(offset);
+                        from = offset;
+                        producers = read;
                     }
                     Some(_) if segments.iter().any(|segment| segment.base == offset) => {}
                     Some(_) | None => self.remove(&path)?,
@@ -80,7 +83,8 @@ impl Opening<'_> {
         let filed: BTreeSet<Offset> = names::offsets_of(entries, names::TXN_INDEX).collect();
         let mut may_have_any = segments.len() > 1;
         for (at, segment) in segments.iter().enumerate() {
-            let (base, Extent { size, next }) = (segment.base, segment.extent());
+            let base = segment.base;
+            let Extent { size, next } = segment.extent();
             let is_active = at + 1 == segments.len();
             let has_file = filed.contains(&base);
             if has_file && next <= from && !is_active {

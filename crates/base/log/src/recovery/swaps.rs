@@ -25,8 +25,11 @@ impl Opening<'_> {
         restart::finish(self.disk(), self.dir, self.journal, start)?;
         // What is known about the log is about records that are gone.
         self.clean = false;
-        (self.recovery_point, self.durable, self.epochs_to) = (start, start, start);
-        (self.index, self.epochs) = (None, None);
+        self.recovery_point = start;
+        self.durable = start;
+        self.epochs_to = start;
+        self.index = None;
+        self.epochs = None;
         Ok(Some(start))
     }
 

@@ -139,7 +139,8 @@ impl Opening<'_> {
     /// durable end is always the end of a batch. After it, only compacted topics may have gaps. In
     /// others, a follower gets the records again that are truncated here.
     fn may_follow(&self, segment: &Segment, header: &BatchHeader) -> bool {
-        let (base, end) = (header.base_offset, segment.extent().next);
+        let base = header.base_offset;
+        let end = segment.extent().next;
         if base <= end {
             return base == end;
         }
@@ -168,7 +169,7 @@ impl Opening<'_> {
         self.indexed = self.index.filter(|_| self.clean);
         if let Some(index) = Index::decode(&offsets, &times, found.size) {
             self.covered = index.offsets.last().map_or(0, |last| last.position);
-            resume(segment, file, (index, is_known), trusted, found.size);
+            resume(segment, file, index, is_known, trusted, found.size);
         }
     }
 }

@@ -136,7 +136,8 @@ fn check(end: End) {
         let seen = seen_after(&folder, paths, *harm);
         if let Some((seen, expected)) = seen.iter().zip(&expected).find(|(one, other)| one != other)
         {
-            let (first, count) = (paths[0].display(), paths.len());
+            let first = paths[0].display();
+            let count = paths.len();
             wrong
                 .push(format!("{first} ({count} files) {harm:?}\n  {seen}\n  {expected} is right"));
         }

@@ -72,7 +72,8 @@ fn a_crash_leaves_the_old_log_or_the_empty_one() {
     let old: Vec<String> = (100..110).map(|n| n.to_string()).collect();
     for start in [0, 105, 5000] {
         for loss in losses {
-            let (mut kept, mut emptied) = (0, 0);
+            let mut kept = 0;
+            let mut emptied = 0;
             for nth in 1.. {
                 let bench = bench();
                 bench.sim.disk.stop_at(nth);

@@ -128,7 +128,8 @@ fn a_quiet_log_is_rolled_for_an_overdue_compaction_however_recently_it_was_opene
     bench.sim.clock.advance(2 * HOUR);
     let bench = restarted(bench, End::Stop);
     for (hours, is_rolled) in [(3, false), (1, true)] {
-        let (cleanup, lag) = (Cleanup { delete: false, compact: true }, hours * 3_600_000);
+        let cleanup = Cleanup { delete: false, compact: true };
+        let lag = hours * 3_600_000;
         bench.log.set_config(LogConfig {
             cleanup,
             max_compaction_lag_ms: lag,

@@ -185,7 +185,8 @@ fn a_group_that_a_full_disk_postponed_is_written_by_the_next_commit() {
     dir.set_reserve(Some(0));
     let open =
         |name, id| dir.open_log(name, 0, uuid::Uuid::from_u128(id), LogConfig::default()).unwrap();
-    let (waits, commits) = (open("waits", 1), open("commits", 2));
+    let waits = open("waits", 1);
+    let commits = open("commits", 2);
     let append = |log: &crate::Log| {
         let mut batch = records::BatchBuilder::new(records::Codec::None);
         batch.push(records::Timestamp(1), None, Some(b"value"), &[]);

@@ -37,7 +37,8 @@ fn clean(cleaner: &Cleaner, log: &Arc<Log>, is_sealed_early: bool) -> bool {
 fn a_log_with_few_keys_stays_small() {
     let bench = Bench::new(config());
     let cleaner = Cleaner::open(&bench.sim.env(), &bench.dir);
-    let (mut runs, mut largest) = (0, 0);
+    let mut runs = 0;
+    let mut largest = 0;
     for n in 0..1000 {
         put(&bench, n % 5);
         runs += usize::from(clean(&cleaner, &bench.log, true));

@@ -61,7 +61,8 @@ impl Segment {
             timestamp: entry.timestamp,
             offset: self.base.plus(i64::from(entry.relative)),
         });
-        let (file, Extent { size, next }) = (self.file(disk, warm)?, self.extent());
+        let file = self.file(disk, warm)?;
+        let Extent { size, next } = self.extent();
         let checked =
             self.confirms(&*file, newest, next, size).and_then(|is_right| match is_right {
                 true => Ok(claimed),

@@ -91,7 +91,8 @@ impl Piece {
         if level.written - self.from < PIECE_BYTES && level.held <= least {
             return tasks;
         }
-        let (logs, catalogue) = (dir.open_count() as u64, dir.catalogue_len() as u64);
+        let logs = dir.open_count() as u64;
+        let catalogue = dir.catalogue_len() as u64;
         let worthwhile = (logs * PIECE_BYTES).max(catalogue * CHECKPOINT_AT_CATALOGUES);
         tasks.checkpoint =
             level.held > worthwhile.clamp(least, limit(CHECKPOINT_AT_BYTES_MAX, least));
@@ -208,13 +209,15 @@ mod tests {
 
     /// Writes batches of `size` bytes to the first `busy` of `logs` logs in turn, `total` bytes in all. Returns the size of each
     /// write-back, and the number of syncs of the file system.
-    fn write((busy, logs): (usize, i32), size: usize, total: usize) -> (Vec<u64>, usize) {
+    fn write(busy: usize, logs: i32, size: usize, total: usize) -> (Vec<u64>, usize) {
         let bench = Bench::new(LogConfig::default());
         let open =
             |partition| bench.dir.open_log("t", partition, TOPIC, LogConfig::default()).unwrap();
         let logs = Vec::from_iter((0..logs).map(open));
         let batch = bench.builder(&["a".repeat(size).as_str()]).build().unwrap();
-        let (mut piece, mut pieces, mut whole) = (Piece::default(), Vec::new(), 0);
+        let mut piece = Piece::default();
+        let mut pieces = Vec::new();
+        let mut whole = 0;
         for log in logs[..busy].iter().cycle().take(total / size) {
             produce(log, &batch, records::LeaderEpoch(0)).unwrap();
             log.commit().unwrap();
@@ -232,7 +235,7 @@ mod tests {
 
     #[test]
     fn few_logs_are_written_back_in_even_pieces() {
-        let (pieces, whole) = write((12, 12), 16_000, 8 << 20);
+        let (pieces, whole) = write(12, 12, 16_000, 8 << 20);
         assert_eq!(whole, 0, "the file system is not synced");
         assert!((25..=32).contains(&pieces.len()), "{pieces:?}");
         assert!(pieces.iter().all(|it| *it < 2 * PIECE_BYTES), "{pieces:?}");
@@ -240,13 +243,13 @@ mod tests {
 
     #[test]
     fn many_logs_with_little_in_each_are_synced_together() {
-        assert_eq!(write((300, 300), 8_000, 6 << 20), (Vec::new(), 1));
-        assert_eq!(write((300, 300), 8_000, 25 << 20), (Vec::new(), 5), "also when each has grown");
+        assert_eq!(write(300, 300, 8_000, 6 << 20), (Vec::new(), 1));
+        assert_eq!(write(300, 300, 8_000, 25 << 20), (Vec::new(), 5), "also when each has grown");
     }
 
     #[test]
     fn idle_logs_cause_no_sync_of_the_file_system() {
-        assert_eq!([1, 4].map(|busy| write((busy, 300), 16_000, 16 << 20).1), [0, 0]);
+        assert_eq!([1, 4].map(|busy| write(busy, 300, 16_000, 16 << 20).1), [0, 0]);
     }
 
     #[test]

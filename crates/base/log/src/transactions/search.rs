@@ -42,10 +42,13 @@ impl Log {
         let Some(at) = after.checked_sub(1) else {
             // The segment was deleted after the reader found its records, and what is known of
             // aborted transactions with it.
-            let (log_start, log_end) = (self.log_start(), self.log_end());
+            let log_start = self.log_start();
+            let log_end = self.log_end();
             return Err(LogError::OutOfRange { offset: from, log_start, log_end });
         };
-        let (mut found, mut used, mut is_loaded) = (Vec::new(), Vec::new(), false);
+        let mut found = Vec::new();
+        let mut used = Vec::new();
+        let mut is_loaded = false;
         for (at, segment) in segments.iter().enumerate().skip(at) {
             let list = match segment.aborted.known(from, to) {
                 Known::Nothing => continue,

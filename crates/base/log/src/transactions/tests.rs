@@ -12,7 +12,8 @@ use crate::testing::{Bench, TOPIC, produce};
 use crate::{CompactionConfig, FullSpeed, LogConfig, LogDir};
 
 fn batch(producer: i64, epoch: i16, sequence: i32, is_transactional: bool) -> Vec<u8> {
-    let (id, epoch) = (ProducerId(producer), ProducerEpoch(epoch));
+    let id = ProducerId(producer);
+    let epoch = ProducerEpoch(epoch);
     let mut builder = BatchBuilder::new(Codec::None).producer(id, epoch, sequence);
     if is_transactional {
         builder = builder.transactional();
@@ -22,7 +23,8 @@ fn batch(producer: i64, epoch: i16, sequence: i32, is_transactional: bool) -> Ve
 }
 
 fn marker(producer: i64, epoch: i16, committed: bool, version: i8) -> Marker {
-    let (producer_id, epoch) = (ProducerId(producer), ProducerEpoch(epoch));
+    let producer_id = ProducerId(producer);
+    let epoch = ProducerEpoch(epoch);
     Marker { producer_id, epoch, committed, coordinator_epoch: 5, version }
 }
 
@@ -66,7 +68,8 @@ fn index_files(disk: &dyn Disk) -> Vec<String> {
 #[test]
 fn only_a_verified_batch_begins_a_transaction() {
     let log = Bench::new(LogConfig::default()).log;
-    let (id, epoch) = (ProducerId(1), ProducerEpoch(0));
+    let id = ProducerId(1);
+    let epoch = ProducerEpoch(0);
     assert_eq!(append(&log, &batch(1, 0, 0, true), Origin::Client), "invalid");
     assert_eq!(append(&log, &batch(1, 0, 0, true), Origin::Coordinator), "invalid");
     let verified = Origin::Transaction(log.verification(id, epoch).unwrap().unwrap());
@@ -93,7 +96,8 @@ fn a_marker_makes_earlier_verifications_of_its_producer_void() {
         let verification = log.verification(ProducerId(producer), ProducerEpoch(0));
         Origin::Transaction(verification.unwrap().unwrap())
     };
-    let (before, other) = (verify(1), verify(2));
+    let before = verify(1);
+    let other = verify(2);
     end(&log, 1, false);
     assert_eq!(append(&log, &batch(1, 0, 0, true), before), "concurrent");
     assert_eq!(append(&log, &batch(2, 0, 0, true), other), "appended");
@@ -447,7 +451,8 @@ fn a_list_on_disk_is_not_read_by_those_who_must_not_wait() {
     let bench = Bench::new(small());
     let expected = fill(&bench.log);
     let bench = reopen(bench, None, small());
-    let (from, to) = (Offset(0), Offset(5));
+    let from = Offset(0);
+    let to = Offset(5);
     assert_eq!(bench.log.aborted_in_memory(from, to).unwrap(), None);
     let found = bench.log.aborted(from, to).unwrap();
     assert_eq!(bench.log.aborted_in_memory(from, to).unwrap(), Some(found));

@@ -54,7 +54,8 @@ fn lack_at(nth: u64, limit: impl Fn(&Sim) + Send + Clone + 'static) -> bool {
     // State that the failed truncation left behind must not affect a second attempt or a restart.
     for crashes in [false, true] {
         let mut bench = bench();
-        let (sim, limit) = (bench.sim.clone(), limit.clone());
+        let sim = bench.sim.clone();
+        let limit = limit.clone();
         match nth {
             0 => limit(&sim),
             nth => sim.clone().disk.stall_sync(nth, Box::new(move |_| limit(&sim))),

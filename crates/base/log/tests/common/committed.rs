@@ -35,7 +35,8 @@ pub fn committed(
     to: Offset,
     bytes_max: usize,
 ) -> Result<Vec<Offset>, String> {
-    let (mut at, mut found) = (from, Vec::new());
+    let mut at = from;
+    let mut found = Vec::new();
     while at < to {
         if log.read(at, to, bytes_max, true).is_ok_and(|slice| slice.is_empty()) {
             // A follower's log can have a gap right before the last stable offset.

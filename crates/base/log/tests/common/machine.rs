@@ -170,6 +170,8 @@ impl Machine {
     pub fn die(&mut self, loss: CrashLoss) {
         self.sim.disk.crash(loss);
         self.env = self.sim.env();
-        (self.squeezed, self.was_squeezed, self.faults_passed) = (false, false, 0);
+        self.squeezed = false;
+        self.was_squeezed = false;
+        self.faults_passed = 0;
     }
 }

@@ -73,7 +73,8 @@ impl Trial {
         self.note(|| format!("{n}: append {base} x{count} {:?} {:?}", batch.by, batch.control));
         self.parts[n].model.uncertain = Some(batch.clone());
         let log = self.log(n);
-        let (bytes, epoch) = (batch.encode(), LeaderEpoch(0));
+        let bytes = batch.encode();
+        let epoch = LeaderEpoch(0);
         let info = self.ok(match batch.control {
             Some(_) => log.append_as_leader(&bytes, epoch, Origin::Coordinator),
             None => produce(&log, &bytes, epoch),

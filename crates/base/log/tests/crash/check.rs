@@ -14,7 +14,8 @@ use crate::model::{Appended, Kind, Model, Sequenced};
 pub fn encode(batch: &Appended, codec: Codec) -> Vec<u8> {
     let mut builder = BatchBuilder::new(codec);
     if let Some(by) = batch.producer {
-        let (id, epoch) = (ProducerId(by.id), ProducerEpoch(by.epoch));
+        let id = ProducerId(by.id);
+        let epoch = ProducerEpoch(by.epoch);
         if batch.is_marker() {
             let committed = batch.kind == Kind::Commit;
             let marker = EndTxnMarker { committed, coordinator_epoch: 1 };
@@ -70,7 +71,9 @@ pub fn contents(log: &Log, from: Offset, bytes_max: usize) -> Result<Vec<Appende
 
 /// Reads all batches like a consumer that continues after each damaged range.
 pub fn undamaged(log: &Log) -> Result<Vec<Appended>, String> {
-    let (mut at, end, mut found) = (log.log_start(), log.log_end(), Vec::new());
+    let mut at = log.log_start();
+    let end = log.log_end();
+    let mut found = Vec::new();
     for damage in log.damages() {
         if at < damage.first {
             found.extend(contents_to(log, at, damage.first, usize::MAX)?);
@@ -154,7 +157,8 @@ pub fn contents_to(
 
 /// Checks after a crash that all promises were kept. Then sets the model to what the log contains.
 pub fn recovered(log: &Log, model: &mut Model) -> Result<(), String> {
-    let (start, end) = (log.log_start(), log.log_end());
+    let start = log.log_start();
+    let end = log.log_end();
     if end < model.acknowledged {
         let promised = model.acknowledged;
         return Err(format!("acknowledged up to {promised}, but the log ends at {end}"));
@@ -198,9 +202,9 @@ pub fn recovered(log: &Log, model: &mut Model) -> Result<(), String> {
     }
     epochs(log, model)?;
     let middle = model.end_before(start.plus((end - start) / 2)).max(start);
-    transactions(log, model, (start, middle), false)?;
-    transactions(log, model, (middle, end), true)?;
-    transactions(log, model, (start, end), true)?;
+    transactions(log, model, start, middle, false)?;
+    transactions(log, model, middle, end, true)?;
+    transactions(log, model, start, end, true)?;
     producers(log, model)
 }
 
@@ -209,7 +213,8 @@ pub fn recovered(log: &Log, model: &mut Model) -> Result<(), String> {
 pub fn transactions(
     log: &Log,
     model: &Model,
-    (from, high_watermark): (Offset, Offset),
+    from: Offset,
+    high_watermark: Offset,
     is_known: bool,
 ) -> Result<(), String> {
     let stable = log.last_stable(high_watermark);
@@ -279,7 +284,8 @@ pub fn matches(log: &Log, model: &Model, bytes_max: usize) -> Result<(), String>
 
 /// Checks that all durable batches can be read, even if the log is fenced.
 pub fn durable(log: &Log, model: &Model) -> Result<(), String> {
-    let (start, end) = (log.log_start(), log.durable_end());
+    let start = log.log_start();
+    let end = log.durable_end();
     let found = contents_to(log, start, end, usize::MAX)?;
     let expected = model.history.iter().filter(|batch| batch.next() > start && batch.base < end);
     if found.iter().eq(expected) {

@@ -103,14 +103,15 @@ impl Trial {
         let dir = LogDir::open_with(&env, Path::new(LOG_DIR), 1, None, self.journal_config());
         let dir = dir.map_err(|error| error.to_string())?;
         for n in 0..self.parts.len() {
-            let (config, part) = (self.config(n), &self.parts[n]);
+            let config = self.config(n);
+            let part = &self.parts[n];
             let id = Uuid::from_u128(part.topic_id);
             let log = dir.open_log(&part.topic, part.number, id, config);
             let log = log.map_err(|error| error.to_string())?;
             let mut model = part.model.clone();
             model.history.append(&mut model.uncertain);
             model.truncate(log.log_end());
-            check::transactions(&log, &model, (log.log_start(), log.log_end()), true)?;
+            check::transactions(&log, &model, log.log_start(), log.log_end(), true)?;
         }
         Ok(())
     }
@@ -175,7 +176,8 @@ impl Trial {
 /// Checks that the offsets of lost records are not used again. The flipped bit can damage only one
 /// entry of the journal, and another one still says how far the partition was durable.
 fn check_offsets_not_reused(log: &Log, part: &Part) -> Result<(), String> {
-    let (end, proven) = (log.log_end(), part.proven);
+    let end = log.log_end();
+    let proven = part.proven;
     if end >= proven {
         return Ok(());
     }
@@ -206,7 +208,8 @@ fn check_log(log: &Log, part: &Part, silent: bool) -> Result<bool, String> {
     let mut told = !damages.is_empty();
     // The checksum does not cover the base offset, and a wrong one may fit into a gap.
     let is_moved = |written: &Appended, found: &Appended| {
-        let (base, epoch) = (found.base, found.epoch);
+        let base = found.base;
+        let epoch = found.epoch;
         part.is_compacted && Appended { base, epoch, ..written.clone() } == *found
     };
     for batch in &found {
@@ -231,7 +234,8 @@ fn check_log(log: &Log, part: &Part, silent: bool) -> Result<bool, String> {
         }
         told = true;
     }
-    let (start, end) = (log.log_start(), log.log_end());
+    let start = log.log_start();
+    let end = log.log_end();
     let missing = end < part.marked || start > model.log_start_max;
     if missing && !silent && !errors::any() {
         return Err(format!(

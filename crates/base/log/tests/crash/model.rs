@@ -115,14 +115,17 @@ impl Model {
     pub fn restart(&mut self, start: Offset) {
         self.gone.append(&mut self.history);
         self.uncertain.clear();
-        (self.origin, self.acknowledged) = (start, start);
-        (self.log_start_min, self.log_start_max) = (start, start);
+        self.origin = start;
+        self.acknowledged = start;
+        self.log_start_min = start;
+        self.log_start_max = start;
         self.log_start_refused = start;
     }
 
     /// All transactions, in the order in which they ended.
     pub fn transactions(&self) -> Vec<Transaction> {
-        let (mut open, mut all) = (BTreeMap::new(), Vec::new());
+        let mut open = BTreeMap::new();
+        let mut all = Vec::new();
         for batch in &self.history {
             let Some(by) = batch.producer else { continue };
             match batch.kind {

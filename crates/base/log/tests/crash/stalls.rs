@@ -105,7 +105,8 @@ impl Trial {
     /// Stalls a reader. It must still get exactly the batches that existed when it began.
     fn stall_read(&mut self, dir: &LogDir, n: usize) -> Result<(), Stop> {
         let log = self.log(n);
-        let (start, end) = (log.log_start(), log.log_end());
+        let start = log.log_start();
+        let end = log.log_end();
         let there = |batch: &&Appended| batch.next() > start && batch.base < end;
         let expected: Vec<Appended> =
             self.parts[n].model.history.iter().filter(there).cloned().collect();
@@ -123,7 +124,8 @@ impl Trial {
         others?;
         let read = read.map_err(|what| Stop::Wrong(format!("a stalled reader failed: {what}")))?;
         if read != expected {
-            let (read, expected) = (read.len(), expected.len());
+            let read = read.len();
+            let expected = expected.len();
             let what = format!("a stalled reader got {read} batches, expected {expected}");
             return Err(Stop::Wrong(what));
         }
@@ -171,7 +173,8 @@ impl Trial {
                     self.checkpoint(dir)?;
                     for (at, (acknowledged, marked, proven)) in before.into_iter().enumerate() {
                         let part = &mut self.parts[at];
-                        (part.marked, part.proven) = (marked, proven);
+                        part.marked = marked;
+                        part.proven = proven;
                         if at == n {
                             part.model.acknowledged = acknowledged;
                         }

@@ -31,7 +31,8 @@ impl Trial {
         let span = 1 + i32::try_from(self.dice(4)).unwrap();
         let now = self.env.clock.wall_ms();
         self.sim.clock.advance(Duration::from_millis(self.dice(3000)));
-        let (values, timestamps) = (Vec::new(), Vec::new());
+        let values = Vec::new();
+        let timestamps = Vec::new();
         let deltas = (0..span).collect();
         let kind = Kind::Plain;
         let mut batch = Appended { base, span, deltas, values, timestamps, epoch, producer, kind };
@@ -85,7 +86,8 @@ impl Trial {
             self.work.count("transactions aborted", u64::from(kind == Kind::Abort));
             let producer = Some(Sequenced { epoch: by.epoch + 1, sequence: -1, ..by });
             let timestamps = vec![Timestamp(self.env.clock.wall_ms())];
-            let (deltas, values) = (vec![0], vec![String::new()]);
+            let deltas = vec![0];
+            let values = vec![String::new()];
             return Appended { base, span: 1, deltas, values, timestamps, epoch, producer, kind };
         }
         Appended { kind: Kind::Transactional, ..self.batch(base, epoch, Some(by)) }
@@ -133,7 +135,8 @@ impl Trial {
 
     /// Appends batches as a follower. In a compacted topic, batches and records are missing.
     pub fn copy(&mut self, n: usize) -> Result<(), Stop> {
-        let (mut bytes, mut batches) = (Vec::new(), Vec::<Appended>::new());
+        let mut bytes = Vec::new();
+        let mut batches = Vec::<Appended>::new();
         let is_compacted = self.parts[n].is_compacted;
         for nth in 0..1 + self.dice(5) {
             let end = batches.last().map_or(self.parts[n].model.end(), Appended::next);
@@ -175,7 +178,8 @@ impl Trial {
         let copied = self.ok(log.append_as_follower(&bytes));
         if matches!(copied, Err(Stop::Full)) {
             // There may have been room for the first batches.
-            let (model, end) = (&mut self.parts[n].model, log.log_end());
+            let model = &mut self.parts[n].model;
+            let end = log.log_end();
             let there = model.uncertain.extract_if(.., |batch| batch.next() <= end);
             model.history.extend(there);
         }
@@ -441,7 +445,8 @@ impl Trial {
     /// Moves the high watermark, and checks what readers of committed records get then.
     fn look_at_transactions(&mut self, n: usize) -> Result<(), Stop> {
         let log = self.log(n);
-        let (start, end) = (log.log_start(), log.log_end());
+        let start = log.log_start();
+        let end = log.log_end();
         let before = self.parts[n].high_watermark.clamp(start, end);
         let picked = self.pick(before, end);
         let part = &mut self.parts[n];
@@ -450,8 +455,7 @@ impl Trial {
         let from = self.pick(start, high_watermark);
         let part = &self.parts[n];
         let is_known = high_watermark >= part.opened_at;
-        check::transactions(&log, &part.model, (from, high_watermark), is_known)
-            .map_err(Stop::Wrong)
+        check::transactions(&log, &part.model, from, high_watermark, is_known).map_err(Stop::Wrong)
     }
 
     pub fn look(&mut self, n: usize) -> Result<(), Stop> {

@@ -38,7 +38,8 @@ pub fn run(seed: u64, mutant: Mutant, verbose: bool) -> Result<Work, String> {
         trial.topics += 1;
         // Two partitions of the same topic, and one of another.
         let (topic, number) = if n < 2 { ("t", n) } else { ("u.v-w", 0) };
-        let (topic, number) = (topic.to_owned(), i32::try_from(number).unwrap());
+        let topic = topic.to_owned();
+        let number = i32::try_from(number).unwrap();
         let is_compacted = trial.dice(2) == 0;
         trial.parts.push(Part::new(topic, number, trial.topics, is_compacted));
     }

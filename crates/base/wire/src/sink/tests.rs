@@ -11,7 +11,8 @@ fn large(fill: u8) -> Bytes {
 
 #[test]
 fn large_bytes_are_shared_and_small_ones_copied() {
-    let (large, small) = (large(1), Bytes::from(vec![2; SHARE_MIN - 1]));
+    let large = large(1);
+    let small = Bytes::from(vec![2; SHARE_MIN - 1]);
     let mut encoder = Encoder::default();
     encoder.put(b"head");
     encoder.put_shared(&large);

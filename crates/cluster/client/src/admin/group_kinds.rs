@@ -146,7 +146,8 @@ impl Admin {
                     check::<DescribeOffsets>(it.error_code, it.error_message.as_deref(), || {
                         place.to_string()
                     })?;
-                    let (start, lag) = (Offset(it.start_offset), (it.lag >= 0).then_some(it.lag));
+                    let start = Offset(it.start_offset);
+                    let lag = (it.lag >= 0).then_some(it.lag);
                     offsets.extend((start.0 >= 0).then_some(ShareOffset { place, start, lag }));
                 }
             }

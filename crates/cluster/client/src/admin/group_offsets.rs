@@ -172,7 +172,8 @@ fn read_fetched(
     for topic in response.topics {
         let name = Arc::from(&*topic.name);
         for p in topic.partitions {
-            let (offset, epoch) = (p.committed_offset, p.committed_leader_epoch);
+            let offset = p.committed_offset;
+            let epoch = p.committed_leader_epoch;
             take(&name, p.partition_index, offset, epoch, p.metadata, p.error_code)?;
         }
     }
@@ -181,7 +182,8 @@ fn read_fetched(
         for topic in fetched.topics {
             let name = Arc::from(&*topic.name);
             for p in topic.partitions {
-                let (offset, epoch) = (p.committed_offset, p.committed_leader_epoch);
+                let offset = p.committed_offset;
+                let epoch = p.committed_leader_epoch;
                 take(&name, p.partition_index, offset, epoch, p.metadata, p.error_code)?;
             }
         }

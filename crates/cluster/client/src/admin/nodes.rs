@@ -44,7 +44,8 @@ impl Admin {
             ..DescribeClusterRequest::default()
         };
         let read = |response: wire::messages::describe_cluster::DescribeClusterResponse| {
-            let (code, message) = (response.error_code, response.error_message.as_deref());
+            let code = response.error_code;
+            let message = response.error_message.as_deref();
             check::<DescribeClusterRequest>(code, message, || "the cluster".to_owned())?;
             let mut brokers: Vec<_> = response
                 .brokers
@@ -68,7 +69,8 @@ impl Admin {
     /// Removes a node from the cluster.
     pub async fn unregister(&self, node: i32) -> Result<(), ClientError> {
         let read = |response: UnregisterBrokerResponse| {
-            let (code, message) = (response.error_code, response.error_message.as_deref());
+            let code = response.error_code;
+            let message = response.error_message.as_deref();
             check::<UnregisterBrokerRequest>(code, message, || format!("node {node}"))
         };
         self.ask(Answerer::Any, |_| UnregisterBrokerRequest { broker_id: node }, read).await
@@ -84,12 +86,14 @@ impl Admin {
         };
         let read = |response: wire::messages::describe_quorum::DescribeQuorumResponse| {
             let subject = || METADATA_TOPIC.to_owned();
-            let (code, message) = (response.error_code, response.error_message.as_deref());
+            let code = response.error_code;
+            let message = response.error_message.as_deref();
             check::<DescribeQuorumRequest>(code, message, subject)?;
             let partition = response.topics.first().and_then(|topic| topic.partitions.first());
             let partition =
                 partition.ok_or_else(|| missing::<DescribeQuorumRequest>(METADATA_TOPIC))?;
-            let (code, message) = (partition.error_code, partition.error_message.as_deref());
+            let code = partition.error_code;
+            let message = partition.error_message.as_deref();
             check::<DescribeQuorumRequest>(code, message, subject)?;
             Ok(QuorumMembers {
                 leader: Some(partition.leader_id).filter(|id| *id >= 0),

@@ -78,7 +78,8 @@ impl Admin {
     }
 
     fn upsertion(&self, user: &str, hash: Hash, password: &Secret) -> ScramCredentialUpsertion {
-        let (salt, iterations) = (self.cluster.env().random.id().to_vec(), *ITERATIONS.start());
+        let salt = self.cluster.env().random.id().to_vec();
+        let iterations = *ITERATIONS.start();
         ScramCredentialUpsertion {
             name: user.into(),
             mechanism: hash as i8,

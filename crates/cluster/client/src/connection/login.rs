@@ -40,7 +40,8 @@ impl Login {
                 Some(&format!("The listener has the mechanisms [{}].", offered.join(", "))),
             ));
         }
-        let (user, password) = (&self.user, self.password.expose_text());
+        let user = &self.user;
+        let password = self.password.expose_text();
         let hash = match self.mechanism {
             Mechanism::Plain => {
                 return self.send(link, format!("\0{user}\0{password}")).await.map(|_| None);

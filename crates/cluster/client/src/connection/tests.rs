@@ -36,7 +36,8 @@ async fn answers_reach_who_asked() {
     let connection = connect(&broker).await;
     let asking: Vec<_> = (0..200)
         .map(|i| {
-            let (connection, broker) = (connection.clone(), broker.clone());
+            let connection = connection.clone();
+            let broker = broker.clone();
             tokio::spawn(async move {
                 let name = format!("topic-{i}");
                 broker.create_topic(&name, i % 7 + 1);

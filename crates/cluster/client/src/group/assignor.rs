@@ -76,7 +76,8 @@ mod tests {
 
     #[test]
     fn runs_in_the_order_of_ids() {
-        let (b, a) = (member("b", None, &["t"]), member("a", None, &["t"]));
+        let b = member("b", None, &["t"]);
+        let a = member("a", None, &["t"]);
         check(&[b.clone(), a.clone()], &[("t", 5)], "a: t-0 t-1 t-2 | b: t-3 t-4");
         check(&[b.clone(), a.clone()], &[("t", 1)], "a: t-0 | b: ");
         check(&[b, a], &[], "a:  | b: ");

@@ -358,7 +358,8 @@ impl Membership {
     }
 
     fn start_heartbeat(&mut self) {
-        let (identity, lost) = (self.identity.clone(), self.lost.clone());
+        let identity = self.identity.clone();
+        let lost = self.lost.clone();
         let interval = self.options.heartbeat_interval;
         let task = env::spawn(async move {
             loop {

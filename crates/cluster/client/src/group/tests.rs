@@ -118,7 +118,8 @@ async fn a_member_that_is_refused_for_good_reads_no_further() {
             });
             let Some(first) = first.await else { panic!("{api:?} {code:?} is not heard of") };
             assert_eq!(first.code(), Some(code), "{api:?}");
-            let (fetches, joins) = (broker.count(ApiKey::Fetch), broker.count(ApiKey::JoinGroup));
+            let fetches = broker.count(ApiKey::Fetch);
+            let joins = broker.count(ApiKey::JoinGroup);
             assert_eq!(member.poll(SOON).await.unwrap_err().code(), Some(code), "{api:?}");
             assert_eq!(member.commit().await.unwrap_err().code(), Some(code), "{api:?}");
             let after = (broker.count(ApiKey::Fetch), broker.count(ApiKey::JoinGroup));

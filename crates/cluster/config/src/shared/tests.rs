@@ -68,7 +68,8 @@ fn a_node_uses_the_values_of_its_cluster() {
         "mqtt.rules=plant/=sensors",
     ];
     for (own, agreed) in [(&[][..], &chosen[..]), (&chosen, &[])] {
-        let (node, expected) = (joined(own, agreed), started_with(agreed));
+        let node = joined(own, agreed);
+        let expected = started_with(agreed);
         assert_eq!(node.topic_defaults, expected.topic_defaults, "a node with {own:?}");
         assert_eq!(node.mqtt, expected.mqtt, "a node with {own:?}");
     }
@@ -83,7 +84,8 @@ fn a_retention_in_another_unit_is_the_same_value() {
 
 #[test]
 fn a_setting_that_needs_a_restart_keeps_the_longer_time() {
-    let (short, long) = (["offsets.retention.minutes=1"], ["offsets.retention.minutes=2"]);
+    let short = ["offsets.retention.minutes=1"];
+    let long = ["offsets.retention.minutes=2"];
     assert_eq!(joined(&short, &long).offsets_retention_ms, 120_000);
     assert_eq!(joined(&long, &short).offsets_retention_ms, 120_000);
 }

@@ -55,7 +55,9 @@ pub fn hold(
         return Ok(None);
     }
     // `stored` stands for the section up to `copied`.
-    let (mut stored, mut copied, mut position) = (Vec::new(), 0, 0);
+    let mut stored = Vec::new();
+    let mut copied = 0;
+    let mut position = 0;
     for (record, bytes) in with_bytes(&batch, &section).flatten() {
         let index = record.offset_delta;
         if let Some(due) = delay(&record, now).map_err(|refusal| (index, refusal))? {
@@ -66,7 +68,8 @@ pub fn hold(
                 stored.reserve(section.len());
             }
             stored.extend_from_slice(section.get(copied..position).unwrap_or_default());
-            let (deltas, label) = ((record.timestamp_delta, index), label(WAITING, &[due.0]));
+            let deltas = (record.timestamp_delta, index);
+            let label = label(WAITING, &[due.0]);
             Content::without(&record, &[DELIVER_AT, DELIVER_AFTER]).write(
                 &mut stored,
                 deltas,

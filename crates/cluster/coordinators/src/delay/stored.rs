@@ -205,7 +205,8 @@ fn parse_note(kind: u8, reader: &mut Reader<'_>) -> Option<Note> {
         CHECKED => Key::decode(reader).ok().map(Note::Checked),
         RECALLED => Key::decode(reader).ok().map(Note::Recalled),
         ENDED => {
-            let (origin, number) = (Offset(reader.i64().ok()?), reader.i64().ok()?);
+            let origin = Offset(reader.i64().ok()?);
+            let number = reader.i64().ok()?;
             let mut ends = [End::Committed, End::RolledBack, End::SetAside].into_iter();
             Some(Note::Ended(origin, ends.find(|end| *end as i64 == number)?))
         }
@@ -232,12 +233,14 @@ pub fn note_batch(
         Note::Ended(origin, end) => label(ENDED, &[origin.0, end as i64]),
         Note::Recalled(key) => label(RECALLED, &[key.due.0, key.origin.0]),
     };
-    let (mut section, mut last) = (Vec::new(), 0);
+    let mut section = Vec::new();
+    let mut last = 0;
     match (what, record.map(|record| Content::without(record, &[HIDDEN]))) {
         (_, None) => section = note(&label, None),
         (Note::Half(_), Some(content)) => content.write(&mut section, (0, 0), HIDDEN, &label),
         (_, Some(content)) => {
-            (section, last) = (note(&label, None), 1);
+            section = note(&label, None);
+            last = 1;
             content.write(&mut section, (0, last), DELIVER_AT, now.to_string().as_bytes());
         }
     }
@@ -250,7 +253,8 @@ pub fn reveal(batch: &Batch<'_>, from: Offset) -> Result<(Vec<u8>, usize), Unrea
     // The result gets a new checksum, which must not vouch for damaged bytes.
     batch.check_crc()?;
     let section = batch.uncompressed_records(SECTION_BYTES_MAX)?;
-    let (mut visible, mut record_count) = (Vec::new(), 0);
+    let mut visible = Vec::new();
+    let mut record_count = 0;
     for found in with_bytes(batch, &section) {
         let (record, bytes) = found?;
         let offset = batch.header.base_offset.plus(record.offset_delta.into());
@@ -272,10 +276,12 @@ pub fn reveal(batch: &Batch<'_>, from: Offset) -> Result<(Vec<u8>, usize), Unrea
 /// not exist. An empty batch would not do, because several clients fail on a response without any record.
 pub fn stand_in(hidden: &BatchHeader) -> Result<Vec<u8>, Unreadable> {
     let marker = EndTxnMarker { committed: true, coordinator_epoch: 0 };
-    let (nobody, time) = (ProducerId(i64::MAX), hidden.max_timestamp);
+    let nobody = ProducerId(i64::MAX);
+    let time = hidden.max_timestamp;
     let bytes = BatchBuilder::end_txn(marker, nobody, ProducerEpoch(0), time)?;
     let batch = Batch::parse(&bytes)?;
-    let (base_offset, leader_epoch) = (hidden.last_offset(), hidden.leader_epoch);
+    let base_offset = hidden.last_offset();
+    let leader_epoch = hidden.leader_epoch;
     assemble(
         BatchHeader { base_offset, leader_epoch, ..batch.header },
         batch.record_section(),

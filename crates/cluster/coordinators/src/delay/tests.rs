@@ -140,7 +140,8 @@ fn seen(stored: &[u8]) -> Vec<String> {
 }
 
 fn copy(stored: &[u8], purpose: Purpose) -> Vec<u8> {
-    let (batch, mut taken) = (Batch::parse(stored).unwrap(), Vec::new());
+    let batch = Batch::parse(stored).unwrap();
+    let mut taken = Vec::new();
     each_hidden(&batch, |hidden| {
         if let Hidden::Waiting(timer, record) = hidden {
             let (content, _) = Content::of(&record, batch.header.codec());

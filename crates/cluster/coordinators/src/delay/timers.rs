@@ -89,7 +89,8 @@ impl Span {
 
     pub fn add(&mut self, timer: Timer) {
         let Timer { key, offset, bytes } = timer;
-        let (bytes, count) = (bytes.into(), Some(1));
+        let bytes = bytes.into();
+        let count = Some(1);
         self.merge(Span { start: offset, end: offset.next(), first: key, bytes, count });
     }
 
@@ -102,8 +103,10 @@ impl Span {
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Span, Malformed> {
-        let (start, end) = (Offset(reader.i64()?), Offset(reader.i64()?));
-        let (first, bytes) = (Key::decode(reader)?, reader.i64()?.cast_unsigned());
+        let start = Offset(reader.i64()?);
+        let end = Offset(reader.i64()?);
+        let first = Key::decode(reader)?;
+        let bytes = reader.i64()?.cast_unsigned();
         Ok(Span { start, end, first, bytes, count: None })
     }
 }
@@ -257,7 +260,8 @@ impl Timers {
         let mut reader = Reader::new(snapshot);
         let scanned = Some(Offset(reader.i64().ok()?)).filter(|scanned| *scanned <= offset)?;
         let mut count = |max| usize::try_from(reader.i64().ok()?).ok().filter(|len| *len <= max);
-        let (marks, spans) = (count(MARKS_MAX)?, count(SPANS_MAX)?);
+        let marks = count(MARKS_MAX)?;
+        let spans = count(SPANS_MAX)?;
         let mut timers = Timers { scanned, ..Timers::default() };
         for _ in 0..marks {
             timers.marks.push(Mark::decode(&mut reader).ok().filter(|mark| mark.below <= offset)?);

@@ -16,7 +16,8 @@ impl Group {
         if self.recoveries.version.replace(topics.version()) == Some(topics.version()) {
             return;
         }
-        let (mut epochs, mut is_outdated) = (0, false);
+        let mut epochs = 0;
+        let mut is_outdated = false;
         for (topic, partition, offset) in self.offsets.iter() {
             let recovery = topics.last_recovery(topic, partition);
             epochs += i64::from(recovery.0);

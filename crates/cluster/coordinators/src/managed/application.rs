@@ -37,7 +37,8 @@ impl Application {
     }
 
     fn subtopology(&self, source: &Source) -> Option<&Subtopology> {
-        let (all, id) = (&self.topology.subtopologies, source.subtopology()?);
+        let all = &self.topology.subtopologies;
+        let id = source.subtopology()?;
         all.get(all.binary_search_by_key(&id, |sub| &sub.id).ok()?)
     }
 
@@ -70,7 +71,8 @@ impl Application {
 
     pub(super) fn partitions_of(&self, member: &Member) -> Option<EndpointPartitions> {
         let endpoint = member.profile.process.endpoint.clone()?;
-        let (mut active, mut standby) = (Vec::new(), Vec::new());
+        let mut active = Vec::new();
+        let mut standby = Vec::new();
         for (source, tasks) in Unit::by_source(member.progress.assigned.keys()) {
             let list = if matches!(source, Source::Active(_)) { &mut active } else { &mut standby };
             for topic in self.subtopology(source).into_iter().flat_map(Subtopology::inputs) {

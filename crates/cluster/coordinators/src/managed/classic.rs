@@ -246,7 +246,8 @@ impl ManagedGroup {
         }
         let epoch = classic.generation;
         // One more than the target's, so that the assignor runs even if no member is new.
-        (self.epoch, self.target_epoch) = (epoch.max(1).saturating_add(1), epoch.max(1));
+        self.epoch = epoch.max(1).saturating_add(1);
+        self.target_epoch = epoch.max(1);
         let is_plain = classic.protocol.as_deref().is_some_and(|p| PLAIN_ASSIGNORS.contains(&p));
         for said in &classic.members {
             let (profile, owned) =
@@ -263,7 +264,8 @@ impl ManagedGroup {
             let held =
                 |units: &Units| units.iter().map(|unit| (unit.clone(), epoch)).collect::<Held>();
             // A cooperative member may still work on partitions that its last assignment took away.
-            let (assigned, revoking) = (held(&target), held(&(&owned - &target)));
+            let assigned = held(&target);
+            let revoking = held(&(&owned - &target));
             let progress =
                 Progress { epoch, previous_epoch: epoch, assigned, revoking, is_waiting: false };
             let member = Member::new(Arc::clone(&said.member_id));

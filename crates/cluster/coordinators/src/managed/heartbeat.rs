@@ -67,7 +67,8 @@ impl ManagedGroup {
 
     /// The member that sent a heartbeat, or that the sender replaces; `None` for a new one.
     fn sender(&self, request: &Heartbeat) -> Result<Option<&Member>, Refused> {
-        let (id, instance_id) = (&request.member_id, request.instance_id.as_deref());
+        let id = &request.member_id;
+        let instance_id = request.instance_id.as_deref();
         if request.is_join() {
             let same_id = self.roster.get(id);
             return match self.roster.by_instance(instance_id).filter(|holder| holder.id != *id) {
@@ -103,7 +104,8 @@ impl ManagedGroup {
         profile: &Profile,
     ) -> Result<(), Refused> {
         let size = |profile| schema::encode_profile(self.kind, profile).len();
-        let (bytes, replaced) = (size(profile), known.map_or(0, |member| size(&member.profile)));
+        let bytes = size(profile);
+        let replaced = known.map_or(0, |member| size(&member.profile));
         schema::check_size(turn.config, "the member's subscription", bytes)?;
         let index = &self.roster.index;
         let size_max = rules.size_max.min(limits::MANAGED_SIZE_MAX);

@@ -141,7 +141,8 @@ impl Heartbeat {
     pub(super) fn profile(&self, known: Option<&Profile>) -> Profile {
         // A member that joins sends everything.
         let old = known.filter(|_| !self.is_join()).cloned().unwrap_or_default();
-        let (mut subscription, mut process) = (old.subscription, old.process);
+        let mut subscription = old.subscription;
+        let mut process = old.process;
         if let Some(topics) = &self.topics {
             subscription.names = sorted_names(topics.iter().cloned());
         }

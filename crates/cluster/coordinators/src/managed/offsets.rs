@@ -22,7 +22,8 @@ impl ManagedGroup {
         if self.kind == Kind::Share {
             return Err(GroupError::GroupIdNotFound);
         }
-        let (epoch, is_transactional) = (request.generation, request.transaction.is_some());
+        let epoch = request.generation;
+        let is_transactional = request.transaction.is_some();
         let is_anonymous = request.member_id.is_empty() && request.instance_id.is_none();
         if epoch < 0 && (self.is_empty() || (is_transactional && is_anonymous)) {
             return Ok(());

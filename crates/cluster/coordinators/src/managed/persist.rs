@@ -93,17 +93,19 @@ impl ManagedGroup {
     }
 
     fn restore(&mut self, key: &RecordKey<'_>, value: &[u8]) -> Result<(), Malformed> {
-        let (kind, reader) = (self.kind, &mut schema::open(value)?);
+        let kind = self.kind;
+        let reader = &mut schema::open(value)?;
         match (key.part, kind) {
             (Part::Epoch, Kind::Streams) => {
                 let (epoch, _, Tag(validated)): (i32, i64, Tag<i32>) = get(reader)?;
-                (self.epoch, self.streams.is_ready) = (epoch, validated.is_some());
+                self.epoch = epoch;
+                self.streams.is_ready = validated.is_some();
             }
             (Part::Epoch, _) => self.epoch = get(reader)?,
             (Part::TargetEpoch, _) => {
                 let (epoch, Tag(time)): (_, Tag<_>) = get(reader)?;
-                (self.target_epoch, self.target_time) =
-                    (epoch, time.map_or(Timestamp::NONE, Timestamp));
+                self.target_epoch = epoch;
+                self.target_time = time.map_or(Timestamp::NONE, Timestamp);
             }
             (Part::Topics, Kind::Consumer) => {}
             (Part::Topics, Kind::Share) => {

@@ -169,7 +169,9 @@ fn put_units<'a>(
     units: impl Iterator<Item = &'a Unit>,
     held: Option<&Held>,
 ) {
-    let (mut topics, mut active, mut standby) = (Lists::new(), Lists::new(), Lists::new());
+    let mut topics = Lists::new();
+    let mut active = Lists::new();
+    let mut standby = Lists::new();
     let mut epochs = held.map(|held| held.values().copied());
     for (source, partitions) in Unit::by_source(units) {
         let epochs = epochs.as_mut().map(|epochs| epochs.take(partitions.len()).collect());

@@ -38,7 +38,8 @@ impl ManagedGroup {
 
     /// Applies the topology to the topics, if they have changed.
     pub(super) fn follow_topology(&mut self, turn: &mut Turn<'_>, view: &View) {
-        let (streams, version) = (&mut self.streams, view.topics.version());
+        let streams = &mut self.streams;
+        let version = view.topics.version();
         if self.kind != Kind::Streams || streams.layout_version.replace(version) == Some(version) {
             return;
         }
@@ -75,7 +76,8 @@ impl ManagedGroup {
         }
         let Some(member) = self.roster.members.get_mut(&request.member_id) else { return reply };
         let was_told = std::mem::replace(&mut member.knows_endpoints, true) && !request.is_join();
-        let (streams, process) = (&mut self.streams, &member.profile.process);
+        let streams = &mut self.streams;
+        let process = &member.profile.process;
         let mut tell = |status, detail| reply.statuses.push((status, detail));
         if process.topology_epoch < streams.topology.epoch {
             tell(

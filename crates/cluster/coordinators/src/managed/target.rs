@@ -94,7 +94,8 @@ impl ManagedGroup {
 
     /// Declares the members' targets to be those of the group epoch.
     pub(super) fn complete_target(&mut self, turn: &mut Turn<'_>) {
-        (self.target_epoch, self.target_time) = (self.epoch, turn.wall);
+        self.target_epoch = self.epoch;
+        self.target_time = turn.wall;
         turn.record(self.group_record(Part::TargetEpoch));
     }
 

@@ -15,7 +15,8 @@ impl ManagedGroup {
         assert_eq!(self.roster.index, self.roster.fresh_index());
         assert!(self.patterns.keys().eq(self.roster.index.regexes.keys()));
         for member in self.roster.iter() {
-            let (id, progress) = (&member.id, &member.progress);
+            let id = &member.id;
+            let progress = &member.progress;
             assert!(progress.epoch <= self.target_epoch, "{id} is ahead of the target");
             assert!(member.session.is_armed(), "{id} lives forever");
             assert!(progress.revoking.is_empty() || member.rebalance.is_armed(), "{id} may stall");
@@ -32,7 +33,8 @@ impl fmt::Display for RecordKey<'_> {
 
 #[test]
 fn patterns_match_whole_names() {
-    let (long, list) = ("a".repeat(249), ["orders-of-the-last-year-in-some-region"; 100].join("|"));
+    let long = "a".repeat(249);
+    let list = ["orders-of-the-last-year-in-some-region"; 100].join("|");
     for (pattern, name, expected) in [
         ("a|ab", "ab", Some(true)),
         ("b", "abc", Some(false)),

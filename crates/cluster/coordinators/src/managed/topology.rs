@@ -174,7 +174,8 @@ impl Topology {
         sizes.extend(set.map(|topic| (Arc::clone(&topic.name), topic.partitions)));
         let mut open: BTreeSet<_> =
             sizes.iter().map(|(name, &size)| (size, name.clone())).collect();
-        let (readers, mut visited) = (self.readers(), BTreeSet::new());
+        let readers = self.readers();
+        let mut visited = BTreeSet::new();
         while let Some((size, name)) = open.pop_last() {
             let reached = readers.get(&name).into_iter().flatten().filter(|&&s| visited.insert(s));
             for sink in reached.flat_map(|&sub| &self.subtopologies[sub].repartition_sinks) {
@@ -223,7 +224,8 @@ impl Topology {
         }
         let mut missing = BTreeMap::new();
         for topic in self.internal() {
-            let (name, partitions) = (&topic.name, sizes.get(&topic.name).copied().unwrap_or(0));
+            let name = &topic.name;
+            let partitions = sizes.get(&topic.name).copied().unwrap_or(0);
             match actual(name) {
                 Some(size) if size == partitions => {}
                 Some(size) => {

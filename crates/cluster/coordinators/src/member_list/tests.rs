@@ -140,8 +140,8 @@ fn a_lock_has_one_holder_through_a_failover() {
 
 #[test]
 fn a_group_with_members_is_not_deleted_and_a_deleted_one_leaves_no_lock() {
-    let (mut coordinator, delete) =
-        (Coordinator::new(), || GroupRequest::Delete { group_id: "g".into() });
+    let mut coordinator = Coordinator::new();
+    let delete = || GroupRequest::Delete { group_id: "g".into() };
     coordinator.call(Call::Attend(attendance("a", 1)));
     coordinator.call(Call::Commit(vec![Commit { queue: queue(), topic_id: [1; 16], offset: 5 }]));
     assert!(coordinator.locks("a"));
@@ -155,11 +155,12 @@ fn a_group_with_members_is_not_deleted_and_a_deleted_one_leaves_no_lock() {
 
 #[test]
 fn a_guest_creates_no_group_and_gets_no_partition_of_the_members() {
-    let (mut coordinator, guest) =
-        (Coordinator::new(), Attendance { is_guest: true, ..attendance("a", 1) });
+    let mut coordinator = Coordinator::new();
+    let guest = Attendance { is_guest: true, ..attendance("a", 1) };
     assert_eq!(coordinator.try_call(Call::Attend(guest.clone())), Err(GroupError::GroupIdNotFound));
     let joined = coordinator.call(Call::Attend(attendance("b", 2)));
-    let (filters, stored) = (coordinator.call(Call::Filters), coordinator.log.len());
+    let filters = coordinator.call(Call::Filters);
+    let stored = coordinator.log.len();
     assert_eq!(coordinator.call(Call::Attend(guest)), Answer { is_changed: false, ..joined });
     assert_eq!(coordinator.members(), ["b"]);
     assert_eq!((coordinator.call(Call::Filters), coordinator.log.len()), (filters, stored));
@@ -190,8 +191,8 @@ fn a_list_says_how_the_members_differ() {
 
 #[test]
 fn fresh_offsets_stay_in_a_group_that_kafka_consumers_have_left_long_ago() {
-    let (mut coordinator, retention) =
-        (Coordinator::new(), GroupConfig::default().offsets_retention);
+    let mut coordinator = Coordinator::new();
+    let retention = GroupConfig::default().offsets_retention;
     let left = GroupMetadata {
         protocol_type: "consumer".into(),
         generation: 2,

@@ -39,12 +39,10 @@ pub struct Queue {
 impl Queue {
     /// Continues from stored state, whose ranges are in order.
     #[must_use]
-    pub fn restore(
-        start: Offset,
-        ranges: &[StateRange],
-        (now, rules): (Duration, &Rules),
-    ) -> Queue {
-        let (mut open, mut lines, mut end) = (OpenRecords::default(), Lines::default(), start);
+    pub fn restore(start: Offset, ranges: &[StateRange], now: Duration, rules: &Rules) -> Queue {
+        let mut open = OpenRecords::default();
+        let mut lines = Lines::default();
+        let mut end = start;
         for range in ranges {
             let offsets = range.offsets.start.max(end)..range.offsets.end;
             open.put(Run { offsets: end..offsets.start, deliveries: 0, phase: Phase::Ready });
@@ -72,7 +70,8 @@ impl Queue {
             };
             open.put(Run { offsets, deliveries, phase });
         }
-        let (changes, direct_max) = (Ledger::default(), OPEN_RECORDS_MAX);
+        let changes = Ledger::default();
+        let direct_max = OPEN_RECORDS_MAX;
         Queue { end, open, lines, changes, version: 0, exhausted: 0, direct_max }
     }
 
@@ -220,7 +219,8 @@ impl Queue {
             if offsets.start < checked || offsets.is_empty() {
                 return Err(NotHeld(offsets.start));
             }
-            let (mut at, mut runs) = (offsets.start, self.open.since(offsets.start));
+            let mut at = offsets.start;
+            let mut runs = self.open.since(offsets.start);
             while at < offsets.end {
                 let run = runs.next().filter(|run| run.offsets.start <= at && holds(holder, run));
                 at = run.ok_or(NotHeld(at))?.offsets.end;
@@ -234,7 +234,8 @@ impl Queue {
                     Verdict::Release => self.fail(run, now, rules),
                     Verdict::Reject => self.give_up(run, Cause::Rejected, rules),
                     Verdict::Renew => {
-                        let (by, until) = (holder.clone(), now.saturating_add(rules.lock));
+                        let by = holder.clone();
+                        let until = now.saturating_add(rules.lock);
                         self.open.put(Run { phase: Phase::Held { by, until }, ..run });
                     }
                 }
@@ -244,7 +245,7 @@ impl Queue {
     }
 
     /// Releases the records of a consumer that has gone.
-    pub fn abandon(&mut self, holder: &Holder, (now, rules): (Duration, &Rules)) {
+    pub fn abandon(&mut self, holder: &Holder, now: Duration, rules: &Rules) {
         let held = self.open.since(Offset::ZERO).filter(|run| holds(holder, run));
         for run in held.cloned().collect::<Vec<_>>() {
             self.open.take(&run.offsets);
@@ -259,7 +260,7 @@ impl Queue {
     }
 
     /// Ends the locks and waits whose time is over.
-    pub fn tick(&mut self, (now, rules): (Duration, &Rules)) {
+    pub fn tick(&mut self, now: Duration, rules: &Rules) {
         while let Some((_, offsets)) = self.open.next_timer().filter(|(until, _)| *until <= now) {
             for run in self.open.take(&offsets) {
                 match run.phase {
@@ -304,7 +305,8 @@ impl Queue {
 
     /// The start, and the progress since the last call. Once they are stored, so is the current version.
     pub fn take_changes(&mut self) -> (Offset, Vec<StateRange>) {
-        let (start, mut changes) = (self.start(), std::mem::take(&mut self.changes));
+        let start = self.start();
+        let mut changes = std::mem::take(&mut self.changes);
         changes.merge(Some(start), &[]);
         (start, changes.ranges())
     }

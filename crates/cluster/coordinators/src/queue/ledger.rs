@@ -58,7 +58,8 @@ impl Ledger {
     }
 
     pub(super) fn add(&mut self, offsets: Range<Offset>, progress: Progress) {
-        let (mut at, end) = (offsets.start.max(self.start.unwrap_or_default()), offsets.end);
+        let mut at = offsets.start.max(self.start.unwrap_or_default());
+        let end = offsets.end;
         let known: Vec<_> = std::iter::from_fn(|| self.take_last(at..end)).collect();
         for (old, before) in known.into_iter().rev() {
             let both = old.start.max(at)..old.end.min(end);
@@ -111,7 +112,8 @@ impl Ledger {
 /// How many of some offsets are not done, given a queue's start and its ranges.
 #[must_use]
 pub fn unfinished(start: Offset, ranges: &[StateRange], offsets: Range<Offset>) -> i64 {
-    let (from, end) = (offsets.start.max(start), offsets.end);
+    let from = offsets.start.max(start);
+    let end = offsets.end;
     let done = ranges.iter().filter(|it| it.progress == Progress::Done);
     let done = done.map(|it| (it.offsets.end.min(end) - it.offsets.start.max(from)).max(0));
     (end - from).max(0) - done.sum::<i64>()

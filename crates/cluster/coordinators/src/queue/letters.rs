@@ -118,7 +118,8 @@ impl Letters {
     /// `id` is the one that the original has from its place.
     fn add_named(&mut self, original: Option<&Record<'_>>, id: Option<&str>) {
         let Some(dead) = self.left.front().cloned() else { return };
-        let (offset, (group, topic, partition)) = (dead.offsets.start, &self.origin);
+        let offset = dead.offsets.start;
+        let (group, topic, partition) = &self.origin;
         // Applications compare these texts with Kafka's.
         let message = match dead.cause {
             Cause::Rejected => "Offset rejected by client.",

@@ -86,7 +86,8 @@ impl OpenRecords {
         {
             run.offsets.start = before.offsets.start;
         }
-        let (end, len) = (run.offsets.end, run.offsets.end - run.offsets.start);
+        let end = run.offsets.end;
+        let len = run.offsets.end - run.offsets.start;
         self.count += len;
         self.held += if matches!(run.phase, Phase::Held { .. }) { len } else { 0 };
         match run.phase {

@@ -93,7 +93,8 @@ impl Value {
             0 => {}
             other => return Err(Malformed::UnknownVersion(other)),
         }
-        let (snapshot_epoch, mut written) = (reader.i32()?, Timestamp::NONE);
+        let snapshot_epoch = reader.i32()?;
+        let mut written = Timestamp::NONE;
         let mut state = QueueState::of(id);
         if kind == Kind::Snapshot {
             state.state_epoch = reader.i32()?;

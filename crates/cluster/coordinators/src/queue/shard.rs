@@ -125,7 +125,8 @@ impl StateShard {
     pub fn handle(&mut self, wall: Timestamp, request: StateRequest) -> StateEffects {
         let mut effects = StateEffects::default();
         for (asked, partitions) in request.queues {
-            let (key, out) = ((request.group.clone(), asked.id), &mut effects.records);
+            let key = (request.group.clone(), asked.id);
+            let out = &mut effects.records;
             effects.outcomes.push(match request.operation {
                 _ if !(1..=NAME_BYTES_MAX).contains(&key.0.len()) => Err(StateError::Invalid),
                 StateOperation::Delete => {
@@ -279,7 +280,7 @@ impl StateShard {
             self.bytes -= stored.bytes(key);
             stored.absorb(asked);
             self.bytes += stored.bytes(key);
-            out.extend(stored.records(key, (Kind::Update, Timestamp::NONE), &asked.ranges));
+            out.extend(stored.records(key, Kind::Update, Timestamp::NONE, &asked.ranges));
         }
         Ok(stored.state(id, Vec::new()))
     }
@@ -332,7 +333,8 @@ impl StateShard {
         if share::admits((self.bytes, bytes_max), more, || self.bytes) {
             return true;
         }
-        let (policy, group) = (self.accounts.as_ref().map(|it| it.policy()), keyed::group_of(name));
+        let policy = self.accounts.as_ref().map(|it| it.policy());
+        let group = keyed::group_of(name);
         let resource = Resource::group(group);
         let Some(acls) = policy.as_ref().map(|it| it.acls()).filter(|it| it.cover(resource)) else {
             return self.bytes + more <= bytes_max;
@@ -413,14 +415,15 @@ impl Stored {
 
     fn snapshot(&mut self, key: &Key, written: Timestamp) -> Vec<CoordinatorRecord> {
         self.snapshot_epoch = self.snapshot_epoch.wrapping_add(1);
-        self.records(key, (Kind::Snapshot, written), &self.ledger.ranges())
+        self.records(key, Kind::Snapshot, written, &self.ledger.ranges())
     }
 
     /// One record of a kind, and then updates for the ranges that do not fit into it.
     fn records(
         &self,
         key: &Key,
-        (first, written): (Kind, Timestamp),
+        first: Kind,
+        written: Timestamp,
         ranges: &[StateRange],
     ) -> Vec<CoordinatorRecord> {
         let parts = ranges.chunks(RANGES_MAX).chain(ranges.is_empty().then_some(ranges));

@@ -87,7 +87,8 @@ pub fn decode_offset(bytes: &[u8]) -> Result<CommittedOffset, Malformed> {
     let metadata = if version >= 4 { reader.compact_string()? } else { reader.string()? };
     let commit_timestamp = Timestamp(reader.i64()?);
     let expire = if version == 1 { Timestamp(reader.i64()?) } else { Timestamp::NONE };
-    let (mut topic_id, mut committed_in) = (None, LeaderEpoch::NONE);
+    let mut topic_id = None;
+    let mut committed_in = LeaderEpoch::NONE;
     if version == 1 {
         committed_in = reader.i32().map_or(committed_in, LeaderEpoch);
     } else if version >= 4 {

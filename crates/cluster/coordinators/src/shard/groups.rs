@@ -26,7 +26,8 @@ impl GroupShard {
         effects: &mut Effects,
     ) {
         let has_room = self.has_room_for_group(&request.group_id);
-        let (config, timers) = (&self.config, &mut self.timers);
+        let config = &self.config;
+        let timers = &mut self.timers;
         let turn = &mut Turn { config, timers, now, wall, effects };
         let session = Duration::from_millis(u64::try_from(request.session_timeout_ms).unwrap_or(0));
         let error = if request.group_id.is_empty() {
@@ -79,7 +80,8 @@ impl GroupShard {
         request: SyncRequest,
         effects: &mut Effects,
     ) {
-        let (config, timers) = (&self.config, &mut self.timers);
+        let config = &self.config;
+        let timers = &mut self.timers;
         let turn = &mut Turn { config, timers, now, wall, effects };
         if request.group_id.is_empty() {
             return turn.reply(token, GroupReply::Sync(Err(GroupError::InvalidGroupId)));
@@ -105,7 +107,8 @@ impl GroupShard {
         if request.group_id.is_empty() {
             return Err(GroupError::InvalidGroupId);
         }
-        let (config, timers) = (&self.config, &mut self.timers);
+        let config = &self.config;
+        let timers = &mut self.timers;
         let turn = &mut Turn { config, timers, now, wall, effects };
         let group = self.groups.get_mut(request.group_id.as_str());
         match group.ok_or(GroupError::UnknownMemberId)? {
@@ -127,7 +130,8 @@ impl GroupShard {
         if request.group_id.is_empty() {
             return Err(GroupError::InvalidGroupId);
         }
-        let (config, timers) = (&self.config, &mut self.timers);
+        let config = &self.config;
+        let timers = &mut self.timers;
         let turn = &mut Turn { config, timers, now, wall, effects };
         let group = self.groups.get_mut(request.group_id.as_str());
         let group = group.ok_or(GroupError::UnknownMemberId)?;

@@ -96,7 +96,8 @@ impl GroupShard {
         // These tombstones must not follow the records of a new group with the same id.
         effects.records.append(&mut self.leftovers);
         let has_room = self.has_room_for_group(id);
-        let (config, timers) = (&self.config, &mut self.timers);
+        let config = &self.config;
+        let timers = &mut self.timers;
         let turn = &mut Turn { config, timers, now, wall, effects };
         if let Some(group) = self.groups.get_mut(id) {
             if group.managed.is_none() && creates && kind != Kind::Share {

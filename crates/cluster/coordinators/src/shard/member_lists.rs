@@ -38,7 +38,8 @@ impl GroupShard {
 
     pub(super) fn call_member_list(
         &mut self,
-        (now, wall): (Duration, Timestamp),
+        now: Duration,
+        wall: Timestamp,
         id: &str,
         call: Call,
         effects: &mut Effects,
@@ -51,7 +52,7 @@ impl GroupShard {
             let error = outcomes.iter().flat_map(|it| &it.partitions).find_map(|it| it.error);
             return error.map_or(Ok(Answer::default()), Err);
         }
-        self.admit(id, &call, (now, wall))?;
+        self.admit(id, &call, now, wall)?;
         let Some(group) = self.groups.get_mut(id) else { return Ok(Answer::default()) };
         if matches!(&call, Call::Attend(it) if !it.is_guest) && group.protocol_type.is_some() {
             // Otherwise its offsets would expire by the time at which the last Kafka consumer has left.
@@ -69,7 +70,8 @@ impl GroupShard {
         &mut self,
         id: &str,
         call: &Call,
-        (now, wall): (Duration, Timestamp),
+        now: Duration,
+        wall: Timestamp,
     ) -> Result<(), GroupError> {
         let is_guest = match call {
             Call::Attend(attendance) => attendance.is_guest,
@@ -126,8 +128,9 @@ fn perform(
     call: Call,
     effects: &mut Effects,
 ) -> Result<Answer, GroupError> {
-    let (records, before, mut answer) =
-        (&mut effects.records, member_list.of_kind(false).count(), Answer::default());
+    let records = &mut effects.records;
+    let before = member_list.of_kind(false).count();
+    let mut answer = Answer::default();
     let is_about_members = matches!(call, Call::Attend(_) | Call::Leave(..));
     match call {
         Call::Attend(attendance) => member_list.attend(at, attendance, records)?,
@@ -138,14 +141,14 @@ fn perform(
         }
         Call::Filters => answer.filters = member_list.filters(),
         Call::Lock(client, queues) => {
-            answer.locked = member_list.lock(at, (&client, queues), records);
+            answer.locked = member_list.lock(at, &client, queues, records);
         }
-        Call::Unlock(client, queues) => member_list.unlock(at.0, (&client, queues), records),
+        Call::Unlock(client, queues) => member_list.unlock(at.0, &client, queues, records),
         Call::Commit(_) => {}
     }
     if is_about_members {
-        (answer.fingerprint, answer.is_changed) =
-            (member_list.fingerprint(), member_list.of_kind(false).count() != before);
+        answer.fingerprint = member_list.fingerprint();
+        answer.is_changed = member_list.of_kind(false).count() != before;
     }
     Ok(answer)
 }
@@ -211,7 +214,8 @@ impl GroupShard {
                         .collect::<Vec<_>>(),
                 )
             };
-            let (client_id, client_host) = (member.id.clone(), member.host.clone());
+            let client_id = member.id.clone();
+            let client_host = member.host.clone();
             let mut profile = Profile { client_id, client_host, ..Profile::default() };
             profile.subscription.names = queues.iter().map(|it| it.0.clone()).collect();
             MemberDescription {

@@ -40,9 +40,11 @@ impl GroupShard {
         let group_id = request.group_id.as_str();
         let existing = self.groups.get(group_id);
         let expire_timestamp = request.retention_ms.map(|ms| wall.plus_ms(ms));
-        let (mut commits, topics) = (Vec::new(), self.cluster.topics());
+        let mut commits = Vec::new();
+        let topics = self.cluster.topics();
         let mut results = Vec::with_capacity(request.topics.len());
-        let (mut bytes, mut added) = (0, 0);
+        let mut bytes = 0;
+        let mut added = 0;
         for topic in &request.topics {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for p in &topic.partitions {
@@ -69,7 +71,8 @@ impl GroupShard {
                 effects.records.push(record);
                 partitions.push(PartitionResult { partition, error: None });
             }
-            let (topic, topic_id) = (topic.topic.clone(), topic.topic_id);
+            let topic_id = topic.topic_id;
+            let topic = topic.topic.clone();
             results.push(TopicResult { topic, topic_id, partitions });
         }
         if bytes > self.config.records_bytes_max
@@ -119,8 +122,11 @@ impl GroupShard {
     /// Replaces an offset that a recovery of its partition has outdated, unless the group has committed another since.
     pub fn correct_offset(
         &mut self,
-        (group_id, topic, partition): (&str, &str, i32),
-        (outdated, corrected): (&CommittedOffset, &CommittedOffset),
+        group_id: &str,
+        topic: &str,
+        partition: i32,
+        outdated: &CommittedOffset,
+        corrected: &CommittedOffset,
     ) -> Effects {
         let mut effects = Effects::default();
         // A replay would let this record win over the earlier one of an open transaction.
@@ -151,7 +157,8 @@ impl GroupShard {
         request: &CommitOffsets,
         effects: &mut Effects,
     ) -> Result<(), GroupError> {
-        let (config, timers) = (&self.config, &mut self.timers);
+        let config = &self.config;
+        let timers = &mut self.timers;
         let turn = &mut Turn { config, timers, now, wall, effects };
         match self.groups.get_mut(request.group_id.as_str()) {
             Some(Group { managed: Some(managed), .. }) => managed.accept_commit(request),
@@ -278,7 +285,8 @@ impl GroupShard {
         let mut unfinished = false;
         let has_transaction = self.unsettled.has_offsets(group_id);
         if let Some(base) = Base::of(group).filter(|_| !has_transaction) {
-            let (mut offsets, topics) = (std::mem::take(&mut group.offsets), self.cluster.topics());
+            let mut offsets = std::mem::take(&mut group.offsets);
+            let topics = self.cluster.topics();
             let (removed, stopped) = offsets.remove_where(
                 group_id,
                 self.config.records_bytes_max / 2,

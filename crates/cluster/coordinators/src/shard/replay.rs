@@ -43,7 +43,9 @@ impl GroupShard {
     ) -> Result<bool, Malformed> {
         match schema::decode_key(key)? {
             Key::Offset(key) => {
-                let (group, topic, partition) = (key.group.as_str(), &*key.topic, key.partition);
+                let group = key.group.as_str();
+                let topic = &*key.topic;
+                let partition = key.partition;
                 if let Some(value) = value {
                     let offset = offset_commit::decode_offset(value)?;
                     if !self.groups.contains_key(group) {
@@ -120,7 +122,8 @@ impl GroupShard {
         let mut effects = Effects::default();
         let wall = Timestamp::NONE; // Only used when a group becomes empty, which does not happen here.
         for (id, group) in &mut self.groups {
-            let (config, timers) = (&self.config, &mut self.timers);
+            let config = &self.config;
+            let timers = &mut self.timers;
             let turn = &mut Turn { config, timers, now, wall, effects: &mut effects };
             group.begin_sessions(turn);
             // A conversion was cut short. The classic record decides.

@@ -13,7 +13,8 @@ const fn at(seconds: u64) -> Duration {
 
 #[test]
 fn moving_a_deadline_back_keeps_one_entry_and_fires_once() {
-    let (mut timers, mut timer) = (Timers::default(), Timer::default());
+    let mut timers = Timers::default();
+    let mut timer = Timer::default();
     for due in 10..20 {
         timers.arm(&mut timer, at(due), key);
     }
@@ -30,7 +31,8 @@ fn moving_a_deadline_back_keeps_one_entry_and_fires_once() {
 
 #[test]
 fn moving_a_deadline_forward_takes_effect_at_once() {
-    let (mut timers, mut timer) = (Timers::default(), Timer::default());
+    let mut timers = Timers::default();
+    let mut timer = Timer::default();
     timers.arm(&mut timer, at(100), key);
     timers.arm(&mut timer, at(5), key);
     assert_eq!((timers.next(), timers.len()), (Some(at(5)), 1));
@@ -38,7 +40,8 @@ fn moving_a_deadline_forward_takes_effect_at_once() {
 
 #[test]
 fn a_cancelled_timer_leaves_nothing_behind() {
-    let (mut timers, mut timer) = (Timers::default(), Timer::default());
+    let mut timers = Timers::default();
+    let mut timer = Timer::default();
     timers.arm(&mut timer, at(1), key);
     timers.cancel(&mut timer);
     assert_eq!((timers.pop(at(9)), timers.len()), (None, 0));

@@ -34,7 +34,8 @@ impl TransactionShard {
     }
 
     pub(super) fn list(&self, wall: Timestamp, request: ListRequest) -> TransactionList {
-        let (mut states, mut unknown_states) = (Vec::new(), Vec::new());
+        let mut states = Vec::new();
+        let mut unknown_states = Vec::new();
         let all = request.states.is_empty();
         for name in request.states {
             match TransactionState::ALL.into_iter().find(|state| state.as_str() == name) {

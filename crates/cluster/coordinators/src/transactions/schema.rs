@@ -303,7 +303,8 @@ fn read_tagged(tagged: &mut Tagged, tag: u32, bytes: &[u8]) -> Result<(), Malfor
         LOSSES => tagged.losses = reader.i64()?,
         STARTS => {
             for _ in 0..bytes.len() / 12 {
-                let (offset, epoch) = (Offset(reader.i64()?), reader.i32()?);
+                let offset = Offset(reader.i64()?);
+                let epoch = reader.i32()?;
                 let epoch = (epoch >= 0).then_some(LeaderEpoch(epoch));
                 tagged.starts.push((offset.0 >= 0).then_some(Start { offset, epoch }));
             }

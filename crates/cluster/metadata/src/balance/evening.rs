@@ -24,8 +24,8 @@ pub(super) fn even_out(model: &mut Model<'_>, tolerance: Tolerance) {
         |host: &usize| model.hosts[*host].takes && model.hosts[*host].service == Service::Serving;
     let members = Vec::from_iter((0..model.hosts.len()).filter(is_member));
     spread_over_racks(model, &members);
-    level(model, members.clone(), Reason::Bytes, (tolerance.percent, tolerance.bytes));
-    level(model, members, Reason::Replicas, (tolerance.percent, tolerance.replicas));
+    level(model, members.clone(), Reason::Bytes, tolerance.percent, tolerance.bytes);
+    level(model, members, Reason::Replicas, tolerance.percent, tolerance.replicas);
 }
 
 /// Whether `to` has room. On a crowded disk that takes a source that is as full, as with nodes that share a disk.
@@ -62,17 +62,13 @@ fn spread_over_racks(model: &mut Model<'_>, members: &[usize]) {
 }
 
 /// Moves replicas from the fullest hosts to the emptiest, until they differ by `percent` of the mean or by `least`.
-fn level(
-    model: &mut Model<'_>,
-    mut members: Vec<usize>,
-    reason: Reason,
-    (percent, least): (u64, u64),
-) {
+fn level(model: &mut Model<'_>, mut members: Vec<usize>, reason: Reason, percent: u64, least: u64) {
     let load = |host: &Host<'_>| if reason == Reason::Bytes { host.weight } else { host.count };
     let mean = members.iter().map(|host| load(&model.hosts[*host])).sum::<u64>()
         / members.len().max(1) as u64;
     let gap_max = least.max(mean.saturating_mul(percent) / 100);
-    let (mut fruitless, mut searches) = (HashSet::new(), 0);
+    let mut fruitless = HashSet::new();
+    let mut searches = 0;
     while !model.is_full() {
         members.sort_by_key(|host| (load(&model.hosts[*host]), *host));
         let loads = Vec::from_iter(members.iter().map(|host| (*host, load(&model.hosts[*host]))));

@@ -83,7 +83,8 @@ fn destined(topic: &TopicImage, number: i32) -> &[NodeId] {
 
 /// All partitions, each with the size of its largest replica.
 fn parts<'a>(image: &'a Image, situation: &Situation<'_>) -> Vec<Part<'a>> {
-    let (mut parts, mut first) = (Vec::new(), BTreeMap::new());
+    let mut parts = Vec::new();
+    let mut first = BTreeMap::new();
     for topic in image.topics_by_id() {
         first.insert(topic.id, parts.len()..parts.len() + topic.partitions.len());
         parts.extend((0..).zip(&topic.partitions).map(|(number, image)| Part {
@@ -122,7 +123,8 @@ impl<'a> Model<'a> {
                 movable: Vec::new(),
             }
         });
-        let (hosts, parts): (Vec<Host<'a>>, _) = (hosts.collect(), parts(image, situation));
+        let hosts: Vec<Host<'a>> = hosts.collect();
+        let parts = parts(image, situation);
         let mean = parts.iter().map(|part| part.bytes).sum::<u64>() / parts.len().max(1) as u64;
         let is_missing = |host: &Host<'_>| {
             host.service == Service::Serving && !host.takes && !situation.dead.contains(&host.id)
@@ -144,7 +146,8 @@ impl<'a> Model<'a> {
 
     fn count(&mut self, at: usize) {
         let part @ Part { topic, number, image, bytes } = self.parts[at];
-        let (weight, is_movable) = (self.weight(at), self.is_movable(at) && image.is_whole());
+        let weight = self.weight(at);
+        let is_movable = self.is_movable(at) && image.is_whole();
         if !image.is_whole() && self.is_movable(at) {
             self.plan.waits_for_replicas |= image
                 .replicas
@@ -223,7 +226,8 @@ impl<'a> Model<'a> {
 
     /// The disk of `host` that would get a new replica, if it can take one.
     pub fn disk_for(&self, at: usize, host: usize) -> Option<&DiskUse> {
-        let (part, host) = (&self.parts[at], &self.hosts[host]);
+        let part = &self.parts[at];
+        let host = &self.hosts[host];
         if !host.takes
             || part.image.replicas.contains(&host.id)
             || self.replicas(at).contains(&host.id)
@@ -240,7 +244,8 @@ impl<'a> Model<'a> {
 
     /// The disk on which `host` has its replica.
     pub fn disk_of(&self, at: usize, host: usize) -> Option<&DiskUse> {
-        let (part, host) = (&self.parts[at], &self.hosts[host]);
+        let part = &self.parts[at];
+        let host = &self.hosts[host];
         let id = self.image.directory_of(part.topic, part.number, host.id)?;
         host.disks.iter().find(|disk| disk.id == id)
     }
@@ -271,7 +276,8 @@ impl<'a> Model<'a> {
     /// Plans that a replica leaves `from`, that one comes to `to`, or both. The new one takes the place of the old one in
     /// the order of leaders.
     pub fn shift(&mut self, at: usize, from: Option<usize>, to: Option<usize>, reason: Reason) {
-        let (part, weight) = (self.parts[at], self.weight(at));
+        let part = self.parts[at];
+        let weight = self.weight(at);
         let [old, new] = [from, to].map(|host| host.map(|host| self.hosts[host].id));
         let directory = to.and_then(|to| self.disk_for(at, to)).map(|disk| disk.id);
         let kept = self
@@ -282,12 +288,14 @@ impl<'a> Model<'a> {
         if let Some(from) = from {
             self.spread_of(part.topic)[from] -= 1;
             let host = &mut self.hosts[from];
-            (host.count, host.weight) = (host.count - 1, host.weight - weight);
+            host.count -= 1;
+            host.weight -= weight;
         }
         if let Some(to) = to {
             self.spread_of(part.topic)[to] += 1;
             let host = &mut self.hosts[to];
-            (host.count, host.weight) = (host.count + 1, host.weight + weight);
+            host.count += 1;
+            host.weight += weight;
             self.occupy(part, self.hosts[to].id, directory);
         }
         let wish = self.wish(at, part.image.replicas.clone(), reason);
@@ -297,7 +305,8 @@ impl<'a> Model<'a> {
 
     /// The partition's move in the plan. A new one changes nothing yet.
     pub fn wish(&mut self, at: usize, origin: NodeList, reason: Reason) -> &mut Move {
-        let (Part { topic, number, bytes, .. }, moves) = (self.parts[at], &mut self.plan.moves);
+        let Part { topic, number, bytes, .. } = self.parts[at];
+        let moves = &mut self.plan.moves;
         let place = *self.planned.entry(at).or_insert_with(|| {
             moves.push(Move {
                 topic: topic.id,

@@ -101,7 +101,8 @@ pub(super) fn replace_and_resize(model: &mut Model<'_>) {
 /// Returns whether the partition gets that many replicas.
 fn resize(model: &mut Model<'_>, at: usize, factor: usize) -> bool {
     while model.replicas(at).len() > factor {
-        let (Part { topic, number, image, .. }, is_heavy) = (model.parts[at], model.weight(at) > 0);
+        let Part { topic, number, image, .. } = model.parts[at];
+        let is_heavy = model.weight(at) > 0;
         let worst = hosts_of(model, at).into_iter().max_by_key(|&from| {
             let host = &model.hosts[from];
             let load = (if is_heavy { host.weight } else { 0 }, host.count);

@@ -159,7 +159,8 @@ pub(super) fn report_loss(
 ) -> Decision<()> {
     let current = image.broker(node).map(|known| known.epoch);
     if previous != current {
-        let (given, current) = (previous.unwrap_or(-1), current.unwrap_or(-1));
+        let given = previous.unwrap_or(-1);
+        let current = current.unwrap_or(-1);
         return Err(Refusal::StaleBrokerEpoch { node, given, current });
     }
     let home = image.directories(node).first().map(|home| home.id);

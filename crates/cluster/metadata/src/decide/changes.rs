@@ -29,7 +29,8 @@ impl View<'_> {
     /// a replica that does not stay eligible.
     pub(super) fn change(
         self,
-        (topic, number): (&TopicImage, i32),
+        topic: &TopicImage,
+        number: i32,
         mut next: PartitionImage,
         lost: Option<NodeId>,
     ) -> Vec<MetadataRecord> {
@@ -37,7 +38,7 @@ impl View<'_> {
         if let Some(successor) = self.successor((topic, number), before, &next) {
             lead(&mut next, Some(successor));
         }
-        next.safety.eligible = self.eligible((topic, number), before, &next, lost);
+        next.safety.eligible = self.eligible(topic, number, before, &next, lost);
         next.safety.awaits_longest &= next.leader.is_none() || !next.safety.eligible.is_empty();
         if !self.image.knows(crate::level::Level::CONTRACT) {
             next.safety.losses = before.safety.losses;
@@ -95,7 +96,7 @@ impl View<'_> {
             for (number, partition) in
                 (0..).zip(&topic.partitions).filter(|(_, it)| it.leader == Some(node))
             {
-                records.extend(self.change((topic, number), partition.clone(), None));
+                records.extend(self.change(topic, number, partition.clone(), None));
             }
         }
         records
@@ -103,7 +104,8 @@ impl View<'_> {
 
     fn eligible(
         self,
-        (topic, number): (&TopicImage, i32),
+        topic: &TopicImage,
+        number: i32,
         before: &PartitionImage,
         next: &PartitionImage,
         lost: Option<NodeId>,
@@ -135,7 +137,7 @@ impl View<'_> {
         for topic in self.image.topics_by_id() {
             for (number, partition) in (0..).zip(&topic.partitions) {
                 if !partition.safety.eligible.is_empty() {
-                    records.extend(self.change((topic, number), partition.clone(), None));
+                    records.extend(self.change(topic, number, partition.clone(), None));
                 }
             }
         }

@@ -20,7 +20,7 @@ pub(super) fn shrink_in_sync_sets(view: View<'_>) -> Vec<MetadataRecord> {
     for topic in view.image.topics_by_id() {
         for (number, partition) in (0..).zip(&topic.partitions) {
             if let Some(next) = without(&kept_out, view, topic, number, partition) {
-                records.extend(view.change((topic, number), next, None));
+                records.extend(view.change(topic, number, next, None));
             }
         }
     }

@@ -25,7 +25,8 @@ pub(super) fn place(
         else {
             continue;
         };
-        let (topic, partition) = (*topic, *partition);
+        let topic = *topic;
+        let partition = *partition;
         let before = image.topic_by_id(topic).and_then(|it| it.partition(partition));
         let is_new = |node: &NodeId| before.is_none_or(|it| !it.replicas.contains(node));
         for node in replicas.iter().copied().filter(is_new) {

@@ -75,7 +75,7 @@ fn one(
             .ok_or(Refusal::PreferredLeaderNotAvailable)?;
         lead(&mut next, Some(leader));
     }
-    Ok(view.change((topic, number), next, None))
+    Ok(view.change(topic, number, next, None))
 }
 
 /// Gives partitions without a leader the replicas that their logs have spoken for.
@@ -96,7 +96,8 @@ fn force_one(
         return Err(Refusal::ElectionNotNeeded);
     }
     let (topic, partition) = in_epoch(view, choice.of)?;
-    let (mut next, mut records) = (partition.clone(), Vec::new());
+    let mut next = partition.clone();
+    let mut records = Vec::new();
     let leader = match choice.leader {
         Some(node) if partition.replicas.contains(&node) && image.is_alive(node) => node,
         None if partition.replicas.iter().all(|node| image.broker(*node).is_none()) => {
@@ -120,7 +121,8 @@ fn force_one(
     next.isr = [leader].into();
     match choice.extends {
         Some(node) if partition.complete().any(|complete| complete == node) => {
-            (next.safety.awaits_longest, next.safety.compared_epoch) = (false, next.leader_epoch.0);
+            next.safety.awaits_longest = false;
+            next.safety.compared_epoch = next.leader_epoch.0;
             // Only a log that was rolled back ends earlier.
             next.safety.settled = next.safety.settled.min(choice.log_end);
             if image.lacks_second_replica(partition) {
@@ -136,7 +138,7 @@ fn force_one(
             }
         }
     }
-    records.extend(view.change((topic, number), next, None));
+    records.extend(view.change(topic, number, next, None));
     Ok(records)
 }
 
@@ -151,7 +153,7 @@ pub(super) fn dispute(
     let deposed = partition.leader.filter(|_| partition.replicas.contains(&witness));
     let Some(node) = deposed else { return Ok(Vec::new()) };
     let turn = Turn { node, alive: true, harm: &|_, _| Harm::Lost };
-    Ok(follow_in(view, (topic, led.partition), partition, &turn))
+    Ok(follow_in(view, topic, led.partition, partition, &turn))
 }
 
 /// The partition, if it is still in that leader epoch.
@@ -160,7 +162,8 @@ pub(super) fn in_epoch(
     led: Led,
 ) -> Result<(&TopicImage, &PartitionImage), Refusal> {
     let (topic, partition) = find(view.image, led.topic, led.partition)?;
-    let (given, current) = (led.leader_epoch, partition.leader_epoch.0);
+    let given = led.leader_epoch;
+    let current = partition.leader_epoch.0;
     if given != current {
         return Err(Refusal::FencedLeaderEpoch { given, current });
     }

@@ -39,16 +39,17 @@ pub(super) fn above(source: i32) -> Result<i32, Refusal> {
 }
 
 /// Gives the same leader a new epoch, at least this one.
-fn raise(view: View<'_>, (topic, number): (&TopicImage, i32), epoch: i32) -> Vec<MetadataRecord> {
+fn raise(view: View<'_>, topic: &TopicImage, number: i32, epoch: i32) -> Vec<MetadataRecord> {
     let Some(known) = topic.partition(number) else { return Vec::new() };
     let leader_epoch = LeaderEpoch(epoch.max(known.leader_epoch.0 + 1));
-    view.change((topic, number), PartitionImage { leader_epoch, ..known.clone() }, None)
+    view.change(topic, number, PartitionImage { leader_epoch, ..known.clone() }, None)
 }
 
 /// Marks a new partition, whose source has this start and this epoch.
 pub(super) fn begin(
     view: View<'_>,
-    (id, number): (TopicId, i32),
+    id: TopicId,
+    number: i32,
     (start, epoch): (i64, i32),
 ) -> Vec<MetadataRecord> {
     let Ok((topic, _)) = find(view.image, id, number) else { return Vec::new() };
@@ -60,7 +61,7 @@ pub(super) fn begin(
         source_end: 0,
     };
     let marked = changed(Led { topic: id, partition: number, leader_epoch: 0 }, Some(mirror));
-    raise(view, (topic, number), above(epoch).unwrap_or(0)).into_iter().chain([marked]).collect()
+    raise(view, topic, number, above(epoch).unwrap_or(0)).into_iter().chain([marked]).collect()
 }
 
 pub(super) fn take(view: View<'_>, led: Led, step: &Step) -> Result<Vec<MetadataRecord>, Refusal> {
@@ -110,7 +111,7 @@ pub(super) fn take(view: View<'_>, led: Led, step: &Step) -> Result<Vec<Metadata
         }
         _ => return Ok(Vec::new()),
     };
-    let raised = epoch.map(|it| raise(view, (topic, led.partition), it)).unwrap_or_default();
+    let raised = epoch.map(|it| raise(view, topic, led.partition, it)).unwrap_or_default();
     Ok(raised.into_iter().chain([changed(led, Some(next))]).collect())
 }
 
@@ -136,7 +137,7 @@ pub(super) fn reverse(
         let leader_epoch = LeaderEpoch(above(seal.epoch.max(*epoch))?);
         let safety = own.safety.forced(leader_epoch, Offset(seal.end.max(0)));
         let next = PartitionImage { leader_epoch, isr: [leader].into(), safety, ..own.clone() };
-        records.extend(view.change((topic, number), next, None));
+        records.extend(view.change(topic, number, next, None));
         let mirror = MirroredPartition {
             phase: Phase::Cutting(seal.end.max(0)),
             start: 0,

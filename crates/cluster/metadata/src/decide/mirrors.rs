@@ -75,7 +75,8 @@ fn change(view: View<'_>, name: &str, wish: &MirrorChange) -> Result<Vec<Metadat
             vec![record(name, mirror)]
         }
         MirrorChange::Resume { cluster_id, accepts_gaps } => {
-            let (cluster_id, stage) = (cluster_id.clone(), Stage::Copying);
+            let cluster_id = cluster_id.clone();
+            let stage = Stage::Copying;
             let resumed =
                 record(name, Mirror { cluster_id, stage, ..following(image, name)?.clone() });
             let partitions = image.mirrored(name).filter_map(|(led, it)| match it.phase {
@@ -141,7 +142,8 @@ fn create(
         return Err(invalid(format!("A cluster has at most {MIRRORS_MAX} mirrors.")));
     }
     check_alone(view.image, name, mirror)?;
-    let (mut records, mut seen) = (vec![record(name, mirror.clone())], BTreeSet::new());
+    let mut records = vec![record(name, mirror.clone())];
+    let mut seen = BTreeSet::new();
     for reversal in reversals.iter().filter(|it| seen.insert(it.topic)) {
         records.extend(mirror_steps::reverse(view, name, reversal)?);
     }
@@ -185,7 +187,8 @@ fn rules(
     name: &str,
     wanted: &BTreeSet<Acl>,
 ) -> Result<Vec<MetadataRecord>, Refusal> {
-    let (mirror, policy) = (following(image, name)?, image.policy());
+    let mirror = following(image, name)?;
+    let policy = image.policy();
     let mut own = BTreeSet::from_iter(mirror.acls.intersection(wanted).cloned());
     let mut changes = Vec::from_iter(
         mirror
@@ -213,12 +216,14 @@ fn rules(
 fn adopt(draft: &mut Draft, name: &str, it: &Adoption, random: &dyn Random) -> Result<(), Refusal> {
     following(draft.image(), name)?;
     it.partitions.iter().try_for_each(|it| mirror_steps::above(it.1).map(drop))?;
-    let (topic, total) = (&it.topic.name, i32::try_from(it.partitions.len()).unwrap_or(i32::MAX));
+    let topic = &it.topic.name;
+    let total = i32::try_from(it.partitions.len()).unwrap_or(i32::MAX);
     let (id, known) = match draft.image().topic(topic).cloned() {
         None => {
             let id =
                 topics::create(draft, std::slice::from_ref(&it.topic), false, random).remove(0)?.id;
-            let (mirror, settings) = (name.to_owned(), it.settings.clone());
+            let mirror = name.to_owned();
+            let settings = it.settings.clone();
             let mirror = Some(Box::new(MirroredTopic {
                 mirror,
                 source_id: it.source_id,
@@ -243,7 +248,7 @@ fn adopt(draft: &mut Draft, name: &str, it: &Adoption, random: &dyn Random) -> R
     let view = draft.view();
     let added = (0..).zip(&it.partitions).skip(known);
     let records =
-        added.flat_map(|(number, from)| mirror_steps::begin(view, (id, number), *from)).collect();
+        added.flat_map(|(number, from)| mirror_steps::begin(view, id, number, *from)).collect();
     draft.write(records);
     Ok(())
 }

@@ -34,8 +34,8 @@ pub(super) fn reassign(
         Some(target) if before.is_none() && **target == *origin => return Ok(Vec::new()),
         Some(target) => {
             check_assignments(image, &[target], None)?;
-            let (from, to) =
-                (before.map_or(origin.len(), |before| before.target.len()), target.len());
+            let from = before.map_or(origin.len(), |before| before.target.len());
+            let to = target.len();
             if from != to && !may_change_factor {
                 let reason = format!("The number of replicas would change from {from} to {to}.");
                 return Err(Refusal::InvalidReplicationFactor { reason });
@@ -45,7 +45,7 @@ pub(super) fn reassign(
     };
     let moving = Reassignment { origin, target };
     let mut records =
-        redirect(view, (topic, wish.partition), partition, moving, wish.replicas.is_none())?;
+        redirect(view, topic, wish.partition, partition, moving, wish.replicas.is_none())?;
     // Otherwise the controller would undo what the operator chose.
     if !topic.fixed_factor && (wish.replicas.is_some() || !image.is_upgraded()) {
         records.push(MetadataRecord::FixedFactor { topic: topic.id });
@@ -59,7 +59,8 @@ pub(super) fn reassign(
 /// Gives a partition the replicas that a move adds, and ends the move if it can.
 pub(super) fn redirect(
     view @ View { image, .. }: View<'_>,
-    (topic, number): (&TopicImage, i32),
+    topic: &TopicImage,
+    number: i32,
     partition: &PartitionImage,
     moving: Reassignment,
     is_cancel: bool,
@@ -77,7 +78,7 @@ pub(super) fn redirect(
         });
     }
     let moving = (!has_ended).then_some(moving);
-    let mut records = view.change((topic, number), next, None);
+    let mut records = view.change(topic, number, next, None);
     records.push(MetadataRecord::Reassignment { topic: topic.id, partition: number, moving });
     Ok(records)
 }

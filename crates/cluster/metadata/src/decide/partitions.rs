@@ -65,7 +65,7 @@ pub(super) fn alter(
     let mut next = partition.clone();
     next.isr = change.isr.iter().map(|(member, _)| *member).collect();
     next.partition_epoch += 1;
-    Ok((view.change((topic, change.partition), next.clone(), None), next))
+    Ok((view.change(topic, change.partition, next.clone(), None), next))
 }
 
 /// Raises the partition epoch if a change was refused only because `member` is fenced. The leader stops waiting
@@ -116,7 +116,7 @@ pub(super) fn follow(view: View<'_>, turn: &Turn<'_>) -> Vec<MetadataRecord> {
     for topic in view.image.topics_by_id() {
         for (number, partition) in (0..).zip(&topic.partitions) {
             if partition.replicas.contains(&turn.node) {
-                records.extend(follow_in(view, (topic, number), partition, turn));
+                records.extend(follow_in(view, topic, number, partition, turn));
             }
         }
     }
@@ -126,7 +126,8 @@ pub(super) fn follow(view: View<'_>, turn: &Turn<'_>) -> Vec<MetadataRecord> {
 /// Returns the change of one partition that follows from what happens to a broker.
 pub(super) fn follow_in(
     view: View<'_>,
-    (topic, number): (&TopicImage, i32),
+    topic: &TopicImage,
+    number: i32,
     partition: &PartitionImage,
     turn: &Turn<'_>,
 ) -> Vec<MetadataRecord> {
@@ -180,7 +181,7 @@ pub(super) fn follow_in(
         Harm::Replaced | Harm::Lost if is_last => false,
         Harm::None | Harm::Doubt | Harm::Replaced | Harm::Lost => partition.safety.awaits_longest,
     };
-    view.change((topic, number), next, lost.then_some(node))
+    view.change(topic, number, next, lost.then_some(node))
 }
 
 /// Whether a topic takes any live replica as its leader. Nodes of release 4ae1dc5 cannot tell how long their logs are.

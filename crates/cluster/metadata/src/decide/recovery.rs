@@ -35,14 +35,15 @@ pub(crate) fn recover(image: &Image, survivors: &NodeList, id: Uuid) -> Vec<Meta
     for topic in image.topics_by_id() {
         for (number, partition) in (0..).zip(&topic.partitions) {
             let mut next = partition.clone();
-            (next.leader, next.isr) = (None, NodeList::default());
+            next.leader = None;
+            next.isr = NodeList::default();
             next.leader_epoch = LeaderEpoch(next.leader_epoch.0.saturating_add(EPOCHS_SKIPPED));
             next.safety = next.safety.forced(next.leader_epoch, Offset::MAX);
             next.safety.awaits_longest = true;
             if !topic.fixed_factor && next.replicas.iter().any(survives) {
                 next.replicas = next.replicas.iter().copied().filter(survives).collect();
             }
-            records.extend(view.change((topic, number), next, None));
+            records.extend(view.change(topic, number, next, None));
         }
         // A move to a lost node would never end. The partition keeps the replicas of both lists.
         records.extend(topic.reassignments.keys().map(|&partition| MetadataRecord::Reassignment {

@@ -22,7 +22,9 @@ const PART_BYTES: usize = 4 << 20;
 
 /// The operations that give the new cluster of `node` the image that `saved` builds.
 pub fn restoring(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Operation>, Refusal> {
-    let (mut parts, mut part, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut part = Vec::new();
+    let mut bytes = 0;
     for group in restored(node, saved)? {
         if bytes >= PART_BYTES {
             parts.push(Operation::Restore(std::mem::take(&mut part)));
@@ -70,7 +72,9 @@ fn restored(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Vec<MetadataRe
                 LeaderEpoch(partition.leader_epoch.0.saturating_add(10 * EPOCHS_SKIPPED));
             let mut safety = partition.safety.forced(leader_epoch, Offset::ZERO);
             safety.losses = safety.losses.and(leader_epoch.0);
-            let (leader, replicas, isr) = (Some(node), [node].into(), [node].into());
+            let leader = Some(node);
+            let replicas = [node].into();
+            let isr = [node].into();
             let restored = PartitionImage {
                 leader,
                 leader_epoch,

@@ -132,7 +132,8 @@ fn serve(
 /// Whether a node that is leaving can go. It may keep replicas that no other node can take, if enough others are in sync, and two if there are two.
 #[must_use]
 pub fn may_leave(image: &Image, defaults: &Defaults, node: NodeId) -> bool {
-    let (view, others) = (View { image, defaults }, Vec::from_iter(staying(image)));
+    let view = View { image, defaults };
+    let others = Vec::from_iter(staying(image));
     let is_spare = |(topic, number, partition): (&TopicImage, i32, &PartitionImage)| {
         let in_sync =
             others.iter().filter(|other| partition.isr.contains(other) && image.is_alive(**other));
@@ -151,7 +152,8 @@ fn set_factor(
     factor: u16,
 ) -> Result<Vec<MetadataRecord>, Refusal> {
     let topic = image.topic(name).ok_or_else(|| Refusal::UnknownTopic { name: name.to_owned() })?;
-    let (wanted, nodes) = (usize::from(factor), staying(image).count());
+    let wanted = usize::from(factor);
+    let nodes = staying(image).count();
     let min = defaults.min_in_sync_with(image, topic, wanted);
     let reason = if wanted > nodes {
         format!(
@@ -172,8 +174,9 @@ fn begin_move(
     wish: &Move,
 ) -> Result<Vec<MetadataRecord>, Refusal> {
     let (topic, partition) = find(image, wish.topic, wish.partition)?;
-    let (origin, target, is_cancel) =
-        (wish.origin.clone(), wish.target.clone(), wish.reason == Reason::Cancel);
+    let origin = wish.origin.clone();
+    let target = wish.target.clone();
+    let is_cancel = wish.reason == Reason::Cancel;
     let is_current = match topic.reassignments.get(&wish.partition) {
         Some(moving) => {
             let is_copied = target.iter().all(|node| partition.replicas.contains(node));
@@ -194,7 +197,8 @@ fn begin_move(
     }
     let mut records = moves::redirect(
         view,
-        (topic, wish.partition),
+        topic,
+        wish.partition,
         partition,
         Reassignment { origin, target },
         is_cancel,

@@ -77,7 +77,7 @@ pub(super) fn tend(view @ View { image, .. }: View<'_>) -> Vec<MetadataRecord> {
             {
                 lead(&mut next, preferred);
             }
-            records.extend(view.change((topic, number), next, None));
+            records.extend(view.change(topic, number, next, None));
             if records.len() >= TENDED_PARTITIONS_MAX {
                 return records;
             }

@@ -90,7 +90,7 @@ pub(super) fn create(
         if matches!(topic.placement, Placement::Manual(_)) && image.is_upgraded() {
             records.push(MetadataRecord::Placing { topic: id, placing: Placing::Pinned });
         }
-        add_partitions(&mut records, image, (id, 0), replicas);
+        add_partitions(&mut records, image, id, 0, replicas);
         records.extend(settings(&topic.name, topic.internal, &topic.configs));
         Ok((records, created))
     })
@@ -193,7 +193,7 @@ pub(super) fn grow(
         };
         let first = i32::try_from(now).unwrap_or(i32::MAX);
         let mut records = Vec::with_capacity(replicas.len());
-        add_partitions(&mut records, image, (topic.id, first), replicas);
+        add_partitions(&mut records, image, topic.id, first, replicas);
         if wanted.assignments.is_some() {
             records.extend(crate::decide::balancing::place(image, topic, Placing::Pinned));
         }
@@ -205,7 +205,8 @@ pub(super) fn grow(
 fn add_partitions(
     records: &mut Vec<MetadataRecord>,
     image: &Image,
-    (topic, first): (TopicId, i32),
+    topic: TopicId,
+    first: i32,
     replicas: Vec<NodeList>,
 ) {
     for (partition, list) in (first..).zip(replicas) {

@@ -33,7 +33,7 @@ pub(super) fn report(draft: &mut Draft, node: NodeId, trouble: &Trouble) -> Resu
             Vec::new()
         }
         Trouble::Damaged { topic, partition, intact } => {
-            copy_anew(draft.view(), node, (*topic, *partition), *intact)?
+            copy_anew(draft.view(), node, *topic, *partition, *intact)?
         }
     };
     draft.write(records);
@@ -54,20 +54,22 @@ fn withdraw(view: View<'_>, node: NodeId, led: Led) -> Result<Vec<MetadataRecord
     {
         return Ok(Vec::new());
     }
-    Ok(view.change((topic, led.partition), next, None))
+    Ok(view.change(topic, led.partition, next, None))
 }
 
 /// Drops a replica, which makes its node delete the files. The end of this move adds it again.
 fn copy_anew(
     view: View<'_>,
     node: NodeId,
-    (id, number): (TopicId, i32),
+    id: TopicId,
+    number: i32,
     (intact, epoch): (NodeId, i64),
 ) -> Result<Vec<MetadataRecord>, Refusal> {
     let (topic, partition) = find(view.image, id, number)?;
     let is_alive = !crate::decide::checks::check_epoch(view.image, intact, epoch)?.fenced;
     let mut next = partition.clone();
-    (next.replicas, next.isr) = (without(&partition.replicas, node), without(&partition.isr, node));
+    next.replicas = without(&partition.replicas, node);
+    next.isr = without(&partition.isr, node);
     let needed = view.defaults.min_in_sync(view.image, topic, number).min(next.replicas.len());
     let has_enough = next.isr.len() >= needed || !partition.isr.contains(&node);
     let is_steady = partition.leader.is_some() && !topic.reassignments.contains_key(&number);
@@ -85,7 +87,7 @@ fn copy_anew(
     lead(&mut next, Some(intact));
     let moving =
         Reassignment { origin: partition.replicas.clone(), target: partition.replicas.clone() };
-    let mut records = view.change((topic, number), next, Some(node));
+    let mut records = view.change(topic, number, next, Some(node));
     records.push(MetadataRecord::Reassignment {
         topic: id,
         partition: number,

@@ -82,7 +82,8 @@ mod tests {
     fn the_bytes_are_these_and_any_flipped_bit_is_seen() {
         let end = DurableEnd { sequence: 3, len: 0x0102 };
         let disk = env::sim::SimDisk::new();
-        let (disk, dir): (&dyn Disk, _) = (&disk, Path::new("/"));
+        let disk: &dyn Disk = &disk;
+        let dir = Path::new("/");
         DurableEndFile::default().put(disk, dir, end);
         let bytes = disk.read(&path(dir), 100).unwrap();
         let pinned = b"WALSDEND\x00\x01\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\x01\x02";

@@ -121,14 +121,16 @@ impl IncarnationFile {
         let mut position = (sequence % 2) * SLOT_BYTES as u64;
         if self.file.is_none() {
             bytes.resize(SLOT_BYTES, 0);
-            (bytes, position) = (bytes.repeat(2), 0);
+            bytes = bytes.repeat(2);
+            position = 0;
         }
         file.write_all_at(&[IoSlice::new(&bytes)], position)?;
         file.sync_data()?;
         if self.file.is_none() {
             self.disk.sync_dir(&self.dir)?;
         }
-        (self.file, self.sequence) = (Some(file), sequence);
+        self.file = Some(file);
+        self.sequence = sequence;
         Ok(())
     }
 }
@@ -146,7 +148,8 @@ pub(crate) fn decode(slot: &[u8]) -> Option<(u64, Stored)> {
     if cursor.take(MAGIC.len())? != MAGIC || cursor.u16()? != VERSION {
         return None;
     }
-    let (sequence, content) = (cursor.u64()?, cursor.sized()?);
+    let sequence = cursor.u64()?;
+    let content = cursor.sized()?;
     let covered = slot.get(..slot.len() - cursor.0.len())?;
     (cursor.u32()? == crc32c(covered)).then_some(())?;
     Some((sequence, postcard::from_bytes(content).ok()?))

@@ -202,7 +202,8 @@ impl Recovered {
 
     /// Applies a segment's header: truncates the entries that the new segment supersedes.
     fn apply_header(&mut self, header: &Header, path: &Path) -> Result<(), FileError> {
-        let (ours, theirs) = (self.last(), header.previous);
+        let ours = self.last();
+        let theirs = header.previous;
         if self.segments.is_empty() || header.origin == Origin::Snapshot {
             self.entries.clear();
             self.purged = theirs;

@@ -114,7 +114,8 @@ pub(crate) const KEEP_ALL: u64 = u64::MAX;
 /// Starts the writer thread.
 pub(crate) fn start(supervisor: &env::Supervisor, files: Files) -> io::Result<(Writer, Thread)> {
     let (jobs, queue) = channel();
-    let (ahead, stopping) = (Ahead::default(), Arc::new(AtomicBool::new(false)));
+    let ahead = Ahead::default();
+    let stopping = Arc::new(AtomicBool::new(false));
     let writer = Writer { jobs, ahead: ahead.clone(), stopping: stopping.clone() };
     let thread = supervisor.spawn_thread("metadata-log".to_owned(), move || {
         let work = Work {

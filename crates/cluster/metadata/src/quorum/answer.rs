@@ -88,7 +88,8 @@ fn misdirected(node: &Node, envelope: &Envelope) -> Option<String> {
 
 /// Notes a call from another cluster, and returns what the caller has to know.
 fn stranger(node: &Node, envelope: &Envelope) -> String {
-    let (dir, caller) = (node.folder.path.display(), &envelope.address);
+    let dir = node.folder.path.display();
+    let caller = &envelope.address;
     let advice = format!(
         "the node at {caller} takes this one for a member of its cluster, but {dir} belongs to another cluster. If this \
          node has lost its disk, stop it, move that folder away, and start it with --join {caller}"

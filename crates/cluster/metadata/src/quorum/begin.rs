@@ -49,7 +49,8 @@ impl Quorum {
 
     /// Becomes leader of a quorum that needs nobody else, and waits until the log has been replayed.
     async fn lead(&self, is_new: bool, led_before: bool) -> Result<(), QuorumError> {
-        let (raft, node) = (&self.inner.raft, self.inner.node.id);
+        let raft = &self.inner.raft;
+        let node = self.inner.node.id;
         let failed = |error: String| QuorumError::Open { reason: error };
         self.inner.node.folder.accept_copy();
         self.inner.node.folder.serve();
@@ -81,7 +82,8 @@ impl Quorum {
     }
 
     async fn listen(&self) -> Result<(), QuorumError> {
-        let (node, until) = (&self.inner.node, env::clock::Deadline::after(LISTEN_FOR));
+        let node = &self.inner.node;
+        let until = env::clock::Deadline::after(LISTEN_FOR);
         while node.folder.trust() == Trust::Copied && !until.has_passed() {
             env::clock::sleep(LOOK_LATER_EVERY).await;
         }
@@ -132,7 +134,8 @@ impl Quorum {
     /// Waits until this node has what the leader has, and the leader knows who else runs.
     async fn up_to_date(&self) -> Result<(), QuorumError> {
         let node = &self.inner.node;
-        let (begun, mut arrived) = (node.contact.now(), None);
+        let begun = node.contact.now();
+        let mut arrived = None;
         loop {
             node.check_running()?;
             let now = node.contact.now();

@@ -151,7 +151,8 @@ impl ClusterClock {
 
     /// Reads the clock for the answer to a ping.
     pub(super) fn read(&self) -> Reading {
-        let (mut state, wall_ms) = (self.state.lock(), self.machine.wall_ms());
+        let mut state = self.state.lock();
+        let wall_ms = self.machine.wall_ms();
         state.answered = Some((wall_ms, ms(self.monotonic())));
         Reading { wall_ms, agreed_ms: self.counted_ms().filter(|_| state.is_agreed) }
     }
@@ -189,11 +190,14 @@ impl ClusterClock {
     /// The leader takes in the answer of `node` to a ping that it has `sent`, and finds the time of a majority of all `members`.
     pub(super) fn compare(
         &self,
-        (own, members): (NodeId, usize),
-        (node, reading): (NodeId, Reading),
+        own: NodeId,
+        members: usize,
+        node: NodeId,
+        reading: Reading,
         sent: Duration,
     ) {
-        let (mut state, now_ms) = (self.state.lock(), ms(self.monotonic()));
+        let mut state = self.state.lock();
+        let now_ms = ms(self.monotonic());
         state.answers.insert(node, Answer { reading, sent_ms: ms(sent), arrived_ms: now_ms });
         state.answers.retain(|_, answer| now_ms - answer.sent_ms < FRESH_MS);
         if state.answers.is_empty() {

@@ -243,7 +243,8 @@ mod tests {
     fn only_a_majority_after_the_first_ping_confirms_a_leader() {
         let sim = Sim::new(1);
         let contact = Contact::new(sim.clock.clone(), false);
-        let (leader, vote) = ((4, NodeId(1)), Ballot { term: 4, node: NodeId(1), committed: true });
+        let leader = (4, NodeId(1));
+        let vote = Ballot { term: 4, node: NodeId(1), committed: true };
         let check = |lag_ms: u64, is_confirmed: bool| {
             sim.clock.advance(Duration::from_secs(1));
             contact.pinged_by(leader, Some(Echo { clock_ms: contact.now_ms(), lag_ms }));
@@ -258,7 +259,8 @@ mod tests {
     #[test]
     fn a_node_that_wakes_waits_for_the_roles_of_a_fresh_ping() {
         let sim = Sim::new(1);
-        let (contact, applied) = (Contact::new(sim.clock.clone(), false), watch::Sender::new(1));
+        let contact = Contact::new(sim.clock.clone(), false);
+        let applied = watch::Sender::new(1);
         contact.applied.set(applied.subscribe()).unwrap();
         let fresh = || Some(Echo { clock_ms: contact.now_ms(), lag_ms: 0 });
         let before = fresh();

@@ -228,7 +228,8 @@ impl Folder {
 
     /// Compares the folder with what others know of it. Returns whether it turned out to be old.
     fn judge(&self, state: &mut State) -> bool {
-        let (own, known) = (state.incarnation(self.node), state.claimed);
+        let own = state.incarnation(self.node);
+        let known = state.claimed;
         if own >= known || matches!(state.stored.trust, Trust::Lost | Trust::Forked) {
             return false;
         }
@@ -281,7 +282,9 @@ impl Folder {
             if stored.trust != Trust::Forked {
                 let own = stored.incarnations.entry(node).or_default();
                 *own = claimed.max(*own).saturating_add(1 + skipped);
-                (stored.trust, stored.is_in_use, stored.is_unsure) = (Trust::Whole, true, false);
+                stored.trust = Trust::Whole;
+                stored.is_in_use = true;
+                stored.is_unsure = false;
                 stored.born_ns.take_if(|_| has_registered);
             }
         })

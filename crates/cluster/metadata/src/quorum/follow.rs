@@ -133,7 +133,8 @@ async fn majority(
     let members = node.raft.server_metrics().borrow().membership_config.clone();
     let mut asked = JoinSet::new();
     for voter in members.voter_ids().filter(|voter| *voter != node.id) {
-        let (node, message) = (node.clone(), message.clone());
+        let node = node.clone();
+        let message = message.clone();
         asked.spawn(async move { (voter, node.peers.ask(voter, lane, message, within).await) });
     }
     let mut agreed = vec![node.id];

@@ -88,7 +88,8 @@ pub(super) fn welcome(node: &Arc<Node>, from: Option<NodeId>, address: &str) -> 
     if let Some(from) = from
         && members.membership().get_node(&from).is_none()
     {
-        let (node, member) = (node.clone(), voter(address));
+        let node = node.clone();
+        let member = voter(address);
         // The caller introduces itself again if this fails.
         env::spawn(async move {
             tracing::info!(node = %from, host = member.host, port = member.port, "a node joins the cluster");
@@ -116,7 +117,8 @@ pub(super) fn is_up_to_date(node: &Node) -> bool {
 /// Whether every other broker that counts as alive follows the leader. After a power cut, a node that registered
 /// earlier would leave its places in in-sync sets to a machine that stays off.
 pub(super) fn is_settled(node: &Node) -> bool {
-    let (status, image) = (node.status(), node.published.image());
+    let status = node.status();
+    let image = node.published.image();
     let limit = u64::try_from(VOTER_SILENCE.as_millis()).unwrap_or(u64::MAX);
     let mut members = status.voters.iter().chain(&status.observers);
     members.all(|it| {

@@ -40,7 +40,9 @@ pub(super) async fn lead(node: Arc<Node>, standing: Standing, old_leader: Option
     pings.spawn(demote::make_way_if_unfit(node.clone()));
     let mut pinged = BTreeMap::new();
     let mut work = JoinSet::supervised(&node.env.supervisor);
-    let (mut fencing, mut changing, mut searching) = (BTreeSet::new(), false, false);
+    let mut fencing = BTreeSet::new();
+    let mut changing = false;
+    let mut searching = false;
     let mut tended = Tended { at: begun, version: 0, now: false };
     loop {
         if node.is_only_voter() && !changing {
@@ -147,7 +149,8 @@ impl Tended {
 
 /// The highest level that all nodes have just shown to know, if the cluster is below it.
 fn next_level(node: &Node) -> Option<Level> {
-    let (now, current) = (node.contact.now(), node.published.image().level());
+    let now = node.contact.now();
+    let current = node.published.image().level();
     if current >= Level::NEWEST {
         return None;
     }
@@ -192,7 +195,8 @@ fn wanted_change(node: &Node) -> Option<Change> {
         // A leader died in the middle of a change.
         return Some(ChangeMembers::ReplaceAllVoters(newest.clone()));
     }
-    let (now, image) = (node.contact.now(), node.published.image());
+    let now = node.contact.now();
+    let image = node.published.image();
     let silence =
         |id: NodeId| node.sessions.get(id).map_or(Duration::ZERO, |session| session.silence(now));
     let removed = {

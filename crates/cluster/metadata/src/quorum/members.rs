@@ -91,7 +91,10 @@ mod tests {
 
     #[test]
     fn three_voters_from_the_third_node_on() {
-        let (one, two, three, four) = ((1, true, 0), (2, true, 0), (3, true, 0), (4, true, 0));
+        let one = (1, true, 0);
+        let two = (2, true, 0);
+        let three = (3, true, 0);
+        let four = (4, true, 0);
         check(&[1], &[one], None);
         check(&[1], &[one, two], None);
         check(&[1], &[one, two, (3, false, 0)], None);
@@ -127,7 +130,9 @@ mod tests {
 
     #[test]
     fn a_voter_is_replaced_when_it_is_gone_for_long() {
-        let (one, two, four) = ((1, true, 0), (2, true, 0), (4, true, 0));
+        let one = (1, true, 0);
+        let two = (2, true, 0);
+        let four = (4, true, 0);
         check(&[1, 2, 3], &[one, two, (3, false, 60), four], None);
         check(&[1, 2, 3], &[one, two, (3, false, 601), four], Some(&[1, 2, 4]));
         check(&[1, 2, 3], &[one, two, (3, false, 601)], None);

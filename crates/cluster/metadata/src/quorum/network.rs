@@ -165,7 +165,8 @@ impl RaftNetwork<Types> for Link {
         request: VoteRequest<NodeId>,
         _: RPCOption,
     ) -> Result<VoteResponse<NodeId>, Refused<RaftError<NodeId>>> {
-        let (vote, last) = (Ballot::from(&request.vote), request.last_log_id.map(Place::from));
+        let vote = Ballot::from(&request.vote);
+        let last = request.last_log_id.map(Place::from);
         match self.ask(Message::Vote { vote, last }, &[], STORE_WITHIN).await? {
             Reply::Voted { vote: theirs, granted, last } => {
                 Ok(VoteResponse::new(answered_vote(vote, theirs), last.map(LogId::from), granted))

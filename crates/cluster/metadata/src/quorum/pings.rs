@@ -63,10 +63,11 @@ pub(super) async fn keep(node: Arc<Node>, peer: NodeId, own: Ballot) {
             version,
             members: node.sessions.members(&node),
         };
-        let (ping, timing) = (Message::Ping(ping), body(&node.clock.timing_for(peer)));
+        let ping = Message::Ping(ping);
+        let timing = body(&node.clock.timing_for(peer));
         let reply = node.peers.ask_with(peer, Lane::Pulse, ping, &timing, SESSION_SILENCE).await;
         if let Ok(Reply::TimedPong(_, reading)) = &reply {
-            node.clock.compare((node.id, node.others().len() + 1), (peer, *reading), sent);
+            node.clock.compare(node.id, node.others().len() + 1, peer, *reading, sent);
         }
         match reply {
             Ok(Reply::Pong(pong) | Reply::TimedPong(pong, _)) => {

@@ -93,7 +93,8 @@ impl Sessions {
         if let Some(session) = self.all.lock().get_mut(&node)
             && session.is_gone
         {
-            (session.heard, session.is_gone) = (now, false);
+            session.heard = now;
+            session.is_gone = false;
         }
     }
 
@@ -124,8 +125,10 @@ impl Sessions {
     ) -> bool {
         let mut all = self.all.lock();
         let Some(session) = all.get_mut(&node) else { return false };
-        let (is_first, was_dead) = (session.followed.is_none(), session.is_dead(now));
-        (session.heard, session.is_gone) = (now, false);
+        let is_first = session.followed.is_none();
+        let was_dead = session.is_dead(now);
+        session.heard = now;
+        session.is_gone = false;
         session.answer = Some((pong.clock_ms, now));
         match own {
             Some(own) if (pong.vote.term, pong.vote.node) <= (own.term, own.node) => {

@@ -56,7 +56,9 @@ pub(super) async fn run(node: Arc<Node>) {
 
 /// Saves what the node hears of others, and raises its own incarnation while it writes.
 async fn keep_folder(node: &Node) {
-    let (folder, mut advanced_at, mut is_told) = (&node.folder, Duration::ZERO, false);
+    let folder = &node.folder;
+    let mut advanced_at = Duration::ZERO;
+    let mut is_told = false;
     let mut saved = folder.stored();
     loop {
         let counts = || !node.alone.load(Ordering::Acquire) && folder.is_confirmed();
@@ -80,7 +82,10 @@ async fn keep_folder(node: &Node) {
             continue;
         };
         match written {
-            Ok(()) => (saved, is_told) = (before, false),
+            Ok(()) => {
+                saved = before;
+                is_told = false;
+            }
             Err(error) if !std::mem::replace(&mut is_told, true) => tracing::warn!(
                 dir = %folder.path.display(), %error,
                 "cannot write the file incarnation; until this works again, an old copy of a folder may go unnoticed"

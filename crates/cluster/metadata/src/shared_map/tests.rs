@@ -26,7 +26,8 @@ fn behaves_like_a_btree_map() {
             match random.next_u64() % 4 {
                 0 => assert_eq!(map.remove(&key), model.remove(&key)),
                 1 => {
-                    let (mine, theirs) = (map.get_mut(&key), model.get_mut(&key));
+                    let mine = map.get_mut(&key);
+                    let theirs = model.get_mut(&key);
                     assert_eq!(mine, theirs);
                     if let (Some(mine), Some(theirs)) = (mine, theirs) {
                         *mine += 1;
@@ -49,7 +50,8 @@ fn behaves_like_a_btree_map() {
 
 #[test]
 fn equality_ignores_chunk_boundaries() {
-    let (mut up, mut down) = (SharedMap::default(), SharedMap::default());
+    let mut up = SharedMap::default();
+    let mut down = SharedMap::default();
     for key in 0..1_000_u64 {
         up.insert(key, key);
         down.insert(999 - key, 999 - key);

@@ -359,7 +359,8 @@ impl Declaration {
             current.is_durable || self.owner.is_some(),
         )?;
         compare.property("auto_delete", self.is_auto_delete, current.is_auto_delete)?;
-        let (received, current) = (table(&self.arguments), table(&current.arguments));
+        let received = table(&self.arguments);
+        let current = table(&current.arguments);
         let [one, other] = [received, current]
             .map(|it| it.get("x-queue-type").and_then(Value::as_text).unwrap_or("classic"));
         compare.property("x-queue-type", one, other)?;

@@ -147,7 +147,8 @@ impl Policy {
                 arguments
                     .put(format!("x-{key}"), value)
                     .put("x-dead-letter-exchange", Value::text(""));
-                let (name, arguments) = (self.name.clone(), arguments.table().encoded().to_vec());
+                let name = self.name.clone();
+                let arguments = arguments.table().encoded().to_vec();
                 Rules::read(&Declaration {
                     name,
                     is_durable: true,

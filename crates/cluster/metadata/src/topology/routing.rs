@@ -39,8 +39,11 @@ impl Topology {
         message: Envelope<'_>,
         admits: &dyn Fn(Hop<'_>) -> bool,
     ) -> Vec<&'a Arc<Queue>> {
-        let (host, mut queues) = (&*first.name.host, Vec::new());
-        let (mut seen, mut waiting, mut next) = (BTreeSet::new(), Vec::new(), Some(first));
+        let host = &*first.name.host;
+        let mut queues = Vec::new();
+        let mut seen = BTreeSet::new();
+        let mut waiting = Vec::new();
+        let mut next = Some(first);
         while let Some(exchange) = next {
             let mut has_matched = false;
             let mut visit = |name: &'a str| {
@@ -78,7 +81,8 @@ impl Topology {
     /// as selectors, give it to none.
     #[must_use]
     pub fn route_shared(&self, key: &str, admits: &dyn Fn(Hop<'_>) -> bool) -> Vec<&Arc<Queue>> {
-        let (keys, properties) = (&[key], &Properties::default());
+        let keys = &[key];
+        let properties = &Properties::default();
         match self.exchange(DEFAULT_HOST, SHARED_EXCHANGE) {
             Some(exchange) => {
                 let has_arguments =

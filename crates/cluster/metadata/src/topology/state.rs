@@ -43,7 +43,8 @@ impl Queue {
     /// A queue on an existing topic, which no topology has yet. Its id comes from that of the topic.
     #[must_use]
     pub fn on(topic: TopicId, declared: Declaration) -> Queue {
-        let (id, rules) = (topic.0.as_u64_pair().1, Rules::default());
+        let id = topic.0.as_u64_pair().1;
+        let rules = Rules::default();
         Queue {
             declared,
             id,
@@ -286,7 +287,8 @@ impl Topology {
         match change {
             Change::AddHost(host) => {
                 for (name, kind) in PREDECLARED {
-                    let (name, arguments) = (Name::new(host.clone(), name), Vec::new());
+                    let name = Name::new(host.clone(), name);
+                    let arguments = Vec::new();
                     let exchange = Exchange {
                         name,
                         kind,

@@ -89,7 +89,8 @@ fn the_search_of_patterns_finds_what_trying_each_finds() {
     fn words(text: &str) -> Vec<&str> {
         text.split('.').filter(|_| !text.is_empty()).collect()
     }
-    let (mut topology, patterns) = (Topology::default(), sequences(&["a", "a-", "", "*", "#"]));
+    let mut topology = Topology::default();
+    let patterns = sequences(&["a", "a-", "", "*", "#"]);
     for pattern in &patterns {
         add_queue(&mut topology, pattern);
         bind(&mut topology, "amq.topic", pattern, Target::Queue(pattern.as_str().into()));
@@ -132,7 +133,8 @@ fn a_queue_takes_its_bindings_and_unused_exchanges_with_it() {
 
 fn policy(name: &str, pattern: &str, priority: i64, keys: &[(&str, Value<'_>)]) -> Policy {
     let keys: TableBuilder = keys.iter().map(|it| (it.0.as_bytes(), it.1)).collect();
-    let (name, pattern) = (Name::new("/", name), pattern.to_owned().into());
+    let name = Name::new("/", name);
+    let pattern = pattern.to_owned().into();
     Policy { name, pattern, scope: Scope::All, priority, definition: keys.table().normalized() }
 }
 

@@ -243,10 +243,9 @@ impl Topology {
 
     /// A declaration without a type gets that of its virtual host, if a quorum queue can have its other properties.
     pub(crate) fn with_default_type(&self, declared: Declaration) -> Declaration {
-        let (given, can_be_quorum) = (
-            table(&declared.arguments),
-            declared.is_durable && !declared.is_auto_delete && declared.owner.is_none(),
-        );
+        let given = table(&declared.arguments);
+        let can_be_quorum =
+            declared.is_durable && !declared.is_auto_delete && declared.owner.is_none();
         if !can_be_quorum
             || given.get("x-queue-type").is_some()
             || !self.has_quorum_default(&declared.name.host)

@@ -204,7 +204,8 @@ impl History for Log {
 
 #[test]
 fn a_follower_truncates_but_not_what_is_committed() {
-    let (leader, mut follower) = (Log { end: 8, last_epoch: 2 }, Log { end: 9, last_epoch: 1 });
+    let leader = Log { end: 8, last_epoch: 2 };
+    let mut follower = Log { end: 9, last_epoch: 1 };
     let epoch = LeaderEpoch(2);
     let standing = stand(&leader, epoch, Offset(9), LeaderEpoch(1));
     assert_eq!(standing, Standing::Diverges(LeaderEpoch(0), Offset(5)));

@@ -70,7 +70,7 @@ impl Partition {
         // In this order, as in `outcome`: the epoch changes before the log is truncated.
         let held = self.own_end();
         let current = self.leader_epoch();
-        match machine::is_committed((offset, epoch), held, current) {
+        match machine::is_committed(offset, epoch, held, current) {
             Some(true) if !self.is_paused.load(Ordering::SeqCst) => Some(Ok(())),
             _ => self.outcome(offset, epoch),
         }

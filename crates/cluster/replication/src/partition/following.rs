@@ -202,7 +202,8 @@ impl Partition {
                     "the leader lacks records that were acknowledged. This replica keeps them, and asks for another \
                      leader. If the partition gets none, run 'walser topic recover'"
                 );
-                let (topic, partition) = (self.id.topic_id, self.id.index);
+                let topic = self.id.topic_id;
+                let partition = self.id.index;
                 self.context.dispute(Led { topic, partition, leader_epoch: place.leader_epoch.0 });
                 return Ok(Copied::Stopped);
             }

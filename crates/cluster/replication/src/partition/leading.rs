@@ -148,7 +148,8 @@ impl Partition {
     /// that keeps it out of the in-sync set.
     #[must_use]
     pub fn followers_that_start_later(&self) -> Vec<(NodeId, Offset, bool)> {
-        let (own, state) = (self.local_start(), self.state.lock());
+        let own = self.local_start();
+        let state = self.state.lock();
         let kept_out = state.kept_out_by_start();
         let starts = state.attached.iter().map(|it| (it.session.node(), it.place.log_start));
         let starts = starts.map(|(node, start)| (node, start, kept_out.contains(&node)));

@@ -54,7 +54,8 @@ impl Partition {
             return opened;
         }
         let failed_before = matches!(&*opening, Opening::Retriable);
-        let (topic, partition) = (&self.id.topic, self.id.index);
+        let topic = &self.id.topic;
+        let partition = self.id.index;
         *opening = match &opened {
             Ok(_) => {
                 if failed_before {
@@ -197,7 +198,8 @@ impl Partition {
                 }
                 // Spares the next caller a look at the disk. If the log was opened and closed meanwhile,
                 // its epoch stays.
-                let (known, relaxed) = (UNKNOWN_EPOCH, Ordering::Relaxed);
+                let known = UNKNOWN_EPOCH;
+                let relaxed = Ordering::Relaxed;
                 let _ = self.last_epoch.compare_exchange(known, NO_LOG, relaxed, relaxed);
             }
             return Some(Tail {
@@ -222,7 +224,8 @@ impl Partition {
 
     /// The size of all segments.
     pub fn size_bytes(self: &Arc<Partition>) -> Result<u64, LogError> {
-        let (topic_id, index) = (self.id.topic_id.0, self.id.index);
+        let topic_id = self.id.topic_id.0;
+        let index = self.id.index;
         if let Some(log) = self.open_log() {
             Ok(log.size_bytes())
         } else if let Some(resting) = self.storage.dir.resting(topic_id, index) {

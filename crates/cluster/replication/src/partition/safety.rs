@@ -69,7 +69,8 @@ impl Partition {
     pub(super) fn give_up_lead(&self) {
         let leading = *self.leading.read();
         if let Some(leading) = leading.filter(|_| self.replica_count.load(Ordering::Relaxed) > 1) {
-            let (topic, partition) = (self.id.topic_id, self.id.index);
+            let topic = self.id.topic_id;
+            let partition = self.id.index;
             self.context.dispute(Led { topic, partition, leader_epoch: leading.epoch.0 });
         }
     }

@@ -127,12 +127,12 @@ impl Partition {
         remote: &Remote,
         (epoch, is_doubted): (Option<LeaderEpoch>, bool),
     ) -> Result<(), LogError> {
-        let (end, last_epoch) =
-            (Offset(remote.end), remote.last_epoch.filter(|_| is_doubted).map(LeaderEpoch));
+        let end = Offset(remote.end);
+        let last_epoch = remote.last_epoch.filter(|_| is_doubted).map(LeaderEpoch);
         let has_others =
             log.log_start() < end && last_epoch.is_some_and(|it| log.epoch_of(end - 1) != Some(it));
         if log.log_end() >= end && !has_others {
-            return end_crossing(log, remote, (epoch, is_doubted));
+            return end_crossing(log, remote, epoch, is_doubted);
         }
         tracing::warn!(
             topic = %self.id.topic, partition = self.id.index, own_end = %log.log_end(), %end,
@@ -144,7 +144,7 @@ impl Partition {
         }
         log.restart_at(end)?;
         log.advance_log_start(end)?;
-        end_crossing(log, remote, (epoch, is_doubted))?;
+        end_crossing(log, remote, epoch, is_doubted)?;
         self.note_cut(log)
     }
 }
@@ -153,12 +153,16 @@ impl Partition {
 fn end_crossing(
     log: &Log,
     remote: &Remote,
-    (epoch, is_doubted): (Option<LeaderEpoch>, bool),
+    epoch: Option<LeaderEpoch>,
+    is_doubted: bool,
 ) -> Result<(), LogError> {
-    let (end, producers) = (Offset(remote.end), log.active_producers());
-    let (is_bare, mut has_written) = (log.log_end() == end, false);
+    let end = Offset(remote.end);
+    let producers = log.active_producers();
+    let is_bare = log.log_end() == end;
+    let mut has_written = false;
     for (it, epoch) in remote.crossing.iter().zip(epoch.into_iter().cycle()) {
-        let (producer_id, producer_epoch) = (ProducerId(it.producer), ProducerEpoch(it.epoch));
+        let producer_id = ProducerId(it.producer);
+        let producer_epoch = ProducerEpoch(it.epoch);
         let open = producers.iter().find(|it| {
             // A new replica may have begun inside the transaction. It has then seen no marker of that producer.
             let goes_on = |start| {
@@ -200,7 +204,8 @@ mod tests {
     /// The bucket ends at offset 100, inside a committed transaction. The replica has copied one more batch of it.
     #[test]
     fn a_recovered_replica_that_began_inside_a_transaction_ends_it_once() {
-        let (sim, epoch) = (Sim::new(1), LeaderEpoch(3));
+        let sim = Sim::new(1);
+        let epoch = LeaderEpoch(3);
         let dir = LogDir::open(&sim.env(), "/data".as_ref(), 1).unwrap();
         let log = dir.open_log("t", 0, Default::default(), LogConfig::default()).unwrap();
         let copy = |sequence| {
@@ -216,10 +221,10 @@ mod tests {
         let remote = Remote { end: 100, last_epoch: Some(epoch.0), crossing, ..Remote::default() };
         log.restart_at(Offset(100)).unwrap();
         copy(1);
-        end_crossing(&log, &remote, (Some(epoch), true)).unwrap();
+        end_crossing(&log, &remote, Some(epoch), true).unwrap();
         assert_eq!(log.last_stable(log.log_end()), Offset(102), "the marker is missing");
         copy(2);
-        end_crossing(&log, &remote, (Some(epoch), true)).unwrap();
+        end_crossing(&log, &remote, Some(epoch), true).unwrap();
         assert_eq!(log.last_stable(log.log_end()), Offset(102), "the next transaction has ended");
     }
 }

@@ -73,7 +73,8 @@ impl Partition {
 
     /// Reports that this follower cannot store records, so that its leader need not wait for it.
     pub(super) fn report_stuck(&self) {
-        let (topic, partition) = (self.id.topic_id, self.id.index);
+        let topic = self.id.topic_id;
+        let partition = self.id.index;
         self.context.note_stuck(Led { topic, partition, leader_epoch: self.leader_epoch().0 });
     }
 }

@@ -63,7 +63,8 @@ impl Network for Connections {
     }
 
     fn connect(&self, address: String) -> BoxFuture<'static, Result<Arc<dyn Link>, ClientError>> {
-        let (env, options) = (self.env.clone(), self.options.clone());
+        let env = self.env.clone();
+        let options = self.options.clone();
         Box::pin(async move {
             let connection = Connection::connect(&env, &address, &options).await?;
             Ok(Arc::new(connection) as Arc<dyn Link>)

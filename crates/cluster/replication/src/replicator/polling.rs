@@ -113,7 +113,8 @@ impl Fetcher {
                 dialog.session_epoch += 1;
                 let fetch = ReplicaFetch { session_epoch: dialog.session_epoch, ..fetch };
                 waiting = Some(dialog.link.fetch(fetch));
-                (sync_until, gather_until) = (None, None);
+                sync_until = None;
+                gather_until = None;
             }
             let answer = async {
                 match &mut waiting {

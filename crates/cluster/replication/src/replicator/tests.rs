@@ -126,7 +126,8 @@ impl Wire {
     }
 
     fn ends(&self) -> Option<Arc<Node>> {
-        let (from, to) = (self.from.upgrade()?, self.to.upgrade()?);
+        let from = self.from.upgrade()?;
+        let to = self.to.upgrade()?;
         let is_cut = |node: &Node| node.is_cut_off.load(Ordering::Acquire);
         (!is_cut(&from) && !is_cut(&to)).then_some(to)
     }

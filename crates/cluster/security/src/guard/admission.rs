@@ -60,7 +60,8 @@ impl Guard {
         address: IpAddr,
     ) -> io::Result<Option<Admitted>> {
         let invalid = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
-        let (incoming, keys) = (Incoming::read(stream).await?, keyring.current.load_full());
+        let incoming = Incoming::read(stream).await?;
+        let keys = keyring.current.load_full();
         let for_nodes = keys
             .for_nodes
             .as_ref()
@@ -85,7 +86,8 @@ impl Guard {
         let Some(shown) = shown.filter(|_| !needs_login) else {
             return Ok(Some(Admitted { stream, caller: self.anonymous(address), needs_login }));
         };
-        let (subject, user) = (&shown.subject, keyring.mapping.user(&shown.subject));
+        let subject = &shown.subject;
+        let user = keyring.mapping.user(&shown.subject);
         let mut caller = Caller::new(user.as_ref().unwrap_or(subject), address, Proof::External);
         if for_nodes.is_some() {
             self.admit_node(gate, keyring, &shown).map_err(invalid)?;

@@ -29,7 +29,8 @@ impl Guard {
         let mut checked_on = None;
         while self.has_certificate() {
             let today = self.env.clock.wall_ms() / DAY_MS;
-            let (guard, is_new_day) = (self.clone(), checked_on.replace(today) != Some(today));
+            let guard = self.clone();
+            let is_new_day = checked_on.replace(today) != Some(today);
             let _ = env::blocking(move || guard.tend_certificates(is_new_day)).await;
             env::clock::sleep(RELOAD_EVERY).await;
         }

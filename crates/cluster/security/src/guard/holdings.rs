@@ -28,7 +28,8 @@ impl Guard {
     /// It must do no harm if the thing has another holder by then, and must not keep the broker alive.
     pub fn hold<F: Future<Output = ()> + Send + 'static>(
         &self,
-        (caller, what): (&Caller, impl Hash),
+        caller: &Caller,
+        what: impl Hash,
         lasts: Duration,
         release: impl FnOnce() -> F,
     ) {
@@ -67,7 +68,7 @@ impl Guard {
     }
 
     /// The caller holds a thing no longer.
-    pub fn let_go(&self, (caller, what): (&Caller, impl Hash)) {
+    pub fn let_go(&self, caller: &Caller, what: impl Hash) {
         if is_revocable(caller) {
             let all = &mut self.holdings.0.lock().all;
             let key = all.hasher().hash_one(what);
@@ -76,7 +77,8 @@ impl Guard {
     }
 
     pub(super) fn release_revoked(&self) {
-        let (all, now) = (&mut self.holdings.0.lock().all, self.env.clock.monotonic());
+        let all = &mut self.holdings.0.lock().all;
+        let now = self.env.clock.monotonic();
         let is_due = |_: &u64, it: &mut Holding| it.ends_at > now && self.is_revoked(&it.caller);
         for (_, it) in all.values_mut().flat_map(|own| own.extract_if(is_due)) {
             it.runtime.spawn(it.release);

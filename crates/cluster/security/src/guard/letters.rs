@@ -15,10 +15,12 @@ impl Decision {
         config: &SecurityConfig,
         acls: &Acls,
         group: &str,
-        (source, target): (&str, &str),
+        source: &str,
+        target: &str,
     ) -> bool {
-        let (group, source, target) =
-            (Resource::group(group), Resource::topic(source), Resource::topic(target));
+        let group = Resource::group(group);
+        let source = Resource::topic(source);
+        let target = Resource::topic(target);
         acls.covering(group).chain(acls.covering(target)).any(|acl| {
             let who = (&*acl.principal, address_of(acl));
             let may =
@@ -131,7 +133,9 @@ mod tests {
             (ResourceKind::Group, "workers", true),
             (ResourceKind::Topic, "pay", false),
         ] {
-            let (name, principal, host) = (name.to_owned(), "User:eve".into(), "10.0.0.0/8".into());
+            let name = name.to_owned();
+            let principal = "User:eve".into();
+            let host = "10.0.0.0/8".into();
             acls.insert(Acl {
                 kind,
                 name,
@@ -142,7 +146,7 @@ mod tests {
                 allows: true,
             });
             assert_eq!(
-                Decision::reveals_letters(&config, &acls, "workers", ("pay", "dlq.own")),
+                Decision::reveals_letters(&config, &acls, "workers", "pay", "dlq.own"),
                 reveals,
                 "{acls:?}"
             );

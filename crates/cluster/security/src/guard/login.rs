@@ -118,7 +118,8 @@ impl Guard {
         hash: Hash,
         address: IpAddr,
     ) -> (Credential, Option<Caller>) {
-        let (decoy, policy) = (self.decoy(user, hash), self.policy.load());
+        let decoy = self.decoy(user, hash);
+        let policy = self.policy.load();
         let Some(found) = policy.users().get(user).and_then(|all| all.get(&hash)) else {
             return (decoy, None);
         };
@@ -146,8 +147,8 @@ impl Guard {
         let strongest =
             self.policy.load().users().get(user).and_then(|all| all.keys().max().copied());
         let hash = strongest.unwrap_or(Hash::Sha512);
-        let ((credential, caller), password) =
-            (self.look_up(user, hash, address), Secret::new(password));
+        let (credential, caller) = self.look_up(user, hash, address);
+        let password = Secret::new(password);
         let is_right = env::blocking(move || credential.accepts(hash, password.expose())).await;
         judge(user, caller, is_right.unwrap_or(false))
     }

@@ -35,7 +35,8 @@ impl Guard {
         if self.is_node(gate, keyring, shown) {
             return Ok(());
         }
-        let (subject, hosts) = (shown.subject.escape_debug(), shown.hosts.join(","));
+        let subject = shown.subject.escape_debug();
+        let hosts = shown.hosts.join(",");
         let refusal = match gate.settings.is_managed() {
             true => format!("{subject} is not a node"),
             false => format!(
@@ -133,8 +134,8 @@ mod tests {
 
     #[test]
     fn a_shared_subject_needs_the_host_of_a_member() {
-        let (own, members) =
-            (certificate("O=acme", "a.example 127.0.0.1"), list("a.example b.example 127.0.0.1"));
+        let own = certificate("O=acme", "a.example 127.0.0.1");
+        let members = list("a.example b.example 127.0.0.1");
         for (subject, hosts, expected) in [
             ("O=acme", "B.example lb.example", true),
             ("O=acme", "a.example 127.0.0.1", true),

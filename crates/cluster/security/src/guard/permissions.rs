@@ -70,7 +70,8 @@ impl Decision {
     /// Whether a principal may publish or read any name of MQTT.
     #[must_use]
     pub fn may_use_names(
-        (config, mqtt): (&SecurityConfig, &config::MqttConfig),
+        config: &SecurityConfig,
+        mqtt: &config::MqttConfig,
         acls: &Acls,
         principal: &str,
     ) -> bool {

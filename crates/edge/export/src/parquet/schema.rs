@@ -73,7 +73,8 @@ pub(super) fn typed_columns(schema: &SchemaDescriptor) -> Vec<Column> {
 }
 
 fn leaf(name: &str, kind: ColumnType, repetition: Repetition) -> Result<TypePtr> {
-    let (mut digits, mut fraction) = (-1, -1);
+    let mut digits = -1;
+    let mut fraction = -1;
     let time = |unit| (Physical::INT64, Some(LogicalType::timestamp(true, unit)));
     let (physical, logical) = match kind {
         ColumnType::Boolean => (Physical::BOOLEAN, None),
@@ -89,7 +90,8 @@ fn leaf(name: &str, kind: ColumnType, repetition: Repetition) -> Result<TypePtr>
         ColumnType::TimestampMillis => time(TimeUnit::MILLIS),
         ColumnType::TimestampMicros => time(TimeUnit::MICROS),
         ColumnType::Decimal { precision, scale } => {
-            (digits, fraction) = (precision.into(), scale.into());
+            digits = precision.into();
+            fraction = scale.into();
             (Physical::BYTE_ARRAY, Some(LogicalType::decimal(fraction, digits)))
         }
     };

@@ -19,7 +19,8 @@ impl Reader {
     /// For each partition, a time that none of its records is after.
     pub(super) async fn newest_ms(&self) -> Result<Vec<i64>, ClientError> {
         let places = (0..self.states.len()).map(|it| (self.place(it), OffsetSpec::MaxTimestamp));
-        let (admin, places) = (Admin::new(&self.cluster), Vec::from_iter(places));
+        let admin = Admin::new(&self.cluster);
+        let places = Vec::from_iter(places);
         let listed = match admin.list_offsets(Isolation::ReadUncommitted, &places).await {
             Err(error) if error.is_retriable() => return Err(error),
             // Kafka knows this question since 3.0.
@@ -72,7 +73,8 @@ impl Reader {
     async fn is_hidden(&self, partition: usize, offset: i64) -> Result<bool, ExportError> {
         let place = self.place(partition);
         let Some(leader) = self.topic.partitions.get(partition).and_then(|it| it.leader) else {
-            let (topic, partition) = (place.topic.to_string(), place.partition);
+            let topic = place.topic.to_string();
+            let partition = place.partition;
             return Err(ClientError::NoLeader { topic, partition }.into());
         };
         let connection = self.cluster.node(leader).await?;
@@ -108,7 +110,8 @@ impl Reader {
             Ok(unseen) => unseen.map_or(offset, |it| it.min(offset)),
             Err(error) => return error,
         };
-        let (place, next) = (self.place(partition), self.sink.parts[partition].cursor.next);
+        let place = self.place(partition);
+        let next = self.sink.parts[partition].cursor.next;
         match self.sink.mark_cut(partition, offset) {
             Ok(names) => {
                 ExportError::Cut { place, next, offset, dir: self.sink.folder.of(partition), names }

@@ -146,7 +146,8 @@ fn exact(text: &str) -> Option<String> {
     let (sign, number) = number.strip_prefix('-').map_or(("", number), |it| ("-", it));
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let all = format!("{whole}{fraction}");
-    let (digits, power) = (all.trim_start_matches('0'), power.parse::<isize>().ok()?);
+    let digits = all.trim_start_matches('0');
+    let power = power.parse::<isize>().ok()?;
     let power = power.checked_add_unsigned(digits.len())?.checked_sub_unsigned(fraction.len())?;
     (!all.is_empty() && all.bytes().all(|it| it.is_ascii_digit())).then(|| match digits {
         "" => "0".to_owned(),
@@ -206,7 +207,9 @@ impl Exported {
 
 /// Each record is its own key too.
 async fn export(format: Format, registry: &Registry, records: &[Vec<u8>]) -> Vec<Exported> {
-    let (sim, mut batch, mut rows) = (Sim::new(0), BatchBuilder::new(Codec::None), Vec::new());
+    let sim = Sim::new(0);
+    let mut batch = BatchBuilder::new(Codec::None);
+    let mut rows = Vec::new();
     for record in records {
         batch.push(Timestamp(5), Some(record), Some(record), &[]);
     }
@@ -235,7 +238,7 @@ async fn export(format: Format, registry: &Registry, records: &[Vec<u8>]) -> Vec
 fn write(schema: &Schema, json: &str) -> Result<Vec<u8>, Misfit> {
     let value = serde_json::from_str(json)
         .map_err(|it| Misfit { path: String::new(), problem: it.to_string() })?;
-    schema.encode_parsed((&value, json), None)
+    schema.encode_parsed(&value, json, None)
 }
 
 fn document(field: &str) -> String {
@@ -272,12 +275,16 @@ fn is_narrow(row: &Exported, kind: schemas::ColumnType, wanted: &str) -> bool {
 }
 
 async fn check(language: Language) {
-    let (mut dice, mut faults) = (Dice(1), Vec::new());
+    let mut dice = Dice(1);
+    let mut faults = Vec::new();
     for (name, class) in cases::types(language) {
-        let (before, mut taken) = (faults.len(), 0);
+        let before = faults.len();
+        let mut taken = 0;
         for nest in [Nest::Plain, Nest::Optional, Nest::List, Nest::Map, Nest::Record] {
             let registry = Registry(vec![nest.schema(language, &name)]);
-            let (schema, mut cases, mut records) = (&registry.0[0], Vec::new(), Vec::new());
+            let schema = &registry.0[0];
+            let mut cases = Vec::new();
+            let mut records = Vec::new();
             for _ in 0..VALUES_PER_SCHEMA {
                 let Case { written, read, fits } = dice.case(class);
                 let case = Case { written: nest.value(&written), read: nest.value(&read), fits };

@@ -84,7 +84,8 @@ async fn export(sim: &Sim, format: Format) -> Result<Progress, ExportError> {
 
 /// The offsets in all files. `None` if one is not whole.
 fn offsets(sim: &Sim) -> Option<Vec<i64>> {
-    let (disk, mut offsets) = (sim.env().disk, Vec::new());
+    let disk = sim.env().disk;
+    let mut offsets = Vec::new();
     for entry in disk.read_dir(Path::new(DIR)).unwrap_or_default() {
         let bytes = disk.read(&Path::new(DIR).join(&entry.name), 1 << 20).unwrap();
         if entry.name.ends_with(".parquet") {
@@ -216,8 +217,8 @@ async fn a_registry_that_is_down_holds_the_cursor() {
 
 #[tokio::test]
 async fn binary_values_do_not_flood_the_registry() {
-    let (mut sink, registry) =
-        (open(&Sim::new(0), Format::Ndjson, TOPIC).unwrap(), Empty::default());
+    let mut sink = open(&Sim::new(0), Format::Ndjson, TOPIC).unwrap();
+    let registry = Empty::default();
     let ids = (0..300).chain([299]).chain(100..200).map(|it| Mark::Id(i32::MAX - it).before(b""));
     sink.take(0, &batch(0, ids), &[], &registry).await.unwrap();
     assert_eq!((registry.asked.get(), sink.progress.undecoded), (101, 401));

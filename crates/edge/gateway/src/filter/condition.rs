@@ -176,7 +176,8 @@ impl Value<'_> {
         if let Some((left, right)) = self.whole().zip(other.whole()) {
             return Some(left.cmp(&right));
         }
-        let (left, right) = (self.fraction()?, other.fraction()?);
+        let left = self.fraction()?;
+        let right = other.fraction()?;
         // Java puts NaN above every number.
         left.partial_cmp(&right).or(Some(left.is_nan().cmp(&right.is_nan())))
     }

@@ -6,7 +6,9 @@ pub(crate) struct Like(Vec<Vec<Option<char>>>);
 
 impl Like {
     pub(super) fn new(pattern: &str, escape: Option<char>) -> Like {
-        let (mut pieces, mut piece, mut chars) = (Vec::new(), Vec::new(), pattern.chars());
+        let mut pieces = Vec::new();
+        let mut piece = Vec::new();
+        let mut chars = pattern.chars();
         while let Some(next) = chars.next() {
             match next {
                 _ if Some(next) == escape => piece.push(chars.next().or(escape)),

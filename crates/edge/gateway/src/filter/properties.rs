@@ -35,7 +35,7 @@ impl<'a> Properties<'a> {
                     .reduce(|all, key| format!("{all} {key}").into())
             }
             "UNIQ_KEY" => {
-                Some(id_of(&record, self.place, (self.entry.offset.0, self.entry.timestamp.0)))
+                Some(id_of(&record, self.place, self.entry.offset.0, self.entry.timestamp.0))
             }
             "__SHARDINGKEY" => message_group(&record, false)
                 .filter(|_| last(LITE_HEADER).is_none())

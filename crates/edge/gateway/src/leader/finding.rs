@@ -15,7 +15,8 @@ use crate::stored::{Response, Stored};
 impl Leader {
     pub(super) async fn find(self: Arc<Leader>, ask: Ask) -> Result<Response> {
         let Ask { topic: (name, id), stretch, sought } = ask;
-        let (number, offsets) = (stretch.partition, stretch.offsets);
+        let number = stretch.partition;
+        let offsets = stretch.offsets;
         let partition = self.replicas.topic(TopicRef::Id(id))?.partition(number)?;
         let direction = if stretch.is_backward { Direction::Backward } else { Direction::Forward };
         let isolation =
@@ -27,7 +28,9 @@ impl Leader {
                 let derived = || derived_id(&name, number, offset.0, time.0);
                 sought.term.is_in(record, || (also == Some(offset)).then(derived))
             };
-            let (term, times, count) = (sought.term.indexed(), sought.times.clone(), sought.count);
+            let term = sought.term.indexed();
+            let times = sought.times.clone();
+            let count = sought.count;
             let search =
                 Search { term, also, matches: &matches, times, count, direction, isolation };
             search.step(&downloads, &partition, Offset(offsets.start)..Offset(offsets.end))

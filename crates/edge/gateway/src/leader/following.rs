@@ -38,7 +38,8 @@ impl Leader {
         Read { partition: id, from, wait }: Read,
     ) -> Result<Response> {
         let from = Offset(from);
-        let (until, mut is_doubted) = (self.now().saturating_add(wait), false);
+        let until = self.now().saturating_add(wait);
+        let mut is_doubted = false;
         loop {
             let partition = self.led_by_id(id)?;
             if from < partition.log_start() {

@@ -14,9 +14,10 @@ use crate::stored::{Place, Response};
 
 impl Leader {
     pub(super) async fn register(&self, group: Arc<str>, name: Arc<str>) -> Result<Response> {
-        let (topic, groups) = (super::topic(&self.node, &name)?, &self.drivers.groups);
-        let (id, partitions) =
-            (topic.id.0.into_bytes(), topic.partitions.len().try_into().unwrap_or(i32::MAX));
+        let topic = super::topic(&self.node, &name)?;
+        let groups = &self.drivers.groups;
+        let id = topic.id.0.into_bytes();
+        let partitions = topic.partitions.len().try_into().unwrap_or(i32::MAX);
         let known = groups.share_topics(&group, ShareChange::None).await;
         if !known.is_ok_and(|known| known.topics.iter().any(|it| it.id == id)) {
             groups
@@ -32,8 +33,8 @@ impl Leader {
         (topic, partition): Place,
         offset: i64,
     ) -> Result<Response> {
-        let (offset, topic_id) =
-            (Offset(offset), Some(super::topic(&self.node, &topic)?.id.0.into_bytes()));
+        let offset = Offset(offset);
+        let topic_id = Some(super::topic(&self.node, &topic)?.id.0.into_bytes());
         let partitions = vec![CommitPartition {
             partition,
             offset,

@@ -26,7 +26,8 @@ const PAUSE: Duration = Duration::from_millis(5);
 impl Leader {
     /// The keyed queues that may have messages for a consumer.
     pub(super) async fn unfinished(&self, source: &Source) -> Result<Vec<Source>> {
-        let (keys, mut found) = (source.lite_topics.clone().unwrap_or_default(), Vec::new());
+        let keys = source.lite_topics.clone().unwrap_or_default();
+        let mut found = Vec::new();
         for &number in &source.partitions {
             let partition = self.led(&(source.topic.clone(), number))?;
             for group in
@@ -47,16 +48,21 @@ impl Leader {
         selector: &dyn Selector,
     ) -> Result<Response> {
         let sources = timeout(LEASE_TIME_MAX, self.unfinished(source)).await.transpose()?;
-        let (until, mut leased, mut bytes) = (self.now() + LEASE_TIME_MAX, Vec::new(), 0);
+        let until = self.now() + LEASE_TIME_MAX;
+        let mut leased = Vec::new();
+        let mut bytes = 0;
         let mut failure = None;
         for source in sources.unwrap_or_default() {
             if leased.len() >= count || bytes >= ANSWER_BYTES || self.now() >= until {
                 break;
             }
-            let (partitions, left) = ((&*source.partitions, false), count - leased.len());
+            let partitions = &source.partitions;
+            let left = count - leased.len();
             let leasing = async {
                 Result::Ok(
-                    self.subscription(&source)?.lease(partitions, lease, left, selector).await?,
+                    self.subscription(&source)?
+                        .lease(partitions, false, lease, left, selector)
+                        .await?,
                 )
             };
             match leasing.await {
@@ -99,10 +105,10 @@ impl Leader {
                 Offset(offset.clamp(0, self.locate(place, Position::End).await?.offset))
             }
             Start::Tail(count) => {
-                self.drivers.queues.tail_of_key((&group, &key), &partition, count).await?
+                self.drivers.queues.tail_of_key(&group, &key, &partition, count).await?
             }
         };
-        self.drivers.queues.reset_key((&group, &key), &partition, offset).await?;
+        self.drivers.queues.reset_key(&group, &key, &partition, offset).await?;
         Ok(offset.into())
     }
 }

@@ -64,14 +64,17 @@ impl Leader {
         if source.lite_topics.is_some() {
             return Box::pin(self.lease_lite(&source, &lease, count, &selection)).await;
         }
-        let partitions = (&*source.partitions, order == ConsumeOrder::Priority);
-        let leased =
-            self.subscription(&source)?.lease(partitions, &lease, count, &selection).await?;
+        let is_strict = order == ConsumeOrder::Priority;
+        let leased = self
+            .subscription(&source)?
+            .lease(&source.partitions, is_strict, &lease, count, &selection)
+            .await?;
         Ok(Response { is_early: leased.is_none(), ..Response::from(leased.unwrap_or_default()) })
     }
 
     pub(super) async fn repeat(&self, source: Source, token: i64) -> Result<Response> {
-        let (holder, mut leased) = (Lease::holder_of(token), Vec::new());
+        let holder = Lease::holder_of(token);
+        let mut leased = Vec::new();
         let sources = if source.lite_topics.is_some() {
             self.unfinished(&source).await?
         } else {
@@ -116,23 +119,22 @@ impl Leader {
         &self,
         place: Place,
         group: Arc<str>,
-        (offset, token): (i64, i64),
+        offset: i64,
+        token: i64,
         disposition: Disposition,
     ) -> Result<Response> {
         let id =
             QueueId { topic: self.led(&place)?.id().topic_id.0.into_bytes(), partition: place.1 };
-        self.drivers
-            .leases
-            .dispose((&group, id), (Offset(offset), token), disposition.into())
-            .await?;
+        self.drivers.leases.dispose(&group, id, Offset(offset), token, disposition.into()).await?;
         Ok(Response::default())
     }
 
     /// Returns messages, and the offset to go on from.
     pub(crate) async fn read_from(&self, pull: Pull) -> Result<Pulled> {
-        let (Pull { place, offset, count, bytes, wait, .. }, filter) =
-            (&pull, Filter::parse(&pull.filter)?);
-        let (until, mut next) = (self.now().saturating_add(*wait), Offset(*offset));
+        let Pull { place, offset, count, bytes, wait, .. } = &pull;
+        let filter = Filter::parse(&pull.filter)?;
+        let until = self.now().saturating_add(*wait);
+        let mut next = Offset(*offset);
         let matches =
             |entry: &Entry| filter.matches(&Properties { place: (&place.0, place.1), entry });
         loop {
@@ -155,7 +157,8 @@ impl Leader {
                     }
                     window => window?,
                 };
-            let (mut messages, mut taken) = (Vec::new(), 0);
+            let mut messages = Vec::new();
+            let mut taken = 0;
             next = window.offsets.end;
             for entry in window.entries.into_iter().filter(matches) {
                 taken += entry.bytes.len();

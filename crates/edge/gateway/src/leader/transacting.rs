@@ -35,7 +35,7 @@ impl Leader {
                 begun.await.map_err(refusal)?;
             }
             Step::Store { place, topic, batch, is_delayed } => {
-                return self.append((place, Some(topic)), batch, (is_delayed, true)).await;
+                return self.append((place, Some(topic)), batch, is_delayed, true).await;
             }
             Step::End { producer, epoch, commits } => {
                 let ended = transactions.end_for_gateway(producer_of(producer, epoch), commits);
@@ -55,7 +55,8 @@ impl Leader {
             !partition.storage().dir.is_full() && !partition.lacks_replicas(),
             "the partition has no room, or too few replicas",
         )?;
-        let (end, epoch) = (partition.own_end(), partition.leader_epoch());
+        let end = partition.own_end();
+        let epoch = partition.leader_epoch();
         acknowledged(&partition, end, epoch).await.map_err(unavailable)
     }
 }

@@ -20,7 +20,8 @@ impl Leader {
         &self,
         (place, topic): (Place, Option<TopicId>),
         batch: Bytes,
-        (is_delayed, is_transactional): (bool, bool),
+        is_delayed: bool,
+        is_transactional: bool,
     ) -> Result<Response> {
         self.require_schemas(&place, &batch).await?;
         let partition = self.led(&place)?;
@@ -63,11 +64,12 @@ impl Leader {
             it.value == other.value
                 && [ID_HEADER, OWNER_HEADER].iter().all(|name| text(it, name) == text(other, name))
         };
-        let (partition, is_same) = (self.led(&place)?, is_repeated.then_some(is_same));
+        let partition = self.led(&place)?;
+        let is_same = is_repeated.then_some(is_same);
         Ok(self
             .drivers
             .delays
-            .prepare_half(&partition, batch, (first_check, user_of), is_same)
+            .prepare_half(&partition, batch, first_check, user_of, is_same)
             .await?
             .into())
     }
@@ -80,7 +82,7 @@ impl Leader {
         commits: bool,
     ) -> Result<Response> {
         let end = if commits { End::Committed } else { End::RolledBack };
-        self.drivers.delays.end_half(&self.led(&place)?, (Offset(offset), end), is(meant)).await?;
+        self.drivers.delays.end_half(&self.led(&place)?, Offset(offset), end, is(meant)).await?;
         Ok(Response::default())
     }
 

@@ -86,11 +86,10 @@ impl Agent {
     pub async fn import_accounts(&self, accounts: Accounts) -> Result<ImportedAccounts> {
         self.require_for_cluster(Action::Alter)?;
         let Accounts { users, mut rules, mut replaced, taken, is_dry_run } = accounts;
-        let (policy, mut done) = (
-            self.gateway.guard().policy(),
-            ImportedAccounts { kept: taken, ..ImportedAccounts::default() },
-        );
-        let (mut count, mut credentials) = (0, Vec::new());
+        let policy = self.gateway.guard().policy();
+        let mut done = ImportedAccounts { kept: taken, ..ImportedAccounts::default() };
+        let mut count = 0;
+        let mut credentials = Vec::new();
         for (user, new) in users {
             let known = policy.users().get(&user).map(|all| all.get(&Hash::Imported));
             let is_of_same_broker =
@@ -129,7 +128,8 @@ impl Agent {
         )?;
         let mut changes = Vec::from_iter(rules.into_iter().map(Change::AddAcl).chain(credentials));
         done.is_idle = count > 0 && self.gateway.guard().is_open();
-        (done.added, done.unchanged) = (changes.len(), count - changes.len());
+        done.added = changes.len();
+        done.unchanged = count - changes.len();
         changes.splice(..0, BTreeSet::from_iter(replaced).into_iter().map(Change::RemoveAcl));
         for change in &changes {
             let refuse = |why| Kind::Invalid.because(format_args!("Cannot {change}: {why}"));

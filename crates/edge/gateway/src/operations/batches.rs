@@ -78,16 +78,15 @@ impl Agent {
         (topic, isolation): (&TopicImage, Isolation),
         leader: NodeId,
         from: &[(i32, i64)],
-        (max_bytes, mut max_wait_ms): (i32, i32),
+        max_bytes: i32,
+        mut max_wait_ms: i32,
     ) -> Result<Vec<Result<Fetched>>> {
         self.require(Action::Read, Resource::topic(&topic.name))?;
         // Fetches that wait would all get their batches at once. So a task waits, and then the fetches take turns.
         let mut turn = None;
         if max_wait_ms > 0 && self.gateway.image().knows(Level::CONTRACT) {
-            let (wait, is_committed) = (
-                Duration::from_millis(max_wait_ms.unsigned_abs().into()),
-                isolation == Isolation::ReadCommitted,
-            );
+            let wait = Duration::from_millis(max_wait_ms.unsigned_abs().into());
+            let is_committed = isolation == Isolation::ReadCommitted;
             let task = AwaitRecords { topic: topic.id, from: from.to_vec(), is_committed, wait };
             let waited =
                 timeout(wait + NODE_WAIT, self.gateway.router.at_node(leader, &task)).await;
@@ -122,7 +121,8 @@ impl Agent {
         let response = self.gateway.peers.ask(leader, &request).await?;
         drop(turn);
         check(response.error_code, None)?;
-        let (from, all) = (from.iter().copied().collect(), response.responses.into_iter());
+        let from = from.iter().copied().collect();
+        let all = response.responses.into_iter();
         Ok(all.flat_map(|it| it.partitions).map(|data| fetched(data, &from, isolation)).collect())
     }
 
@@ -131,13 +131,13 @@ impl Agent {
     pub async fn read(
         &self,
         source: (&TopicImage, Isolation),
-        (partition, offset): (i32, i64),
+        partition: i32,
+        offset: i64,
         max_bytes: i32,
     ) -> Result<Fetched> {
         let attempt = || async move {
             let leader = self.gateway.peers.leader(source.0.id, partition)?;
-            let mut all =
-                self.fetch(source, leader, &[(partition, offset)], (max_bytes, 0)).await?;
+            let mut all = self.fetch(source, leader, &[(partition, offset)], max_bytes, 0).await?;
             let mut fetched = all.pop().ok_or_else(incomplete)??;
             if fetched.bytes.is_empty() && fetched.next == offset {
                 if fetched.end <= offset {

@@ -39,8 +39,8 @@ impl Agent {
     #[env::boxed]
     pub async fn scrape(&self, view: View) -> Result<Scrape> {
         self.require(Action::Describe, Resource::CLUSTER)?;
-        let (broker, survey) =
-            (self.gateway.broker.clone(), self.gateway.surveyor().survey().await);
+        let broker = self.gateway.broker.clone();
+        let survey = self.gateway.surveyor().survey().await;
         Ok(Scrape::new(broker, survey, self.caller().clone(), view, self.gateway.metrics()))
     }
 }

@@ -96,8 +96,10 @@ impl Agent {
     ) -> Result<Found> {
         let most = sought.count.min(ANSWER_RECORDS_MAX);
         let mut waiting: VecDeque<_> = stretches.into_iter().map(|it| (it, most)).collect();
-        let (mut running, mut failure) = (FuturesUnordered::new(), None);
-        let (mut messages, mut is_complete) = (Vec::new(), true);
+        let mut running = FuturesUnordered::new();
+        let mut failure = None;
+        let mut messages = Vec::new();
+        let mut is_complete = true;
         loop {
             while running.len() < STEPS_AT_ONCE
                 && let Some((stretch, count)) = waiting.pop_front()
@@ -145,13 +147,16 @@ impl Agent {
         let steps = stream::iter(stretches.clone());
         let mut steps =
             steps.map(|it| self.step(topic, sought.clone(), it, until)).buffered(STEPS_AT_ONCE);
-        let (mut all, mut done, mut bytes) = (Page::default(), 0, 0);
+        let mut all = Page::default();
+        let mut done = 0;
+        let mut bytes = 0;
         while bytes < ANSWER_BYTES
             && all.messages.len() < ANSWER_RECORDS_MAX
             && let Some(page) = steps.next().await
         {
             let page = page?;
-            (done, bytes) = (done + 1, bytes + size_of_all(&page.messages));
+            done += 1;
+            bytes += size_of_all(&page.messages);
             all.messages.extend(page.messages);
             all.rest.extend(page.rest);
         }
@@ -174,7 +179,8 @@ impl Agent {
         mut stretch: Stretch,
         until: Duration,
     ) -> Result<Page> {
-        let (router, place) = (&self.gateway.router, (topic.name.clone(), stretch.partition));
+        let router = &self.gateway.router;
+        let place = (topic.name.clone(), stretch.partition);
         // The pause for earlier steps comes first, so that no match waits for it.
         self.pay(QuotaKind::Fetch, 0).await;
         let ask = Ask { topic: (topic.name.clone(), topic.id), stretch: stretch.clone(), sought };
@@ -204,7 +210,8 @@ impl Agent {
 fn keep_newest(messages: &mut Vec<Stored>, count: usize) -> bool {
     messages.sort_by_key(|it| Reverse((it.timestamp, it.offset, it.partition)));
     messages.truncate(count);
-    let (before, mut bytes) = (messages.len(), 0);
+    let before = messages.len();
+    let mut bytes = 0;
     messages.retain(|it| {
         let has_room = bytes < ANSWER_BYTES;
         bytes += it.record.len();

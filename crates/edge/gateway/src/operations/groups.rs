@@ -29,8 +29,8 @@ impl Agent {
     #[env::boxed]
     pub async fn register(&self, group: Arc<str>, topic: Arc<str>) -> Result<()> {
         self.require_reading(&group, &topic)?;
-        let (router, task) =
-            (&self.gateway.router, Request::Register { group: group.clone(), topic });
+        let router = &self.gateway.router;
+        let task = Request::Register { group: group.clone(), topic };
         router.at_coordinator(&group, &task, router.within(CALL_TIME_MAX)).await.map(drop)
     }
 
@@ -44,8 +44,8 @@ impl Agent {
         within: Duration,
     ) -> Result<()> {
         self.require_reading(&group, &place.0)?;
-        let (router, task) =
-            (&self.gateway.router, Request::CommitOffset { group: group.clone(), place, offset });
+        let router = &self.gateway.router;
+        let task = Request::CommitOffset { group: group.clone(), place, offset };
         router.at_coordinator(&group, &task, router.within(within)).await.map(drop)
     }
 
@@ -59,8 +59,8 @@ impl Agent {
     ) -> Result<i64> {
         self.require_sight(Resource::group(&group))?;
         self.require_sight(Resource::topic(&place.0))?;
-        let (router, task) =
-            (&self.gateway.router, Request::FetchOffset { group: group.clone(), place });
+        let router = &self.gateway.router;
+        let task = Request::FetchOffset { group: group.clone(), place };
         Ok(router.at_coordinator(&group, &task, router.within(within)).await?.offset)
     }
 

@@ -77,7 +77,8 @@ impl Agent {
 
     /// Whether a user who may not write to the source can make a letter with any content.
     fn is_forgeable(&self, Claim { topic, source, group, has_offset }: &Claim) -> bool {
-        let (config, image) = (self.gateway.config(), self.gateway.image());
+        let config = self.gateway.config();
+        let image = self.gateway.image();
         // Rules about names and subjects let further users write to these.
         let is_mapped = config.maps_names_to(topic)
             || image.services().iter().any(|it| matches!(it.1, Mode::Bound(it) if it == topic));
@@ -103,9 +104,11 @@ fn queue_of<'a>(image: &'a Image, topic: &str) -> Option<&'a Queue> {
 
 /// Whether the dead-letter exchange of a queue leads to another queue, with any routing key.
 fn sends_letters(topology: &Topology, from: &Queue, to: &Queue) -> bool {
-    let (host, name) = (&from.declared.name.host, &to.declared.name);
+    let host = &from.declared.name.host;
+    let name = &to.declared.name;
     let first = from.rules.dead_letter_exchange.as_deref().filter(|_| name.host == *host);
-    let (mut seen, mut waiting) = (BTreeSet::new(), Vec::from_iter(first));
+    let mut seen = BTreeSet::new();
+    let mut waiting = Vec::from_iter(first);
     while let Some(next) = waiting.pop() {
         let Some(exchange) = topology.exchange(host, next).filter(|_| seen.insert(next)) else {
             continue;

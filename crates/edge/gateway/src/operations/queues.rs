@@ -74,12 +74,10 @@ impl Agent {
     ) -> Result<Response> {
         self.require_reading(&source.group, &source.topic)?;
         let Terms { token, time, is_sequential, count, filter } = terms;
-        let (router, group, topic, is_lite) = (
-            &self.gateway.router,
-            source.group.clone(),
-            source.topic.clone(),
-            source.lite_topics.is_some(),
-        );
+        let router = &self.gateway.router;
+        let group = source.group.clone();
+        let topic = source.topic.clone();
+        let is_lite = source.lite_topics.is_some();
         let task = Request::Lease { source, token, time, is_sequential, count, filter };
         // Each lite topic has a queue of its own. Their messages count once they are in an answer.
         if is_lite {
@@ -89,16 +87,20 @@ impl Agent {
         if is_lite || done.messages.is_empty() || keep(room, &mut done.messages) {
             for it in done.messages.iter().filter(|_| !is_lite && time > SHORT_LEASE) {
                 self.hold_lease(
-                    (group.clone(), (topic.clone(), it.partition)),
-                    (it.offset, token),
+                    group.clone(),
+                    (topic.clone(), it.partition),
+                    it.offset,
+                    token,
                     time,
                 );
             }
             return Ok(self.delivered(done));
         }
         let returns = done.messages.into_iter().map(|it| {
-            let (place, group) = ((topic.clone(), it.partition), group.clone());
-            let (offset, disposition) = (it.offset, Disposition::Suspend(Duration::ZERO));
+            let place = (topic.clone(), it.partition);
+            let group = group.clone();
+            let offset = it.offset;
+            let disposition = Disposition::Suspend(Duration::ZERO);
             let task = Request::Settle { place, group, offset, token, disposition };
             async move { router.at_node(node, &task).await }
         });
@@ -145,26 +147,22 @@ impl Agent {
         self.at_leader(&place, task, within).await?;
         match disposition {
             Disposition::Renew(time) if time > SHORT_LEASE => {
-                self.hold_lease((queue, place), (offset, token), time);
+                self.hold_lease(queue, place, offset, token, time);
             }
             Disposition::Postpone(time) | Disposition::Suspend(time) if time > SHORT_LEASE => {
-                self.hold_lease((queue, place), (offset, token.saturating_add(1)), time);
+                self.hold_lease(queue, place, offset, token.saturating_add(1), time);
             }
-            _ => self.gateway.guard().let_go((self.caller(), (&queue, &place, offset))),
+            _ => self.gateway.guard().let_go(self.caller(), (&queue, &place, offset)),
         }
         Ok(())
     }
 
     /// Ends a lease if a person ends the caller's login.
-    fn hold_lease(
-        &self,
-        (queue, place): (Arc<str>, Place),
-        (offset, token): (i64, i64),
-        time: Duration,
-    ) {
-        self.gateway.guard().hold((self.caller(), (&queue, &place, offset)), time, || {
-            let (router, group, place) =
-                (Arc::downgrade(&self.gateway.router), queue.clone(), place.clone());
+    fn hold_lease(&self, queue: Arc<str>, place: Place, offset: i64, token: i64, time: Duration) {
+        self.gateway.guard().hold(self.caller(), (&queue, &place, offset), time, || {
+            let router = Arc::downgrade(&self.gateway.router);
+            let group = queue.clone();
+            let place = place.clone();
             async move {
                 let Some(router) = router.upgrade() else { return };
                 let disposition = Disposition::Suspend(Duration::ZERO);
@@ -181,7 +179,8 @@ impl Agent {
     pub async fn pull(
         &self,
         place: Place,
-        (offset, count): (i64, usize),
+        offset: i64,
+        count: usize,
         filter: Expression,
         (wait, within): (Duration, Duration),
     ) -> Result<Response> {
@@ -210,7 +209,8 @@ impl Agent {
     #[env::boxed]
     pub async fn seek_key(
         &self,
-        (group, topic): (Arc<str>, &TopicImage),
+        group: Arc<str>,
+        topic: &TopicImage,
         key: Arc<str>,
         start: Start,
         within: Duration,
@@ -254,12 +254,14 @@ impl Agent {
     pub async fn end_hidden(
         &self,
         place: Place,
-        (offset, message_id): (i64, &str),
+        offset: i64,
+        message_id: &str,
         ending: Ending,
         within: Duration,
     ) -> Result<()> {
         self.require_change(Action::Write, &place.0)?;
-        let (message_id, commits) = (message_id.to_owned(), matches!(ending, Ending::Commit));
+        let message_id = message_id.to_owned();
+        let commits = matches!(ending, Ending::Commit);
         let task = match ending {
             Ending::Recall(due) => {
                 Request::Recall { place: place.clone(), offset, message_id, due }

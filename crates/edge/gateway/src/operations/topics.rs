@@ -90,7 +90,8 @@ impl Agent {
     #[env::boxed]
     pub async fn trim(&self, topic: &TopicImage, starts: &[(i32, i64)]) -> Result<()> {
         self.require_change(Action::Delete, &topic.name)?;
-        let (mut trimmed, mut outcome) = (Vec::new(), Ok(()));
+        let mut trimmed = Vec::new();
+        let mut outcome = Ok(());
         for &(partition, start) in starts {
             match insist(|| self.trim_partition(topic, partition, start)).await {
                 Ok(()) => trimmed.push(partition.to_string()),

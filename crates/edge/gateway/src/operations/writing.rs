@@ -74,13 +74,15 @@ impl Agent {
     #[env::boxed]
     pub async fn send(
         &self,
-        (topic, partition): (&TopicImage, i32),
+        topic: &TopicImage,
+        partition: i32,
         batch: Bytes,
         hiding: Hiding,
         within: Duration,
     ) -> Result<i64> {
         self.require_change(Action::Write, &topic.name)?;
-        let (gateway, patience) = (&self.gateway, self.gateway.router.within(within));
+        let gateway = &self.gateway;
+        let patience = self.gateway.router.within(within);
         self.throttle(QuotaKind::Produce, within).await?;
         self.charge(QuotaKind::Produce, batch.len());
         if hiding != Hiding::None && !gateway.wait_for_config(topic.id).await?.delivery_delay {
@@ -106,9 +108,7 @@ impl Agent {
             true => Request::PrepareAgain { place: place.clone(), batch, check_after_ms },
             false => first.clone(),
         };
-        Ok(Box::pin(gateway.router.at_leader_then(&place, (&first, &again), patience))
-            .await?
-            .offset)
+        Ok(Box::pin(gateway.router.at_leader_then(&place, &first, &again, patience)).await?.offset)
     }
 
     /// Appends batches to several partitions, and returns the outcome of each batch. Those of one partition keep
@@ -134,7 +134,8 @@ impl Agent {
                     Some(Err(error)) => Err(error.clone()),
                     _ => {
                         counted(Box::pin(self.append_one(
-                            (topic, partition),
+                            topic,
+                            partition,
                             batch,
                             key.zip(Some(number)),
                         )))
@@ -163,7 +164,8 @@ impl Agent {
 
     pub(crate) async fn append_one(
         &self,
-        (topic, partition): (&TopicImage, i32),
+        topic: &TopicImage,
+        partition: i32,
         batch: Bytes,
         key: Option<(&IdempotencyKey, usize)>,
     ) -> Result<Response> {
@@ -179,7 +181,7 @@ impl Agent {
                 .append((topic, partition), batch, false, patience)
                 .await;
         };
-        self.append_keyed((topic, partition), batch, (key, number), patience).await
+        self.append_keyed((topic, partition), batch, key, number, patience).await
     }
 
     /// Appends a batch once for its key. It checks no permission, so it is only for the drivers of protocols.
@@ -188,7 +190,8 @@ impl Agent {
         &self,
         (topic, partition): (&TopicImage, i32),
         batch: Bytes,
-        (key, number): (&IdempotencyKey, usize),
+        key: &IdempotencyKey,
+        number: usize,
         patience: Patience,
     ) -> Result<Response> {
         let router = &self.gateway.router;

@@ -16,7 +16,8 @@ pub async fn can_stop(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<Stri
     let gateway = agent.gateway();
     // This node may not have heard yet of a replica that fell out of sync.
     Box::pin(gateway.remote().node().catch_up()).await;
-    let (node, image) = (node.map_or(gateway.node(), NodeId), gateway.image());
+    let node = node.map_or(gateway.node(), NodeId);
+    let image = gateway.image();
     image.broker(node).ok_or_else(|| no_such("node", node))?;
     // The controller notices a crash only after some seconds. Earlier releases do not know this question.
     let silent = match image.knows(Level::FRAMES) {
@@ -25,7 +26,8 @@ pub async fn can_stop(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<Stri
     };
     let stays = |it: NodeId| it != node && image.is_alive(it) && !silent.contains(&it.0);
     let voters = gateway.quorum_status().voters;
-    let (mut reasons, mut others) = (Vec::new(), 0);
+    let mut reasons = Vec::new();
+    let mut others = 0;
     let left = voters.iter().filter(|it| stays(it.node)).count();
     if 2 * left <= voters.len() {
         reasons.push(format!(

@@ -54,7 +54,8 @@ impl Tail {
                 return Ok(Tail { start, end, last: None, stable: end });
             }
             let log = partition.log()?;
-            let (start, end) = (log.log_start(), log.log_end());
+            let start = log.log_start();
+            let end = log.log_end();
             let last = match start < end {
                 true => Some(BatchHeader::parse(&log.read(end - 1, end, 0, true)?.load()?)?),
                 false => None,
@@ -84,7 +85,8 @@ pub(super) async fn route(
     link: &Link,
     cluster_id: &str,
 ) -> Result<Route, Obstacle> {
-    let (cluster, id) = (&link.source.cluster, lane.partition.id().clone());
+    let cluster = &link.source.cluster;
+    let id = lane.partition.id().clone();
     let (mirrored, known) =
         lane.known.clone().ok_or(Obstacle::Passing("the leader has changed".to_owned()))?;
     let Tail { start, end, last, stable } = Tail::of(lane).await.map_err(Obstacle::Passing)?;
@@ -108,7 +110,7 @@ pub(super) async fn route(
     let newest_ms = newest_gone(lane, end).filter(|_| last.is_none() && end.0 > known.start);
     let at = if last.is_some() || newest_ms.is_some() { end - 1 } else { end };
     let probing =
-        link::fetch(&cluster.node(node).await?, &[(lane, epoch, at)], (1, Duration::ZERO)).await;
+        link::fetch(&cluster.node(node).await?, &[(lane, epoch, at)], 1, Duration::ZERO).await;
     let answer = probing.map_err(Obstacle::Passing)?.0.pop().flatten();
     let answer =
         answer.ok_or(Obstacle::Passing("the source leaves the partition out".to_owned()))?;

@@ -159,7 +159,7 @@ async fn step(
     let asked = from.max(lane.source_start);
     let wanted = [(lane, epoch, asked)];
     let (mut answers, _) =
-        link::fetch(connection, &wanted, (CHECKED_BYTES_MAX, Duration::ZERO)).await?;
+        link::fetch(connection, &wanted, CHECKED_BYTES_MAX, Duration::ZERO).await?;
     let answer = answers.pop().flatten().ok_or("the source leaves the partition out")?;
     ErrorCode::from_wire(answer.error_code).ok().map_err(refused)?;
 

@@ -31,7 +31,9 @@ struct News {
 
 impl News {
     fn of(bytes: &Bytes, mut next: Offset) -> Result<News, String> {
-        let (mut news, mut from, mut to) = (News::default(), 0, 0);
+        let mut news = News::default();
+        let mut from = 0;
+        let mut to = 0;
         for batch in batches(bytes).tolerating_partial_tail() {
             let batch = batch.map_err(|error| match error {
                 BatchError::OldMagic { magic } => format!(
@@ -49,7 +51,8 @@ impl News {
             news.has_gap |=
                 header.base_offset > next || header.record_count <= header.last_offset_delta;
             news.has_hidden |= has_hidden(&header);
-            (news.last, next) = (Some(header), header.next_offset());
+            news.last = Some(header);
+            next = header.next_offset();
             news.highest_epoch = news.highest_epoch.max(Some(header.leader_epoch));
         }
         Ok(News { batches: bytes.slice(from..to), ..news })
@@ -80,7 +83,7 @@ pub(super) async fn run(
     );
     let asked_ms = mirrors.remote.now_ms();
     let pending = mirrors.begin_fetch(name, node);
-    let fetched = link::fetch(&connection, &wanted, (size, FETCH_WAIT)).await;
+    let fetched = link::fetch(&connection, &wanted, size, FETCH_WAIT).await;
     drop(pending);
     let (answers, mut pause) = match fetched {
         Ok(answered) => answered,
@@ -91,7 +94,8 @@ pub(super) async fn run(
     };
 
     // The source may have got these records after the mirror was paused.
-    let (image, mut bytes) = (mirrors.node().image(), 0);
+    let image = mirrors.node().image();
+    let mut bytes = 0;
     let mirror = image.mirror(name);
     if mirror.is_some_and(|it| it.stage == Stage::Paused) {
         return (lanes, 0);
@@ -130,10 +134,11 @@ pub(super) async fn run(
 async fn take(lane: &mut Lane, answer: PartitionData, asked_ms: i64) -> Result<Duration, String> {
     ErrorCode::from_wire(answer.error_code).ok().map_err(refused)?;
     let Some(next) = lane.route.as_ref().map(|it| it.next) else { return Ok(Duration::ZERO) };
-    let (start, end) = (Offset(answer.log_start_offset), Offset(answer.high_watermark));
+    let start = Offset(answer.log_start_offset);
+    let end = Offset(answer.high_watermark);
     let has_open_transaction = (0..answer.high_watermark).contains(&answer.last_stable_offset);
-    (lane.progress.source_end, lane.progress.has_open_transaction) =
-        (Some(end.0), has_open_transaction);
+    lane.progress.source_end = Some(end.0);
+    lane.progress.has_open_transaction = has_open_transaction;
     lane.source_start = start;
     lane.deletions.has_turn = true;
     let outcome =
@@ -160,7 +165,8 @@ async fn take(lane: &mut Lane, answer: PartitionData, asked_ms: i64) -> Result<D
 
 /// Nothing else would delete the records of a topic for repartitioning.
 async fn follow_trims(lane: &mut Lane, start: Offset) -> Result<(), String> {
-    let (partition, now) = (lane.partition.clone(), lane.now());
+    let partition = lane.partition.clone();
+    let now = lane.now();
     if start <= partition.log_start() || !lane.is_repartition() || partition.remote().is_some() {
         return Ok(());
     }
@@ -177,7 +183,9 @@ async fn append(
     news: News,
     source_end: Offset,
 ) -> Result<Result<Duration, String>, String> {
-    let (mirrors, partition, epoch) = (lane.mirrors.clone(), lane.partition.clone(), lane.epoch);
+    let mirrors = lane.mirrors.clone();
+    let partition = lane.partition.clone();
+    let epoch = lane.epoch;
     let behind_ms = mirrors.remote.now_ms().saturating_sub(lane.synced_ms());
     let is_empty = lane.route.as_ref().is_some_and(|it| it.end == partition.log_start());
     if is_empty {
@@ -207,7 +215,8 @@ async fn append(
             ));
         }
     }
-    let (began, batches) = (lane.now(), news.batches);
+    let began = lane.now();
+    let batches = news.batches;
     let appending =
         mirrors.remote.replicas.cold_reads.run(move || partition.append_mirrored(&batches, epoch));
     let info = match appending.await.map_err(|it| it.to_string())? {
@@ -221,10 +230,13 @@ async fn append(
     };
     let now = lane.now();
     lane.partition.count_in(&info);
-    (lane.still_since, lane.served_at) = (None, now);
+    lane.still_since = None;
+    lane.served_at = now;
     lane.progress.newest_ms = news.last.map(|it| it.max_timestamp.0).filter(|it| *it > 0);
     if let Some(route) = &mut lane.route {
-        (route.awaited, route.end, route.next) = (route.end, info.log_end, info.log_end);
+        route.awaited = route.end;
+        route.end = info.log_end;
+        route.next = info.log_end;
     }
     let budget = lane.partition.storage().dir.budget();
     Ok(Ok(match info.log_end < source_end {

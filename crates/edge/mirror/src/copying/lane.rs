@@ -99,26 +99,24 @@ impl Lane {
         earlier: Option<Lane>,
     ) -> Lane {
         let (progress, empty_ms) = earlier.map(|it| (it.progress, it.empty_ms)).unwrap_or_default();
-        let (known, route, mark, still_since, doubted_since, rests_until, verdict, served_at) =
-            Default::default();
         let epoch = partition.leader_epoch();
         Lane {
             mirrors,
             partition,
             epoch,
-            known,
-            route,
+            known: Default::default(),
+            route: Default::default(),
             progress,
-            mark,
-            still_since,
-            doubted_since,
-            rests_until,
+            mark: Default::default(),
+            still_since: Default::default(),
+            doubted_since: Default::default(),
+            rests_until: Default::default(),
             empty_ms,
             noted_ms: 0,
             noted_empty: None,
             step: None,
-            verdict,
-            served_at,
+            verdict: Default::default(),
+            served_at: Default::default(),
             trim: None,
             source_start: Offset::ZERO,
             deletions: DeletionCheck::default(),
@@ -170,13 +168,15 @@ impl Lane {
         let now = self.now();
         self.fail(&reason);
         if now >= *self.doubted_since.get_or_insert(now) + DOUBT {
-            (self.verdict, self.rests_until) = (Some(reason), now);
+            self.verdict = Some(reason);
+            self.rests_until = now;
         }
     }
 
     /// The source has given an answer that fits.
     pub(super) fn trust(&mut self) {
-        (self.doubted_since, self.verdict) = (None, None);
+        self.doubted_since = None;
+        self.verdict = None;
         if !self.deletions.is_failing {
             self.progress.problem = None;
             self.progress.failing_ms = None;
@@ -252,7 +252,8 @@ impl Lane {
             topic.and_then(|it| it.mirror.clone()).zip(own.and_then(|it| it.mirror.clone()));
         if known.as_ref().map(|it| &it.1.phase) != self.known.as_ref().map(|it| &it.1.phase) {
             // A person may have resumed the partition before this lane has seen it stopped.
-            (self.doubted_since, self.verdict) = (None, None);
+            self.doubted_since = None;
+            self.verdict = None;
             self.deletions = DeletionCheck::default();
         }
         self.known = known;
@@ -269,7 +270,8 @@ impl Lane {
                 || self.route.as_ref().is_some_and(|it| it.next >= mark.end && end >= it.end)
         };
         if let Some(mark) = self.mark.filter(has_all) {
-            (self.mark, self.progress.synced_ms) = (None, Some(mark.time_ms));
+            self.mark = None;
+            self.progress.synced_ms = Some(mark.time_ms);
             self.partition.set_source_start(mark.start);
             self.publish();
         }
@@ -299,7 +301,8 @@ impl Lane {
             }
             (_, Stage::Opening) => return Need::Opening,
             (Phase::Sealed(_) | Phase::Stopped(_), _) | (_, Stage::Paused | Stage::Promoted) => {
-                (self.doubted_since, self.verdict) = (None, None);
+                self.doubted_since = None;
+                self.verdict = None;
                 if self.route.take().is_some() {
                     self.publish();
                 }

@@ -28,7 +28,8 @@ pub(super) type Wanted<'a> = (&'a Lane, LeaderEpoch, Offset);
 pub(super) async fn fetch(
     connection: &Connection,
     wanted: &[Wanted<'_>],
-    (bytes_max, wait): (i32, Duration),
+    bytes_max: i32,
+    wait: Duration,
 ) -> Result<(Vec<Option<PartitionData>>, Duration), String> {
     let id_of = |lane: &Lane| lane.known.as_ref().map(|it| it.0.source_id).unwrap_or_default();
     let newest = connection.version::<FetchRequest>().map_err(|it| it.to_string())?;

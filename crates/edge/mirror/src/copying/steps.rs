@@ -59,7 +59,8 @@ pub(super) async fn prepare(
 
 /// Takes the steps of many lanes in one operation.
 pub(super) async fn take(mirrors: &Mirrors, wanted: Vec<(Lane, Step)>) -> Vec<Lane> {
-    let (mut lanes, mut steps) = (Vec::new(), Vec::new());
+    let mut lanes = Vec::new();
+    let mut steps = Vec::new();
     for (lane, step) in wanted {
         if let Step::Stop(reason) = &step {
             let id = lane.partition.id();
@@ -82,7 +83,8 @@ pub(super) async fn take(mirrors: &Mirrors, wanted: Vec<(Lane, Step)>) -> Vec<La
 
 /// Seals the copy where it ends, or aborts the open transactions of a sealed one. Returns the step once the replicas have all.
 async fn end(lane: &Lane) -> Result<Step, String> {
-    let (partition, epoch) = (lane.partition.clone(), lane.epoch);
+    let partition = lane.partition.clone();
+    let epoch = lane.epoch;
     let (end, step) = match lane.known.as_ref().map(|it| &it.1.phase) {
         Some(Phase::Sealed(seal)) if Tail::of(lane).await?.end.0 < seal.end => {
             return Ok(Step::Unseal);

@@ -44,7 +44,8 @@ pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) ->
         return Followed { problems: Vec::new(), is_whole: true };
     }
     if sent.until.as_ref().is_none_or(|it| it.has_passed()) {
-        (sent.groups, sent.until) = (BTreeMap::new(), Some(Deadline::after(RENEWAL)));
+        sent.groups = BTreeMap::new();
+        sent.until = Some(Deadline::after(RENEWAL));
     }
     let listed = match round.theirs().list_groups_of(is_last).await {
         Ok(listed) => listed,
@@ -87,9 +88,10 @@ pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) ->
     .await;
     let mut followed = Followed { problems: Vec::new(), is_whole: ends.len() == places.len() };
     let copying = groups.iter().zip(read).map(|(group, theirs)| {
-        let (own, ends) = (Admin::new(&round.own), &ends);
+        let own = Admin::new(&round.own);
+        let ends = &ends;
         let before = sent.groups.get(group).filter(|_| !is_last);
-        async move { copy(own, group, (theirs?, ends), before).await }
+        async move { copy(own, group, theirs?, ends, before).await }
     });
     for (group, copied) in groups.iter().zip(all(Vec::from_iter(copying)).await) {
         match copied {
@@ -210,7 +212,8 @@ pub async fn set_offsets(
 async fn copy(
     own: Admin,
     group: &(String, bool),
-    (theirs, ends): (Vec<CommittedOffset>, &HashMap<TopicPartition, Offset>),
+    theirs: Vec<CommittedOffset>,
+    ends: &HashMap<TopicPartition, Offset>,
     before: Option<&Offsets>,
 ) -> Result<(Offsets, HashMap<TopicPartition, Offset>), ClientError> {
     let capped = theirs.into_iter().filter_map(|it| {

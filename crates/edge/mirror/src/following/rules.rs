@@ -41,7 +41,8 @@ pub(super) async fn follow(round: &Round<'_>) -> Result<Vec<String>, String> {
             BTreeSet::from_iter(round.theirs().acls().await.text()?.into_iter().filter(is_copied));
         let connection = round.source.cluster.any().await.text()?;
         copy_sources::follow(round.mirrors, round.mirror, &connection).await?;
-        let (image, guard) = (round.image(), &round.mirrors.remote.guard);
+        let image = round.image();
+        let guard = &round.mirrors.remote.guard;
         let own = &image.mirror(round.name).unwrap_or(round.mirror).acls;
         let (wanted, refused) = usable(theirs, own, image.policy());
         let removed = own.difference(&wanted).map(|it| format!("remove the rule: {it}"));

@@ -44,7 +44,8 @@ pub(super) async fn read(round: &Round<'_>, topic: &str) -> Result<(Settings, Se
     let entries =
         round.theirs().describe_configs(&ConfigResource::topic(topic), None, false).await.text()?;
     let defaults = round.mirrors.node().config().describe_topic(&Settings::new());
-    let (mut all, mut own) = (Settings::new(), Settings::new());
+    let mut all = Settings::new();
+    let mut own = Settings::new();
     for it in entries {
         let value = it.value.and_then(|value| validate_topic_override(&it.name, &value).ok());
         let Some(value) = value.filter(|value| !is_without_effect(&it.name, value)) else {
@@ -96,7 +97,8 @@ pub(super) async fn follow(round: &Round<'_>) -> Vec<String> {
 }
 
 async fn follow_one(round: &Round<'_>, topic: &TopicImage) -> Result<(), String> {
-    let (Some(known), name) = (&topic.mirror, &*topic.name) else { return Ok(()) };
+    let Some(known) = &topic.mirror else { return Ok(()) };
+    let name = &*topic.name;
     // The partitions of a deleted topic say so themselves.
     match round.source.cluster.topic(name).await {
         Ok(theirs) if known.is_of(theirs.id.unwrap_or_default()) => {}
@@ -107,7 +109,8 @@ async fn follow_one(round: &Round<'_>, topic: &TopicImage) -> Result<(), String>
     if theirs == known.settings && known.waiting.is_empty() {
         return Ok(());
     }
-    let (own, resource) = (Admin::new(&round.own), ConfigResource::topic(name));
+    let own = Admin::new(&round.own);
+    let resource = ConfigResource::topic(name);
     let ours =
         own.describe_configs(&resource, Some(&KEEPING), false).await.text().map_err(failed)?;
     let mut changes = Vec::new();

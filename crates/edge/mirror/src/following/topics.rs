@@ -24,7 +24,8 @@ pub(super) async fn follow(round: &Round<'_>) -> Vec<String> {
         Ok(of_queues) => of_queues,
         Err(problem) => return vec![problem],
     };
-    let (mut problems, mut adopting) = (Vec::new(), Vec::new());
+    let mut problems = Vec::new();
+    let mut adopting = Vec::new();
     let mut acls = None;
     for theirs in topics.iter().filter(|it| !it.is_internal && !it.partitions.is_empty()) {
         let known = image.topic(&theirs.name);

@@ -29,8 +29,11 @@ fn a_refused_row_holds_up_only_its_key_and_every_key_keeps_its_order() {
     for (partitions, blames) in [(1, false), (3, false), (3, true)] {
         let all: Vec<Row> = (0..2_000).map(|it| row(it, &(it % 50).to_string(), 100)).collect();
         let is_bad = |number: &i64| [333, 1_201].contains(number);
-        let (mut queue, mut planner, mut rounds) = (all.clone(), Planner::default(), 0);
-        let (mut logs, mut held) = (HashMap::<i32, Vec<i64>>::new(), Vec::new());
+        let mut queue = all.clone();
+        let mut planner = Planner::default();
+        let mut rounds = 0;
+        let mut logs = HashMap::<i32, Vec<i64>>::new();
+        let mut held = Vec::new();
         while !queue.is_empty() {
             let (batches, mut verdicts) = planner.plan(PRODUCER, &queue, &topics(partitions));
             for batch in &batches {

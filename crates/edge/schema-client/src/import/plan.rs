@@ -60,7 +60,8 @@ impl<'a> Plan<'a> {
         target: &Server,
         drops_rules: bool,
     ) -> Result<Plan<'a>, Failure> {
-        let (mut plan, mut present) = (Plan::default(), BTreeMap::new());
+        let mut plan = Plan::default();
+        let mut present = BTreeMap::new();
         for subject in source.configs.keys() {
             if subject.starts_with(":.") {
                 plan.refuse(
@@ -137,7 +138,9 @@ impl<'a> Plan<'a> {
 
     /// Each version comes after the earlier ones of its subject, and after those that it refers to.
     fn ordered(&mut self, source: &'a Contents) -> Vec<&'a Version> {
-        let (mut ordered, mut seen, mut done) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+        let mut ordered = Vec::new();
+        let mut seen = BTreeSet::new();
+        let mut done = BTreeSet::new();
         let mut stack = Vec::from_iter(source.versions.iter().rev().map(|it| (it, false)));
         while let Some(((key, it), is_ready)) = stack.pop() {
             let mut used =

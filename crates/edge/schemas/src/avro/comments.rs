@@ -4,7 +4,8 @@
 pub(super) fn blanked(text: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text.trim_start_matches('\u{feff}').as_bytes();
-    let (mut depth, mut is_quoted) = (0_usize, false);
+    let mut depth = 0_usize;
+    let mut is_quoted = false;
     loop {
         if let Some((comment, after)) = comment(rest).filter(|_| !is_quoted) {
             out.extend(comment.iter().map(|&it| if it == b'\n' { it } else { b' ' }));

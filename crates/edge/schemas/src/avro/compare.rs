@@ -46,7 +46,8 @@ pub(super) fn breaks(
     budget: &mut Budget,
 ) -> Result<Vec<Break>, TooMuchWork> {
     let pair = (reader.root, writer.root);
-    let (reader, writer) = (&reader.types, &writer.types);
+    let reader = &reader.types;
+    let writer = &writer.types;
     let mut it = Comparison { reader, writer, budget, seen: HashMap::new(), ambiguous: None };
     it.fits(pair, 0)?;
     if let Some(ambiguous) = it.ambiguous {
@@ -79,7 +80,8 @@ impl<'a> Comparison<'a> {
     }
 
     fn faults(&mut self, pair: Pair, depth: usize) -> Result<Vec<Fault<'a>>, TooMuchWork> {
-        let (reader, writer) = (self.reader.get(pair.0), self.writer.get(pair.1));
+        let reader = self.reader.get(pair.0);
+        let writer = self.writer.get(pair.1);
         let mut faults = Vec::new();
         if reader.kind.word() == writer.kind.word() && !self.answers_to(reader, writer)? {
             faults.push(Fault::Name);
@@ -197,7 +199,8 @@ impl<'a> Comparison<'a> {
     }
 
     fn explain(&mut self, top: Pair, path: String) -> Result<Vec<Break>, TooMuchWork> {
-        let (mut breaks, mut explained) = (Vec::new(), HashSet::new());
+        let mut breaks = Vec::new();
+        let mut explained = HashSet::new();
         let mut waiting = vec![(Fault::Inside("", top), top, path)];
         while let Some((fault, pair, path)) = waiting.pop().filter(|_| breaks.len() < BREAKS_MAX) {
             let Fault::Inside(step, inner) = fault else {
@@ -216,8 +219,10 @@ impl<'a> Comparison<'a> {
     }
 
     fn worded(&self, fault: Fault<'_>, pair: Pair, mut path: String) -> Option<Break> {
-        let (reader, writer) = (self.reader.get(pair.0), self.writer.get(pair.1));
-        let (own, other) = (reader.described(), writer.described());
+        let reader = self.reader.get(pair.0);
+        let writer = self.writer.get(pair.1);
+        let own = reader.described();
+        let other = writer.described();
         let (rule, problem, fix) = match fault {
             Fault::Inside(..) => return None,
             Fault::Type => (

@@ -60,7 +60,8 @@ impl<'a> Decoder<'a> {
         it: &'a Type,
         depth: usize,
     ) -> Result<Value, Misfit> {
-        let (types, value) = (self.types, self.of_type(it, depth)?);
+        let types = self.types;
+        let value = self.of_type(it, depth)?;
         let Kind::Union(branches) = types.kind(id) else { return Ok(value) };
         let is_optional =
             branches.len() == 2 && branches.iter().any(|it| matches!(types.kind(*it), Kind::Null));

@@ -30,7 +30,8 @@ pub(super) fn check(
     if (Check { types, owner, budget }).field(field, default, 0)? {
         return Ok(());
     }
-    let (default, it) = (shown(default), types.get(field.id));
+    let default = shown(default);
+    let it = types.get(field.id);
     Err(match it.kind {
         Kind::Forward(_) => {
             format!("the default is {default}, but its type is not defined before it")

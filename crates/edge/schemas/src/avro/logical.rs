@@ -78,7 +78,8 @@ impl Logical {
             (pieces.date().to_datetime(pieces.time().unwrap_or(Time::midnight())), offset)
         };
         let since = civil.duration_since(epoch()) - SignedDuration::from_secs(offset.into());
-        let (nanos, unit) = (since.as_nanos(), i128::from(self.unit()));
+        let nanos = since.as_nanos();
+        let unit = i128::from(self.unit());
         i64::try_from(nanos / unit).ok().filter(|_| nanos % unit == 0 && !is_leap_second(text))
     }
 
@@ -137,7 +138,8 @@ impl Decimal {
             let mut carry = 0_u64;
             for byte in &mut rest {
                 let sum = carry << 8 | u64::from(*byte);
-                (*byte, carry) = (u8::try_from(sum / 10_u64.pow(16)).ok()?, sum % 10_u64.pow(16));
+                *byte = u8::try_from(sum / 10_u64.pow(16)).ok()?;
+                carry = sum % 10_u64.pow(16);
             }
             digits.insert_str(0, &format!("{carry:016}"));
         }

@@ -175,7 +175,8 @@ impl Parser {
     fn record(&mut self, object: &Object, name: &Name, is_error: bool) -> Result<Kind, String> {
         let lacks = |what| format!("the record {} needs {what}", short(&name.0));
         let list = object.get("fields").and_then(Value::as_array);
-        let (mut fields, first_inner) = (Vec::new(), Id(self.types.len()));
+        let mut fields = Vec::new();
+        let first_inner = Id(self.types.len());
         for json in list.ok_or_else(|| lacks("an array \"fields\""))? {
             let found = json.as_object().and_then(|it| Some((it, text(it, "name")?)));
             let (object, word) = found.ok_or_else(|| lacks("a \"name\" for each field"))?;
@@ -250,7 +251,8 @@ fn has_same_body(types: &Types, one: Id, other: Id) -> bool {
             == (&b.name, &b.default, b.order, &b.properties)
             && same(a.id, b.id)
     };
-    let (one, other) = (types.get(one), types.get(other));
+    let one = types.get(one);
+    let other = types.get(other);
     one.properties == other.properties
         && match (&one.kind, &other.kind) {
             (Kind::Array(a), Kind::Array(b)) | (Kind::Map(a), Kind::Map(b)) => same(*a, *b),

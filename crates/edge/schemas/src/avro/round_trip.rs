@@ -83,7 +83,8 @@ fn text(text: &str, out: &mut Vec<u8>) {
 
 #[test]
 fn every_value_survives_decoding_and_encoding() {
-    let (mut dice, mut unions) = (Dice(1), 0);
+    let mut dice = Dice(1);
+    let mut unions = 0;
     for _ in 0..4_000 {
         let json = json!({"type": "array", "items": dice.schema(3, &mut 0)});
         // A union with two branches of one type is invalid.

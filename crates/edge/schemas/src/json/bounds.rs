@@ -10,14 +10,16 @@ pub(super) const WIDEN: &str = "Let the reader accept at least what the writer a
 
 /// The types, and the keywords for those types that both sides have.
 pub(super) fn checks(written: Types, reader: &Checks, writer: &Checks, found: &mut Breaks) {
-    let (lost, types) = (written & reader.refused, written & !reader.refused);
+    let lost = written & reader.refused;
+    let types = written & !reader.refused;
     if lost != 0 {
         let rule = if lost == FRACTION && reader.refused & INTEGER == 0 {
             "TYPE_NARROWED"
         } else {
             "TYPE_CHANGED"
         };
-        let (own, other) = (type_words(ALL_TYPES & !reader.refused), type_words(written));
+        let own = type_words(ALL_TYPES & !reader.refused);
+        let other = type_words(written);
         found.add(
             rule,
             "",

@@ -109,7 +109,8 @@ impl<'a> Parser<'a> {
             if !map.contains_key(rest_keyword(map)) {
                 plain.items = items;
             }
-            (properties, items) = (ANY, ANY);
+            properties = ANY;
+            items = ANY;
         }
         if !plain.is_empty() {
             parts.insert(0, Kind::Plain(plain));

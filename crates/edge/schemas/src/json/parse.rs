@@ -130,7 +130,8 @@ impl<'a> Parser<'a> {
         let is_hidden =
             scope.draft < Draft::Later && map.contains_key("$ref") && !ptr::eq(value, outer.root);
         if !address.is_empty() && !is_hidden {
-            (scope.base, scope.root) = (self.resolve(outer, address)?.into(), value);
+            scope.base = self.resolve(outer, address)?.into();
+            scope.root = value;
             self.addresses.insert(scope.base.clone(), scope.clone());
         }
         let anchors = [Some(fragment), text(map, "$anchor")?, text(map, "$dynamicAnchor")?];

@@ -53,7 +53,8 @@ impl Table {
         };
         let texts: LazyCell<HashMap<String, &RawValue>, _> =
             LazyCell::new(|| serde_json::from_str(text).unwrap_or_default());
-        let (mut others, mut first_other) = (Vec::new(), None);
+        let mut others = Vec::new();
+        let mut first_other = None;
         for (name, value) in map {
             let text = || texts.get(&name).map_or("", |it| it.get());
             match self.places.get(&name) {
@@ -80,8 +81,11 @@ impl Table {
 
 /// The properties that every object of the schema declares, with their types, and whether it can have others.
 fn properties(root: At<'_>) -> (Vec<(&str, Types)>, bool) {
-    let (mut found, mut places, mut is_open) = (Vec::new(), HashMap::new(), true);
-    let (mut open, mut seen) = (vec![root], HashSet::new());
+    let mut found = Vec::new();
+    let mut places = HashMap::new();
+    let mut is_open = true;
+    let mut open = vec![root];
+    let mut seen = HashSet::new();
     while let Some(at) = open.pop() {
         match at.kind() {
             _ if !seen.insert(at.key()) => {}

@@ -119,7 +119,8 @@ impl<'a> Comparison<'a> {
 
     /// The schemas that may apply to an undeclared property.
     fn covering(&mut self, object: &'a Plain, name: &str) -> Worked<Vec<Id>> {
-        let (mut ids, mut is_matched) = (Vec::new(), false);
+        let mut ids = Vec::new();
+        let mut is_matched = false;
         for (pattern, &id) in &object.patterns {
             let finds = self.finds(pattern, name)?;
             is_matched |= finds == Some(true);
@@ -143,7 +144,7 @@ impl<'a> Comparison<'a> {
         for (pattern, &own) in &reader.patterns {
             match writer.patterns.get(pattern) {
                 Some(&other) => found.nest(pattern, self.compare(pair.part(own, other))?),
-                None if self.takes_all(pair, (pattern, own), writer)? => {}
+                None if self.takes_all(pair, pattern, own, writer)? => {}
                 None => {
                     let problem = "the reader adds this pattern, and the writer allows other values under such names";
                     found.add("PATTERN_PROPERTY_ADDED", pattern, problem, WIDEN);
@@ -163,7 +164,8 @@ impl<'a> Comparison<'a> {
         self.rest(
             pair.part(reader.additional, writer.additional),
             rules,
-            ("*", "undeclared properties"),
+            "*",
+            "undeclared properties",
             found,
         )
     }
@@ -172,7 +174,8 @@ impl<'a> Comparison<'a> {
     fn takes_all(
         &mut self,
         pair: Pair<'a>,
-        (pattern, own): (&'a str, Id),
+        pattern: &'a str,
+        own: Id,
         writer: &Plain,
     ) -> Worked<bool> {
         let mut others =
@@ -192,7 +195,8 @@ impl<'a> Comparison<'a> {
         &mut self,
         pair: Pair<'a>,
         [none, fewer]: [&'static str; 2],
-        (step, what): (&str, &str),
+        step: &str,
+        what: &str,
         found: &mut Breaks,
     ) -> Worked {
         let breaks = self.compare(pair)?;
@@ -243,8 +247,8 @@ impl<'a> Comparison<'a> {
     ) -> Worked {
         let length = reader.prefix.len().max(writer.prefix.len());
         for index in 0..length {
-            let (item, step) =
-                (pair.part(reader.item(index), writer.item(index)), format!("[{index}]"));
+            let item = pair.part(reader.item(index), writer.item(index));
+            let step = format!("[{index}]");
             let breaks = self.compare(item)?;
             let (rule, side) = match (index < reader.prefix.len(), index < writer.prefix.len()) {
                 _ if breaks.is_empty() => continue,
@@ -266,7 +270,7 @@ impl<'a> Comparison<'a> {
             0 => (["TYPE_CHANGED", "SCHEMA_ADDED"], "items"),
             _ => (["ADDITIONAL_ITEMS_REMOVED", "ADDITIONAL_ITEMS_NARROWED"], "further items"),
         };
-        self.rest(pair.part(reader.items, writer.items), rules, ("[]", what), found)
+        self.rest(pair.part(reader.items, writer.items), rules, "[]", what, found)
     }
 }
 

@@ -10,12 +10,14 @@ pub(super) fn is_same(
     other: At<'_>,
     budget: &mut Budget,
 ) -> Result<bool, TooMuchWork> {
-    let (mut open, mut seen) = (vec![(one, other)], HashSet::new());
+    let mut open = vec![(one, other)];
+    let mut seen = HashSet::new();
     while let Some((one, other)) = open.pop() {
         if !seen.insert((one.key(), other.key())) {
             continue;
         }
-        let (own, others) = (parts(one.kind()), parts(other.kind()));
+        let own = parts(one.kind());
+        let others = parts(other.kind());
         budget.spend(one.weight() + other.weight() + 5 * (1 + own.len()) + others.len())?;
         if own.len() != others.len() || !is_alike(one.kind(), other.kind()) {
             return Ok(false);

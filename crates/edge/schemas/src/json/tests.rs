@@ -165,7 +165,8 @@ fn depth_and_work_have_limits() {
     ];
     let work = move || {
         for link in links {
-            let (one, other) = (chain(1000, link, "object"), chain(1000, link, "array"));
+            let one = chain(1000, link, "object");
+            let other = chain(1000, link, "array");
             assert!(one.encode(&json!({"a": 1})).unwrap_err().problem.contains("too deep"));
             assert_ne!(other.breaks(&one, &mut Budget::default()), Ok(Vec::new()));
         }

@@ -83,7 +83,7 @@ impl<'a> Validator<'a> {
             Kind::Plain(plain) => {
                 self.checks(&plain.checks, value)?;
                 match value {
-                    Value::Object(map) => self.object(at, plain, (value, map), marks, depth),
+                    Value::Object(map) => self.object(at, plain, value, map, marks, depth),
                     Value::Array(items) => self.array(at, plain, items, marks, depth),
                     _ => Ok(()),
                 }
@@ -94,7 +94,7 @@ impl<'a> Validator<'a> {
                 ids.iter().try_for_each(|&id| self.check(at.to(id), value, marks, depth))
             }
             Kind::Union { branches, is_exclusive } => {
-                self.union(at, (branches, *is_exclusive), value, marks, depth)
+                self.union(at, branches, *is_exclusive, value, marks, depth)
             }
             Kind::Not(id) => match self.attempt(at.to(*id), value, &mut Marks::new(), depth)? {
                 None => fail("it fits the schema under \"not\""),
@@ -145,13 +145,15 @@ impl<'a> Validator<'a> {
     fn union(
         &mut self,
         at: At<'a>,
-        (branches, is_exclusive): (&[Id], bool),
+        branches: &[Id],
+        is_exclusive: bool,
         value: &Value,
         marks: &mut Marks,
         depth: usize,
     ) -> Outcome {
         self.budget.spend(branches.len())?;
-        let (mut fitting, mut misfits) = (0, Vec::new());
+        let mut fitting = 0;
+        let mut misfits = Vec::new();
         for branch in
             branches.iter().map(|&id| at.to(id)).filter(|it| it.types() & type_of(value) != 0)
         {
@@ -237,7 +239,8 @@ impl<'a> Validator<'a> {
         &mut self,
         at: At<'a>,
         plain: &'a Plain,
-        (whole, map): (&Value, &Map<String, Value>),
+        whole: &Value,
+        map: &Map<String, Value>,
         marks: &mut Marks,
         depth: usize,
     ) -> Outcome {

@@ -26,7 +26,8 @@ pub(super) fn breaks(
         due: VecDeque::new(),
         seen: HashSet::new(),
     };
-    let (ours, theirs) = (reader.linked.file.package_name(), writer.linked.file.package_name());
+    let ours = reader.linked.file.package_name();
+    let theirs = writer.linked.file.package_name();
     if ours != theirs {
         let problem =
             format!("the reader's package is \"{ours}\", and the writer's is \"{theirs}\"");
@@ -85,7 +86,8 @@ impl Comparison<'_> {
         let path = |name: &str| format!("{scope}.{name}");
         let oneofs: HashSet<_> = read.fields().filter_map(|it| oneof_name(&it)).collect();
         for theirs in written.fields() {
-            let (ours, number) = (read.get_field(theirs.number()), theirs.number());
+            let ours = read.get_field(theirs.number());
+            let number = theirs.number();
             if let Some(oneof) = oneof_name(&theirs).filter(|it| oneofs.contains(it))
                 && ours.as_ref().and_then(oneof_name).as_ref() != Some(&oneof)
             {
@@ -150,7 +152,8 @@ impl Comparison<'_> {
     }
 
     fn field(&mut self, path: &str, ours: &FieldDescriptor, theirs: &FieldDescriptor) {
-        let (read, written) = (Slot::from(ours), Slot::from(theirs));
+        let read = Slot::from(ours);
+        let written = Slot::from(theirs);
         let rule = match (&read.entry, &written.entry, &read.kind, &written.kind) {
             // Keys and values are no maps, so this recurses once.
             (Some(ours), Some(theirs), ..) => {
@@ -174,7 +177,9 @@ impl Comparison<'_> {
             (.., Kind::String | Kind::Bytes, _) => return,
             _ => return self.labels(path, ours, theirs),
         };
-        let (number, read, written) = (ours.number(), type_name(&read), type_name(&written));
+        let number = ours.number();
+        let read = type_name(&read);
+        let written = type_name(&written);
         let problem =
             format!("field {number} is {read} for the reader, and {written} for the writer");
         self.report(rule, path, problem, NEW_NUMBER);

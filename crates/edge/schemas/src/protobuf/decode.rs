@@ -128,7 +128,8 @@ impl<'s> Decoder<'s> {
         depth: usize,
     ) -> Result<Value, Misfit> {
         let last = |number| fields.get(number).last().map_or(Ok(&[][..]), |it| bytes(*it));
-        let (url, body) = (utf8(last(1)?)?, last(2)?);
+        let url = utf8(last(1)?)?;
+        let body = last(2)?;
         if url.is_empty() && body.is_empty() {
             return Ok(Value::Object(Map::new()));
         }
@@ -166,7 +167,8 @@ impl<'s> Decoder<'s> {
     fn map(&mut self, slot: &Slot, raws: &[Raw<'_>], depth: usize) -> Result<Value, Misfit> {
         let mut object = Map::new();
         if let (Some((key, value)), Kind::Message(entry)) = (&slot.entry, &slot.kind) {
-            let (key, value) = (Slot::from(key), Slot::from(value));
+            let key = Slot::from(key);
+            let value = Slot::from(value);
             for raw in raws {
                 let fields = self.fields(entry, &[bytes(*raw)?])?;
                 let name = match self.single(&key, fields.get(1), depth)? {

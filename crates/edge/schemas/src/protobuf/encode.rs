@@ -156,7 +156,8 @@ impl<'r> Encoder<'r> {
     ) -> Result<(), Misfit> {
         let mut buffer = Vec::new();
         if let Some((key_field, value_field)) = &slot.entry {
-            let (key_slot, value_slot) = (Slot::from(key_field), Slot::from(value_field));
+            let key_slot = Slot::from(key_field);
+            let value_slot = Slot::from(value_field);
             let mut keys = HashSet::new();
             for (name, value) in object(value)? {
                 let place = |it| within(&format!("[{}]", shown(name)), it);

@@ -188,7 +188,8 @@ impl Linker<'_> {
         }
         let public: HashSet<_> = header.public_dependency.iter().collect();
         let mut exports = BTreeSet::from([header.name().to_owned()]);
-        let (mut visible, mut seen) = (BTreeSet::new(), HashSet::new());
+        let mut visible = BTreeSet::new();
+        let mut seen = HashSet::new();
         for (index, name) in (0..).zip(&header.dependency) {
             if !seen.insert(name) {
                 return Err(Invalid(format!("it imports \"{}\" twice", shown(name))));

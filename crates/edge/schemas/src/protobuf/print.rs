@@ -267,7 +267,8 @@ impl Printer {
         options: &DynamicMessage,
         scope: &Scope<'_>,
     ) -> Done {
-        let (name, number) = (field.name(), field.number());
+        let name = field.name();
+        let number = field.number();
         let mut all = Vec::from_iter(vet::default(field).map(|value| match field.r#type() {
             Type::String => format!("default = {}", quote(&value)),
             Type::Bytes => format!("default = \"{value}\""),

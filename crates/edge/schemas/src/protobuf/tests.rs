@@ -115,7 +115,8 @@ fn each_rule_has_its_name() {
     };
     check("package a; message M {}", "message M {}", &["PACKAGE_CHANGED"]);
     check("message N {}", "message M {}", &["MESSAGE_REMOVED"]);
-    let (one, both) = ("oneof o { bool a = 1; }", "oneof o { bool a = 1; bool b = 2; }");
+    let one = "oneof o { bool a = 1; }";
+    let both = "oneof o { bool a = 1; bool b = 2; }";
     for (reader, writer, rule) in [
         ("optional int64 b = 1;", "optional bool a = 1;", None),
         ("optional sint32 a = 1;", "optional int32 a = 1;", Some("FIELD_SCALAR_KIND_CHANGED")),

@@ -196,7 +196,8 @@ impl<'a> Parser<'a> {
 
     /// A backslash escapes the quote and itself. Any other one stays, for patterns.
     fn quoted(&mut self) -> Result<String> {
-        let (mut chars, mut text) = (self.rest.chars(), String::new());
+        let mut chars = self.rest.chars();
+        let mut text = String::new();
         let quote = chars
             .next()
             .filter(|it| matches!(it, '"' | '\''))

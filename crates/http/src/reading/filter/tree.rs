@@ -99,10 +99,8 @@ impl Filter {
                 match named.filter_map(|it| str::from_utf8(it.1?).ok()).next_back() {
                     Some(own) => own == id,
                     None => {
-                        let (id, first) = (
-                            without_checksum(id),
-                            record.headers.iter().filter(|it| it.0 == FIRST_ID.as_bytes()),
-                        );
+                        let id = without_checksum(id);
+                        let first = record.headers.iter().filter(|it| it.0 == FIRST_ID.as_bytes());
                         first
                             .filter_map(|it| str::from_utf8(it.1?).ok())
                             .any(|it| without_checksum(it) == id)

@@ -15,7 +15,9 @@ const ANSWER_WITHIN: Duration = Duration::from_millis(500);
 impl Cluster {
     /// What this node sees of the bucket.
     pub(crate) fn bucket_problems(&self) -> Vec<Problem> {
-        let (node, status, mut problems) = (self.node.id, self.tiers.status(), Vec::new());
+        let node = self.node.id;
+        let status = self.tiers.status();
+        let mut problems = Vec::new();
         match self.replicas.downloads.bucket() {
             Some(bucket) => problems.extend(status.failure.map(|failure| {
                 let lasting = failure.disks_last.map_or_else(|| "Its disks are not filling at present.".to_owned(), |it| {
@@ -51,7 +53,8 @@ impl Cluster {
         &self,
         nodes: impl Iterator<Item = NodeId>,
     ) -> Vec<Problem> {
-        let (mut asked, is_used) = (JoinSet::new(), self.has_tiered_topics());
+        let mut asked = JoinSet::new();
+        let is_used = self.has_tiered_topics();
         for node in nodes.filter(|it| is_used && *it != self.node.id) {
             let quorum = self.node.quorum.clone();
             asked.spawn(async move {

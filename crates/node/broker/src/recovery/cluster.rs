@@ -89,12 +89,14 @@ pub(crate) struct Asked {
 
 impl Asked {
     pub(crate) fn new(env: &Env, node: NodeId, quorum: Quorum, config: &BrokerConfig) -> Asked {
-        let (log_dirs, defaults) = (config.log_dirs.clone(), defaults(config, node));
+        let log_dirs = config.log_dirs.clone();
+        let defaults = defaults(config, node);
         Asked { env: env.clone(), node, quorum, log_dirs, defaults }
     }
 
     pub(crate) async fn saved(&self) -> Result<Saved, String> {
-        let (disk, dirs) = (self.env.disk.clone(), self.log_dirs.clone());
+        let disk = self.env.disk.clone();
+        let dirs = self.log_dirs.clone();
         let read = move || {
             let all = dirs.iter().flat_map(|dir| Watermarks::read(&*disk, dir).offsets);
             all.map(|((topic, partition), offset)| ((TopicId(topic), partition), offset.0))

@@ -246,7 +246,8 @@ impl Cluster {
         is_wanted: impl Fn(&Image, &TopicImage, i32, &PartitionImage) -> bool,
     ) -> Vec<PartitionPlan> {
         let image = self.node.image();
-        let (mut plans, mut by_node) = (Vec::new(), BTreeMap::<NodeId, Vec<Key>>::new());
+        let mut plans = Vec::new();
+        let mut by_node = BTreeMap::<NodeId, Vec<Key>>::new();
         for topic in image.topics() {
             let leaderless = (0..).zip(&topic.partitions).filter(|(_, it)| it.leader.is_none());
             for (number, partition) in
@@ -289,8 +290,8 @@ impl Cluster {
         let mut answers: BTreeMap<(NodeId, Key), ReplicaState> =
             asked.join_all().await.into_iter().flatten().collect();
         // A node that has started again since may have lost what it told of.
-        let (now, epoch) =
-            (self.node.image(), |image: &Image, node| image.broker(node).map(|it| it.epoch));
+        let now = self.node.image();
+        let epoch = |image: &Image, node| image.broker(node).map(|it| it.epoch);
         answers.retain(|(node, _), _| epoch(&now, *node) == epoch(&image, *node));
         for PartitionPlan { of, replicas, .. } in &mut plans {
             for (node, state) in replicas {
@@ -407,7 +408,8 @@ impl Cluster {
     async fn until_started(&self) {
         let patience = env::clock::Deadline::after(STARTS_WITHIN);
         while !patience.has_passed() {
-            let (image, peers) = (self.node.image(), self.node.quorum.status().peers);
+            let image = self.node.image();
+            let peers = self.node.quorum.status().peers;
             let running =
                 peers.iter().filter(|peer| matches!(peer.reach, Reach::Answers | Reach::CatchesUp));
             let mut running = running.map(|peer| peer.node).chain([self.node.id]);

@@ -165,7 +165,8 @@ async fn a_missing_directory_is_offline_until_it_returns() {
     let of = |broker: &Broker, dir: &str| -> Vec<i32> {
         (0..4).filter(|index| dir_of(broker, "t", *index).as_deref() == Some(dir)).collect()
     };
-    let (in_a, in_b) = (of(&broker, A), of(&broker, B));
+    let in_a = of(&broker, A);
+    let in_b = of(&broker, B);
     assert_eq!((in_a.len(), in_b.len()), (2, 2));
     write(&broker, "t", in_b[0], "kept").await.expect("taken");
     broker.stop().await;

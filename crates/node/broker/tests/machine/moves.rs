@@ -48,7 +48,8 @@ async fn moved_once(sim: &Sim) -> Arc<Broker> {
 async fn records_that_are_acknowledged_during_moves_survive_a_crash() {
     let sim = Sim::new(71);
     let broker = moved_once(&sim).await;
-    let (large, mut end) = ("x".repeat(600_000), 2);
+    let large = "x".repeat(600_000);
+    let mut end = 2;
     for dir in [A, B, A] {
         write(&broker, "t", 0, &large).await.expect("taken");
         broker.moves().move_replica("t", 0, Path::new(dir)).expect("it begins");
@@ -126,8 +127,8 @@ async fn a_move_that_is_cancelled_or_fails_leaves_the_partition_in_use() {
 fn a_copy_follows_a_log_that_is_truncated_and_written_again() {
     let env = Sim::new(73).env();
     let [source, target] = [A, B].map(|dir| LogDir::open(&env, Path::new(dir), 1).expect("opened"));
-    let (id, config) =
-        (uuid::Uuid::from_u128(1), LogConfig { segment_bytes: 250, ..LogConfig::default() });
+    let id = uuid::Uuid::from_u128(1);
+    let config = LogConfig { segment_bytes: 250, ..LogConfig::default() };
     let log = source.open_log("t", 0, id, config.clone()).expect("opened");
     let append = |epoch, times| {
         let mut batch = BatchBuilder::new(Codec::None);

@@ -124,7 +124,8 @@ impl Delays {
         deletable: bool,
         before: Option<Offset>,
     ) -> Result<Offset, OffsetRefusal> {
-        let (earlier, check) = (partition.log_start(), |end| self.check_deletion(partition, end));
+        let earlier = partition.log_start();
+        let check = |end| self.check_deletion(partition, end);
         let start = delete_records(&self.replicas.node, partition, deletable, before, check)?;
         if start > earlier {
             self.drops.note_request(partition, start);
@@ -295,7 +296,8 @@ impl Lane {
         permits: &Semaphore,
         work: fn(&Lane) -> Result<T, Setback>,
     ) -> Result<T, Setback> {
-        let (_permit, lane) = (permits.acquire().await, self.clone());
+        let _permit = permits.acquire().await;
+        let lane = self.clone();
         env::blocking(move || work(&lane)).await.map_err(|_| Setback::Interrupted)?
     }
 

@@ -34,7 +34,8 @@ pub(super) type OwnerOf = fn(&Record<'_>) -> Option<String>;
 
 /// Appends a note that takes a part of its owner's share.
 fn note_for(
-    (schedule, partition): (&mut Schedule, &Arc<Partition>),
+    schedule: &mut Schedule,
+    partition: &Arc<Partition>,
     (owner, owner_of): (Option<String>, OwnerOf),
     note: Note,
     record: Option<&Record<'_>>,
@@ -59,7 +60,8 @@ impl Delays {
         &self,
         partition: &Arc<Partition>,
         batch: Bytes,
-        (first_check, owner_of): (Timestamp, OwnerOf),
+        first_check: Timestamp,
+        owner_of: OwnerOf,
         is_same: Option<impl Fn(&Record<'_>, &Record<'_>) -> bool + Send + 'static>,
     ) -> Result<Offset, PendingRefusal> {
         self.with_schedule(partition, move |schedule, partition| {
@@ -72,8 +74,9 @@ impl Delays {
                     }
                 }
             }
-            let (record, note) = (entry.record(), Note::Half(first_check));
-            note_for((schedule, partition), (owner_of(&record), owner_of), note, Some(&record))
+            let record = entry.record();
+            let note = Note::Half(first_check);
+            note_for(schedule, partition, (owner_of(&record), owner_of), note, Some(&record))
         })
         .await
     }
@@ -82,13 +85,14 @@ impl Delays {
     pub async fn end_half(
         &self,
         partition: &Arc<Partition>,
-        (origin, end): (Offset, End),
+        origin: Offset,
+        end: End,
         is_meant: impl FnOnce(&Record<'_>) -> bool + Send + 'static,
     ) -> Result<(), PendingRefusal> {
         self.with_schedule(partition, move |schedule, partition| {
             let entry = walk::entry(partition, origin)?.filter(|it| is_meant(&it.record()));
-            let (entry, pending) =
-                (entry.ok_or(PendingRefusal::NotWaiting)?, &schedule.timers.pending);
+            let entry = entry.ok_or(PendingRefusal::NotWaiting)?;
+            let pending = &schedule.timers.pending;
             if pending.checks_of(origin).is_some() {
                 let copy = (end == End::Committed).then(|| entry.record());
                 return schedule.note(Note::Ended(origin, end), copy.as_ref()).map(drop);
@@ -125,7 +129,7 @@ impl Delays {
             if !is_there || !schedule.timers.is_ahead(key, partition.now()) {
                 return Err(PendingRefusal::NotWaiting);
             }
-            note_for((schedule, partition), owner, Note::Recalled(key), None).map(drop)
+            note_for(schedule, partition, owner, Note::Recalled(key), None).map(drop)
         })
         .await
     }
@@ -143,7 +147,8 @@ impl Delays {
     /// The partitions with half records that are due for a check.
     #[must_use]
     pub fn partitions_to_check(&self) -> Vec<Arc<Partition>> {
-        let (now, lanes) = (self.replicas.node.env.clock.wall_ms(), self.lanes.lock());
+        let now = self.replicas.node.env.clock.wall_ms();
+        let lanes = self.lanes.lock();
         let due = lanes.values().filter(|it| it.lane.next_check.load(Ordering::Relaxed) <= now);
         due.map(|running| running.lane.partition.clone()).collect()
     }
@@ -157,7 +162,8 @@ impl Delays {
     ) -> Result<Vec<(Entry, i16)>, PendingRefusal> {
         let now = partition.now().min(next.plus_ms(-1));
         self.with_schedule(partition, move |schedule, partition| {
-            let (mut due, mut bytes) = (Vec::new(), 0);
+            let mut due = Vec::new();
+            let mut bytes = 0;
             while due.len() < CHECKS_AT_ONCE
                 && bytes < CHECK_BYTES
                 && let Some(Key { origin, .. }) =
@@ -206,11 +212,13 @@ impl Delays {
     pub async fn set_half_aside(
         &self,
         partition: &Arc<Partition>,
-        (entry, checks): (&Entry, i16),
+        entry: &Entry,
+        checks: i16,
         topic: &str,
     ) -> Result<(), PendingRefusal> {
         let topic = self.replicas.dead_letter_topic(topic, true).await.map_err(unavailable)?;
-        let (id, offsets) = (partition.id(), entry.offset..entry.offset.next());
+        let id = partition.id();
+        let offsets = entry.offset..entry.offset.next();
         let dead = vec![DeadRange { offsets, deliveries: checks, cause: Cause::Unresolved }];
         // Without a limit, because a letter that only names a hidden record would lose it.
         let mut letters = Letters::new(
@@ -223,7 +231,7 @@ impl Delays {
         let batch = letters.finish().0.build().map_err(unavailable)?;
         self.replicas.node.protect_copies(&id.topic, &topic.name).await.map_err(unavailable)?;
         self.replicas.append_anywhere(&topic, 0, batch).await.map_err(unavailable)?;
-        self.end_half(partition, (entry.offset, End::SetAside), |_| true).await
+        self.end_half(partition, entry.offset, End::SetAside, |_| true).await
     }
 
     async fn with_schedule<T: Send + 'static>(
@@ -245,9 +253,11 @@ impl Delays {
         let lane = self.lane(partition).filter(|lane| lane.is_current());
         let lane = lane.ok_or_else(|| unavailable("this node does not run them"))?;
         // A busy partition takes one thread, however many requests wait for it.
-        let (turn, epoch) = (lane.requests.clone().lock_owned().await, lane.epoch);
+        let turn = lane.requests.clone().lock_owned().await;
+        let epoch = lane.epoch;
         let working = self.replicas.cold_reads.run(move || {
-            let (_turn, mut slot) = (turn, lane.schedule.lock());
+            let _turn = turn;
+            let mut slot = lane.schedule.lock();
             let Some(schedule) = slot.as_mut() else {
                 lane.wanted.notify_one();
                 return Err(unavailable("they are being loaded"));

@@ -64,11 +64,14 @@ impl Schedule {
     /// Reads the log from its last snapshot on.
     pub fn load(partition: Arc<Partition>, epoch: LeaderEpoch) -> Result<Schedule, Setback> {
         let log = partition.log()?;
-        let (start, end) = (log.log_start(), log.log_end());
-        let (mut marks, mut restored) = (Timers::default(), None);
+        let start = log.log_start();
+        let end = log.log_end();
+        let mut marks = Timers::default();
+        let mut restored = None;
         marks.mark(Mark::all_below(start));
         // A log can only be read forwards, so this searches ever larger ranges before its end.
-        let (mut to, mut width) = (end, 16_i64);
+        let mut to = end;
+        let mut width = 16_i64;
         let mut has_notes = false;
         while to > start && restored.is_none() {
             let from = (to - width).max(start);
@@ -80,7 +83,8 @@ impl Schedule {
                 Hidden::Note(..) => has_notes = true,
                 Hidden::Waiting(..) => {}
             })?;
-            (to, width) = (from, width.saturating_mul(2));
+            to = from;
+            width = width.saturating_mul(2);
         }
         let (mut timers, since) = restored.unwrap_or((Timers::default(), start));
         if has_notes {
@@ -156,7 +160,8 @@ impl Schedule {
         })?;
         timers.scanned_to(stable);
         if is_acknowledged {
-            (self.floor, self.under_way) = (timers.floor(), 0);
+            self.floor = timers.floor();
+            self.under_way = 0;
         }
         if stable >= self.marked {
             timers.forget_recalls();
@@ -165,7 +170,8 @@ impl Schedule {
         let latest = (timers.pending.floor().unwrap_or(stable).min(stable), self.noted);
         for (floor, noted) in [self.next_half_floor, latest] {
             if partition.outcome(noted, self.epoch) == Some(Ok(())) {
-                (self.half_floor, self.next_half_floor) = (floor, latest);
+                self.half_floor = floor;
+                self.next_half_floor = latest;
             }
         }
         Ok(is_acknowledged)

@@ -22,7 +22,8 @@ impl Groups {
         mut topics: Vec<FetchedTopic>,
         is_listed: bool,
     ) -> Result<Vec<FetchedTopic>, GroupError> {
-        let (Groups(coordinator, replicas), mut epochs) = (self, Vec::new());
+        let Groups(coordinator, replicas) = self;
+        let mut epochs = Vec::new();
         let image = replicas.node.image();
         for FetchedTopic { topic, partitions, .. } in &topics {
             epochs.extend(partitions.iter().filter_map(|it| outdated(&image, topic, it)));
@@ -57,7 +58,7 @@ impl Groups {
                 };
                 if let Some(shard) = &shard {
                     coordinator.change(shard, |machine, _, _| {
-                        machine.correct_offset((group, topic, number), (stored, &corrected)).into()
+                        machine.correct_offset(group, topic, number, stored, &corrected).into()
                     });
                 }
                 *stored = corrected;
@@ -72,7 +73,8 @@ impl Groups {
         group: &str,
         topic: TopicId,
     ) -> Result<bool, String> {
-        let (node, image) = (&self.1.node, self.1.node.image());
+        let node = &self.1.node;
+        let image = self.1.node.image();
         let recovery = last_state_recovery(&image, group).0;
         let shard =
             shard_of(&image, OFFSETS_TOPIC, group).filter(|_| recovery > 0 && may_ask(&image));

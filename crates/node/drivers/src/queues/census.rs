@@ -45,7 +45,8 @@ impl Queues {
         &self,
         name: &str,
         id: QueueId,
-        (from, runs): (Offset, usize),
+        from: Offset,
+        runs: usize,
     ) -> Option<Excerpt> {
         self.find(name, id)?.look(|it| it.excerpt(from, runs))
     }
@@ -56,12 +57,14 @@ impl Queues {
         &self,
         name: &str,
         id: QueueId,
-        (from, runs): (Offset, usize),
+        from: Offset,
+        runs: usize,
     ) -> Result<Option<Excerpt>, GroupError> {
-        if let open @ Some(_) = self.open_excerpt(name, id, (from, runs)) {
+        if let open @ Some(_) = self.open_excerpt(name, id, from, runs) {
             return Ok(open);
         }
-        let (asked, mut state) = ([QueueState::of(id)], None);
+        let asked = [QueueState::of(id)];
+        let mut state = None;
         if self.node.image().topic(SHARE_STATE_TOPIC).is_some() {
             state = self.insist(name, StateOperation::Summarize, &asked).await?.pop();
         }
@@ -70,9 +73,9 @@ impl Queues {
             state = self.insist(name, StateOperation::Open, &asked).await?.pop();
         }
         let QueueState { start, ranges, .. } = state.unwrap_or_default();
-        let (now, rules) =
-            (self.node.env.clock.monotonic(), self.queue_rules(name, Style::Batches));
-        let restore = |start| Queue::restore(start, &ranges, (now, &rules)).excerpt(from, runs);
+        let now = self.node.env.clock.monotonic();
+        let rules = self.queue_rules(name, Style::Batches);
+        let restore = |start| Queue::restore(start, &ranges, now, &rules).excerpt(from, runs);
         Ok(start.or(anchored::start_of(name)).map(restore))
     }
 
@@ -82,7 +85,8 @@ impl Queues {
         group: &str,
         queues: Vec<(Place, (Offset, i64))>,
     ) -> BTreeMap<Place, Census> {
-        let (image, mut by_leader) = (self.node.image(), BTreeMap::<_, Vec<_>>::new());
+        let image = self.node.image();
+        let mut by_leader = BTreeMap::<_, Vec<_>>::new();
         for (place, (start, lag)) in queues {
             if let Some(leader) = image.topic(&place.0).and_then(|it| it.partition(place.1)?.leader)
             {
@@ -91,7 +95,8 @@ impl Queues {
         }
         let mut asking = JoinSet::new();
         for (leader, queues) in by_leader {
-            let (driver, uncounted) = (self.clone(), Uncounted { group: group.to_owned(), queues });
+            let driver = self.clone();
+            let uncounted = Uncounted { group: group.to_owned(), queues };
             asking.spawn(async move {
                 if leader == driver.node.id {
                     return driver.count_led_queues(uncounted).await;
@@ -111,7 +116,7 @@ impl Queues {
             let mut bytes_left = READ_BYTES_MAX;
             let count = |(place, start, lag)| {
                 let census =
-                    driver.census(&asked.group, &place, (Offset(start), lag), &mut bytes_left)?;
+                    driver.census(&asked.group, &place, Offset(start), lag, &mut bytes_left)?;
                 Some((place, census))
             };
             asked.queues.into_iter().filter_map(count).collect()
@@ -123,7 +128,8 @@ impl Queues {
         &self,
         group: &str,
         (topic, number): &Place,
-        (start, lag): (Offset, i64),
+        start: Offset,
+        lag: i64,
         bytes_left: &mut usize,
     ) -> Option<Census> {
         let topic = self.replicas.topic(TopicRef::Name(topic)).ok()?;

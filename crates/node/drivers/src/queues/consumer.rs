@@ -74,8 +74,15 @@ impl Consumer {
     /// A consumer that reads no queue yet. No other consumer of the group may have its name.
     #[must_use]
     pub fn new(driver: Arc<Queues>, group: Arc<str>, name: Holder) -> Consumer {
-        let (woken, turn, places) = Default::default();
-        Consumer { driver, group, name, style: Style::Batches, woken, turn, places }
+        Consumer {
+            driver,
+            group,
+            name,
+            style: Style::Batches,
+            woken: Default::default(),
+            turn: Default::default(),
+            places: Default::default(),
+        }
     }
 
     /// The consumer's group.
@@ -101,7 +108,8 @@ impl Consumer {
     pub fn unsubscribe(&self, which: impl Fn(&QueueId) -> bool) {
         self.places.lock().retain(|id, place| {
             if which(id) {
-                (place.is_read, place.verified_at) = (false, None);
+                place.is_read = false;
+                place.verified_at = None;
             }
             self.leave_if_closed(place);
             place.is_read || place.queue.is_some()
@@ -118,10 +126,11 @@ impl Consumer {
     /// Releases all records, and stops reading.
     pub fn close(&self) {
         self.next_turn();
-        let (now, rules) = (self.driver.node.env.clock.monotonic(), self.rules());
+        let now = self.driver.node.env.clock.monotonic();
+        let rules = self.rules();
         let places = std::mem::take(&mut *self.places.lock());
         for queue in places.into_values().filter_map(|place| place.queue) {
-            queue.change(&rules, |machine| machine.abandon(&self.name, (now, &rules)));
+            queue.change(&rules, |machine| machine.abandon(&self.name, now, &rules));
             queue.leave(&self.woken);
         }
     }
@@ -153,7 +162,8 @@ impl Consumer {
         let not_held = NotHeld(settlements.first().map_or(Offset::ZERO, |first| first.0.start));
         let queue = self.places.lock().get(&id).and_then(|place| place.queue.clone());
         let queue = queue.filter(|queue| queue.is_current()).ok_or(not_held)?;
-        let (now, rules) = (self.driver.node.env.clock.monotonic(), self.rules());
+        let now = self.driver.node.env.clock.monotonic();
+        let rules = self.rules();
         let version = queue.change(&rules, |machine| {
             machine.settle(&self.name, settlements, (now, &rules)).map(|()| machine.version())
         });
@@ -182,8 +192,7 @@ impl Consumer {
     fn open(&self, id: QueueId, place: &mut Place) -> Opened {
         self.leave_if_closed(place);
         let partition = self.partition(id)?;
-        let join =
-            || self.driver.join((&self.group, self.style), id, partition, self.woken.clone());
+        let join = || self.driver.join(&self.group, self.style, id, partition, self.woken.clone());
         let queue = place.queue.get_or_insert_with(join);
         let version = *place.verified_at.get_or_insert_with(|| queue.verify());
         Ok(queue.has_stored(version).then(|| queue.clone()))

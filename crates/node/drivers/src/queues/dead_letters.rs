@@ -27,7 +27,8 @@ impl Group {
     pub(super) async fn write_dead_letters(&self, driver: &Queues) {
         let mut retries = Retries::default();
         loop {
-            let (mut failure, mut has_written) = (None, false);
+            let mut failure = None;
+            let mut has_written = false;
             for queue in self.queues() {
                 let dead =
                     queue.look(|machine| machine.dead().take(RANGES_MAX).collect::<Vec<_>>());
@@ -58,23 +59,26 @@ impl Group {
         }
         let group = coordinators::queue::keyed::group_of(&self.id);
         let settings = driver.node.group_settings(group);
-        let (settings, has_leases) =
-            (self.style().settings(&settings), self.style() == Style::Leases);
+        let settings = self.style().settings(&settings);
+        let has_leases = self.style() == Style::Leases;
         let usual = || has_leases.then(|| driver.node.config().dead_letter_topic_of(group).into());
         let is_revealing = settings.dead_letter_topic.as_ref().is_some_and(|it| {
-            let (config, image) = (driver.node.config(), driver.node.image());
+            let config = driver.node.config();
+            let image = driver.node.image();
             security::Decision::reveals_letters(
                 &config.security,
                 image.policy().acls(),
                 group,
-                (&queue.partition.id().topic, it),
+                &queue.partition.id().topic,
+                it,
             )
         });
         let own = settings.dead_letter_topic.clone().filter(|_| !(is_revealing && has_leases));
         // A group that has no dead-letter topic any more discards the records.
         if let Some(name) = own.or_else(usual) {
             let topic = driver.replicas.dead_letter_topic(&name, has_leases).await?;
-            let (source, config) = (queue.partition.clone(), topic.config());
+            let source = queue.partition.clone();
+            let config = topic.config();
             let bytes_max = config.log.max_message_bytes.min(config.log.segment_bytes);
             let origin = (group.into(), source.id().topic.clone(), queue.id.partition);
             let now = Timestamp(driver.node.env.clock.latest_ms());
@@ -83,7 +87,8 @@ impl Group {
             if copies {
                 driver.node.protect_copies(&source.id().topic, &name).await?;
             }
-            let (downloads, wanted) = (driver.replicas.downloads.clone(), dead);
+            let downloads = driver.replicas.downloads.clone();
+            let wanted = dead;
             let composing = downloaded(&driver.replicas.cold_reads, BUCKET_WAIT, move || {
                 let letters = Letters::new(origin.clone(), wanted.clone(), now, bytes_max)
                     .with_topic_id(source.id().topic_id.0.to_string());

@@ -78,10 +78,12 @@ impl Queues {
     /// Reports deleted topics, as long as the broker runs.
     pub(super) async fn count_deleted(self: Arc<Queues>) {
         // The topology from before a deletion tells whether the topic had a queue.
-        let (mut applied, mut before) = (self.node.applied.subscribe(), self.node.image());
+        let mut applied = self.node.applied.subscribe();
+        let mut before = self.node.image();
         let mut reports = JoinSet::new();
         while applied.changed().await.is_ok() {
-            let (version, image) = (*applied.borrow_and_update(), self.node.image());
+            let version = *applied.borrow_and_update();
+            let image = self.node.image();
             for deleted in std::mem::take(&mut *self.deleted.lock()) {
                 let queue = before.topology().queue_of(deleted.id).cloned();
                 reports.spawn(self.clone().report_deleted(deleted, queue));

@@ -77,7 +77,8 @@ impl DirectQueue {
 
     /// Waits until all changes so far are stored. Returns false if the queue is closed instead.
     pub fn stored(&self) -> impl Future<Output = bool> + Send + use<> {
-        let (queue, version) = (self.queue.clone(), self.with(|it| it.version()));
+        let queue = self.queue.clone();
+        let version = self.with(|it| it.version());
         async move { queue.stored(version).await }
     }
 }

@@ -68,7 +68,8 @@ pub(super) fn isolation(settings: &QueueSettings) -> Isolation {
 impl Consumer {
     /// Acquires records. If the future is dropped, their locks expire.
     pub async fn fetch(&self, demand: Demand) -> Fetched {
-        let (driver, turn) = (&self.driver, self.next_turn());
+        let driver = &self.driver;
+        let turn = self.next_turn();
         let until = Deadline::after(demand.wait);
         while self.turn.load(Ordering::Acquire) == turn {
             let is_last = until.has_passed();
@@ -178,8 +179,9 @@ impl Pass<'_> {
             };
             let Some(last) = found.last().filter(|_| queue.is_current()) else { return Ok(()) };
             cursor = last.offsets.end;
-            let (rules, bytes) = (self.rules, self.bytes);
-            queue.change(&rules, |machine| self.take((queue, machine), from, found, acquired));
+            let rules = self.rules;
+            let bytes = self.bytes;
+            queue.change(&rules, |machine| self.take(queue, machine, from, found, acquired));
             queue.partition.count_out(self.bytes - bytes);
         }
         drop(reading);
@@ -204,7 +206,8 @@ impl Pass<'_> {
         let replicas = &self.consumer.driver.replicas;
         match scan.run(&replicas.downloads, partition, Wait::Never) {
             Err(ReadRefusal::NotInMemory) => {
-                let (downloads, partition) = (replicas.downloads.clone(), partition.clone());
+                let downloads = replicas.downloads.clone();
+                let partition = partition.clone();
                 // The locks of the records in this answer would run out during a wait.
                 downloaded(&replicas.cold_reads, Duration::ZERO, move || {
                     scan.run(&downloads, &partition, Wait::ForDisk)
@@ -217,13 +220,15 @@ impl Pass<'_> {
 
     fn take(
         &mut self,
-        (queue, machine): (&LedQueue, &mut Queue),
+        queue: &LedQueue,
+        machine: &mut Queue,
         mut at: Offset,
         found: Vec<Found>,
         acquired: &mut Acquired,
     ) {
         let when = (self.consumer.driver.node.env.clock.monotonic(), &self.rules);
-        let (name, allowance) = (&self.consumer.name, &mut self.demand.allowance);
+        let name = &self.consumer.name;
+        let allowance = &mut self.demand.allowance;
         for Found { offsets, region, holes } in found {
             // Compaction leaves gaps between batches.
             queue.pass(machine, at..offsets.start);

@@ -30,11 +30,12 @@ impl Queues {
             with_keyed: operation == StateOperation::Delete,
         };
         self.forget_queues(&outdated);
-        let (image, mut told) = (self.node.image(), JoinSet::new());
+        let image = self.node.image();
+        let mut told = JoinSet::new();
         for node in image.brokers().filter(|it| !it.fenced && it.id != self.node.id).map(|it| it.id)
         {
-            let (quorum, question) =
-                (self.node.quorum.clone(), DriverQuestion::ForgetQueues(outdated.clone()));
+            let quorum = self.node.quorum.clone();
+            let question = DriverQuestion::ForgetQueues(outdated.clone());
             told.spawn(async move { ask::<()>(&quorum, node, &question, ANSWER_WITHIN).await });
         }
         told.join_all().await;

@@ -57,8 +57,12 @@ impl Indexes {
         let mut all = self.0.lock();
         let index =
             all.entry((queue_id(partition), partition.leader_epoch())).or_insert_with(|| {
-                let (reading, keys, readers) = Default::default();
-                Arc::new(Index { partition: partition.clone(), reading, keys, readers })
+                Arc::new(Index {
+                    partition: partition.clone(),
+                    reading: Default::default(),
+                    keys: Default::default(),
+                    readers: Default::default(),
+                })
             });
         (index.clone(), all.len())
     }

@@ -31,13 +31,16 @@ impl Queues {
         keys: impl IntoIterator<Item = &Arc<str>>,
     ) -> Result<Vec<Arc<str>>, ReadRefusal> {
         let (index, sharers) = self.index(group, partition).await?;
-        let (mut readers, known) = (index.readers.lock(), index.keys.lock());
+        let mut readers = index.readers.lock();
+        let known = index.keys.lock();
         let finished_max = FINISHED_MAX / sharers / readers.len().max(1);
         let finished = &mut readers.entry(group.clone()).or_default().finished;
         if finished.len() > finished_max {
             *finished = HashMap::new();
         }
-        let (id, log_start, mut found) = (queue_id(partition), partition.log_start(), Vec::new());
+        let id = queue_id(partition);
+        let log_start = partition.log_start();
+        let mut found = Vec::new();
         for key in keys {
             let next = |from: Offset| known.next(key, from.max(log_start));
             if next(finished.get(key).copied().unwrap_or_default()).is_none() {
@@ -58,12 +61,15 @@ impl Queues {
     #[env::boxed]
     pub async fn tail_of_key(
         &self,
-        (group, key): (&Arc<str>, &str),
+        group: &Arc<str>,
+        key: &str,
         partition: &Arc<Partition>,
         count: usize,
     ) -> Result<Offset, ReadRefusal> {
         let (index, _) = self.index(group, partition).await?;
-        let (mut last, mut at, end) = (VecDeque::new(), Offset::ZERO, partition.last_stable());
+        let mut last = VecDeque::new();
+        let mut at = Offset::ZERO;
+        let end = partition.last_stable();
         let next = |from| index.keys.lock().next(key, from).filter(|it| *it < end);
         while let Some(from) = next(at) {
             let window = self.replicas.read_entries(partition, from, Isolation::Committed).await?;
@@ -80,11 +86,13 @@ impl Queues {
     #[env::boxed]
     pub async fn reset_key(
         &self,
-        (group, key): (&str, &str),
+        group: &str,
+        key: &str,
         partition: &Arc<Partition>,
         start: Offset,
     ) -> Result<(), GroupError> {
-        let (name, id) = (keyed::name(group, key), queue_id(partition));
+        let name = keyed::name(group, key);
+        let id = queue_id(partition);
         let outcome = self.set_start(&name, id, start).await;
         // A reset that has failed may still be stored.
         self.find(&name, id).inspect(|queue| queue.close());
@@ -101,7 +109,8 @@ impl Queues {
 
     /// Whether a group reads a topic by key.
     pub async fn is_keyed(&self, group: &str, topic: TopicId) -> Result<bool, GroupError> {
-        let (mark, asked) = (keyed::name(group, ""), [QueueState::of(first_queue(topic))]);
+        let mark = keyed::name(group, "");
+        let asked = [QueueState::of(first_queue(topic))];
         let states = self.insist(&mark, StateOperation::Summarize, &asked).await?;
         Ok(states.iter().any(|state| state.start.is_some()))
     }
@@ -110,9 +119,11 @@ impl Queues {
     pub(super) async fn sweep_indexes(&self) {
         loop {
             env::clock::sleep(SWEEP_PERIOD).await;
-            let (all, mut marks) = (self.indexes.0.lock().clone(), Vec::new());
+            let all = self.indexes.0.lock().clone();
+            let mut marks = Vec::new();
             for (place @ (id, _), index) in all {
-                let (mut readers, log_start) = (index.readers.lock(), index.partition.log_start());
+                let mut readers = index.readers.lock();
+                let log_start = index.partition.log_start();
                 readers.retain(|group, reader| {
                     if std::mem::replace(&mut reader.marked, log_start) < log_start {
                         marks.push((keyed::name(group, ""), id, log_start));
@@ -137,7 +148,8 @@ impl Queues {
         group: &Arc<str>,
         partition: &Arc<Partition>,
     ) -> Result<(Arc<Index>, usize), ReadRefusal> {
-        let ((index, sharers), end) = (self.indexes.of(partition), partition.high_watermark());
+        let (index, sharers) = self.indexes.of(partition);
+        let end = partition.high_watermark();
         index.readers.lock().entry(group.clone()).or_default().idle_sweeps = 0;
         let reading = index.reading.lock().await;
         let unread = || Some(index.keys.lock().end()).filter(|from| *from < end);

@@ -118,7 +118,8 @@ impl Leases {
         topic: TopicId,
         partitions: &[i32],
     ) -> Result<Arc<Subscription>, TooManyQueues> {
-        let (mut open, key) = (self.open.lock(), (group.clone(), topic));
+        let mut open = self.open.lock();
+        let key = (group.clone(), topic);
         let subscription = open.get(&key).cloned().unwrap_or_else(|| {
             let mut consumer = Consumer::new(self.queues.clone(), group.clone(), Holder::default());
             consumer.style = Style::Leases;
@@ -156,12 +157,14 @@ impl Leases {
     /// A new leader refuses this until it has loaded the leases.
     pub fn dispose(
         &self,
-        (group, id): (&Arc<str>, QueueId),
-        (offset, token): (Offset, i64),
+        group: &Arc<str>,
+        id: QueueId,
+        offset: Offset,
+        token: i64,
         disposal: Disposal,
     ) -> impl Future<Output = Result<(), SettleError>> + Send + use<> {
-        let (now, rules) =
-            (self.queues.node.env.clock.monotonic(), self.queues.queue_rules(group, Style::Leases));
+        let now = self.queues.node.env.clock.monotonic();
+        let rules = self.queues.queue_rules(group, Style::Leases);
         let change = |machine: &mut Queue| {
             match disposal {
                 Disposal::Settle(verdict) => machine.settle(
@@ -195,7 +198,8 @@ impl Subscription {
     #[env::boxed]
     pub async fn lease(
         &self,
-        (partitions, is_strict): (&[i32], bool),
+        partitions: &[i32],
+        is_strict: bool,
         lease: &Lease,
         records_max: usize,
         selector: &dyn Selector,
@@ -203,7 +207,7 @@ impl Subscription {
         // Only an empty answer waits for the bucket, because leases would run out meanwhile.
         let began = env::clock::Deadline::after(Duration::ZERO);
         loop {
-            match self.try_lease((partitions, is_strict), lease, records_max, selector).await {
+            match self.try_lease(partitions, is_strict, lease, records_max, selector).await {
                 Err(refusal) if refusal.awaits_bucket() && began.elapsed() < DOWNLOAD_WAIT => {
                     env::clock::timeout(
                         DOWNLOAD_WAIT.saturating_sub(began.elapsed()),
@@ -219,12 +223,14 @@ impl Subscription {
 
     async fn try_lease(
         &self,
-        (partitions, is_strict): (&[i32], bool),
+        partitions: &[i32],
+        is_strict: bool,
         lease: &Lease,
         records_max: usize,
         selector: &dyn Selector,
     ) -> Result<Option<Vec<Leased>>, ReadRefusal> {
-        let (rules, key) = (self.consumer.rules(), self.key().map(str::as_bytes));
+        let rules = self.consumer.rules();
+        let key = self.key().map(str::as_bytes);
         let mut answer =
             Answer { lease, selector, key, rules, records_max, bytes: 0, leased: Vec::new() };
         let mut outcome = Ok(Some(()));
@@ -261,7 +267,8 @@ impl Subscription {
         partitions: &[i32],
         holder: &Holder,
     ) -> Result<Vec<Leased>, ReadRefusal> {
-        let (mut leased, driver) = (Vec::new(), &self.consumer.driver);
+        let mut leased = Vec::new();
+        let driver = &self.consumer.driver;
         for &partition in partitions {
             let Some(queue) = driver.find(&self.consumer.group, self.id(partition)) else {
                 continue;
@@ -286,8 +293,9 @@ impl Subscription {
         loop {
             let mut by_other = pin!(self.woken.notified());
             by_other.as_mut().enable();
-            let (rules, isolation, mut seen) =
-                (self.consumer.rules(), self.isolation(), Vec::new());
+            let rules = self.consumer.rules();
+            let isolation = self.isolation();
+            let mut seen = Vec::new();
             for &partition in partitions {
                 let Ok(Some(queue)) = self.consumer.source(self.id(partition)) else { continue };
                 seen.push((queue.partition.clone(), queue.partition.high_watermark()));
@@ -304,7 +312,9 @@ impl Subscription {
     }
 
     async fn drain(&self, queue: &LedQueue, answer: &mut Answer<'_>) -> Result<(), ReadRefusal> {
-        let (driver, rules, isolation) = (&self.consumer.driver, answer.rules, self.isolation());
+        let driver = &self.consumer.driver;
+        let rules = answer.rules;
+        let isolation = self.isolation();
         let mut cached = queue.reading.lock().await;
         let mut window = cached.take().map(|(window, _)| window).unwrap_or_default();
         for _ in 0..READS_MAX {

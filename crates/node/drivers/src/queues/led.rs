@@ -111,7 +111,8 @@ impl LedQueue {
     pub(super) fn begin(&self, mut machine: Queue, state_epoch: i32) {
         machine.touch();
         let mut state = self.state.lock();
-        (state.machine, state.state_epoch) = (Some(machine), state_epoch);
+        state.machine = Some(machine);
+        state.state_epoch = state_epoch;
         self.signals.store.notify_one();
         self.signals.timers.notify_one();
         self.signals.dead_letters.notify_one();
@@ -168,7 +169,9 @@ impl LedQueue {
         let mut state = self.state.lock();
         let is_unused = state.consumers.is_empty();
         let machine = state.machine.as_mut()?;
-        let (version, deadline, offer) = (machine.version(), machine.deadline(), next(machine));
+        let version = machine.version();
+        let deadline = machine.deadline();
+        let offer = next(machine);
         let result = change(machine);
         if machine.version() > version || is_unused {
             self.signals.store.notify_one();
@@ -214,11 +217,13 @@ impl LedQueue {
     /// What has to be written, and the version that is stored then.
     pub(super) fn take_changes(&self) -> Option<(QueueState, u64)> {
         let mut state = self.state.lock();
-        let (state_epoch, leader_epoch) = (state.state_epoch, self.epoch);
+        let state_epoch = state.state_epoch;
+        let leader_epoch = self.epoch;
         let machine = state.machine.as_mut().filter(|it| !self.has_stored(it.version()))?;
         let (start, ranges) = machine.take_changes();
         self.missed.lock().exhausted += machine.take_exhausted();
-        let (id, start) = (self.id, Some(start));
+        let id = self.id;
+        let start = Some(start);
         Some((
             QueueState { id, state_epoch, leader_epoch, start, done: 0, ranges },
             machine.version(),

@@ -16,7 +16,8 @@ const DROPS_QUIET: Duration = Duration::from_secs(60);
 impl Group {
     /// Counts and logs the records that a queue has found gone.
     pub(super) fn report_missed(&self, driver: &Queues, queue: &LedQueue) {
-        let (now, mut missed) = (driver.node.env.clock.monotonic(), queue.missed.lock());
+        let now = driver.node.env.clock.monotonic();
+        let mut missed = queue.missed.lock();
         let (deleted, log_start) = std::mem::take(&mut missed.deleted);
         let single = [
             (Reason::Compaction, std::mem::take(&mut missed.compacted)),

@@ -70,7 +70,8 @@ impl Queues {
     pub async fn reset_queues(&self, group: &str, starts: &[QueueState]) -> Result<(), GroupError> {
         let image = self.node.image();
         let topics = starts.iter().filter_map(|queue| {
-            let (id, topic) = (queue.id.topic, image.topic_by_id(topic_id(queue.id.topic))?);
+            let id = queue.id.topic;
+            let topic = image.topic_by_id(topic_id(queue.id.topic))?;
             let partitions = i32::try_from(topic.partitions.len()).ok()?;
             Some((id, ShareTopic::new(id, topic.name.clone(), partitions)))
         });

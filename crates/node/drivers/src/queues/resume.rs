@@ -48,8 +48,8 @@ impl Group {
     async fn open(&self, driver: &Queues, queues: &[Arc<LedQueue>]) -> Option<String> {
         let (doubted, sure): (Vec<_>, Vec<_>) =
             queues.iter().partition(|it| may_have_lost(driver, it, LeaderEpoch::ZERO));
-        let (mut checked, mut failure) =
-            (Vec::from_iter(sure.into_iter().map(|it| (it, Offset::MAX))), None);
+        let mut checked = Vec::from_iter(sure.into_iter().map(|it| (it, Offset::MAX)));
+        let mut failure = None;
         let asked = Vec::from_iter(doubted.iter().map(|it| QueueState::of(it.id)));
         let summaries = driver.queue_state(&self.id, StateOperation::Summarize, &asked).await;
         for (queue, summary) in doubted.into_iter().zip(summaries) {
@@ -91,7 +91,7 @@ impl Group {
         if let Some(start) = state.start {
             let end = state.ranges.last().map_or(start, |it| it.offsets.end);
             if end > kept_end {
-                self.cut(driver, queue, (start, &state.ranges), kept_end).await?;
+                self.cut(driver, queue, start, &state.ranges, kept_end).await?;
             }
         }
         Ok(kept_end)
@@ -127,21 +127,22 @@ impl Group {
                 ))
             }
         };
-        let (partition, isolation) = (queue.partition.clone(), super::fetch::isolation(settings));
+        let partition = queue.partition.clone();
+        let isolation = super::fetch::isolation(settings);
         let located = locate(&driver.replicas, partition, start, at, isolation).await;
         let (mut start, log_end) = located.map_err(|error| error.to_string())?;
         if state.start.is_none() {
-            start = self.first_start(driver, queue, (start, log_end)).await?;
+            start = self.first_start(driver, queue, start, log_end).await?;
         }
-        let (now, rules) =
-            (driver.node.env.clock.monotonic(), driver.queue_rules(&self.id, self.style()));
-        let machine = Queue::restore(start, &state.ranges, (now, &rules));
+        let now = driver.node.env.clock.monotonic();
+        let rules = driver.queue_rules(&self.id, self.style());
+        let machine = Queue::restore(start, &state.ranges, now, &rules);
         if machine.end() <= kept_end.min(log_end) {
             queue.begin(machine, state.state_epoch);
             return Ok(());
         }
         // The start was set too high, or the last leader wrote once more before it was fenced.
-        self.cut(driver, queue, (start, &state.ranges), kept_end.min(log_end)).await?;
+        self.cut(driver, queue, start, &state.ranges, kept_end.min(log_end)).await?;
         Err("the queue is ahead of its log".to_owned())
     }
 
@@ -150,9 +151,11 @@ impl Group {
         &self,
         driver: &Queues,
         queue: &LedQueue,
-        (start, log_end): (Offset, Offset),
+        start: Offset,
+        log_end: Offset,
     ) -> Result<Offset, String> {
-        let (image, topic) = (driver.node.image(), topic_id(queue.id.topic));
+        let image = driver.node.image();
+        let topic = topic_id(queue.id.topic);
         let forced = forced_epoch(&image, topic, queue.id.partition);
         if start > log_end && forced > LeaderEpoch::ZERO {
             return end_of_epoch(&driver.replicas, &queue.partition, LeaderEpoch(forced.0 - 1))
@@ -172,7 +175,8 @@ impl Group {
         &self,
         driver: &Queues,
         queue: &LedQueue,
-        (start, ranges): (Offset, &[StateRange]),
+        start: Offset,
+        ranges: &[StateRange],
         at: Offset,
     ) -> Result<(), String> {
         let kept = ranges.iter().filter(|it| it.offsets.start < at).map(|it| StateRange {

@@ -44,13 +44,12 @@ impl Queues {
         log: &Log,
         limit: Offset,
     ) -> Result<Offset, LogError> {
-        let (image, id) = (self.node.image(), partition.id());
+        let image = self.node.image();
+        let id = partition.id();
         let queue = image.topology().queue_of(id.topic_id).filter(|it| !it.rules.is_stream());
         let Some(queue) = queue else { return Ok(limit) };
-        let (log_start, floor) = (
-            partition.start_beside(log.log_start()),
-            self.floors.lock().get(&queue_id(partition)).copied(),
-        );
+        let log_start = partition.start_beside(log.log_start());
+        let floor = self.floors.lock().get(&queue_id(partition)).copied();
         if log.expired(limit)?.0 > log.log_start()
             && let Ok(led) =
                 self.replicas.topic(TopicRef::Id(id.topic_id)).and_then(|it| it.partition(id.index))

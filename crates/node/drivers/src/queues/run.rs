@@ -32,10 +32,13 @@ impl Group {
     async fn store(&self, driver: &Queues) {
         let mut retries = Retries::default();
         while self.close_unused(driver) {
-            let (mut queues, mut failure) = (self.queues().into_iter(), None);
+            let mut queues = self.queues().into_iter();
+            let mut failure = None;
             let mut has_written = false;
             while queues.len() > 0 {
-                let (mut written, mut changes, mut ranges) = (Vec::new(), Vec::new(), 0);
+                let mut written = Vec::new();
+                let mut changes = Vec::new();
+                let mut ranges = 0;
                 while ranges < WRITE_RANGES
                     && let Some(queue) = queues.next()
                 {
@@ -118,10 +121,10 @@ impl Group {
 
     async fn keep_time(&self, driver: &Queues) {
         loop {
-            let (now, rules) =
-                (driver.node.env.clock.monotonic(), driver.queue_rules(&self.id, self.style()));
+            let now = driver.node.env.clock.monotonic();
+            let rules = driver.queue_rules(&self.id, self.style());
             let tick = |machine: &mut Queue| {
-                machine.tick((now, &rules));
+                machine.tick(now, &rules);
                 machine.deadline()
             };
             let queues: Vec<_> = self.queues.lock().values().cloned().collect();

@@ -58,9 +58,11 @@ impl Scan {
             self.isolation,
         )?;
         fetched.aborted.sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.last));
-        let (mut found, mut records) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut records = 0;
         for mut rest in fetched.slice.regions {
-            let (mut window, mut len) = (Bytes::new(), usize::MAX);
+            let mut window = Bytes::new();
+            let mut len = usize::MAX;
             while rest.len > 0 && records < self.records {
                 if window.len() < HEADER_LEN {
                     let wanted = if len <= SMALL_BATCH_BYTES { WINDOW_BYTES } else { HEADER_LEN };

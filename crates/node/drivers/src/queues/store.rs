@@ -109,7 +109,8 @@ impl Queues {
     ) -> Vec<StateOutcome> {
         let mut outcomes = Vec::new();
         for queue in queues {
-            let (mut outcome, ranges) = (Err(StateError::Unavailable), &queue.ranges[..]);
+            let mut outcome = Err(StateError::Unavailable);
+            let ranges = &queue.ranges[..];
             for part in ranges.chunks(RANGES_MAX).chain(ranges.is_empty().then_some(ranges)) {
                 let part = [QueueState { ranges: part.to_vec(), ..*queue }];
                 let answer = self.queue_state(group, operation, &part).await.pop();

@@ -61,8 +61,9 @@ pub struct Queues {
 impl Queues {
     pub(crate) fn new(replicas: Arc<Replicas>, groups: Arc<Groups>, delays: Arc<Delays>) -> Queues {
         let node = replicas.node.clone();
-        let (env, commit_timeout, quorum) =
-            (node.env.clone(), node.config().share_write_timeout, node.quorum.clone());
+        let env = node.env.clone();
+        let commit_timeout = node.config().share_write_timeout;
+        let quorum = node.quorum.clone();
         let (tasks, checkpoints) = mpsc::unbounded_channel();
         let (started, to_run) = mpsc::unbounded_channel();
         let coordinator = Coordinator::new(
@@ -130,19 +131,19 @@ impl Queues {
     /// Adds a consumer to a queue, and opens the queue if necessary.
     pub(super) fn join(
         &self,
-        (group, style): (&Arc<str>, Style),
+        group: &Arc<str>,
+        style: Style,
         id: QueueId,
         partition: Arc<Partition>,
         consumer: Arc<Notify>,
     ) -> Arc<LedQueue> {
         let mut groups = self.open.lock();
         let group = groups.entry(group.clone()).or_insert_with(|| {
-            let (queues, signals, has_leases) = Default::default();
             let group = Arc::new(Group {
                 id: group.clone(),
-                queues,
-                signals,
-                has_leases,
+                queues: Default::default(),
+                signals: Default::default(),
+                has_leases: Default::default(),
                 is_direct: style == Style::Direct,
             });
             // Fails if the broker is stopping.
@@ -153,8 +154,8 @@ impl Queues {
         let mut queues = group.queues.lock();
         let queue =
             queues.get(&id).filter(|queue| queue.is_current()).cloned().unwrap_or_else(|| {
-                let (owner, recovered_in) =
-                    ((&*group.id, group.signals.clone()), self.state_recovered_in(&group.id));
+                let owner = (&*group.id, group.signals.clone());
+                let recovered_in = self.state_recovered_in(&group.id);
                 let queue = Arc::new(LedQueue::new(id, partition, owner, recovered_in));
                 if let Some(old) = queues.insert(id, queue.clone()) {
                     old.close();

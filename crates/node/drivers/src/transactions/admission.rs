@@ -57,7 +57,8 @@ impl Transactions {
         participant: &Participant,
         partitions: &[Arc<Partition>],
     ) -> Vec<Result<Admission, NoMember>> {
-        let (until, mut failures) = (Deadline::after(RETRY_FOR), 0);
+        let until = Deadline::after(RETRY_FOR);
+        let mut failures = 0;
         loop {
             let outcomes = self.try_to_join(participant, partitions).await;
             if !outcomes.contains(&Err(NoMember::Concurrent)) || until.has_passed() {
@@ -123,7 +124,8 @@ impl Transactions {
         let verify_only = participant.version < ADDED_BY_LEADERS_SINCE;
         let Participant { transactional_id, producer, version } = participant.clone();
         if leader != self.node.id {
-            let (producer_id, producer_epoch) = (producer.id, producer.epoch);
+            let producer_id = producer.id;
+            let producer_epoch = producer.epoch;
             let member =
                 TransactionMember { transactional_id, producer_id, producer_epoch, verify_only };
             let answer = self.replicas.peers.join_transaction(leader, &member, partitions).await;

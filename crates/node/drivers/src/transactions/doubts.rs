@@ -43,17 +43,21 @@ impl Transactions {
         &self,
         request: &mut EndRequest,
     ) -> Result<(), TransactionError> {
-        let (image, id, mut places) = (self.node.image(), &request.transactional_id, Vec::new());
+        let image = self.node.image();
+        let id = &request.transactional_id;
+        let mut places = Vec::new();
         let has_one_epoch = request.version < 2;
         let matters = |(topic, number): &&Place| {
             has_one_epoch
                 || image.topic(topic).is_some_and(|it| forced_epoch(&image, it.id, *number).0 > 0)
         };
         // A shard that is still loading matches no transaction.
-        let (mut checked, mut losses) = ((u64::MAX, records::Timestamp::NONE), 0);
+        let mut checked = (u64::MAX, records::Timestamp::NONE);
+        let mut losses = 0;
         if let Some(shard) = self.coordinator.shard_of(id) {
             shard.look(|it| {
-                (checked, losses) = (it.shard.mark_of(id), it.shard.losses_of(id));
+                checked = it.shard.mark_of(id);
+                losses = it.shard.losses_of(id);
                 places.extend(it.shard.open_partitions(id).filter(matters).cloned());
             });
         }
@@ -106,7 +110,8 @@ impl Transactions {
         producer: ProducerId,
         places: &[Place],
     ) -> Option<Vec<(Place, Open)>> {
-        let (image, mut by_leader) = (self.node.image(), BTreeMap::<NodeId, Vec<Place>>::new());
+        let image = self.node.image();
+        let mut by_leader = BTreeMap::<NodeId, Vec<Place>>::new();
         for place in places.iter().filter(|_| may_ask(&image)) {
             if let Some(partition) = image.topic(&place.0).and_then(|it| it.partition(place.1)) {
                 by_leader.entry(partition.leader?).or_default().push(place.clone());

@@ -43,10 +43,12 @@ pub(crate) struct Hosted {
 
 impl Transactions {
     pub(crate) fn new(replicas: Arc<Replicas>, groups: Arc<Groups>) -> Transactions {
-        let (node, all) = (replicas.node.clone(), replicas.node.config());
-        let (env, quorum) = (node.env.clone(), node.quorum.clone());
-        let (config, commit_timeout) =
-            (transaction_config(&all), Duration::from_millis(all.offsets_commit_timeout_ms));
+        let node = replicas.node.clone();
+        let all = replicas.node.config();
+        let env = node.env.clone();
+        let quorum = node.quorum.clone();
+        let config = transaction_config(&all);
+        let commit_timeout = Duration::from_millis(all.offsets_commit_timeout_ms);
         let (tasks, endings) = mpsc::unbounded_channel();
         let coordinator =
             Coordinator::new(env, (config, replicas.clone()), commit_timeout, quorum, tasks);
@@ -170,7 +172,8 @@ impl Machine for Hosted {
     fn end_transaction(&mut self, _: ProducerId, _: bool) {}
 
     fn begin(&mut self, now: Duration) {
-        let (Hosted { shard, replicas }, topic) = (self, TRANSACTION_STATE_TOPIC);
+        let Hosted { shard, replicas } = self;
+        let topic = TRANSACTION_STATE_TOPIC;
         let count =
             replicas.node.image().topic(topic).and_then(|it| it.partitions.len().try_into().ok());
         let number = shard.any_id().zip(count).map(|(id, count)| partition_for(id, count));

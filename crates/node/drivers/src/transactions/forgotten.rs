@@ -88,7 +88,8 @@ impl Transactions {
 
     /// Asks all coordinators. Fails unless each of them answers.
     async fn open_anywhere(&self, producers: Vec<i64>) -> Result<Vec<(i64, Place)>, String> {
-        let (image, mut by_leader) = (self.node.image(), BTreeMap::<NodeId, Vec<i32>>::new());
+        let image = self.node.image();
+        let mut by_leader = BTreeMap::<NodeId, Vec<i32>>::new();
         let state = image.topic(TRANSACTION_STATE_TOPIC).ok_or("there are no coordinators")?;
         for (number, shard) in (0..).zip(&state.partitions) {
             by_leader

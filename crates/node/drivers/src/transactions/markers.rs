@@ -203,7 +203,8 @@ impl Transactions {
         partitions: Vec<TopicPartition>,
     ) -> (Vec<TopicPartition>, Vec<TopicPartition>) {
         let image = self.node.image();
-        let (mut written, mut left) = (Vec::new(), Vec::new());
+        let mut written = Vec::new();
+        let mut left = Vec::new();
         let mut by_leader: BTreeMap<NodeId, Vec<TopicPartition>> = BTreeMap::new();
         for (topic, number) in partitions {
             let known = image.topic(&topic).and_then(|topic| topic.partition(number));

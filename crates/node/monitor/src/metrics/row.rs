@@ -120,7 +120,8 @@ impl Samples<'_> {
 
     /// Adds a sample with labels.
     pub fn add(&mut self, labels: &[(&str, &str)], value: impl TryInto<u64>) {
-        let (kind, value): (_, u64) = (self.kind, value.try_into().unwrap_or(0));
+        let kind = self.kind;
+        let value: u64 = value.try_into().unwrap_or(0);
         self.write(labels, &|encoder| match kind {
             MetricType::Counter => encoder.encode_counter::<NoLabelSet, _, u64>(&value, None),
             _ => encoder.encode_gauge(&value),
@@ -130,7 +131,8 @@ impl Samples<'_> {
     pub(super) fn durations(&mut self, labels: &[(&str, &str)], totals: &Totals) {
         let seconds = |us: u64| if us == u64::MAX { f64::INFINITY } else { us as f64 / 1e6 };
         let buckets: Vec<_> = BOUNDS_US.into_iter().map(seconds).zip(totals.buckets).collect();
-        let (sum, count) = (seconds(totals.sum_us), totals.buckets.iter().sum());
+        let sum = seconds(totals.sum_us);
+        let count = totals.buckets.iter().sum();
         self.write(labels, &|encoder| {
             encoder.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
         });

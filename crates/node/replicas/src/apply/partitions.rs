@@ -23,7 +23,9 @@ impl Applier {
         switching: &mut Switching,
     ) {
         let Some(topic) = self.replicas.topics.topic(TopicRef::Id(image.id)) else { return };
-        let (mut places, mut have_moved, mut unused) = (topic.places(), false, Vec::new());
+        let mut places = topic.places();
+        let mut have_moved = false;
+        let mut unused = Vec::new();
         let config = topic.config();
         for changed in changed {
             let number = changed.partition;

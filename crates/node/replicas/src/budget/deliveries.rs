@@ -89,7 +89,8 @@ impl Deliveries {
     /// The same for what a user reads from a topic.
     #[must_use]
     pub fn room_for(&self, principal: &str, topic: &str) -> Room {
-        let (mut room, mut hasher) = (self.room(), DefaultHasher::new());
+        let mut room = self.room();
+        let mut hasher = DefaultHasher::new();
         room.holder = Some([(principal, 0), (topic, HOLDERS)].map(|(name, first)| {
             name.hash(&mut hasher);
             first + hasher.finish() as usize % HOLDERS
@@ -216,11 +217,10 @@ impl Room {
         self.count(bytes);
         if let Some((last, others)) = items.split_last_mut() {
             let mut kept = self.all.room();
-            (kept.bytes, kept.holder) = (std::mem::take(&mut self.bytes), self.holder);
-            let (kept, large) = (
-                Arc::new(kept),
-                others.iter_mut().map(&bytes_of).filter(|it| it.len() > COPIED_BYTES_MAX),
-            );
+            kept.bytes = std::mem::take(&mut self.bytes);
+            kept.holder = self.holder;
+            let kept = Arc::new(kept);
+            let large = others.iter_mut().map(&bytes_of).filter(|it| it.len() > COPIED_BYTES_MAX);
             for bytes in large.chain([bytes_of(last)]) {
                 *bytes = Bytes::from_owner(Kept(std::mem::take(bytes), kept.clone()));
             }
@@ -302,7 +302,8 @@ mod tests {
 
     #[test]
     fn a_crowd_leaves_room_for_other_topics_and_a_user_for_other_users() {
-        let (all, mut held) = (Deliveries::new(32 << 20), Vec::new());
+        let all = Deliveries::new(32 << 20);
+        let mut held = Vec::new();
         let mut fill = |user, topic: &dyn Fn(usize) -> String| {
             let before = held.len();
             held.extend((0..).map_while(|it| read(&mut all.room_for(user, &topic(it)), 900_000)));
@@ -315,7 +316,8 @@ mod tests {
 
     #[test]
     fn unread_replies_leave_room_for_reads_and_for_other_clients() {
-        let (all, reply) = (Deliveries::new(32 << 20), vec![0; 900_000]);
+        let all = Deliveries::new(32 << 20);
+        let reply = vec![0; 900_000];
         let mut held = Vec::from_iter(std::iter::from_fn(|| all.admit_reply(&reply, false)));
         assert!(read(&mut all.room(), 900_000).is_some());
         held.extend(std::iter::from_fn(|| all.admit_reply(&reply, true)));
@@ -326,9 +328,11 @@ mod tests {
     /// HTTP and RocketMQ send a copy of what they have read, and a copy has no holder.
     #[test]
     fn another_topic_does_not_wait_behind_a_crowd_that_holds_copies() {
-        let (all, context) = (Deliveries::new(32 << 20), Context::from_waker(Waker::noop()));
+        let all = Deliveries::new(32 << 20);
+        let context = Context::from_waker(Waker::noop());
         let copy = || all.counted(Bytes::from(vec![0; 900_000]));
-        let (mut copies, mut waiting) = (Vec::new(), Vec::new());
+        let mut copies = Vec::new();
+        let mut waiting = Vec::new();
         for _ in 0..200 {
             let mut room = all.room_for("user", "crowd");
             if read(&mut room, 900_000).is_some() {
@@ -353,9 +357,11 @@ mod tests {
 
     #[test]
     fn large_reads_wait_in_line_and_smaller_ones_pass_them() {
-        let (all, context) = (Deliveries::new(1 << 20), Context::from_waker(Waker::noop()));
+        let all = Deliveries::new(1 << 20);
+        let context = Context::from_waker(Waker::noop());
         let held = read(&mut all.room(), 930_000).unwrap();
-        let (mut first, mut second) = (all.room(), all.room());
+        let mut first = all.room();
+        let mut second = all.room();
         for room in [&mut first, &mut second] {
             assert!(read(room, 900_000).is_none() && room.poll_turn(&context).is_pending());
         }

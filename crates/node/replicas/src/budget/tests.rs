@@ -84,8 +84,10 @@ fn the_line_keeps_its_order() {
     let mut lent = budget.grant();
     assert!(hold(&mut lent, Waker::noop(), 10, 10));
     assert!(lent.borrows());
-    let ((large_bell, large_waker), (small_bell, small_waker)) = (bell(), bell());
-    let (mut large, mut small) = (budget.grant(), budget.grant());
+    let (large_bell, large_waker) = bell();
+    let (small_bell, small_waker) = bell();
+    let mut large = budget.grant();
+    let mut small = budget.grant();
     assert!(!hold(&mut large, &large_waker, 50, 50));
     assert!(!hold(&mut small, &small_waker, 1, 1));
     all.shrink(60);
@@ -108,7 +110,8 @@ fn who_leaves_the_line_lets_the_next_one_try() {
     assert!(hold(&mut lent, Waker::noop(), 10, 10));
     all.shrink(80);
     let (bell, waker) = bell();
-    let (mut large, mut small) = (budget.grant(), budget.grant());
+    let mut large = budget.grant();
+    let mut small = budget.grant();
     assert!(!hold(&mut large, Waker::noop(), 50, 50));
     assert!(!hold(&mut small, &waker, 5, 5));
     drop(large);
@@ -150,7 +153,8 @@ fn replies_count_even_beyond_the_budget() {
 #[test]
 fn who_has_replies_waits_while_it_is_crowded() {
     let budget = Budget::new(100, 20);
-    let (mut large, mut small) = (budget.tally(), budget.tally());
+    let mut large = budget.tally();
+    let mut small = budget.tally();
     let noop = &mut Context::from_waker(Waker::noop());
     assert!(large.poll_pass(noop, 0).is_ready());
     large.count(60);
@@ -178,7 +182,8 @@ fn who_has_none_goes_on_until_all_of_it_is_taken() {
     holder.count(80);
     let noop = &mut Context::from_waker(Waker::noop());
     assert!(holder.poll_pass(noop, 80).is_pending());
-    let (mut good, mut late) = (budget.tally(), budget.tally());
+    let mut good = budget.tally();
+    let mut late = budget.tally();
     for _ in 0..3 {
         assert!(good.poll_pass(noop, 0).is_ready());
         good.count(30);
@@ -199,7 +204,8 @@ fn who_leaves_a_gate_lets_the_next_one_try() {
     holder.count(101);
     let (bell, waker) = bell();
     let noop = &mut Context::from_waker(Waker::noop());
-    let (mut first, mut second) = (budget.tally(), budget.tally());
+    let mut first = budget.tally();
+    let mut second = budget.tally();
     assert!(first.poll_pass(noop, 0).is_pending());
     assert!(second.poll_pass(&mut Context::from_waker(&waker), 0).is_pending());
     holder.count(90);
@@ -266,7 +272,8 @@ fn half_requests_of_one_user_hold_up_no_other() {
 #[test]
 fn users_take_turns_at_the_reserve() {
     let budget = Budget::new(1_100, 100);
-    let (mut greedy, (bell, waker)) = (crowd(&budget), bell());
+    let mut greedy = crowd(&budget);
+    let (bell, waker) = bell();
     let mut large = budget.grant_for(user(&budget, "other"));
     assert!(!hold(&mut large, &waker, 95, 95));
     drop(greedy.remove(90));
@@ -280,7 +287,9 @@ fn users_take_turns_at_the_reserve() {
 #[test]
 fn a_user_behind_another_wakes_when_the_open_part_has_room() {
     let budget = Budget::new(1_100, 100);
-    let (_greedy, (bell, waker), mut replies) = (crowd(&budget), bell(), budget.tally());
+    let _greedy = crowd(&budget);
+    let (bell, waker) = bell();
+    let mut replies = budget.tally();
     replies.count(100);
     let mut small = budget.grant_for(user(&budget, "other"));
     assert!(!hold(&mut small, &waker, 20, 20));
@@ -290,7 +299,8 @@ fn a_user_behind_another_wakes_when_the_open_part_has_room() {
 
 #[test]
 fn unread_replies_of_one_user_stop_only_its_own_connections() {
-    let (budget, mut context) = (Budget::new(1_000, 0), Context::from_waker(Waker::noop()));
+    let budget = Budget::new(1_000, 0);
+    let mut context = Context::from_waker(Waker::noop());
     let [mut unread, mut next, mut other] =
         ["greedy", "greedy", "other"].map(|it| budget.tally_for(user(&budget, it)));
     unread.count(950);

@@ -65,8 +65,13 @@ impl Users {
                 self.sweep_at = 2 * self.by_principal.len() + 64;
             }
             self.last_number += 1;
-            let (number, (requests, replies)) = (self.last_number, Default::default());
-            let user = Arc::new(User { principal: principal.clone(), number, requests, replies });
+            let number = self.last_number;
+            let user = Arc::new(User {
+                principal: principal.clone(),
+                number,
+                requests: Default::default(),
+                replies: Default::default(),
+            });
             self.by_principal.insert(principal.clone(), Arc::downgrade(&user));
             user
         });

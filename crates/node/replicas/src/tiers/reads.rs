@@ -54,7 +54,8 @@ pub async fn downloaded<T: Send + 'static>(
     wait: Duration,
     read: impl Fn() -> Result<T, ReadRefusal> + Send + Sync + 'static,
 ) -> Result<T, ReadRefusal> {
-    let (read, began) = (Arc::new(read), Deadline::after(Duration::ZERO));
+    let read = Arc::new(read);
+    let began = Deadline::after(Duration::ZERO);
     loop {
         let read = read.clone();
         match cold_reads

@@ -41,8 +41,8 @@ impl Tiers {
         known: &Remote,
         config: &LogConfig,
     ) -> Result<(), Setback> {
-        let (now_ms, local_bytes) =
-            (self.node().env.clock.wall_ms(), job.notes.backlog.bytes_beside(known));
+        let now_ms = self.node().env.clock.wall_ms();
+        let local_bytes = job.notes.backlog.bytes_beside(known);
         // `bytes` includes the object.
         let is_due = |(newest_ms, size): (i64, u64), bytes: u64| {
             let age = u64::try_from(now_ms.saturating_sub(newest_ms)).unwrap_or(0);
@@ -56,12 +56,14 @@ impl Tiers {
             return Ok(());
         }
         let Some(manifest) = self.manifest(job, folder, Some(known)).await? else { return Ok(()) };
-        let (limit, mut start) = (self.limit(job).await?, known.start);
+        let limit = self.limit(job).await?;
+        let mut start = known.start;
         let mut bytes = folder.size_from(&manifest, start).await?;
         let oldest = loop {
             match folder.find(&manifest, start, i64::MIN).await? {
                 Some(it) if it.end <= limit.0 && is_due((it.newest_ms(), it.bytes), bytes) => {
-                    (start, bytes) = (it.end, bytes.saturating_sub(it.bytes));
+                    start = it.end;
+                    bytes = bytes.saturating_sub(it.bytes);
                 }
                 other => break other.map(|it| (it.newest_ms(), it.bytes)),
             }

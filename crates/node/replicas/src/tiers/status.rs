@@ -15,7 +15,8 @@ impl Tiers {
     }
 
     pub(super) async fn report(&self, jobs: &[Job], setback: Option<Setback>) {
-        let (before, mut setback) = (self.status(), setback);
+        let before = self.status();
+        let mut setback = setback;
         self.replicas.downloads.review_losses(|_, loss| {
             if loss.lack == Lack::Answer && matches!(setback, None | Some(Setback::Passing(_))) {
                 setback = Some(loss.error.clone().into());
@@ -68,15 +69,11 @@ impl Tiers {
                 replicas.log_dirs.dirs().map(|it| it.space().map_or(0, |it| it.available)),
             )
         };
-        let (free, now) = (
-            self.replicas.cold_reads.run(free).await.unwrap_or_default(),
-            self.node().env.clock.monotonic(),
-        );
+        let free = self.replicas.cold_reads.run(free).await.unwrap_or_default();
+        let now = self.node().env.clock.monotonic();
         let began = before.map_or_else(|| (now, free.clone()), |it| it.began.clone());
-        let (seconds, reserve) = (
-            now.saturating_sub(began.0).as_secs_f64(),
-            self.node().config().log_dir_reserve_bytes.unwrap_or(0),
-        );
+        let seconds = now.saturating_sub(began.0).as_secs_f64();
+        let reserve = self.node().config().log_dir_reserve_bytes.unwrap_or(0);
         let lasts = |(then, free): (&u64, &u64)| {
             let used = then.checked_sub(*free).filter(|it| *it > 0)?;
             Duration::try_from_secs_f64(seconds * free.saturating_sub(reserve) as f64 / used as f64)

@@ -49,8 +49,8 @@ impl Tiers {
         }
         let observer = self.observer.clone();
         let measuring = self.with_log(job, move |partition, log| {
-            let (from, high_watermark) =
-                (uploaded.map_or(log.log_start(), Offset), partition.high_watermark());
+            let from = uploaded.map_or(log.log_start(), Offset);
+            let high_watermark = partition.high_watermark();
             let stable = log.last_stable(high_watermark);
             // The active segment counts too once the local retention has passed it.
             let closed = log.active_segment().max(log.expired(stable)?.0);
@@ -89,7 +89,8 @@ impl Tiers {
 
     /// Rebuilds the manifest if it is lost, or if the metadata has forgotten an upload, as after `cluster recover`.
     pub(super) async fn repair(&self, job: &mut Job, folder: &Folder) -> Result<(), Setback> {
-        let (local_start, known) = (job.partition.local_start().0, job.partition.remote());
+        let local_start = job.partition.local_start().0;
+        let known = job.partition.remote();
         let lack = known.as_deref().and_then(|it| self.take_lack(it));
         let now = self.node().env.clock.monotonic();
         match known.as_deref() {
@@ -181,12 +182,13 @@ impl Tiers {
         };
         let id = job.partition.id();
         tracing::warn!(topic = %id.topic, partition = id.index, objects = manifest.objects.len(), "rebuilt the list of the records in the bucket");
-        self.publish(job, folder, &mut manifest, (known, next)).await
+        self.publish(job, folder, &mut manifest, known, next).await
     }
 
     /// Uploads the beginning of the backlog. Returns whether more of it is left.
     pub(super) async fn upload(&self, job: &mut Job, folder: &Folder) -> Result<bool, Setback> {
-        let (local_start, known) = (job.partition.local_start(), job.partition.remote());
+        let local_start = job.partition.local_start();
+        let known = job.partition.remote();
         let mut next = known.as_deref().cloned().unwrap_or_else(|| Remote::empty(0, local_start));
         let offsets = Offset(next.end)..job.notes.backlog.end;
         if offsets.is_empty() {
@@ -223,7 +225,7 @@ impl Tiers {
         next.cuts.drain(..next.cuts.len().saturating_sub(CUTS_MAX));
         let has_more = count == OBJECTS_PER_COMMIT && next.end < offsets.end.0;
         if count > 0 {
-            self.publish(job, folder, &mut manifest, (known.as_deref(), next)).await?;
+            self.publish(job, folder, &mut manifest, known.as_deref(), next).await?;
         }
         outcome.map(|()| has_more)
     }
@@ -259,7 +261,8 @@ impl Tiers {
         job: &Job,
         folder: &Folder,
         manifest: &mut Manifest,
-        (known, next): (Option<&Remote>, Remote),
+        known: Option<&Remote>,
+        next: Remote,
     ) -> Result<(), Setback> {
         manifest.drop_below(next.start);
         let revision = next.revision + 1;
@@ -292,15 +295,18 @@ impl Tiers {
         mut offsets: Range<Offset>,
         epoch: LeaderEpoch,
     ) -> (Vec<Packed>, Result<(), Setback>) {
-        let (env, mut uploads, mut outcome) = (&self.node().env, Vec::new(), Ok(()));
+        let env = &self.node().env;
+        let mut uploads = Vec::new();
+        let mut outcome = Ok(());
         let has_failed = Arc::new(AtomicBool::new(false));
         while !offsets.is_empty() && uploads.len() < OBJECTS_PER_COMMIT {
             let place = self.uploads.clone().acquire_owned().await;
             if has_failed.load(Ordering::Relaxed) {
                 break;
             }
-            let (began, rest, now_ms) =
-                (env.clock.monotonic(), offsets.clone(), env.clock.wall_ms());
+            let began = env.clock.monotonic();
+            let rest = offsets.clone();
+            let now_ms = env.clock.wall_ms();
             let (packed, content) =
                 match self.with_log(job, move |_, log| pack(log, rest, epoch, now_ms)).await {
                     Ok(Some(packed)) => packed,
@@ -320,9 +326,11 @@ impl Tiers {
                 now,
             );
             let pause = pause.max(self.charge(entry.bytes, now));
-            let (folder, has_failed) = (folder.clone(), has_failed.clone());
+            let folder = folder.clone();
+            let has_failed = has_failed.clone();
             uploads.push(env::spawn(async move {
-                let (_place, outcome) = (place, folder.put(&packed.entry, content).await);
+                let _place = place;
+                let outcome = folder.put(&packed.entry, content).await;
                 has_failed.fetch_or(outcome.is_err(), Ordering::Relaxed);
                 outcome.map(|()| packed)
             }));
@@ -341,8 +349,8 @@ impl Tiers {
 
     /// The pause that keeps the uploads of all partitions at their rate.
     fn charge(&self, bytes: u64, now: Duration) -> Duration {
-        let (rate, mut paid_until) =
-            (self.node().config().remote.upload_rate, self.paid_until.lock());
+        let rate = self.node().config().remote.upload_rate;
+        let mut paid_until = self.paid_until.lock();
         *paid_until =
             now.max(*paid_until) + Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
         *paid_until - now
@@ -379,7 +387,8 @@ fn pack(
     }
     let mut draft = Draft::at(offsets.start);
     loop {
-        let (rest, is_first) = (draft.offsets().end..offsets.end, draft.offsets().is_empty());
+        let rest = draft.offsets().end..offsets.end;
+        let is_first = draft.offsets().is_empty();
         let slice = match log.try_read(rest, (draft.room(), is_first), Wait::ForDisk, true) {
             // The records before the damage get their object.
             Err(_) if !is_first => None,
@@ -396,7 +405,8 @@ fn pack(
             return Err(format!("the batches from offset {end} on have wrong offsets").into());
         }
     }
-    let (taken, epochs) = (draft.offsets(), std::mem::take(&mut draft.epochs));
+    let taken = draft.offsets();
+    let epochs = std::mem::take(&mut draft.epochs);
     if taken.is_empty() {
         return Ok(None);
     }

@@ -37,7 +37,8 @@ pub(crate) fn check_user(name: &str) -> Result<()> {
 
 /// The rules of a tag.
 pub(crate) fn rules_of_tag(user: &str, tag: &str) -> Vec<Acl> {
-    let (api, all) = (Resource::topic(MANAGEMENT), Resource::topic(WILDCARD));
+    let api = Resource::topic(MANAGEMENT);
+    let all = Resource::topic(WILDCARD);
     let sight = [(Action::Describe, Resource::CLUSTER), (Action::Describe, all)];
     let rights = match tag {
         "administrator" => {
@@ -118,7 +119,8 @@ impl AmqpAgent {
     /// The permissions of all users. Rules for one address are left out, because a permission would be wider.
     pub(crate) fn permissions(&self) -> Result<Vec<Permission>> {
         self.require(Action::Alter, Resource::CLUSTER)?;
-        let (policy, image) = (self.gateway().guard().policy(), self.gateway().image());
+        let policy = self.gateway().guard().policy();
+        let image = self.gateway().image();
         let hosts = BTreeMap::from_iter(image.topology().hosts().map(|it| (escaped_host(it), it)));
         let mut all = BTreeMap::<_, Permission>::new();
         for rule in policy.acls().iter().filter(|it| it.host == WILDCARD) {

@@ -69,7 +69,8 @@ impl AmqpAgent {
         let asking =
             self.routing.partitions_of(queue).map(|it| self.routing.ask(queue, it, Ask::Activity));
         let answers = timeout(COUNT_WAIT, join_all(Vec::from_iter(asking))).await;
-        let (mut sum, mut consumers) = (Activity::default(), BTreeMap::new());
+        let mut sum = Activity::default();
+        let mut consumers = BTreeMap::new();
         for answer in
             answers.ok_or_else(|| unavailable("A leader of the queue does not answer."))?
         {

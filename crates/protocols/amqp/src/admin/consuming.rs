@@ -35,14 +35,15 @@ impl AmqpAgent {
     }
 
     async fn consumer(&self, host: &str, exchange: Option<&str>, name: &str) -> Result<Consumer> {
-        let (connection, mut queue) = (self.clone().connect(host)?, name.to_owned());
+        let connection = self.clone().connect(host)?;
+        let mut queue = name.to_owned();
         if let Some(exchange) = exchange {
             connection.exchange(exchange, Action::Read)?;
             let own = NewQueue { is_exclusive: true, ..NewQueue::default() };
             let target = connection.declare_queue(own).await?.0.declared.name.local.clone();
             queue = target.to_string();
             connection
-                .set_binding((exchange, name, Target::Queue(target)), Table::default(), true)
+                .set_binding(exchange, name, Target::Queue(target), Table::default(), true)
                 .await?;
         }
         Kind::Conflict.unless(
@@ -64,7 +65,8 @@ impl Subscriber for Consumer {
             if self.eviction.poll_unpin(context).is_ready() {
                 return Poll::Ready(Err(unavailable("The node stops, or has lost its cluster.")));
             }
-            let (mut all, mut bytes) = (Vec::new(), 0);
+            let mut all = Vec::new();
+            let mut bytes = 0;
             while bytes < RECEIVED_BYTES_MAX
                 && let Poll::Ready(event) = self.receiver.poll(context)
             {

@@ -153,7 +153,8 @@ impl From<&topology::Exchange> for ExchangeDefinition {
 
 impl From<&topology::Declaration> for QueueDefinition {
     fn from(it: &topology::Declaration) -> QueueDefinition {
-        let (vhost, name) = (it.name.host.to_string(), it.name.local.to_string());
+        let vhost = it.name.host.to_string();
+        let name = it.name.local.to_string();
         QueueDefinition {
             vhost,
             name,
@@ -210,8 +211,11 @@ pub(crate) fn read<T: serde::de::DeserializeOwned>(mut entry: Json) -> Result<T>
 impl AmqpAgent {
     /// Declares an exchange.
     pub async fn declare_exchange(&self, it: &ExchangeDefinition) -> Result<bool> {
-        let (connection, arguments) = (self.operate(&it.vhost)?, table_of(&it.arguments));
-        let (is_durable, is_auto_delete, is_internal) = (it.durable, it.auto_delete, it.internal);
+        let connection = self.operate(&it.vhost)?;
+        let arguments = table_of(&it.arguments);
+        let is_durable = it.durable;
+        let is_auto_delete = it.auto_delete;
+        let is_internal = it.internal;
         connection
             .declare_exchange(NewExchange {
                 name: &it.name,
@@ -227,7 +231,8 @@ impl AmqpAgent {
     /// Declares a queue.
     pub async fn declare_queue(&self, it: &QueueDefinition) -> Result<bool> {
         Kind::Invalid.unless(!it.name.is_empty(), "a queue needs a name")?;
-        let (connection, arguments) = (self.operate(&it.vhost)?, table_of(&it.arguments));
+        let connection = self.operate(&it.vhost)?;
+        let arguments = table_of(&it.arguments);
         let new = NewQueue {
             name: &it.name,
             is_durable: it.durable,
@@ -242,7 +247,9 @@ impl AmqpAgent {
     pub async fn set_binding(&self, it: &BindingDefinition, is_wanted: bool) -> Result<bool> {
         self.operate(&it.vhost)?
             .set_binding(
-                (&it.source, &it.routing_key, it.target()?),
+                &it.source,
+                &it.routing_key,
+                it.target()?,
                 table_of(&it.arguments).table(),
                 is_wanted,
             )

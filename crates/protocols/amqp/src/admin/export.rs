@@ -19,8 +19,8 @@ impl AmqpAgent {
     pub fn export_definitions(&self, host: Option<&str>) -> Result<Json> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         self.require_host(host)?;
-        let (image, is_wanted) =
-            (self.gateway().image(), |its: &str| host.is_none_or(|it| it == its));
+        let image = self.gateway().image();
+        let is_wanted = |its: &str| host.is_none_or(|it| it == its);
         let all = image.topology();
         let is_lasting = |it: &Binding| match &it.target {
             Target::Queue(name) => {
@@ -84,7 +84,8 @@ impl AmqpAgent {
 
     /// Adds to the topic permissions one that no key passes for each denial on a topic exchange. RabbitMQ has nothing for others, so they get notes.
     fn denials(&self, known: &[TopicPermissionDefinition]) -> (Json, Json) {
-        let (image, policy) = (self.gateway().image(), self.gateway().guard().policy());
+        let image = self.gateway().image();
+        let policy = self.gateway().guard().policy();
         let topical = image.topology().exchanges().filter(|it| it.kind == Kind::Topic);
         let exchanges = BTreeMap::from_iter(
             topical.map(|it| (exchange_resource(&it.name.host, &it.name.local), &it.name)),

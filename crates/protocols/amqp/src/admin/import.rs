@@ -99,7 +99,7 @@ impl Imported {
         *(if is_new { &mut self.added } else { &mut self.unchanged }) += 1;
     }
 
-    fn refuse(&mut self, (section, index): (&str, usize), entry: &Json, why: &str) {
+    fn refuse(&mut self, section: &str, index: usize, entry: &Json, why: &str) {
         let name = ["name", "source", "user"]
             .into_iter()
             .find_map(|it| entry[it].as_str())
@@ -185,7 +185,8 @@ impl AmqpAgent {
         Kind::Invalid.unless(is_known, "a definitions file is a JSON object with lists of vhosts, exchanges, queues or bindings")?;
         self.require_service()?;
         let may_alter = self.may(Action::Alter, Resource::CLUSTER);
-        let (mut done, mut copy) = (Imported::default(), self.gateway().image().topology().clone());
+        let mut done = Imported::default();
+        let mut copy = self.gateway().image().topology().clone();
         let known = BTreeMap::from_iter(copy.policies().map(|it| (it.name.clone(), it.clone())));
         let policies = entries(file, "policies").iter().filter(|_| may_alter);
         let policies = policies.filter_map(|it| match Entry::read(Step::Policy, it, host) {
@@ -226,7 +227,7 @@ impl AmqpAgent {
                 match outcome {
                     Ok(None) => {}
                     Ok(Some(is_new)) => done.count(is_new),
-                    Err(error) => done.refuse((section, index), entry, &error.message),
+                    Err(error) => done.refuse(section, index, entry, &error.message),
                 }
             }
         }
@@ -390,7 +391,7 @@ impl AmqpAgent {
             };
             match outcome {
                 Ok(is_changed) => done.count(is_changed),
-                Err(error) => done.refuse(("users", index), entry, &error.message),
+                Err(error) => done.refuse("users", index, entry, &error.message),
             }
         }
         Ok(())
@@ -403,8 +404,8 @@ impl AmqpAgent {
         is_dry_run: bool,
         done: &mut Imported,
     ) -> Result<()> {
-        let (mut accounts, mut passwords) =
-            (Accounts { is_dry_run, ..Accounts::default() }, Vec::new());
+        let mut accounts = Accounts { is_dry_run, ..Accounts::default() };
+        let mut passwords = Vec::new();
         let policy = self.gateway().guard().policy();
         for section in ACCOUNTS {
             for (index, entry) in entries(file, section).iter().enumerate() {
@@ -440,8 +441,7 @@ impl AmqpAgent {
                     }
                     _ => Ok(()),
                 });
-                outcome
-                    .unwrap_or_else(|error| done.refuse((section, index), entry, &error.message));
+                outcome.unwrap_or_else(|error| done.refuse(section, index, entry, &error.message));
             }
         }
         let listed = BTreeSet::from_iter(entries(file, "users").iter().map(|it| text(it, "name")));

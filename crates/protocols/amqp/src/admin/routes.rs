@@ -112,7 +112,8 @@ async fn bindings(call: Call, (): ()) -> Result<Json<All<BindingDefinition>>> {
 }
 
 async fn queues(call: Call, Query(wanted): Query<Queues>) -> Result<Json<AmqpQueues>> {
-    let (host, count) = (call.name("vhost"), limit(wanted.limit, 100)?);
+    let host = call.name("vhost");
+    let count = limit(wanted.limit, 100)?;
     if count > LISTED_MAX {
         return Err(invalid("A page has at most 500 queues."));
     }

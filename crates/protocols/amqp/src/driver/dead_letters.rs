@@ -96,7 +96,9 @@ pub(crate) async fn write(
     mut dead: Vec<Dead>,
     is_last: bool,
 ) -> Attempt {
-    let (mut round, mut window, mut outcomes) = (Round::default(), Window::default(), Vec::new());
+    let mut round = Round::default();
+    let mut window = Window::default();
+    let mut outcomes = Vec::new();
     round.exceeds_limits = is_last;
     for it in &dead {
         if !window.offsets.contains(&it.offset) {
@@ -121,9 +123,9 @@ pub(crate) async fn write(
         let entry = window.since(it.offset).filter(|entry| entry.offset == it.offset);
         outcomes.push(entry.map_or(Outcome::Dropped, |entry| {
             let place = (&*partition.id().topic, partition.id().index);
-            let id = full_id_of(&entry.record(), place, (entry.offset.0, entry.timestamp.0));
+            let id = full_id_of(&entry.record(), place, entry.offset.0, entry.timestamp.0);
             let origin = [&origin[..], &[(FIRST_ID, id.into_owned())]].concat();
-            add(&routing, &mut round, (&queue, entry), (it.cause, &it.owed), &origin)
+            add(&routing, &mut round, &queue, entry, it.cause, &it.owed, &origin)
         }));
         if round.bytes() >= PACKED_BYTES_MAX {
             break;
@@ -200,7 +202,7 @@ pub(crate) async fn of_overflow(routing: &Arc<Routing>, refused: Vec<(Arc<Queue>
 
     while let Some((queue, bytes)) = refused.next() {
         let entry = Entry { offset: Offset::ZERO, timestamp, bytes };
-        let outcome = add(routing, &mut round, (&queue, &entry), (Cause::Full, &[]), &[]);
+        let outcome = add(routing, &mut round, &queue, &entry, Cause::Full, &[], &[]);
         if !matches!(outcome, Outcome::Added(_)) {
             Dropped::count_refused(1, &queue.declared.name);
         }
@@ -223,12 +225,15 @@ pub(crate) async fn of_overflow(routing: &Arc<Routing>, refused: Vec<(Arc<Queue>
 fn add(
     routing: &Routing,
     round: &mut Round,
-    (queue, entry): (&Queue, &Entry),
-    (cause, owed): (Cause, &[u64]),
+    queue: &Queue,
+    entry: &Entry,
+    cause: Cause,
+    owed: &[u64],
     origin: &[(&str, String)],
 ) -> Outcome {
-    let (image, name, now) =
-        (routing.node().image(), &queue.declared.name, Timestamp(routing.remote.stamp_ms()));
+    let image = routing.node().image();
+    let name = &queue.declared.name;
+    let now = Timestamp(routing.remote.stamp_ms());
     let Some(exchange) = queue
         .rules
         .dead_letter_exchange
@@ -239,10 +244,8 @@ fn add(
     };
     let old = Message::of(&entry.record(), entry.timestamp, &name.local);
     let own_deaths = deaths_after(&old, (queue, cause));
-    let (headers, key) = (
-        headers_after(&old, (queue, cause), now),
-        queue.rules.dead_letter_key.as_deref().unwrap_or(old.key),
-    );
+    let headers = headers_after(&old, queue, cause, now);
+    let key = queue.rules.dead_letter_key.as_deref().unwrap_or(old.key);
     let properties =
         Properties { headers: Some(headers.table()), expiration: None, ..old.parsed() };
     let blind_keys = old.blind_keys.filter(|_| queue.rules.dead_letter_key.is_none());
@@ -270,7 +273,7 @@ fn add(
         );
         return Outcome::Denied;
     }
-    targets.retain(|it| !is_circle((headers.table(), own_deaths), &it.declared.name.local));
+    targets.retain(|it| !is_circle(headers.table(), own_deaths, &it.declared.name.local));
     // If the queues that it has waited for are gone, all that are bound now get it. Some may have it already.
     if targets.iter().any(|it| owed.contains(&it.id)) {
         targets.retain(|it| owed.contains(&it.id));
@@ -291,7 +294,8 @@ fn add(
     let number = match Delay::split(
         image.topology(),
         (exchange, &keys),
-        (&letter, &properties),
+        &letter,
+        &properties,
         &mut prompt,
     ) {
         Some(delay) if prompt.is_empty() => delay.add(round, &letter, now, origin),
@@ -346,7 +350,7 @@ fn deaths_after(message: &Message<'_>, death: (&Queue, Cause)) -> usize {
 }
 
 /// Whether a message was in a queue before, and no client has published or rejected it since.
-fn is_circle((headers, own): (Table<'_>, usize), queue: &str) -> bool {
+fn is_circle(headers: Table<'_>, own: usize, queue: &str) -> bool {
     let mut by_itself = deaths(headers)
         .take(own)
         .take_while(|it| it.get("reason") != Some(Value::text(Cause::Rejected.name())));
@@ -355,18 +359,18 @@ fn is_circle((headers, own): (Table<'_>, usize), queue: &str) -> bool {
 
 fn headers_after(
     message: &Message<'_>,
-    (queue, cause): (&Queue, Cause),
+    queue: &Queue,
+    cause: Cause,
     now: Timestamp,
 ) -> TableBuilder {
     let properties = message.parsed();
-    let (old, name, reason) = (
-        properties.headers.unwrap_or_default(),
-        Value::text(&queue.declared.name.local),
-        Value::text(cause.name()),
-    );
+    let old = properties.headers.unwrap_or_default();
+    let name = Value::text(&queue.declared.name.local);
+    let reason = Value::text(cause.name());
     let is_same = |it: &Table<'_>| is_death_in(it, (queue, cause));
-    let (mut death, mut keys, mut all) =
-        (TableBuilder::default(), TableBuilder::default(), TableBuilder::default());
+    let mut death = TableBuilder::default();
+    let mut keys = TableBuilder::default();
+    let mut all = TableBuilder::default();
     if let Some(earlier) = deaths(old).find(is_same) {
         let count = earlier.get("count").and_then(Value::as_integer).unwrap_or(0).saturating_add(1);
         death = earlier

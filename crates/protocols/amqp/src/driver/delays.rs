@@ -25,7 +25,8 @@ impl<'a> Delay<'a> {
     pub(crate) fn split(
         topology: &'a Topology,
         place @ (exchange, _): (&'a Exchange, &[&str]),
-        (message, properties): (&Message<'_>, &Properties<'_>),
+        message: &Message<'_>,
+        properties: &Properties<'_>,
         queues: &mut Vec<&'a Arc<Queue>>,
     ) -> Option<Delay<'a>> {
         let value = properties.header(HEADER)?;

@@ -158,7 +158,8 @@ impl Dispatcher {
         (queue, partition): (Arc<Queue>, Arc<Partition>),
         rest: Option<Rest>,
     ) -> Result<Box<Dispatcher>> {
-        let (remote, epoch) = (&routing.remote, partition.leader_epoch());
+        let remote = &routing.remote;
+        let epoch = partition.leader_epoch();
         let open = |name| DirectQueue::open(remote.drivers.queues.clone(), name, &partition);
         let levels = future::try_join_all(Vec::from_iter(progress_names(&queue).map(open))).await?;
         let earlier_epochs =
@@ -224,8 +225,10 @@ impl Dispatcher {
         key: Key,
         requests: &mut mpsc::UnboundedReceiver<Request>,
     ) -> Result<()> {
-        let (mut taken, mut storing) = (Vec::new(), None::<BoxFuture<'static, Attempt>>);
-        let (mut ending, mut stalled_at) = (None::<BoxFuture<'static, Result<()>>>, None);
+        let mut taken = Vec::new();
+        let mut storing = None::<BoxFuture<'static, Attempt>>;
+        let mut ending = None::<BoxFuture<'static, Result<()>>>;
+        let mut stalled_at = None;
         loop {
             let seen = [(self.partition.clone(), self.partition.high_watermark())];
             let before = self.queue.clone();
@@ -253,7 +256,8 @@ impl Dispatcher {
             if self.is_ending {
                 ending.get_or_insert_with(|| self.store_letters());
             } else {
-                (ending, self.ending_ticks) = (None, 0);
+                ending = None;
+                self.ending_ticks = 0;
                 self.answer_deferred();
             }
             // Publishers wait for some of these answers, and must not wait for a bucket that fails or hangs.
@@ -416,7 +420,8 @@ impl Dispatcher {
 
     /// This dispatcher is among those that are asked, so it has to go on meanwhile.
     fn store_letters(&self) -> BoxFuture<'static, Result<()>> {
-        let (routing, queue) = (self.routing.clone(), self.queue.clone());
+        let routing = self.routing.clone();
+        let queue = self.queue.clone();
         async move { routing.store_letters(&queue).await }.boxed()
     }
 
@@ -425,7 +430,8 @@ impl Dispatcher {
         let is_declared =
             || self.later.iter().any(|it| matches!(it.0, Ask::Count { is_use: true }));
         if self.ending_ticks >= 2 && is_declared() {
-            (self.is_revived, self.members.had_consumer) = (true, false);
+            self.is_revived = true;
+            self.members.had_consumer = false;
         }
     }
 
@@ -477,7 +483,8 @@ impl Dispatcher {
     }
 
     fn attempt_letters(&self, dead: Vec<Dead>, is_last: bool) -> BoxFuture<'static, Attempt> {
-        let (place, pause) = ((self.queue.clone(), self.partition.clone()), self.letters.pause());
+        let place = (self.queue.clone(), self.partition.clone());
+        let pause = self.letters.pause();
         let writing = dead_letters::write(self.routing.clone(), place, dead, is_last);
         async move {
             let attempt = writing.await;

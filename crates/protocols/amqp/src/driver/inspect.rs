@@ -43,8 +43,10 @@ pub(crate) struct Queues(pub Arc<Routing>);
 impl Inspect for Queues {
     fn readers<'a>(&'a self, _: &'a Inspector, _: bool) -> BoxFuture<'a, Vec<Reader>> {
         Box::pin(async move {
-            let (node, until) = (self.0.node(), self.0.now() + COUNT_WAIT);
-            let (image, mut counting) = (node.image(), Vec::new());
+            let node = self.0.node();
+            let until = self.0.now() + COUNT_WAIT;
+            let image = node.image();
+            let mut counting = Vec::new();
             // Somebody has to report a partition without a leader.
             let first = image.brokers().find(|it| !it.fenced).map(|it| it.id);
             // A stream queue has no backlog, because its consumers remove no message.
@@ -54,7 +56,7 @@ impl Inspect for Queues {
                     .zip(&topic.partitions)
                     .filter(|it| it.1.leader.or(first) == Some(node.id));
                 counting.extend(own.map(|(number, it)| {
-                    self.count(&image, (queue, topic, number), it.leader.map(|_| until))
+                    self.count(&image, queue, topic, number, it.leader.map(|_| until))
                 }));
             }
             stream::iter(counting).buffer_unordered(COUNTS_AT_ONCE).collect().await
@@ -70,7 +72,8 @@ impl Inspect for Queues {
     }
 
     fn pending<'a>(&'a self, here: &'a Inspector, name: &'a str) -> BoxFuture<'a, Vec<Pending>> {
-        let (image, mut all) = (self.0.node().image(), Vec::new());
+        let image = self.0.node().image();
+        let mut all = Vec::new();
         let named = image.topology().queues().filter(|it| {
             name.ends_with(&*it.declared.name.local) && shown(&it.declared.name) == name
         });
@@ -122,7 +125,9 @@ impl Queues {
     async fn count(
         &self,
         image: &Image,
-        (queue, topic, number): (&Queue, &TopicImage, i32),
+        queue: &Queue,
+        topic: &TopicImage,
+        number: i32,
         until: Option<Duration>,
     ) -> Reader {
         let mut reader =
@@ -149,22 +154,22 @@ impl Queues {
         {
             return rest.start;
         }
-        let (id, queues) = (
-            QueueId { topic: queue.topic.0.into_bytes(), partition },
-            &self.0.remote.drivers.queues,
-        );
+        let id = QueueId { topic: queue.topic.0.into_bytes(), partition };
+        let queues = &self.0.remote.drivers.queues;
         let levels = progress_names(queue)
-            .filter_map(|name| queues.open_excerpt(&name, id, (Offset::ZERO, 1)));
+            .filter_map(|name| queues.open_excerpt(&name, id, Offset::ZERO, 1));
         levels.map(|it| it.start()).min().unwrap_or_default()
     }
 
     async fn standing(&self, here: &Inspector, spot: &Spot) -> Option<Standing> {
-        let (image, number, until) =
-            (self.0.node().image(), spot.partition.number, self.0.now() + COUNT_WAIT);
+        let image = self.0.node().image();
+        let number = spot.partition.number;
+        let until = self.0.now() + COUNT_WAIT;
         let topic = image.topic_by_id(spot.partition.topic_id())?;
-        let (queue, partition) = (image.topology().queue_of(topic.id)?, here.led(spot.partition)?);
-        let (reader, mut level) =
-            (self.count(&image, (queue, topic, number), Some(until)).await, 0);
+        let queue = image.topology().queue_of(topic.id)?;
+        let partition = here.led(spot.partition)?;
+        let reader = self.count(&image, queue, topic, number, Some(until)).await;
+        let mut level = 0;
         if spot.offset.is_none()
             && let Some(Ok(Some(vacancy))) = timeout(COUNT_WAIT, Vacancy::of(&self.0, queue)).await
             && vacancy.is_full()
@@ -236,8 +241,8 @@ fn letter_topics(topology: &Topology, Queue { declared, rules, .. }: &Queue) -> 
 }
 
 fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
-    let (host, image) =
-        (question.vhost.as_deref().unwrap_or(DEFAULT_HOST), agent.gateway().image());
+    let host = question.vhost.as_deref().unwrap_or(DEFAULT_HOST);
+    let image = agent.gateway().image();
     let key = question.key.as_deref().or(question.to.as_deref()).unwrap_or_default();
     let name = question.exchange.as_deref().unwrap_or_default();
     #[cfg(feature = "stomp")]
@@ -268,7 +273,8 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
         )];
         return Ok(Routed { steps, topics: Vec::new() });
     }
-    let (topology, mut headers) = (image.topology(), TableBuilder::default());
+    let topology = image.topology();
+    let mut headers = TableBuilder::default();
     question.headers.iter().for_each(|(name, value)| _ = headers.put(name, Value::text(value)));
     let properties = Properties { headers: Some(headers.table()), ..Properties::default() };
     let matched = std::cell::RefCell::new(BTreeSet::new());
@@ -279,13 +285,15 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
         }
         true
     });
-    let (matched, queues) =
-        (matched.into_inner(), route(topology, &first, &[key], (&properties, Jms::default())));
+    let matched = matched.into_inner();
+    let queues = route(topology, &first, &[key], (&properties, Jms::default()));
     let sees = |resource: String| agent.may(Action::Describe, Resource::topic(&resource));
-    let (mut steps, mut reached) = (Vec::new(), vec![&*first]);
+    let mut steps = Vec::new();
+    let mut reached = vec![&*first];
     for at in 0.. {
         let Some(&exchange) = reached.get(at) else { break };
-        let (name, mut next) = (&exchange.name.local, Vec::new());
+        let name = &exchange.name.local;
+        let mut next = Vec::new();
         let (hits, misses): (Vec<&Binding>, _) = topology
             .bindings_from(&exchange.name, "")
             .map(|it| &**it)
@@ -334,7 +342,8 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
             });
         }
         if name.is_empty() {
-            let (gets, name) = (!queues.is_empty(), shown(&Name::new(host, key)));
+            let gets = !queues.is_empty();
+            let name = shown(&Name::new(host, key));
             let why = if gets {
                 "the default exchange sends to the queue that the key names"
             } else {

@@ -226,8 +226,8 @@ impl Round {
 
     /// Waits until all in-sync replicas of all queues have their messages.
     pub(crate) async fn store(self, routing: Arc<Routing>) -> Report {
-        let (Round { batch, parts, replies, delayed, exceeds_limits, flow, .. }, mut report) =
-            (self, Report::default());
+        let Round { batch, parts, replies, delayed, exceeds_limits, flow, .. } = self;
+        let mut report = Report::default();
         let bytes = match { batch }.build() {
             Ok(bytes) => bytes,
             Err(error) => {
@@ -237,7 +237,9 @@ impl Round {
                 return report;
             }
         };
-        let (routing, all, delayed) = (&*routing, &Records::of(&bytes), &delayed[..]);
+        let routing = &*routing;
+        let all = &Records::of(&bytes);
+        let delayed = &delayed[..];
         let flow = flow.as_ref();
         let storing = parts.into_iter().map(|((_, partition), (queue, mut numbers))| async move {
             let refused = match exceeds_limits {
@@ -246,7 +248,7 @@ impl Round {
             };
             let (failures, refused) = match refused {
                 Ok(refused) => (
-                    append((routing, flow), (&queue, partition), all, &numbers, delayed).await,
+                    append(routing, flow, &queue, partition, all, &numbers, delayed).await,
                     refused,
                 ),
                 Err(error) => (vec![(std::mem::take(&mut numbers), error)], Vec::new()),
@@ -335,7 +337,8 @@ impl<'a> Records<'a> {
         if numbers.len() == self.each.len() && self.batch.len() <= bytes_max {
             return Ok((self.batch.clone(), numbers.len()));
         }
-        let (mut batch, mut count) = (BatchBuilder::new(Codec::None), 0);
+        let mut batch = BatchBuilder::new(Codec::None);
+        let mut count = 0;
         for (offset_delta, (record, timestamp, bytes)) in
             (0..).zip(numbers.iter().map(|it| self.get(*it)))
         {
@@ -375,11 +378,13 @@ impl<'a> Vacancy<'a> {
 
     /// Counts a record. Returns false if it does not fit.
     pub(crate) fn take(&mut self, all: &Records<'_>, number: i32) -> bool {
-        let (ready, bytes) = (self.ready + 1, self.bytes + Facts::of(&all.get(number).0).bytes);
+        let ready = self.ready + 1;
+        let bytes = self.bytes + Facts::of(&all.get(number).0).bytes;
         let fits = self.rules.length_max.is_none_or(|it| ready <= it)
             && self.rules.bytes_max.is_none_or(|it| bytes <= it);
         if fits {
-            (self.ready, self.bytes) = (ready, bytes);
+            self.ready = ready;
+            self.bytes = bytes;
         }
         fits
     }
@@ -398,13 +403,16 @@ async fn refuse_overflow(
 
 /// Returns the records that are not stored, with the reasons. None follows one whose outcome is unknown.
 async fn append(
-    (routing, flow): (&Routing, Option<&Flow>),
-    (queue, partition): (&Queue, i32),
+    routing: &Routing,
+    flow: Option<&Flow>,
+    queue: &Queue,
+    partition: i32,
     all: &Records<'_>,
     mut numbers: &[i32],
     delayed: &[i32],
 ) -> Vec<(Vec<i32>, Error)> {
-    let (remote, mut failures) = (&routing.remote, Vec::new());
+    let remote = &routing.remote;
+    let mut failures = Vec::new();
     let Some(topic) = routing.node().image().topic_by_id(queue.topic).cloned() else {
         return failures;
     };
@@ -423,7 +431,8 @@ async fn append(
             }
             let batch;
             (batch, count) = all.pack(&numbers[..count], bytes_max)?;
-            let (producer, place) = (&remote.producer, (&*topic, partition));
+            let producer = &remote.producer;
+            let place = (&*topic, partition);
             match flow {
                 Some(flow) => flow.append(producer, place, batch, has_delay).await,
                 None => {

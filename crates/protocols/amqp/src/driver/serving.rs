@@ -45,7 +45,8 @@ impl Routing {
 
     async fn answer(self: Arc<Routing>, request: AskDispatcher) -> Result<Answer> {
         let AskDispatcher((topic, id, number), ask) = request;
-        let (is_take, (reply, answer)) = (matches!(ask, Ask::Take { .. }), oneshot::channel());
+        let is_take = matches!(ask, Ask::Take { .. });
+        let (reply, answer) = oneshot::channel();
         let (delayed, delayed_bytes) = match &ask {
             Ask::Count { .. } | Ask::CountAll => {
                 Box::pin(self.delayed((topic, id, number), false)).await?
@@ -66,7 +67,8 @@ impl Routing {
         };
         let mut answer = answer.map_err(|_| unavailable("the queue is changing its leader"))?;
         if let Answer::Counted(depth) = &mut answer {
-            (depth.ready, depth.bytes) = (depth.ready + delayed, depth.bytes + delayed_bytes);
+            depth.ready += delayed;
+            depth.bytes += delayed_bytes;
         }
         Ok(answer)
     }
@@ -78,7 +80,8 @@ impl Routing {
         let Some(queue) = queue.filter(|it| it.id == id && it.owns_topic) else {
             return Ok((0, 0));
         };
-        let (partition, delays) = (self.led(topic, number)?, &self.remote.drivers.delays);
+        let partition = self.led(topic, number)?;
+        let delays = &self.remote.drivers.delays;
         let waiting = match (partition.delays_delivery(), purges) {
             (false, _) => return Ok((0, 0)),
             (true, false) => delays.waiting(&partition).await?,
@@ -89,15 +92,17 @@ impl Routing {
 
     /// Runs as long as the gateway does. It sleeps while there is neither a queue nor a connection.
     pub(crate) async fn patrol(self: Arc<Routing>) {
-        let (mut applied, mut served_at) = (self.node().applied.subscribe(), self.now());
+        let mut applied = self.node().applied.subscribe();
+        let mut served_at = self.now();
         let registrations = |image: &Image| {
             Vec::from_iter(image.brokers().filter(|it| !it.fenced).map(|it| (it.id, it.epoch)))
         };
-        let (mut known, mut deleting) =
-            (registrations(&self.node().image()), None::<tokio::task::AbortHandle>);
+        let mut known = registrations(&self.node().image());
+        let mut deleting = None::<tokio::task::AbortHandle>;
         let mut policies = Vec::new();
         loop {
-            let (image, node) = (self.node().image(), self.node());
+            let image = self.node().image();
+            let node = self.node();
             let before = std::mem::replace(&mut known, registrations(&image));
             if !node.is_cut_off() {
                 served_at = self.now();
@@ -166,10 +171,8 @@ fn send(routing: &Arc<Routing>, key @ (topic, id, number): Key, request: Request
         return Ok(());
     }
     let queue = routing.node().image().topology().queue_of(topic).filter(|it| it.id == id).cloned();
-    let (queue, partition) = (
-        queue.ok_or_else(|| unavailable("the leader does not know the queue"))?,
-        routing.led(topic, number)?,
-    );
+    let queue = queue.ok_or_else(|| unavailable("the leader does not know the queue"))?;
+    let partition = routing.led(topic, number)?;
     let rest = rest.filter(|it| it.epoch == partition.leader_epoch());
     // A queue on an existing topic has to store where it begins, so that it can count what is deleted from there on.
     let may_rest =
@@ -191,7 +194,8 @@ fn send(routing: &Arc<Routing>, key @ (topic, id, number): Key, request: Request
 /// Starts the dispatchers that have work of their own, and wakes those whose queue is gone. With `wakes_all`, a node has
 /// come or gone, or a policy has changed.
 fn review(routing: &Arc<Routing>, image: &Image, wakes_all: bool) {
-    let (now_ms, mut due) = (routing.remote.now_ms(), Vec::new());
+    let now_ms = routing.remote.now_ms();
+    let mut due = Vec::new();
     let mut slots = routing.dispatchers.lock();
     slots.retain(|key @ (topic, id, _), slot| {
         let exists = image.topology().queue_of(*topic).is_some_and(|it| it.id == *id);
@@ -199,7 +203,8 @@ fn review(routing: &Arc<Routing>, image: &Image, wakes_all: bool) {
             Slot::Running(requests) if wakes_all || !exists => drop(requests.send(None)),
             Slot::Running(_) => {}
             Slot::Resting(rest) if rest.expires_ms.is_some_and(|it| it <= now_ms) => {
-                (rest.end, rest.expires_ms) = (Offset::MAX, None);
+                rest.end = Offset::MAX;
+                rest.expires_ms = None;
                 due.push(*key);
             }
             Slot::Resting(_) => return exists,

@@ -31,9 +31,11 @@ impl Request {
             ("GET", ["permissions"]) => Ok(ok(agent.permissions()?)),
             ("GET", ["permissions", host, user]) => self.found(permission(host, user)?),
             ("PUT", ["permissions", host, user]) => {
-                let (is_new, mut body) = (permission(host, user)?.is_none(), self.body.clone());
+                let is_new = permission(host, user)?.is_none();
+                let mut body = self.body.clone();
                 self.require_host_and_user(host, user)?;
-                (body["vhost"], body["user"]) = (json!(host), json!(user));
+                body["vhost"] = json!(host);
+                body["user"] = json!(user);
                 self.set_permission(&read(body)?).await.map(|()| done(is_new))
             }
             ("DELETE", ["permissions", host, user]) => {
@@ -86,8 +88,8 @@ impl Request {
     }
 
     async fn put_user(&self, name: &str) -> Result<Response> {
-        let (agent, text) =
-            (&self.agent, |field: &str| self.body[field].as_str().filter(|it| !it.is_empty()));
+        let agent = &self.agent;
+        let text = |field: &str| self.body[field].as_str().filter(|it| !it.is_empty());
         agent.require(Action::Alter, Resource::CLUSTER)?;
         check_user(name)?;
         let is_new = !agent.gateway().guard().policy().users().contains_key(name);

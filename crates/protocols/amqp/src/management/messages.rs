@@ -50,7 +50,7 @@ fn number(json: &Json) -> Option<u64> {
     json.as_u64().or_else(|| json.as_str()?.parse().ok())
 }
 
-fn shown(delivery: &Delivery, left: i64, (is_base64, bytes_max): (bool, usize)) -> Json {
+fn shown(delivery: &Delivery, left: i64, is_base64: bool, bytes_max: usize) -> Json {
     let message = delivery.message();
     let mut parsed = message.parsed();
     let mut properties = json!({
@@ -84,8 +84,8 @@ impl Request {
         if body.len() > self.agent.gateway().config().amqp.message_bytes_max {
             return Err(Code::TooLarge.says("The payload is larger than amqp.max.message.bytes."));
         }
-        let (headers, byte) =
-            (given["headers"].as_object(), |name: &str| number(&given[name])?.try_into().ok());
+        let headers = given["headers"].as_object();
+        let byte = |name: &str| number(&given[name])?.try_into().ok();
         let table = headers.map(table_of);
         let mut properties = Properties {
             headers: table.as_ref().map(fields::TableBuilder::table),
@@ -130,12 +130,14 @@ impl Request {
         let count = number(&self.body["count"]).ok_or_else(|| invalid("count is a number"))?;
         let bytes_max =
             number(&self.body["truncate"]).and_then(|it| it.try_into().ok()).unwrap_or(usize::MAX);
-        let (connection, mut all, mut bytes) = (self.agent.operate(host)?, Vec::new(), 0);
+        let connection = self.agent.operate(host)?;
+        let mut all = Vec::new();
+        let mut bytes = 0;
         connection.queue(queue, Action::Read)?;
         let mut receiver = Receiver::new(connection, Outlet::default());
         for _ in 0..count.min(TAKEN_MAX) {
             let Some((delivery, left)) = receiver.get(queue, false).await? else { break };
-            all.push(shown(&delivery, left, (self.body["encoding"] == "base64", bytes_max)));
+            all.push(shown(&delivery, left, self.body["encoding"] == "base64", bytes_max));
             bytes += delivery.bytes().len();
             if bytes >= RECORDS_BYTES_MAX {
                 break;

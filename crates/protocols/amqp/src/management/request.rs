@@ -81,7 +81,8 @@ impl Request {
     /// The body, with the names from the path.
     pub(super) fn definition<T: DeserializeOwned>(&self, host: &str, name: &str) -> Result<T> {
         let mut body = self.body.clone();
-        (body["vhost"], body["name"]) = (json!(host), json!(name));
+        body["vhost"] = json!(host);
+        body["name"] = json!(name);
         // Older tools write these as texts.
         for flag in ["durable", "auto_delete", "internal"] {
             body[flag] = body[flag]
@@ -99,8 +100,10 @@ impl Request {
         mut all: Vec<T>,
         name: impl Fn(&T) -> &str,
     ) -> Result<(Vec<T>, impl FnOnce(Vec<Json>) -> Response)> {
-        let (query, total) = (&self.query, all.len());
-        let (regex, part) = (Regex::from(format!("(?i){}", query.name)), query.name.to_lowercase());
+        let query = &self.query;
+        let total = all.len();
+        let regex = Regex::from(format!("(?i){}", query.name));
+        let part = query.name.to_lowercase();
         match query.use_regex == "true" {
             _ if query.page.is_none() || part.is_empty() => {}
             true => regex
@@ -112,7 +115,9 @@ impl Request {
         if query.sort_reverse == "true" {
             all.reverse();
         }
-        let (number, size, filtered) = (query.page, query.page_size.unwrap_or(100), all.len());
+        let number = query.page;
+        let size = query.page_size.unwrap_or(100);
+        let filtered = all.len();
         if let Some(number) = number {
             if number == 0
                 || !(1..=PAGE_MAX).contains(&size)

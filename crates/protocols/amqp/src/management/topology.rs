@@ -46,7 +46,8 @@ fn binding(it: &BindingDefinition) -> Json {
 
 impl Request {
     pub(super) async fn serve_topology(&self, method: &str, path: &[&str]) -> Result<Response> {
-        let (agent, host) = (&self.agent, path.get(1).copied());
+        let agent = &self.agent;
+        let host = path.get(1).copied();
         let bindings = |is_wanted: &dyn Fn(&BindingDefinition) -> bool| -> Result<Response> {
             Ok(self.whole_list(
                 self.bindings(host)?.iter().filter(|it| is_wanted(it)).map(binding).collect(),
@@ -90,8 +91,9 @@ impl Request {
                 if key.len() < 2 =>
             {
                 let mut ends = self.body.clone();
-                (ends["vhost"], ends["source"], ends["destination"]) =
-                    (json!(host), json!(exchange(source)), json!(destination));
+                ends["vhost"] = json!(host);
+                ends["source"] = json!(exchange(source));
+                ends["destination"] = json!(destination);
                 ends["destination_type"] = json!(if *kind == "q" { "queue" } else { "exchange" });
                 self.serve_binding(
                     method,
@@ -129,7 +131,8 @@ impl Request {
     }
 
     fn exchange(&self, it: &ExchangeDefinition) -> Json {
-        let (mut json, image) = (json!(it), self.agent.gateway().image());
+        let mut json = json!(it);
+        let image = self.agent.gateway().image();
         if let Some(policy) =
             image.topology().exchange(&it.vhost, &it.name).and_then(|it| it.policy.as_ref())
         {
@@ -172,8 +175,8 @@ impl Request {
             ("GET", Some(_)) => self.found(named.map(binding)),
             ("POST", None) => {
                 self.agent.set_binding(&given, true).await?;
-                let (mut response, key) =
-                    (done(true), escaped(&properties_key(&given)).replace("%7E", "~"));
+                let mut response = done(true);
+                let key = escaped(&properties_key(&given)).replace("%7E", "~");
                 http::response::set(
                     &mut response,
                     "location",
@@ -191,7 +194,8 @@ impl Request {
 
     /// As in RabbitMQ, the user who adds a virtual host gets all permissions in it.
     async fn put_host(&self, host: &str) -> Result<Response> {
-        let (agent, kind) = (&self.agent, self.body["default_queue_type"].as_str());
+        let agent = &self.agent;
+        let kind = self.body["default_queue_type"].as_str();
         agent.require(Action::Alter, Resource::CLUSTER)?;
         kind.map(is_quorum).transpose()?;
         let is_new = agent.add_host(host).await?;

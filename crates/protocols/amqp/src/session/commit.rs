@@ -103,7 +103,8 @@ impl Commit {
     /// Begins the commit of a transaction whose messages `memory` counts. The publisher has to be idle, so that the order holds.
     #[must_use]
     pub fn new(publisher: &Publisher, memory: Reservation) -> Commit {
-        let (connection, flow) = (publisher.connection.clone(), publisher.flow.clone());
+        let connection = publisher.connection.clone();
+        let flow = publisher.flow.clone();
         Commit { connection, flow, memory, rounds: Vec::new(), routed: 0, unroutable: 0 }
     }
 
@@ -122,7 +123,7 @@ impl Commit {
         }
         let last = self.rounds.len() - 1;
         let round = &mut self.rounds[last];
-        let is_routed = route_into((&self.connection, &self.flow), message, move |_| round)?;
+        let is_routed = route_into(&self.connection, &self.flow, message, move |_| round)?;
         if is_routed {
             self.routed += 1;
         } else {
@@ -312,8 +313,10 @@ impl<'a> Plan<'a> {
     /// `targets` are the partitions of one queue.
     async fn admit_to_queue(&self, targets: &[Target<'a>]) -> Result<()> {
         let Target { queue, topic, batch_bytes_max, .. } = &targets[0];
-        let (name, mut vacancy) = (&queue.declared.name, Vacancy::of(self.routing, queue).await?);
-        let (mut has_delay, mut refused) = (false, 0);
+        let name = &queue.declared.name;
+        let mut vacancy = Vacancy::of(self.routing, queue).await?;
+        let mut has_delay = false;
+        let mut refused = 0;
         for share in targets.iter().flat_map(|it| &it.shares) {
             Kind::TooLarge.unless(
                 share.numbers.iter().all(|it| share.all.size_of(*it) <= *batch_bytes_max),
@@ -355,10 +358,12 @@ impl<'a> Plan<'a> {
         if !is_one_batch && self.routing.node().image().knows(Level::CONTRACT) {
             return Box::pin(self.transact()).await;
         }
-        let (flow, producer) = (self.flow, &*self.routing.remote.producer);
+        let flow = self.flow;
+        let producer = &*self.routing.remote.producer;
         let mut work = Vec::new();
         for target in &self.targets {
-            let (topic, partition) = (&*target.topic, target.partition);
+            let topic = &*target.topic;
+            let partition = target.partition;
             let append = move |batch, _| async move {
                 let write = |patience| producer.append_surely((topic, partition), batch, patience);
                 flow.write((&topic.name, partition), write).await.map(drop)
@@ -375,7 +380,8 @@ impl<'a> Plan<'a> {
     }
 
     async fn transact(&self) -> Result<Stored<'a>> {
-        let (transactor, mut attempt) = (&self.routing.transactor, 0);
+        let transactor = &self.routing.transactor;
+        let mut attempt = 0;
         let timeout = self.timeout();
         loop {
             // An open transaction holds up the readers of all its queues, so it does not wait for one of them.

@@ -90,7 +90,8 @@ impl AmqpAgent {
     pub(crate) fn connect_as(self, host: &str, is_operator: bool) -> Result<HostConnection> {
         let evictions = self.routing.evictions.subscribe();
         self.require_service()?;
-        let (image, node) = (self.gateway().image(), self.gateway().node());
+        let image = self.gateway().image();
+        let node = self.gateway().node();
         Kind::NotFound
             .unless(image.topology().has_host(host), format_args!("vhost {host} not found"))?;
         let owner = Owner {
@@ -281,7 +282,8 @@ impl HostConnection {
 
     /// Declares a queue. Returns it, and whether it is new.
     pub async fn declare_queue(&self, new: NewQueue<'_>) -> Result<(Arc<Queue>, bool)> {
-        let (gateway, mut name) = (self.agent().gateway(), new.name.to_owned());
+        let gateway = self.agent().gateway();
+        let mut name = new.name.to_owned();
         if name.is_empty() {
             name = format!("{GENERATED}{}", broker::security::random_text(gateway.env()));
         }
@@ -377,8 +379,8 @@ impl HostConnection {
     }
 
     fn has_leader(&self, queue: &Queue, partition: i32) -> bool {
-        let (topic, index) =
-            (self.agent().gateway().current(queue.topic), partition.unsigned_abs());
+        let topic = self.agent().gateway().current(queue.topic);
+        let index = partition.unsigned_abs();
         topic
             .is_ok_and(|it| it.partitions.get(index as usize).is_some_and(|it| it.leader.is_some()))
     }
@@ -463,7 +465,9 @@ impl HostConnection {
     /// Adds a binding, or removes it if it exists. Returns whether anything has changed.
     pub async fn set_binding(
         &self,
-        (source, key, target): (&str, &str, Target),
+        source: &str,
+        key: &str,
+        target: Target,
         arguments: Table<'_>,
         is_wanted: bool,
     ) -> Result<bool> {
@@ -499,7 +503,8 @@ impl HostConnection {
     /// The bindings that lead to a queue.
     #[must_use]
     pub fn bindings_of(&self, queue: &Queue) -> Vec<Arc<Binding>> {
-        let (image, name) = (self.agent().gateway().image(), &queue.declared.name);
+        let image = self.agent().gateway().image();
+        let name = &queue.declared.name;
         image
             .topology()
             .bindings_to(&name.host, &Target::Queue(name.local.clone()))

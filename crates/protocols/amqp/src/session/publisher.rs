@@ -103,8 +103,10 @@ impl Publisher {
 
     /// Routes a message. Returns whether a queue gets it. A message that fails gets no number.
     pub fn publish(&mut self, message: &Message<'_>) -> Result<bool> {
-        let (waiting, flow, number) = (&mut self.waiting, &self.flow, self.last + 1);
-        let is_routed = route_into((&self.connection, flow), message, move |records| {
+        let waiting = &mut self.waiting;
+        let flow = &self.flow;
+        let number = self.last + 1;
+        let is_routed = route_into(&self.connection, flow, message, move |records| {
             if waiting.back().is_none_or(|it| !it.0.has_room_for(message)) {
                 waiting.push_back((Round::of(flow.clone()), Numbers::new()));
             }
@@ -135,7 +137,8 @@ impl Publisher {
                 (store(self.connection.clone(), round, bytes).boxed().into(), numbers, bytes)
             });
         }
-        let (mut refused, mut error) = (Vec::new(), None);
+        let mut refused = Vec::new();
+        let mut error = None;
         if let Some((storing, numbers, _)) = &mut self.storing {
             let report = ready!(storing.get_mut().poll_unpin(context));
             refused.extend(
@@ -151,7 +154,8 @@ impl Publisher {
             refused.dedup();
             numbers.dedup();
             PUBLISHED.fetch_add((numbers.len() - refused.len()) as u64, Relaxed);
-            (error, self.storing) = (report.error, None);
+            error = report.error;
+            self.storing = None;
         } else if self.is_idle() {
             return Poll::Pending;
         }
@@ -164,7 +168,8 @@ impl Publisher {
 /// Adds a message to a round, with its queues. Returns false if it has none, and asks for no round then.
 /// `round` learns how many records the message takes.
 pub(crate) fn route_into<'a>(
-    (connection, flow): (&HostConnection, &Flow),
+    connection: &HostConnection,
+    flow: &Flow,
     message: &Message<'_>,
     round: impl FnOnce(usize) -> &'a mut Round,
 ) -> Result<bool> {
@@ -220,7 +225,7 @@ pub(crate) fn route_into<'a>(
         }
     };
     let delay =
-        Delay::split(image.topology(), (exchange, &keys), (message, &properties), &mut queues);
+        Delay::split(image.topology(), (exchange, &keys), message, &properties, &mut queues);
     let is_prompt = !queues.is_empty() || reply.is_some();
     let round =
         round(usize::from(is_prompt) + usize::from(delay.is_some()) + usize::from(named.is_some()));
@@ -255,14 +260,17 @@ fn named_copy(
     if message.exchange != SHARED_EXCHANGE || **connection.host() != *DEFAULT_HOST {
         return None;
     }
-    let (agent, config) = (connection.agent(), connection.agent().gateway().config());
+    let agent = connection.agent();
+    let config = connection.agent().gateway().config();
     let name = config.mqtt.name_of_key(message.key)?;
-    let (rule, who) =
-        (config.mqtt.rule_for(&name), (agent.caller().principal(), agent.caller().address(), ""));
+    let rule = config.mqtt.rule_for(&name);
+    let who = (agent.caller().principal(), agent.caller().address(), "");
     let found = agent.gateway().guard().explain_names(who, Action::Write, (&name, &rule.topic));
     let topic =
         image.topic(&rule.topic).filter(|_| !matches!(found, Decision::Rule(it) if !it.allows))?;
-    let (is_durable, is_auto_delete, arguments) = (true, false, Vec::new());
+    let is_durable = true;
+    let is_auto_delete = false;
+    let arguments = Vec::new();
     let declared = Declaration {
         name: connection.name(""),
         is_durable,
@@ -303,7 +311,8 @@ fn admit<'a, 'b>(
         )?;
     }
     if let Some((claimed, caller)) = properties.user_id.zip(connection.agent().sender()) {
-        let (claimed, user) = (String::from_utf8_lossy(claimed), caller.name());
+        let claimed = String::from_utf8_lossy(claimed);
+        let user = caller.name();
         Kind::Invalid.unless(
             claimed == user,
             format_args!("user_id property set to '{claimed}' but authenticated user was '{user}'"),

@@ -101,8 +101,8 @@ impl Receiver {
         terms: Terms,
         allowance: Allowance,
     ) -> Result<Subscription> {
-        let (queue, routing) =
-            (self.connection.queue(name, Action::Read)?, self.connection.routing().clone());
+        let queue = self.connection.queue(name, Action::Read)?;
+        let routing = self.connection.routing().clone();
         terms.selector.as_deref().map_or(Ok(()), check_selector)?;
         // The consumer would remove the messages that it means to replay.
         Kind::Invalid.unless(
@@ -119,7 +119,8 @@ impl Receiver {
         routing.remote.spawn(following::run(
             self.connection.clone(),
             self.shared.clone(),
-            (id, queue.clone()),
+            id,
+            queue.clone(),
         ));
         let attached = self.until(|state| state.attachment(id)).await;
         if let Err(error) = attached.and_then(|it| it) {
@@ -255,7 +256,8 @@ impl Receiver {
 
     /// Follows the output and runs the timers, also for a client that takes nothing. Fails once that has kept a message for too long.
     pub fn keep_time(&mut self, context: &mut Context<'_>) -> Result<()> {
-        let (mut state, gateway) = (self.shared.lock(), self.connection.agent().gateway());
+        let mut state = self.shared.lock();
+        let gateway = self.connection.agent().gateway();
         let _ = state.wait::<()>(context);
         self.follow_output(&mut state, context);
         while state.has_mail || state.has_unsettled() {
@@ -269,8 +271,8 @@ impl Receiver {
             }
             self.timer = None;
             state.park_stalled();
-            let (now, usual) =
-                (self.connection.routing().now(), gateway.config().amqp.consumer_timeout);
+            let now = self.connection.routing().now();
+            let usual = gateway.config().amqp.consumer_timeout;
             if let Some(ms) = state.broken_timeout(now, usual).map(|it| it.as_millis()) {
                 return Err(Kind::Conflict.because(format_args!("delivery acknowledgement timed out. Timeout value used: {ms} ms. The settings are x-consumer-timeout and amqp.consumer.timeout.ms")));
             }

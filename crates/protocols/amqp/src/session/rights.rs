@@ -16,7 +16,8 @@ use crate::naming::{DEFAULT_EXCHANGE, escaped_host, exchange_resource, topic_of}
 impl AmqpAgent {
     /// Whether a rule about a resource denies the action.
     fn is_denied(&self, action: Action, resource: &str) -> bool {
-        let (principal, address) = (self.caller().principal(), self.caller().address());
+        let principal = self.caller().principal();
+        let address = self.caller().address();
         let found =
             self.gateway().guard().explain(principal, address, action, Resource::topic(resource));
         matches!(found, Decision::Rule(rule) if !rule.allows)
@@ -37,9 +38,10 @@ impl AmqpAgent {
         (host, name): (&str, &str),
         resource: &str,
     ) -> bool {
-        let (guard, caller) = (self.gateway().guard(), self.caller());
+        let guard = self.gateway().guard();
+        let caller = self.caller();
         let who = (caller.principal(), caller.address());
-        guard.policy().acls().allowing_amqp(who, action, (&escaped_host(host), name)).is_some()
+        guard.policy().acls().allowing_amqp(who, action, &escaped_host(host), name).is_some()
             && !guard.is_revoked(caller)
             && !self.is_denied(action, resource)
             && !self.is_foreign(resource)
@@ -47,7 +49,8 @@ impl AmqpAgent {
 
     /// A user who has only patterns is kept out of other virtual hosts, as in RabbitMQ. Other rules need no such permission.
     pub(crate) fn may_enter(&self, host: &str) -> bool {
-        let (policy, principal) = (self.gateway().guard().policy(), self.caller().principal());
+        let policy = self.gateway().guard().policy();
+        let principal = self.caller().principal();
         let is_other = |it: &Acl| {
             it.allows
                 && it.amqp().is_none()
@@ -64,7 +67,8 @@ impl AmqpAgent {
 
     /// Fails if a policy would pass messages on to an exchange or a queue that the caller may not write.
     pub(crate) fn require_targets(&self, policy: &Policy) -> Result<()> {
-        let (host, image) = (&*policy.name.host, self.gateway().image());
+        let host = &*policy.name.host;
+        let image = self.gateway().image();
         let text = |key| policy.keys().get(key).and_then(Value::as_text);
         let letters = text("dead-letter-exchange").map(|it| (it, text("dead-letter-routing-key")));
         if let (None, Some(key)) = (letters, text("dead-letter-routing-key")) {
@@ -116,10 +120,13 @@ impl HostConnection {
     fn require(
         &self,
         action: Action,
-        (what, name, matched): (&str, &str, &str),
+        what: &str,
+        name: &str,
+        matched: &str,
         resource: fn(&str, &str) -> String,
     ) -> Result<()> {
-        let (agent, caller) = (self.agent(), self.agent().caller());
+        let agent = self.agent();
+        let caller = self.agent().caller();
         if agent.gateway().guard().is_open() {
             return Ok(());
         }
@@ -144,7 +151,8 @@ impl HostConnection {
         } else {
             ""
         };
-        let (user, action) = (caller.name(), action.name());
+        let user = caller.name();
+        let action = action.name();
         Kind::Denied.unless(
             is_allowed,
             format_args!("{verb} access to {what} {} refused for user '{user}': it lacks '{action}' on topic {resource}{cause}", self.name(name)),
@@ -179,7 +187,7 @@ impl HostConnection {
         if self.has_generated(name) && !(action == Action::Read && self.has_denied_letters(name)) {
             Ok(())
         } else {
-            self.require(action, ("queue", name, name), topic_of)
+            self.require(action, "queue", name, name, topic_of)
         }
     }
 
@@ -187,21 +195,22 @@ impl HostConnection {
     pub fn require_sending_to(&self, queue: &str) -> Result<()> {
         match self.has_generated(queue) {
             true => Ok(()),
-            false => self.require(Action::Write, ("queue", queue, DEFAULT_EXCHANGE), topic_of),
+            false => self.require(Action::Write, "queue", queue, DEFAULT_EXCHANGE, topic_of),
         }
     }
 
     /// Fails unless the client has a permission on the exchange with this name.
     pub fn require_on_exchange(&self, action: Action, name: &str) -> Result<()> {
         let matched = if name.is_empty() { DEFAULT_EXCHANGE } else { name };
-        self.require(action, ("exchange", name, matched), exchange_resource)
+        self.require(action, "exchange", name, matched, exchange_resource)
     }
 
     /// Fails unless the client may have the broker pass messages on to an exchange. The default exchange leads to every queue, so
     /// a wide rule must not open it to a user who may not write one of them.
     pub(super) fn require_detour(&self, exchange: &str) -> Result<()> {
         self.require_on_exchange(Action::Write, exchange)?;
-        let (agent, image) = (self.agent(), self.agent().gateway().image());
+        let agent = self.agent();
+        let image = self.agent().gateway().image();
         if !exchange.is_empty() || agent.gateway().guard().is_open() {
             return Ok(());
         }
@@ -224,7 +233,8 @@ impl HostConnection {
 
     /// Reading includes purging, as in RabbitMQ, unless a rule about purging denies it.
     pub(super) fn require_purging(&self, name: &str) -> Result<()> {
-        let (guard, caller) = (self.agent().gateway().guard(), self.agent().caller());
+        let guard = self.agent().gateway().guard();
+        let caller = self.agent().caller();
         let resource = format!("{PURGES}{}", topic_of(self.host(), name));
         match guard.explain(
             caller.principal(),

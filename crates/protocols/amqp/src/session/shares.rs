@@ -16,7 +16,8 @@ impl AmqpAgent {
             return Ok(());
         }
         let image = self.gateway().image();
-        let (all, [queues, exchanges, bindings]) = (image.topology(), image.topology().usage());
+        let all = image.topology();
+        let [queues, exchanges, bindings] = image.topology().usage();
         let creates_all = self.may(Action::Create, Resource::CLUSTER);
         let creates = |it: &Name, resource: fn(&str, &str) -> String| {
             creates_all || self.may_use(Action::Create, (&it.host, &it.local), resource)

@@ -136,7 +136,8 @@ fn unescaped(text: &str, version: Version) -> Result<Cow<'_, str>, Error> {
     if version == Version::V10 || !text.contains('\\') {
         return Ok(text.into());
     }
-    let (mut chars, mut plain) = (text.chars(), String::new());
+    let mut chars = text.chars();
+    let mut plain = String::new();
     while let Some(next) = chars.next() {
         plain.push(match (next == '\\').then(|| chars.next()) {
             None => next,
@@ -254,7 +255,8 @@ pub(crate) fn put_error(
     version: Version,
     Error { summary, details, receipt }: Error,
 ) {
-    let (mut frame, body) = (Writer::new(output, version, "ERROR"), Bytes::from(details + "\n"));
+    let mut frame = Writer::new(output, version, "ERROR");
+    let body = Bytes::from(details + "\n");
     receipt.into_iter().for_each(|it| _ = frame.header("receipt-id", &it));
     frame
         .header("message", summary)
@@ -274,7 +276,8 @@ mod tests {
             (b"SEND\ncontent-length:2\n\n\0\0\0", b"\0\0"),
             (b"A\n\n\0", b""),
         ] {
-            let (bytes, mut cutter) = ([frame, b"\nNEXT\n\n\0"].concat(), Cutter::default());
+            let bytes = [frame, b"\nNEXT\n\n\0"].concat();
+            let mut cutter = Cutter::default();
             assert_eq!(Cutter::default().frame_len(&bytes, 3).unwrap(), Some(frame.len()));
             assert_eq!(
                 (1..).find_map(|len| cutter

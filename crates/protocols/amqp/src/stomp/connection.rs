@@ -36,8 +36,8 @@ impl Conversation {
         outlet: Outlet,
         version: Version,
     ) -> Conversation {
-        let (mailbox, body_bytes_max) =
-            (Mailbox::default(), connection.agent().gateway().config().amqp.message_bytes_max);
+        let mailbox = Mailbox::default();
+        let body_bytes_max = connection.agent().gateway().config().amqp.message_bytes_max;
         let session = Some(
             Session::new(connection.clone(), outlet.clone(), version).run(mailbox.clone()).boxed(),
         );

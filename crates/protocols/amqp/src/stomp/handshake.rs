@@ -38,11 +38,11 @@ pub fn service(gateway: Arc<Gateway>, open_files_max: usize) -> Service {
 pub fn listen(service: &Service, gateway: Arc<Gateway>, listener: Listener, tls: Tls) {
     let counts = service.counts();
     service.listen(listener, move |stream, peer| {
-        let (gateway, counts) = (gateway.clone(), counts.clone());
+        let gateway = gateway.clone();
+        let counts = counts.clone();
         async move {
             let _stranger = gateway.guard().count_stranger(peer.ip())?;
-            let opened =
-                timeout(HANDSHAKE_TIME, open((gateway, counts), stream, peer, tls)).await?;
+            let opened = timeout(HANDSHAKE_TIME, open(gateway, counts, stream, peer, tls)).await?;
             opened
                 .inspect_err(|error| tracing::debug!(%peer, %error, "STOMP handshake failed"))
                 .ok()
@@ -51,15 +51,17 @@ pub fn listen(service: &Service, gateway: Arc<Gateway>, listener: Listener, tls:
 }
 
 async fn open(
-    (gateway, counts): (Arc<Gateway>, Arc<Counts>),
+    gateway: Arc<Gateway>,
+    counts: Arc<Counts>,
     stream: Stream,
     peer: SocketAddr,
     tls: Tls,
 ) -> io::Result<Serving> {
-    let (guard, mut entrance, mut input) =
-        (gateway.guard(), Entrance::new(FrontEnd::Amqp, peer.ip()), Input::default());
+    let guard = gateway.guard();
+    let mut entrance = Entrance::new(FrontEnd::Amqp, peer.ip());
+    let mut input = Input::default();
     let (mut stream, certified) =
-        listeners::secure_with_login(guard, (stream, &mut entrance), (tls, &[b"http/1.1"])).await?;
+        listeners::secure_with_login(guard, stream, &mut entrance, tls, &[b"http/1.1"]).await?;
     poll_fn(|context| input.poll_fill(context, &mut stream)).await?;
     if input.bytes().starts_with(b"G") {
         let config = gateway.config();
@@ -72,7 +74,8 @@ async fn open(
         };
         stream = Box::pin(websocket::accept(stream, input.take_all(), terms)).await?;
     }
-    let (mut duplex, mut cutter) = (Duplex::new(stream, input), Cutter::default());
+    let mut duplex = Duplex::new(stream, input);
+    let mut cutter = Cutter::default();
     let first = loop {
         match cutter.cut(&mut duplex.input, HEAD_BYTES_MAX).transpose() {
             Some(first) => break first,
@@ -80,7 +83,7 @@ async fn open(
         }
     };
     let connection = match first {
-        Ok(bytes) => connect((&gateway, &counts), &mut duplex, (entrance, certified), &bytes).await,
+        Ok(bytes) => connect(&gateway, &counts, &mut duplex, (entrance, certified), &bytes).await,
         Err(error) => Err(error),
     };
     Ok(match connection {
@@ -97,7 +100,8 @@ async fn open(
 }
 
 async fn connect(
-    (gateway, counts): (&Arc<Gateway>, &Counts),
+    gateway: &Arc<Gateway>,
+    counts: &Counts,
     duplex: &mut Duplex,
     proof: (Entrance, Option<Caller>),
     bytes: &[u8],
@@ -154,10 +158,9 @@ async fn connect(
         .get("host")
         .filter(|it| gateway.image().topology().has_host(it))
         .unwrap_or(DEFAULT_HOST);
-    let (connection, session) = (
-        AmqpAgent::new(Agent::new(gateway.clone(), caller, "stomp".into())).connect(host)?,
-        format!("session-{}", random_text(gateway.env())),
-    );
+    let connection =
+        AmqpAgent::new(Agent::new(gateway.clone(), caller, "stomp".into())).connect(host)?;
+    let session = format!("session-{}", random_text(gateway.env()));
     let admitted = connection.admit(Greeting::new("STOMP", connection.user())).await;
     admitted.map_err(|it| error("Too many connections", it.message))?;
     duplex.outlet().write(|output| {

@@ -74,8 +74,8 @@ pub(crate) fn properties_of(
         .iter()
         .filter(|it| !is_own(&it.0))
         .map(|(name, value)| (name.as_bytes(), Value::text(value)));
-    let (table, text): (TableBuilder, _) =
-        (others.collect(), |name| frame.get(name).map(str::as_bytes));
+    let table: TableBuilder = others.collect();
+    let text = |name| frame.get(name).map(str::as_bytes);
     let properties = Properties {
         content_type: text("content-type"),
         content_encoding: text("content-encoding"),

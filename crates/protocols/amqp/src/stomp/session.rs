@@ -54,12 +54,9 @@ enum Deferred {
 
 impl Session {
     pub(crate) fn new(connection: HostConnection, outlet: Outlet, version: Version) -> Session {
-        let (receipts, declared, reply_queues, subscribers, transactions) = Default::default();
-        let (publisher, receiver, load) = (
-            Publisher::new(connection.clone()),
-            Receiver::new(connection.clone(), outlet.clone()),
-            outlet.load(0),
-        );
+        let publisher = Publisher::new(connection.clone());
+        let receiver = Receiver::new(connection.clone(), outlet.clone());
+        let load = outlet.load(0);
         let id_prefix = format!("{:016x}-", connection.agent().gateway().env().random.next_u64());
         Session {
             id_prefix,
@@ -68,13 +65,13 @@ impl Session {
             version,
             publisher,
             load,
-            receipts,
-            declared,
-            reply_queues,
+            receipts: Default::default(),
+            declared: Default::default(),
+            reply_queues: Default::default(),
             receiver,
-            subscribers,
+            subscribers: Default::default(),
             ended: Vec::new(),
-            transactions,
+            transactions: Default::default(),
         }
     }
 
@@ -113,7 +110,8 @@ impl Session {
     /// `end` has the receipt of a DISCONNECT.
     async fn close(mut self, end: Result<Option<String>, Error>) -> Result<(), Error> {
         self.outlet.close();
-        let (stored, settled) = (self.store_unless_held().await, self.receiver.close().await);
+        let stored = self.store_unless_held().await;
+        let settled = self.receiver.close().await;
         let stored = if stored.is_ok() { self.store_all().await } else { stored };
         self.connection.close().await;
         let receipt = end?;
@@ -224,7 +222,8 @@ impl Session {
     /// A faulty frame fails the commit before any other takes effect.
     async fn commit(&mut self, frames: Vec<Deferred>, memory: Reservation) -> Result<(), Error> {
         self.store_all().await?;
-        let (mut commit, mut settlements) = (Commit::new(&self.publisher, memory), Vec::new());
+        let mut commit = Commit::new(&self.publisher, memory);
+        let mut settlements = Vec::new();
         for deferred in frames {
             match deferred {
                 Deferred::Send(bytes) => {

@@ -47,13 +47,17 @@ pub fn frame_len(bytes: &[u8]) -> Option<usize> {
 /// Reads a whole frame. Returns its channel too.
 pub fn frame(bytes: &Bytes) -> Result<(u16, Frame), Exception> {
     let mut reader = Reader(bytes);
-    let (kind, channel, mut payload) = (reader.u8()?, reader.u16()?, Reader(reader.long()?));
+    let kind = reader.u8()?;
+    let channel = reader.u16()?;
+    let mut payload = Reader(reader.long()?);
     Code::FRAME_ERROR
         .unless(reader.0 == [END], format_args!("type {kind}: invalid_frame_end_marker"))?;
     let frame = match kind {
         1 => Frame::Method((payload.u16()?, payload.u16()?), bytes.slice_ref(payload.0)),
         2 => {
-            let (class, _weight, size) = (payload.u16()?, payload.u16()?, payload.u64()?);
+            let class = payload.u16()?;
+            let _weight = payload.u16()?;
+            let size = payload.u64()?;
             Code::UNEXPECTED_FRAME.unless(
                 class == PUBLISH.0,
                 format_args!(
@@ -172,8 +176,8 @@ pub fn method(id: Id, arguments: &[u8]) -> Result<(Method<'_>, bool), Exception>
         (20, 20) => (Method::Flow { is_active: bits(it)?[0] }, false),
         (30, 10) => (Method::AccessRequest, false),
         (40, 10) => {
-            let (kind, [is_passive, is_durable, is_auto_delete, is_internal, no_wait]) =
-                (it.text()?, bits(it)?);
+            let kind = it.text()?;
+            let [is_passive, is_durable, is_auto_delete, is_internal, no_wait] = bits(it)?;
             let exchange = NewExchange {
                 name,
                 kind,
@@ -188,8 +192,10 @@ pub fn method(id: Id, arguments: &[u8]) -> Result<(Method<'_>, bool), Exception>
             (Method::DeleteExchange { name, if_unused }, no_wait)
         })?,
         (40, 30 | 40) => {
-            let (source, key, [no_wait, ..], arguments) =
-                (it.text()?, it.text()?, bits(it)?, Table::read(it)?);
+            let source = it.text()?;
+            let key = it.text()?;
+            let [no_wait, ..] = bits(it)?;
+            let arguments = Table::read(it)?;
             (
                 Method::BindExchange {
                     target: name,
@@ -213,7 +219,9 @@ pub fn method(id: Id, arguments: &[u8]) -> Result<(Method<'_>, bool), Exception>
             (Method::DeclareQueue { queue, is_passive }, no_wait)
         }
         (50, 20 | 50) => {
-            let (source, key, no_wait) = (it.text()?, it.text()?, id.1 == 20 && bits(it)?[0]);
+            let source = it.text()?;
+            let key = it.text()?;
+            let no_wait = id.1 == 20 && bits(it)?[0];
             (
                 Method::BindQueue {
                     queue: name,
@@ -233,7 +241,8 @@ pub fn method(id: Id, arguments: &[u8]) -> Result<(Method<'_>, bool), Exception>
             (Method::Qos { size: it.u32()?, count: it.u16()?, is_global: bits(it)?[0] }, false)
         }
         (60, 20) => {
-            let (tag, [_no_local, no_ack, is_exclusive, no_wait, _]) = (it.text()?, bits(it)?);
+            let tag = it.text()?;
+            let [_no_local, no_ack, is_exclusive, no_wait, _] = bits(it)?;
             (
                 Method::Consume {
                     queue: name,
@@ -248,7 +257,8 @@ pub fn method(id: Id, arguments: &[u8]) -> Result<(Method<'_>, bool), Exception>
         (60, 30) => (Method::Cancel { tag: it.text()? }, bits(it)?[0]),
         (60, 31) => (Method::CancelOk, true),
         PUBLISH => {
-            let (key, [is_mandatory, is_immediate, ..]) = (it.text()?, bits(it)?);
+            let key = it.text()?;
+            let [is_mandatory, is_immediate, ..] = bits(it)?;
             (Method::Publish { exchange: name, key, is_mandatory, is_immediate }, true)
         }
         (60, 70) => (Method::Get { queue: name, no_ack: bits(it)?[0] }, false),
@@ -258,7 +268,8 @@ pub fn method(id: Id, arguments: &[u8]) -> Result<(Method<'_>, bool), Exception>
         }
         (60, 100 | 110) => (Method::Recover { requeues: bits(it)?[0] }, id.1 == 100),
         (60, 120) => {
-            let (tag, [is_multiple, requeues, ..]) = (it.u64()?, bits(it)?);
+            let tag = it.u64()?;
+            let [is_multiple, requeues, ..] = bits(it)?;
             (Method::Nack { tag, is_multiple, requeues }, true)
         }
         (85, 10) => (Method::SelectConfirms, bits(it)?[0]),
@@ -292,8 +303,8 @@ impl Field<'_> {
 }
 
 fn begin(out: &mut Vec<u8>, kind: u8, channel: u16, size: usize) {
-    let ([high, low], [a, b, c, d]) =
-        (channel.to_be_bytes(), u32::try_from(size).unwrap_or(u32::MAX).to_be_bytes());
+    let [high, low] = channel.to_be_bytes();
+    let [a, b, c, d] = u32::try_from(size).unwrap_or(u32::MAX).to_be_bytes();
     out.extend([kind, high, low, a, b, c, d]);
 }
 
@@ -336,9 +347,11 @@ pub(super) fn put_close(
 /// `body` lies in `owner`.
 pub(super) fn put_content(
     output: &mut Output,
-    (channel, frame_bytes_max): (u16, usize),
+    channel: u16,
+    frame_bytes_max: usize,
     properties: &[u8],
-    (body, owner): (&[u8], Option<&Bytes>),
+    body: &[u8],
+    owner: Option<&Bytes>,
 ) {
     let out = output.tail();
     begin(out, 2, channel, 12 + properties.len());

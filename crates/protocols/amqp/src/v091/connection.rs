@@ -138,8 +138,8 @@ impl Conversation {
         let Some(entrance) = self.terms.bearer else {
             return self.terms.outlet.write(|it| put_method(it, 0, UPDATE_SECRET_OK, &[]));
         };
-        let (agent, token) =
-            (self.terms.connection.agent().clone(), String::from_utf8_lossy(secret).into_owned());
+        let agent = self.terms.connection.agent().clone();
+        let token = String::from_utf8_lossy(secret).into_owned();
         self.renewal = Some(Box::pin(async move {
             let guard = agent.gateway().guard();
             let caller = guard.log_in_bearer(&token, entrance).await.ok()?;
@@ -160,7 +160,8 @@ impl Conversation {
                 return Ok(());
             }
             Code::CHANNEL_ERROR.unless(id == CHANNEL_OPEN, "expected 'channel.open'")?;
-            let (count, most) = (self.channels.len(), self.terms.channels_max);
+            let count = self.channels.len();
+            let most = self.terms.channels_max;
             // A channel that closes counts until its work is done.
             let has_room = number <= most && count < 2 * usize::from(most);
             Code::NOT_ALLOWED.limit(has_room, format_args!("number of channels opened ({count}) has reached the negotiated channel_max ({most})"))?;
@@ -206,7 +207,8 @@ impl Conversation {
             .slots
             .get_mut(&number)
             .ok_or_else(|| Code::CHANNEL_ERROR.because("expected 'channel.open'"))?;
-        let (outlet, (arrived, announced)) = (&self.terms.outlet, &mut self.incomplete);
+        let outlet = &self.terms.outlet;
+        let (arrived, announced) = &mut self.incomplete;
         let publish = |method: Bytes, properties: Bytes, body: Bytes| {
             let bytes = method.len() + properties.len() + body.len();
             slot.mailbox.push(Command::Publish { method, properties, body }, outlet, bytes);
@@ -220,8 +222,8 @@ impl Conversation {
                 let most = self.terms.connection.agent().gateway().config().amqp.message_bytes_max;
                 match usize::try_from(size).ok().filter(|it| *it <= most) {
                     Some(size) => {
-                        (*arrived, *announced) =
-                            (*arrived + properties.len(), *announced + size + properties.len());
+                        *arrived += properties.len();
+                        *announced = *announced + size + properties.len();
                         Code::RESOURCE_ERROR.limit(
                             *announced <= INCOMPLETE_BYTES_MAX,
                             "the channels have begun too many large messages at once",
@@ -246,8 +248,8 @@ impl Conversation {
                 if part.len() < size && body.len() < size {
                     Content::Body { method, properties, size, body }
                 } else {
-                    (*arrived, *announced) =
-                        (*arrived - size - properties.len(), *announced - size - properties.len());
+                    *arrived = *arrived - size - properties.len();
+                    *announced = *announced - size - properties.len();
                     publish(method, properties, if body.is_empty() { part } else { body.into() })
                 }
             }
@@ -283,10 +285,10 @@ impl Protocol for Conversation {
     }
 
     fn take(&mut self, input: &mut Input) -> Result<bool, End> {
-        let (Some(len), most) = (codec::frame_len(input.bytes()), self.terms.frame_bytes_max)
-        else {
+        let Some(len) = codec::frame_len(input.bytes()) else {
             return Ok(false);
         };
+        let most = self.terms.frame_bytes_max;
         // Some clients do not count the bytes around the payload.
         Code::FRAME_ERROR.limit(
             len <= most + codec::OVERHEAD,
@@ -333,7 +335,8 @@ impl Protocol for Conversation {
         if let Some(Poll::Ready(renewed)) = self.renewal.as_mut().map(|it| it.poll_unpin(context)) {
             let refusal =
                 || Code::NOT_ALLOWED.because("New secret was refused").caused_by(UPDATE_SECRET);
-            (self.logout, self.renewal) = (renewed.ok_or_else(refusal)?, None);
+            self.logout = renewed.ok_or_else(refusal)?;
+            self.renewal = None;
             self.terms.outlet.write(|it| put_method(it, 0, UPDATE_SECRET_OK, &[]));
             self.check_login(context)?;
         }

@@ -130,9 +130,12 @@ fn kept_properties(client: Table<'_>) -> Vec<u8> {
 
 async fn negotiate(guest: &mut Guest) -> Result<Terms, Failure> {
     start(guest);
-    let (outlet, start_ok) = (guest.duplex.outlet().clone(), expect(guest, (10, 11)).await?);
+    let outlet = guest.duplex.outlet().clone();
+    let start_ok = expect(guest, (10, 11)).await?;
     let reader = &mut Reader(&start_ok);
-    let (client, mechanism, response) = (Table::read(reader)?, reader.text()?, reader.long()?);
+    let client = Table::read(reader)?;
+    let mechanism = reader.text()?;
+    let response = reader.long()?;
     let (user, password) = credentials(mechanism, response).unzip();
     let refusal = || {
         Code::ACCESS_REFUSED.because(format_args!("Login was refused using authentication mechanism {mechanism}. For details see the broker logfile."))
@@ -163,10 +166,8 @@ async fn negotiate(guest: &mut Guest) -> Result<Terms, Failure> {
         && (FRAME_BYTES_MIN..=FRAME_BYTES_MAX).contains(&frame_bytes_max);
     Code::NOT_ALLOWED.unless(is_agreed, format_args!("channel_max is at most {CHANNELS_MAX}, and frame_max is {FRAME_BYTES_MIN} to {FRAME_BYTES_MAX}"))?;
 
-    let (opening, name) = (
-        expect(guest, (10, 40)).await?,
-        client.get("connection_name").and_then(Value::as_text).unwrap_or("amqp"),
-    );
+    let opening = expect(guest, (10, 40)).await?;
+    let name = client.get("connection_name").and_then(Value::as_text).unwrap_or("amqp");
     if let Some(reason) = guest.counts.refusal_of(&caller) {
         return Err(Code::NOT_ALLOWED.because(reason).caused_by((10, 40)).into());
     }

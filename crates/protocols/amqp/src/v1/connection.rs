@@ -55,8 +55,9 @@ impl Conversation {
     }
 
     async fn close(mut self, mut duplex: Duplex, end: Option<Option<Failure>>) {
-        let (Terms { connection, outlet, .. }, is_there, mut cause) =
-            (&*self.terms, end.is_some(), end.flatten());
+        let Terms { connection, outlet, .. } = &*self.terms;
+        let is_there = end.is_some();
+        let mut cause = end.flatten();
         self.mailboxes.drain().for_each(|(_, it)| it.push(None, outlet, 0));
         let finishing = async {
             while let Some(outcome) = self.sessions.next().await {

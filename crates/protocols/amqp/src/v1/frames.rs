@@ -41,7 +41,10 @@ pub fn frame_len(bytes: &[u8]) -> Option<usize> {
 /// The channel of a whole frame, and its body. That of a heartbeat is empty.
 pub fn frame(bytes: &[u8]) -> Result<(u16, &[u8]), Malformed> {
     let mut reader = Reader(bytes);
-    let (_size, words, _kind, channel) = (reader.u32()?, reader.u8()?, reader.u8()?, reader.u16()?);
+    let _size = reader.u32()?;
+    let words = reader.u8()?;
+    let _kind = reader.u8()?;
+    let channel = reader.u16()?;
     reader.bytes(
         4 * usize::from(
             words.checked_sub(2).ok_or(Malformed("a frame's body begins in its header"))?,
@@ -57,7 +60,8 @@ pub(super) fn put_frame(
     performative: &Value<'_>,
     payload_len: usize,
 ) {
-    let (out, [high, low]) = (output.tail(), channel.to_be_bytes());
+    let out = output.tail();
+    let [high, low] = channel.to_be_bytes();
     let start = out.len();
     out.extend([0, 0, 0, 0, 2, (performative.code() >= Some(SASL_MECHANISMS)).into(), high, low]);
     performative.write(out);

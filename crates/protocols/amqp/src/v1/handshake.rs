@@ -108,8 +108,8 @@ pub(crate) async fn open(mut guest: Guest, header: [u8; 8]) -> io::Result<Servin
             .into_iter()
             .filter(|_| connection.is_err()),
     );
-    let (container, idle) =
-        (format!("walser-{}", guest.gateway.node()), Duration::from_secs(HEARTBEAT_SECONDS.into()));
+    let container = format!("walser-{}", guest.gateway.node());
+    let idle = Duration::from_secs(HEARTBEAT_SECONDS.into());
     let ours = [
         Value::Text(&container),
         Value::Null,

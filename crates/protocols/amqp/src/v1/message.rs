@@ -44,10 +44,12 @@ pub struct Received<'a> {
 impl<'a> Received<'a> {
     /// Reads all sections but the body.
     pub fn parse(payload: &'a [u8]) -> Result<Received<'a>, Malformed> {
-        let (mut reader, mut message, mut last) =
-            (Reader(payload), Received { sections: vec![IS_ENCODED], ..Received::default() }, 0);
+        let mut reader = Reader(payload);
+        let mut message = Received { sections: vec![IS_ENCODED], ..Received::default() };
+        let mut last = 0;
         while !reader.0.is_empty() {
-            let (rest, code) = (reader.0, descriptor(&mut reader)?);
+            let rest = reader.0;
+            let code = descriptor(&mut reader)?;
             let (kind, content) = skip(&mut reader)?;
             let section = rest.get(..rest.len() - reader.0.len()).unwrap_or_default();
             if !(HEADER..=FOOTER).contains(&code) || code < last || (code == last && code < DATA) {
@@ -68,10 +70,12 @@ impl<'a> Received<'a> {
                 (APPLICATION, _) => message.application = read()?,
                 _ if last >= DATA => {}
                 (DATA, 0xa0 | 0xb0) if reader.0.is_empty() => {
-                    (message.sections[0], message.body) = (IS_DATA, content);
+                    message.sections[0] = IS_DATA;
+                    message.body = content;
                 }
                 (VALUE, 0xa1 | 0xb1) if reader.0.is_empty() => {
-                    (message.sections[0], message.body) = (IS_TEXT, content);
+                    message.sections[0] = IS_TEXT;
+                    message.body = content;
                 }
                 _ => message.body = rest,
             }
@@ -105,7 +109,9 @@ impl<'a> Received<'a> {
         origin: Option<&str>,
         now_ms: i64,
     ) -> Message<'b> {
-        let (header, own, mut table) = (&self.header, &self.properties, TableBuilder::default());
+        let header = &self.header;
+        let own = &self.properties;
+        let mut table = TableBuilder::default();
         origin.into_iter().for_each(|it| _ = table.put(ORIGIN, fields::Value::text(it)));
         for [name, value] in self.application.entries() {
             name.text()
@@ -114,8 +120,9 @@ impl<'a> Received<'a> {
                 .into_iter()
                 .for_each(|(name, value)| _ = table.put(name, value));
         }
-        let (id, correlation, reply_to) =
-            (id_of(own.at(0)), id_of(own.at(5)), own.at(4).text().map(address::queue_of));
+        let id = id_of(own.at(0));
+        let correlation = id_of(own.at(5));
+        let reply_to = own.at(4).text().map(address::queue_of);
         let ttl = header.at(2).number::<u32>().map(|it| it.to_string());
         fn short(text: Option<&str>) -> Option<&[u8]> {
             text.map(str::as_bytes).filter(|it| it.len() <= u8::MAX.into())
@@ -232,7 +239,8 @@ fn value_of(field: fields::Value<'_>) -> Option<Value<'_>> {
 /// The payload of a delivery up to the bytes of its body. `failures` are its earlier deliveries.
 #[must_use]
 pub fn head_of(message: &Message<'_>, failures: u32, is_first: bool) -> Vec<u8> {
-    let (properties, mut out) = (message.parsed(), Vec::with_capacity(256));
+    let properties = message.parsed();
+    let mut out = Vec::with_capacity(256);
     let ttl = properties.expiration.and_then(|it| str::from_utf8(it).ok()?.parse().ok());
     let header = [
         Value::Bool(properties.delivery_mode == Some(2)),
@@ -294,7 +302,8 @@ fn put_annotations<'a>(
         }
     };
     ours.extend(headers_of(properties).filter(|it| is_shown(it.0)));
-    let (mut entries, mut reader) = (Vec::new(), Reader(sections.unwrap_or_default()));
+    let mut entries = Vec::new();
+    let mut reader = Reader(sections.unwrap_or_default());
     let rest = match descriptor(&mut reader)
         .ok()
         .filter(|it| *it == ANNOTATIONS)

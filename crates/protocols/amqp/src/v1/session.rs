@@ -91,38 +91,25 @@ fn required(frame: &Value<'_>, place: usize) -> Result<u32, Failure> {
 
 impl Session {
     pub(super) fn new(terms: Arc<Terms>, channel: u16) -> Session {
-        let (
-            next_incoming,
-            next_outgoing,
-            window,
-            links,
-            pending,
-            handles,
-            sending,
-            transactions,
-            last_transaction,
-        ) = Default::default();
-        let (publisher, receiver, load) = (
-            Publisher::new(terms.connection.clone()),
-            Receiver::new(terms.connection.clone(), terms.outlet.clone()),
-            terms.outlet.load(0),
-        );
+        let publisher = Publisher::new(terms.connection.clone());
+        let receiver = Receiver::new(terms.connection.clone(), terms.outlet.clone());
+        let load = terms.outlet.load(0);
         Session {
             terms,
             channel,
-            next_incoming,
-            next_outgoing,
-            window,
-            links,
+            next_incoming: Default::default(),
+            next_outgoing: Default::default(),
+            window: Default::default(),
+            links: Default::default(),
             publisher,
             load,
-            pending,
+            pending: Default::default(),
             receiver,
-            handles,
-            sending,
+            handles: Default::default(),
+            sending: Default::default(),
             withheld: None,
-            transactions,
-            last_transaction,
+            transactions: Default::default(),
+            last_transaction: Default::default(),
         }
     }
 
@@ -192,7 +179,8 @@ impl Session {
         if end.is_err() {
             self.terms.outlet.close();
         }
-        let (stored, settled) = (self.store_unless_held().await, self.receiver.close().await);
+        let stored = self.store_unless_held().await;
+        let settled = self.receiver.close().await;
         let stored = if stored.is_ok() { self.store_all().await } else { stored };
         for queue in std::mem::take(&mut self.links).into_values().filter_map(|it| it.temporary) {
             self.terms.connection.discard(&queue).await?;
@@ -257,7 +245,8 @@ impl Session {
         if let Some(link) =
             self.links.get_mut(&handle).filter(|it| !matches!(it.role, Role::Detached))
         {
-            (link.role, link.durable) = (Role::Detached, None);
+            link.role = Role::Detached;
+            link.durable = None;
             self.send(DETACH, [Value::uint(handle), Value::Bool(true), why.value()]);
         }
     }

@@ -144,10 +144,8 @@ impl<'a> Value<'a> {
     }
 
     fn items(bytes: &'a [u8], code: u8, depth: usize) -> Result<Vec<Value<'a>>, Malformed> {
-        let (reader, depth) = (
-            &mut Reader(bytes),
-            depth.checked_sub(1).ok_or(Malformed("a value is nested too deeply"))?,
-        );
+        let reader = &mut Reader(bytes);
+        let depth = depth.checked_sub(1).ok_or(Malformed("a value is nested too deeply"))?;
         let count = if code & 0x10 == 0 { reader.u8()?.into() } else { reader.u32()? };
         if usize::try_from(count).ok().is_none_or(|it| it > reader.0.len()) {
             return Err(Malformed("a list has more items than bytes"));
@@ -333,8 +331,8 @@ mod tests {
             Value::symbols(&["a", "b"]),
             Value::Bool(false),
         ];
-        let (value, mut bytes) =
-            (Value::composite(SELECTOR, Vec::from_iter(numbers.chain(others))), Vec::new());
+        let value = Value::composite(SELECTOR, Vec::from_iter(numbers.chain(others)));
+        let mut bytes = Vec::new();
         value.write(&mut bytes);
         assert_eq!(Value::read(&mut Reader(&bytes)), Ok(value));
     }

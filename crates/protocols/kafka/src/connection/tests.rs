@@ -274,7 +274,8 @@ async fn a_fetch_behind_a_produce_that_waits_comes_after_it() {
     let node = Node::start().await;
     let mut stream = node.connect().await;
     for round in 0..50 {
-        let (first, second) = (2 * round, 2 * round + 1);
+        let first = 2 * round;
+        let second = 2 * round + 1;
         let offset = i64::from(round);
         stream
             .write_all(&[produce(first, b"v"), long_poll(second, offset)].concat())

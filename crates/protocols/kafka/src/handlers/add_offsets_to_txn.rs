@@ -22,8 +22,8 @@ const FENCED_SINCE: i16 = 2;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AddOffsetsToTxnRequest) -> Reply {
     let broker = shared.broker.clone();
-    let (transactional_id, group) =
-        (request.transactional_id.to_string(), request.group_id.to_string());
+    let transactional_id = request.transactional_id.to_string();
+    let group = request.group_id.to_string();
     let producer = Producer {
         id: ProducerId(request.producer_id),
         epoch: ProducerEpoch(request.producer_epoch),

@@ -30,7 +30,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AlterConfigsRequ
         };
         altered.take_up(resource.resource_type, &resource.resource_name, wish);
     }
-    let (broker, validate_only) = (shared.broker.clone(), request.validate_only);
+    let broker = shared.broker.clone();
+    let validate_only = request.validate_only;
     Reply::later(async move {
         let outcomes = altered.carry_out(&broker, validate_only).await;
         let responses = outcomes.into_iter().map(|(resource_type, resource_name, outcome)| {

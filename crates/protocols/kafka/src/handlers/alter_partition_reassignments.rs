@@ -34,8 +34,8 @@ pub(crate) fn handle(
     Reply::later(async move {
         let allow_replication_factor_change = request.allow_replication_factor_change;
         let outcome = broker.cluster().reassign(&wishes, allow_replication_factor_change).await;
-        let (error_code, error_message) =
-            (outcome.code().number(), outcome.as_ref().err().and_then(text));
+        let error_code = outcome.code().number();
+        let error_message = outcome.as_ref().err().and_then(text);
         // The Java client reports an error of the whole only for partitions that the response has.
         let failed = std::iter::repeat((error_code, error_message.clone()));
         let answers = outcome.unwrap_or_default().into_iter();

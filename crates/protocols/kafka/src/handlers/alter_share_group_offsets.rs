@@ -24,8 +24,11 @@ pub(crate) fn handle(
     call: Call,
     request: AlterShareGroupOffsetsRequest,
 ) -> Reply {
-    let (broker, group) = (shared.broker.clone(), request.group_id.detach());
-    let (image, mut starts, mut topics) = (broker.image(), BTreeMap::new(), Vec::new());
+    let broker = shared.broker.clone();
+    let group = request.group_id.detach();
+    let image = broker.image();
+    let mut starts = BTreeMap::new();
+    let mut topics = Vec::new();
     for asked in &request.topics {
         let topic = image.topic(&asked.topic_name);
         let topic_id = topic.map(|topic| topic.id.0).unwrap_or_default();

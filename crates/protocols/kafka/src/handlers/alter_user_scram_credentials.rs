@@ -27,7 +27,8 @@ pub(crate) fn handle(
     call: Call,
     request: AlterUserScramCredentialsRequest,
 ) -> Reply {
-    let (broker, ends_logins) = (shared.broker.clone(), request.ends_logins);
+    let broker = shared.broker.clone();
+    let ends_logins = request.ends_logins;
     let items = by_user(&request)
         .iter()
         .map(|(user, wishes)| item(&broker, user, wishes, ends_logins))
@@ -64,7 +65,8 @@ fn by_user(request: &AlterUserScramCredentialsRequest) -> BTreeMap<&str, Vec<Wis
 }
 
 fn item(broker: &Broker, user: &str, wishes: &[Wish<'_>], ends_logins: bool) -> Item {
-    let (mut seen, mut changes) = (BTreeSet::new(), Vec::new());
+    let mut seen = BTreeSet::new();
+    let mut changes = Vec::new();
     for (mechanism, new) in wishes {
         let unknown =
             || Fault::new(ErrorCode::UnsupportedSaslMechanism, "The SCRAM mechanism is unknown.");

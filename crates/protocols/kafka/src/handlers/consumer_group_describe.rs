@@ -24,7 +24,8 @@ pub(crate) fn handle(
     request: ConsumerGroupDescribeRequest,
 ) -> Reply {
     let outcomes = describe(&shared.broker, Kind::Consumer, &request.group_ids);
-    let (image, operations) = (shared.broker.image(), request.include_authorized_operations);
+    let image = shared.broker.image();
+    let operations = request.include_authorized_operations;
     Reply::later(async move {
         let groups = outcomes.await.into_iter().map(|(group_id, outcome)| {
             described!(group_id, outcome, operations, |group| {

@@ -21,7 +21,8 @@ pub(crate) fn handle(
     call: Call,
     request: CreateDelegationTokenRequest,
 ) -> Reply {
-    let (broker, caller) = (shared.broker.clone(), call.caller(&shared.broker));
+    let broker = shared.broker.clone();
+    let caller = call.caller(&shared.broker);
     let owner = owner(&request, &caller);
     let renewers = request
         .renewers
@@ -41,9 +42,11 @@ pub(crate) fn handle(
                 (it.token_requester_principal_type, it.token_requester_principal_name) =
                     split(&token.requester);
             }
-            (it.issue_timestamp_ms, it.expiry_timestamp_ms) = (token.issued_ms, token.expires_ms);
+            it.issue_timestamp_ms = token.issued_ms;
+            it.expiry_timestamp_ms = token.expires_ms;
             it.max_timestamp_ms = token.expires_ms_max;
-            (it.token_id, it.hmac) = (token.id.into(), secret.expose().to_vec().into());
+            it.token_id = token.id.into();
+            it.hmac = secret.expose().to_vec().into();
         }
         call.answer(&it)
     })

@@ -32,7 +32,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreatePartitions
             result(name.detach(), Err(fault))
         })
         .collect();
-    let (broker, validate_only) = (shared.broker.clone(), request.validate_only);
+    let broker = shared.broker.clone();
+    let validate_only = request.validate_only;
     Reply::later(async move {
         let names: Vec<Str> = wanted.iter().map(|topic| Str::from(&topic.name)).collect();
         let outcomes = broker.replicas().grow_topics(wanted, validate_only).await;

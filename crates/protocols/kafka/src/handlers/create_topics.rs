@@ -57,7 +57,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreateTopicsRequ
         let fault = Fault::invalid_request("Duplicate topic name.");
         results.push(refused(name.detach(), fault));
     }
-    let (broker, validate_only) = (shared.broker.clone(), request.validate_only);
+    let broker = shared.broker.clone();
+    let validate_only = request.validate_only;
     Reply::later(async move {
         let asked: Vec<_> =
             wanted.iter().map(|topic| (topic.name.clone(), topic.configs.clone())).collect();

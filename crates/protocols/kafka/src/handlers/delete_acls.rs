@@ -27,7 +27,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DeleteAclsReques
         // A rule that was just added through another node must not survive.
         let policy = broker.accounts().newest_policy().await.map_err(|error| Fault::of(&error));
         let mut left: Vec<&Acl> = policy.iter().flat_map(|policy| policy.acls().iter()).collect();
-        let (mut items, mut shown) = (Vec::new(), Vec::new());
+        let mut items = Vec::new();
+        let mut shown = Vec::new();
         for filter in filters {
             let filter = policy.clone().and(filter);
             let selected = filter

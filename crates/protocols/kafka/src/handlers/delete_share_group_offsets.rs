@@ -20,7 +20,8 @@ pub(crate) fn handle(
     call: Call,
     request: DeleteShareGroupOffsetsRequest,
 ) -> Reply {
-    let (broker, group) = (shared.broker.clone(), request.group_id.detach());
+    let broker = shared.broker.clone();
+    let group = request.group_id.detach();
     let names: BTreeSet<String> =
         request.topics.iter().map(|it| it.topic_name.to_string()).collect();
     Reply::later(async move {

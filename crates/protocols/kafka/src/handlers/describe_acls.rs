@@ -28,7 +28,8 @@ fn find(broker: &Broker, it: &DescribeAclsRequest) -> Result<Vec<DescribeAclsRes
     )?;
     let mut found: Vec<DescribeAclsResource> = Vec::new();
     for acl in broker.guard().policy().acls().iter().filter(|acl| filter.selects(acl)) {
-        let (resource_type, (pattern_type, permission_type)) = (acl.kind.number(), types(acl));
+        let resource_type = acl.kind.number();
+        let (pattern_type, permission_type) = types(acl);
         let rule = AclDescription {
             principal: acl.principal.as_str().into(),
             host: acl.host.as_str().into(),

@@ -28,7 +28,8 @@ pub(crate) fn handle(
 ) -> Reply {
     let broker = shared.broker.clone();
     Reply::later(async move {
-        let (mut groups, mut seen) = (Vec::new(), HashSet::new());
+        let mut groups = Vec::new();
+        let mut seen = HashSet::new();
         for asked in &request.groups {
             if !seen.insert(&*asked.group_id) {
                 continue;
@@ -63,7 +64,8 @@ async fn describe(broker: &Broker, asked: &Asked) -> Result<Vec<Topic>, Fault> {
     let unknown =
         |partition_index| Partition { partition_index, start_offset: -1, ..Partition::default() };
     let known = described.into_iter().map(|(state, lag)| {
-        let (start_offset, leader_epoch) = (state.start_field(), state.leader_epoch.0);
+        let start_offset = state.start_field();
+        let leader_epoch = state.leader_epoch.0;
         let lag = lag.unwrap_or(-1);
         (state.id, Partition { start_offset, leader_epoch, lag, ..unknown(state.id.partition) })
     });

@@ -38,7 +38,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EndTxnRequest) -
         checked: None,
         fresh: None,
     });
-    let (broker, id) = (shared.broker.clone(), request.transactional_id.detach());
+    let broker = shared.broker.clone();
+    let id = request.transactional_id.detach();
     Reply::later(async move {
         let reply = broker.transactions().transaction(end).await;
         if let TransactionReply::End(Ok(producer)) = reply {

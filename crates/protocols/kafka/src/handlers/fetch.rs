@@ -183,14 +183,16 @@ impl Reader {
         if !pass.needs_disk {
             return Ok(pass);
         }
-        let (broker, plan) = (self.broker.clone(), self.plan.clone());
+        let broker = self.broker.clone();
+        let plan = self.plan.clone();
         let run = move || Pass::run(&broker, &plan, limits, Wait::ForDisk);
         self.broker.cold_reads().run(run).await
     }
 
     async fn long_poll(&self, first: Pass, wait: Duration) -> io::Result<Pass> {
-        let (mut seen, mut downloads, unknown) =
-            (first.watermarks(), first.downloads(), first.unknown);
+        let mut seen = first.watermarks();
+        let mut downloads = first.downloads();
+        let unknown = first.unknown;
         drop(first);
         let enough = async {
             loop {
@@ -207,7 +209,8 @@ impl Reader {
                 if pass.suffices(self.limits) || pass.unknown > unknown {
                     return Ok(pass);
                 }
-                (seen, downloads) = (pass.watermarks(), pass.downloads());
+                seen = pass.watermarks();
+                downloads = pass.downloads();
             }
         };
         match env::clock::timeout(wait, enough).await {
@@ -232,7 +235,8 @@ fn answer(shared: &Shared, call: &Call, plan: &Plan, pass: Pass, limits: Limits)
             let leaders = new_leaders.get_or_insert_with(|| NewLeaders::new(shared));
             let topic = TopicRef::Id(TopicId(wanted.topic.id));
             if let Some(leader) = leaders.of(topic, wanted.partition, data.error_code) {
-                let (leader_id, leader_epoch) = (leader.id, leader.epoch);
+                let leader_id = leader.id;
+                let leader_epoch = leader.epoch;
                 data.current_leader = LeaderIdAndEpoch { leader_id, leader_epoch };
             }
         }

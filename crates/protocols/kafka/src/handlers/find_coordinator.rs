@@ -45,7 +45,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FindCoordinatorR
             return Reply::Now(answer(&call, coordinators.collect()));
         }
     };
-    let (broker, via) = (shared.broker.clone(), shared.listener.clone());
+    let broker = shared.broker.clone();
+    let via = shared.listener.clone();
     if broker.image().topic(topic).is_some() {
         return Reply::Now(
             answer(&call, locate(&broker, &via, topic, keys)).last_if_isolated(&broker),

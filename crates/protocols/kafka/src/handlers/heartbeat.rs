@@ -20,8 +20,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: HeartbeatRequest
         instance_id: name(request.group_instance_id),
         generation: request.generation_id,
     };
-    let (broker, ids) =
-        (shared.broker.clone(), (request.group_id.detach(), request.member_id.detach()));
+    let broker = shared.broker.clone();
+    let ids = (request.group_id.detach(), request.member_id.detach());
     Reply::later(async move {
         let error = match broker.groups().request(GroupRequest::Heartbeat(beat)).await {
             GroupReply::Heartbeat(outcome) => outcome.code(),

@@ -68,7 +68,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: InitProducerIdRe
 
 fn transactional(request: &InitProducerIdRequest) -> Option<InitRequest> {
     let transactional_id = request.transactional_id.as_deref()?.to_owned();
-    let (id, epoch) = (ProducerId(request.producer_id), ProducerEpoch(request.producer_epoch));
+    let id = ProducerId(request.producer_id);
+    let epoch = ProducerEpoch(request.producer_epoch);
     Some(InitRequest {
         transactional_id,
         timeout_ms: request.transaction_timeout_ms,

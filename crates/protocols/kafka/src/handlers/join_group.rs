@@ -37,7 +37,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: JoinGroupRequest
         return Reply::Now(call.answer(&response));
     }
     let join = join(shared, &call, request);
-    let (broker, group) = (shared.broker.clone(), join.group_id.clone());
+    let broker = shared.broker.clone();
+    let group = join.group_id.clone();
     Reply::later(async move {
         let response = match broker.groups().request(GroupRequest::Join(join)).await {
             GroupReply::Join(Ok(joined)) => {

@@ -34,7 +34,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: LeaveGroupReques
     };
     let named = members.clone();
     let leave = LeaveRequest { group_id: request.group_id.to_string(), members };
-    let (broker, group) = (shared.broker.clone(), leave.group_id.clone());
+    let broker = shared.broker.clone();
+    let group = leave.group_id.clone();
     Reply::later(async move {
         let (mut error, left) = match broker.groups().request(GroupRequest::Leave(leave)).await {
             GroupReply::Leave(Ok(left)) => (ErrorCode::None, left),

@@ -40,12 +40,11 @@ const SEARCHES_AT_ONCE: usize = 16;
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListOffsetsRequest) -> Reply {
     let doubled = doubled(&request.topics);
     let isolation = super::fetch::isolation(request.isolation_level);
-    let (mut response, mut searches) = (ListOffsetsResponse::default(), Vec::new());
+    let mut response = ListOffsetsResponse::default();
+    let mut searches = Vec::new();
     for asked in &request.topics {
-        let (topic, mut partitions) = (
-            shared.broker.topic(TopicRef::Name(&asked.name)),
-            Vec::with_capacity(asked.partitions.len()),
-        );
+        let topic = shared.broker.topic(TopicRef::Name(&asked.name));
+        let mut partitions = Vec::with_capacity(asked.partitions.len());
         for partition in &asked.partitions {
             let index = partition.partition_index;
             let at = match doubled.contains(&(&asked.name, index)) {
@@ -73,10 +72,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListOffsetsReque
         return Reply::Now(call.answer(&response));
     }
     response.topics.iter_mut().for_each(|it| it.name = it.name.detach());
-    let (replicas, asked) = (
-        shared.broker.replicas().clone(),
-        u64::try_from(request.timeout_ms).ok().filter(|it| *it > 0),
-    );
+    let replicas = shared.broker.replicas().clone();
+    let asked = u64::try_from(request.timeout_ms).ok().filter(|it| *it > 0);
     Reply::later(async move {
         let searches = Vec::from_iter(searches.into_iter().map(|(place, partition, at)| {
             let replicas = replicas.clone();

@@ -37,7 +37,8 @@ fn show<'a>(
     numbers: impl Iterator<Item = &'a i32>,
 ) -> Option<OngoingTopicReassignment> {
     let ongoing = |number: &i32| {
-        let (moving, partition) = (topic.reassignments.get(number)?, topic.partition(*number)?);
+        let moving = topic.reassignments.get(number)?;
+        let partition = topic.partition(*number)?;
         let without = |others: &[NodeId]| {
             partition
                 .replicas

@@ -74,7 +74,8 @@ pub(super) fn named_topics(
 
 /// The active and the standby tasks of an assignment, by subtopology.
 pub(super) fn tasks<T>(units: &Units, show: fn(Str, Vec<i32>) -> T) -> (Vec<T>, Vec<T>) {
-    let (mut active, mut standby) = (Vec::new(), Vec::new());
+    let mut active = Vec::new();
+    let mut standby = Vec::new();
     for (source, partitions) in Unit::by_source(units) {
         match source {
             Source::Active(id) => active.push(show(text(id), partitions)),

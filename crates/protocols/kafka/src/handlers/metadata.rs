@@ -65,13 +65,13 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: MetadataRequest)
     let image = broker.image();
     let missing = if may_create { missing(&image, &asked) } else { Vec::new() };
     if missing.is_empty() {
-        return Reply::Now(answer(&call, (shared, &image), &asked, terms, &NotCreated::new()));
+        return Reply::Now(answer(&call, shared, &image, &asked, terms, &NotCreated::new()));
     }
     let shared = shared.clone();
     let asked = asked.detach();
     Reply::later(async move {
         let not_created = create(&shared.broker, missing).await;
-        answer(&call, (&shared, &shared.broker.image()), &asked, terms, &not_created)
+        answer(&call, &shared, &shared.broker.image(), &asked, terms, &not_created)
     })
 }
 
@@ -166,7 +166,8 @@ fn note(not_created: &mut NotCreated, name: &str, error: ErrorCode) {
 
 fn answer(
     call: &Call,
-    (shared, image): (&Shared, &Image),
+    shared: &Shared,
+    image: &Image,
     asked: &Asked,
     terms: Terms,
     not_created: &NotCreated,

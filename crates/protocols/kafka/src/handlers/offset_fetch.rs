@@ -96,7 +96,8 @@ impl Draft {
         require_stable: bool,
     ) -> Draft {
         let group_id = asked.group_id.to_string();
-        let (mut topics, mut open) = (Vec::new(), Vec::new());
+        let mut topics = Vec::new();
+        let mut open = Vec::new();
         let wanted = asked.topics.as_ref().map(|listed| {
             let mut wanted = Vec::with_capacity(listed.len());
             for topic in listed {

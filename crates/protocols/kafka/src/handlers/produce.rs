@@ -77,7 +77,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ProduceRequest) 
     let doubtful = vetting::doubtful(&shared.broker, call.version, &request);
     match Joining::of(shared, &call, &request) {
         Ok(None) if doubtful.is_empty() => {
-            append_all(shared, call, request, acks, (&Admissions::default(), &Refusals::new()))
+            append_all(shared, call, request, acks, &Admissions::default(), &Refusals::new())
         }
         // Later requests of the connection wait, so that batches stay in order.
         Ok(joining) => {
@@ -88,7 +88,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ProduceRequest) 
                     Some(joining) => joining.ask(&shared.broker).await,
                     None => Admissions::default(),
                 };
-                match append_all(&shared, call, request, acks, (&admissions, &refusals)) {
+                match append_all(&shared, call, request, acks, &admissions, &refusals) {
                     Reply::Now(answer) => answer,
                     Reply::Later(parked) => parked.future.await,
                     Reply::Nothing | Reply::Upgrade(_) => Answer::default(),
@@ -105,7 +105,8 @@ fn append_all(
     call: Call,
     request: ProduceRequest,
     acks: Acks,
-    (admissions, refusals): (&Admissions, &Refusals),
+    admissions: &Admissions,
+    refusals: &Refusals,
 ) -> Reply {
     let is_cut_off = shared.broker.member().is_cut_off();
     let mut pending = SmallVec::<[Pending; 1]>::new();
@@ -136,7 +137,8 @@ fn append_all(
                     let outcome = match records::batch::has_reserved_producer(batches) {
                         true => Err(reserved_producer()),
                         false => match shared.new_producers.refusal(
-                            (&shared.broker, &call),
+                            &shared.broker,
+                            &call,
                             &partition,
                             batches,
                         ) {
@@ -155,9 +157,11 @@ fn append_all(
                     }
                     let response = accepted(part, &appended);
                     if log.high_watermark() < appended.acknowledged_at {
-                        let (end, epoch) = (appended.acknowledged_at, appended.epoch);
+                        let end = appended.acknowledged_at;
+                        let epoch = appended.epoch;
                         let acknowledgement = Acknowledgement::of(log, end, epoch, acks);
-                        let (topic, partition) = (topic_at, partition_at);
+                        let topic = topic_at;
+                        let partition = partition_at;
                         pending.push(Pending { topic, partition, acknowledgement });
                     }
                     response
@@ -261,7 +265,8 @@ fn name_new_leaders(shared: &Shared, call: &Call, response: &mut ProduceResponse
         };
         for part in &mut topic.partition_responses {
             if let Some(leader) = leaders.of(named, part.index, part.error_code) {
-                let (leader_id, leader_epoch) = (leader.id, leader.epoch);
+                let leader_id = leader.id;
+                let leader_epoch = leader.epoch;
                 part.current_leader = LeaderIdAndEpoch { leader_id, leader_epoch };
             }
         }

@@ -144,7 +144,8 @@ fn answer(
     settled: BTreeMap<QueueId, Result<(), Fault>>,
     fetched: Fetched,
 ) -> Answer {
-    let (mut partitions, mut files) = (BTreeMap::<QueueId, PartitionData>::new(), Vec::new());
+    let mut partitions = BTreeMap::<QueueId, PartitionData>::new();
+    let mut files = Vec::new();
     for (id, outcome) in settled {
         let data = partitions.entry(id).or_default();
         (data.acknowledge_error_code, data.acknowledge_error_message) = Fault::fields(outcome);
@@ -195,7 +196,8 @@ fn fill(
             pieces.push(Piece::Bytes(bytes));
             continue;
         }
-        let (token, len) = (files.len().try_into().ok()?, region.len.try_into().ok()?);
+        let token = files.len().try_into().ok()?;
+        let len = region.len.try_into().ok()?;
         pieces.push(Piece::External { token, len });
         files.push(FilePiece { region, in_memory: 0, read: Bytes::new() });
     }

@@ -68,7 +68,8 @@ impl<'a> Acknowledgements<'a> {
         consumer: &Consumer,
         may_renew: bool,
     ) -> impl Future<Output = BTreeMap<QueueId, Result<(), Fault>>> + Send + use<> {
-        let (mut outcomes, mut waiting) = (BTreeMap::new(), Vec::new());
+        let mut outcomes = BTreeMap::new();
+        let mut waiting = Vec::new();
         for (id, batches) in self.0 {
             match settlements(&batches, may_renew) {
                 Ok(settlements)
@@ -106,7 +107,9 @@ fn is_denied_letters(broker: &Broker, call: &Call, consumer: &Consumer) -> bool 
 }
 
 fn settlements(batches: &[Batch<'_>], may_renew: bool) -> Result<Vec<Settlement>, &'static str> {
-    let (mut all, mut at, mut records) = (Vec::<Settlement>::new(), Offset::ZERO, 0);
+    let mut all = Vec::<Settlement>::new();
+    let mut at = Offset::ZERO;
+    let mut records = 0;
     for &(first, last, types) in batches {
         if first < at.0 || last < first || last == i64::MAX {
             return Err("Acknowledgement batches have to ascend without overlap.");

@@ -22,7 +22,8 @@ pub(crate) fn handle(
     request: ShareGroupDescribeRequest,
 ) -> Reply {
     let outcomes = describe(&shared.broker, Kind::Share, &request.group_ids);
-    let (image, operations) = (shared.broker.image(), request.include_authorized_operations);
+    let image = shared.broker.image();
+    let operations = request.include_authorized_operations;
     Reply::later(async move {
         let groups = outcomes.await.into_iter().map(|(group_id, outcome)| {
             described!(group_id, outcome, operations, |group| {

@@ -20,7 +20,8 @@ pub(crate) fn handle(
     call: Call,
     request: ShareGroupHeartbeatRequest,
 ) -> Reply {
-    let (broker, member_id) = (shared.broker.clone(), request.member_id.detach());
+    let broker = shared.broker.clone();
+    let member_id = request.member_id.detach();
     let heartbeat = Box::new(Heartbeat {
         rack_id: request.rack_id.as_ref().map(copy),
         topics: request.subscribed_topic_names.as_deref().map(copies),

@@ -57,7 +57,8 @@ pub(super) async fn carry_out(
     operation: StateOperation,
     queues: Vec<Option<QueueState>>,
 ) -> Vec<StateOutcome> {
-    let (count, mut seen) = (queues.len(), HashSet::new());
+    let count = queues.len();
+    let mut seen = HashSet::new();
     let valid: Vec<_> =
         queues.into_iter().flatten().filter(|queue| seen.insert(queue.id)).collect();
     if valid.len() < count {

@@ -61,7 +61,8 @@ fn topology(topology: &managed::Topology) -> Topology {
 }
 
 fn member(member: &MemberDescription) -> Member {
-    let (profile, process) = (&member.profile, &member.profile.process);
+    let profile = &member.profile;
+    let process = &member.profile.process;
     let endpoint = process.endpoint.as_ref();
     Member {
         member_id: text(&member.id),

@@ -28,7 +28,8 @@ pub(crate) fn handle(
     call: Call,
     request: StreamsGroupHeartbeatRequest,
 ) -> Reply {
-    let (broker, member_id) = (shared.broker.clone(), request.member_id.detach());
+    let broker = shared.broker.clone();
+    let member_id = request.member_id.detach();
     let settings = broker.member().group_settings(&request.group_id);
     let heartbeat = translated(&call, &request).map(Box::new);
     Reply::later(async move {

@@ -46,9 +46,11 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: UpdateFeaturesRe
 
 async fn update(broker: &Broker, request: &UpdateFeaturesRequest) -> Result<(), Fault> {
     let image = broker.image();
-    let (mut seen, mut levels) = (HashSet::new(), BTreeMap::new());
+    let mut seen = HashSet::new();
+    let mut levels = BTreeMap::new();
     for update in &request.feature_updates {
-        let (name, level) = (&*update.feature, update.max_version_level);
+        let name = &*update.feature;
+        let level = update.max_version_level;
         let checked = match update.upgrade_type {
             _ if !seen.insert(name) => Err("The request names it twice.".to_owned()),
             UPGRADE => Feature::check_update(&image, name, level, update.allow_downgrade),

@@ -155,7 +155,8 @@ async fn half_a_small_frame_costs_what_came() {
 /// Sends `count` frames. Returns how many reads they took.
 async fn reads_of(wire: &mut Wire, frame: &[u8], count: usize) -> usize {
     wire.send(&frame.repeat(count)).await;
-    let (mut reads, mut frames) = (0, 0);
+    let mut reads = 0;
+    let mut frames = 0;
     while frames < count {
         while wire.input.has_frame() {
             frames += usize::from(wire.input.next_frame().unwrap().is_some());

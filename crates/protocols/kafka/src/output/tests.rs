@@ -38,7 +38,8 @@ fn region(file: &Arc<dyn File>, position: u64, len: usize) -> Piece {
 async fn through(output: &mut Output, pipe: usize) -> Vec<u8> {
     let (ours, mut theirs) = duplex(pipe);
     let send = async move {
-        let (mut stream, mut sent) = (Stream::Simulated(ours), 0);
+        let mut stream = Stream::Simulated(ours);
+        let mut sent = 0;
         let cold_reads = ColdReads::default();
         poll_fn(|context| output.poll_flush(context, &mut stream, &cold_reads, &mut sent))
             .await

@@ -183,7 +183,8 @@ async fn a_disk_that_cannot_read_is_an_error_of_its_partition() {
 #[tokio::test]
 async fn only_an_export_is_asked_to_pause_and_only_while_producers_write() {
     let node = Node::start().await;
-    let (mut client, mut export) = (node.connect().await, node.connect().await);
+    let mut client = node.connect().await;
+    let mut export = node.connect().await;
     export.id = "walser-cli";
     fill(&mut client, "a", &[80; 30]).await;
     let request = fetch_up_to("a", LARGE, 0);

@@ -155,7 +155,8 @@ const FOR_EVER: i32 = 60_000;
 /// A fetch of one partition that waits for `bytes_min`, with a limit for the partition.
 fn waiting(topic: &str, offset: i64, bytes_min: i32, partition_bytes_max: i32) -> FetchRequest {
     let mut request = fetch_request(topic, 0, offset);
-    (request.min_bytes, request.max_wait_ms) = (bytes_min, FOR_EVER);
+    request.min_bytes = bytes_min;
+    request.max_wait_ms = FOR_EVER;
     request.topics[0].partitions[0].partition_max_bytes = partition_bytes_max;
     request
 }
@@ -198,7 +199,8 @@ async fn a_reader_in_an_older_segment_does_not_wait() {
 #[tokio::test]
 async fn a_partition_that_does_not_exist_ends_no_wait() {
     let node = Node::start().await;
-    let (mut client, mut other) = (node.connect().await, node.connect().await);
+    let mut client = node.connect().await;
+    let mut other = node.connect().await;
     client.create("a", 1).await;
     let with = |topic: &str, partition: i32| {
         let mut request = waiting("a", 0, 1, 1 << 20);

@@ -478,8 +478,8 @@ async fn groups_and_offsets_are_deleted() {
         let answer = client.call(version, &request).await;
         let told: Vec<_> =
             answer.results.iter().map(|told| (&*told.group_id, told.error_code)).collect();
-        let (not_found, non_empty) =
-            (ErrorCode::GroupIdNotFound.number(), ErrorCode::NonEmptyGroup.number());
+        let not_found = ErrorCode::GroupIdNotFound.number();
+        let non_empty = ErrorCode::NonEmptyGroup.number();
         assert_eq!(told, [("g", 0), ("nobody", not_found), ("busy", non_empty)], "{version}");
         assert_eq!(stored(&mut client, 7, "g", "t", 0).await.0, -1);
     }

@@ -95,8 +95,8 @@ async fn a_compressed_record_keeps_to_its_limit() {
         (records::Codec::Gzip, 1001, ErrorCode::InvalidRecord),
         (records::Codec::None, 1001, ErrorCode::None),
     ] {
-        let (mut builder, now) =
-            (records::BatchBuilder::new(codec), records::Timestamp(node.sim.env().clock.wall_ms()));
+        let mut builder = records::BatchBuilder::new(codec);
+        let now = records::Timestamp(node.sim.env().clock.wall_ms());
         let batch = builder
             .push(now, None, Some(&vec![0; len]), &[])
             .push(now, None, None, &[])

@@ -21,7 +21,8 @@ async fn members_get_different_records_and_released_ones_come_again() {
     let mut bench = Bench::new(&[]).await;
     let large = "x".repeat(100_000);
     bench.produce(&[&["a", "b", "c"], &[&large, "e"]]).await;
-    let (mut one, mut two) = (bench.member("one").await, bench.member("two").await);
+    let mut one = bench.member("one").await;
+    let mut two = bench.member("two").await;
     two.version = 1;
     let first = one.fetch(2).await;
     assert_eq!(ranges(&first), [(0, 2, 1)], "the whole batch");
@@ -57,8 +58,8 @@ async fn a_fetch_keeps_to_its_byte_limits() {
     assert_eq!(ranges(&member.send(&nothing).await.responses[0].partitions[0]), []);
     let small = ShareFetchRequest { max_bytes: 1, ..member.request(9) };
     assert_eq!(ranges(&member.send(&small).await.responses[0].partitions[0]), [(0, 0, 1)]);
-    let (patient, large) =
-        (ShareFetchRequest { min_bytes: 500, ..member.request(9) }, "x".repeat(500));
+    let patient = ShareFetchRequest { min_bytes: 500, ..member.request(9) };
+    let large = "x".repeat(500);
     let (answer, ()) =
         tokio::join!(member.send(&patient), async { bench.produce(&[&[&large]]).await });
     assert_eq!(ranges(&answer.responses[0].partitions[0]), [(1, 2, 1)]);
@@ -68,7 +69,8 @@ async fn a_fetch_keeps_to_its_byte_limits() {
 async fn a_lock_expires_unless_it_is_renewed() {
     let mut bench = Bench::new(&[("share.record.lock.duration.ms", "1000")]).await;
     bench.produce(&[&["a", "b"]]).await;
-    let (mut slow, mut other) = (bench.member("slow").await, bench.member("other").await);
+    let mut slow = bench.member("slow").await;
+    let mut other = bench.member("other").await;
     slow.acquire(9).await;
     bench.node.sim.clock.advance(Duration::from_millis(600));
     assert_eq!(slow.settle(0, 0, &[RENEW]).await, ErrorCode::None);
@@ -96,7 +98,8 @@ async fn a_retry_waits_for_the_backoff_and_others_pass_it() {
 async fn the_end_of_a_session_or_its_connection_releases_records() {
     let mut bench = Bench::new(&[]).await;
     bench.produce(&[&["a", "b"]]).await;
-    let (mut one, mut two) = (bench.member("one").await, bench.member("two").await);
+    let mut one = bench.member("one").await;
+    let mut two = bench.member("two").await;
     one.acquire(9).await;
     one.epoch = -1;
     assert_eq!(one.settle(0, 0, &[ACCEPT]).await, ErrorCode::None);

@@ -161,7 +161,8 @@ async fn committed(client: &mut Client, partition: i32) -> Vec<String> {
     let mut ended = Vec::new();
     for batch in records::batches(&bytes) {
         let batch = batch.expect("a batch");
-        let (id, first) = (batch.header.producer_id, batch.header.base_offset.0);
+        let id = batch.header.producer_id;
+        let first = batch.header.base_offset.0;
         if batch.header.attributes.is_control() {
             ended.push((id, first));
             continue;

@@ -240,8 +240,9 @@ async fn names(call: Call, Query(Below { prefix }): Query<Below>) -> Result<Json
     if !prefix.is_empty() && !prefix.ends_with('/') {
         return Err(invalid("A prefix ends with a slash."));
     }
-    let ((branches, has_more), mut prefixes, mut messages) =
-        (agent(&call).branches(&prefix).await?, Vec::new(), Vec::new());
+    let (branches, has_more) = agent(&call).branches(&prefix).await?;
+    let mut prefixes = Vec::new();
+    let mut messages = Vec::new();
     for branch in branches {
         match branch.kept {
             Some((kept, bytes)) => messages.push(shown(kept, bytes)),
@@ -270,7 +271,9 @@ async fn publish(call: Call, Json(new): Json<NewMqttMessage>) -> Result<()> {
         }
         _ => return Err(invalid("Give either payload or payload_base64.")),
     };
-    let (name, qos, is_retained) = (new.name, new.qos.unwrap_or(1), new.retain);
+    let name = new.name;
+    let qos = new.qos.unwrap_or(1);
+    let is_retained = new.retain;
     Ok(agent(&call)
         .publish(&Message { name, payload: payload.into(), qos, is_retained, ..Message::default() })
         .await?)

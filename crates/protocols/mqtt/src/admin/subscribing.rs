@@ -30,7 +30,8 @@ impl MqttAgent {
             names::is_filter(filter) && !filter.starts_with("$share/") && !filter.starts_with("$queue/"),
             "A filter has levels between slashes. + and a final # are whole levels. The command cannot join a share.",
         )?;
-        let (gateway, window) = (self.gateway(), 1);
+        let gateway = self.gateway();
+        let window = 1;
         let client = format!("{}-{}", self.client(), random_text(gateway.env()));
         let agent =
             MqttAgent::new(Agent::new(gateway.clone(), self.caller().clone(), client.into()));
@@ -53,7 +54,8 @@ impl Subscriber for Listener {
             if session.poll_eviction(context).is_ready() {
                 return Poll::Ready(Err(unavailable("The node has ended the session.")));
             }
-            let (mut all, mut bytes) = (Vec::new(), 0);
+            let mut all = Vec::new();
+            let mut bytes = 0;
             let now_ms = session.agent().gateway().env().clock.wall_ms();
             while bytes < RECEIVED_BYTES_MAX
                 && let Poll::Ready(delivery) = session.poll_next(context)

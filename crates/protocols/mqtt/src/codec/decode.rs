@@ -47,7 +47,8 @@ fn connect_fields(
     version: Version,
     is_bridge: bool,
 ) -> Result<Connect, Fault> {
-    let (flags, keep_alive_seconds) = (reader.byte()?, reader.short()?);
+    let flags = reader.byte()?;
+    let keep_alive_seconds = reader.short()?;
     let [is_reserved, is_clean, has_will, is_retained, has_password, has_user] =
         [0, 1, 2, 5, 6, 7].map(|bit| flags & (1 << bit) != 0);
     let qos = (flags >> 3) & 3;
@@ -112,7 +113,8 @@ fn will(
         CORRELATION_DATA,
     ];
     let found = reader.properties(version, &allowed)?;
-    let (name, payload) = (reader.text()?.to_owned(), reader.binary()?);
+    let name = reader.text()?.to_owned();
+    let payload = reader.binary()?;
     Reason::TOPIC_NAME_INVALID.unless(names::is_name(&name), BAD_NAME)?;
     // A copy, because the frame has the password too.
     let payload = Bytes::copy_from_slice(&payload);
@@ -165,7 +167,9 @@ pub fn packet(frame: &Bytes, version: Version) -> Result<Packet, Fault> {
 }
 
 fn publish(mut reader: Reader<'_>, version: Version, first: u8) -> Result<Publish, Fault> {
-    let (qos, is_retained, is_repeated) = ((first >> 1) & 3, first & 1 != 0, first & 8 != 0);
+    let qos = (first >> 1) & 3;
+    let is_retained = first & 1 != 0;
+    let is_repeated = first & 8 != 0;
     MALFORMED.unless(qos < 3, "the QoS is 3")?;
     MALFORMED.unless(qos > 0 || !is_repeated, "a message with QoS 0 has the DUP flag")?;
     let name = reader.text()?.to_owned();
@@ -205,7 +209,8 @@ fn publish(mut reader: Reader<'_>, version: Version, first: u8) -> Result<Publis
 }
 
 fn ack(reader: &mut Reader<'_>, version: Version, kind: Ack) -> Result<Packet, Fault> {
-    let (id, reason) = (reader.id()?, reason(reader, version)?);
+    let id = reader.id()?;
+    let reason = reason(reader, version)?;
     if !reader.is_empty() {
         reader.properties(version, &[REASON_STRING])?;
     }
@@ -221,13 +226,16 @@ fn reason(reader: &mut Reader<'_>, version: Version) -> Result<Reason, Fault> {
 }
 
 fn subscribe(reader: &mut Reader<'_>, version: Version) -> Result<Packet, Fault> {
-    let (packet_id, id) =
-        (reader.id()?, reader.properties(version, &[SUBSCRIPTION_ID])?.subscription_id);
+    let packet_id = reader.id()?;
+    let id = reader.properties(version, &[SUBSCRIPTION_ID])?.subscription_id;
     let wishes = some(reader, |reader| {
-        let (text, options) = (reader.text()?, reader.byte()?);
+        let text = reader.text()?;
+        let options = reader.byte()?;
         let reserved = if version == Version::V5 { 0xC0 } else { 0xFC };
         MALFORMED.unless(options & reserved == 0, "a reserved option is set")?;
-        let (qos, skips_own, keeps_retain) = (options & 3, options & 4 != 0, options & 8 != 0);
+        let qos = options & 3;
+        let skips_own = options & 4 != 0;
+        let keeps_retain = options & 8 != 0;
         PROTOCOL_ERROR.unless(qos < 3, "the QoS is 3")?;
         let retaining = match options >> 4 {
             0 => Retaining::Always,

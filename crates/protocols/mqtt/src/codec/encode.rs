@@ -65,7 +65,8 @@ fn put_number<const N: usize>(out: &mut Vec<u8>, number: u8, value: Option<[u8; 
 /// A packet of fields and properties.
 fn put_packet(
     out: &mut Vec<u8>,
-    (first, version): (u8, Version),
+    first: u8,
+    version: Version,
     [head, properties, tail]: [&[u8]; 3],
 ) {
     let has_properties = version == Version::V5;
@@ -99,7 +100,7 @@ pub(crate) fn welcome(out: &mut Vec<u8>, version: Version, welcome: &Welcome<'_>
     put_number(&mut properties, SESSION_EXPIRY, welcome.expiry_seconds.map(u32::to_be_bytes));
     put_property(&mut properties, ASSIGNED_CLIENT_ID, welcome.assigned_id);
     let flags = u8::from(welcome.has_session && version != Version::V31);
-    put_packet(out, (0x20, version), [&[flags, 0], &properties, &[]]);
+    put_packet(out, 0x20, version, [&[flags, 0], &properties, &[]]);
 }
 
 /// A CONNACK that refuses. Older versions have none for a packet that is wrong.
@@ -118,7 +119,7 @@ pub(crate) fn refusal(
         Reason::NOT_AUTHORIZED => 5,
         _ => return,
     };
-    put_packet(out, (0x20, version), [&[0, code], &reason_string(text, bytes_max), &[]]);
+    put_packet(out, 0x20, version, [&[0, code], &reason_string(text, bytes_max), &[]]);
 }
 
 /// Older versions just close the connection.
@@ -126,7 +127,8 @@ pub(crate) fn disconnect(out: &mut Vec<u8>, (version, bytes_max): (Version, usiz
     if version == Version::V5 {
         put_packet(
             out,
-            (0xE0, version),
+            0xE0,
+            version,
             [&[fault.reason.0], &reason_string(fault.text, bytes_max), &[]],
         );
     }
@@ -152,14 +154,15 @@ pub(crate) fn suback(out: &mut Vec<u8>, version: Version, id: u16, reasons: &[Re
     };
     put_packet(
         out,
-        (0x90, version),
+        0x90,
+        version,
         [&id.to_be_bytes(), &[], &Vec::from_iter(reasons.iter().map(code))],
     );
 }
 
 pub(crate) fn unsuback(out: &mut Vec<u8>, version: Version, id: u16, reasons: &[Reason]) {
     let codes = reasons.iter().map(|it| it.0).filter(|_| version == Version::V5);
-    put_packet(out, (0xB0, version), [&id.to_be_bytes(), &[], &Vec::from_iter(codes)]);
+    put_packet(out, 0xB0, version, [&id.to_be_bytes(), &[], &Vec::from_iter(codes)]);
 }
 
 /// A PUBLISH without its payload. Returns false, and writes nothing, if the packet is too large for the client.
@@ -168,7 +171,8 @@ pub(crate) fn publish(
     (version, bytes_max): (Version, usize),
     it: &Outgoing<'_>,
 ) -> bool {
-    let (message, has_properties) = (it.message, version == Version::V5);
+    let message = it.message;
+    let has_properties = version == Version::V5;
     let properties = if has_properties { properties_of(it) } else { Vec::new() };
     let middle = if has_properties { varint_len(properties.len()) + properties.len() } else { 0 };
     let length =

@@ -17,7 +17,8 @@ impl Client {
         context: &mut Context<'_>,
         is_blocked: bool,
     ) -> Result<(), End> {
-        let (is_waiting, all) = (self.is_waiting(), &mut self.deadlines);
+        let is_waiting = self.is_waiting();
+        let all = &mut self.deadlines;
         if (is_blocked && !all.is_stalled) || (is_waiting && !is_blocked) {
             all.stall.get_or_insert_with(|| Deadline::after(STALL_TIME));
         }
@@ -43,7 +44,8 @@ impl Client {
             return Ok(());
         }
         // The next poll sets it to the deadlines that are left.
-        (all.timer, self.again) = (None, true);
+        all.timer = None;
+        self.again = true;
         let has_passed =
             |deadline: &mut Option<Deadline>| deadline.take_if(|it| it.has_passed()).is_some();
         if has_passed(&mut all.end) {
@@ -61,7 +63,8 @@ impl Client {
         }
         // A client that the broker does not listen to is not silent.
         let is_listening = self.ending.is_none() && !is_unread;
-        let (is_silent, is_slow) = (has_passed(&mut all.silence), has_passed(&mut all.packet));
+        let is_silent = has_passed(&mut all.silence);
+        let is_slow = has_passed(&mut all.packet);
         if !is_listening {
             all.heard(self.terms.keep_alive_seconds);
         } else if is_silent {

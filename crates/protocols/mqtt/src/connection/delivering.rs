@@ -31,13 +31,15 @@ impl Client {
     /// Returns whether the client holds the deliveries up.
     pub(super) fn poll_deliveries(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
         const SKIPPED_MAX: u64 = 1_024;
-        let (mut now_ms, mut sent, mut skipped) = (None, 0, 0);
+        let mut now_ms = None;
+        let mut sent = 0;
+        let mut skipped = 0;
         let is_blocked = loop {
             if !self.may_deliver() {
                 break true;
             }
-            (self.deadlines.stall, self.deadlines.is_stalled) =
-                (self.deadlines.stall.filter(|_| self.is_waiting()), false);
+            self.deadlines.stall = self.deadlines.stall.filter(|_| self.is_waiting());
+            self.deadlines.is_stalled = false;
             if self.window.unsent > 0 {
                 match self.poll_repeat(context)? {
                     Poll::Ready(()) => continue,
@@ -83,7 +85,7 @@ impl Client {
         } else if qos == 2 && self.saving.is_lasting {
             self.hold_output();
         }
-        let is_sent = !has_expired && self.write(&message, &sent, (false, now_ms));
+        let is_sent = !has_expired && self.write(&message, &sent, false, now_ms);
         if is_sent && qos > 0 {
             self.window.flights.push_back(Flight {
                 sent,
@@ -96,12 +98,7 @@ impl Client {
         is_sent
     }
 
-    fn write(
-        &mut self,
-        message: &Message,
-        sent: &Sent,
-        (is_repeated, now_ms): (bool, i64),
-    ) -> bool {
+    fn write(&mut self, message: &Message, sent: &Sent, is_repeated: bool, now_ms: i64) -> bool {
         let Sent { id, qos, is_retained, ref subscription_ids, .. } = *sent;
         let outgoing =
             Outgoing { message, qos, id, is_retained, is_repeated, subscription_ids, now_ms };
@@ -124,7 +121,7 @@ impl Client {
             let found =
                 ready!(self.window.rereading.get_or_insert_with(reread).1.poll_unpin(context));
             self.window.rereading = None;
-            if found?.is_some_and(|it| self.write(&it, &sent, (true, self.now_ms()))) {
+            if found?.is_some_and(|it| self.write(&it, &sent, true, self.now_ms())) {
                 self.window.unsent -= 1;
                 return Poll::Ready(Ok(()));
             }
@@ -161,7 +158,8 @@ impl Client {
 
     fn release(&mut self, at: usize) {
         let sent = &mut self.window.flights[at].sent;
-        let (id, source) = (sent.id, std::mem::replace(&mut sent.source, Source::Arrived));
+        let id = sent.id;
+        let source = std::mem::replace(&mut sent.source, Source::Arrived);
         if source != Source::Arrived && self.saving.is_lasting {
             self.hold_output();
         }

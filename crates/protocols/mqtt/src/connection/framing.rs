@@ -9,7 +9,8 @@ use crate::codec::packets::{Fault, Reason};
 /// Takes the next packet out of `input`, if it is whole.
 pub(crate) fn next_frame(
     input: &mut Input,
-    (bytes_max, limit): (usize, &'static str),
+    bytes_max: usize,
+    limit: &'static str,
 ) -> Result<Option<Bytes>, Fault> {
     let Some(len) = frame_len(input.bytes())? else { return Ok(None) };
     Reason::PACKET_TOO_LARGE.unless(len <= bytes_max, limit)?;

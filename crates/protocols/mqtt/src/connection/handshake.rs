@@ -55,7 +55,8 @@ impl From<gateway::Error> for Refusal {
 pub(crate) async fn open(
     gateway: Arc<Gateway>,
     stream: Stream,
-    (peer, mut place): (SocketAddr, Place),
+    peer: SocketAddr,
+    mut place: Place,
     tls: Tls,
 ) -> Option<(Box<Client>, Place)> {
     let stranger = gateway.guard().count_stranger(peer.ip())?;
@@ -68,7 +69,8 @@ pub(crate) async fn open(
             ((version?, 0), Refusal(Some(fault.reason), fault.text.to_owned()))
         }
         Ok(mut connect) => {
-            let (entrance, certified) = (guest.entrance, guest.certified.take());
+            let entrance = guest.entrance;
+            let certified = guest.certified.take();
             let admitting = async {
                 let caller = log_in(&gateway, &connect, (entrance, certified)).await?;
                 drop(stranger);
@@ -107,13 +109,11 @@ async fn greet(
     peer: SocketAddr,
     tls: Tls,
 ) -> io::Result<(Guest, bytes::Bytes)> {
-    let (guard, mut entrance) = (gateway.guard(), Entrance::new(FrontEnd::Mqtt, peer.ip()));
-    let (stream, certified) = listeners::secure_with_login(
-        guard,
-        (stream, &mut entrance),
-        (tls, &[b"mqtt", b"http/1.1"]),
-    )
-    .await?;
+    let guard = gateway.guard();
+    let mut entrance = Entrance::new(FrontEnd::Mqtt, peer.ip());
+    let (stream, certified) =
+        listeners::secure_with_login(guard, stream, &mut entrance, tls, &[b"mqtt", b"http/1.1"])
+            .await?;
     let mut guest = Guest { stream, input: Input::default(), entrance, certified };
     guest.fill().await?;
     if guest.input.bytes().starts_with(b"G") {
@@ -133,7 +133,7 @@ async fn greet(
         return Err(io::Error::other("the first packet is not CONNECT"));
     }
     loop {
-        match next_frame(&mut guest.input, (CONNECT_BYTES_MAX, "a CONNECT has at most 128 KiB"))
+        match next_frame(&mut guest.input, CONNECT_BYTES_MAX, "a CONNECT has at most 128 KiB")
             .inspect_err(|it| note_limit(it.reason, it.text))
             .map_err(|fault| io::Error::other(fault.text))?
         {
@@ -207,7 +207,8 @@ async fn attach(
 }
 
 fn welcome(mut guest: Guest, connect: &Connect, session: Session, resumed: Resumed) -> Box<Client> {
-    let (config, mut output) = (session.agent().gateway().config(), Output::default());
+    let config = session.agent().gateway().config();
+    let mut output = Output::default();
     let expiry_seconds = connect.expiry_seconds.min(config.mqtt.expiry_seconds_max);
     encode::welcome(
         output.tail(),

@@ -91,10 +91,12 @@ impl Client {
 
     /// Begins a round with at least one request, or returns what has to be done first.
     fn begin_round(&mut self) -> Result<Option<Errand>, End> {
-        let (agent, intake) = (self.session.agent(), &mut self.intake);
+        let agent = self.session.agent();
+        let intake = &mut self.intake;
         let config = agent.gateway().config();
-        let (mut packer, mut round, mut has_qos_2) =
-            (self.session.packer(), Box::<Round>::default(), false);
+        let mut packer = self.session.packer();
+        let mut round = Box::<Round>::default();
+        let mut has_qos_2 = false;
         while let Some((request, bytes)) = intake.waiting.front() {
             let answer = match request {
                 Request::Subscribe(..) | Request::Unsubscribe(..) => break,
@@ -171,7 +173,8 @@ impl Client {
         let is_outbox = has_qos_2 && self.saving.is_lasting;
         let parcels = packer.finish(is_outbox.then_some((&self.session, intake.outboxes)))?;
         if is_outbox {
-            (round.outbox, intake.outboxes) = (parcels.clone(), intake.outboxes + 1);
+            round.outbox = parcels.clone();
+            intake.outboxes += 1;
         }
         if is_outbox || (self.saving.is_lasting && round.answers.iter().any(Answer::has_released)) {
             round.after = self.saving.want();
@@ -199,7 +202,8 @@ impl Client {
         if !round.outbox.is_empty() {
             self.save_soon();
         }
-        let (mut stored, mut is_answerable) = (0, true);
+        let mut stored = 0;
+        let mut is_answerable = true;
         for Answer { kind, id, outcome } in round.answers {
             let reason = match outcome {
                 Outcome::Known(reason) => reason,

@@ -36,8 +36,8 @@ impl Client {
     pub(super) fn begin_save(&mut self, context: &mut Context<'_>) -> Result<(), End> {
         if self.saving.running.is_none() && self.saving.wanted > self.saving.done {
             let progress = self.progress();
-            (self.saving.running, self.deadlines.save) =
-                (Some(self.session.save(progress).boxed()), None);
+            self.saving.running = Some(self.session.save(progress).boxed());
+            self.deadlines.save = None;
             self.again |= self.poll_save(context).map(|()| self.saving.running.is_none())?;
         }
         Ok(())

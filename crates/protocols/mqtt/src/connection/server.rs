@@ -26,7 +26,8 @@ impl Server {
     /// Starts a front end that does not listen yet. `open_files_max` is the limit of the process.
     #[must_use]
     pub fn new(gateway: Arc<Gateway>, open_files_max: usize) -> Server {
-        let (tasks, of_limits) = (Tasks::default(), gateway.clone());
+        let tasks = Tasks::default();
+        let of_limits = gateway.clone();
         let limits = move |_| {
             let config = of_limits.config();
             Limits::of_many(
@@ -42,13 +43,14 @@ impl Server {
 
     /// Serves the connections of a listener until the server stops.
     pub fn listen(&self, mut listener: Listener, tls: Tls) {
-        let (gateway, counts, is_stopping) =
-            (self.gateway.clone(), self.counts.clone(), self.is_stopping.clone());
+        let gateway = self.gateway.clone();
+        let counts = self.counts.clone();
+        let is_stopping = self.is_stopping.clone();
         let serve = move |stream, peer: SocketAddr, place: Place| {
             let is_open = !is_stopping.load(Ordering::Acquire);
             // Boxed, so that a connection does not keep the memory of its handshake.
             let opening = is_open
-                .then(|| Box::pin(handshake::open(gateway.clone(), stream, (peer, place), tls)));
+                .then(|| Box::pin(handshake::open(gateway.clone(), stream, peer, place, tls)));
             async move {
                 let Some(opening) = opening else { return };
                 let Some((connection, place)) = opening.await else { return };
@@ -59,7 +61,7 @@ impl Server {
         listeners::Backlog::prepare(&listener);
         let table = self.gateway.connections().clone();
         self.tasks.spawn_supervised(&self.gateway.env().supervisor, async move {
-            listeners::accept(&mut listener, (&counts, Some(&table)), serve).await
+            listeners::accept(&mut listener, &counts, Some(&table), serve).await
         });
     }
 

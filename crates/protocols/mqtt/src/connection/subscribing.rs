@@ -24,7 +24,8 @@ impl Client {
             .collect();
         let mut wishes: Vec<_> = wishes.into_iter().flatten().collect();
         for Wish { subscription, group, .. } in wishes.iter_mut().filter(|_| self.terms.is_bridge) {
-            (subscription.skips_own, subscription.keeps_retain) = (group.is_none(), true);
+            subscription.skips_own = group.is_none();
+            subscription.keeps_retain = true;
         }
         let mut verdicts = self.session.subscribe(wishes).await?.into_iter();
         let mut full = Vec::new();

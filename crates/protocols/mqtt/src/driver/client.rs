@@ -48,9 +48,14 @@ impl Deref for ShardClient {
 
 impl ShardClient {
     pub(crate) fn new(remote: Arc<Remote>) -> ShardClient {
-        let (inboxes, scan_wanted, scan_moved) = Default::default();
         let sessions = Sessions::new(remote.replicas.node.clone());
-        ShardClient { remote, sessions, inboxes, scan_wanted, scan_moved }
+        ShardClient {
+            remote,
+            sessions,
+            inboxes: Default::default(),
+            scan_wanted: Default::default(),
+            scan_moved: Default::default(),
+        }
     }
 
     /// Tells all connections with a session to end. Returns once they have released their sessions.

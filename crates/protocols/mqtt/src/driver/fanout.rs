@@ -122,7 +122,8 @@ impl Fanout {
         self: &Arc<Fanout>,
         inbox: &Arc<Inbox>,
         subscriptions: impl Iterator<Item = (u64, &'a str)>,
-        (partitions, ends): (&[Mapped], &Marks),
+        partitions: &[Mapped],
+        ends: &Marks,
     ) -> Marks {
         let mut state = self.state.write();
         // Older subscriptions must get a new partition from its start.
@@ -204,13 +205,16 @@ impl Fanout {
                 state.topics.contains(&mapped.rule.topic) && !state.partitions.contains(&mapped.id);
             match state.feeds.get_mut(&mapped.id) {
                 Some(running) => {
-                    (*running.feed.mapped.lock(), running.wanted_ms) = (mapped, now_ms);
+                    *running.feed.mapped.lock() = mapped;
+                    running.wanted_ms = now_ms;
                 }
                 None => self.start(state, &mapped, if is_newer_than_rule { 0 } else { UNKNOWN }),
             }
         }
         state.feeds.retain(|_, it| now_ms < it.wanted_ms + SLACK_MS);
-        (state.checked_ms, state.topics, state.partitions) = (now_ms, topics, partitions);
+        state.checked_ms = now_ms;
+        state.topics = topics;
+        state.partitions = partitions;
     }
 
     fn start(self: &Arc<Fanout>, state: &mut State, mapped: &Mapped, position: i64) {
@@ -259,7 +263,8 @@ impl Fanout {
         if read.is_early {
             Dropped::Overtaken.count();
         }
-        let (state, mapped) = (self.state.read(), feed.mapped.lock().clone());
+        let state = self.state.read();
+        let mapped = feed.mapped.lock().clone();
         // An aborted feed runs until its next wait.
         if state.feeds.get(&mapped.id).is_some_and(|it| Arc::ptr_eq(&it.feed, feed)) {
             pass_on(&state, &mapped, &read, !self.remote.deliveries().is_plentiful());
@@ -272,7 +277,9 @@ impl Fanout {
 
 fn pass_on(state: &State, mapped: &Mapped, read: &Response, is_short: bool) {
     let (chunk, found) = Chunk::select(&state.filters, mapped, read);
-    let (chunk, has_overlap, mut all) = (Arc::new(chunk), found.len() > 1, Vec::new());
+    let chunk = Arc::new(chunk);
+    let has_overlap = found.len() > 1;
+    let mut all = Vec::new();
     for (inboxes, places) in found {
         let places: Arc<[u32]> = places.into();
         all.extend(inboxes.iter().map(|(slot, inbox)| (inbox, (*slot, places.clone()))));

@@ -65,7 +65,8 @@ impl Kept {
     /// Offers the messages again if a member or a rule has come since. Members that come all the time keep no core busy.
     pub(crate) fn follow(&mut self, news: u64) {
         if news != self.news && self.next_release.has_passed() {
-            (self.news, self.next_release) = (news, Deadline::after(SHARED_WAIT));
+            self.news = news;
+            self.next_release = Deadline::after(SHARED_WAIT);
             self.release();
         }
     }
@@ -96,14 +97,16 @@ impl Kept {
     pub(crate) async fn settle(
         &mut self,
         remote: &ShardClient,
-        (topic, token): (&Arc<str>, i64),
+        topic: &Arc<str>,
+        token: i64,
         hidden: Vec<(i64, String)>,
     ) -> usize {
         let pause = PAUSE_EACH * u32::try_from(hidden.len().min(256)).unwrap_or(1);
         let names = BTreeSet::from_iter(hidden.iter().map(|it| &*it.1));
         let readers = self.readers(remote, topic, names).await;
         while self.messages.pop_front_if(|it| it.0.has_passed()).is_some() {}
-        let (mut untaken, mut foreign) = (0, 0);
+        let mut untaken = 0;
+        let mut foreign = 0;
         for (offset, name) in &hidden {
             let disposition = match readers.as_ref().and_then(|it| it.get(&**name)) {
                 Some(Reader::Taking) => {

@@ -100,13 +100,16 @@ impl Chunk {
         Mapped { id, rule }: &Mapped,
         read: &Response,
     ) -> (Chunk, Vec<(&'a T, Vec<u32>)>) {
-        let (mut messages, mut bytes) = (Vec::new(), 0);
-        let (mut found, mut places) = (Vec::<(&T, Vec<u32>)>::new(), HashMap::new());
+        let mut messages = Vec::new();
+        let mut bytes = 0;
+        let mut found = Vec::<(&T, Vec<u32>)>::new();
+        let mut places = HashMap::new();
         let mut last = 0;
         for stored in &read.messages {
             let record = gateway::stored::parse(&stored.record);
             let name = record::name_of(rule, &record);
-            let (place, mut is_wanted) = (u32::try_from(messages.len()).unwrap_or(u32::MAX), false);
+            let place = u32::try_from(messages.len()).unwrap_or(u32::MAX);
+            let mut is_wanted = false;
             filters.select(&name, &mut |value| {
                 if found.get(last).is_none_or(|it| !std::ptr::eq(it.0, value)) {
                     last = *places.entry(std::ptr::from_ref(value)).or_insert_with(|| {
@@ -163,7 +166,8 @@ impl State {
         for portion in std::mem::take(&mut self.portions) {
             let lane = self.lane(portion.chunk.partition);
             if !lane.is_behind {
-                (lane.next, lane.is_behind) = (portion.start(), true);
+                lane.next = portion.start();
+                lane.is_behind = true;
                 crate::metrics::FELL_BEHIND.fetch_add(1, Relaxed);
             }
         }
@@ -269,7 +273,9 @@ impl Inbox {
     pub(crate) fn stall(&self, unsent: Option<(PartitionId, i64)>) {
         let mut state = self.0.lock();
         state.shed();
-        (state.is_stalled, state.leased, state.leased_bytes) = (true, VecDeque::new(), 0);
+        state.is_stalled = true;
+        state.leased = VecDeque::new();
+        state.leased_bytes = 0;
         if let Some((partition, next)) = unsent {
             *state.lane(partition) = Lane { partition, next, is_behind: true };
         }
@@ -296,7 +302,8 @@ impl Inbox {
         };
         let next = unsent.unwrap_or(lane.next);
         if next > end || unsent.is_some() {
-            (lane.next, lane.is_behind) = (next.min(end), true);
+            lane.next = next.min(end);
+            lane.is_behind = true;
         }
         next > end
     }
@@ -385,7 +392,8 @@ impl Inboxes {
     /// Tells connections to end, and waits until they have released their sessions.
     pub(crate) async fn evict(&self, tokens: &[u64], why: Eviction) {
         let tell = |token| {
-            let (all, (evictor, released)) = (self.0.lock(), oneshot::channel());
+            let all = self.0.lock();
+            let (evictor, released) = oneshot::channel();
             let mut state = all.get(token)?.0.lock();
             state.eviction.get_or_insert(why);
             state.evictors.retain(|it| !it.is_closed());

@@ -38,7 +38,9 @@ pub(crate) struct Sessions(pub Arc<ShardClient>);
 impl Inspect for Sessions {
     fn readers<'a>(&'a self, here: &'a Inspector, all: bool) -> BoxFuture<'a, Vec<Reader>> {
         Box::pin(async move {
-            let (client, mut readers, mut shares) = (&self.0, Vec::new(), Vec::new());
+            let client = &self.0;
+            let mut readers = Vec::new();
+            let mut shares = Vec::new();
             let mut has_sessions = false;
             client.drivers.look(|it: &SessionShard| has_sessions |= it.census().sessions > 0);
             let scanning = async {
@@ -48,7 +50,8 @@ impl Inspect for Sessions {
             if all && has_sessions {
                 drop(timeout(WAIT, Box::pin(scanning)).await);
             }
-            let (image, until) = (client.node().image(), client.router.now() + WAIT);
+            let image = client.node().image();
+            let until = client.router.now() + WAIT;
             client.drivers.look(|shard: &SessionShard| {
                 if all {
                     readers.extend(
@@ -77,7 +80,8 @@ impl Inspect for Sessions {
             };
             let name =
                 name_of(&mapped.rule, &Record { key: spot.key.as_deref(), ..Record::default() });
-            let (mut all, mut shares) = (Vec::new(), Vec::new());
+            let mut all = Vec::new();
+            let mut shares = Vec::new();
             self.0.drivers.look(|shard: &SessionShard| {
                 let standings = shard.sessions().filter_map(|view| {
                     let standing = standing(view, &name, spot)?;
@@ -119,7 +123,8 @@ impl Inspect for Sessions {
     }
 
     fn pending<'a>(&'a self, _: &'a Inspector, name: &'a str) -> BoxFuture<'a, Vec<Pending>> {
-        let (image, mut all) = (self.0.node().image(), Vec::new());
+        let image = self.0.node().image();
+        let mut all = Vec::new();
         self.0.drivers.look(|shard: &SessionShard| {
             all.extend(
                 shard
@@ -203,9 +208,10 @@ impl Sessions {
 
 /// A share has no index, so its count reads the log.
 async fn count_share(here: &Inspector, pending: Pending, until: Duration) -> Reader {
-    let (mut reader, left) =
-        (pending.reader.clone(), until.saturating_sub(here.remote.router.now()));
-    let (counted, backlog) = (here.scan(pending, 0, left).await, &mut reader.backlog);
+    let mut reader = pending.reader.clone();
+    let left = until.saturating_sub(here.remote.router.now());
+    let counted = here.scan(pending, 0, left).await;
+    let backlog = &mut reader.backlog;
     (backlog.waiting, backlog.in_flight) = counted.as_ref().map(|it| (it.waiting, it.held)).unzip();
     (backlog.oldest, backlog.estimated) =
         counted.map_or((None, false), |it| (it.oldest, it.is_estimate));
@@ -242,8 +248,8 @@ fn queue_of(generation: &Generation, partition: PartitionId) -> Arc<str> {
 
 fn session(view: SessionView<'_>, topic: &str) -> Reader {
     let mut reader = Reader::new("mqtt-session", view.client, Some(topic), Need::Cluster);
-    (reader.backlog.consumers, reader.backlog.in_flight) =
-        (Some(view.is_connected().into()), Some(0));
+    reader.backlog.consumers = Some(view.is_connected().into());
+    reader.backlog.in_flight = Some(0);
     let (principal, ..) = view.owner();
     reader.owner = Some(principal.to_owned());
     reader
@@ -271,8 +277,9 @@ fn backlogs(image: &Image, view: SessionView<'_>) -> impl Iterator<Item = Reader
 
 fn standing(view: SessionView<'_>, name: &str, spot: &Spot) -> Option<Standing> {
     let (subscription, reached) =
-        view.reached(name, (spot.partition, spot.offset.unwrap_or(i64::MAX)))?;
-    let (filter, is_connected) = (&subscription.filter, view.is_connected());
+        view.reached(name, spot.partition, spot.offset.unwrap_or(i64::MAX))?;
+    let filter = &subscription.filter;
+    let is_connected = view.is_connected();
     let (state, why) = match reached {
         Reached::TooOld => (State::Skipped, ", but began after this message"),
         Reached::Untracked if !is_connected && spot.offset.is_none() => {

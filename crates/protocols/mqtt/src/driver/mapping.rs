@@ -18,7 +18,9 @@ pub(crate) struct Mapped {
 
 /// The partitions of the rules whose prefixes are wanted, sorted.
 pub(crate) fn all(node: &Node, is_wanted: impl Fn(&str) -> bool) -> Vec<Mapped> {
-    let (config, image, mut found) = (node.config(), node.image(), Vec::new());
+    let config = node.config();
+    let image = node.image();
+    let mut found = Vec::new();
     for rule in config.mqtt.rules().filter(|it| is_wanted(&it.prefix)) {
         if let Some(topic) = image.topic(&rule.topic) {
             let ids =
@@ -38,7 +40,8 @@ pub(crate) fn undated_epoch(node: &Node, id: PartitionId) -> Option<i32> {
 /// Counts and logs messages that waited in a partition when it lost its names.
 pub(crate) fn report_loss(node: &Node, id: PartitionId, messages: u64) {
     if messages > 0 {
-        let (reason, image) = (loss_of(node, id), node.image());
+        let reason = loss_of(node, id);
+        let image = node.image();
         let topic = image.topic_by_id(id.topic_id()).map(|it| &*it.name);
         reason.add_about(messages, About { topic, ..About::default() });
         tracing::warn!(

@@ -138,7 +138,9 @@ async fn step(
 }
 
 fn absorb(remote: &ShardClient, mapped: &Mapped, from: i64, read: &Response) {
-    let (topic, id, mut unretained) = (&*mapped.rule.topic, mapped.id, 0);
+    let topic = &*mapped.rule.topic;
+    let id = mapped.id;
+    let mut unretained = 0;
     if read.is_early && from > 0 {
         Dropped::Overtaken.count();
         tracing::warn!(
@@ -171,8 +173,8 @@ fn absorb(remote: &ShardClient, mapped: &Mapped, from: i64, read: &Response) {
 }
 
 fn seen<'a>(remote: &ShardClient, Mapped { id, rule }: &'a Mapped, stored: &'a Stored) -> Seen<'a> {
-    let (record, &Stored { offset, timestamp, .. }) =
-        (gateway::stored::parse(&stored.record), stored);
+    let record = gateway::stored::parse(&stored.record);
+    let &Stored { offset, timestamp, .. } = stored;
     let name = record::name_of(rule, &record);
     let shard = record::is_retained(&record).then(|| remote.shard_of(&name).ok()).flatten();
     let kept = shard.map(|shard| {

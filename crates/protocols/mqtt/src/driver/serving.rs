@@ -61,7 +61,8 @@ pub(crate) fn serve(client: &Arc<ShardClient>, shares: &Arc<Shares>) {
 impl ShardClient {
     /// Whether a shard has offsets that a log may have lost, and is about to move them back.
     fn is_rewinding(&self, number: i32) -> bool {
-        let (image, mut is_rewinding) = (self.node().image(), false);
+        let image = self.node().image();
+        let mut is_rewinding = false;
         self.sessions.look_at(number, |shard| {
             is_rewinding = shard.epochs().any(|(id, known)| {
                 id.in_image(&image)
@@ -103,7 +104,8 @@ impl ShardClient {
     }
 
     async fn after_barrier(&self, number: i32, mut request: Request) -> Reply {
-        let (began, mut moved) = (self.router.now(), self.scan_moved.subscribe());
+        let began = self.router.now();
+        let mut moved = self.scan_moved.subscribe();
         loop {
             match self.sessions.ask(number, request.clone()).await {
                 Reply::Behind => self.scan_wanted.send_replace(()),
@@ -123,13 +125,14 @@ impl ShardClient {
         let LeaseShared { queue: (queue, id), token, count, prefix, filter } = request;
         let partition = self.replicas.topic(TopicRef::Id(id.topic_id()))?.partition(id.number)?;
         let rule = Rule { prefix, topic: partition.id().topic.clone() };
-        let (selection, partitions, until) =
-            (Selection { rule, filter }, [id.number], self.router.now() + SHARED_WAIT);
+        let selection = Selection { rule, filter };
+        let partitions = [id.number];
+        let until = self.router.now() + SHARED_WAIT;
         let subscription = self.drivers.leases.subscription(&queue, id.topic_id(), &partitions);
         let subscription = subscription.map_err(|error| Kind::Busy.because(error))?;
         loop {
             let lease = Lease::new(token, self.router.now() + SHARED_LEASE, false);
-            let leased = subscription.lease((&partitions, true), &lease, count, &selection).await?;
+            let leased = subscription.lease(&partitions, true, &lease, count, &selection).await?;
             let left = until.saturating_sub(self.router.now());
             match leased {
                 Some(leased) if !leased.is_empty() => return Ok(Response::from(leased)),
@@ -147,7 +150,7 @@ impl ShardClient {
     ) -> Result<Response> {
         let id = records::delivery::QueueId { topic: id.topic, partition: id.number };
         let settle = |(offset, token, disposition): (i64, i64, Disposition)| {
-            self.drivers.leases.dispose((&queue, id), (Offset(offset), token), disposition.into())
+            self.drivers.leases.dispose(&queue, id, Offset(offset), token, disposition.into())
         };
         // A lease that has ended is no failure: its message is with another member.
         let outcomes = join_all(dispositions.into_iter().map(settle)).await.into_iter();

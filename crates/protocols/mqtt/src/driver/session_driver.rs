@@ -48,8 +48,8 @@ pub(crate) async fn run(remote: Arc<ShardClient>) {
 /// Returns when the node leads no shard.
 async fn patrol(remote: &Arc<ShardClient>) {
     let mut scans = JoinSet::supervised(&remote.node().env.supervisor);
-    let (mut scanned, mut wanted) =
-        (HashMap::<_, AbortHandle>::new(), remote.scan_wanted.subscribe());
+    let mut scanned = HashMap::<_, AbortHandle>::new();
+    let mut wanted = remote.scan_wanted.subscribe();
     while remote.sessions.leads() {
         // In this order, a rule that comes in between is still new at the next turn.
         let config = remote.node().config();
@@ -64,7 +64,8 @@ async fn patrol(remote: &Arc<ShardClient>) {
                 .entry(partition)
                 .or_insert_with(|| scans.spawn(Box::pin(scan::run(remote.clone(), partition))));
         }
-        let (image, mut lost) = (remote.node().image(), BTreeMap::<_, Vec<_>>::new());
+        let image = remote.node().image();
+        let mut lost = BTreeMap::<_, Vec<_>>::new();
         let is_lost = |node, epoch| {
             image
                 .broker(NodeId(node))
@@ -144,8 +145,8 @@ async fn attempt(remote: &ShardClient, work: &Work) -> Result<()> {
         // The queues count for a deleted topic themselves.
         Work::CountUnmapped(_, id, _) if id.in_image(&remote.node().image()).is_none() => Ok(()),
         Work::CountUnmapped(generation, id, offsets) => {
-            let (name, queues) =
-                (anchored::name(*generation, offsets.start), &remote.drivers.queues);
+            let name = anchored::name(*generation, offsets.start);
+            let queues = &remote.drivers.queues;
             let queue = QueueId { topic: id.topic, partition: id.number };
             let waiting = queues.unfinished(&name, queue, offsets.clone()).await;
             mapping::report_loss(
@@ -170,8 +171,8 @@ async fn attempt(remote: &ShardClient, work: &Work) -> Result<()> {
 }
 
 async fn publish_will(remote: &ShardClient, client: &str, will: &Will, peer: &Peer) -> Result<()> {
-    let (config, (_, name)) =
-        (remote.node().config(), crate::special::split_delay(&will.message.name)?);
+    let config = remote.node().config();
+    let (_, name) = crate::special::split_delay(&will.message.name)?;
     let rule = config.mqtt.rule_for(name);
     let may_write = remote.guard.permits_names(
         (&peer.principal, peer.address, client),

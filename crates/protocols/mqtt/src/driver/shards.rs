@@ -146,7 +146,8 @@ impl Sessions {
         // After a refused append, the whole shard would have to be replayed.
         if !shard.partition().lacks_replicas() && !self.node.is_cut_off() {
             self.coordinator.change(shard, |machine, _, now| {
-                let (number, mut changes) = (shard.partition().id().index, Changes::default());
+                let number = shard.partition().id().index;
+                let mut changes = Changes::default();
                 change(machine, Turn { number, now_ms: now.0, limits }, &mut changes);
                 has_changed = true;
                 step(changes, Vec::new())
@@ -156,7 +157,8 @@ impl Sessions {
     }
 
     fn limits(&self) -> Limits {
-        let (config, image) = (self.node.config(), self.node.image());
+        let config = self.node.config();
+        let image = self.node.image();
         let shards = image.topic(SESSIONS_TOPIC).map_or(1, |it| it.partitions.len().max(1));
         Limits {
             sessions: config.mqtt.sessions_max.div_ceil(shards),
@@ -206,8 +208,8 @@ impl Machine for SessionShard {
         (request, limits): Self::Request,
     ) -> Step<Self> {
         // Retained messages follow from committed records of other partitions.
-        let (barrier, mut changes) =
-            (!matches!(request, Request::Retained { .. }), Changes::default());
+        let barrier = !matches!(request, Request::Retained { .. });
+        let mut changes = Changes::default();
         let reply = self.handle(request, (now.0, limits), &mut changes);
         Step { barrier, ..step(changes, vec![(token, reply)]) }
     }

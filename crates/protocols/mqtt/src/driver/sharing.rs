@@ -96,12 +96,21 @@ impl Shares {
         subscriber: Subscriber,
     ) {
         let mut all = self.all.lock();
-        let (mut is_new, id) = (false, generation.id);
+        let mut is_new = false;
+        let id = generation.id;
         let share = all.entry(id).or_insert_with(|| {
             is_new = true;
-            let (members, freed, has_return, news) = Default::default();
-            let (name, filter) = (name.clone(), filter.into());
-            Arc::new(Share { name, filter, generation: id, members, freed, has_return, news })
+            let name = name.clone();
+            let filter = filter.into();
+            Arc::new(Share {
+                name,
+                filter,
+                generation: id,
+                members: Default::default(),
+                freed: Default::default(),
+                has_return: Default::default(),
+                news: Default::default(),
+            })
         });
         let credit =
             Arc::new(Credit::new(subscriber.window, share.freed.clone(), share.has_return.clone()));
@@ -157,7 +166,8 @@ impl Shares {
 impl Member {
     /// Whether a rule allows its subscription. It also begins or ends the grace.
     fn has_right(&self, remote: &ShardClient, filter: &str, topic: &str) -> bool {
-        let (has_right, mut graces) = (self.may_read(remote, filter, topic), self.graces.lock());
+        let has_right = self.may_read(remote, filter, topic);
+        let mut graces = self.graces.lock();
         if has_right {
             graces.remove(topic);
         } else {
@@ -242,7 +252,8 @@ impl Share {
         let has_return = self.has_return.swap(false, Ordering::AcqRel) && !remote.guard.is_open();
         self.news.fetch_add((has_return || has_new_rules).into(), Ordering::AcqRel);
         if has_return {
-            let (asker, task) = (remote.clone(), Returned(self.generation));
+            let asker = remote.clone();
+            let task = Returned(self.generation);
             remote.spawn(async move { drop(ask_nodes(&asker, task).await) });
         }
     }
@@ -253,7 +264,8 @@ impl Share {
         queue: (Arc<str>, PartitionId),
         confirmed: Arc<AtomicI32>,
     ) {
-        let (ledger, is_over) = (Arc::new(Ledger::default()), AtomicBool::new(false));
+        let ledger = Arc::new(Ledger::default());
+        let is_over = AtomicBool::new(false);
         let leasing = async {
             let mut kept = Kept::new((self.name.clone(), self.generation), ledger.clone());
             let mut untaken = 0;
@@ -261,7 +273,7 @@ impl Share {
                 kept.follow(self.news.load(Ordering::Acquire));
                 kept.follow_members(&remote).await;
                 let count = credit.max(PASSED_MAX.min(2 * untaken));
-                match self.lease(&remote, (&queue, &ledger), (count, &confirmed), &mut kept).await {
+                match self.lease(&remote, &queue, &ledger, count, &confirmed, &mut kept).await {
                     Some(count) => untaken = count,
                     None => sleep(RETRY_PAUSE).await,
                 }
@@ -330,8 +342,10 @@ impl Share {
     async fn lease(
         &self,
         remote: &ShardClient,
-        (queue, ledger): (&(Arc<str>, PartitionId), &Arc<Ledger>),
-        (count, confirmed): (usize, &AtomicI32),
+        queue: &(Arc<str>, PartitionId),
+        ledger: &Arc<Ledger>,
+        count: usize,
+        confirmed: &AtomicI32,
         kept: &mut Kept,
     ) -> Option<usize> {
         let mapped = mapping::find(remote.node(), queue.1)?;
@@ -341,7 +355,8 @@ impl Share {
         })?;
         let (messages, token) = loop {
             let token = (remote.node().env.random.next_u64() >> 1).cast_signed();
-            let (prefix, filter) = (mapped.rule.prefix.clone(), self.filter.clone());
+            let prefix = mapped.rule.prefix.clone();
+            let filter = self.filter.clone();
             let task = LeaseShared { queue: queue.clone(), token, count, prefix, filter };
             let mut messages =
                 remote.at(mapped.id, &task, SHARED_WAIT + NODE_WAIT).await.ok()?.messages;
@@ -362,19 +377,20 @@ impl Share {
         }
         let dealt = messages
             .into_iter()
-            .filter_map(|it| Some((it.offset, self.deal(remote, (&mapped, ledger), &it, token)?)));
+            .filter_map(|it| Some((it.offset, self.deal(remote, &mapped, ledger, &it, token)?)));
         let hidden = Vec::from_iter(dealt);
         if hidden.is_empty() {
             return Some(0);
         }
-        Some(Box::pin(kept.settle(remote, (&mapped.rule.topic, token), hidden)).await)
+        Some(Box::pin(kept.settle(remote, &mapped.rule.topic, token, hidden)).await)
     }
 
     /// Returns the message's name if it is hidden from all members of this node that take messages.
     fn deal(
         &self,
         remote: &ShardClient,
-        (mapped, ledger): (&Mapped, &Arc<Ledger>),
+        mapped: &Mapped,
+        ledger: &Arc<Ledger>,
         stored: &Stored,
         token: i64,
     ) -> Option<String> {
@@ -405,8 +421,8 @@ impl Share {
             return None;
         };
         *turn = at + 1;
-        let (Member { subscriber, credit, .. }, message) =
-            (&members[at], record::message_of(&name, &record, &stored.record));
+        let Member { subscriber, credit, .. } = &members[at];
+        let message = record::message_of(&name, &record, &stored.record);
         subscriber.inbox.push_leased((
             subscriber.slot,
             Arc::new(message),

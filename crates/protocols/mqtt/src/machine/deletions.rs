@@ -49,7 +49,8 @@ impl Deletions {
         if self.known.is_empty() && !is_deletion {
             return false;
         }
-        let (digest, deletion) = (digest(&new.message.name), (new.timestamp, new.partition));
+        let digest = digest(&new.message.name);
+        let deletion = (new.timestamp, new.partition);
         let known = self.known.get(&digest).copied();
         if known.is_some_and(|it| (new.timestamp..=now_ms).contains(&it.0) && it.1 != new.partition)
         {

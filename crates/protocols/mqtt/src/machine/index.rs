@@ -341,7 +341,8 @@ impl Index {
         if let Some(offsets) = offsets.get_mut(&partition)
             && prefixes.insert(partition, prefix.clone()).is_some_and(|old| old != *prefix)
         {
-            (offsets.start, self.has_moved) = (offsets.end, true);
+            offsets.start = offsets.end;
+            self.has_moved = true;
         }
     }
 
@@ -361,7 +362,8 @@ impl Index {
         if self.scanned.offsets.len() == mapped.len() {
             let is_first = self.scanned.checked_ms.replace(now_ms).is_none();
             if is_first || self.scanned.rules != *rules {
-                (self.scanned.rules, self.has_moved) = (rules.clone(), true);
+                self.scanned.rules = rules.clone();
+                self.has_moved = true;
                 self.checkpoint(changes);
             }
         }

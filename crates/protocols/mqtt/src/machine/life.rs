@@ -72,7 +72,9 @@ impl Lives {
             session.has_progress_record = value.is_some();
             if let Some(((saves, progress), epochs)) = value.and_then(decode_with_trailer) {
                 let progress = Progress { epochs, ..progress };
-                (session.saves, session.progress, session.is_stale) = (saves, progress, false);
+                session.saves = saves;
+                session.progress = progress;
+                session.is_stale = false;
             }
         }
     }
@@ -96,8 +98,10 @@ impl Lives {
 
     pub(super) fn claim(
         &mut self,
-        (client, claim): (&Arc<str>, Claim),
-        (now_ms, sessions_max): (i64, usize),
+        client: &Arc<str>,
+        claim: Claim,
+        now_ms: i64,
+        sessions_max: usize,
         changes: &mut Changes,
     ) -> Reply {
         self.end_deleted(now_ms, changes);
@@ -144,7 +148,9 @@ impl Lives {
         if expiry_seconds > 0 {
             self.owners.review_one(&peer.principal, changes);
         }
-        let (birth, holder, since_ms) = (holder.token, Some(holder), now_ms);
+        let birth = holder.token;
+        let holder = Some(holder);
+        let since_ms = now_ms;
         let session = match session {
             Some((_, known)) => {
                 Session { peer, holder, saves: 0, since_ms, expiry_seconds, will, ..*known }
@@ -189,8 +195,10 @@ impl Lives {
 
     pub(super) fn save(
         &mut self,
-        (client, mut save): (&str, Save),
-        (now_ms, release): (i64, Option<Release>),
+        client: &str,
+        mut save: Save,
+        now_ms: i64,
+        release: Option<Release>,
         changes: &mut Changes,
     ) -> Reply {
         match self
@@ -210,8 +218,9 @@ impl Lives {
         {
             session.indexed().for_each(|it| self.index.prune(&it.filter, &progress.cursors));
             changes.put(PROGRESS, client, &(save.number, progress, &progress.epochs));
-            (session.saves, session.is_stale, session.has_progress_record) =
-                (save.number, false, true);
+            session.saves = save.number;
+            session.is_stale = false;
+            session.has_progress_record = true;
             session.progress = save.progress.unwrap_or_default();
             return Reply::Done;
         }
@@ -222,7 +231,8 @@ impl Lives {
             }
             if let Some(progress) = save.progress {
                 session.indexed().for_each(|it| lives.index.prune(&it.filter, &progress.cursors));
-                (session.progress, session.is_stale) = (progress, false);
+                session.progress = progress;
+                session.is_stale = false;
             }
             if let Some(Release { keeps_will, expiry_seconds }) = release {
                 session.will.take_if(|_| !keeps_will);
@@ -363,7 +373,8 @@ impl Lives {
     /// Ends the connection if there is one, and does what is due.
     fn detach(&mut self, session: &mut Session, now_ms: i64, is_sudden: bool) {
         if session.holder.take().is_some() {
-            (session.since_ms, session.is_stale) = (now_ms, session.is_stale || is_sudden);
+            session.since_ms = now_ms;
+            session.is_stale = session.is_stale || is_sudden;
             if session.expiry_seconds > 0 {
                 session.expiry_seconds = session.expiry_seconds.saturating_add(self.doubt_seconds);
             }
@@ -379,7 +390,8 @@ impl Lives {
     fn end(&mut self, session: &mut Session) {
         publish_will(session);
         self.subscribe(session, Vec::new());
-        (session.progress, session.is_over) = (Progress::default(), true);
+        session.progress = Progress::default();
+        session.is_over = true;
     }
 
     fn subscribe(&mut self, session: &mut Session, new: Vec<Subscription>) {

@@ -113,7 +113,8 @@ impl Retained {
     pub(super) fn keep(
         &mut self,
         (new, now_ms): (&Kept, i64),
-        (bytes_max, accounts): (usize, Option<&dyn Accounts>),
+        bytes_max: usize,
+        accounts: Option<&dyn Accounts>,
         changes: &mut Changes,
     ) -> bool {
         let name = &*new.message.name;
@@ -178,7 +179,8 @@ impl Retained {
             |name: &str| if stem == filter { name == stem } else { name.starts_with(stem) };
         let near =
             self.by_name.range::<str, _>((start, Bound::Unbounded)).take_while(|it| is_near(it.0));
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut bytes = 0;
         for (examined, (name, value)) in near.enumerate() {
             if names::matches(filter, name) {
                 found.extend(unpack(name, value));
@@ -194,7 +196,8 @@ impl Retained {
     /// What follows a prefix, up to the next slash. Also says whether there is more.
     pub(super) fn branches(&self, prefix: &str) -> (Vec<Branch>, bool) {
         const PREVIEW_BYTES: usize = 256;
-        let (mut found, mut start) = (Vec::new(), Bound::Included(prefix.to_owned()));
+        let mut found = Vec::new();
+        let mut start = Bound::Included(prefix.to_owned());
         while let Some((name, value)) = self
             .by_name
             .range::<str, _>((start.as_ref().map(String::as_str), Bound::Unbounded))

@@ -35,7 +35,8 @@ fn patterns_of(policy: &Policy) -> BTreeSet<String> {
 impl Scopes {
     /// Without any bytes.
     pub fn new(policy: Arc<Policy>) -> Scopes {
-        let (patterns, mut by_filter) = (patterns_of(&policy), Trie::<Vec<String>>::default());
+        let patterns = patterns_of(&policy);
+        let mut by_filter = Trie::<Vec<String>>::default();
         for pattern in &patterns {
             let levels =
                 pattern.split('/').map(|it| if matches!(it, "%u" | "%c") { "+" } else { it });

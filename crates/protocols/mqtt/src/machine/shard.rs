@@ -101,11 +101,11 @@ impl SessionShard {
             }
             Request::Claim(..) if !lives.index.is_ready() => Reply::Later,
             Request::Claim(client, claim) => {
-                lives.claim((&client, *claim), (now_ms, limits.sessions), changes)
+                lives.claim(&client, *claim, now_ms, limits.sessions, changes)
             }
-            Request::Save(client, save) => lives.save((&client, *save), (now_ms, None), changes),
+            Request::Save(client, save) => lives.save(&client, *save, now_ms, None, changes),
             Request::Release(client, save, how) => {
-                lives.save((&client, *save), (now_ms, Some(how)), changes)
+                lives.save(&client, *save, now_ms, Some(how), changes)
             }
             Request::Delete(client) => lives.delete(&client, changes),
             Request::Describe(client) => lives.describe(&client),
@@ -113,7 +113,7 @@ impl SessionShard {
                 Reply::Listed(lives.list(&prefix, &after, count))
             }
             Request::Join(membership, founder, barrier) => shares
-                .join((&membership, founder), (barrier, lives.index.scanned()), changes)
+                .join((&membership, founder), barrier, lives.index.scanned(), changes)
                 .map_or(Reply::Full, Reply::Joined),
             Request::Leave(membership) => {
                 shares.leave(&membership, changes);
@@ -298,7 +298,8 @@ impl SessionShard {
         let records = &records[records.partition_point(|it| it.offset < next)..];
         self.lives.index.absorb(partition, records, offsets.end);
         let accounts = self.lives.owners.accounts.as_deref().filter(|_| limits.has_logins);
-        let (mut unretained, mut has_early) = (0, false);
+        let mut unretained = 0;
+        let mut has_early = false;
         for &Retainable { ref kept, now_ms, .. } in
             records.iter().filter_map(|it| it.kept.as_deref()).filter(|it| it.shard == number)
         {
@@ -307,7 +308,7 @@ impl SessionShard {
                 (kept.timestamp > now_ms).then(|| Kept { timestamp: now_ms, ..kept.clone() });
             let new = (early.as_ref().unwrap_or(kept), now_ms);
             unretained +=
-                usize::from(!self.retained.keep(new, (limits.retained_bytes, accounts), changes));
+                usize::from(!self.retained.keep(new, limits.retained_bytes, accounts, changes));
             has_early |= early.is_some();
         }
         // A second scan would give such a record a later time, and so bring back a message that was replaced.

@@ -89,7 +89,8 @@ impl Shares {
     pub(super) fn join(
         &mut self,
         (Membership { share: name, member }, founder): (&Membership, Option<Box<str>>),
-        (barrier, scanned): (Marks, &Scanned),
+        barrier: Marks,
+        scanned: &Scanned,
         changes: &mut Changes,
     ) -> Option<Generation> {
         let founded = || {
@@ -226,8 +227,9 @@ mod tests {
         let mut shares = Shares { by_name: [("g/a".into(), share)].into(), ..Shares::default() };
         let mut joins = |member, user: Option<&str>| {
             let membership = Membership { share: "g/a".into(), member };
-            let (who, scanned) = ((&membership, user.map(Into::into)), Scanned::new());
-            shares.join(who, (Vec::new(), &scanned), &mut Changes::default()).is_some()
+            let who = (&membership, user.map(Into::into));
+            let scanned = Scanned::new();
+            shares.join(who, Vec::new(), &scanned, &mut Changes::default()).is_some()
         };
         assert!(joins(8_999, Some("greedy")));
         assert!(!joins(9_000, Some("greedy")));

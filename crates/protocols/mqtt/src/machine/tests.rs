@@ -84,8 +84,8 @@ impl Lab {
     }
 
     fn map(&mut self, prefix: &str) {
-        let (mapped, rules) =
-            ([(PARTITION, prefix.into())].into(), [("topic".into(), prefix.into())].into());
+        let mapped = [(PARTITION, prefix.into())].into();
+        let rules = [("topic".into(), prefix.into())].into();
         self.step(|shard, changes| shard.map((&mapped, &rules), 0, changes));
     }
 
@@ -154,7 +154,8 @@ impl Lab {
             });
             Seen { offset, name: name.into(), kept }
         });
-        let (records, limits) = (Vec::from_iter(records), self.limits);
+        let records = Vec::from_iter(records);
+        let limits = self.limits;
         let offsets = 0..i64::try_from(log.len()).unwrap();
         self.step(|shard, changes| {
             shard.absorb((PARTITION, &offsets, &records), (0, limits), changes)
@@ -288,12 +289,15 @@ proptest! {
 
 #[test]
 fn a_client_that_was_away_reads_only_around_its_matches() {
-    let (mut lab, mut log) = (Lab::new(), vec![("other", None); 10_000]);
+    let mut lab = Lab::new();
+    let mut log = vec![("other", None); 10_000];
     lab.claim(claim(1, 60));
     let subscription = Subscription { filter: "own".into(), qos: 1, ..Subscription::default() };
     lab.ask(Request::Save("c".into(), save(1, 1, Some(vec![subscription]), Progress::default())));
     lab.release(1, 60);
-    (log[70], log[71], log[9_000]) = (("own", None), ("own", None), ("own", None));
+    log[70] = ("own", None);
+    log[71] = ("own", None);
+    log[9_000] = ("own", None);
     lab.scan(&log);
     lab.pass(10_000, false);
     lab.fail_over();
@@ -360,7 +364,8 @@ fn a_log_that_loses_its_end_moves_the_shard_back_and_a_session_keeps_its_epoch()
     let mut lab = Lab::new();
     lab.shard.date(PARTITION, 3);
     lab.scan(&[("a", Some("kept")), ("b", None), ("c", Some("given up"))]);
-    let (cursors, epochs) = (vec![(PARTITION, 3)], vec![(PARTITION, 4)]);
+    let cursors = vec![(PARTITION, 3)];
+    let epochs = vec![(PARTITION, 4)];
     lab.claim(claim(1, 60));
     let saving = Request::Save(
         "c".into(),
@@ -409,7 +414,8 @@ fn a_cursor_without_an_epoch_gets_the_first_that_the_shard_has_noted() {
 
 #[test]
 fn a_partition_that_loses_its_rule_tells_what_waited_in_it() {
-    let (mut lab, mut log) = (Lab::new(), vec![("other", None); 1_000]);
+    let mut lab = Lab::new();
+    let mut log = vec![("other", None); 1_000];
     lab.claim(claim(1, 60));
     let subscription = Subscription { filter: "own".into(), qos: 1, ..Subscription::default() };
     let progress = Progress { cursors: vec![(PARTITION, 100)], ..Progress::default() };
@@ -486,7 +492,7 @@ fn each_rule_and_each_of_its_users_has_a_share_of_the_retained_bytes() {
         let kept =
             Kept { partition: PARTITION, offset, timestamp: 0, message, topic: Some("t".into()) };
         let accounts = has_logins.then_some(&users as &dyn Accounts);
-        all.keep((&kept, 9), (1_000_000, accounts), &mut Changes::default())
+        all.keep((&kept, 9), 1_000_000, accounts, &mut Changes::default())
     };
     let fill = |all: &mut retained::Retained, prefix: &str, has_logins| {
         let is_kept = |it: &i32| keep(all, format!("{prefix}/{it:04}/t"), (0, 880), has_logins);

@@ -75,7 +75,8 @@ impl<'a> SessionView<'a> {
     pub fn reached(
         self,
         name: &str,
-        (partition, offset): (PartitionId, i64),
+        partition: PartitionId,
+        offset: i64,
     ) -> Option<(&'a Subscription, Reached)> {
         let own = self
             .session

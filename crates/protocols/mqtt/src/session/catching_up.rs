@@ -37,10 +37,12 @@ async fn pause_after_failure<T>(outcome: Result<T>) -> Result<T> {
 /// Retained messages, once the node has room for them.
 async fn page_for_client(
     agent: &MqttAgent,
-    (filter, after): (&str, &str),
+    filter: &str,
+    after: &str,
     barrier: Marks,
 ) -> Result<Page> {
-    let (remote, mut room) = (&agent.fanout.remote, agent.room(filter));
+    let remote = &agent.fanout.remote;
+    let mut room = agent.room(filter);
     loop {
         let mut page = remote.retained(filter, after, barrier.clone()).await?;
         if room.keep(&mut page.found, |it| &mut it.message.payload) {
@@ -59,7 +61,8 @@ fn skip(backlog: &Backlog, cursor: i64) -> i64 {
 
 /// The offsets of a read that have no record, where messages may have waited.
 fn missing(backlog: Option<&Backlog>, from: i64, read: &Response) -> u64 {
-    let (mut next, mut count) = (from, 0);
+    let mut next = from;
+    let mut count = 0;
     for end in read.messages.iter().map(|it| it.offset).chain([read.offset]) {
         while let start = backlog.map_or(next, |it| skip(it, next))
             && start < end
@@ -86,7 +89,9 @@ impl Session {
         else {
             return self.begin_read();
         };
-        let (outcome, partition, from) = (ready!(read.poll_unpin(context)), *partition, *from);
+        let outcome = ready!(read.poll_unpin(context));
+        let partition = *partition;
+        let from = *from;
         self.late.get_or_insert_default().read = None;
         if let (Ok(read), Some(mapped)) = (outcome, mapping::find(self.remote().node(), partition))
             && !self.agent.fanout.is_in_doubt(partition)
@@ -99,7 +104,8 @@ impl Session {
             }
             if read.is_early {
                 Dropped::Overtaken.add(missing(backlog, from, &read));
-                let (client, topic) = (&**self.agent.client(), &*mapped.rule.topic);
+                let client = &**self.agent.client();
+                let topic = &*mapped.rule.topic;
                 tracing::warn!(
                     client,
                     topic,
@@ -183,11 +189,12 @@ impl Session {
                     continue;
                 }
                 let next = late.next_page.get_or_insert_with(|| {
-                    let (agent, owed, barrier) =
-                        (self.agent.clone(), owed.clone(), barrier.clone());
+                    let agent = self.agent.clone();
+                    let owed = owed.clone();
+                    let barrier = barrier.clone();
                     Spawned::new(async move {
                         pause_after_failure(
-                            page_for_client(&agent, (&owed.filter, &owed.after), barrier).await,
+                            page_for_client(&agent, &owed.filter, &owed.after, barrier).await,
                         )
                         .await
                     })
@@ -211,7 +218,10 @@ impl Session {
                         return Poll::Ready(Some((*slot, kept)));
                     }
                 }
-                (None, Some(resume)) => (owed.after, late.page) = (std::mem::take(resume), None),
+                (None, Some(resume)) => {
+                    owed.after = std::mem::take(resume);
+                    late.page = None;
+                }
                 (None, None) => (late.page, _) = (None, late.owed.pop_front()),
             }
         }
@@ -233,7 +243,7 @@ impl Session {
             let (partition, offset) = match source {
                 Source::Record(partition, offset) => (partition, offset),
                 Source::Retained(name, partition, offset) => {
-                    let kept = page_for_client(&agent, (&name, ""), Vec::new()).await?.found.pop();
+                    let kept = page_for_client(&agent, &name, "", Vec::new()).await?.found.pop();
                     // If another message has replaced it, its record may still exist.
                     if let Some(kept) =
                         kept.filter(|it| (it.partition, it.offset) == (partition, offset))
@@ -285,7 +295,8 @@ impl MqttAgent {
             return false;
         }
         self.gateway().guard().is_open() || {
-            let (image, config) = (self.gateway().image(), self.gateway().config());
+            let image = self.gateway().image();
+            let config = self.gateway().config();
             let by_id = || image.topic_by_id(partition.topic_id()).map(|it| &it.name);
             let topic = topic.as_ref().or_else(by_id);
             self.may_name(

@@ -91,7 +91,8 @@ impl Session {
     pub fn stall(&mut self) {
         self.shed();
         if let Some(late) = &mut self.late {
-            (late.page, late.next_page) = (None, None);
+            late.page = None;
+            late.next_page = None;
         }
     }
 
@@ -118,7 +119,8 @@ impl Session {
         if self.figures.is_some()
             && let Poll::Ready((slot, message)) = self.poll_figure(context)
         {
-            let (is_retained, origin) = (message.is_retained, Origin::Own(Source::Arrived));
+            let is_retained = message.is_retained;
+            let origin = Origin::Own(Source::Arrived);
             let mut delivery = Delivery::new(Arc::new(message), origin);
             self.subscription(slot).into_iter().for_each(|it| delivery.add(it));
             return Poll::Ready(Some(Delivery { is_retained, ..delivery }));
@@ -176,8 +178,10 @@ impl Session {
 
     fn next_of_current(&mut self) -> Option<Delivery> {
         let mut current = self.current.take()?;
-        let (place, (offset, message)) = (current.hits.last()?.0, current.next_message()?.clone());
-        let (partition, mut is_wanted) = (current.chunk.partition, false);
+        let place = current.hits.last()?.0;
+        let (offset, message) = current.next_message()?.clone();
+        let partition = current.chunk.partition;
+        let mut is_wanted = false;
         let mut delivery = Delivery::new(message, Origin::Own(Source::Record(partition, offset)));
         while let Some((_, slot)) = current.hits.pop_if(|it| it.0 == place) {
             if let Some(subscription) = self.subscription(slot)

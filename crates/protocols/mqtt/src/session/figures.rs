@@ -16,12 +16,13 @@ use crate::metrics::{CONNECTIONS, DELIVERED, PUBLISHED, dropped_in_all};
 const PERIOD: Duration = Duration::from_secs(10);
 
 fn measure(agent: &MqttAgent) -> Vec<Message> {
-    let (remote, mut shards) = (&agent.fanout.remote, Vec::new());
+    let remote = &agent.fanout.remote;
+    let mut shards = Vec::new();
     remote.drivers.look(|it: &SessionShard| shards.push(it.census()));
     let census: Census = shards.into_iter().sum();
     let [received, sent] = agent.gateway().connections().traffic_of("mqtt");
-    let (connected, [published, delivered]) =
-        (CONNECTIONS.load(Relaxed) as u64, [&PUBLISHED, &DELIVERED].map(|it| it.load(Relaxed)));
+    let connected = CONNECTIONS.load(Relaxed) as u64;
+    let [published, delivered] = [&PUBLISHED, &DELIVERED].map(|it| it.load(Relaxed));
     let away = census.sessions.saturating_sub(census.connected) as u64;
     let counts = [
         ("clients/connected", connected),
@@ -80,7 +81,8 @@ impl Session {
                 due.iter_mut().for_each(|it| it.is_retained = is_retained);
                 continue;
             };
-            let (all, config) = (&self.subscriptions, self.agent.gateway().config());
+            let all = &self.subscriptions;
+            let config = self.agent.gateway().config();
             let selects = |slot: &&u64| {
                 all.binary_search_by_key(*slot, |it| it.0)
                     .is_ok_and(|at| names::matches(&all[at].1.filter, &message.name))

@@ -72,7 +72,8 @@ impl Packer<'_> {
         let Packer { config, image, publisher, batches } = self;
         let (seconds, name) = split_delay(&message.name)?;
         let size = record::size_of(message) + batches.client.len();
-        let (rule, shared) = (config.mqtt.rule_for(name), config.mqtt.routing_key_of(name));
+        let rule = config.mqtt.rule_for(name);
+        let shared = config.mqtt.routing_key_of(name);
         let shared_name = SharedName { guard: &batches.remote.guard, name, topic: &rule.topic };
         let queues =
             shared.iter().flat_map(|key| shared_name.queues(image.topology(), key, *publisher));
@@ -98,13 +99,13 @@ impl Packer<'_> {
                 "The topic takes no delayed messages yet.",
             )?;
         }
-        let (key, routing_key) =
-            (record::key_of(rule, name), shared.as_deref().unwrap_or_default().as_bytes());
-        let Some(own) = batches.place((topic, key), (message, size), seconds > 0) else {
+        let key = record::key_of(rule, name);
+        let routing_key = shared.as_deref().unwrap_or_default().as_bytes();
+        let Some(own) = batches.place(topic, key, message, size, seconds > 0) else {
             return Ok(None);
         };
         let copies =
-            queues.into_iter().map(|it| batches.place((it, routing_key), (message, size), false));
+            queues.into_iter().map(|it| batches.place(it, routing_key, message, size, false));
         let Some(copies) = copies.collect::<Option<Box<[usize]>>>() else { return Ok(None) };
         for at in &copies {
             batches.push(*at, routing_key, message, Some((EXCHANGE, SHARED_EXCHANGE)));
@@ -148,8 +149,10 @@ impl Batches<'_> {
     /// The batch that takes a message. A topic refuses whole batches, so a message that it may refuse does not share one with others.
     fn place(
         &mut self,
-        (topic, key): (&TopicImage, &[u8]),
-        (message, size): (&Message, usize),
+        topic: &TopicImage,
+        key: &[u8],
+        message: &Message,
+        size: usize,
         is_delayed: bool,
     ) -> Option<usize> {
         let number = match topic.partitions.len() {
@@ -212,7 +215,8 @@ impl Session {
         parcels: Vec<Parcel>,
         is_outbox: bool,
     ) -> impl Future<Output = Vec<Result<()>>> + Send + use<> {
-        let (agent, flow) = (self.agent.clone(), self.flow.clone());
+        let agent = self.agent.clone();
+        let flow = self.flow.clone();
         async move {
             let remote = &agent.fanout.remote;
             let mut appends = parcels.iter().map(|it| async {
@@ -240,14 +244,21 @@ impl ShardClient {
         client: &'a str,
         publisher: (&'a str, IpAddr),
     ) -> Packer<'a> {
-        let (config, image, now) =
-            (self.node().config(), self.node().image(), Timestamp(self.stamp_ms()));
-        let (open, further) = Default::default();
+        let config = self.node().config();
+        let image = self.node().image();
+        let now = Timestamp(self.stamp_ms());
         Packer {
             config,
             image,
             publisher,
-            batches: Batches { remote: self, client, now, open, further, bytes: 0 },
+            batches: Batches {
+                remote: self,
+                client,
+                now,
+                open: Default::default(),
+                further: Default::default(),
+                bytes: 0,
+            },
         }
     }
 
@@ -270,7 +281,8 @@ impl ShardClient {
 
     /// Creates the topic of a name, or enables delays on it if it exists. An operator has named it, so the right to publish is enough.
     pub(crate) async fn prepare(&self, name: &str) -> Result<()> {
-        let (config, (seconds, name)) = (self.node().config(), split_delay(name)?);
+        let config = self.node().config();
+        let (seconds, name) = split_delay(name)?;
         let rule = config.mqtt.rule_for(name);
         let Some(topic) = self.node().image().topic(&rule.topic).cloned() else {
             return self.topic_of(rule).await.map(drop);
@@ -336,7 +348,8 @@ impl ShardClient {
         };
         for parcel in &parcels {
             let storing = async {
-                let (topic, batch) = (self.topic_for(parcel)?, parcel.batch.clone());
+                let topic = self.topic_for(parcel)?;
+                let batch = parcel.batch.clone();
                 let is_delayed = record::begins_with(&batch, DELIVER_AT);
                 self.producer
                     .append(

@@ -84,7 +84,8 @@ impl Session {
         let mut has_moved = self.inbox.rewind(partition, end, unsent);
         for (_, subscription) in &mut self.subscriptions {
             if lower(&mut subscription.since, partition, end) {
-                (has_moved, self.has_unsaved_subscriptions) = (true, true);
+                has_moved = true;
+                self.has_unsaved_subscriptions = true;
             }
         }
         if let Some(late) = &mut self.late {
@@ -101,7 +102,8 @@ impl Session {
     fn distrust_backlog(&mut self, partition: PartitionId, end: i64) {
         let all = self.late.iter_mut().flat_map(|it| &mut it.backlog);
         for (backlog, online_from) in all.filter(|it| it.0.partition == partition) {
-            (backlog.scanned, *online_from) = (backlog.scanned.min(end), end.min(*online_from));
+            backlog.scanned = backlog.scanned.min(end);
+            *online_from = end.min(*online_from);
         }
     }
 }

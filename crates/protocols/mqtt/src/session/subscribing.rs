@@ -45,17 +45,21 @@ impl Session {
     /// Adds or replaces subscriptions. Each gets all that is published after this returns, and nothing that was
     /// acknowledged before it was called. Shared ones then need a save and [`Session::join_shares`].
     pub async fn subscribe(&mut self, wishes: Vec<Wish>) -> Result<Vec<Result<()>>> {
-        let (gateway, mut verdicts, mut granted) =
-            (self.agent.gateway().clone(), Vec::new(), Vec::new());
-        let (fanout, config) = (&self.agent.fanout.clone(), gateway.config());
-        let (mut bytes, mut count) = (self.subscribed_bytes(), self.subscriptions.len());
+        let gateway = self.agent.gateway().clone();
+        let mut verdicts = Vec::new();
+        let mut granted = Vec::new();
+        let fanout = &self.agent.fanout.clone();
+        let config = gateway.config();
+        let mut bytes = self.subscribed_bytes();
+        let mut count = self.subscriptions.len();
         let is_upgraded = gateway.image().knows(broker::Level::FRAMES);
         let count_max = config.mqtt.subscriptions_max.min(if is_upgraded {
             usize::MAX
         } else {
             SUBSCRIPTIONS_FREE
         });
-        let (start_bytes, mut new) = (std::mem::size_of::<(PartitionId, i64)>(), BTreeSet::new());
+        let start_bytes = std::mem::size_of::<(PartitionId, i64)>();
+        let mut new = BTreeSet::new();
         for Wish { group, mut subscription, retaining } in wishes {
             let Subscription { filter, membership, .. } = &mut subscription;
             let member = || gateway.env().random.next_u64();
@@ -82,7 +86,8 @@ impl Session {
                     count < count_max && bytes + size <= FILTERS_BYTES_MAX,
                     format_args!("A session has at most {count_max} subscriptions (mqtt.max.subscriptions), with {FILTERS_BYTES_MAX} bytes."),
                 )?;
-                (count, bytes) = (count + 1, bytes + size);
+                count += 1;
+bytes = bytes + size;
 new.insert(subscription.text());
                 Ok(())
             });
@@ -116,7 +121,8 @@ new.insert(subscription.text());
                 let since = fanout.add(
                     &self.inbox,
                     [(slot, &*subscription.filter)].into_iter(),
-                    (&own, &ends),
+                    &own,
+                    &ends,
                 );
                 if retaining == Retaining::Always
                     || (retaining == Retaining::IfNew && known.is_none())
@@ -162,7 +168,8 @@ new.insert(subscription.text());
     /// Lets new shared subscriptions get messages. They have to be saved first, so that the cluster ends their
     /// memberships if this node dies. Returns the shares that are full, whose subscriptions are removed.
     pub async fn join_shares(&mut self) -> Result<Vec<std::sync::Arc<str>>> {
-        let (fanout, mut full) = (self.agent.fanout.clone(), Vec::new());
+        let fanout = self.agent.fanout.clone();
+        let mut full = Vec::new();
         for (slot, subscription) in
             self.subscriptions.iter().filter(|it| it.0 >= self.unjoined_from)
         {
@@ -179,9 +186,10 @@ new.insert(subscription.text());
             );
             match fanout.remote.ask(&membership.share, request).await? {
                 Reply::Joined(generation) => {
-                    let (inbox, window) = (self.inbox.clone(), self.window.into());
-                    let (caller, client) =
-                        (self.agent.caller().clone(), self.agent.client().clone());
+                    let inbox = self.inbox.clone();
+                    let window = self.window.into();
+                    let caller = self.agent.caller().clone();
+                    let client = self.agent.client().clone();
                     fanout.shares.join(
                         (&membership.share, filter),
                         generation,
@@ -218,7 +226,8 @@ new.insert(subscription.text());
         }) else {
             return false;
         };
-        let ((slot, subscription), fanout) = (self.remove_subscription(at), &self.agent.fanout);
+        let (slot, subscription) = self.remove_subscription(at);
+        let fanout = &self.agent.fanout;
         match subscription.membership {
             Some(membership) => fanout.shares.leave(&membership.share, slot),
             None => fanout.remove([(slot, filter)].into_iter()),
@@ -230,8 +239,8 @@ new.insert(subscription.text());
     /// Goes on with a stored session. All its partitions begin behind. Returns `None`, and changes nothing, if the shard
     /// did not know one of them yet. The claim then has to be made again.
     pub(crate) async fn resume(&mut self, resumed: Resumed) -> Result<Option<Progress>> {
-        let (fanout, Resumed { birth, subscriptions, mut progress, mut backlog, .. }) =
-            (self.agent.fanout.clone(), resumed);
+        let fanout = self.agent.fanout.clone();
+        let Resumed { birth, subscriptions, mut progress, mut backlog, .. } = resumed;
         let plain = || subscriptions.iter().filter(|it| it.membership.is_none());
         let reached = || {
             mapping::all(fanout.remote.node(), |prefix| {
@@ -265,9 +274,10 @@ new.insert(subscription.text());
         self.birth = birth;
         let all = Vec::from_iter(subscriptions.into_iter().map(|it| (fanout.next_slot(), it)));
         all.iter().for_each(|(slot, it)| self.begin_figures(*slot, it));
-        (self.subscriptions, self.directory) = (all, None);
+        self.subscriptions = all;
+        self.directory = None;
         cursors.iter().for_each(|(id, next)| self.inbox.move_to(*id, *next, true));
-        fanout.add(&self.inbox, self.filters(), (&partitions, &ends));
+        fanout.add(&self.inbox, self.filters(), &partitions, &ends);
         self.doubt(&partitions, &progress.epochs);
 
         // The partitions bring what is retained from these offsets on.

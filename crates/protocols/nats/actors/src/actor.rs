@@ -117,7 +117,8 @@ impl Work {
 
 impl Activation {
     pub(crate) fn notice(self, id: &Id, event: &str) -> Effect {
-        let (subject, headers) = ([NOTICES, event].concat(), self.block(id).finish().into());
+        let subject = [NOTICES, event].concat();
+        let headers = self.block(id).finish().into();
         Effect::Notice(self.worker, Owned { subject, headers, ..Owned::default() })
     }
 

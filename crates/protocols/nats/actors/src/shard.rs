@@ -168,7 +168,7 @@ impl Shard {
             payload: answer.payload.to_vec().into(),
         };
         let accepted = match is_durable {
-            true => self.commit(&id, &work, (answer.headers, &reply), turn),
+            true => self.commit(&id, &work, answer.headers, &reply, turn),
             false => require(
                 !answer::needs_storage(answer.headers),
                 (500, "The service is not declared as durable."),
@@ -187,7 +187,8 @@ impl Shard {
                 self.reply(&it.call, refusal, is_durable, &mut turn.effects);
             }
             (Work::Reminder(it), Ok(())) => {
-                let (has_failed, figures) = (is_error(&reply), self.count(&id));
+                let has_failed = is_error(&reply);
+                let figures = self.count(&id);
                 (figures.calls, figures.errors) =
                     (figures.calls + 1, figures.errors + u64::from(has_failed));
                 // The pause doubles, because it is as long as the reminder is overdue.
@@ -219,7 +220,8 @@ impl Shard {
     pub fn decline(&mut self, worker: Peer, ticket: Ticket, turn: &mut Turn<'_>) {
         let Some((id, mut actor, work)) = self.finish(worker, ticket, turn.now_ms) else { return };
         self.deactivate(&id, &mut actor, &mut turn.effects);
-        (actor.suspect, actor.idle_ms) = (Some(worker), turn.now_ms + RETRY_MS);
+        actor.suspect = Some(worker);
+        actor.idle_ms = turn.now_ms + RETRY_MS;
         match work {
             Work::Call(it) if it.attempts < ATTEMPTS_MAX => {
                 actor.mailbox.push_front(Waiting { attempts: it.attempts + 1, ..it });
@@ -322,7 +324,8 @@ impl Shard {
             .service(call.actor.service())
             .ok_or((503, "The service is not declared."))?;
         require(!self.store.is_unreadable, (503, "This node cannot read the stored states."))?;
-        let (actor, service) = (self.actors.get(&call.actor), call.actor.service());
+        let actor = self.actors.get(&call.actor);
+        let service = call.actor.service();
         let is_full = |it: &Actor| {
             let is_large = || {
                 it.mailbox.iter().map(|it| it.call.size()).sum::<usize>() >= ACTOR_MAILBOX_BYTES_MAX
@@ -369,7 +372,8 @@ impl Shard {
         &mut self,
         id: &Id,
         work: &Work,
-        (block, reply): (&[u8], &Reply),
+        block: &[u8],
+        reply: &Reply,
         turn: &mut Turn<'_>,
     ) -> Result<(), Refusal> {
         let mut kept = self.store.states.get(id).cloned().unwrap_or_default();
@@ -382,7 +386,8 @@ impl Shard {
             }
         };
         answer::apply(&mut kept, block, work.subject(), turn.wall_ms)?;
-        let (growth, most) = (kept.size(id).saturating_sub(before), turn.limits.stored_bytes);
+        let growth = kept.size(id).saturating_sub(before);
+        let most = turn.limits.stored_bytes;
         // There was room for a reply when the call began. Only very many large ones at once pass the second limit.
         let owner = turn.limits.has_logins.then(|| id.service());
         let has_room = (growth == 0 || self.store.state_bytes.admit(owner, growth, most))

@@ -72,7 +72,9 @@ impl Stage {
     }
 
     fn turn(&mut self, change: impl FnOnce(&mut Shard, &mut Turn<'_>)) {
-        let (now_ms, limits, effects) = (self.now_ms, self.limits, Effects::default());
+        let now_ms = self.now_ms;
+        let limits = self.limits;
+        let effects = Effects::default();
         let mut turn = Turn {
             now_ms,
             wall_ms: now_ms + 7_000_000,
@@ -235,19 +237,22 @@ fn a_reminder_outlives_a_restart_and_comes_until_it_is_answered() {
 #[test]
 fn a_backlog_of_reminders_drains_at_the_speed_of_its_worker() {
     let mut stage = Stage::new(Keyed { is_durable: true, timeout_ms: 2_000, ..Keyed::default() });
-    (stage.around.workers, stage.limits.stored_bytes) = (vec![peer(1)], usize::MAX / 2);
+    stage.around.workers = vec![peer(1)];
+    stage.limits.stored_bytes = usize::MAX / 2;
     stage.limits.actors = 400;
     for key in 0..400 {
         stage.call(&format!("a.{key}"), "p");
         stage.work(&[(headers::REMIND, "wake 10")]);
     }
-    let (mut runs, mut most) = (0, 0);
+    let mut runs = 0;
+    let mut most = 0;
     stage.pass(10);
     while !stage.given.is_empty() && runs < 1_000 {
         let given = stage.given.remove(0);
         stage.pass(20);
         stage.count(&given, &[]);
-        (runs, most) = (runs + 1, most.max(stage.given.len()));
+        runs += 1;
+        most = most.max(stage.given.len());
     }
     assert_eq!(runs, 400);
     assert!(most > 10, "the window has not grown: {most}");

@@ -85,7 +85,9 @@ mod tests {
 
     /// The most reminders under way at a worker that needs so long for its nth of them, with a timeout of a second.
     fn widest(used_ms: impl Fn(u64) -> u64) -> u64 {
-        let (mut windows, worker, mut widest) = (Windows::default(), Peer { node: 1, id: 1 }, 0);
+        let mut windows = Windows::default();
+        let worker = Peer { node: 1, id: 1 };
+        let mut widest = 0;
         let id = Id::of("s", Per::Service, "s", worker).unwrap();
         for _ in 0..6 {
             let reminder =

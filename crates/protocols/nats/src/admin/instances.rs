@@ -54,8 +54,9 @@ impl NatsAgent {
     /// The instances that answer within a moment, by name.
     pub async fn service_instances(&self) -> Result<Vec<Instance>> {
         self.require_for_cluster(broker::access::Action::Describe)?;
-        let ((mut watch, reply), router, mut all) =
-            (self.new_inbox().await?, &self.router, Vec::<Instance>::new());
+        let (mut watch, reply) = self.new_inbox().await?;
+        let router = &self.router;
+        let mut all = Vec::<Instance>::new();
         let question = Message { subject: "$SRV.STATS", reply: &reply, ..Message::default() };
         let is_heard = router.route(
             &router.table.read(),

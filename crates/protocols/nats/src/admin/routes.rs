@@ -153,7 +153,7 @@ impl From<Declaration> for Mode {
             }
             Declaration::Stored { topic } => return Mode::Bound(topic.into()),
         };
-        Mode::Keyed(Keyed::with(per, it.durable, (it.idle_ms, it.timeout_ms, it.mailbox)))
+        Mode::Keyed(Keyed::with(per, it.durable, it.idle_ms, it.timeout_ms, it.mailbox))
     }
 }
 
@@ -193,7 +193,8 @@ async fn list(call: Call, (): ()) -> Result<Json<All<DeclaredService>>> {
                     calls_per_second,
                     errors_per_second,
                 }| {
-        let (pattern, declaration) = (str::to_owned(&pattern), mode.into());
+        let pattern = str::to_owned(&pattern);
+        let declaration = mode.into();
         DeclaredService {
             pattern,
             declaration,

@@ -48,7 +48,8 @@ impl Server {
     /// A front end that does not listen yet. `open_files_max` is the limit of the process.
     #[must_use]
     pub fn new(gateway: Arc<Gateway>, open_files_max: usize) -> Server {
-        let (id, of_limits) = (random_text(gateway.env()), gateway.clone());
+        let id = random_text(gateway.env());
+        let of_limits = gateway.clone();
         let limits = move |_| {
             let config = of_limits.config();
             Limits::of_many(
@@ -108,14 +109,16 @@ impl Server {
 }
 
 async fn open(door: Arc<Door>, stream: (Stream, Tls), peer: SocketAddr) -> io::Result<Serving> {
-    let (gateway, address) = (&door.gateway, peer.ip().to_canonical());
+    let gateway = &door.gateway;
+    let address = peer.ip().to_canonical();
     // An error would make clients give the whole cluster up.
     gateway.obstacle().map_or(Ok(()), |it| Err(io::Error::other(it)))?;
-    let (config, is_open) = (gateway.config(), gateway.guard().is_open());
+    let config = gateway.config();
+    let is_open = gateway.guard().is_open();
     let info = door.info(address, config.nats.payload_bytes_max, is_open);
     let greeted = timeout(HANDSHAKE_TIME, greet(&door, stream, peer, &info)).await;
-    let ((mut stream, proof), mut input) =
-        (greeted.ok_or(io::ErrorKind::TimedOut)??, Input::default());
+    let (mut stream, proof) = greeted.ok_or(io::ErrorKind::TimedOut)??;
+    let mut input = Input::default();
     let admitting = async {
         let connect = read_connect(&mut stream, &mut input).await?;
         io::Result::Ok(match connect {
@@ -169,16 +172,17 @@ async fn greet(
     peer: SocketAddr,
     info: &[u8],
 ) -> io::Result<(Stream, Proof)> {
-    let (guard, mut entrance) = (door.gateway.guard(), Entrance::new(FrontEnd::Nats, peer.ip()));
+    let guard = door.gateway.guard();
+    let mut entrance = Entrance::new(FrontEnd::Nats, peer.ip());
     if !door.is_websocket {
         stream.write_all(info).await?;
         let tls = if door.has_tls { Tls::Required } else { Tls::Off };
         let (stream, certified) =
-            listeners::secure_with_login(guard, (stream, &mut entrance), (tls, &[])).await?;
+            listeners::secure_with_login(guard, stream, &mut entrance, tls, &[]).await?;
         return Ok((stream, (entrance, certified)));
     }
     let (stream, certified) =
-        listeners::secure_with_login(guard, (stream, &mut entrance), (tls, &[b"http/1.1"])).await?;
+        listeners::secure_with_login(guard, stream, &mut entrance, tls, &[b"http/1.1"]).await?;
     let origins = door.gateway.config().http().allowed_origins;
     let terms = websocket::Terms {
         subprotocols: &[],

@@ -35,8 +35,8 @@ pub(crate) struct Held {
 
 impl Outbox {
     pub(crate) fn new(connect: &Connect, bytes_max: usize) -> Outbox {
-        let (has_headers, wants_no_responders) =
-            (connect.headers == Some(true), connect.no_responders == Some(true));
+        let has_headers = connect.headers == Some(true);
+        let wants_no_responders = connect.no_responders == Some(true);
         Outbox { held: Mutex::default(), has_headers, wants_no_responders, bytes_max }
     }
 
@@ -48,7 +48,8 @@ impl Outbox {
     fn add(&self, held: &mut Held, write: impl FnOnce(&mut Output)) -> Fill {
         let bytes = held.taken + held.output.len();
         if held.is_cut || bytes > self.bytes_max {
-            (held.output, held.is_cut) = (Output::default(), true);
+            held.output = Output::default();
+            held.is_cut = true;
             return Fill::Behind;
         }
         write(&mut held.output);
@@ -67,10 +68,9 @@ impl Sink for Outbox {
         if !self.wants_no_responders && headers::is_no_responders(message.headers) {
             return Fill::Low;
         }
-        let (message, mut held) = (
-            Message { headers: if self.has_headers { message.headers } else { &[] }, ..*message },
-            self.held.lock(),
-        );
+        let message =
+            Message { headers: if self.has_headers { message.headers } else { &[] }, ..*message };
+        let mut held = self.held.lock();
         held.messages += 1;
         round.wake_later(held.task.take());
         self.add(&mut held, |output| match shared {

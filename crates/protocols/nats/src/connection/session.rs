@@ -141,7 +141,10 @@ impl Session {
             Op::Unsubscribe(sid, most) => self.client.unsubscribe(sid, most),
             Op::Ping => match self.client.flush() {
                 None => self.pong(),
-                pause => (self.pause, self.owes_pong) = (pause, true),
+                pause => {
+                    self.pause = pause;
+                    self.owes_pong = true;
+                }
             },
             // The handshake has read the options.
             Op::Connect(_) | Op::Pong | Op::Ok | Op::Info(_) => {}

@@ -22,7 +22,8 @@ impl SubjectRouter {
                 Told::Whether(timeout(SPREAD_WAIT, self.follow_version(version)).await.is_some())
             }
             Question::Figures => {
-                let (figures, counts) = (self.figures(), self.counts.lock());
+                let figures = self.figures();
+                let counts = self.counts.lock();
                 let rate = |pattern: &str| counts.rates.get(pattern).map_or([0.0; 2], |it| it.1);
                 Told::Figures(
                     figures
@@ -86,7 +87,8 @@ impl SubjectRouter {
 
     /// Takes the calls since the last beat into the rates, which forget earlier ones within a few seconds.
     pub(crate) fn measure_rates(&self) {
-        let (figures, mut counts) = (self.figures(), self.counts.lock());
+        let figures = self.figures();
+        let mut counts = self.counts.lock();
         let blend = |rate: f64, now: u64, before: u64| {
             (rate + now.saturating_sub(before) as f64 / BEAT_PERIOD.as_secs_f64()) / 2.0
         };

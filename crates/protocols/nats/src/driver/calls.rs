@@ -34,8 +34,8 @@ impl World for SubjectRouter {
 
     fn worker(&self, subject: &str, current: Option<Peer>, suspect: Option<Peer>) -> Option<Peer> {
         let table = self.table.read();
-        let (found, can) =
-            (table.router.select(subject), |it: &&Member| self.may_serve(it, subject, ("", true)));
+        let found = table.router.select(subject);
+        let can = |it: &&Member| self.may_serve(it, subject, "", true);
         let is_current = |it: &&Member| Some(it.client(self.here)) == current;
         let stays = current
             .and_then(|it| found.members(None, Some(it.node), 0).filter(is_current).find(can));
@@ -46,7 +46,8 @@ impl World for SubjectRouter {
                 .into_iter()
                 .chain(all)
                 .find(|it| {
-                    let (worker, now) = (it.client(self.here), || self.remote().router.now());
+                    let worker = it.client(self.here);
+                    let now = || self.remote().router.now();
                     Some(worker) != suspect && self.silence.admits(worker, now)
                 })
                 .or(Some(first))
@@ -211,11 +212,12 @@ impl SubjectRouter {
         let is_member = |it: &Member| {
             it.local().is_some_and(|it| it.queue.is_some() && !it.filter.starts_with(['*', '>']))
         };
-        self.hand_to_client((table, client), message, is_member, round)
+        self.hand_to_client(table, client, message, is_member, round)
     }
 
     pub(crate) fn notice_here(&self, client: u64, message: Message<'_>, round: &mut Round) {
-        let (table, delivery) = (self.table.read(), Delivery::new(message, &self.budget));
+        let table = self.table.read();
+        let delivery = Delivery::new(message, &self.budget);
         let found = table.router.select(message.subject);
         let all =
             found.members(None, Some(self.here), 0).chain(found.plain()).filter_map(Member::local);

@@ -77,8 +77,12 @@ impl ClientState {
     pub(crate) fn grant(&self, subject: &str) {
         let mut grants = self.grants.lock();
         let grants = grants.get_or_insert_with(|| {
-            let (hasher, newer, older) = Default::default();
-            Box::new(Grants { hasher, newer, older, until: Grants::terms() })
+            Box::new(Grants {
+                hasher: Default::default(),
+                newer: Default::default(),
+                older: Default::default(),
+                until: Grants::terms(),
+            })
         });
         grants.age();
         grants.newer.insert(grants.hasher.hash_one(subject));
@@ -102,7 +106,8 @@ impl Grants {
         if self.newer.len() >= GRANTS_MAX || self.until[0].has_passed() {
             let older =
                 Some(std::mem::take(&mut self.newer)).filter(|_| !self.until[1].has_passed());
-            (self.older, self.until) = (older.unwrap_or_default(), Grants::terms());
+            self.older = older.unwrap_or_default();
+            self.until = Grants::terms();
         }
     }
 }

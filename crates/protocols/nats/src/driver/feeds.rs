@@ -54,8 +54,9 @@ impl SubjectRouter {
 
     /// Starts and ends feeds. A partition that appears under a subscription is read from its start.
     pub(crate) fn follow_topics(self: &Arc<SubjectRouter>, table: &mut Table) {
-        let (image, mut fed, mut partitions) =
-            (self.node().image(), HashSet::new(), HashSet::new());
+        let image = self.node().image();
+        let mut fed = HashSet::new();
+        let mut partitions = HashSet::new();
         for (pattern, _) in table.wanted.iter().filter(|it| *it.1 > 0) {
             let Some(Mode::Bound(name)) = table.services.get(pattern) else { continue };
             let pair = (pattern.clone(), name.clone());
@@ -132,7 +133,8 @@ impl SubjectRouter {
         let Some(from) = from else {
             let end = self.remote().locate(feed.partition, Position::End).await?;
             let mut progress = feed.progress.lock();
-            (progress.position, progress.epoch) = (Some(end), self.remote.epoch(feed.partition));
+            progress.position = Some(end);
+            progress.epoch = self.remote.epoch(feed.partition);
             return Ok(());
         };
         let reading = self.remote().feed(feed.partition, (from, known), READ_WAIT);
@@ -141,7 +143,8 @@ impl SubjectRouter {
             Some(Followed::Records(read, epoch)) => (read, epoch),
             Some(Followed::Cut(Cut { end, epoch })) => {
                 let mut progress = feed.progress.lock();
-                (progress.position, progress.epoch) = (Some(from.min(end)), epoch);
+                progress.position = Some(from.min(end));
+                progress.epoch = epoch;
                 progress
                     .behind
                     .values_mut()
@@ -152,17 +155,19 @@ impl SubjectRouter {
         if read.is_early {
             Dropped::Overtaken.count();
         }
-        let (mut round, table) = (Round::default(), self.table.read());
+        let mut round = Round::default();
+        let table = self.table.read();
         let mut progress = feed.progress.lock();
         // An aborted feed runs until its next wait.
         if table.feeds.get(&feed.partition).is_some_and(|it| Arc::ptr_eq(&it.0, feed)) {
             for stored in &read.messages {
                 self.with_event(feed, stored, |it| {
-                    self.pass_on(&table, (feed, &mut progress), (stored.offset, it), &mut round);
+                    self.pass_on(&table, feed, &mut progress, stored.offset, it, &mut round);
                 });
             }
         }
-        (progress.position, progress.epoch) = (Some(read.offset), epoch);
+        progress.position = Some(read.offset);
+        progress.epoch = epoch;
         Ok(())
     }
 
@@ -175,7 +180,7 @@ impl SubjectRouter {
         let record = parse(&stored.record);
         let subject = record::subject_of(&feed.pattern, &record);
         let place = (&*feed.topic, stored.partition);
-        let id = messages::full_id_of(&record, place, (stored.offset, stored.timestamp));
+        let id = messages::full_id_of(&record, place, stored.offset, stored.timestamp);
         let headers = record::headers_of(&record, &id, stored.partition, stored.offset);
         let message = Message {
             subject: &subject,
@@ -189,11 +194,14 @@ impl SubjectRouter {
     fn pass_on(
         self: &Arc<SubjectRouter>,
         table: &Table,
-        (feed, progress): (&Arc<Feed>, &mut Progress),
-        (offset, delivery): (i64, &Delivery<'_>),
+        feed: &Arc<Feed>,
+        progress: &mut Progress,
+        offset: i64,
+        delivery: &Delivery<'_>,
         round: &mut Round,
     ) {
-        let (subject, topic) = (delivery.message.subject, &*feed.topic);
+        let subject = delivery.message.subject;
+        let topic = &*feed.topic;
         let found = table.router.select(subject);
         let plain = found
             .plain()
@@ -202,7 +210,7 @@ impl SubjectRouter {
         let members = found
             .groups()
             .into_iter()
-            .filter_map(|group| self.member_for(table, (group, subject), topic));
+            .filter_map(|group| self.member_for(table, group, subject, topic));
         for it in plain.chain(members) {
             if !progress.behind.contains_key(&it.id)
                 && self.hand(it, delivery, round).is_some_and(|it| it > Fill::Low)
@@ -217,14 +225,15 @@ impl SubjectRouter {
     fn member_for<'a>(
         &self,
         table: &'a Table,
-        (group, subject): (&str, &str),
+        group: &str,
+        subject: &str,
         topic: &str,
     ) -> Option<&'a Arc<Subscription>> {
         let rank = |it: &&Member| {
             BuildHasherDefault::<DefaultHasher>::new().hash_one((subject, it.client(self.here)))
         };
         let members = table.router.select(subject).members(Some(group), None, 0);
-        members.filter(|it| self.may_serve(it, subject, (topic, false))).min_by_key(rank)?.local()
+        members.filter(|it| self.may_serve(it, subject, topic, false)).min_by_key(rank)?.local()
     }
 
     async fn catch_up(
@@ -287,12 +296,14 @@ impl SubjectRouter {
         subscription: &Arc<Subscription>,
         mut records: impl Iterator<Item = &'a Stored>,
     ) -> Option<i64> {
-        let (mut round, table, topic) = (Round::default(), self.table.read(), &*feed.topic);
+        let mut round = Round::default();
+        let table = self.table.read();
+        let topic = &*feed.topic;
         let mut fills = |delivery: &Delivery<'_>| {
             let subject = delivery.message.subject;
             let is_own = match &subscription.queue {
                 Some(group) => self
-                    .member_for(&table, (group, subject), topic)
+                    .member_for(&table, group, subject, topic)
                     .is_some_and(|it| it.id == subscription.id),
                 None => {
                     subjects::matches(&subscription.filter, subject)

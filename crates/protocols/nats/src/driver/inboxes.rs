@@ -57,7 +57,8 @@ impl Inboxes {
     /// Forgets those that were left long ago.
     pub(crate) fn age(&mut self) {
         if self.until.is_none_or(Deadline::has_passed) {
-            (self.older, self.counts) = (std::mem::take(&mut self.newer), HashMap::new());
+            self.older = std::mem::take(&mut self.newer);
+            self.counts = HashMap::new();
             self.until = Some(Deadline::after(KEPT_TIME));
         }
     }

@@ -22,7 +22,8 @@ pub(crate) struct Subjects(pub Arc<SubjectRouter>);
 impl Inspect for Subjects {
     fn readers<'a>(&'a self, here: &'a Inspector, all: bool) -> BoxFuture<'a, Vec<Reader>> {
         Box::pin(async move {
-            let (now_ms, mut services) = (here.remote.now_ms(), BTreeMap::<String, Reader>::new());
+            let now_ms = here.remote.now_ms();
+            let mut services = BTreeMap::<String, Reader>::new();
             here.remote.drivers.look(|Hosted { shard, .. }| {
                 for (service, due_ms, runs) in all.then(|| shard.reminders()).into_iter().flatten()
                 {
@@ -58,8 +59,10 @@ impl Subjects {
         let subject =
             subject.ok_or_else(|| Kind::Invalid.because("Give a subject without * and >."))?;
         agent.require(Action::Describe, Resource::CLUSTER)?;
-        let (table, mut routed) = (self.0.table.read(), Routed::default());
-        let (selection, service) = (table.router.select(subject), table.services.of(subject));
+        let table = self.0.table.read();
+        let mut routed = Routed::default();
+        let selection = table.router.select(subject);
+        let service = table.services.of(subject);
         let has_workers = !selection.groups().is_empty();
         routed.steps.extend(service.map(|(pattern, mode)| match mode {
             Mode::Bound(topic) => {
@@ -80,10 +83,8 @@ impl Subjects {
                 Member::Remote(_, it) => (&it.filter, &it.queue),
             };
             // A client needs only the name of an inbox to send to it, so the view hides that name.
-            let (who, filter) = (
-                member.who(),
-                if subjects::inbox_of(filter).is_some() { "_INBOX" } else { filter },
-            );
+            let who = member.who();
+            let filter = if subjects::inbox_of(filter).is_some() { "_INBOX" } else { filter };
             let may_read = self.0.may_read(who, subject, table.services.topic_of(subject));
             let why = match queue {
                 _ if !may_read => {

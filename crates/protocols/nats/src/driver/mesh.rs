@@ -44,16 +44,16 @@ impl SubjectRouter {
             Signal::Table(version, interests, address) => {
                 self.replace(from, version, interests, address);
             }
-            Signal::Add(version, interest) => self.change(from, (version, 1), |table| {
+            Signal::Add(version, interest) => self.change(from, version, 1, |table| {
                 self.offer_last(table, from, &interest, round);
                 self.add_remote(table, from, interest);
             }),
             Signal::Remove(version, id) => {
-                self.change(from, (version, 1), |table| self.remove_remote(table, from, id));
+                self.change(from, version, 1, |table| self.remove_remote(table, from, id));
             }
-            Signal::Beat(version) => self.change(from, (version, 0), |_| {}),
+            Signal::Beat(version) => self.change(from, version, 0, |_| {}),
             Signal::Message { message, is_plain, groups, is_passed_on } => {
-                self.arrive(message, (is_plain, &groups), is_passed_on, round);
+                self.arrive(message, is_plain, &groups, is_passed_on, round);
             }
             Signal::Push(message) => self.push_here(&self.table.read(), message, false, round),
             Signal::Last(message) => self.push_here(&self.table.read(), message, true, round),
@@ -73,7 +73,7 @@ impl SubjectRouter {
             Signal::Declined(id, subject) => self.answer_here(peer(id), subject, None, round),
             Signal::Gone(id) => self.leave(|it| it == peer(id)),
             Signal::Ask(id, Question::Knows(version)) => {
-                self.change(from, (version, 0), |_| {});
+                self.change(from, version, 0, |_| {});
                 let knows =
                     self.table.read().others.get(&from).is_some_and(|it| it.version.is_some());
                 self.tell(from, &Signal::Tell(id, Told::Whether(knows)));
@@ -162,8 +162,8 @@ impl SubjectRouter {
     /// Waits a little for the tables of all nodes. Without them, a request would find no responders.
     pub(crate) async fn until_in_step(self: &Arc<SubjectRouter>) {
         self.follow_metadata();
-        let (until, is_awaited) =
-            (Deadline::after(FLUSH_WAIT), |it: &Other| it.version.is_none() && !it.is_silent);
+        let until = Deadline::after(FLUSH_WAIT);
+        let is_awaited = |it: &Other| it.version.is_none() && !it.is_silent;
         while self.table.read().others.values().any(is_awaited) {
             sleep(Duration::from_millis(2)).await;
             if until.has_passed() {
@@ -203,7 +203,8 @@ impl SubjectRouter {
         node: i32,
         question: Question,
     ) -> (Asking<'_>, oneshot::Receiver<Told>) {
-        let (id, (sender, told)) = (self.next_id(), oneshot::channel());
+        let id = self.next_id();
+        let (sender, told) = oneshot::channel();
         self.asked.lock().insert(id, sender);
         self.tell(node, &Signal::Ask(id, question));
         (Asking(self, id), told)
@@ -275,10 +276,11 @@ impl SubjectRouter {
     }
 
     /// Applies a change if it lies so many versions after the known one.
-    fn change(&self, node: i32, (version, step): (u64, u64), apply: impl FnOnce(&mut Table)) {
+    fn change(&self, node: i32, version: u64, step: u64, apply: impl FnOnce(&mut Table)) {
         let mut table = self.table.write();
         let Some(other) = table.others.get_mut(&node) else { return };
-        let (known, was_silent) = (other.version, std::mem::take(&mut other.is_silent));
+        let known = other.version;
+        let was_silent = std::mem::take(&mut other.is_silent);
         other.version = Some(version).filter(|_| known.is_some_and(|it| it + step == version));
         match other.version {
             Some(_) => apply(&mut table),
@@ -293,7 +295,8 @@ impl SubjectRouter {
     }
 
     fn add_remote(&self, table: &mut Table, node: i32, interest: Arc<Interest>) {
-        let (id, member) = (interest.id, Member::Remote(node, interest.clone()));
+        let id = interest.id;
+        let member = Member::Remote(node, interest.clone());
         table.router.insert(&interest.filter, interest.queue.as_deref(), Peer { node, id }, member);
         if !self.guard().is_open() {
             table.inboxes.count(&interest, true);

@@ -62,8 +62,8 @@ pub(crate) struct Counts {
 impl SubjectRouter {
     pub(crate) fn new(remote: Arc<Remote>, budget: Budget) -> SubjectRouter {
         let node = remote.node();
-        let (here, first) = (node.id.0, node.env.random.next_u64() >> 16);
-        let (spent, has_spent, ticks, asked, counts, used, silence) = Default::default();
+        let here = node.id.0;
+        let first = node.env.random.next_u64() >> 16;
         let table = RwLock::new(Table { version: first, ..Table::default() });
         SubjectRouter {
             actors: Actors::new(remote.replicas.node.clone()),
@@ -72,13 +72,13 @@ impl SubjectRouter {
             here,
             table,
             next: first.into(),
-            spent,
-            has_spent,
-            ticks,
-            asked,
-            counts,
-            used,
-            silence,
+            spent: Default::default(),
+            has_spent: Default::default(),
+            ticks: Default::default(),
+            asked: Default::default(),
+            counts: Default::default(),
+            used: Default::default(),
+            silence: Default::default(),
         }
     }
 
@@ -125,7 +125,8 @@ impl SubjectRouter {
     /// Follows the metadata, and keeps the other nodes in step. It sleeps until a client or another node uses subjects.
     pub(crate) async fn patrol(self: Arc<SubjectRouter>) {
         self.used.notified().await;
-        let (mut applied, mut cut_off) = (self.node().applied.subscribe(), Duration::ZERO);
+        let mut applied = self.node().applied.subscribe();
+        let mut cut_off = Duration::ZERO;
         let mut reviewed = None;
         loop {
             let following = async {

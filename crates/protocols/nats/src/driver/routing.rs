@@ -52,9 +52,11 @@ impl SubjectRouter {
         &self,
         member: &Member,
         subject: &str,
-        (topic, is_work): (&str, bool),
+        topic: &str,
+        is_work: bool,
     ) -> bool {
-        let (who @ Who { principal, address }, guard) = (member.who(), self.guard());
+        let who @ Who { principal, address } = member.who();
+        let guard = self.guard();
         let (filter, queue) = match member {
             Member::Local(it) if it.is_spent() => return false,
             Member::Local(it) => (&it.filter, &it.queue),
@@ -74,8 +76,8 @@ impl SubjectRouter {
         delivery: &Delivery<'_>,
         round: &mut Round,
     ) -> Option<Fill> {
-        let (number, most) =
-            (subscription.delivered.fetch_add(1, Relaxed) + 1, subscription.most.load(Relaxed));
+        let number = subscription.delivered.fetch_add(1, Relaxed) + 1;
+        let most = subscription.most.load(Relaxed);
         if number > most {
             return None;
         }
@@ -83,7 +85,8 @@ impl SubjectRouter {
             self.spent.lock().push(subscription.clone());
             self.has_spent.store(true, Relaxed);
         }
-        let (client, message) = (&subscription.client, &delivery.message);
+        let client = &subscription.client;
+        let message = &delivery.message;
         if !self.guard().is_open() {
             let answers = [message.reply].into_iter().chain(callbacks(message).flatten());
             answers.filter(|it| subjects::inbox_of(it).is_some()).for_each(|it| client.grant(it));
@@ -121,9 +124,11 @@ impl SubjectRouter {
         audience: Audience<'_>,
         round: &mut Round,
     ) -> bool {
-        let (found, delivery) =
-            (table.router.select(message.subject), Delivery::new(message, &self.budget));
-        let (mut hops, mut is_received, mut deaf) = (Hops::new(), false, None);
+        let found = table.router.select(message.subject);
+        let delivery = Delivery::new(message, &self.budget);
+        let mut hops = Hops::new();
+        let mut is_received = false;
+        let mut deaf = None;
         if let Audience::All(from) = audience {
             deaf = from.filter(|it| !it.has_echo).map(|it| it.id);
             is_received = self.hand_to_plain(&found, &delivery, deaf, round);
@@ -137,7 +142,7 @@ impl SubjectRouter {
         let is_work = matches!(audience, Audience::Workers);
         for group in found.groups() {
             is_received |=
-                self.hand_to_member((&found, group), &delivery, (deaf, is_work), &mut hops, round);
+                self.hand_to_member(&found, group, &delivery, (deaf, is_work), &mut hops, round);
         }
         self.forward(message, hops, false, round) || is_received
     }
@@ -146,19 +151,21 @@ impl SubjectRouter {
     pub(crate) fn arrive(
         &self,
         message: Message<'_>,
-        (is_plain, groups): (bool, &[&str]),
+        is_plain: bool,
+        groups: &[&str],
         is_passed_on: bool,
         round: &mut Round,
     ) {
         let table = self.table.read();
-        let (found, delivery) =
-            (table.router.select(message.subject), Delivery::new(message, &self.budget));
-        let (mut hops, is_work) = (Hops::new(), table.services.of(message.subject).is_some());
+        let found = table.router.select(message.subject);
+        let delivery = Delivery::new(message, &self.budget);
+        let mut hops = Hops::new();
+        let is_work = table.services.of(message.subject).is_some();
         if is_plain {
             self.hand_to_plain(&found, &delivery, None, round);
         }
         for group in groups {
-            self.hand_to_member((&found, group), &delivery, (None, is_work), &mut hops, round);
+            self.hand_to_member(&found, group, &delivery, (None, is_work), &mut hops, round);
         }
         // The last member here has left meanwhile, as in a drain.
         if !is_passed_on {
@@ -177,13 +184,14 @@ impl SubjectRouter {
     /// Gives a message to the first subscription of one connection that `accepts` it. Returns whether there was one.
     pub(crate) fn hand_to_client(
         &self,
-        (table, client): (&Table, u64),
+        table: &Table,
+        client: u64,
         message: Message<'_>,
         accepts: impl Fn(&Member) -> bool,
         round: &mut Round,
     ) -> bool {
-        let (found, delivery) =
-            (table.router.select(message.subject), Delivery::new(message, &self.budget));
+        let found = table.router.select(message.subject);
+        let delivery = Delivery::new(message, &self.budget);
         let all = found.members(None, Some(self.here), 0).chain(found.plain());
         let own = all.filter(|it| it.client(self.here) == self.peer(client) && accepts(it));
         own.filter_map(Member::local).any(|it| self.hand(it, &delivery, round).is_some())
@@ -192,15 +200,15 @@ impl SubjectRouter {
     /// Gives a message to a local member of a group, and returns true, or else adds the hop to another one.
     fn hand_to_member<'a>(
         &self,
-        (found, group): (&Selection<'_, Member>, &'a str),
+        found: &Selection<'_, Member>,
+        group: &'a str,
         delivery: &Delivery<'_>,
         (deaf, is_work): (Option<u64>, bool),
         hops: &mut Hops<'a>,
         round: &mut Round,
     ) -> bool {
-        let (turn, can) = (self.turn(), |it: &&Member| {
-            self.may_serve(it, delivery.message.subject, ("", is_work))
-        });
+        let turn = self.turn();
+        let can = |it: &&Member| self.may_serve(it, delivery.message.subject, "", is_work);
         let mut local =
             found.members(Some(group), Some(self.here), turn).filter(can).filter_map(Member::local);
         local.any(|it| Some(it.client.id) != deaf && self.hand(it, delivery, round).is_some()) || {

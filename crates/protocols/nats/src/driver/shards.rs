@@ -54,8 +54,8 @@ pub(crate) struct Hosted {
 
 impl Actors {
     pub(crate) fn new(node: Arc<Node>) -> Actors {
-        let ((tasks, jobs), (farewells, last)) =
-            (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+        let (tasks, jobs) = mpsc::unbounded_channel();
+        let (farewells, last) = mpsc::unbounded_channel();
         let coordinator = Coordinator::new(
             node.env.clone(),
             farewells,
@@ -90,7 +90,9 @@ impl Actors {
             .coordinator
             .shard(number)
             .filter(|it| !it.partition().lacks_replicas() && !self.node.is_cut_off())?;
-        let (limits, term, mut at_once) = (self.limits(), shard.epoch().0, None);
+        let limits = self.limits();
+        let term = shard.epoch().0;
+        let mut at_once = None;
         self.coordinator.change(&shard, |hosted, now, Timestamp(wall_ms)| {
             let now_ms = now.as_millis().try_into().unwrap_or(i64::MAX);
             let mut turn =
@@ -119,8 +121,9 @@ impl Actors {
 
     /// Passes on the jobs of all shards when they are due, each with its partition. For one task.
     pub async fn run(&self, perform: impl Fn(i32, Job)) {
-        let (mut queues, mut waiting, mut new) =
-            (self.queues.lock().await, FuturesUnordered::new(), Vec::new());
+        let mut queues = self.queues.lock().await;
+        let mut waiting = FuturesUnordered::new();
+        let mut new = Vec::new();
         let (jobs, last) = &mut *queues;
         loop {
             tokio::select! {
@@ -180,10 +183,8 @@ impl Actors {
     }
 
     fn limits(&self) -> Limits {
-        let (config, shards) = (
-            self.node.config(),
-            self.coordinator.partition_count().map_or(1, |it| it.max(1) as usize),
-        );
+        let config = self.node.config();
+        let shards = self.coordinator.partition_count().map_or(1, |it| it.max(1) as usize);
         Limits {
             actors: config.nats.actors_max.div_ceil(shards),
             stored_bytes: config.nats.state_bytes_max / shards,

@@ -25,7 +25,8 @@ impl Silence {
     pub(crate) fn note_timeout(&self, worker: Peer, now: Duration) {
         let mut workers = self.workers.lock();
         let (timeouts, probe_at) = workers.entry(worker).or_default();
-        (*timeouts, *probe_at) = (timeouts.saturating_add(1), now + PROBE_PERIOD);
+        *timeouts = timeouts.saturating_add(1);
+        *probe_at = now + PROBE_PERIOD;
         self.has_any.store(true, Relaxed);
     }
 
@@ -60,7 +61,8 @@ mod tests {
 
     #[test]
     fn a_silent_worker_gets_only_probes_until_it_answers() {
-        let (silence, worker) = (Silence::default(), Peer { node: 1, id: 1 });
+        let silence = Silence::default();
+        let worker = Peer { node: 1, id: 1 };
         let admits = |seconds| silence.admits(worker, || Duration::from_secs(seconds));
         for _ in 0..TIMEOUTS_MAX {
             assert!(admits(0));

@@ -57,7 +57,8 @@ impl NatsAgent {
     #[env::boxed]
     pub async fn actor_state(&self, subject: &str) -> Result<ActorState> {
         self.require_for_cluster(Action::Alter)?;
-        let (image, router) = (self.gateway().image(), &self.gateway().remote().router);
+        let image = self.gateway().image();
+        let router = &self.gateway().remote().router;
         let id = match image.services().of(subject) {
             Some((pattern, Mode::Keyed(it))) if it.per != Per::Session => {
                 Id::of(pattern, it.per, subject, Peer { node: 0, id: 0 })

@@ -138,7 +138,9 @@ impl Backlog {
 
     /// An event with an id goes alone, because the id becomes the producer of its batch.
     fn next_round(&self) -> Vec<Event> {
-        let (mut state, mut round, mut bytes) = (self.state.lock(), Vec::<Event>::new(), 0);
+        let mut state = self.state.lock();
+        let mut round = Vec::<Event>::new();
+        let mut bytes = 0;
         let all = state.bytes;
         state.tally.count(all);
         while let Some(next) = state.waiting.pop_front_if(|next| {
@@ -194,7 +196,8 @@ impl Backlog {
         place: (&TopicImage, i32),
         events: &[&Event],
     ) -> Result<i64> {
-        let (gateway, mut batch) = (self.agent.gateway(), BatchBuilder::new(Codec::None));
+        let gateway = self.agent.gateway();
+        let mut batch = BatchBuilder::new(Codec::None);
         let now = Timestamp(gateway.env().clock.latest_ms());
         events.iter().for_each(|it| record::push(&mut batch, now, &it.message.view()));
         let batch = batch.build().map_err(|it| Kind::TooLarge.because(it))?;
@@ -202,7 +205,7 @@ impl Backlog {
             // HTTP's keys have another content, and must not meet these.
             Some(id) => {
                 let key = self.agent.idempotency_key(&[b"nats\n", id].concat(), 0);
-                let write = |patience| self.agent.append_keyed(place, batch, (&key, 0), patience);
+                let write = |patience| self.agent.append_keyed(place, batch, &key, 0, patience);
                 flow.write((&place.0.name, place.1), write).await
             }
             None => flow.append(&self.agent.router.remote.producer, place, batch, false).await,
@@ -211,7 +214,8 @@ impl Backlog {
     }
 
     fn confirm(&self, events: &[&Event], partition: i32, outcome: &Result<i64>) {
-        let (mut round, count) = (Round::default(), events.len() as u64);
+        let mut round = Round::default();
+        let count = events.len() as u64;
         events.first().inspect(|it| {
             self.router().count(&it.pattern, count, if outcome.is_ok() { 0 } else { count });
         });

@@ -23,7 +23,8 @@ impl SubjectRouter {
         round: &mut Round,
     ) -> Result<(), Refusal> {
         self.reap();
-        let (subscription, mut table) = (Arc::new(subscription), self.table.write());
+        let subscription = Arc::new(subscription);
+        let mut table = self.table.write();
         let Subscription { id, client, sid, filter, queue, .. } = &*subscription;
         let (count, is_used) = {
             let all = client.subscriptions.lock();
@@ -54,11 +55,14 @@ impl SubjectRouter {
             let Table { plain, own, .. } = &mut *table;
             let (interest, count) = plain.entry(filter.clone()).or_insert((*id, 0));
             let is_new = !own.contains_key(interest);
-            (*interest, *count) = (if is_new { *id } else { *interest }, *count + 1);
+            *interest = if is_new { *id } else { *interest };
+            *count += 1;
             is_new
         };
         if is_new {
-            let (filter, queue, who) = (filter.clone(), queue.clone(), client.who.clone());
+            let filter = filter.clone();
+            let queue = queue.clone();
+            let who = client.who.clone();
             self.announce(&mut table, Interest { id: *id, filter, queue, client: client.id, who });
         }
         if queue.is_none() {
@@ -85,7 +89,8 @@ impl SubjectRouter {
     /// Removes the subscriptions that have had their last message.
     pub(crate) fn reap(self: &Arc<SubjectRouter>) {
         if self.has_spent.load(Relaxed) && self.has_spent.swap(false, Relaxed) {
-            let (mut table, spent) = (self.table.write(), std::mem::take(&mut *self.spent.lock()));
+            let mut table = self.table.write();
+            let spent = std::mem::take(&mut *self.spent.lock());
             spent.iter().for_each(|it| self.remove(&mut table, it));
         }
     }

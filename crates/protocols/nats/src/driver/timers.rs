@@ -51,7 +51,9 @@ impl SubjectRouter {
             return false;
         }
         *count += 1;
-        let (subject, pattern, principal) = (filter.clone(), pattern.clone(), principal.clone());
+        let subject = filter.clone();
+        let pattern = pattern.clone();
+        let principal = principal.clone();
         let timer =
             Arc::new(Timer { subject, pattern, mode: mode.clone(), principal, last: None.into() });
         // Otherwise the last value is on its way.
@@ -99,7 +101,8 @@ impl SubjectRouter {
                 self.withdraw(table, id);
             }
             Some(client) if !table.own.contains_key(&id) => {
-                let (id, who) = (self.next_id(), client.who.clone());
+                let id = self.next_id();
+                let who = client.who.clone();
                 table.plain.insert(filter.clone(), (id, count));
                 self.start_timer(table, filter, &who.principal);
                 let filter = filter.clone();
@@ -185,7 +188,8 @@ impl SubjectRouter {
 
     async fn keep_time(self: Arc<SubjectRouter>, timer: Arc<Timer>, is_first: bool) {
         let Mode::Timed { every_ms, mutes_empty } = timer.mode else { return };
-        let (period, now) = (Duration::from_millis(every_ms), || self.node().env.clock.monotonic());
+        let period = Duration::from_millis(every_ms);
+        let now = || self.node().env.clock.monotonic();
         let mut due = now() + if is_first { Duration::ZERO } else { period };
         loop {
             sleep(due.saturating_sub(now())).await;
@@ -216,14 +220,13 @@ impl SubjectRouter {
     async fn compute(&self, timer: &Timer) -> Owned {
         let failure =
             |code, text| Owned { headers: headers::error(code, text).into(), ..Owned::default() };
-        let (subject, ticking, (sender, answer)) =
-            (&*timer.subject, Ticking(self, self.next_id()), oneshot::channel());
+        let subject = &*timer.subject;
+        let ticking = Ticking(self, self.next_id());
+        let (sender, answer) = oneshot::channel();
         let worker = {
             let table = self.table.read();
             let mut members = table.router.select(subject).members(None, None, self.turn());
-            members
-                .find(|it| self.may_serve(it, subject, ("", true)))
-                .map(|it| it.client(self.here))
+            members.find(|it| self.may_serve(it, subject, "", true)).map(|it| it.client(self.here))
         };
         let reply = format!("{RESULTS}{}.{TICK}.{}", self.here, ticking.1);
         let headers = Block::default().with(headers::SERVICE, &*timer.pattern).finish();
@@ -246,7 +249,8 @@ impl SubjectRouter {
     }
 
     fn push(&self, message: Message<'_>) {
-        let (mut round, table) = (Round::default(), self.table.read());
+        let mut round = Round::default();
+        let table = self.table.read();
         self.push_here(&table, message, false, &mut round);
         let mut nodes =
             Vec::from_iter(table.router.select(message.subject).plain().filter_map(Member::remote));

@@ -117,7 +117,8 @@ impl Watch {
                     Poll::Pending
                 }
                 None => {
-                    let (mut messages, mut bytes) = (Vec::new(), 0);
+                    let mut messages = Vec::new();
+                    let mut bytes = 0;
                     while bytes < bytes_max
                         && let Some((message, size)) = held.messages.pop_front()
                     {

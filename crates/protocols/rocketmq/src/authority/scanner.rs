@@ -49,7 +49,8 @@ impl Scanner {
 
 impl Place {
     fn pass(self, byte: &mut u8) -> Place {
-        let (low, is_high) = (usize::from(*byte & 0x7f), *byte > 0x7f);
+        let low = usize::from(*byte & 0x7f);
+        let is_high = *byte > 0x7f;
         match self {
             Place::Name(seen) if NAME.get(seen) == Some(byte) => Place::Name(seen + 1),
             // The high bit would mean Huffman coding.

@@ -40,7 +40,8 @@ pub(crate) struct Checks {
 }
 
 pub(crate) async fn run(checks: Arc<Checks>) {
-    let (mut tasks, mut busy) = (JoinSet::new(), HashMap::<_, AbortHandle>::new());
+    let mut tasks = JoinSet::new();
+    let mut busy = HashMap::<_, AbortHandle>::new();
     loop {
         sleep(PERIOD.min(Duration::from_millis(
             checks.node.config().rocketmq.check_interval_ms.unsigned_abs(),
@@ -82,12 +83,13 @@ impl Checks {
 
     /// Returns whether a check counts.
     async fn check(&self, partition: &Arc<Partition>, half: &Entry, checks: i16) -> bool {
-        let (topic, number) = (&partition.id().topic, partition.id().index);
+        let topic = &partition.id().topic;
+        let number = partition.id().index;
         let id = text(&half.record(), ID_HEADER).unwrap_or_default();
         let event = |what| Event::new(what, id, (topic, number), half.offset.0);
         if checks >= CHECKS_MAX {
             let to = self.node.config().dead_letter_topic_of(&format!("{UNRESOLVED}{topic}"));
-            match self.delays.set_half_aside(partition, (half, checks), &to).await {
+            match self.delays.set_half_aside(partition, half, checks, &to).await {
                 Ok(()) => {
                     tracing::warn!(%topic, id, to, "no producer resolved a transaction; its message is set aside");
                     self.driver.trace.record(&event("set aside"));

@@ -66,7 +66,8 @@ impl Driver {
         let partition = self.remote.led(&place)?;
         Kind::Unavailable
             .unless(partition.knows_high_watermark(), "the new leader is not ready")?;
-        let (start, end) = (partition.log_start().0, partition.last_stable().0);
+        let start = partition.log_start().0;
+        let end = partition.last_stable().0;
         let bytes = self.remote.replicas.cold_reads.run(move || partition.size_bytes()).await;
         Ok(Told::Bounds(Bounds {
             start,

@@ -82,7 +82,8 @@ impl Trace {
 }
 
 pub(crate) async fn write(remote: Arc<Remote>, mut events: mpsc::Receiver<Line>) {
-    let (mut lines, mut is_failing) = (Vec::new(), false);
+    let mut lines = Vec::new();
+    let mut is_failing = false;
     while events.recv_many(&mut lines, EVENTS_PER_BATCH).await > 0 {
         let mut batch = BatchBuilder::new(Codec::Lz4);
         for (time, key, value) in lines.drain(..) {

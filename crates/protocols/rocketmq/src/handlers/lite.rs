@@ -27,26 +27,27 @@ const FIRST: i32 = 1;
 const END: i32 = 2;
 
 pub(crate) async fn handle(call: &Call, request: LiteRequest) -> Result<()> {
-    let (group, topic) = (call.group(&request.group)?, call.topic(&request.topic, Action::Read)?);
+    let group = call.group(&request.group)?;
+    let topic = call.topic(&request.topic, Action::Read)?;
     check_count(request.lite_topics.len())?;
     request.lite_topics.iter().try_for_each(|name| check_lite_topic(name))?;
     let names: BTreeSet<Arc<str>> = request.lite_topics.into_iter().map(Into::into).collect();
     let session = call.session()?;
     let age = Some(call.age(&topic.name)?);
-    if call.read(&mut session.lock(), (&group, &topic.name))?.marked != age {
+    if call.read(&mut session.lock(), &group, &topic.name)?.marked != age {
         call.agent.mark_keyed(&group, &topic).await?;
-        call.read(&mut session.lock(), (&group, &topic.name))?.marked = age;
+        call.read(&mut session.lock(), &group, &topic.name)?.marked = age;
     }
     if let Some(start) = start(&request.start)?.filter(|_| request.action == ADD) {
         for key in &names {
             call.agent
-                .seek_key((group.clone(), &topic), key.clone(), start, call.time_left())
+                .seek_key(group.clone(), &topic, key.clone(), start, call.time_left())
                 .await?;
         }
     }
     let mut session = session.lock();
     session.is_lite = Some(true);
-    let read = call.read(&mut session, (&group, &topic.name))?;
+    let read = call.read(&mut session, &group, &topic.name)?;
     let before = read.lite_topics.borrow().clone();
     let after = match request.action {
         ADD => &*before | &names,
@@ -80,7 +81,7 @@ pub(super) async fn subscribed(
         session.lock().is_lite.get_or_insert(is_keyed);
     }
     let mut session = session.lock();
-    let topics = call.read(&mut session, (group, &topic.name))?.lite_topics.subscribe();
+    let topics = call.read(&mut session, group, &topic.name)?.lite_topics.subscribe();
     Ok((session.is_lite == Some(true)).then_some(topics))
 }
 

@@ -8,14 +8,15 @@ use crate::status::{Code, Result};
 use gateway::{Place, Position};
 
 pub(crate) async fn update(call: &Call, request: GroupOffsetRequest) -> Result<()> {
-    let (group, place) = (call.group(&request.group)?, place(call, &request.queue, Action::Read)?);
+    let group = call.group(&request.group)?;
+    let place = place(call, &request.queue, Action::Read)?;
     Code::BadOffset.unless(request.offset >= 0, "the offset is negative")?;
     Ok(call.agent.commit_offset(group, place, request.offset, call.time_left()).await?)
 }
 
 pub(crate) async fn get(call: &Call, request: GroupOffsetRequest) -> Result<OffsetResponse> {
-    let (group, place) =
-        (call.group(&request.group)?, place(call, &request.queue, Action::Describe)?);
+    let group = call.group(&request.group)?;
+    let place = place(call, &request.queue, Action::Describe)?;
     Ok(OffsetResponse {
         offset: call.agent.committed_offset(group, place, call.time_left()).await?,
     })

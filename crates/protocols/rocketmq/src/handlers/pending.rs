@@ -26,7 +26,7 @@ pub(crate) async fn end_transaction(call: &Call, request: EndTransactionRequest)
         _ => return Ok(()),
     };
     let place = (topic.clone(), partition);
-    call.agent.end_hidden(place, (offset, message_id), ending, call.time_left()).await?;
+    call.agent.end_hidden(place, offset, message_id, ending, call.time_left()).await?;
     call.agent.record(&Event::new(event, message_id, (&topic, partition), offset));
     Ok(())
 }
@@ -37,9 +37,7 @@ pub(crate) async fn recall(call: &Call, request: RecallRequest) -> Result<Recall
     let Ticket { partition, offset, due, message_id } =
         ticket.ok_or_else(|| Code::BadRequest.because("the recall handle is malformed"))?;
     let place = (topic.clone(), partition);
-    call.agent
-        .end_hidden(place, (offset, message_id), Ending::Recall(due), call.time_left())
-        .await?;
+    call.agent.end_hidden(place, offset, message_id, Ending::Recall(due), call.time_left()).await?;
     call.agent.record(&Event::new("recalled", message_id, (&topic, partition), offset));
     Ok(RecallResponse { message_id: message_id.to_owned() })
 }

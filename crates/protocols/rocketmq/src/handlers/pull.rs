@@ -14,11 +14,12 @@ pub(crate) async fn handle(call: &Call, request: PullRequest) -> Result<Vec<Pull
     call.group(&request.group)?;
     let topic = call.topic(&queue.topic, Action::Read)?.name.clone();
     Code::BadOffset.unless(offset >= 0, "the offset is negative")?;
-    let (filter, count) = (request.filter.checked()?, batch_size(request.batch_size)?);
+    let filter = request.filter.checked()?;
+    let count = batch_size(request.batch_size)?;
     let times = (request.long_poll.duration().min(LONG_POLL_MAX), call.time_left());
-    let done = call.agent.pull((topic.clone(), queue.id), (offset, count), filter, times).await?;
+    let done = call.agent.pull((topic.clone(), queue.id), offset, count, filter, times).await?;
     let messages =
-        done.messages.iter().map(|stored| Some(to_message(stored, (&topic, &queue.topic), false)));
+        done.messages.iter().map(|stored| Some(to_message(stored, &topic, &queue.topic, false)));
     let mut frames = vec![PullResponse { status: Some(Status::ok()), ..PullResponse::default() }];
     frames.extend(messages.map(|message| PullResponse { message, ..PullResponse::default() }));
     frames.push(PullResponse { next_offset: Some(done.offset), ..PullResponse::default() });

@@ -66,8 +66,8 @@ pub(super) fn batch_size(asked: i32) -> Result<usize> {
 
 impl<'a> Receiving<'a> {
     async fn new(call: &'a Call, request: &'a ReceiveRequest) -> Result<Receiving<'a>> {
-        let (group, topic) =
-            (call.group(&request.group)?, call.topic(&request.queue.topic, Action::Read)?);
+        let group = call.group(&request.group)?;
+        let topic = call.topic(&request.queue.topic, Action::Read)?;
         let settings = call.shared.gateway.group_settings(&group);
         let invisible_for = if request.auto_renew {
             settings.leases.record_lock_duration
@@ -110,7 +110,7 @@ impl<'a> Receiving<'a> {
     fn earlier_attempt(&self) -> Result<Option<Attempt>> {
         let session = self.call.session()?;
         let session = &mut *session.lock();
-        let read = self.call.read(session, (&self.group, &self.topic))?;
+        let read = self.call.read(session, &self.group, &self.topic)?;
         let text = Some(self.filter.expression.trim()).filter(|it| *it != "*").unwrap_or_default();
         let text = &text[..text.floor_char_boundary(ID_BYTES_MAX)];
         if read.filter.as_deref() != Some(text) {
@@ -124,10 +124,10 @@ impl<'a> Receiving<'a> {
     async fn poll(&self) -> Result<Found> {
         let shared = &self.call.shared;
         let wait = self.request.long_poll.as_ref().map_or(LONG_POLL_MAX, Time::duration);
-        let (until, mut has_waited) =
-            (shared.now() + wait.min(LONG_POLL_MAX).min(self.call.time_left()), false);
-        let (mut lite_topics, mut room) =
-            (self.lite_topics.clone(), self.call.agent.room(&self.topic));
+        let until = shared.now() + wait.min(LONG_POLL_MAX).min(self.call.time_left());
+        let mut has_waited = false;
+        let mut lite_topics = self.lite_topics.clone();
+        let mut room = self.call.agent.room(&self.topic);
         loop {
             let sources = self
                 .sources(lite_topics.as_mut().map(|it| it.borrow_and_update().clone()).as_ref())?;
@@ -170,8 +170,8 @@ impl<'a> Receiving<'a> {
 
     /// The partitions by their leaders, in the order in which they are read.
     fn sources(&self, lite_topics: Option<&LiteTopics>) -> Result<Vec<(NodeId, Source)>> {
-        let (topic, by_priority) =
-            (self.call.shared.topic(&self.topic)?, self.order == ConsumeOrder::Priority);
+        let topic = self.call.shared.topic(&self.topic)?;
+        let by_priority = self.order == ConsumeOrder::Priority;
         let mut numbers: Vec<i32> = (0..).take(topic.partitions.len()).collect();
         match by_priority {
             true => numbers.reverse(),
@@ -198,7 +198,8 @@ impl<'a> Receiving<'a> {
     }
 
     async fn lease(&self, sources: &[(NodeId, Source)], room: &mut Room) -> Result<Found> {
-        let (shared, mut outcome) = (&self.call.shared, Ok(None));
+        let shared = &self.call.shared;
+        let mut outcome = Ok(None);
         for (node, source) in sources {
             // Positive, and with room to grow.
             let token = 1 + (shared.gateway.env().random.next_u64() >> 2).cast_signed();
@@ -234,7 +235,8 @@ impl<'a> Receiving<'a> {
 
     fn answer(&self, attempt: Attempt, messages: &[Stored]) -> Result<Vec<ReceiveResponse>> {
         let Receiving { call, request, group, topic, .. } = self;
-        let (session, now) = (call.session()?, call.shared.now());
+        let session = call.session()?;
+        let now = call.shared.now();
         let mut frames =
             vec![ReceiveResponse { status: Some(Status::ok()), ..ReceiveResponse::default() }];
         for stored in messages {
@@ -262,7 +264,7 @@ impl<'a> Receiving<'a> {
                 session.lock().renewed.insert(receipt.clone(), renewed);
             }
             let mut message =
-                to_message(stored, (topic, &request.queue.topic), self.order == ConsumeOrder::Fifo);
+                to_message(stored, topic, &request.queue.topic, self.order == ConsumeOrder::Fifo);
             message.system.receipt_handle = Some(receipt.to_string());
             message.system.lite_topic = receipt.lite_topic.or(message.system.lite_topic);
             message.system.invisible_for = Some(self.invisible_for.into());

@@ -22,10 +22,8 @@ const READ_WRITE: i32 = 4;
 const ENDPOINTS_BYTES_MAX: usize = 1_024;
 
 pub(crate) async fn query(call: &Call, request: RouteRequest) -> Result<RouteResponse> {
-    let (name, queue) = (
-        call.topic_name(&request.topic, Action::Describe)?,
-        queue(&request.topic, request.endpoints)?,
-    );
+    let name = call.topic_name(&request.topic, Action::Describe)?;
+    let queue = queue(&request.topic, request.endpoints)?;
     let mut topic = call.shared.topic(&name);
     if topic.is_err() && call.shared.gateway.config().auto_create_topics_enable {
         let created =

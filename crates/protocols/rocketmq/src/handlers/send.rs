@@ -16,7 +16,8 @@ use crate::status::{Code, Result, Status};
 
 pub(crate) async fn handle(call: &Call, request: SendRequest) -> Result<(Status, SendResponse)> {
     Code::BadRequest.unless(!request.messages.is_empty(), "the request has no message")?;
-    let (mut entries, mut failure) = (Vec::new(), None);
+    let mut entries = Vec::new();
+    let mut failure = None;
     for message in &request.messages {
         // No message is stored after one that failed, so a repetition keeps their order.
         let sent = match failure.clone() {
@@ -36,7 +37,8 @@ async fn send(call: &Call, message: &Message) -> Result<Sent> {
     let topic = call.topic(&message.topic, Action::Write)?;
     let now_ms = call.shared.gateway.env().clock.latest_ms();
     let (batch, kind) = to_batch(message, call.agent.sender(), now_ms)?;
-    let (partition, message_id) = (choose(&topic, kind, now_ms), &*message.system.message_id);
+    let partition = choose(&topic, kind, now_ms);
+    let message_id = &*message.system.message_id;
     let hiding = match kind {
         Kind::Half => {
             call.publishes(topic.name.clone(), &message.topic, true)?;
@@ -47,7 +49,7 @@ async fn send(call: &Call, message: &Message) -> Result<Sent> {
         Kind::Delayed(_) => Hiding::Delayed,
         Kind::Normal | Kind::Ordered(_) | Kind::Lite(_) | Kind::Priority(_) => Hiding::None,
     };
-    let offset = call.agent.send((&topic, partition), batch, hiding, call.time_left()).await?;
+    let offset = call.agent.send(&topic, partition, batch, hiding, call.time_left()).await?;
     call.agent.record(&Event::new("stored", message_id, (&topic.name, partition), offset));
     let ticket = |due| Ticket { partition, offset, due, message_id }.to_string();
     Ok(Sent {
@@ -60,8 +62,8 @@ async fn send(call: &Call, message: &Message) -> Result<Sent> {
 }
 
 fn choose(topic: &TopicImage, kind: Kind<'_>, now_ms: i64) -> i32 {
-    let (count, number) =
-        (topic.partitions.len().max(1), |index| i32::try_from(index).unwrap_or(0));
+    let count = topic.partitions.len().max(1);
+    let number = |index| i32::try_from(index).unwrap_or(0);
     match kind {
         // Kafka's Java producer sends a key to the same partition.
         Kind::Ordered(key) | Kind::Lite(key) => client::partition_for_key(key.as_bytes(), count),

@@ -56,12 +56,10 @@ pub(crate) async fn change_invisibility(
 }
 
 async fn hold(call: &Call, request: &InvisibilityRequest) -> Result<Receipt> {
-    let (settling, old) = (
-        Settling::new(call, &request.group, &request.topic)?,
-        Receipt::parse(&request.receipt_handle)?,
-    );
-    let (asked, settings) =
-        (request.invisible_for.duration(), call.shared.gateway.group_settings(&settling.group));
+    let settling = Settling::new(call, &request.group, &request.topic)?;
+    let old = Receipt::parse(&request.receipt_handle)?;
+    let asked = request.invisible_for.duration();
+    let settings = call.shared.gateway.group_settings(&settling.group);
     Code::BadInvisibleTime
         .unless(asked <= INVISIBLE_MAX, "the longest invisible duration is 12 hours")?;
     // A push consumer makes this call only after a failure. Some misread the policy, and ask for no delay.
@@ -93,7 +91,8 @@ impl<'a> Settling<'a> {
     }
 
     async fn apply(&self, handle: &str, message_id: &str, disposition: Disposition) -> Result<()> {
-        let (Settling { call, group, topic }, receipt) = (self, Receipt::parse(handle)?);
+        let Settling { call, group, topic } = self;
+        let receipt = Receipt::parse(handle)?;
         let Receipt { partition, offset, token, pushes, .. } = receipt;
         // Also if the task fails: the client may not try again.
         if pushes > 0

@@ -75,17 +75,16 @@ pub(crate) fn to_batch<'a>(
     now: i64,
 ) -> Result<(Bytes, Kind<'a>)> {
     check(message)?;
-    let (system, kind) = (&message.system, Kind::of(&message.system, now)?);
-    let (born, of_kind) = (
-        system.born_at.ms().to_string(),
-        match kind {
-            Kind::Normal | Kind::Ordered(_) => None,
-            Kind::Delayed(due) => Some((DELIVER_AT, due.to_string())),
-            Kind::Lite(_) => Some((LITE_HEADER, String::new())),
-            Kind::Half => Some((TRANSACTION_HEADER, String::new())),
-            Kind::Priority(priority) => Some((PRIORITY_HEADER, priority.to_string())),
-        },
-    );
+    let system = &message.system;
+    let kind = Kind::of(&message.system, now)?;
+    let born = system.born_at.ms().to_string();
+    let of_kind = match kind {
+        Kind::Normal | Kind::Ordered(_) => None,
+        Kind::Delayed(due) => Some((DELIVER_AT, due.to_string())),
+        Kind::Lite(_) => Some((LITE_HEADER, String::new())),
+        Kind::Half => Some((TRANSACTION_HEADER, String::new())),
+        Kind::Priority(priority) => Some((PRIORITY_HEADER, priority.to_string())),
+    };
     let given = |(name, value): (&'static str, _)| {
         Some((name, Option::filter(value, |it: &&str| !it.is_empty())?))
     };

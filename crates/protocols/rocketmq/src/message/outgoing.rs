@@ -19,12 +19,9 @@ use crate::proto::{DeadLetterOrigin, Digest, Message, Name, SystemProperties, Ti
 const MD5: i32 = 2;
 
 /// `asked` is the client's name of `topic`. See [`message_group`] for `all_keys`.
-pub(crate) fn to_message(
-    stored: &Stored,
-    (topic, asked): (&str, &Name),
-    all_keys: bool,
-) -> Message {
-    let (entry, lossy) = (stored.entry(), |bytes| String::from_utf8_lossy(bytes).into_owned());
+pub(crate) fn to_message(stored: &Stored, topic: &str, asked: &Name, all_keys: bool) -> Message {
+    let entry = stored.entry();
+    let lossy = |bytes| String::from_utf8_lossy(bytes).into_owned();
     let record = entry.record();
     let body = entry.bytes.slice_ref(record.value.unwrap_or_default());
     let checksum = format!("{:032X}", u128::from_be_bytes(Md5::digest(&body).into()));
@@ -39,7 +36,8 @@ pub(crate) fn to_message(
         message_group: message_group(&record, all_keys).map(lossy),
         ..SystemProperties::default()
     };
-    let (mut properties, mut is_transactional) = (BTreeMap::new(), false);
+    let mut properties = BTreeMap::new();
+    let mut is_transactional = false;
     for (name, value) in record.headers.take(HEADERS_MAX) {
         let value = lossy(value.unwrap_or_default());
         match &*String::from_utf8_lossy(name) {
@@ -63,8 +61,7 @@ pub(crate) fn to_message(
     }
     if system.message_id.is_empty() {
         system.message_id =
-            id_of(&record, (topic, stored.partition), (stored.offset, stored.timestamp))
-                .into_owned();
+            id_of(&record, (topic, stored.partition), stored.offset, stored.timestamp).into_owned();
         system.keys.extend(record.key.map(lossy));
     }
     system.deliver_at.take_if(|_| is_transactional);

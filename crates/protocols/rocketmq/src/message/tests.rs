@@ -35,7 +35,7 @@ fn round_trip(request: Vec<u8>) -> Result<Vec<i32>> {
         let batch = records::batches(&bytes).next().unwrap().unwrap();
         let record = batch.uncompressed_records(usize::MAX).unwrap().to_vec().into();
         let stored = Stored { partition: 0, offset: 0, timestamp: 1_000, count: 1, record };
-        let got = to_message(&stored, ("t", &sent.topic), false);
+        let got = to_message(&stored, "t", &sent.topic, false);
         let essence = |Message { body, properties, system, .. }| {
             let lines = [system.message_group, system.lite_topic].map(Option::unwrap_or_default);
             (body, properties, lines, system.message_id, system.keys, system.priority)

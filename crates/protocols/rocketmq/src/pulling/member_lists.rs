@@ -64,7 +64,8 @@ impl RocketAgent {
                 commits.iter().try_for_each(|it| self.require_pulling(group, &it.queue.0))?;
             }
         }
-        let (router, task) = (&self.driver.remote.router, Ask::MemberList(group.clone(), call));
+        let router = &self.driver.remote.router;
+        let task = Ask::MemberList(group.clone(), call);
         let done = Box::pin(router.at_coordinator(group, &task, router.within(within))).await?;
         let Told::MemberList(mut answer) = done else {
             return Err(incomplete());
@@ -73,7 +74,8 @@ impl RocketAgent {
             .filters
             .retain(|it| may_read(&it.0) || self.may(Action::Describe, Resource::topic(&it.0)));
         if answer.is_changed && !is_guest {
-            let (agent, word) = (self.clone(), Word::Changed(group.clone(), answer.fingerprint));
+            let agent = self.clone();
+            let word = Word::Changed(group.clone(), answer.fingerprint);
             // A dead node must not hold up the caller.
             env::spawn(async move { agent.tell_all(word).await });
         }
@@ -127,7 +129,8 @@ impl RocketAgent {
     }
 
     async fn tell(&self, node: NodeId, word: Word) -> bool {
-        let (router, request) = (&self.driver.remote.router, Ask::Tell(word));
+        let router = &self.driver.remote.router;
+        let request = Ask::Tell(word);
         matches!(
             timeout(TELL_WAIT, router.at_node(node, &request)).await,
             Some(Ok(Told::Heard(true)))

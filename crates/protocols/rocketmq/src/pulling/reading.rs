@@ -13,7 +13,8 @@ use crate::driver::rpc::{Ask, Bounds, Told};
 impl RocketAgent {
     /// Reads messages, and changes nothing. `within` is the time beside the pull's own wait.
     pub async fn pull_queue(&self, pull: Pull, within: Duration) -> Result<Pulled> {
-        let (place, wait) = (pull.place.clone(), pull.wait);
+        let place = pull.place.clone();
+        let wait = pull.wait;
         let resource =
             place.0.strip_prefix(RETRY_PREFIX).map_or(Resource::topic(&place.0), Resource::group);
         self.require(Action::Read, resource)?;
@@ -78,7 +79,8 @@ impl RocketAgent {
 
     async fn ask_leader(&self, place: &Place, ask: Ask, within: Duration) -> Result<Told> {
         self.require_upgrade()?;
-        let (router, task) = (&self.driver.remote.router, ask);
+        let router = &self.driver.remote.router;
+        let task = ask;
         router.at_leader(place, &task, router.within(within)).await
     }
 }

@@ -43,8 +43,9 @@ impl Retry {
     #[must_use]
     pub fn parse(text: &str) -> Option<Retry> {
         let mut words = text.split(' ');
-        let (failures, topic, partition) =
-            (words.next()?.parse().ok()?, words.next()?, words.next()?.parse().ok()?);
+        let failures = words.next()?.parse().ok()?;
+        let topic = words.next()?;
+        let partition = words.next()?.parse().ok()?;
         Some(Retry {
             failures,
             place: (topic.into(), partition),
@@ -98,8 +99,8 @@ impl RocketAgent {
         within: Duration,
     ) -> Result<i64> {
         self.require_reading(group, &retry.place.0)?;
-        let (gateway, Retry { place: (source, partition), offset, failures, .. }) =
-            (self.gateway(), retry);
+        let gateway = self.gateway();
+        let Retry { place: (source, partition), offset, failures, .. } = retry;
         let deliveries = (*failures).try_into().unwrap_or(i16::MAX);
         let own = gateway.group_settings(group).leases.dead_letter_topic.clone();
         let own = own.filter(|it| {
@@ -107,7 +108,8 @@ impl RocketAgent {
                 &gateway.config().security,
                 gateway.guard().policy().acls(),
                 group,
-                (source, it),
+                source,
+                it,
             )
         });
         let name = own.unwrap_or_else(|| gateway.config().dead_letter_topic_of(group).into());

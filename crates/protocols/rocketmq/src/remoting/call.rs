@@ -130,7 +130,8 @@ impl Call {
             Some(group) => self.require(action, Resource::group(group))?,
             None => self.require(action, Resource::topic(&name))?,
         }
-        let (image, is_retry) = (self.gateway().image().topic(&name).cloned(), group.is_some());
+        let image = self.gateway().image().topic(&name).cloned();
+        let is_retry = group.is_some();
         Ok(Topic {
             name: image.as_ref().map_or_else(|| name.into(), |it| it.name.clone()),
             image,

@@ -179,10 +179,8 @@ impl Client {
         if poll_fn(|context| Poll::Ready(self.outlet.has_room(context))).await {
             return Some(answer);
         }
-        let (own, mut shared) = (
-            self.unsent.try_acquire_many(len32(answer.body.len())),
-            self.directory.gateway.budget().deliveries().room(),
-        );
+        let own = self.unsent.try_acquire_many(len32(answer.body.len()));
+        let mut shared = self.directory.gateway.budget().deliveries().room();
         let kept = (own.is_ok() && shared.try_count(answer.body.len())).then_some(answer);
         self.until_room().await;
         kept
@@ -238,16 +236,16 @@ impl Client {
         group: &str,
         is_proven: bool,
     ) -> Result<()> {
-        let (mut state, heard) = (self.state.lock(), self.directory.now());
+        let mut state = self.state.lock();
+        let heard = self.directory.now();
         if let Some(known) = state.producers.get_mut(group) {
-            (known.agent, known.heard) = (agent.clone(), heard);
+            known.agent = agent.clone();
+            known.heard = heard;
             known.is_proven |= is_proven;
             return Ok(());
         }
-        let (_items, _listing) = (
-            self.items(agent, group.len())?,
-            self.directory.list(self, Role::Producer(group.into())),
-        );
+        let _items = self.items(agent, group.len())?;
+        let _listing = self.directory.list(self, Role::Producer(group.into()));
         state.producers.insert(
             group.into(),
             Producing { agent: agent.clone(), is_proven, heard, _items, _listing },
@@ -264,12 +262,16 @@ impl Client {
     ) -> Result<T> {
         let topic = self.directory.gateway.image().topic(&key.1.0).map(|it| it.id);
         let recovery = topic.map_or(0, |it| agent.last_recovery(it, key.1.1));
-        let (state, used) = (&mut *self.state.lock(), self.directory.now());
+        let state = &mut *self.state.lock();
+        let used = self.directory.now();
         let cursor = match state.cursors.entry((key.0.clone(), key.1.clone())) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(free) => {
-                let (committed, moved, skipped, pulled, _items) =
-                    (None, None, None, None, self.items(agent, 0)?);
+                let committed = None;
+                let moved = None;
+                let skipped = None;
+                let pulled = None;
+                let _items = self.items(agent, 0)?;
                 state
                     .as_reader
                     .entry(key.0.clone())
@@ -297,7 +299,8 @@ impl Client {
         }
         cursor.is_outdated =
             cursor.pulled.is_some() && recovery > cursor.recoveries.0.max(cursor.recoveries.1);
-        (cursor.agent, cursor.used) = (agent.clone(), used);
+        cursor.agent = agent.clone();
+        cursor.used = used;
         let outcome = change(cursor);
         state.has_unstored |= !cursor.is_stored;
         Ok(outcome)
@@ -331,7 +334,9 @@ impl Cursor {
     /// A commit of the old offset may have overtaken the move, so the new one is stored once more.
     pub(crate) fn move_to(&mut self, offset: i64) {
         self.skipped = self.committed.filter(|it| *it < offset);
-        (self.moved, self.committed, self.is_stored) = (Some(offset), Some(offset), false);
+        self.moved = Some(offset);
+        self.committed = Some(offset);
+        self.is_stored = false;
     }
 
     /// Notes an offset to store, unless the client has yet to follow a move. Older clients take 10 seconds for that.
@@ -339,7 +344,9 @@ impl Cursor {
         self.moved.take_if(|it| *it == offset);
         if self.moved.is_none() && !self.is_outdated && self.skipped != Some(offset) && offset >= 0
         {
-            (self.committed, self.is_stored, self.skipped) = (Some(offset), false, None);
+            self.committed = Some(offset);
+            self.is_stored = false;
+            self.skipped = None;
         }
     }
 }

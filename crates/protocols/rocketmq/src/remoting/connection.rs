@@ -186,7 +186,8 @@ impl Conversation {
                                 self.client.directory.gateway.budget().payer(&caller, Self::NAME),
                             );
                         }
-                        let (client, agent) = (self.client.clone(), self.agent_of(caller));
+                        let client = self.client.clone();
+                        let agent = self.agent_of(caller);
                         self.work.start(Call { client, agent, request, until }, load);
                     }
                     Err(refusal) => self.client.answer(request.head, Err(refusal)),
@@ -220,7 +221,8 @@ impl Conversation {
             if request.head.is_response() {
                 continue;
             }
-            let (guard, entrance) = (self.client.directory.gateway.guard(), self.entrance);
+            let guard = self.client.directory.gateway.guard();
+            let entrance = self.entrance;
             if guard.is_open() {
                 return Ok(Some((request, load, until, Ok(guard.anonymous(entrance.address)))));
             }
@@ -234,7 +236,8 @@ impl Conversation {
 
     /// The client id of an agent is the client's address: a send names no other.
     fn agent_of(&mut self, caller: Caller) -> Arc<RocketAgent> {
-        let (gateway, host) = (&self.client.directory.gateway, &self.client.host);
+        let gateway = &self.client.directory.gateway;
+        let host = &self.client.host;
         self.stranger = None;
         self.logout.watch(gateway.guard(), &caller);
         self.agent.take_if(|it| {

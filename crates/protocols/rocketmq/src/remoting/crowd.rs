@@ -36,13 +36,15 @@ impl Crowd {
 
     /// Batches with so many sends have started. Returns whether the next ones should gather.
     pub(crate) fn start(&mut self, count: usize) -> bool {
-        (self.carried, self.has_full_batch) = (self.carried + count, false);
+        self.carried += count;
+        self.has_full_batch = false;
         std::mem::replace(&mut self.peak, self.held) >= CROWD_MIN
     }
 
     /// So many of the started sends have their answers.
     pub(crate) fn leave(&mut self, count: usize) {
-        (self.held, self.carried) = (self.held - count, self.carried - count);
+        self.held -= count;
+        self.carried -= count;
     }
 }
 

@@ -14,7 +14,8 @@ use crate::driver::rpc::{Audience, Checker, Word};
 impl Directory {
     /// Sends a half message to a producer of its group. That answers with the end of the transaction, at any node.
     fn ask_producer(&self, topic: &str, half: &Stored, only_proven: bool) -> Option<()> {
-        let (entry, guard) = (half.entry(), self.gateway.guard());
+        let entry = half.entry();
+        let guard = self.gateway.guard();
         let record = entry.record();
         let group: Arc<str> = text(&record, PRODUCER_GROUP_HEADER)?.into();
         let mut producers = self.clients(&Role::Producer(group.clone()));

@@ -67,7 +67,8 @@ impl Work {
     }
 
     pub(crate) fn start(&mut self, call: Call, load: Load) {
-        let (client, head) = (call.client.clone(), call.request.head);
+        let client = call.client.clone();
+        let head = call.request.head;
         if let Err(refusal) = call
             .agent
             .require_upgrade()

@@ -74,7 +74,8 @@ impl Fields {
 
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         // A send looks up ten fields, whose names have one letter each.
-        let (text, name) = (self.text.as_bytes(), name.as_bytes());
+        let text = self.text.as_bytes();
+        let name = name.as_bytes();
         let is_it = |&&[start, value, _]: &&[usize; 3]| {
             value - start == name.len() && text.iter().skip(start).zip(name).all(|(a, b)| a == b)
         };
@@ -96,8 +97,8 @@ pub(crate) fn frame_len(input: &[u8]) -> Option<usize> {
 /// Reads a whole frame. `None` if it is malformed.
 pub(crate) fn decode(mut frame: Bytes) -> Option<Request> {
     frame.try_get_u32().ok()?;
-    let (encoding, len) =
-        (frame.try_get_u8().ok()?, usize::try_from(frame.try_get_uint(3).ok()?).ok()?);
+    let encoding = frame.try_get_u8().ok()?;
+    let len = usize::try_from(frame.try_get_uint(3).ok()?).ok()?;
     let header = frame.get(..len).filter(|it| it.len() <= HEADER_BYTES_MAX)?;
     let request = match encoding {
         0 => json_header(header)?,
@@ -112,8 +113,8 @@ fn binary_header(mut header: &[u8]) -> Option<Request> {
         let len = bytes.try_get_uint(len_len).ok()?.try_into().ok()?;
         bytes.split_off(..len)
     }
-    let (code, language) =
-        (header.try_get_i16().ok()?.into(), usize::from(header.try_get_u8().ok()?));
+    let code = header.try_get_i16().ok()?.into();
+    let language = usize::from(header.try_get_u8().ok()?);
     let version = header.try_get_i16().ok()?.into();
     let head = Head {
         opaque: header.try_get_i32().ok()?,
@@ -122,7 +123,8 @@ fn binary_header(mut header: &[u8]) -> Option<Request> {
         hides_refusals: false,
     };
     let _remark = take(&mut header, 4)?;
-    let (mut rest, mut fields) = (take(&mut header, 4)?, Fields::default());
+    let mut rest = take(&mut header, 4)?;
+    let mut fields = Fields::default();
     while !rest.is_empty() {
         let name = fields.text.len();
         fields.text.push_str(&String::from_utf8_lossy(take(&mut rest, 2)?));
@@ -155,10 +157,8 @@ fn json_header(header: &[u8]) -> Option<Request> {
     let JsonHeader { code, language, version, opaque, flag, fields } =
         serde_json::from_str(&text).ok()?;
     let language = LANGUAGES.iter().find(|it| **it == language).unwrap_or(&"OTHER");
-    let (head, fields) = (
-        Head { opaque, flag, is_binary: false, hides_refusals: false },
-        fields.unwrap_or_default(),
-    );
+    let head = Head { opaque, flag, is_binary: false, hides_refusals: false };
+    let fields = fields.unwrap_or_default();
     Some(Request { head, code, language, version, fields, body: Bytes::new() })
 }
 

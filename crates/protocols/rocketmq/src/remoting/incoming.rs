@@ -133,7 +133,8 @@ impl Incoming {
     }
 
     async fn create_topic(&self, call: &Call) -> Result<Arc<TopicImage>> {
-        let (gateway, name): (_, &str) = (call.gateway(), &self.topic.name);
+        let gateway = call.gateway();
+        let name: &str = &self.topic.name;
         Code::NoTopic.unless(
             gateway.config().auto_create_topics_enable,
             format_args!("there is no topic {name}"),
@@ -153,12 +154,14 @@ impl Incoming {
 
 pub(crate) fn read(call: &Call) -> Result<Incoming> {
     let topic = call.topic(Field::TOPIC.text(call), Action::Write)?;
-    let (system_flag, now) =
-        (Field::SYSTEM_FLAG.number(call)?.unwrap_or(0), call.gateway().env().clock.wall_ms());
+    let system_flag = Field::SYSTEM_FLAG.number(call)?.unwrap_or(0);
+    let now = call.gateway().env().clock.wall_ms();
     let body = wire::unpack(&call.request.body, system_flag, BODY_BYTES_MAX);
     let body = body
         .ok_or_else(|| Code::Illegal.at_limit("the body has over 4 MiB, or cannot be unpacked"))?;
-    let (mut batch, mut count, mut kind) = (BatchBuilder::new(Codec::None), 0, Kind::Normal);
+    let mut batch = BatchBuilder::new(Codec::None);
+    let mut count = 0;
+    let mut kind = Kind::Normal;
     if call.request.code == 320 || Field::IS_BATCH.text(call) == "true" {
         let mut rest = &*body;
         while !rest.is_empty() || count == 0 {
@@ -208,7 +211,8 @@ fn kind_of(call: &Call, properties: &str, now: i64) -> Result<Kind> {
         "TIMER_DELIVER_MS",
         "CHECK_IMMUNITY_TIME_IN_SECONDS",
     ];
-    let (mut numbers, mut is_half) = ([None::<i64>; 5], false);
+    let mut numbers = [None::<i64>; 5];
+    let mut is_half = false;
     for (name, value) in wire::properties(properties) {
         is_half |= name == "TRAN_MSG" && value.eq_ignore_ascii_case("true");
         if let Some((_, number)) = NUMBERS.iter().zip(&mut numbers).find(|it| *it.0 == name) {
@@ -243,8 +247,9 @@ fn kind_of(call: &Call, properties: &str, now: i64) -> Result<Kind> {
 
 fn push(batch: &mut BatchBuilder, call: &Call, draft: &Draft<'_>, kind: Kind) -> Result<()> {
     Code::Illegal.unless(!draft.body.is_empty(), "the body is empty")?;
-    let (mut headers, mut key, mut has_id) =
-        (Vec::<(&str, Cow<'_, str>)>::with_capacity(12), None, false);
+    let mut headers = Vec::<(&str, Cow<'_, str>)>::with_capacity(12);
+    let mut key = None;
+    let mut has_id = false;
     let mut kept = Vec::new();
     for (name, value) in wire::properties(&draft.properties) {
         match name {

@@ -98,7 +98,8 @@ impl Lanes {
         let mut started = 0;
         for key in self.ready.drain(..) {
             let Some(lane) = self.waiting.get_mut(&key) else { continue };
-            let (before, group) = (lane.len(), collect(lane));
+            let before = lane.len();
+            let group = collect(lane);
             let count = before - lane.len();
             started += count;
             self.underway.push(Box::pin(async move {
@@ -118,7 +119,8 @@ fn is_full(lane: &VecDeque<Sending>) -> bool {
 
 /// The sends of the next batch. They are all of one caller.
 fn collect(lane: &mut VecDeque<Sending>) -> Vec<Sending> {
-    let (mut group, mut bytes) = (Vec::<Sending>::with_capacity(lane.len().min(JOINED_MAX)), 0);
+    let mut group = Vec::<Sending>::with_capacity(lane.len().min(JOINED_MAX));
+    let mut bytes = 0;
     while let Some(next) = lane.pop_front_if(|next| {
         group.first().is_none_or(|first| {
             Arc::ptr_eq(&first.call.agent, &next.call.agent)
@@ -162,7 +164,7 @@ async fn store(group: &[Sending]) -> Result<(i32, i64)> {
         gateway::join(group.iter().map(|it| &it.message.batch))?
     };
     let hiding = if message.kind == Kind::Normal { Hiding::None } else { Hiding::Delayed };
-    Ok((partition, call.agent.send((&topic, partition), batch, hiding, call.time_left()).await?))
+    Ok((partition, call.agent.send(&topic, partition, batch, hiding, call.time_left()).await?))
 }
 
 fn answer(group: &[Sending], outcome: &Result<(i32, i64)>) {
@@ -170,7 +172,7 @@ fn answer(group: &[Sending], outcome: &Result<(i32, i64)>) {
     for Sending { call, message, .. } in group {
         let own = outcome
             .clone()
-            .map(|(partition, first)| sent(call, message, (partition, first + before)));
+            .map(|(partition, first)| sent(call, message, partition, first + before));
         call.client.answer(call.request.head, own);
         before += i64::try_from(message.count).unwrap_or(0);
     }

@@ -61,11 +61,10 @@ impl Source<'_> {
     /// A half message has the id of its transaction.
     fn write(self, stored: &Stored, transaction: Option<&str>, out: &mut Vec<u8>) {
         let is_half = transaction.is_some();
-        let (entry, is_retry) = (stored.entry(), self.topic.starts_with(RETRY_PREFIX));
-        let (record, position) = (
-            entry.record(),
-            Position { is_retry, partition: stored.partition, offset: stored.offset },
-        );
+        let entry = stored.entry();
+        let is_retry = self.topic.starts_with(RETRY_PREFIX);
+        let record = entry.record();
+        let position = Position { is_retry, partition: stored.partition, offset: stored.offset };
         let mut message = Delivery {
             topic: self.asked,
             position,
@@ -77,13 +76,21 @@ impl Source<'_> {
             body: record.value.unwrap_or_default(),
             properties: Properties::default(),
         };
-        let (mut id, mut keys, mut due, mut plain) = (None, String::new(), None, None);
+        let mut id = None;
+        let mut keys = String::new();
+        let mut due = None;
+        let mut plain = None;
         // The partition and the offset of its first delivery, and what a client has said about that.
-        let (mut first, mut origin, mut timer) = ((None, None), None, None);
+        let mut first = (None, None);
+        let mut origin = None;
+        let mut timer = None;
         // The broker's properties come first, because those beyond the limit are left out.
-        let (own, mut users, mut is_transactional) = (&mut message.properties, Vec::new(), false);
+        let own = &mut message.properties;
+        let mut users = Vec::new();
+        let mut is_transactional = false;
         for (name, value) in record.headers.take(HEADERS_MAX) {
-            let (name, value) = (lossy(name), lossy(value.unwrap_or_default()));
+            let name = lossy(name);
+            let value = lossy(value.unwrap_or_default());
             match &*name {
                 ID_HEADER => id = Some(value),
                 FIRST_ID => {}
@@ -142,7 +149,7 @@ impl Source<'_> {
             (_, None) => {}
         }
         let id = id.unwrap_or_else(|| {
-            id_of(&record, (self.topic, stored.partition), (stored.offset, stored.timestamp))
+            id_of(&record, (self.topic, stored.partition), stored.offset, stored.timestamp)
         });
         own.add("UNIQ_KEY", &id);
         // A responder finds the topic for its reply by the cluster.
@@ -152,7 +159,8 @@ impl Source<'_> {
         }
         let due = timer.or(due.filter(|_| !is_transactional && !is_retry));
         let origin = origin.or_else(|| {
-            let (partition, offset) = (first.0?, first.1.filter(|it| *it >= 0)?);
+            let partition = first.0?;
+            let offset = first.1.filter(|it| *it >= 0)?;
             Some(Position { is_retry: false, partition, offset }.id(self.host).into())
         });
         if is_transactional && !is_half {
@@ -185,20 +193,18 @@ fn lossy(bytes: &[u8]) -> Cow<'_, str> {
 }
 
 /// The id of a transaction. Clients repeat it when they end one, and not all of them name the topic.
-pub(crate) fn transaction_id(
-    topic: &str,
-    (partition, offset): (i32, i64),
-    message_id: &str,
-) -> String {
+pub(crate) fn transaction_id(topic: &str, partition: i32, offset: i64, message_id: &str) -> String {
     format!("{}:{}", spelled(topic), Ticket { partition, offset, due: 0, message_id })
 }
 
 /// The request that asks a producer about a half message.
 pub(crate) fn check_of(half: &Stored, topic: &str, host: SocketAddrV4) -> Frame {
-    let (entry, mut body, asked) = (half.entry(), Vec::new(), spelled(topic));
+    let entry = half.entry();
+    let mut body = Vec::new();
+    let asked = spelled(topic);
     let id = text(&entry.record(), ID_HEADER).unwrap_or_default();
     let position = Position { is_retry: false, partition: half.partition, offset: half.offset };
-    let transaction = transaction_id(topic, (half.partition, half.offset), id);
+    let transaction = transaction_id(topic, half.partition, half.offset, id);
     Source { topic, asked: &asked, host, has_letters: false }.write(
         half,
         Some(&transaction),
@@ -214,7 +220,7 @@ pub(crate) fn check_of(half: &Stored, topic: &str, host: SocketAddrV4) -> Frame 
 }
 
 /// The answer to a send whose first message is at this partition and offset.
-pub(crate) fn sent(call: &Call, message: &Incoming, (partition, first): (i32, i64)) -> Frame {
+pub(crate) fn sent(call: &Call, message: &Incoming, partition: i32, first: i64) -> Frame {
     let id_at = |offset| {
         Position { is_retry: message.topic.is_retry, partition, offset }.id(call.client.door.host)
     };

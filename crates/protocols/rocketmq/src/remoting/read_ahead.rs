@@ -84,7 +84,9 @@ impl ReadAhead {
     /// Adds what was read from `next` on.
     pub(crate) fn add(&mut self, mut more: Pulled, now: Duration) {
         more.messages.splice(..0, self.pulled.messages.drain(..));
-        (self.pulled, self.read_at, self.room) = (more, now, None);
+        self.pulled = more;
+        self.read_at = now;
+        self.room = None;
     }
 
     /// Takes the answer to a pull.
@@ -100,7 +102,8 @@ impl ReadAhead {
     pub(crate) fn kept(mut self, room: &Arc<Semaphore>) -> Option<ReadAhead> {
         let messages = &mut self.pulled.messages;
         if messages.is_empty() {
-            (*messages, self.room) = (Vec::new(), None);
+            *messages = Vec::new();
+            self.room = None;
         } else if self.room.is_none() {
             messages.shrink_to_fit();
             let bytes = messages.iter().map(|it| it.record.len()).sum();

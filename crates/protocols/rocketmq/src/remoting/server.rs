@@ -37,16 +37,17 @@ impl RemotingServer {
     /// Serves the connections of a listener until the server stops.
     pub fn listen(&self, listener: Listener, tls: Tls) {
         let Ok(bound) = listener.local_address() else { return };
-        let (directory, door) =
-            (self.directory.clone(), Arc::new(door(&self.directory.gateway.config(), bound)));
+        let directory = self.directory.clone();
+        let door = Arc::new(door(&self.directory.gateway.config(), bound));
         self.service.listen(listener, move |stream, peer| {
-            let (directory, door) = (directory.clone(), door.clone());
+            let directory = directory.clone();
+            let door = door.clone();
             async move {
-                let (guard, mut entrance) =
-                    (directory.gateway.guard(), Entrance::new(FrontEnd::RocketMq, peer.ip()));
+                let guard = directory.gateway.guard();
+                let mut entrance = Entrance::new(FrontEnd::RocketMq, peer.ip());
                 let stranger = guard.count_stranger(peer.ip())?;
                 let secured =
-                    listeners::secure(guard, (stream, &mut entrance), (tls, &[]), HANDSHAKE_TIME)
+                    listeners::secure(guard, stream, &mut entrance, (tls, &[]), HANDSHAKE_TIME)
                         .await;
                 let stream = secured
                     .inspect_err(

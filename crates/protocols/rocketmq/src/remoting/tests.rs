@@ -74,7 +74,8 @@ fn a_body_is_unpacked_only_up_to_its_limit() {
 
 #[test]
 fn a_delivered_body_has_the_checksum_of_zlib() {
-    let (time, mut out) = ((0, "0.0.0.0:0".parse().unwrap()), Vec::new());
+    let time = (0, "0.0.0.0:0".parse().unwrap());
+    let mut out = Vec::new();
     let message = wire::Delivery {
         topic: "t",
         position: Position::from_number(0),

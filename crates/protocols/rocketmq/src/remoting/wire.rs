@@ -63,7 +63,8 @@ pub(crate) struct Draft<'a> {
 pub(crate) fn next_draft<'a>(batch: &mut &'a [u8]) -> Option<Draft<'a>> {
     // The size, a magic number and a checksum. Clients leave the last two at 0.
     batch.split_off(..12)?;
-    let (flag, len) = (batch.try_get_i32().ok()?, batch.try_get_u32().ok()?.try_into().ok()?);
+    let flag = batch.try_get_i32().ok()?;
+    let len = batch.try_get_u32().ok()?.try_into().ok()?;
     let body = batch.split_off(..len)?;
     let len = batch.try_get_u16().ok()?.into();
     Some(Draft { flag, body, properties: String::from_utf8_lossy(batch.split_off(..len)?) })
@@ -74,7 +75,8 @@ pub(crate) fn unpack(body: &[u8], system_flag: i32, bytes_max: usize) -> Option<
     let plain = match (system_flag & COMPRESSED != 0, system_flag >> 8 & 7) {
         (false, _) => Cow::Borrowed(body),
         (true, 0 | 3) => {
-            let (mut plain, limit) = (Vec::new(), u64::from(len32(bytes_max)) + 1);
+            let mut plain = Vec::new();
+            let limit = u64::from(len32(bytes_max)) + 1;
             flate2::read::ZlibDecoder::new(body).take(limit).read_to_end(&mut plain).ok()?;
             plain.into()
         }
@@ -112,8 +114,8 @@ impl Position {
     /// The id that names a message by its place. Tools connect to the address in it.
     pub(crate) fn id(self, host: SocketAddrV4) -> String {
         let address = u128::from(host.ip().to_bits()) << 32 | u128::from(host.port());
-        let (bits, mut id) =
-            (address << 64 | u128::from(self.number().cast_unsigned()), String::with_capacity(32));
+        let bits = address << 64 | u128::from(self.number().cast_unsigned());
+        let mut id = String::with_capacity(32);
         let digits = bits.to_be_bytes().into_iter().flat_map(|byte| [byte >> 4, byte & 15]);
         id.extend(digits.map(|it| char::from(if it < 10 { b'0' + it } else { b'A' + it - 10 })));
         id
@@ -137,7 +139,8 @@ impl Delivery<'_> {
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         /// All but the body, the topic and the properties.
         const FIXED_LEN: usize = 91;
-        let (properties, crc) = (self.properties.0.as_bytes(), crc_fast::crc32_iso_hdlc(self.body));
+        let properties = self.properties.0.as_bytes();
+        let crc = crc_fast::crc32_iso_hdlc(self.body);
         let len = FIXED_LEN + self.body.len() + self.topic.len() + properties.len();
         out.reserve(len);
         out.put_u32(len32(len));

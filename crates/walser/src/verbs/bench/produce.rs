@@ -50,7 +50,8 @@ pub(super) async fn run(args: &BenchProduceArgs) -> Result<(), Failure> {
     cluster.env().random.fill(&mut pool);
 
     let clock = &cluster.env().clock;
-    let (mut waiters, mut signals) = (JoinSet::new(), StopSignals::listen()?);
+    let mut waiters = JoinSet::new();
+    let mut signals = StopSignals::listen()?;
     let began = clock.monotonic();
     tokio::select! {
         sent = send(args, &producer, pool.into(), clock, &mut waiters) => sent?,

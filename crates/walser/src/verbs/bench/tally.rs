@@ -55,8 +55,8 @@ impl Tally {
     ) -> Result<(), Failure> {
         let ms =
             PERCENTILES.map(|(name, at)| (name, self.latencies.value_at_quantile(at) as f64 / 1e3));
-        let (record_rate, byte_rate) =
-            (per_second(self.records, time), per_second(self.bytes, time));
+        let record_rate = per_second(self.records, time);
+        let byte_rate = per_second(self.bytes, time);
         match format {
             OutputFormat::Json => output::print_json(&json!({
                 "records": self.records,

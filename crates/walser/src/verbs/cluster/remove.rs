@@ -15,10 +15,11 @@ use crate::verbs::recover::Node;
 const KNOWN_WITHIN: std::time::Duration = std::time::Duration::from_secs(10);
 
 pub(super) async fn run(args: &RemoveNodeArgs) -> Result<(), Failure> {
-    let (cluster, node) = (connect(&args.remote).await?, args.node);
+    let cluster = connect(&args.remote).await?;
+    let node = args.node;
     let admin = Admin::new(&cluster);
-    let (others, nodes) =
-        (balance::addresses(&admin, Some(node)).await?, admin.nodes().await?.brokers);
+    let others = balance::addresses(&admin, Some(node)).await?;
+    let nodes = admin.nodes().await?.brokers;
     if nodes.len() == 1 {
         return Err(Failure::usage(format!("node {node} is the only node of its cluster")));
     }
@@ -39,8 +40,8 @@ pub(super) async fn run(args: &RemoveNodeArgs) -> Result<(), Failure> {
             );
         }
         // Another node may learn of the wish a moment later.
-        let (has_begun, begins) =
-            (std::cell::Cell::new(false), env::clock::Deadline::after(KNOWN_WITHIN));
+        let has_begun = std::cell::Cell::new(false);
+        let begins = env::clock::Deadline::after(KNOWN_WITHIN);
         let is_over = async |it: &broker::Overview| {
             has_begun.set(has_begun.get() || is_leaving(it) || begins.has_passed());
             !is_there(it) || (has_begun.get() && !is_leaving(it))
@@ -67,7 +68,8 @@ fn print(args: &RemoveNodeArgs, state: &str, text: &str) -> Result<(), Failure> 
 }
 
 async fn at_once(admin: &Admin, args: &RemoveNodeArgs) -> Result<(), Failure> {
-    let (topics, node) = (admin.list_topics().await?, args.node);
+    let topics = admin.list_topics().await?;
+    let node = args.node;
     let partitions =
         topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)));
     // Without an in-sync replica, this one may be the last that is eligible, or the longest.

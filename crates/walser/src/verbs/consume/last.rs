@@ -25,13 +25,15 @@ pub(super) async fn newest(
     let mut newest = Vec::new();
     for (place, extent) in extents {
         let mut found = Vec::new();
-        let (mut end, mut width) = (extent.end, i64::from(count));
+        let mut end = extent.end;
+        let mut width = i64::from(count);
         while found.len() < wanted && end > extent.start {
             let start = end.plus(-width.min(end - extent.start));
             reader.assign([(place.clone(), start..end)].into()).await?;
-            let window = last_matches(&mut reader, wanted - found.len(), (grep, decoder)).await?;
+            let window = last_matches(&mut reader, wanted - found.len(), grep, decoder).await?;
             found.extend(window.into_iter().rev());
-            (end, width) = (start, width.saturating_mul(4));
+            end = start;
+            width = width.saturating_mul(4);
         }
         newest = merge(newest, found).take(wanted).collect();
     }
@@ -42,7 +44,8 @@ pub(super) async fn newest(
 async fn last_matches(
     reader: &mut RangeReader,
     count: usize,
-    (grep, decoder): (Option<&Regex>, &mut Decoder),
+    grep: Option<&Regex>,
+    decoder: &mut Decoder,
 ) -> Result<VecDeque<ConsumedRecord>, Failure> {
     let mut last = VecDeque::new();
     while let Some(records) = reader.next().await? {
@@ -75,7 +78,8 @@ fn merge(
     one: Vec<ConsumedRecord>,
     other: Vec<ConsumedRecord>,
 ) -> impl Iterator<Item = ConsumedRecord> {
-    let (mut one, mut other) = (one.into_iter().peekable(), other.into_iter().peekable());
+    let mut one = one.into_iter().peekable();
+    let mut other = other.into_iter().peekable();
     std::iter::from_fn(move || {
         one.next_if(|it| other.peek().is_none_or(|other| it.timestamp > other.timestamp))
             .or_else(|| other.next())

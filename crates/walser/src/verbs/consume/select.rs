@@ -65,7 +65,8 @@ pub(in crate::verbs) fn partitions(
     if let Some(partition) = only
         && let Some(topic) = topics.iter().find(|topic| topic.partition(partition).is_none())
     {
-        let (topic, count) = (topic.name.to_string(), topic.partitions.len());
+        let count = topic.partitions.len();
+        let topic = topic.name.to_string();
         return Err(ClientError::UnknownPartition { topic, partition, count }.into());
     }
     let all = topics.iter().flat_map(|topic| places(topic));

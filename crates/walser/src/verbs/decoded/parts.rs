@@ -43,8 +43,8 @@ impl Decoded {
 
 impl Serialize for Document {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        let (Document(fields, Decoded { key, value }), mut object) =
-            (self, out.serialize_map(None)?);
+        let Document(fields, Decoded { key, value }) = self;
+        let mut object = out.serialize_map(None)?;
         fields.iter().try_for_each(|(name, value)| object.serialize_entry(name, value))?;
         for (side, part) in [("key", key), ("value", value)] {
             if let Some(Part { id, json }) = part {

@@ -45,10 +45,12 @@ pub(super) async fn run(args: &SettleArgs, action: Action<'_>) -> Result<(), Fai
 
 impl Run<'_> {
     async fn take_all(&mut self) -> Result<(), Failure> {
-        let (mut signals, clock) = (StopSignals::listen()?, self.cluster.env().clock.clone());
+        let mut signals = StopSignals::listen()?;
+        let clock = self.cluster.env().clock.clone();
         let rate = self.args.rate.filter(|_| !self.args.dry_run);
         let interval = rate.map_or(Duration::ZERO, |rate| Duration::from_secs(1) / rate.get());
-        let (mut turn, mut save_at) = (clock.monotonic(), Deadline::after(SAVE_EACH));
+        let mut turn = clock.monotonic();
+        let mut save_at = Deadline::after(SAVE_EACH);
         while self.args.max.is_none_or(|max| self.settlement.taken() < max) {
             let next = tokio::select! {
                 biased;
@@ -112,8 +114,8 @@ impl Run<'_> {
                 "dry_run": self.args.dry_run,
             }))?,
         }
-        let (Settlement { skipped, doubted, .. }, topic) =
-            (&self.settlement, &self.args.target.topic);
+        let Settlement { skipped, doubted, .. } = &self.settlement;
+        let topic = &self.args.target.topic;
         let deleted = (*skipped > 0).then(|| {
             format!(
                 "letters whose record or source partition is deleted stay open: {}; \

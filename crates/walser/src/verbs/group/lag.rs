@@ -67,7 +67,8 @@ pub(super) async fn run(args: &LagArgs) -> Result<(), Failure> {
     readings.sort_by_cached_key(|reading| reading.lag(&bounds).map(Reverse));
     let mut rows = Rows::new(&["group", "state", "topic", "partitions", "lag"]);
     for it in &readings {
-        let (partitions, lag) = (json!(it.offsets.len()), json!(it.lag(&bounds)));
+        let partitions = json!(it.offsets.len());
+        let lag = json!(it.lag(&bounds));
         rows.push([json!(it.group.id), json!(it.group.state), json!(*it.topic), partitions, lag]);
     }
     if args.topic.is_none() {

@@ -317,7 +317,9 @@ fn partition(
         _ => None,
     });
     let log_start = log_start.max(bases.next().unwrap_or(Offset::ZERO));
-    let (log_end, records, gaps) = (log_start, 0, Vec::new());
+    let log_end = log_start;
+    let records = 0;
+    let gaps = Vec::new();
     Ok(Partition { dir, leader_epoch, files, bytes, log_start, log_end, records, gaps })
 }
 

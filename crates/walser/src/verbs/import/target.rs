@@ -26,7 +26,8 @@ pub(super) async fn write(
     plan: &mut Plan,
     done: &dyn Fn(u64),
 ) -> Result<(), Failure> {
-    let (disk, building) = (&*env.disk, target.unfinished()?);
+    let disk = &*env.disk;
+    let building = target.unfinished()?;
     let dir = target.open(env, &plan.cluster_id)?;
     for partition in plan.topics.iter().flat_map(|topic| &topic.partitions) {
         let Some(name) = partition.dir.file_name() else { continue };

@@ -36,9 +36,11 @@ pub(super) async fn search(
         is_backward: false,
         is_uncommitted: false,
     }));
-    let (node, wanted) = (Node::reach(remote).await.ok()?, max.saturating_add(1));
+    let node = Node::reach(remote).await.ok()?;
+    let wanted = max.saturating_add(1);
     let sought = Sought::ever(term, wanted.max(PAGE_RECORDS_MIN));
-    let (mut found, mut counts) = (Vec::new(), BTreeMap::<i32, usize>::new());
+    let mut found = Vec::new();
+    let mut counts = BTreeMap::<i32, usize>::new();
     let mut left = PAGED_RECORDS_MAX
         .saturating_add(wanted.max(PAGE_RECORDS_MIN).saturating_mul(stretches.len()));
     while !stretches.is_empty() {
@@ -59,7 +61,8 @@ pub(super) async fn search(
 
 fn consumed(topic: &Arc<str>, stored: &Stored) -> ConsumedRecord {
     let entry = stored.entry();
-    let (record, shared) = (entry.record(), |part| entry.bytes.slice_ref(part));
+    let record = entry.record();
+    let shared = |part| entry.bytes.slice_ref(part);
     let headers = record.headers.map(|(name, value)| RecordHeader {
         name: String::from_utf8_lossy(name).into_owned(),
         value: value.map(shared),

@@ -63,10 +63,8 @@ pub(super) async fn import(
         node.administer(Accounts { is_dry_run: true, ..accounts.clone() }).await?;
     notes.extend(done.notes());
     if importing::may_begin(consent, notes.iter().cloned())? {
-        let (all, change) = (
-            ConfigResource { kind: client::ConfigResourceKind::Broker, name: String::new() },
-            ConfigChange::Set("true".to_owned()),
-        );
+        let all = ConfigResource { kind: client::ConfigResourceKind::Broker, name: String::new() };
+        let change = ConfigChange::Set("true".to_owned());
         Admin::new(&crate::verbs::connect(remote).await?)
             .alter_configs(&all, &[("mqtt.drop.denied", change)], false)
             .await.map_err(|error| {

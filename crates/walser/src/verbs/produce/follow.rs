@@ -65,13 +65,16 @@ pub(super) async fn run(args: &ProduceArgs, file: &Path) -> Result<(u64, u64), F
     if !args.quiet {
         eprintln!("following {}; its position is in {}", file.display(), memory.display());
     }
-    let (mut records, mut bytes, mut is_stopping) = (0, 0, false);
+    let mut records = 0;
+    let mut bytes = 0;
+    let mut is_stopping = false;
     while !is_stopping {
         let lines = tail.read().map_err(unreadable)?;
         let pause = if lines.is_empty() { PAUSE } else { Duration::ZERO };
         bytes += lines.iter().map(|line| line.len() as u64 + 1).sum::<u64>();
         let mut sending = std::pin::pin!(send(args, &encoder, producer, lines));
-        let (patience, mut has_said) = (Deadline::after(PATIENCE), false);
+        let patience = Deadline::after(PATIENCE);
+        let mut has_said = false;
         records += loop {
             tokio::select! {
                 sent = &mut sending => break sent?,
@@ -103,8 +106,10 @@ async fn wait_for_both(
     args: &ProduceArgs,
     file: &Path,
 ) -> Result<(PathBuf, Cluster, Encoder), Failure> {
-    let (file, mut said) = (std::path::absolute(file)?, Vec::new());
-    let (folder, name) = (file.parent().unwrap_or(&file), file.file_name().unwrap_or_default());
+    let file = std::path::absolute(file)?;
+    let mut said = Vec::new();
+    let folder = file.parent().unwrap_or(&file);
+    let name = file.file_name().unwrap_or_default();
     loop {
         let attempt = async {
             let folder = folder.canonicalize().map_err(|error| {
@@ -141,7 +146,8 @@ async fn send(
     let leave_out = |why: &str| eprintln!("left out a line: {}", harmless(why));
     let records = lines.into_iter().map(|line| super::sending::record(args, encoder, line));
     let records = records.filter_map(|it| it.map_err(|why| leave_out(&why)).ok()).collect();
-    let (mut count, mut parts) = (0, Vec::<Vec<NewRecord>>::from([records]));
+    let mut count = 0;
+    let mut parts = Vec::<Vec<NewRecord>>::from([records]);
     while let Some(part) = parts.pop() {
         let mut deliveries = Vec::with_capacity(part.len());
         for record in &part {
@@ -149,7 +155,8 @@ async fn send(
         }
         // Each delivery has its own outcome.
         let _ = producer.flush().await;
-        let (is_alone, mut refused) = (part.len() == 1, Vec::new());
+        let is_alone = part.len() == 1;
+        let mut refused = Vec::new();
         for (record, delivery) in part.into_iter().zip(deliveries) {
             match async { delivery?.wait().await }.await {
                 Ok(_) => count += 1,

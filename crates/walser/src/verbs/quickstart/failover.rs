@@ -33,7 +33,8 @@ pub(super) async fn run(args: &QuickstartArgs) -> Result<(), Failure> {
     let mut nodes = Nodes::new(&env, args).await?;
     let shown = async {
         nodes.start_all().await?;
-        let (count, data) = (nodes.count(), nodes.data_dir.display());
+        let count = nodes.count();
+        let data = nodes.data_dir.display();
         output::print(&format!(
             "{count} brokers are ready: {}\ntheir data and logs are in {data}\n",
             nodes.addresses()
@@ -47,7 +48,8 @@ pub(super) async fn run(args: &QuickstartArgs) -> Result<(), Failure> {
     }
     if !args.exit {
         output::print(&nodes.examples())?;
-        let (walser, addresses) = (output::program(), nodes.addresses());
+        let walser = output::program();
+        let addresses = nodes.addresses();
         output::print(&format!(
             "\nThe brokers keep serving; Ctrl-C stops them. In another terminal:\n\
              \x20 {walser} cluster status --bootstrap-server {addresses}\n\
@@ -76,8 +78,10 @@ async fn demonstrate(env: &Env, nodes: &mut Nodes) -> Result<(), Failure> {
     let producer = Producer::new(&cluster, ProducerOptions::default());
     let clock = &env.clock;
     let mark = format!("{:x}", u128::from_be_bytes(env.random.id()));
-    let (began, mut last) = (clock.monotonic(), clock.monotonic());
-    let (mut longest, mut killed_at) = (Duration::ZERO, None);
+    let began = clock.monotonic();
+    let mut last = clock.monotonic();
+    let mut longest = Duration::ZERO;
+    let mut killed_at = None;
     let mut sent: u64 = 0;
     while clock.monotonic() - began < BEFORE + AFTER {
         if killed_at.is_none() && clock.monotonic() - began > BEFORE {

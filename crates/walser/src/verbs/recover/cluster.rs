@@ -91,7 +91,8 @@ fn rows(plan: &ClusterPlan) -> Rows {
 }
 
 fn text(plan: &ClusterPlan) -> String {
-    let (survivors, gone) = (named(&plan.survivors), named(&plan.gone));
+    let survivors = named(&plan.survivors);
+    let gone = named(&plan.gone);
     let mut text = format!("survivors  {survivors}\ngone       {gone}\n\n{}\n", rows(plan).table());
     text += &format!(
         "Topics, settings, users and permissions go back to what node {} last heard.\n",

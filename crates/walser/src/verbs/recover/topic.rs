@@ -25,7 +25,8 @@ pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
         }
     }
     let mut rows = Rows::new(&["topic", "partition", "replicas", "new leader", "may lose"]);
-    let (mut choices, mut failures) = (Vec::new(), Vec::new());
+    let mut choices = Vec::new();
+    let mut failures = Vec::new();
     for plan in &plans {
         let leader = args.node.map(NodeId).or_else(|| plan.longest());
         let loss = match loss(plan, leader, args.node.is_some()) {

@@ -46,7 +46,8 @@ fn cli() -> String {
             &mut page,
             verb,
             &format!("walser {}", verb.get_name()),
-            (&connection, &mut seen),
+            &connection,
+            &mut seen,
         );
     }
     page
@@ -90,7 +91,8 @@ fn write_command(
     page: &mut String,
     command: &Command,
     path: &str,
-    (connection, seen): (&[Row], &mut BTreeMap<Row, String>),
+    connection: &[Row],
+    seen: &mut BTreeMap<Row, String>,
 ) {
     let _ = writeln!(page, "{} {path}\n", "#".repeat(path.split(' ').count().min(3)));
     let is_leaf = visible(command).next().is_none();
@@ -124,7 +126,7 @@ fn write_command(
         let _ = writeln!(page, "As in {link}: {}.\n", names.join(", "));
     }
     for verb in visible(command) {
-        write_command(page, verb, &format!("{path} {}", verb.get_name()), (connection, seen));
+        write_command(page, verb, &format!("{path} {}", verb.get_name()), connection, seen);
     }
 }
 

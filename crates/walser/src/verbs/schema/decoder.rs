@@ -34,8 +34,12 @@ impl Decoder {
     pub(in crate::verbs) fn new(remote: &Remote, args: &DecodeArgs) -> Result<Decoder, Failure> {
         let is_wanted = args.decode || (!args.raw && std::io::stdout().is_terminal());
         let source = is_wanted.then(|| Source::open(remote, &args.registry)).transpose()?;
-        let (failed, warned) = Default::default();
-        Ok(Decoder { source, is_demanded: args.decode, failed, warned })
+        Ok(Decoder {
+            source,
+            is_demanded: args.decode,
+            failed: Default::default(),
+            warned: Default::default(),
+        })
     }
 
     pub(in crate::verbs) async fn decode(
@@ -87,7 +91,9 @@ impl Decoder {
             }
         };
         if self.warned.len() < WARNINGS_MAX && self.warned.insert(mark) {
-            let (side, offset, partition) = (side.name(), record.offset.0, record.partition);
+            let side = side.name();
+            let offset = record.offset.0;
+            let partition = record.partition;
             eprintln!(
                 "the {side} at offset {offset} of partition {partition} is not decoded: {}",
                 harmless(&why)

@@ -32,15 +32,17 @@ struct Side {
 }
 
 pub(super) async fn run(args: &DiffArgs) -> Result<(), Failure> {
-    let (server, subject) = (&open(&args.target)?, &args.subject);
+    let server = &open(&args.target)?;
+    let subject = &args.subject;
     let stored = async |Version { version, definition: it, .. }: Version| {
         let name = format!("{subject}:{version}");
-        side(server, args, name, (it.schema_type, &it.schema), &it.references).await
+        side(server, args, name, it.schema_type, &it.schema, &it.references).await
     };
     let (old, new) = if let Some(path) = &args.file {
         let it = file::submission(server, path, &args.how).await?;
-        let (name, format) = (path.display().to_string(), it.schema_type.parse()?);
-        let new = side(server, args, name, (format, &it.schema), &it.references).await?;
+        let name = path.display().to_string();
+        let format = it.schema_type.parse()?;
+        let new = side(server, args, name, format, &it.schema, &it.references).await?;
         (version(server, subject, args.old).await?, new)
     } else {
         let new = version(server, subject, args.new).await?;
@@ -60,7 +62,8 @@ async fn side(
     server: &Server,
     args: &DiffArgs,
     name: String,
-    (format, text): (Format, &str),
+    format: Format,
+    text: &str,
     references: &[Reference],
 ) -> Result<Side, Failure> {
     let name = harmless(&name);

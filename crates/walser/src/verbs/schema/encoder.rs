@@ -39,7 +39,8 @@ impl Encoder {
             let server = super::server::open(&args.remote, &given.registry)?;
             let subject = if subject.is_empty() { &side.subject(&args.topic) } else { subject };
             let found = super::subjects::version(&server, subject, *version).await?;
-            let (name, it) = (format!("{subject}:{}", found.version), found.definition);
+            let name = format!("{subject}:{}", found.version);
+            let it = found.definition;
             if message.is_some() && it.schema_type != Format::Protobuf {
                 return Err(Failure::usage(format!(
                     "{name} is no Protobuf schema, so it has no messages"
@@ -109,7 +110,7 @@ impl Writer {
         let value: Value = serde_json::from_str(json).map_err(|error| {
             format!("its {side} is not JSON: {}", error.to_string().replace(" line 1 ", " "))
         })?;
-        let payload = self.schema.encode_parsed((&value, json), self.message.as_deref());
+        let payload = self.schema.encode_parsed(&value, json, self.message.as_deref());
         payload.map_err(|misfit| format!("its {side} does not fit {}: {misfit}", self.name))
     }
 }

@@ -14,8 +14,9 @@ use crate::output::{self, harmless};
 use crate::verbs::StopSignals;
 
 pub(super) async fn run(args: &ImportArgs) -> Result<(), Failure> {
-    let (user, ca, cert) =
-        (args.from_user.as_deref(), args.from_ca.as_deref(), args.from_cert.as_deref());
+    let user = args.from_user.as_deref();
+    let ca = args.from_ca.as_deref();
+    let cert = args.from_cert.as_deref();
     let source = server::access("--from", &args.from, user, ca, cert);
     let source = server::with_login_of(
         &crate::verbs::credentials::file(&args.target.remote.credentials)?,
@@ -66,7 +67,8 @@ fn report(args: &ImportArgs, contents: &Contents, plan: &Plan<'_>) -> Result<(),
     let copied = count(|it| matches!(it, Step::Register(_)));
     let deleted = count(|it| matches!(it, Step::Delete(_)));
     let levels = count(|it| matches!(it, Step::Configure(..)));
-    let (subjects, versions) = (contents.configs.len(), contents.versions.len());
+    let subjects = contents.configs.len();
+    let versions = contents.versions.len();
     let value = json!({
         "dry_run": args.dry_run,
         "subjects": subjects,

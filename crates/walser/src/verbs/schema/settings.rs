@@ -9,7 +9,8 @@ use crate::failure::Failure;
 use crate::output::{self, harmless};
 
 pub(super) async fn level(args: &LevelArgs) -> Result<(), Failure> {
-    let (server, subject) = (open(&args.target)?, args.subject.clone());
+    let server = open(&args.target)?;
+    let subject = args.subject.clone();
     if args.set.is_some() {
         if let Some(subject) = subject.as_ref().filter(|it| it.parse::<Level>().is_ok()) {
             eprintln!("'{subject}' is taken as the name of a subject");
@@ -27,11 +28,12 @@ pub(super) async fn level(args: &LevelArgs) -> Result<(), Failure> {
         Some(level) => level,
         None => server.get::<Config>(call).await?.compatibility_level.unwrap_or_default(),
     };
-    report(&args.target, args.subject.as_deref(), ("level", level.name()), own.is_some())
+    report(&args.target, args.subject.as_deref(), "level", level.name(), own.is_some())
 }
 
 pub(super) async fn mode(args: &ModeArgs) -> Result<(), Failure> {
-    let (server, subject) = (open(&args.target)?, args.subject.clone());
+    let server = open(&args.target)?;
+    let subject = args.subject.clone();
     if let Some(mode) = args.set {
         server.get::<Value>(Call::SetMode { subject, mode, force: args.force }).await?;
     } else if args.unset && subject.is_none() {
@@ -45,14 +47,15 @@ pub(super) async fn mode(args: &ModeArgs) -> Result<(), Failure> {
     let own = server.own_mode(args.subject.as_deref()).await?;
     let call = Call::Mode { subject: args.subject.clone(), default_to_global: true };
     let ModeView { mode } = server.get(call).await?;
-    report(&args.target, args.subject.as_deref(), ("mode", mode.name()), own == Some(mode))
+    report(&args.target, args.subject.as_deref(), "mode", mode.name(), own == Some(mode))
 }
 
 /// The settings of a subject or of the registry, without inherited ones.
 fn report(
     target: &Target,
     subject: Option<&str>,
-    (setting, name): (&str, &str),
+    setting: &str,
+    name: &str,
     is_own: bool,
 ) -> Result<(), Failure> {
     let is_inherited = subject.is_some() && !is_own;

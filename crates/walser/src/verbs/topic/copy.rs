@@ -136,7 +136,8 @@ impl Target {
         let mut deliveries = Vec::with_capacity(records.len());
         let mut result = Ok(());
         for ConsumedRecord { partition, timestamp, key, value, headers, .. } in records {
-            let (topic, timestamp) = (self.name.clone(), Some(timestamp));
+            let topic = self.name.clone();
+            let timestamp = Some(timestamp);
             let partition = self.keeps_partitions.then_some(partition);
             let record = NewRecord { topic, partition, timestamp, key, value, headers };
             result = self.producer.send(record).await.map(|delivery| deliveries.push(delivery));

@@ -107,7 +107,8 @@ async fn describe(
         if state != State::Online {
             unwell.push((partition, state, refusal));
         }
-        let (start, end) = (start.ok().flatten(), end.ok().flatten());
+        let start = start.ok().flatten();
+        let end = end.ok().flatten();
         partitions.push([
             json!(partition.id),
             json!(state.text()),

@@ -72,7 +72,8 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
     if count == 0 {
         eprintln!("there is nothing to delete");
     } else if has_consent(&args.consent, &format!("delete {} for good?", records(count)))? {
-        let (mut deleted, mut failures) = (0, Vec::new());
+        let mut deleted = 0;
+        let mut failures = Vec::new();
         for (place, range) in plan.iter().filter(|(_, range)| !range.is_empty()) {
             match admin.delete_records(place, Some(range.end)).await {
                 Ok(_) => deleted += (range.end - range.start).unsigned_abs(),
@@ -95,7 +96,8 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
 fn rows(plan: &Ranges) -> Rows {
     let mut rows = Rows::new(&["partition", "start", "new start", "records"]);
     for (place, range) in plan {
-        let (start, end) = (range.start.0, range.end.0);
+        let start = range.start.0;
+        let end = range.end.0;
         rows.push([json!(place.partition), json!(start), json!(end), json!(end - start)]);
     }
     rows

@@ -7,7 +7,7 @@ use crate::support::disk;
 const QUICK: &str = "log.retention.check.interval.ms=200";
 
 #[track_caller]
-fn until_counted(fleet: &Fleet, (reader, reason): (&str, &str), count: u64) {
+fn until_counted(fleet: &Fleet, reader: &str, reason: &str, count: u64) {
     let series = format!(r#"walser_{reader}_dropped_total{{reason="{reason}"}}"#);
     until(&format!("{series} is {count}"), || metric(fleet, &[1], &series) >= count);
     assert_eq!(metric(fleet, &[1], &series), count, "{series}");
@@ -30,7 +30,7 @@ fn the_default_retention_deletes_only_what_a_queue_is_done_with() {
     queue.takes(0..3);
     queue.leave();
     until_empty(&fleet, "jobs");
-    until_counted(&fleet, ("amqp", "retention"), 0);
+    until_counted(&fleet, "amqp", "retention", 0);
 }
 
 #[test]
@@ -38,31 +38,31 @@ fn waiting_messages_that_are_dropped_are_counted() {
     let fleet = cluster(1, &[QUICK]);
     fleet.out(1, "amqp queue declare jobs --arg x-max-priority=2");
     fleet.write(1, "jobs", 0..2);
-    let mut sharer = Sharer::join(&fleet, 1, ("g", "earliest"), "jobs");
+    let mut sharer = Sharer::join(&fleet, 1, "g", "earliest", "jobs");
     sharer.gets(0..2);
     assert!(sharer.accept(0..2));
     fleet.write(1, "jobs", 2..10);
 
     // The queue has no consumer. The group counts when it reads again.
     fleet.out(1, "topic trim jobs --before 5 --yes");
-    until_counted(&fleet, ("amqp", "delete_records"), 5);
+    until_counted(&fleet, "amqp", "delete_records", 5);
     sharer.gets(5..10);
     assert!(sharer.accept(5..10));
-    until_counted(&fleet, ("group", "delete_records"), 3);
+    until_counted(&fleet, "group", "delete_records", 3);
 
     fleet.write(1, "jobs", 10..12);
     fleet.out(1, "topic alter jobs --config retention.ms=1");
-    until_counted(&fleet, ("amqp", "retention"), 7);
+    until_counted(&fleet, "amqp", "retention", 7);
     fleet.out(1, "topic alter jobs --config retention.ms=3600000");
     fleet.write(1, "jobs", 12..16);
     sharer.gets(12..16);
     assert!(sharer.accept(12..13));
-    until_counted(&fleet, ("group", "retention"), 2);
+    until_counted(&fleet, "group", "retention", 2);
 
     drop(sharer);
     fleet.out(1, "topic delete jobs --yes");
-    until_counted(&fleet, ("amqp", "topic_deleted"), 4);
-    until_counted(&fleet, ("group", "topic_deleted"), 3);
+    until_counted(&fleet, "amqp", "topic_deleted", 4);
+    until_counted(&fleet, "group", "topic_deleted", 3);
 }
 
 #[test]
@@ -75,11 +75,11 @@ fn compaction_and_a_deleted_topic_count_what_they_take() {
     assert_eq!(fleet.run_with(1, "topic produce t -k =", "k=0\nk=1\nk=2\n").code, 0);
     until("compaction", || fleet.out(1, "topic consume t --from start").lines().count() == 1);
     Stomp::subscribe(&fleet, 1, "t").takes(2..3);
-    until_counted(&fleet, ("amqp", "compaction"), 2);
-    let mut sharer = Sharer::join(&fleet, 1, ("g", "earliest"), "t");
+    until_counted(&fleet, "amqp", "compaction", 2);
+    let mut sharer = Sharer::join(&fleet, 1, "g", "earliest", "t");
     until("the group reads", || sharer.acquire().contains(&2));
     assert!(sharer.accept(2..3));
-    until_counted(&fleet, ("group", "compaction"), 2);
+    until_counted(&fleet, "group", "compaction", 2);
 
     fleet.out(1, "topic create later --partitions 1 --config delivery.delay=true");
     assert_eq!(
@@ -89,7 +89,7 @@ fn compaction_and_a_deleted_topic_count_what_they_take() {
     // The schedule has read the records once it refuses to delete them.
     assert_ne!(fleet.run(1, "topic trim later --before 3 --yes").code, 0);
     fleet.out(1, "topic delete later --yes");
-    until_counted(&fleet, ("delayed", "topic_deleted"), 3);
+    until_counted(&fleet, "delayed", "topic_deleted", 3);
 }
 
 #[test]

@@ -78,12 +78,12 @@ fn every_reader_gets_the_records_after_a_recovery_of_their_topic() {
     // This consumer stays through the recovery.
     let mut queue = Stomp::subscribe(&fleet, lost % 3 + 1, "t");
     queue.takes(0..5);
-    let mut sharer = Sharer::join(&fleet, 1, ("sharers", "earliest"), "t");
+    let mut sharer = Sharer::join(&fleet, 1, "sharers", "earliest", "t");
     sharer.gets(0..5);
     assert!(sharer.accept(0..2) && sharer.accept(4..5));
     fleet.out(1, "group seek readers t --to end");
     fleet.out(1, "dlq discard t");
-    let id = follows(&fleet, 1, ("t", "0:0"), 0..5);
+    let id = follows(&fleet, 1, "t", "0:0", 0..5);
     assert_eq!(id, "0:5");
 
     let node = lose(&mut fleet, lost);
@@ -91,14 +91,14 @@ fn every_reader_gets_the_records_after_a_recovery_of_their_topic() {
     write_letters(&fleet, node, 100..108);
 
     queue.takes(100..108);
-    let mut sharer = Sharer::join(&fleet, node, ("sharers", "earliest"), "t");
+    let mut sharer = Sharer::join(&fleet, node, "sharers", "earliest", "t");
     sharer.gets(0..8);
     assert_eq!(metric(&fleet, &[lost], r#"walser_group_dropped_total{reason="recovery"}"#), 2);
     let committed = |fleet: &Fleet| fleet.out(node, "topic consume t --group readers --max 1");
     assert_eq!(committed(&fleet), "100\n");
     assert_eq!(fleet.out(node, "dlq show t -o json").matches("\"10").count(), 8);
-    let id = follows(&fleet, node, ("t", &id), 100..103);
-    follows(&fleet, node, ("t", &id), 103..108);
+    let id = follows(&fleet, node, "t", &id, 100..103);
+    follows(&fleet, node, "t", &id, 103..108);
 
     // Positions from after the recovery stay where they are.
     assert!(sharer.accept(0..6));
@@ -107,7 +107,7 @@ fn every_reader_gets_the_records_after_a_recovery_of_their_topic() {
     start(&mut fleet, &[lost]);
     write_letters(&fleet, node, 108..109);
     Stomp::subscribe(&fleet, node, "t").takes(108..109);
-    Sharer::join(&fleet, node, ("sharers", "earliest"), "t").gets(6..9);
+    Sharer::join(&fleet, node, "sharers", "earliest", "t").gets(6..9);
     assert_eq!(committed(&fleet), "101\n");
 }
 
@@ -117,10 +117,10 @@ fn a_stream_goes_back_to_the_first_of_two_recoveries() {
     fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
     let only = leader(&fleet, 1, "t");
     fleet.write(only, "t", 0..1);
-    let undated = follows(&fleet, only, ("t", "0:0"), 0..1);
+    let undated = follows(&fleet, only, "t", "0:0", 0..1);
     let node = lose(&mut fleet, only);
     fleet.write(node, "t", 10..13);
-    let id = follows(&fleet, node, ("t", "0:0"), 10..13);
+    let id = follows(&fleet, node, "t", "0:0", 10..13);
     lose(&mut fleet, only);
     fleet.write(node, "t", 20..25);
     // The last recovery loses nothing: the node comes back from a copy of its folder.
@@ -128,8 +128,8 @@ fn a_stream_goes_back_to_the_first_of_two_recoveries() {
     fleet.back_up(only);
     fleet.restore(only, false);
     start(&mut fleet, &[only]);
-    follows(&fleet, node, ("t", &id), 20..25);
-    follows(&fleet, node, ("t", &undated), 20..25);
+    follows(&fleet, node, "t", &id, 20..25);
+    follows(&fleet, node, "t", &undated, 20..25);
 }
 
 /// Runs `lost` on a single node, and takes what it wrote from the relaxed topic `t`, as a loss of power does.
@@ -152,7 +152,7 @@ fn readers_go_back_to_where_a_relaxed_log_first_lost_its_end() {
         fleet.write(1, "t", 2..5);
         assert_eq!(follower.next_offset(), 0);
         fleet.out(1, "group seek plain t --to end");
-        let mut sharer = Sharer::join(fleet, 1, ("sharers", "earliest"), "t");
+        let mut sharer = Sharer::join(fleet, 1, "sharers", "earliest", "t");
         sharer.gets(0..5);
         assert!(sharer.accept(0..5));
         let partitions =
@@ -172,13 +172,13 @@ fn readers_go_back_to_where_a_relaxed_log_first_lost_its_end() {
     fleet.write(1, "t", 100..108);
     lose_power(&mut fleet, |_| ());
     fleet.out(1, "topic alter t --config durability=fsync");
-    Sharer::join(&fleet, 1, ("sharers", "earliest"), "t").gets(2..10);
+    Sharer::join(&fleet, 1, "sharers", "earliest", "t").gets(2..10);
     assert_eq!(follower.next_offset(), 2, "our own consumer");
     for group in ["plain", "expiring"] {
         let next = || fleet.out(1, &format!("topic consume t --group {group} --max 1"));
         assert_eq!([next(), next()], ["100\n", "101\n"], "{group}");
     }
-    follows(&fleet, 1, ("t", "0:5"), 100..108);
+    follows(&fleet, 1, "t", "0:5", 100..108);
 }
 
 #[test]
@@ -186,18 +186,18 @@ fn a_stream_reads_a_topic_that_was_made_again_from_its_start() {
     let fleet = cluster(1, &[]);
     fleet.out(1, "topic create t --partitions 1");
     fleet.write(1, "t", 0..5);
-    let id = follows(&fleet, 1, ("t", "0:0"), 0..5);
-    let named = follows(&fleet, 1, ("t", &format!("{:032}/0:3", 1)), 0..5);
-    let mut open = stream(&fleet, 1, ("t", &id));
+    let id = follows(&fleet, 1, "t", "0:0", 0..5);
+    let named = follows(&fleet, 1, "t", &format!("{:032}/0:3", 1), 0..5);
+    let mut open = stream(&fleet, 1, "t", &id);
     open.read_line(&mut String::new()).unwrap();
     fleet.out(1, "topic delete t --yes");
     fleet.out(1, "topic create t --partitions 1");
     fleet.write(1, "t", 100..102);
-    follows(&fleet, 1, ("t", &id), 100..102);
+    follows(&fleet, 1, "t", &id, 100..102);
     // Once the new topic has grown past the position, only an id that names its topic tells them apart.
     fleet.write(1, "t", 102..110);
-    let named = follows(&fleet, 1, ("t", &named), 100..107);
-    follows(&fleet, 1, ("t", &named), 107..110);
+    let named = follows(&fleet, 1, "t", &named, 100..107);
+    follows(&fleet, 1, "t", &named, 107..110);
     let failure =
         String::from_iter(open.lines().map(Result::unwrap).skip_while(|it| it != "event: failure"));
     assert!(failure.contains("id: 0:0"), "a browser would resume at its old offset: {failure}");
@@ -224,10 +224,11 @@ fn a_share_group_that_has_lost_its_state_skips_nothing() {
     fleet.out(node, &format!("cluster drain {lost}"));
     until("another node leads", || leader(&fleet, node, "t") != lost);
     fleet.write(node, "t", 0..3);
-    Sharer::join(&fleet, node, ("old", "latest"), "t").gets(0..3);
+    Sharer::join(&fleet, node, "old", "latest", "t").gets(0..3);
 
     subscribe(&fleet, "new");
-    let (mut new, mut got) = (Sharer::join(&fleet, node, ("new", "latest"), "t"), Vec::new());
+    let mut new = Sharer::join(&fleet, node, "new", "latest", "t");
+    let mut got = Vec::new();
     until("a new group gets a record", || {
         fleet.write(node, "t", 3..4);
         got = new.acquire();
@@ -259,7 +260,8 @@ fn a_running_consumer_has_to_join_again_after_a_recovery_and_only_once() {
         let mut beat = HeartbeatRequest { group_id: "g".into(), ..Default::default() };
         until("a stable group", || {
             let joined = coordinator(fleet).call(2, &request);
-            (beat.member_id, beat.generation_id) = (joined.member_id, joined.generation_id);
+            beat.member_id = joined.member_id;
+            beat.generation_id = joined.generation_id;
             let HeartbeatRequest { group_id, member_id, generation_id, .. } = beat.clone();
             let sync =
                 SyncGroupRequest { group_id, member_id, generation_id, ..Default::default() };
@@ -272,7 +274,8 @@ fn a_running_consumer_has_to_join_again_after_a_recovery_and_only_once() {
             coordinator(fleet).call(1, beat).error_code == code.number()
         });
     };
-    let (before, lost) = (join(&fleet), leader(&fleet, 1, "t"));
+    let before = join(&fleet);
+    let lost = leader(&fleet, 1, "t");
     until_answered(&fleet, &before, ErrorCode::None);
     let node = lose(&mut fleet, lost);
     until_answered(&fleet, &before, ErrorCode::UnknownMemberId);
@@ -289,7 +292,7 @@ fn a_running_consumer_has_to_join_again_after_a_recovery_and_only_once() {
 fn a_share_group_keeps_its_place_through_a_recovery_of_its_state() {
     let mut fleet = cluster(3, &[]);
     fleet.out(1, "topic create first --partitions 1");
-    Sharer::join(&fleet, 1, ("g", "latest"), "first").acquire();
+    Sharer::join(&fleet, 1, "g", "latest", "first").acquire();
     leader(&fleet, 1, "__share_group_state");
     let lost = single_out(&fleet, "__share_group_state");
     let elsewhere = |topic: &String| {
@@ -298,10 +301,10 @@ fn a_share_group_keeps_its_place_through_a_recovery_of_its_state() {
     };
     let topic = (0..20).map(|it| format!("t{it}")).find(elsewhere).unwrap();
     fleet.write(1, &topic, 0..2);
-    let mut sharer = Sharer::join(&fleet, 1, ("g", "earliest"), &topic);
+    let mut sharer = Sharer::join(&fleet, 1, "g", "earliest", &topic);
     sharer.gets(0..2);
     assert!(sharer.accept(0..2));
-    Sharer::join(&fleet, 1, ("g", "latest"), "first");
+    Sharer::join(&fleet, 1, "g", "latest", "first");
 
     let node = lose(&mut fleet, lost);
     fleet.write(node, &topic, 2..4);

@@ -127,7 +127,7 @@ impl Stomp {
 }
 
 /// The events of a topic from an id on.
-pub fn stream(fleet: &Fleet, node: i32, (topic, id): (&str, &str)) -> BufReader<TcpStream> {
+pub fn stream(fleet: &Fleet, node: i32, topic: &str, id: &str) -> BufReader<TcpStream> {
     let request = format!(
         "GET /api/v1/topics/{topic}/follow HTTP/1.0\r\nhost: localhost\r\nlast-event-id: {id}\r\n\r\n"
     );
@@ -136,8 +136,9 @@ pub fn stream(fleet: &Fleet, node: i32, (topic, id): (&str, &str)) -> BufReader<
 
 /// Follows a topic from an id on. The first records have to be these numbers. Returns the last id.
 #[track_caller]
-pub fn follows(fleet: &Fleet, node: i32, (topic, id): (&str, &str), numbers: Range<u32>) -> String {
-    let (mut lines, mut last) = (stream(fleet, node, (topic, id)).lines(), String::new());
+pub fn follows(fleet: &Fleet, node: i32, topic: &str, id: &str, numbers: Range<u32>) -> String {
+    let mut lines = stream(fleet, node, topic, id).lines();
+    let mut last = String::new();
     for number in numbers {
         let mut idle = 0;
         let record = lines.by_ref().map(Result::unwrap).find(|line| {
@@ -162,8 +163,9 @@ pub struct Kafka {
 impl Kafka {
     pub fn to(fleet: &Fleet, node: i32) -> Kafka {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let (env, address, options) =
-            (env::Env::system(), fleet.address(node), ClientOptions::default());
+        let env = env::Env::system();
+        let address = fleet.address(node);
+        let options = ClientOptions::default();
         let connection = runtime.block_on(Connection::connect(&env, &address, &options)).unwrap();
         Kafka { connection, runtime }
     }
@@ -183,12 +185,7 @@ pub struct Sharer {
 
 impl Sharer {
     /// `reset` is the group's `share.auto.offset.reset`.
-    pub fn join(
-        fleet: &Fleet,
-        node: i32,
-        (group, reset): (&'static str, &str),
-        topic: &str,
-    ) -> Sharer {
+    pub fn join(fleet: &Fleet, node: i32, group: &'static str, reset: &str, topic: &str) -> Sharer {
         let kafka = Kafka::to(fleet, leader(fleet, node, topic));
         let configs = vec![AlterableConfig {
             name: "share.auto.offset.reset".into(),
@@ -254,7 +251,8 @@ impl Sharer {
     /// The next records have to be at these offsets.
     #[track_caller]
     pub fn gets(&mut self, offsets: Range<i64>) {
-        let (expected, mut got) = (Vec::from_iter(offsets), Vec::new());
+        let expected = Vec::from_iter(offsets);
+        let mut got = Vec::new();
         until(&format!("the group gets {expected:?}"), || {
             got.extend(self.acquire());
             got.len() >= expected.len()
@@ -270,7 +268,8 @@ impl Follower {
     pub fn of(fleet: &Fleet, topic: &str) -> Follower {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let consumer = runtime.block_on(async {
-            let (env, options) = (env::Env::system(), ClientOptions::default());
+            let env = env::Env::system();
+            let options = ClientOptions::default();
             let cluster = client::Cluster::connect(&env, &fleet.address(1), options).await.unwrap();
             let mut consumer = client::Consumer::new(&cluster, client::ConsumerOptions::default());
             consumer.assign_topic(topic, client::OffsetSpec::Earliest).await.unwrap();

@@ -50,15 +50,17 @@ fn begin_transaction(fleet: &Fleet, node: i32) -> (ProducerId, ProducerEpoch) {
 
 /// Writes one record of a transaction. Returns the error code.
 fn produce(fleet: &Fleet, node: i32, producer: (ProducerId, ProducerEpoch), sequence: i32) -> i16 {
-    produce_in(12, fleet, node, (producer, sequence), ("open", now()))
+    produce_in(12, fleet, node, producer, sequence, "open", now())
 }
 
 fn produce_in(
     version: i16,
     fleet: &Fleet,
     node: i32,
-    ((id, epoch), sequence): ((ProducerId, ProducerEpoch), i32),
-    (value, time): (&str, Timestamp),
+    (id, epoch): (ProducerId, ProducerEpoch),
+    sequence: i32,
+    value: &str,
+    time: Timestamp,
 ) -> i16 {
     let mut batch = BatchBuilder::new(Codec::None).producer(id, epoch, sequence).transactional();
     batch.push(time, None, Some(value.as_bytes()), &[]);
@@ -104,7 +106,8 @@ fn a_transaction_that_its_coordinator_has_lost_holds_no_reader_back() {
 fn a_transaction_that_may_have_lost_its_marker_takes_no_further_record_and_no_commit() {
     let mut fleet = cluster(3, &[]);
     fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
-    let (producer, only) = (begin_transaction(&fleet, 1), leader(&fleet, 1, "t"));
+    let producer = begin_transaction(&fleet, 1);
+    let only = leader(&fleet, 1, "t");
     fleet.stop(only);
     fleet.back_up(only);
     start(&mut fleet, &[only]);
@@ -133,7 +136,8 @@ fn a_transaction_whose_records_a_recovery_has_lost_takes_no_commit() {
     fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
     // The second time, the partition has had a recovery before the transaction.
     for _ in 0..2 {
-        let (mut client, only) = (OldClient::new(&fleet), leader(&fleet, 1, "t"));
+        let mut client = OldClient::new(&fleet);
+        let only = leader(&fleet, 1, "t");
         client.write(&fleet, "lost", now());
         lose(&mut fleet, only);
         until("the commit is refused", || {
@@ -177,7 +181,8 @@ fn a_commit_from_before_a_recovery_covers_no_aborted_record() {
     let mut fleet = cluster(3, &[]);
     fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
     fleet.out(1, "amqp queue declare t");
-    let (aborted, only) = (begin_transaction(&fleet, 1), leader(&fleet, 1, "t"));
+    let aborted = begin_transaction(&fleet, 1);
+    let only = leader(&fleet, 1, "t");
     let other = only % 3 + 1;
     fleet.stop(only);
     fleet.back_up(only);
@@ -201,7 +206,8 @@ fn a_commit_from_before_a_recovery_covers_no_aborted_record() {
 fn a_commit_from_before_a_recovery_holds_although_an_old_abort_marker_is_deleted() {
     let mut fleet = cluster(3, &[]);
     fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
-    let (aborted, only) = (begin_transaction(&fleet, 1), leader(&fleet, 1, "t"));
+    let aborted = begin_transaction(&fleet, 1);
+    let only = leader(&fleet, 1, "t");
     let other = only % 3 + 1;
     until("the abort", || end_transaction(&fleet, other, aborted, false) == 0);
     let committed = begin_transaction(&fleet, other);
@@ -231,7 +237,8 @@ fn a_commit_from_before_a_recovery_holds_although_an_old_abort_marker_is_deleted
 fn a_transaction_with_a_lost_marker_ends_although_nobody_uses_its_log() {
     let mut fleet = cluster(3, &["log.retention.check.interval.ms=200"]);
     fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
-    let (aborted, only) = (begin_transaction(&fleet, 1), leader(&fleet, 1, "t"));
+    let aborted = begin_transaction(&fleet, 1);
+    let only = leader(&fleet, 1, "t");
     fleet.stop(only);
     fleet.back_up(only);
     start(&mut fleet, &[only]);
@@ -270,7 +277,7 @@ impl OldClient {
         };
         until("a record in a transaction", || {
             Kafka::to(fleet, leader(fleet, 1, "__transaction_state")).call(3, &add);
-            produce_in(11, fleet, 1, (self.producer, self.sequence), (value, time)) == 0
+            produce_in(11, fleet, 1, self.producer, self.sequence, value, time) == 0
         });
         self.sequence += 1;
     }
@@ -292,7 +299,8 @@ fn back_up_and_go_on(fleet: &mut Fleet, node: i32) {
 fn committed_after_a_backup_with(kept: &str) -> String {
     let mut fleet = cluster(3, &[]);
     fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
-    let (mut client, only) = (OldClient::new(&fleet), leader(&fleet, 1, "t"));
+    let mut client = OldClient::new(&fleet);
+    let only = leader(&fleet, 1, "t");
     client.write(&fleet, "aborted", Timestamp(1_000));
     let during_the_first = now();
     if kept == "aborted" {
@@ -339,7 +347,8 @@ fn the_commit_of_an_old_client_outlasts_a_recovery_whatever_its_timestamps_say()
 fn the_commit_of_an_old_client_waits_for_the_leaders_of_its_partitions() {
     let mut fleet = cluster(3, &[]);
     fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
-    let (mut client, only) = (OldClient::new(&fleet), leader(&fleet, 1, "t"));
+    let mut client = OldClient::new(&fleet);
+    let only = leader(&fleet, 1, "t");
     client.write(&fleet, "committed", now());
     fleet.stop(only);
     until("the commit has to wait", || {
@@ -376,7 +385,8 @@ fn a_letter_that_may_be_forged_brings_back_no_aborted_record() {
     });
     assert_eq!(fleet.run_with(1, "topic produce dlq --json", &letters.concat()).code, 0);
     tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let (env, options) = (env::Env::system(), client::ClientOptions::default());
+        let env = env::Env::system();
+        let options = client::ClientOptions::default();
         let cluster = client::Cluster::connect(&env, &fleet.address(1), options).await.unwrap();
         let mut letters = Letters::open(&cluster, "dlq", None, Some).await.unwrap();
         let mut redrive =

@@ -67,7 +67,8 @@ impl Relay {
             _ => return Err("user and password belong together; set both or neither".to_owned()),
         };
         let port = url.port_u16().unwrap_or(if tls == Tls::Implicit { 465 } else { 587 });
-        let (plain, secure) = (table.env.clone(), table.dialer(tls != Tls::None)?);
+        let plain = table.env.clone();
+        let secure = table.dialer(tls != Tls::None)?;
         Ok(Relay { plain, secure, address: format!("{host}:{port}"), tls, login })
     }
 

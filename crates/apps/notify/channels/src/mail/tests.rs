@@ -23,7 +23,8 @@ async fn submit(notice: &Notice, tls: Tls, odd: (&'static str, &'static str)) ->
     let read = transcript.clone();
     tokio::spawn(async move {
         let mut stream = BufStream::<Box<dyn Io>>::new(Box::new(listener.accept().await.ok()?.0));
-        let (mut command, mut is_plain) = ("greeting".to_owned(), tls != Tls::Implicit);
+        let mut command = "greeting".to_owned();
+        let mut is_plain = tls != Tls::Implicit;
         if !is_plain {
             stream = BufStream::new(Box::new(acceptor.accept(stream).await.ok()?));
         }

@@ -43,7 +43,8 @@ async fn a_request_has_the_notice_and_a_signature_for_each_secret() {
     let outcome = tokio::spawn(async move { hook.attempt(&notice()).await }).await.unwrap();
     assert_eq!(outcome, Outcome::new(Verdict::Delivered, "HTTP 200"));
     let request = requests.lock()[0].clone();
-    let (id, timestamp) = (request.header("webhook-id"), request.header("webhook-timestamp"));
+    let id = request.header("webhook-id");
+    let timestamp = request.header("webhook-timestamp");
     assert_eq!((request.target(), id), ("/?key=1", "msg_0123456789abcdef01234567"));
     assert!((env.clock.wall_ms() / 1_000).abs_diff(timestamp.parse().unwrap()) < 60);
     let signatures =

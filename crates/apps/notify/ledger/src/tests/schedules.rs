@@ -25,7 +25,9 @@ fn ask_of((kind, _, detail, _): Event, key: &str, now: i64) -> Ask {
 
 /// `parts_users` is the planted fault: a crash can fall between two records of one user.
 fn run(events: &[Event], parts_users: bool) -> Result<(), TestCaseError> {
-    let (mut bench, mut given, mut seen) = (Bench::new(), [0; 3], BTreeMap::new());
+    let mut bench = Bench::new();
+    let mut given = [0; 3];
+    let mut seen = BTreeMap::new();
     for (number, &event @ (kind, user, detail, dies)) in events.iter().enumerate() {
         let key = number.to_string();
         let request = match kind {

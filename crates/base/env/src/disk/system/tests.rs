@@ -53,7 +53,8 @@ fn direct_writes_that_are_refused_together_all_go_through_the_page_cache() {
         let start = std::sync::Barrier::new(WRITERS);
         std::thread::scope(|scope| {
             for writer in 0..WRITERS {
-                let (file, start) = (&file, &start);
+                let file = &file;
+                let start = &start;
                 scope.spawn(move || {
                     start.wait();
                     file.write_all_at(&[IoSlice::new(b"odd")], writer as u64 * 3).unwrap();
@@ -101,7 +102,8 @@ fn read_uncached_returns_the_file_content() {
 fn a_copy_was_last_changed_when_the_original_was() {
     let dir = TempDir::new("copy");
     let disk = SystemDisk::default();
-    let (from, to) = (dir.0.join("a"), dir.0.join("b"));
+    let from = dir.0.join("a");
+    let to = dir.0.join("b");
     disk.open(&from, OpenMode::CreateNew).unwrap().set_modified_ms(1_234_567_890_123).unwrap();
     disk.copy(&from, &to).unwrap();
     let copy = disk.open(&to, OpenMode::Read).unwrap();

@@ -116,7 +116,8 @@ impl SimDisk {
     /// Removes the limit on space.
     pub fn free_space(&self) {
         let mut state = self.state.lock();
-        (state.faults.fill_at, state.faults.space) = (None, None);
+        state.faults.fill_at = None;
+        state.faults.space = None;
     }
 
     /// Limits every read to `bytes_max` bytes.

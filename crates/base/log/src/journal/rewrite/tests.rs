@@ -113,8 +113,10 @@ fn an_error_in_any_thread_is_returned() {
 #[test]
 fn owners_of_directories_are_found_without_writing() {
     let sim = Sim::new(1);
-    let (disk, dir): (&dyn Disk, _) = (&*sim.disk, Path::new(DATA));
-    let (ours, other) = (Uuid::from_u128(1), Uuid::from_u128(2));
+    let disk: &dyn Disk = &*sim.disk;
+    let dir = Path::new(DATA);
+    let ours = Uuid::from_u128(1);
+    let other = Uuid::from_u128(2);
     for (partition, id) in [(0, ours), (1, other)] {
         let path = dir.join(names::partition_dir("t", partition));
         disk.create_dir_all(&path).unwrap();

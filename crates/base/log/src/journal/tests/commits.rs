@@ -123,7 +123,8 @@ fn a_log_that_does_not_use_the_journal_becomes_durable_by_its_own_sync() {
 fn a_failed_sync_fences_all_partitions_of_the_log_directory() {
     let sim = Sim::new(1);
     let dir = open(&sim);
-    let (one, two) = (topic(&dir, 1), topic(&dir, 2));
+    let one = topic(&dir, 1);
+    let two = topic(&dir, 2);
     append(&one, "a");
     append(&two, "b");
     one.commit().unwrap();

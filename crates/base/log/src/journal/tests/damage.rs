@@ -6,7 +6,8 @@ use super::*;
 fn a_damaged_entry_is_reported_and_only_its_records_are_lost() {
     let sim = Sim::new(1);
     let dir = open(&sim);
-    let (one, two) = (topic(&dir, 1), topic(&dir, 2));
+    let one = topic(&dir, 1);
+    let two = topic(&dir, 2);
     for log in [&one, &two, &one, &two] {
         commit(log, "record");
     }
@@ -24,7 +25,8 @@ fn a_damaged_entry_is_reported_and_only_its_records_are_lost() {
 fn entries_after_a_damaged_first_one_are_still_used() {
     let sim = Sim::new(1);
     let dir = open(&sim);
-    let (one, two) = (topic(&dir, 1), topic(&dir, 2));
+    let one = topic(&dir, 1);
+    let two = topic(&dir, 2);
     for log in [&one, &two, &two] {
         commit(log, "record");
     }

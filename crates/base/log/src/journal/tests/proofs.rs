@@ -13,7 +13,8 @@ fn prove(dir: &LogDir) {
 fn damage_to_the_last_entry_is_detected_once_it_is_proven() {
     let sim = Sim::new(1);
     let dir = open(&sim);
-    let (one, two) = (topic(&dir, 1), topic(&dir, 2));
+    let one = topic(&dir, 1);
+    let two = topic(&dir, 2);
     for log in [&one, &two] {
         append(log, "synced");
         log.sync().unwrap();
@@ -105,7 +106,8 @@ fn no_proof_entry_is_written_without_a_commit() {
 fn a_busy_journal_still_marks_idle_partitions() {
     let sim = Sim::new(1);
     let dir = open(&sim);
-    let (busy, other) = (topic(&dir, 1), topic(&dir, 2));
+    let busy = topic(&dir, 1);
+    let other = topic(&dir, 2);
     commit(&other, "lost");
     for n in 0..20 {
         commit(&busy, &n.to_string());

@@ -56,7 +56,8 @@ fn damaged(log: &Log) -> Vec<(i64, i64)> {
 /// its reads does not matter.
 fn readable(log: &Log) -> Vec<i64> {
     let read = |bytes_max| {
-        let (mut at, mut found) = (log.log_start(), Vec::new());
+        let mut at = log.log_start();
+        let mut found = Vec::new();
         while at < log.log_end() {
             match log.read(at, Offset::MAX, bytes_max, true) {
                 Ok(slice) => {
@@ -374,7 +375,8 @@ fn concurrent_writes_are_not_taken_for_damage() {
 fn damage_is_not_served_once_it_is_reported() {
     let bench = filled();
     flip(&bench.sim, 5, 66);
-    let (seen, log) = (Arc::new(std::sync::OnceLock::new()), bench.log.clone());
+    let seen = Arc::new(std::sync::OnceLock::new());
+    let log = bench.log.clone();
     let looked = seen.clone();
     // Read while the list of damaged ranges is being written.
     bench.sim.disk.stall_sync(1, Box::new(move |_| looked.set(readable(&log)).unwrap()));
@@ -384,7 +386,8 @@ fn damage_is_not_served_once_it_is_reported() {
 
 /// The values that checked reads return, up to the first error.
 fn checked(log: &Log, bytes_max: usize) -> Vec<u8> {
-    let (mut at, mut found) = (log.log_start(), Vec::new());
+    let mut at = log.log_start();
+    let mut found = Vec::new();
     while let Ok(Some(slice)) =
         log.try_read(at..log.log_end(), (bytes_max, true), crate::Wait::ForDisk, true)
     {
@@ -401,7 +404,8 @@ fn checked(log: &Log, bytes_max: usize) -> Vec<u8> {
 #[test]
 fn no_flipped_bit_passes_a_checked_read_and_each_is_repaired() {
     for (record, byte) in (0..10).flat_map(|record| (0..BATCH).map(move |byte| (record, byte))) {
-        let (bench, case) = (filled(), format!("byte {byte} of {record}"));
+        let bench = filled();
+        let case = format!("byte {byte} of {record}");
         let intact = bench.bytes();
         flip(&bench.sim, record, byte);
         if byte % 2 == 1 {
@@ -438,7 +442,8 @@ fn a_repair_takes_only_the_batches_that_were_there() {
     bench.log.scrub(&FullSpeed).unwrap();
     let mut repair = Repair::of(bench.log.damages().remove(0));
     let mut step = |bytes: &[u8]| bench.log.repair(&mut repair, bytes).unwrap();
-    let (other_epoch, other_size) = (bench.copied(5, 1, &["5"]), bench.copied(5, 0, &["55", "66"]));
+    let other_epoch = bench.copied(5, 1, &["5"]);
+    let other_size = bench.copied(5, 0, &["55", "66"]);
     for wrong in [
         &intact[4 * 72..5 * 72],
         &intact[5 * 72..8 * 72],

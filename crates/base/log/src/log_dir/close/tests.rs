@@ -98,7 +98,8 @@ fn logs_can_be_opened_while_others_are_being_closed() {
     assert_eq!(dir.open_logs().len(), 2 * RESTED_AT_ONCE + 10, "they were just used");
 
     // While the first batch is being closed, use a log of a later batch.
-    let (other, seen) = (dir.clone(), Arc::new(Mutex::new(None)));
+    let other = dir.clone();
+    let seen = Arc::new(Mutex::new(None));
     let noted = seen.clone();
     sim.disk.stall_sync(
         1,
@@ -127,7 +128,8 @@ fn a_checkpoint_during_a_close_does_not_release_the_journal() {
     let closing = log(&dir, 0);
     append(&sim, &closing);
     assert_eq!(closing.commit().unwrap(), Offset(1));
-    let (other, disk) = (dir.clone(), sim.disk.clone());
+    let other = dir.clone();
+    let disk = sim.disk.clone();
     sim.disk.stall_sync(
         1,
         Box::new(move |_| {
@@ -340,7 +342,8 @@ fn logs_closed_before_a_failure_can_still_be_read() {
 
 /// Describes the producers, epochs and timestamp lookups of a log.
 fn describe(log: &Log) -> String {
-    let (producers, epochs) = (log.active_producers(), log.epochs.read().clone());
+    let producers = log.active_producers();
+    let epochs = log.epochs.read().clone();
     let now = log.env.clock.wall_ms();
     let time = |ago: i64| log.offset_for_time(Timestamp(now - ago * 1000), log.log_end()).unwrap();
     let times: Vec<_> = (0..12).map(time).collect();
@@ -366,7 +369,8 @@ fn closing_a_small_log_writes_no_files() {
                 let builder = BatchBuilder::new(Codec::None);
                 let mut batch = builder.producer(ProducerId(7), ProducerEpoch(0), sequence);
                 batch.push(Timestamp(sim.env().clock.wall_ms()), None, Some(&[7; 200]), &[]);
-                let (batch, epoch) = (batch.build().unwrap(), LeaderEpoch(sequence / 2));
+                let batch = batch.build().unwrap();
+                let epoch = LeaderEpoch(sequence / 2);
                 open_log(dir, n).append_as_leader(&batch, epoch, Origin::Client).unwrap();
             }
             sim.clock.advance(std::time::Duration::from_secs(1));

@@ -73,7 +73,8 @@ fn epoch(log: &Log) -> LeaderEpoch {
 }
 
 fn end(log: &Log, producer: i64, committed: bool) {
-    let (producer_id, epoch) = (ProducerId(producer), ProducerEpoch(0));
+    let producer_id = ProducerId(producer);
+    let epoch = ProducerEpoch(0);
     let end = records::EndTxnMarker { committed, coordinator_epoch: 1 };
     // A marker with the time of the clock would make every segment young.
     let time = Timestamp(BEGIN + log.log_end().0 * 100);
@@ -156,7 +157,8 @@ pub fn written(how: End) -> Sim {
     drop((dir, events, table, damaged, older));
     sim.disk.crash(CrashLoss::Nothing);
 
-    let (disk, path) = (sim.env().disk, Path::new(DATA).join("catalogue"));
+    let disk = sim.env().disk;
+    let path = Path::new(DATA).join("catalogue");
     let mut catalogue = Catalogue::decode(&disk.read(&path, u64::MAX).unwrap()).unwrap();
     catalogue.entry((id("older"), 0), "older").epochs = None;
     disk.replace(&path, &catalogue.encode()).unwrap();

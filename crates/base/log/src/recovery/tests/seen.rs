@@ -61,7 +61,9 @@ fn record(batch: &Batch<'_>) -> Option<(i64, String, bool)> {
 
 /// What a consumer with `read_committed` gets.
 fn committed(log: &Log) -> Seen<Vec<(i64, String, bool)>> {
-    let (mut at, end, mut found) = (log.log_start(), log.last_stable(log.log_end()), Vec::new());
+    let mut at = log.log_start();
+    let end = log.last_stable(log.log_end());
+    let mut found = Vec::new();
     while at < end {
         let slice = log.read(at, end, 200, true)?;
         let aborted = log.aborted(at, slice.next)?;
@@ -90,7 +92,8 @@ fn by_time(log: &Log) -> Seen<Vec<Option<i64>>> {
 }
 
 fn by_key(log: &Log) -> Seen<BTreeSet<i64>> {
-    let (all, mut found) = (log.log_start()..log.log_end(), BTreeSet::new());
+    let all = log.log_start()..log.log_end();
+    let mut found = BTreeSet::new();
     for range in log.look_up(b"a", &all, 0..=i64::MAX, Direction::Forward) {
         let bytes = log.read(range.start, range.end, usize::MAX, true)?.load()?;
         let records = batches(&bytes).filter_map(|batch| record(&batch.ok()?));
@@ -101,7 +104,8 @@ fn by_key(log: &Log) -> Seen<BTreeSet<i64>> {
 
 /// Up to where retention would delete, for each time from which it keeps records.
 fn expired(sim: &Sim, log: &Log) -> Seen<Vec<i64>> {
-    let (now, config) = (sim.env().clock.wall_ms(), log.config());
+    let now = sim.env().clock.wall_ms();
+    let config = log.config();
     let up_to = |time: i64| {
         log.set_config(LogConfig {
             retention_ms: Some((now - time).unsigned_abs()),

@@ -8,7 +8,8 @@ fn began(first: i64) -> Change {
 }
 
 fn ended(first: i64, last: i64) -> Change {
-    let (first, last) = (Offset(first), Offset(last));
+    let first = Offset(first);
+    let last = Offset(last);
     Change::Ended(Ended { producer_id: ProducerId(1), first, last, is_aborted: true })
 }
 

@@ -20,7 +20,8 @@ fn records_of_kafka() -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
 #[test]
 fn records_of_kafka_are_read_and_written_back_unchanged() {
     for kind in [Kind::Consumer, Kind::Share, Kind::Streams] {
-        let (mut group, mut expected) = (None, Vec::new());
+        let mut group = None;
+        let mut expected = Vec::new();
         for (key, value) in records_of_kafka() {
             let decoded = RecordKey::decode(&key).unwrap().unwrap();
             if decoded.kind == kind {

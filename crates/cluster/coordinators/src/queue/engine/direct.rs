@@ -45,7 +45,8 @@ impl Queue {
 
     /// Gives a record to a holder, and counts the delivery. Returns false if it is not free.
     pub fn hold(&mut self, offset: Offset, holder: &Holder) -> bool {
-        let (offsets, (head, deliveries)) = (offset..offset.next(), self.head(offset));
+        let offsets = offset..offset.next();
+        let (head, deliveries) = self.head(offset);
         if head != offset || !self.reaches(offset) {
             return false;
         }

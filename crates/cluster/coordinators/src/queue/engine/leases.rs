@@ -51,7 +51,8 @@ impl Queue {
         if let Some(next) = self.lines.after(offset).filter(|_| leads_on(&run)) {
             self.unblock(next);
         }
-        let (count, hold) = (run.deliveries, rules.hold(lease.token, lease.until));
+        let count = run.deliveries;
+        let hold = rules.hold(lease.token, lease.until);
         self.changes.add(run.offsets.clone(), Progress::Failed(count, Some(hold)));
         self.open.put(run);
         Some(count)
@@ -65,12 +66,14 @@ impl Queue {
         rules: &Rules,
     ) -> Result<(), NotHeld> {
         let heir = token.saturating_add((extension != Extension::Renew).into());
-        let (run, by) = (self.run_at(offset).ok_or(NotHeld(offset))?, Lease::holder_of(heir));
+        let run = self.run_at(offset).ok_or(NotHeld(offset))?;
+        let by = Lease::holder_of(heir);
         if !holds(&Lease::holder_of(token), run) {
             let is_repeated = holds(&by, run);
             return if is_repeated { Ok(()) } else { Err(NotHeld(offset)) };
         }
-        let (offsets, mut deliveries) = (offset..offset.next(), run.deliveries);
+        let offsets = offset..offset.next();
+        let mut deliveries = run.deliveries;
         self.record(offsets.clone(), Progress::Failed(deliveries, Some(rules.hold(heir, until))));
         if extension == Extension::Suspend {
             deliveries = (deliveries - 1).max(0);

@@ -16,7 +16,7 @@ enum State {
 }
 
 fn empty() -> Queue {
-    Queue::restore(Offset::ZERO, &[], (Duration::ZERO, &RULES))
+    Queue::restore(Offset::ZERO, &[], Duration::ZERO, &RULES)
 }
 
 #[test]
@@ -30,10 +30,13 @@ fn only_finished_records_are_done_also_for_the_next_leader() {
                 .wrapping_add(1_442_695_040_888_963_407);
             (random >> 33) as usize % limit
         };
-        let (mut queue, mut model) = (empty(), [State::Ready(0); 24]);
+        let mut queue = empty();
+        let mut model = [State::Ready(0); 24];
         let offset = |place: usize| Offset(place.try_into().unwrap());
         for step in 0..60 {
-            let (from, who, counts) = (below(20), below(2), below(2) == 0);
+            let from = below(20);
+            let who = below(2);
+            let counts = below(2) == 0;
             let places = from..from + 1 + below(3);
             let offsets = offset(places.start)..offset(places.end);
             match (below(6), model[from]) {
@@ -63,7 +66,7 @@ fn only_finished_records_are_done_also_for_the_next_leader() {
             assert_eq!(Some(queue.head(offset(from))), head, "seed {seed}, step {step}");
         }
         let (start, ranges) = queue.take_changes();
-        let next = Queue::restore(start, &ranges, (Duration::ZERO, &RULES));
+        let next = Queue::restore(start, &ranges, Duration::ZERO, &RULES);
         for (at, state) in model.iter().enumerate() {
             assert_eq!(
                 next.head(offset(at)).0 != offset(at),
@@ -76,7 +79,8 @@ fn only_finished_records_are_done_also_for_the_next_leader() {
 
 #[test]
 fn no_number_of_deliveries_ends_a_record() {
-    let (mut queue, holder) = (empty(), "a".into());
+    let mut queue = empty();
+    let holder = "a".into();
     for _ in 0..40_000 {
         assert!(queue.hold(Offset::ZERO, &holder));
         queue.put_back(&holder, Offset::ZERO..Offset::MAX, true);
@@ -86,7 +90,8 @@ fn no_number_of_deliveries_ends_a_record() {
 
 #[test]
 fn a_claim_cannot_pass_the_limit_on_open_records() {
-    let (mut queue, holder) = (empty(), "a".into());
+    let mut queue = empty();
+    let holder = "a".into();
     assert!(!queue.hold(Offset(OPEN_RECORDS_MAX), &holder));
     queue.finish(Offset(OPEN_RECORDS_MAX)..Offset(OPEN_RECORDS_MAX + 1));
     assert_eq!(queue.end(), Offset::ZERO);

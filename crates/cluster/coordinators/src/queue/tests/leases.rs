@@ -42,11 +42,11 @@ fn fail_over(queue: &mut Queue, store: &mut Store, rules: &Rules) -> Queue {
         .ask(StateOperation::Write, QueueState { start: Some(start), ranges, ..QueueState::of(ID) })
         .unwrap();
     store.crash();
-    Queue::restore(start, &store.open(0).unwrap().ranges, (Duration::ZERO, rules))
+    Queue::restore(start, &store.open(0).unwrap().ranges, Duration::ZERO, rules)
 }
 
 fn empty() -> (Queue, Store) {
-    (Queue::restore(Offset::ZERO, &[], (Duration::ZERO, &PATIENT)), Store::new())
+    (Queue::restore(Offset::ZERO, &[], Duration::ZERO, &PATIENT), Store::new())
 }
 
 proptest! {
@@ -64,11 +64,11 @@ proptest! {
             match kind {
                 0 => {
                     queue = fail_over(&mut queue, &mut store, &PATIENT);
-                    queue.tick((now, &PATIENT));
+                    queue.tick(now, &PATIENT);
                 }
                 1 => {
                     now += MINUTE;
-                    queue.tick((now, &PATIENT));
+                    queue.tick(now, &PATIENT);
                     held.clear();
                 }
                 2..=6 if !held.is_empty() => {
@@ -106,7 +106,7 @@ fn an_extension_outlives_its_leader_and_keeps_its_line_waiting() {
     // The clock of the next leader began two minutes later.
     let later = Rules { origin: PATIENT.origin.plus_ms(120_000), ..PATIENT };
     let mut queue = fail_over(&mut queue, &mut store, &later);
-    queue.tick((Duration::ZERO, &later));
+    queue.tick(Duration::ZERO, &later);
     assert_eq!(extend(&mut queue, Extension::Replace), Ok(()));
     assert_eq!(extend(&mut queue, Extension::Renew), Err(NotHeld(Offset::ZERO)));
     assert_eq!(accept(&mut queue, 10, 0), Err(NotHeld(Offset::ZERO)));
@@ -114,7 +114,7 @@ fn an_extension_outlives_its_leader_and_keeps_its_line_waiting() {
     assert_eq!(answer(&mut queue, &[1, 1, 2], &next, 9), [2]);
     assert_eq!(queue.deadline(), Some(7 * MINUTE));
     assert_eq!(accept(&mut queue.clone(), 11, 0), Ok(()));
-    queue.tick((7 * MINUTE, &later));
+    queue.tick(7 * MINUTE, &later);
     assert_eq!(queue.lease(Some(1), &next, &later), Some(2));
 }
 
@@ -125,6 +125,6 @@ fn a_suspended_delivery_does_not_count() {
         assert_eq!(queue.candidate(&RULES), Some(Offset::ZERO));
         assert_eq!(queue.lease(None, &Lease::new(token, MINUTE, false), &RULES), Some(1));
         queue.extend((Offset::ZERO, token), (Extension::Suspend, MINUTE), &RULES).unwrap();
-        queue.tick((MINUTE, &RULES));
+        queue.tick(MINUTE, &RULES);
     }
 }

@@ -92,9 +92,12 @@ impl World {
     }
 
     fn fetch(&mut self, who: &Holder) -> Checked {
-        let (limit, is_strict) = (1 + self.below(6), self.below(2) == 0);
-        let (mut allowance, rules) = (Allowance::new(limit, is_strict), self.given());
-        let (mut cursor, mut got) = (Offset::ZERO, Vec::new());
+        let limit = 1 + self.below(6);
+        let is_strict = self.below(2) == 0;
+        let mut allowance = Allowance::new(limit, is_strict);
+        let rules = self.given();
+        let mut cursor = Offset::ZERO;
+        let mut got = Vec::new();
         while let Some(from) =
             self.queue.next(cursor, &allowance, &rules).filter(|it| it.0 < LOG_END)
         {
@@ -115,7 +118,8 @@ impl World {
             ensure(self.now >= seen.not_before, "retried early")?;
             ensure(seen.known.0 < count && count <= seen.count + 1, "wrong count")?;
             ensure(count < rules.deliveries_max || total == 1, "last delivery in company")?;
-            (seen.held, seen.count) = (Some((who.clone(), self.now + self.rules.lock)), count);
+            seen.held = Some((who.clone(), self.now + self.rules.lock));
+            seen.count = count;
         }
         let held: i64 = self.seen.values().map(|seen| i64::from(seen.held.is_some())).sum();
         ensure(held <= rules.held_max, "too many locks")
@@ -133,8 +137,16 @@ impl World {
             match verdict {
                 Verdict::Renew => seen.held = Some((who.clone(), self.now + self.rules.lock)),
                 Verdict::Release => seen.fail(self.now, &self.rules),
-                Verdict::Accept => (seen.held, seen.known.1, seen.is_accepted) = (None, true, true),
-                Verdict::Reject => (seen.held, seen.known.1, seen.may_die) = (None, true, true),
+                Verdict::Accept => {
+                    seen.held = None;
+                    seen.known.1 = true;
+                    seen.is_accepted = true;
+                }
+                Verdict::Reject => {
+                    seen.held = None;
+                    seen.known.1 = true;
+                    seen.may_die = true;
+                }
             }
         }
         Ok(())
@@ -148,7 +160,7 @@ impl World {
     fn pass(&mut self, seconds: u64) {
         let now = self.now + Duration::from_secs(seconds);
         self.now = now;
-        self.queue.tick((now, &self.given()));
+        self.queue.tick(now, &self.given());
         self.lose_locks(|held| held.1 <= now);
     }
 
@@ -159,7 +171,8 @@ impl World {
         if !fails {
             self.store.ask(StateOperation::Write, change).unwrap();
             return self.seen.values_mut().for_each(|seen| {
-                (seen.confirmed, seen.confirmed_not_before) = (seen.known, seen.not_before);
+                seen.confirmed = seen.known;
+                seen.confirmed_not_before = seen.not_before;
             });
         }
         if self.bug != Some(Bug::FailedWritesAreForgotten) {
@@ -201,16 +214,19 @@ impl World {
         self.queue = Queue::restore(
             self.opened.start.unwrap_or_default(),
             &self.opened.ranges,
-            (self.now, &self.rules),
+            self.now,
+            &self.rules,
         );
         for seen in self.seen.values_mut() {
-            (seen.held, seen.not_before, seen.known) =
-                (None, seen.confirmed_not_before, seen.confirmed);
+            seen.held = None;
+            seen.not_before = seen.confirmed_not_before;
+            seen.known = seen.confirmed;
         }
     }
 
     fn step(&mut self) -> Checked {
-        let (who, fails): (Holder, _) = (self.below(3).to_string().into(), self.below(3) == 0);
+        let who: Holder = self.below(3).to_string().into();
+        let fails = self.below(3) == 0;
         match self.below(24) {
             0..5 => self.fetch(&who)?,
             5..15 => {
@@ -232,7 +248,7 @@ impl World {
             21 => self.store.crash(),
             22 => self.fail_over(),
             _ => {
-                self.queue.abandon(&who, (self.now, &self.given()));
+                self.queue.abandon(&who, self.now, &self.given());
                 self.lose_locks(|held| held.0 == who);
             }
         }
@@ -270,7 +286,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Checked {
         rules,
         now: Duration::ZERO,
         store: Store::new(),
-        queue: Queue::restore(Offset::ZERO, &[], (Duration::ZERO, &rules)),
+        queue: Queue::restore(Offset::ZERO, &[], Duration::ZERO, &rules),
         opened: QueueState::of(ID),
         late: Vec::new(),
         seen: (0..LOG_END)

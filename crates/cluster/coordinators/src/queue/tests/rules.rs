@@ -18,7 +18,7 @@ struct Bench {
 impl Bench {
     fn new(rules: Rules) -> Bench {
         Bench {
-            queue: Queue::restore(Offset::ZERO, &[], (Duration::ZERO, &rules)),
+            queue: Queue::restore(Offset::ZERO, &[], Duration::ZERO, &rules),
             rules,
             now: Duration::ZERO,
         }
@@ -26,7 +26,8 @@ impl Bench {
 
     /// Acquires from a log that is one batch.
     fn acquire(&mut self, log_end: i64) -> Vec<(Range<i64>, i16)> {
-        let (batch, mut got) = (Offset::ZERO..Offset(log_end), Vec::new());
+        let batch = Offset::ZERO..Offset(log_end);
+        let mut got = Vec::new();
         let allowance = &mut Allowance::new(1, false);
         self.queue.acquire(&"a".into(), batch, allowance, &mut got, (self.now, &self.rules));
         got.iter().map(|it| (it.offsets.start.0..it.offsets.end.0, it.count)).collect()
@@ -40,7 +41,7 @@ impl Bench {
     /// Goes to the next deadline, and returns how many seconds that took.
     fn wait(&mut self) -> u64 {
         let before = std::mem::replace(&mut self.now, self.queue.deadline().unwrap());
-        self.queue.tick((self.now, &self.rules));
+        self.queue.tick(self.now, &self.rules);
         (self.now - before).as_secs()
     }
 }

@@ -11,7 +11,8 @@ use crate::queue::ledger::Ledger;
 #[test]
 fn a_new_leader_a_reset_and_a_deletion_fence_writers() {
     let mut store = Store::new();
-    let (old, new) = (store.open(1).unwrap(), store.open(2).unwrap());
+    let old = store.open(1).unwrap();
+    let new = store.open(2).unwrap();
     store.crash();
     assert_eq!(store.ask(Write, old), Err(StateError::FencedLeader));
     assert_eq!(store.open(1), Err(StateError::FencedLeader));
@@ -97,7 +98,8 @@ proptest! {
 fn more_ranges_than_a_record_holds_outlast_a_crash_within_a_checkpoint() {
     use records::delivery::StateRange;
 
-    let (mut store, name) = (Store::new(), crate::queue::anchored::name(1, 0));
+    let mut store = Store::new();
+    let name = crate::queue::anchored::name(1, 0);
     let opened = store.ask_as(&name, Open, QueueState::of(ID)).unwrap().starting_at(0);
     let done =
         |it: i64| StateRange { offsets: Offset(it)..Offset(it + 1), progress: Progress::Done };

@@ -39,7 +39,8 @@ fn commit(group_id: &str, member_id: &str, generation: i32, partition: i32) -> G
 /// Stable groups, with the ids of their members.
 fn stable_groups(shard: &mut GroupShard) -> Vec<(String, Vec<String>)> {
     let mut groups = Vec::new();
-    let (mut tokens, mut now) = (0, Duration::ZERO);
+    let mut tokens = 0;
+    let mut now = Duration::ZERO;
     for group in 0..GROUPS {
         let group_id = format!("group-{group}");
         for member in 0..MEMBERS {

@@ -147,8 +147,10 @@ fn a_tick_stops_when_its_records_fill_a_batch() {
         assert_eq!(handle(&mut shard, n, request).records.len(), 50);
     }
     assert_eq!(shard.offset_count(), 1_000);
-    let (now, wall) = (Duration::from_secs(1_000), Timestamp(1_000_000));
-    let (mut ticks, mut tombstones) = (0, 0);
+    let now = Duration::from_secs(1_000);
+    let wall = Timestamp(1_000_000);
+    let mut ticks = 0;
+    let mut tombstones = 0;
     while shard.next_deadline().is_some_and(|at| at <= now) {
         let effects = shard.tick(now, wall);
         let bytes: usize = effects.records.iter().map(|r| r.key.len()).sum();

@@ -83,7 +83,8 @@ fn values_are_kafkas() {
     let Phase::Ending { partitions, .. } = &mut state.phase else { panic!("{state:?}") };
     partitions.retain(|(topic, _)| &**topic == "orders");
     let mut expected = bytes(ABORTING[1]);
-    let (topics, second) = (17, 35); // the number of topics, and where the second one begins
+    let topics = 17;
+    let second = 35; // the number of topics, and where the second one begins
     expected.splice(second..second + 25, []);
     expected[topics] = 2;
     let tags = expected.len() - 25;

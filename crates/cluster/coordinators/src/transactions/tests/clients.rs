@@ -146,7 +146,8 @@ impl World {
         client.doing = *doing;
         client.attempt += 1;
         let transactional_id = client.id.to_owned();
-        let (producer, version) = (client.producer, client.version);
+        let producer = client.producer;
+        let version = client.version;
         let request = match *doing {
             Doing::Init { known } => TransactionRequest::Init(InitRequest {
                 transactional_id,

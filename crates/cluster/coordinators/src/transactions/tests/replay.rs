@@ -30,7 +30,8 @@ fn a_replay_counts_what_it_leaves_out() {
 
 #[test]
 fn markers_are_ordered_again_until_all_are_written() {
-    let (mut driver, config) = (Driver::default(), TransactionConfig::default());
+    let mut driver = Driver::default();
+    let config = TransactionConfig::default();
     let it = driver.init(None).unwrap();
     driver.add(it, &[0, 1], 2).unwrap();
     driver.end(it, true, 2).unwrap();

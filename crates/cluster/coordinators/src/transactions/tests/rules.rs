@@ -39,10 +39,17 @@ fn a_commit_that_has_waited_does_not_end_the_next_transaction() {
 
     let (mut driver, producer) = started();
     driver.add(producer, &[0], 0).unwrap();
-    let (transactional_id, checked) = ("x".to_owned(), Some(driver.shard.mark_of("x")));
-    let (starts, fresh) = Default::default();
-    let late =
-        EndRequest { transactional_id, producer, commit: true, version: 0, starts, checked, fresh };
+    let transactional_id = "x".to_owned();
+    let checked = Some(driver.shard.mark_of("x"));
+    let late = EndRequest {
+        transactional_id,
+        producer,
+        commit: true,
+        version: 0,
+        starts: Default::default(),
+        checked,
+        fresh: Default::default(),
+    };
     driver.end(producer, true, 0).unwrap();
     driver.mark();
     driver.add(producer, &[0], 0).unwrap();

@@ -35,9 +35,14 @@ fn home(node: i32) -> Uuid {
 impl Farm {
     /// One node for each rack in the list.
     fn new(racks: &[&str]) -> Farm {
-        let (sizes, foreign, dead) = Default::default();
-        let mut farm =
-            Farm { cluster: Cluster::new(0), sizes, foreign, dead, moved_bytes: 0, moves: 0 };
+        let mut farm = Farm {
+            cluster: Cluster::new(0),
+            sizes: Default::default(),
+            foreign: Default::default(),
+            dead: Default::default(),
+            moved_bytes: 0,
+            moves: 0,
+        };
         farm.cluster.run(&Operation::Upgrade(crate::Level::NEWEST));
         racks.iter().for_each(|rack| farm.join(rack));
         farm.settle();

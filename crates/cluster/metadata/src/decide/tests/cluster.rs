@@ -131,7 +131,8 @@ fn delayed_registration_is_refused() {
         fenced: true,
     };
     let first = cluster.image.broker(node).unwrap().epoch;
-    let (older, newer) = (registration(Some(first), 50), registration(Some(first), 51));
+    let older = registration(Some(first), 50);
+    let newer = registration(Some(first), 51);
     let Outcome::BrokerRegistered(Ok(current)) = cluster.run(&newer) else { panic!() };
     assert_eq!(
         cluster.run(&older),

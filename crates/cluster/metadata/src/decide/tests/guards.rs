@@ -191,7 +191,8 @@ fn no_client_weakens_an_internal_topic() {
 fn the_upgrade_repairs_internal_topics_and_leaves_those_of_users() {
     let mut cluster = Cluster::new(1);
     for (id, name, internal) in [(1, crate::ACTORS_TOPIC, true), (2, crate::SCHEMAS_TOPIC, false)] {
-        let (id, name) = (TopicId(Uuid::from_u128(id)), name.to_owned());
+        let id = TopicId(Uuid::from_u128(id));
+        let name = name.to_owned();
         cluster.image = cluster.image.apply(&[MetadataRecord::Topic { id, name, internal }]).0;
     }
     cluster.run(&Operation::Upgrade(Level::CONTRACT));

@@ -26,16 +26,23 @@ fn step(cluster: &mut Cluster, step: Step) -> (Led, Phase) {
 /// The source is in epoch 700.
 fn mirrored() -> Cluster {
     let mut cluster = Cluster::new(3);
-    let (source, cluster_id, acls) = Default::default();
-    let mirror =
-        Mirror { source, cluster_id, choice: Choice::default(), stage: Stage::Copying, acls };
+    let mirror = Mirror {
+        source: Default::default(),
+        cluster_id: Default::default(),
+        choice: Choice::default(),
+        stage: Stage::Copying,
+        acls: Default::default(),
+    };
     let create = MirrorChange::Create(Box::new(mirror), Vec::new());
     assert!(!change(&mut cluster, create.clone()), "an older node would take writes");
     cluster.run(&Operation::Upgrade(Level::MIRRORS));
     assert!(change(&mut cluster, create));
-    let (source_id, settings) = Default::default();
-    let adoption =
-        Adoption { topic: spread("t", 1, 3), source_id, settings, partitions: vec![(5, 700)] };
+    let adoption = Adoption {
+        topic: spread("t", 1, 3),
+        source_id: Default::default(),
+        settings: Default::default(),
+        partitions: vec![(5, 700)],
+    };
     assert!(change(&mut cluster, MirrorChange::Adopt(Box::new(adoption))));
     cluster
 }

@@ -114,9 +114,8 @@ impl World {
                 let old = before.topic_by_id(topic.id).and_then(|old| old.partition(number));
                 if old != Some(now) {
                     let unclean = expect == Expect::Unclean || allows_unclean(&self.image, topic);
-                    let wrong = wrong_change(&self.image, old, now, unclean).or_else(|| {
-                        operator::wrong_safety(before, (topic, number), now, operation)
-                    });
+                    let wrong = wrong_change(&self.image, old, now, unclean)
+                        .or_else(|| operator::wrong_safety(before, topic, number, now, operation));
                     assert_eq!(
                         wrong, None,
                         "{id:?} was {old:?} and is {now:?} after {operation:?}"

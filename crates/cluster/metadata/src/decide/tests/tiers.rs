@@ -89,7 +89,8 @@ fn objects_are_discarded_only_on_request() {
 
 #[test]
 fn a_restored_cluster_knows_nothing_of_the_first_bucket() {
-    let ((mut first, led), mut second) = (tiered(), Cluster::new(1));
+    let (mut first, led) = tiered();
+    let mut second = Cluster::new(1);
     commit(&mut first, led, None, 10);
     second.run(&Operation::Upgrade(Level::TIERS));
     let restore = crate::decide::restoring(NodeId(1), &first.image.to_records()).unwrap().remove(0);
@@ -105,7 +106,8 @@ fn a_restored_cluster_knows_nothing_of_the_first_bucket() {
 
 #[test]
 fn a_restore_takes_more_metadata_than_one_entry_holds() {
-    let ((first, _), mut second) = (tiered(), Cluster::new(1));
+    let (first, _) = tiered();
+    let mut second = Cluster::new(1);
     let group = |number: usize| ConfigResource::Group(number.to_string());
     let mut saved = first.image.to_records();
     saved.extend((0..1_100).map(|number| crate::MetadataRecord::SetConfig {

@@ -55,13 +55,15 @@ impl Nodes {
 
     /// One ping, which takes `way_ms` to the node.
     fn ping(&self, leader: usize, node: usize, way_ms: i64) {
-        let (leading, following) = (&self.all[leader].1, &self.all[node].1);
-        let (sent, timing) = (leading.monotonic(), leading.timing_for(id(node)));
+        let leading = &self.all[leader].1;
+        let following = &self.all[node].1;
+        let sent = leading.monotonic();
+        let timing = leading.timing_for(id(node));
         self.pass(way_ms);
         following.follow(id(node), timing);
         let reading = following.read();
         self.pass(5);
-        leading.compare((id(leader), self.all.len()), (id(node), reading), sent);
+        leading.compare(id(leader), self.all.len(), id(node), reading, sent);
     }
 
     fn rounds(&self, leader: usize, others: &[usize]) {

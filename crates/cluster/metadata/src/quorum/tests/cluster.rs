@@ -203,7 +203,8 @@ async fn each_node_and_all_of_them_restart() {
         assert!(topics(&node).contains(&format!("without-{id}")));
         nodes.push(node);
     }
-    let (before, known) = (agreed_leader(&nodes).await, topics(&nodes[0]));
+    let before = agreed_leader(&nodes).await;
+    let known = topics(&nodes[0]);
     for node in nodes {
         node.kill_and_wait().await;
     }
@@ -257,7 +258,8 @@ async fn a_node_far_behind_gets_a_snapshot() {
     assert_eq!(topics(&last), topics(&nodes[0]));
     let snapshot = last.quorum.inner.raft.metrics().borrow().snapshot;
     assert!(snapshot.is_some());
-    let (ours, theirs) = (content(&last.quorum), content(&nodes[0].quorum));
+    let ours = content(&last.quorum);
+    let theirs = content(&nodes[0].quorum);
     assert_eq!(ours.configs().count(), theirs.configs().count());
     nodes.push(last);
     stop_all(nodes).await;
@@ -289,7 +291,8 @@ async fn operations_are_never_carried_out_twice() {
     env::clock::sleep(Duration::from_millis(300)).await;
     assert_eq!(dying.quorum.status().term, term, "an election without need");
     dying.kill();
-    let (mut created, mut unknown) = (0, 0);
+    let mut created = 0;
+    let mut unknown = 0;
     for (caller, asked) in callers.into_iter().zip(nodes.iter().cycle()) {
         for (name, outcome) in caller.await.unwrap() {
             let has_it = |node: &TestNode| node.quorum.image().topic(&name).is_some();

@@ -188,7 +188,8 @@ async fn crash_at_any_change_keeps_acknowledged_operations() {
     assert!(count(".log") >= 2, "{names:?}");
     assert!(names.iter().all(|entry| entry.name != "00000000000000000001.log"), "{names:?}");
 
-    let (mut runs, mut known) = (0, 0);
+    let mut runs = 0;
+    let mut known = 0;
     for stop in 1..=changes + 3 {
         let disk = empty_disk();
         disk.stop_at(stop);

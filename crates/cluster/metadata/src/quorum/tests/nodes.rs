@@ -50,8 +50,11 @@ impl TestCluster {
             .build()
             .unwrap();
         let test_dir = &self.dirs[usize::try_from(id).unwrap() - 1];
-        let (env, dir) = (test_dir.env.clone(), test_dir.dir.clone());
-        let (config, join, cut) = (self.config.clone(), join.to_vec(), self.cut.clone());
+        let env = test_dir.env.clone();
+        let dir = test_dir.dir.clone();
+        let config = self.config.clone();
+        let join = join.to_vec();
+        let cut = self.cut.clone();
         let id = NodeId(id);
         let opening = runtime.spawn(async move {
             let mut listener = env.net.listen(([127, 0, 0, 1], 0).into()).await.unwrap();

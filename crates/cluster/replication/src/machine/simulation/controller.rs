@@ -77,7 +77,8 @@ impl Controller {
     fn change_without(&mut self, lost: Option<NodeId>, change: impl FnOnce(&mut Version)) {
         let mut next = self.now().clone();
         change(&mut next);
-        let (before, image) = (&self.now().image, &mut next.image);
+        let before = &self.now().image;
+        let image = &mut next.image;
         let left = before.isr.iter().chain(image.safety.eligible.iter()).copied();
         let mut eligible: Vec<NodeId> =
             left.filter(|node| !image.isr.contains(node) && Some(*node) != lost).collect();

@@ -194,8 +194,11 @@ impl World {
 
     fn describe(&self, node: usize) -> String {
         let Node { is_up, log, replica, .. } = &self.nodes[node];
-        let (start, durable, end) = (log.start(), log.durable(), log.end());
-        let (epoch, hw) = (replica.epoch(), replica.high_watermark());
+        let start = log.start();
+        let durable = log.durable();
+        let end = log.end();
+        let epoch = replica.epoch();
+        let hw = replica.high_watermark();
         let role = match (is_up, replica.role()) {
             (false, _) => "down",
             (true, Role::Leader(_)) => "leader",
@@ -248,7 +251,8 @@ impl World {
     }
 
     fn send(&mut self, from: usize, to: usize, message: Message) {
-        let (from_process, to_process) = (self.nodes[from].process, self.nodes[to].process);
+        let from_process = self.nodes[from].process;
+        let to_process = self.nodes[to].process;
         self.network.push(Envelope { to, to_process, from, from_process, message });
     }
 
@@ -285,7 +289,7 @@ impl World {
                 }
             }
             Message::Answer { epoch, asked, leader, entries, compacted } => {
-                self.copy(to, epoch, asked, &leader, (&entries, compacted))?;
+                self.copy(to, epoch, asked, &leader, &entries, compacted)?;
             }
         }
         self.check(to)
@@ -338,7 +342,8 @@ impl World {
         epoch: LeaderEpoch,
         asked: (Offset, LeaderEpoch),
         leader: &LeaderState,
-        (entries, compacted): (&[Entry], i64),
+        entries: &[Entry],
+        compacted: i64,
     ) -> Result<(), String> {
         let Node { replica, log, compared, saved, .. } = &mut self.nodes[node];
         if replica.epoch() != epoch {
@@ -490,8 +495,10 @@ impl World {
         }
         waits.clear();
         if loses_disk && has_other {
-            (*log, *saved) = (ModelLog::default(), Offset::ZERO);
-            (*is_log_lost, *was_log_lost) = (true, true);
+            *log = ModelLog::default();
+            *saved = Offset::ZERO;
+            *is_log_lost = true;
+            *was_log_lost = true;
         } else if !self.is_relaxed {
             log.crash();
         }

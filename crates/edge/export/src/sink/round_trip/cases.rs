@@ -169,7 +169,8 @@ impl Dice {
 
     /// With so many digits before and after the point.
     fn number(&mut self, before: usize, after: usize) -> String {
-        let (before, after) = (self.digits(before), self.digits(after));
+        let before = self.digits(before);
+        let after = self.digits(after);
         let point = if after.is_empty() { "" } else { "." };
         format!("{}{before:0>1}{point}{after}", self.pick(&["", "-"]))
     }
@@ -179,14 +180,16 @@ impl Dice {
             Class::Whole(first, last) => self.whole(first, last),
             Class::Float | Class::Double => self.float(matches!(class, Class::Float)),
             Class::Decimal(precision, scale) => {
-                let (before, after) = (self.below(precision - scale + 2), self.below(scale + 2));
-                let (text, fits) =
-                    (self.number(before, after), before <= precision - scale && after <= scale);
+                let before = self.below(precision - scale + 2);
+                let after = self.below(scale + 2);
+                let text = self.number(before, after);
+                let fits = before <= precision - scale && after <= scale;
                 // In a union with a double, a number that no branch holds becomes the nearest double.
                 case(if fits && self.below(2) == 0 { text } else { quoted(&text) }, fits)
             }
             Class::Number => {
-                let (before, after) = (self.below(30), self.pick(&[0, 0, 2, 25]));
+                let before = self.below(30);
+                let after = self.pick(&[0, 0, 2, 25]);
                 let own = self.number(before, after) + self.pick(&["", "", "e40", "E-400"]);
                 case(self.pick(&[&*own, &own, &own, "1.00000000000000000001", "1e400"]), false)
             }
@@ -194,7 +197,8 @@ impl Dice {
                 self.time(class)
             }
             Class::Duration => {
-                let (before, after) = (self.below(13), self.below(12));
+                let before = self.below(13);
+                let after = self.below(12);
                 case(quoted(&(self.number(before, after) + "s")), before < 12 && after <= 9)
             }
             Class::Text => {
@@ -247,8 +251,8 @@ impl Dice {
             let clock = self.pick(&["", "", "T00:00:01"]);
             return case(quoted(&format!("{day}{clock}")), clock.is_empty());
         };
-        let (count, second) =
-            (self.pick(&[0, 1, unit, unit, unit + 1]), self.pick(&[0, 59, 59, 60]));
+        let count = self.pick(&[0, 1, unit, unit, unit + 1]);
+        let second = self.pick(&[0, 59, 59, 60]);
         let digits = self.digits(count);
         let end = format!("{second:02}{}{digits}", if count == 0 { "" } else { "." });
         // 64 bits of nanoseconds reach from 1677 to 2262.

@@ -69,7 +69,8 @@ fn an_added_property_needs_a_closed_object() {
     let reader = json!({"properties": {"a": {"type": "null"}}, "required": ["a"]});
     let closed = json!({"additionalProperties": false});
     assert_eq!(verdict(&reader, &closed), "REQUIRED_PROPERTY_ADDED_TO_UNOPEN_CONTENT_MODEL a");
-    let (reader, open) = (parsed(&reader), parsed(&json!({})));
+    let reader = parsed(&reader);
+    let open = parsed(&json!({}));
     let breaks = reader.breaks(&open, &mut Budget::default()).unwrap();
     assert!(breaks[0].fix.contains("open unless it has \"additionalProperties\": false"));
     let mut spent = Budget::default();

@@ -54,7 +54,8 @@ impl Dispatcher {
         let window = super::read(&self.routing, &self.partition, first, &mut self.stall).await;
         let window = window.inspect_err(|_| backlog.note_returned(offsets.clone()))?;
         for entry in window.entries.iter().take_while(|it| it.offset < offsets.end) {
-            let (at, facts) = (entry.offset, Facts::of(&entry.record()));
+            let at = entry.offset;
+            let facts = Facts::of(&entry.record());
             let level = &self.levels[usize::from(self.queue.rules.level_of(facts.priority))];
             if level.progress.with(|it| at < it.end() && it.head(at).0 == at) {
                 backlog.add_returned(at, facts);
@@ -92,7 +93,8 @@ impl Dispatcher {
         let is_whole = ends.iter().all(|it| *it >= self.partition.log_start());
         if is_whole && ends == self.ends() && !self.queue.rules.is_limited() {
             let backlog = self.backlog.insert(Backlog::default());
-            (backlog.end, backlog.sums) = (end, sums);
+            backlog.end = end;
+            backlog.sums = sums;
         }
     }
 }

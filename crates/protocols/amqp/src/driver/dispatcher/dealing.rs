@@ -111,7 +111,8 @@ impl Dispatcher {
 
     async fn deal_levels(&mut self) -> Result<bool> {
         let mut reads = 0..READS_MAX;
-        let (start, end) = (self.partition.log_start(), self.partition.last_stable());
+        let start = self.partition.log_start();
+        let end = self.partition.last_stable();
         // Retention or an operator has deleted records. The engine may have passed them already.
         if start > self.trimmed_to
             || self.levels.iter().any(|it| it.progress.with(|it| it.head(Offset::ZERO).0 < start))
@@ -216,7 +217,8 @@ impl<'a> Deal<'a> {
                 Found::Gap => continue,
                 Found::Unread => return Some(at),
             };
-            let (expires_ms, is_new) = (self.expiry(entry, facts), at >= progress.end());
+            let expires_ms = self.expiry(entry, facts);
+            let is_new = at >= progress.end();
             let is_expired = expires_ms.is_some_and(|it| it <= self.now_ms);
             let is_spent = self.is_spent(failures);
             // A time to live of zero lets a message pass if a consumer waits for it.
@@ -225,9 +227,7 @@ impl<'a> Deal<'a> {
                 && progress.reaches(at);
             let dealt = self.dealt(entry, failures, is_new);
             if let Some(member) = may_go
-                .then(|| {
-                    self.members.choose((entry, facts.group), is_single, is_expired || is_over)
-                })
+                .then(|| self.members.choose(entry, facts.group, is_single, is_expired || is_over))
                 .flatten()
             {
                 progress.hold(at, &member.holder);
@@ -248,7 +248,7 @@ impl<'a> Deal<'a> {
                     (is_over, Cause::Full),
                 ];
                 let cause = causes.into_iter().find(|it| it.0).map(|it| it.1);
-                if !cause.is_some_and(|cause| self.give_up(progress, (at, failures), cause)) {
+                if !cause.is_some_and(|cause| self.give_up(progress, at, failures, cause)) {
                     *self.head = cause.is_none().then_some((at, failures, expires_ms));
                     return None;
                 }
@@ -263,7 +263,8 @@ impl<'a> Deal<'a> {
 
     /// Members with a filter look past the records that they do not want, and browsers past all.
     fn further_on(&mut self, progress: &mut Progress) -> Option<Offset> {
-        let (level, is_single) = (self.level, self.rules.has_single_consumer);
+        let level = self.level;
+        let is_single = self.rules.has_single_consumer;
         let ids: Vec<u64> = self
             .members
             .served(is_single)
@@ -272,8 +273,8 @@ impl<'a> Deal<'a> {
             .collect();
         for id in ids {
             while let Some(member) = self.members.find(id).filter(|it| it.sent < it.limit) {
-                let (is_browser, (at, failures)) =
-                    (member.terms.is_browser, progress.head(member.cursors[level]));
+                let is_browser = member.terms.is_browser;
+                let (at, failures) = progress.head(member.cursors[level]);
                 if at >= self.end || !member.has_room() || !(is_browser || progress.reaches(at)) {
                     break;
                 }
@@ -283,7 +284,7 @@ impl<'a> Deal<'a> {
                     Found::Unread => return Some(at),
                 };
                 if found.is_some() && !is_browser && self.is_spent(failures) {
-                    if !self.give_up(progress, (at, failures), Cause::DeliveryLimit) {
+                    if !self.give_up(progress, at, failures, Cause::DeliveryLimit) {
                         break;
                     }
                     self.backlog.iter_mut().for_each(|it| it.remove_returned(at..at.next()));
@@ -293,10 +294,8 @@ impl<'a> Deal<'a> {
                     self.expiry(entry, facts).is_none_or(|it| it > self.now_ms)
                 });
                 let owner = found.and_then(|(entry, facts)| self.members.owner(entry, facts.group));
-                let (dealt, member) = (
-                    found.map(|it| self.dealt(it.0, failures, at >= progress.end())),
-                    self.members.find(id)?,
-                );
+                let dealt = found.map(|it| self.dealt(it.0, failures, at >= progress.end()));
+                let member = self.members.find(id)?;
                 let is_wanted = is_alive && found.is_some_and(|it| member.wants(it.0));
                 let is_for_other = !is_browser && owner.is_some_and(|it| it != id);
                 if is_wanted && (is_for_other || found.is_some_and(|it| !member.makes_room(it.0))) {
@@ -358,8 +357,9 @@ impl<'a> Deal<'a> {
     }
 
     fn dealt(&self, entry: &Entry, failures: i16, is_first: bool) -> Dealt {
-        let (offset, timestamp, level) =
-            (entry.offset.0, entry.timestamp.0, self.level.try_into().unwrap_or(0));
+        let offset = entry.offset.0;
+        let timestamp = entry.timestamp.0;
+        let level = self.level.try_into().unwrap_or(0);
         Dealt {
             offset,
             timestamp,
@@ -388,10 +388,12 @@ impl<'a> Deal<'a> {
     fn give_up(
         &mut self,
         progress: &mut Progress,
-        (offset, deliveries): (Offset, i16),
+        offset: Offset,
+        deliveries: i16,
         cause: Cause,
     ) -> bool {
-        let (level, owed) = (self.level, Vec::new());
+        let level = self.level;
+        let owed = Vec::new();
         let dead = Dead { offset, level, cause, deliveries, owed, was_refused: false };
         let id = self.partition.id();
         let kept_end =

@@ -82,8 +82,8 @@ impl Letters {
 
     /// Forgets all records, also those of the current attempt. The requests to store them get their answers.
     pub(super) fn clear(&mut self) {
-        let (asking, answering) =
-            (std::mem::take(&mut self.asking), std::mem::take(&mut self.answering));
+        let asking = std::mem::take(&mut self.asking);
+        let answering = std::mem::take(&mut self.answering);
         *self = Letters { asking, answering, ..Letters::default() };
     }
 
@@ -120,13 +120,15 @@ mod tests {
     use crate::driver::dead_letters::Cause;
 
     fn dead(offset: i64) -> Dead {
-        let (offset, cause) = (Offset(offset), Cause::Rejected);
+        let offset = Offset(offset);
+        let cause = Cause::Rejected;
         Dead { offset, level: 0, cause, deliveries: 1, owed: Vec::new(), was_refused: false }
     }
 
     #[test]
     fn a_deletion_waits_for_the_letters_before_it_and_for_no_later_one() {
-        let (mut letters, (reply, mut answer)) = (Letters::default(), oneshot::channel());
+        let mut letters = Letters::default();
+        let (reply, mut answer) = oneshot::channel();
         letters.waiting.extend([dead(0), dead(1)]);
         let (left, _) = letters.begin().unwrap();
         letters.store_all(reply);

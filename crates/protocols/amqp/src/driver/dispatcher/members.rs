@@ -91,7 +91,8 @@ impl Member {
 
     /// Whether the node has memory for a record in its outbox. While that is scarce, only a member that waits for messages gets any.
     pub(super) fn makes_room(&mut self, entry: &Entry) -> bool {
-        let (bytes, (room, all)) = (self.outbox_bytes + entry.bytes.len(), &mut self.room);
+        let bytes = self.outbox_bytes + entry.bytes.len();
+        let (room, all) = &mut self.room;
         if bytes <= room.bytes().max(FREE_BYTES) {
             return true;
         }
@@ -283,11 +284,13 @@ impl Members {
     /// The member with the highest priority that has room for a record. Equal ones take turns.
     pub(super) fn choose(
         &mut self,
-        (entry, group): (&Entry, Option<u16>),
+        entry: &Entry,
+        group: Option<u16>,
         has_single_consumer: bool,
         is_last_chance: bool,
     ) -> Option<&mut Member> {
-        let (priority_max, mut best) = (self.priority_max, None::<(usize, i64)>);
+        let priority_max = self.priority_max;
+        let mut best = None::<(usize, i64)>;
         let owner = self.owner(entry, group);
         for (place, member) in self.served(has_single_consumer) {
             let priority = member.terms.priority;

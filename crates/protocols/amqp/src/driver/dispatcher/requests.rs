@@ -222,7 +222,8 @@ impl Dispatcher {
         &self,
         Tickets { offsets, level, epoch }: &Tickets,
     ) -> Option<(usize, Range<Offset>)> {
-        let (level, offsets) = (usize::from(*level), Offset(offsets.start)..Offset(offsets.end));
+        let level = usize::from(*level);
+        let offsets = Offset(offsets.start)..Offset(offsets.end);
         let was_there = || {
             let written_in = self.earlier_epochs.iter().find(|it| offsets.end <= it.1);
             written_in.is_some_and(|it| it.0 <= Some(LeaderEpoch(*epoch)))
@@ -234,12 +235,13 @@ impl Dispatcher {
     /// Returns how many deliveries the member has got.
     fn update(&mut self, id: u64, update: &Update) -> Option<u64> {
         let member = self.members.find(id)?;
-        let (holder, sent) = (member.holder.clone(), member.sent);
+        let holder = member.holder.clone();
+        let sent = member.sent;
         if update.turn <= std::mem::replace(&mut member.turn, update.turn) {
             return Some(sent);
         }
-        (member.limit, member.heard_at) =
-            (if update.cancels { sent } else { update.limit }, self.asked_at);
+        member.limit = if update.cancels { sent } else { update.limit };
+        member.heard_at = self.asked_at;
         member.is_draining = update.drains;
         member.settled += update.settlements.iter().map(|it| it.0.len()).sum::<i64>();
         if update.drains {
@@ -254,7 +256,7 @@ impl Dispatcher {
         for (tickets, outcome) in &update.settlements {
             self.place_of(tickets)
                 .into_iter()
-                .for_each(|(level, offsets)| self.settle(&holder, (level, offsets), *outcome));
+                .for_each(|(level, offsets)| self.settle(&holder, level, offsets, *outcome));
         }
         if update.leaves {
             self.members.remove_where(|it| it.id == id);
@@ -265,17 +267,10 @@ impl Dispatcher {
     }
 
     /// An acknowledgement counts even if another member holds the record by now.
-    fn settle(
-        &mut self,
-        holder: &Holder,
-        (level, offsets): (usize, Range<Offset>),
-        outcome: Outcome,
-    ) {
-        let (has_letters, letter_holder, dead) = (
-            self.queue.rules.dead_letter_exchange.is_some(),
-            &self.letter_holder,
-            &mut self.letters.waiting,
-        );
+    fn settle(&mut self, holder: &Holder, level: usize, offsets: Range<Offset>, outcome: Outcome) {
+        let has_letters = self.queue.rules.dead_letter_exchange.is_some();
+        let letter_holder = &self.letter_holder;
+        let dead = &mut self.letters.waiting;
         let partition = &self.partition;
         let moves_end = self.levels[level].progress.with(|progress| {
             let end = progress.end();
@@ -324,7 +319,8 @@ impl Dispatcher {
 
     /// Takes back the records of members whose node is gone or silent.
     pub(super) fn drop_lost_members(&mut self) {
-        let (image, now) = (self.routing.node().image(), self.routing.now());
+        let image = self.routing.node().image();
+        let now = self.routing.now();
         // A node may know of its own registration before this one does.
         let is_gone = |(node, epoch)| {
             image.broker(node).is_none_or(|it| it.epoch > epoch || (it.epoch == epoch && it.fenced))

@@ -56,11 +56,12 @@ impl Delivery {
     #[must_use]
     pub fn message(&self) -> Message<'_> {
         let queue = self.queue.as_ref().map_or(REPLY_QUEUE, |it| &it.declared.name.local);
-        let (record, dealt) = (gateway::stored::parse(&self.dealt.record), &self.dealt);
+        let record = gateway::stored::parse(&self.dealt.record);
+        let dealt = &self.dealt;
         let message = Message::of(&record, Timestamp(dealt.timestamp), queue);
         let Some((topic, partition)) = &self.place else { return message };
         let message = message
-            .named(|| full_id_of(&record, (topic, *partition), (dealt.offset, dealt.timestamp)));
+            .named(|| full_id_of(&record, (topic, *partition), dealt.offset, dealt.timestamp));
         match self.queue.as_ref().filter(|it| it.rules.is_stream()) {
             Some(queue) => with_offset(
                 &message,

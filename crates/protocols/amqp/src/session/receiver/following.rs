@@ -47,9 +47,11 @@ enum End {
 pub(super) async fn run(
     connection: HostConnection,
     shared: Arc<Shared>,
-    (id, queue): (Subscription, Arc<Queue>),
+    id: Subscription,
+    queue: Arc<Queue>,
 ) {
-    let (mut followers, mut count) = (FuturesUnordered::new(), 0);
+    let mut followers = FuturesUnordered::new();
+    let mut count = 0;
     let number = connection.routing().node().env.random.next_u64();
     loop {
         // A topic can get more partitions.
@@ -79,7 +81,8 @@ pub(super) async fn run(
 
 impl Follower<'_> {
     async fn run(self) {
-        let (mut was_active, mut was_attached) = (false, false);
+        let mut was_active = false;
+        let mut was_attached = false;
         loop {
             let outcome = match self.attach(was_active).await {
                 Ok(member) => {
@@ -167,7 +170,8 @@ impl Follower<'_> {
 
     async fn attach(&self, was_active: bool) -> Result<u64> {
         let (terms, claims) = self.shared.lock().begin_member(self.place).ok_or_else(incomplete)?;
-        let (caller, owner) = (self.connection.agent().caller(), self.connection.owner());
+        let caller = self.connection.agent().caller();
+        let owner = self.connection.owner();
         let who = ConsumerView {
             tag: terms.tag.clone(),
             user: caller.name().to_owned(),
@@ -220,9 +224,11 @@ impl Follower<'_> {
     }
 
     async fn take(&self, member: u64, was_active: &mut bool) -> Result<End> {
-        let (agent, mut received) = (self.connection.agent(), 0);
-        let (mut room, mut pause, mut patience) =
-            (agent.room(&self.queue.declared.name.local), None::<Timer>, TAKE_WAIT);
+        let agent = self.connection.agent();
+        let mut received = 0;
+        let mut room = agent.room(&self.queue.declared.name.local);
+        let mut pause = None::<Timer>;
+        let mut patience = TAKE_WAIT;
         loop {
             let has_room = |tap: &mut Tap, _| {
                 let is_plentiful = || agent.gateway().budget().deliveries().is_plentiful();
@@ -267,9 +273,10 @@ impl Follower<'_> {
             if wants && room.keep(&mut messages, |it| &mut it.record) && !messages.is_empty() {
                 let time =
                     agent.charge(QuotaKind::Fetch, messages.iter().map(|it| it.record.len()).sum());
-                (pause, patience) =
-                    ((!time.is_zero()).then(|| Timer::at(Deadline::after(time))), CONFIRM_WAIT);
-                (received, *was_active) = (received + messages.len() as u64, true);
+                pause = (!time.is_zero()).then(|| Timer::at(Deadline::after(time)));
+                patience = CONFIRM_WAIT;
+                received += messages.len() as u64;
+                *was_active = true;
                 self.shared.lock().arrive(self.place, epoch, messages);
             }
         }

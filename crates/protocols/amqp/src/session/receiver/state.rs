@@ -142,9 +142,15 @@ impl Replier for Shared {
             Some((*id, has_room.then(|| all.admit_reply(&record, it.mailbox.is_empty()))??))
         });
         let Some((id, record)) = found else { return false };
-        let (offset, timestamp, level, failures, is_inherited) = Default::default();
-        let dealt =
-            Dealt { offset, timestamp, level, failures, is_inherited, is_first: true, record };
+        let dealt = Dealt {
+            offset: Default::default(),
+            timestamp: Default::default(),
+            level: Default::default(),
+            failures: Default::default(),
+            is_inherited: Default::default(),
+            is_first: true,
+            record,
+        };
         state.arrive((id, 0), 0, vec![dealt]);
         true
     }
@@ -184,27 +190,24 @@ impl Tap {
     }
 
     pub(super) fn new(queue: Option<Arc<Queue>>, terms: Terms, allowance: Allowance) -> Tap {
-        let (lanes, mailbox, mailbox_bytes, unsettled, unsent, replies) = Default::default();
-        let [is_due, is_announced, is_draining, is_getter, is_stopped, is_stalled, is_parked] =
-            [false; 7];
         Tap {
             queue,
             topic: None,
             terms,
             allowance,
-            lanes,
-            mailbox,
-            mailbox_bytes,
-            unsettled,
-            unsent,
-            is_due,
-            is_announced,
-            is_draining,
-            is_getter,
-            is_stopped,
-            is_stalled,
-            is_parked,
-            replies,
+            lanes: Default::default(),
+            mailbox: Default::default(),
+            mailbox_bytes: Default::default(),
+            unsettled: Default::default(),
+            unsent: Default::default(),
+            is_due: false,
+            is_announced: false,
+            is_draining: false,
+            is_getter: false,
+            is_stopped: false,
+            is_stalled: false,
+            is_parked: false,
+            replies: Default::default(),
             has_missed: false,
         }
     }
@@ -213,8 +216,9 @@ impl Tap {
         // Like those of a browser, its messages are not settled.
         let mut tap =
             Tap::new(None, Terms { is_browser: true, ..Terms::default() }, Allowance::Prefetch(0));
-        (tap.replies, tap.is_announced, tap.lanes) =
-            (Some((token, routing)), true, vec![Lane::default()]);
+        tap.replies = Some((token, routing));
+        tap.is_announced = true;
+        tap.lanes = vec![Lane::default()];
         tap
     }
 
@@ -258,8 +262,9 @@ impl Tap {
     fn ask_anew(&mut self) {
         for lane in &mut self.lanes {
             // The dispatcher may have lowered the limit.
-            (lane.wants_drain, lane.last, lane.limit) =
-                (self.is_draining || self.is_parked, None, u64::MAX);
+            lane.wants_drain = self.is_draining || self.is_parked;
+            lane.last = None;
+            lane.limit = u64::MAX;
         }
         self.wake();
     }
@@ -279,7 +284,8 @@ impl Tap {
 
     /// The update that a lane has to send next.
     pub(super) fn update(&mut self, lane: usize, shared_prefetch: u32) -> Option<Arc<Update>> {
-        let (leaves, lane) = (self.is_leaving(), &mut self.lanes[lane]);
+        let leaves = self.is_leaving();
+        let lane = &mut self.lanes[lane];
         let window = DELIVERY_WINDOW.saturating_sub(lane.waiting);
         let room = match self.allowance {
             _ if self.is_parked => 0,
@@ -304,9 +310,11 @@ impl Tap {
                 || lane.wants_sync
                 || !lane.settlements.is_empty())
         {
-            (lane.turn, lane.limit, lane.has_cancelled) = (lane.turn + 1, limit, self.is_stopped);
-            let (drains, syncs) =
-                (std::mem::take(&mut lane.wants_drain), std::mem::take(&mut lane.wants_sync));
+            lane.turn += 1;
+            lane.limit = limit;
+            lane.has_cancelled = self.is_stopped;
+            let drains = std::mem::take(&mut lane.wants_drain);
+            let syncs = std::mem::take(&mut lane.wants_sync);
             let settlements = std::mem::take(&mut lane.settlements);
             lane.sending = Some(Arc::new(Update {
                 turn: lane.turn,
@@ -387,7 +395,8 @@ impl State {
     pub(super) fn stop(&mut self, id: Subscription) {
         self.ended.retain(|it| it.0 != id);
         let Some(tap) = self.taps.get_mut(&id) else { return };
-        (tap.is_stopped, tap.is_draining) = (true, false);
+        tap.is_stopped = true;
+        tap.is_draining = false;
         tap.release_mailbox();
         tap.wake();
         if tap.replies.is_some() {
@@ -403,7 +412,8 @@ impl State {
 
     pub(super) fn allow(&mut self, id: Subscription, allowance: Allowance, drains: bool) {
         let Some(tap) = self.taps.get_mut(&id).filter(|it| !it.is_stopped) else { return };
-        (tap.allowance, tap.is_draining) = (allowance, drains);
+        tap.allowance = allowance;
+        tap.is_draining = drains;
         if !tap.is_parked {
             tap.ask_anew();
         }
@@ -437,7 +447,8 @@ impl State {
         let ready = tap.lanes.iter().map(|it| it.ready + i64::from(it.waiting)).sum::<i64>() - 1;
         let delivery = self.hand_out(id, now);
         let tap = self.taps.get_mut(&id)?;
-        (tap.is_draining, tap.allowance) = (false, Allowance::Credit(0));
+        tap.is_draining = false;
+        tap.allowance = Allowance::Credit(0);
         tap.release_mailbox();
         Some(Ok(delivery.map(|it| (it, ready))))
     }
@@ -475,7 +486,8 @@ impl State {
             count(Counted::Redelivered);
         }
 
-        let (queue, place) = (tap.queue.clone(), tap.topic.clone().zip(lane.try_into().ok()));
+        let queue = tap.queue.clone();
+        let place = tap.topic.clone().zip(lane.try_into().ok());
         Some(Delivery { subscription: id, tag: self.last_tag, queue, dealt, place })
     }
 
@@ -505,7 +517,8 @@ impl State {
                 return Some(Event::Ended(id, why));
             }
             if tap.is_drained() && !tap.is_getter {
-                (tap.is_draining, tap.allowance) = (false, Allowance::Credit(0));
+                tap.is_draining = false;
+                tap.allowance = Allowance::Credit(0);
                 // A browser has no way to give a message back.
                 if !tap.terms.is_browser {
                     tap.release_mailbox();
@@ -544,7 +557,8 @@ impl State {
             let has_mail = !tap.mailbox.is_empty();
             self.has_mail |= has_mail;
             if std::mem::replace(&mut tap.is_stalled, has_mail) && has_mail {
-                (tap.is_parked, tap.is_stalled) = (true, false);
+                tap.is_parked = true;
+                tap.is_stalled = false;
                 tap.release_mailbox();
                 tap.ask_anew();
                 self.parked.push(*id);
@@ -586,7 +600,8 @@ impl State {
             return;
         }
         for held in self.unsettled.extract(tags, |it| only.is_none_or(|only| only == it.tap)) {
-            let (len, Held { tap: id, lane, tickets, .. }) = (held.len(), held);
+            let len = held.len();
+            let Held { tap: id, lane, tickets, .. } = held;
             self.lost_settlements +=
                 usize::from(outcome.is_final() && self.abandoned.contains(&id));
             // The queue may be gone.

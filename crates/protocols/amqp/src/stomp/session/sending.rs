@@ -27,12 +27,11 @@ impl Session {
         if self.is_declared(name, frame)? {
             return Ok(());
         }
-        let (arguments, flag) = (arguments_of(frame)?, |name| frame.flag(name));
-        let (is_durable, is_exclusive, is_auto_delete) = (
-            flag("durable") != Some(false),
-            flag("exclusive") == Some(true),
-            flag("auto-delete") == Some(true),
-        );
+        let arguments = arguments_of(frame)?;
+        let flag = |name| frame.flag(name);
+        let is_durable = flag("durable") != Some(false);
+        let is_exclusive = flag("exclusive") == Some(true);
+        let is_auto_delete = flag("auto-delete") == Some(true);
         self.connection
             .declare_queue(NewQueue {
                 name,
@@ -95,8 +94,8 @@ impl Session {
         destination: &'a Destination,
     ) -> Result<Message<'a>, Error> {
         let reply_queue = frame.get("reply-to").and_then(|it| self.reply_queues.get(it));
-        let ((exchange, key), properties) =
-            (destination.route(), properties_of(frame, reply_queue.map(|it| &**it))?.into());
+        let (exchange, key) = destination.route();
+        let properties = properties_of(frame, reply_queue.map(|it| &**it))?.into();
         Ok(Message { exchange, key, properties, body: frame.body, ..Message::default() })
     }
 

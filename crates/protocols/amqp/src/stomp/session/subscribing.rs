@@ -23,7 +23,7 @@ fn is_durable(frame: &Frame<'_>) -> bool {
 }
 
 /// The queue of a durable subscription. Every connection finds it by the same id and destination.
-fn durable_name(id: &str, (exchange, key): (&str, &str)) -> String {
+fn durable_name(id: &str, exchange: &str, key: &str) -> String {
     let digest = Hash::Sha256
         .sign(&Secret::new(id), format!("{}:{exchange}{key}", exchange.len()).as_bytes());
     digest.expose().iter().take(16).fold("stomp-subscription-".to_owned(), |mut name, byte| {
@@ -53,7 +53,8 @@ fn stream_start(frame: &Frame<'_>) -> Result<Option<StreamStart>, Error> {
 
 impl Session {
     pub(super) async fn subscribe(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
-        let (destination, id) = (destination_of(frame)?, frame.get("id"));
+        let destination = destination_of(frame)?;
+        let id = frame.get("id");
         let name = id.or(frame.get("destination")).unwrap_or_default();
         let is_new = self.subscribers.values().all(|it| it.name != name);
         require(
@@ -100,7 +101,8 @@ impl Session {
         frame: &Frame<'_>,
         (exchange, key): (&str, &str),
     ) -> Result<Arc<str>, Error> {
-        let (is_durable, arguments) = (is_durable(frame), arguments_of(frame)?);
+        let is_durable = is_durable(frame);
+        let arguments = arguments_of(frame)?;
         require(
             !is_durable || frame.get("id").is_some(),
             "Missing Header",
@@ -108,7 +110,7 @@ impl Session {
         )?;
         self.connection.exchange(exchange, broker::access::Action::Read)?;
         let made_up =
-            frame.get("id").filter(|_| is_durable).map(|id| durable_name(id, (exchange, key)));
+            frame.get("id").filter(|_| is_durable).map(|id| durable_name(id, exchange, key));
         let name = frame.get("x-queue-name").or(made_up.as_deref()).unwrap_or_default();
         let is_exclusive = name.is_empty() || frame.flag("exclusive") == Some(true);
         let is_auto_delete = frame.flag("auto-delete").unwrap_or(!is_durable);
@@ -125,7 +127,7 @@ impl Session {
             .0;
         let name = &queue.declared.name.local;
         self.connection
-            .set_binding((exchange, key, Target::Queue(name.clone())), Table::default(), true)
+            .set_binding(exchange, key, Target::Queue(name.clone()), Table::default(), true)
             .await?;
         Ok(name.clone())
     }
@@ -211,7 +213,8 @@ impl Session {
     }
 
     fn send_message(&self, subscriber: &Subscriber, delivery: &Delivery) {
-        let (message, id) = (delivery.message(), format!("{}{}", self.id_prefix, delivery.tag));
+        let message = delivery.message();
+        let id = format!("{}{}", self.id_prefix, delivery.tag);
         let queue = delivery.queue.as_ref().map_or(message.key, |it| &it.declared.name.local);
         self.outlet.write(|output| {
             let mut frame = Writer::new(output, self.version, "MESSAGE");

@@ -67,7 +67,8 @@ impl Channel {
                     Some((delivery, ready)) => self.send_delivery(
                         &delivery,
                         (60, 71),
-                        (None, Some(Field::count(ready.max(0)))),
+                        None,
+                        Some(Field::count(ready.max(0))),
                     ),
                     None => self.send((60, 72), &[Field::Text("")]),
                 }
@@ -162,7 +163,7 @@ impl Channel {
             match event {
                 Event::Delivery(delivery) => {
                     let tag = self.consumers.get(&delivery.subscription).map_or("", |it| it);
-                    self.send_delivery(&delivery, (60, 60), (Some(Field::Text(tag)), None));
+                    self.send_delivery(&delivery, (60, 60), Some(Field::Text(tag)), None);
                 }
                 Event::Ended(id, _) => {
                     self.replies.take_if(|it| it.0 == id);
@@ -181,11 +182,12 @@ impl Channel {
         &self,
         delivery: &Delivery,
         id: Id,
-        (first, last): (Option<Field<'_>>, Option<Field<'_>>),
+        first: Option<Field<'_>>,
+        last: Option<Field<'_>>,
     ) {
         let message = delivery.message();
-        let (tag, again) =
-            (Field::Tag(delivery.tag), Field::Byte(delivery.is_redelivered().into()));
+        let tag = Field::Tag(delivery.tag);
+        let again = Field::Byte(delivery.is_redelivered().into());
         let fields = [
             first.unwrap_or(tag),
             tag,
@@ -207,9 +209,11 @@ impl Channel {
             let properties = counted.as_deref().unwrap_or(&message.properties);
             put_content(
                 output,
-                (self.number, self.terms.frame_bytes_max),
+                self.number,
+                self.terms.frame_bytes_max,
                 properties,
-                (message.body, Some(delivery.bytes())),
+                message.body,
+                Some(delivery.bytes()),
             );
         });
         self.receiver.note_written();

@@ -64,7 +64,7 @@ impl Channel {
                 let source = self.exchange_name(source);
                 let target = Target::Exchange(self.exchange_name(target).into());
                 connection
-                    .set_binding((&source, key, target), arguments, is_wanted)
+                    .set_binding(&source, key, target, arguments, is_wanted)
                     .await
                     .map(|_| None)?
             }
@@ -73,7 +73,7 @@ impl Channel {
                 let source = self.exchange_name(source);
                 let key = if queue.is_empty() && key.is_empty() { &name } else { key };
                 connection
-                    .set_binding((&source, key, Target::Queue(name.clone())), arguments, is_wanted)
+                    .set_binding(&source, key, Target::Queue(name.clone()), arguments, is_wanted)
                     .await
                     .map(|_| None)?
             }

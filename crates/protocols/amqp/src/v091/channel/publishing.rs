@@ -99,10 +99,12 @@ impl Channel {
             );
             put_content(
                 output,
-                (self.number, self.terms.frame_bytes_max),
+                self.number,
+                self.terms.frame_bytes_max,
                 &message.properties,
                 // A copy counts as an unsent answer, so a client that reads none is not read either.
-                (message.body, None),
+                message.body,
+                None,
             );
         });
     }
@@ -191,7 +193,8 @@ impl Channel {
     async fn commit(&mut self) -> Result<(), Exception> {
         let Mode::Transactions(done) = self.begin() else { return Ok(()) };
         let Transaction { messages, settlements, memory, .. } = *done;
-        let (mut commit, mut returns) = (Commit::new(&self.publisher, memory), Vec::new());
+        let mut commit = Commit::new(&self.publisher, memory);
+        let mut returns = Vec::new();
         for frames in messages {
             let (message, is_mandatory) = self.message_of(&frames)?;
             if !commit.add(&message).await? && is_mandatory {

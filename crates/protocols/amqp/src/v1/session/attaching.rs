@@ -55,7 +55,8 @@ fn echo<'a>(code: u64, terminus: &Value<'a>, address: Option<&'a str>) -> Value<
         (0..=if code == SOURCE { SOURCE_CAPABILITIES } else { TARGET_CAPABILITIES })
             .map(|it| terminus.at(it).clone())
             .collect();
-    (fields[0], fields[DYNAMIC + 1]) = (address.map_or(Value::Null, Value::Text), Value::Null);
+    fields[0] = address.map_or(Value::Null, Value::Text);
+    fields[DYNAMIC + 1] = Value::Null;
     if code == SOURCE {
         let applied = terminus
             .at(FILTERS)
@@ -70,8 +71,10 @@ fn echo<'a>(code: u64, terminus: &Value<'a>, address: Option<&'a str>) -> Value<
 
 impl Session {
     pub(super) async fn attach(&mut self, frame: &Value<'_>) -> Result<(), Failure> {
-        let (handle, receives, source, target) =
-            (required(frame, 1)?, frame.at(2).is_true(), frame.at(5), frame.at(6));
+        let handle = required(frame, 1)?;
+        let receives = frame.at(2).is_true();
+        let source = frame.at(5);
+        let target = frame.at(6);
         require(
             handle < LINKS_MAX && !self.links.contains_key(&handle),
             "amqp:session:handle-in-use",
@@ -128,8 +131,9 @@ impl Session {
         } else {
             (Value::Null, Value::Unsigned(bytes_max, 8))
         };
-        let (name, settling, first) =
-            (frame.at(0).clone(), frame.at(3).clone(), Value::Unsigned(0, 1));
+        let name = frame.at(0).clone();
+        let settling = frame.at(3).clone();
+        let first = Value::Unsigned(0, 1);
         let offered = if receives {
             Value::symbols(&["SHARED-SUBS"])
         } else {
@@ -160,7 +164,10 @@ impl Session {
             (Role::Delivering { subscription, .. }, None) => {
                 self.handles.extend(subscription.zip(Some(handle)));
             }
-            _ => (link.count, link.credit) = (frame.at(9).number().unwrap_or(0), LINK_CREDIT),
+            _ => {
+                link.count = frame.at(9).number().unwrap_or(0);
+                link.credit = LINK_CREDIT;
+            }
         }
         self.links.insert(handle, link);
         if refusal.is_none() && !receives {
@@ -207,9 +214,10 @@ impl Session {
         frame: &Value<'_>,
         link: &mut Link,
     ) -> Result<Option<String>, Failure> {
-        let (target, connection) = (frame.at(6), &self.terms.connection);
-        let (is_coordinator, is_topic) =
-            (target.code() == Some(COORDINATOR), is_topic(target.at(TARGET_CAPABILITIES)));
+        let target = frame.at(6);
+        let connection = &self.terms.connection;
+        let is_coordinator = target.code() == Some(COORDINATOR);
+        let is_topic = is_topic(target.at(TARGET_CAPABILITIES));
         let text =
             if is_coordinator { None } else { self.address_of(target, is_topic, link).await? };
         let address = text.as_deref().map(|it| Address::parse(it, is_topic)).transpose()?;
@@ -237,7 +245,8 @@ impl Session {
         frame: &Value<'_>,
         link: &mut Link,
     ) -> Result<Option<String>, Failure> {
-        let (source, is_settled) = (frame.at(5), frame.at(3).number() == Some(1_u8));
+        let source = frame.at(5);
+        let is_settled = frame.at(3).number() == Some(1_u8);
         if *source == Value::Null {
             let topic = self.find_durable(frame, link)?;
             link.role = Role::Delivering { subscription: None, is_settled };
@@ -281,7 +290,8 @@ impl Session {
     }
 
     pub(super) async fn detach(&mut self, frame: &Value<'_>) -> Result<(), Failure> {
-        let (handle, is_closed) = (required(frame, 0)?, frame.at(1).is_true());
+        let handle = required(frame, 0)?;
+        let is_closed = frame.at(1).is_true();
         self.store_unless_held().await?;
         let link = std::mem::take(self.link(handle)?);
         self.links.remove(&handle);

@@ -34,7 +34,8 @@ impl Session {
     pub(super) fn flow(&mut self, frame: &Value<'_>) -> Result<(), Failure> {
         self.window =
             left(frame.at(0).number().unwrap_or(0), required(frame, 1)?, self.next_outgoing);
-        let (handle, drains) = (frame.at(4).number(), frame.at(8).is_true());
+        let handle = frame.at(4).number();
+        let drains = frame.at(8).is_true();
         if let Some(link) = handle.map(|it| self.link(it)).transpose()?
             && let Role::Delivering { subscription, .. } = link.role
         {
@@ -68,15 +69,16 @@ impl Session {
         if !frame.at(0).is_true() {
             return Ok(());
         }
-        let (first, is_settled, state) = (required(frame, 1)?, frame.at(3).is_true(), frame.at(4));
-        let (last, newest) = (frame.at(2).number().unwrap_or(first), self.receiver.last_tag());
+        let first = required(frame, 1)?;
+        let is_settled = frame.at(3).is_true();
+        let state = frame.at(4);
+        let last = frame.at(2).number().unwrap_or(first);
+        let newest = self.receiver.last_tag();
         let Some(from) = newest.checked_sub(id_of(newest).wrapping_sub(first).into()) else {
             return Ok(());
         };
-        let (tags, is_in_transaction) = (
-            from..=newest.min(from + u64::from(last.wrapping_sub(first))),
-            state.code() == Some(TRANSACTIONAL),
-        );
+        let tags = from..=newest.min(from + u64::from(last.wrapping_sub(first)));
+        let is_in_transaction = state.code() == Some(TRANSACTIONAL);
         let said = if is_in_transaction { state.at(1) } else { state };
         let outcome = match said.code() {
             Some(ACCEPTED) => Outcome::Accept,
@@ -150,8 +152,8 @@ impl Session {
             return;
         };
         (link.count, link.credit) = (link.count.wrapping_add(1), link.credit.saturating_sub(1));
-        let (message, is_settled) =
-            (delivery.message(), matches!(link.role, Role::Delivering { is_settled: true, .. }));
+        let message = delivery.message();
+        let is_settled = matches!(link.role, Role::Delivering { is_settled: true, .. });
         let head = head_of(
             &message,
             delivery.failures().max(delivery.is_redelivered().into()),
@@ -175,7 +177,8 @@ impl Session {
             room -= part.len();
             part
         });
-        let (has_more, label) = (parts.iter().any(|it| !it.is_empty()), tag.to_be_bytes());
+        let has_more = parts.iter().any(|it| !it.is_empty());
+        let label = tag.to_be_bytes();
         let fields = [
             Value::uint(*handle),
             Value::uint(id_of(*tag)),

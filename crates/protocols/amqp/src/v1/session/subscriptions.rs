@@ -52,8 +52,9 @@ impl Session {
         terms: &mut Terms,
         link: &mut Link,
     ) -> Result<Arc<str>, Failure> {
-        let (connection, source, mut arguments) =
-            (&self.terms.connection, frame.at(5), TableBuilder::default());
+        let connection = &self.terms.connection;
+        let source = frame.at(5);
+        let mut arguments = TableBuilder::default();
         connection.exchange(exchange, Action::Read)?;
         let own = terms.selector.take().filter(|it| !it.trim().is_empty());
         own.as_deref().map_or(Ok(()), check_selector)?;
@@ -71,8 +72,8 @@ impl Session {
         let fits =
             arguments.table().encoded().len() <= ARGUMENTS_BYTES_MAX && key.len() <= u8::MAX.into();
         require(fits, INVALID_FIELD, "a topic has at most 255 bytes, and its selector about 950")?;
-        let (capabilities, is_durable) =
-            (source.at(SOURCE_CAPABILITIES), source.at(DURABLE).number() > Some(0_u32));
+        let capabilities = source.at(SOURCE_CAPABILITIES);
+        let is_durable = source.at(DURABLE).number() > Some(0_u32);
         let is_named = is_durable || capabilities.has("shared");
         let name = is_named.then(|| {
             self.subscription_queue(
@@ -90,8 +91,8 @@ impl Session {
         };
         let (mut queue, _) = connection.declare_queue(new).await?;
         // As JMS demands, a subscription begins anew with another topic or selector. An operator may have added bindings.
-        let (wanted, bindings) =
-            ((exchange, key, arguments.table().encoded()), connection.bindings_of(&queue));
+        let wanted = (exchange, key, arguments.table().encoded());
+        let bindings = connection.bindings_of(&queue);
         if !bindings.is_empty()
             && bindings.iter().all(|it| (&*it.source.local, &*it.key, &*it.arguments) != wanted)
         {
@@ -105,10 +106,10 @@ impl Session {
             queue = connection.declare_queue(new).await?.0;
         }
         let name = queue.declared.name.local.clone();
-        (link.durable, link.temporary) =
-            (is_durable.then(|| name.clone()), (!is_named).then_some(queue));
+        link.durable = is_durable.then(|| name.clone());
+        link.temporary = (!is_named).then_some(queue);
         connection
-            .set_binding((exchange, key, Target::Queue(name.clone())), arguments.table(), true)
+            .set_binding(exchange, key, Target::Queue(name.clone()), arguments.table(), true)
             .await
             .inspect_err(|_| link.durable = None)?;
         terms.is_exclusive = is_durable && !capabilities.has("shared");

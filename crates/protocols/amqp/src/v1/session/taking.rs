@@ -53,7 +53,8 @@ pub(super) fn routed<'a>(
             format_args!("no queue '{name}' in vhost '{}'", connection.host()),
         )?;
     }
-    let (agent, is_topic) = (connection.agent(), matches!(address, Address::Topic(_)));
+    let agent = connection.agent();
+    let is_topic = matches!(address, Address::Topic(_));
     let now_ms = agent.gateway().env().clock.wall_ms();
     Ok(message.routed(address.route(), is_topic.then(|| &**agent.client()), now_ms))
 }
@@ -68,8 +69,10 @@ impl Session {
         self.next_incoming = self.next_incoming.wrapping_add(1);
         let transaction =
             (frame.at(7).code() == Some(TRANSACTIONAL)).then(|| transaction_of(frame.at(7).at(0)));
-        let (handle, terms) = (required(frame, 0)?, self.terms.clone());
-        let (gateway, link) = (terms.connection.agent().gateway(), self.link(handle)?);
+        let handle = required(frame, 0)?;
+        let terms = self.terms.clone();
+        let gateway = terms.connection.agent().gateway();
+        let link = self.link(handle)?;
         let (address, is_for_coordinator, partial) = match &mut link.role {
             Role::Taking { address, is_coordinator, arrival } => {
                 (address, *is_coordinator, arrival)
@@ -94,7 +97,9 @@ impl Session {
                 is_for_coordinator,
             })
         };
-        let (mut whole, mut len, mut has_room) = (None, part.len(), true);
+        let mut whole = None;
+        let mut len = part.len();
+        let mut has_room = true;
         match partial.take() {
             None if !has_more => whole = Some((first()?, part)),
             earlier => {
@@ -110,7 +115,8 @@ impl Session {
                 )?;
                 next.0.is_settled |= frame.at(4).is_true();
                 next.1.extend_from_slice(&part);
-                (len, has_room) = (next.1.len(), next.2.grow(part.len()));
+                len = next.1.len();
+                has_room = next.2.grow(part.len());
                 if has_more { *partial = Some(next) } else { whole = Some((next.0, next.1.into())) }
             }
         }
@@ -120,7 +126,8 @@ impl Session {
             .or(whole.as_ref().map(|it| &it.0))
             .and_then(|it| it.transaction);
         if frame.at(9).is_true() {
-            (*partial, whole) = (None, None);
+            *partial = None;
+            whole = None;
         }
         if link.credit < LINK_CREDIT / 2 {
             link.credit = LINK_CREDIT;
@@ -214,7 +221,7 @@ impl Session {
             None => outcome,
         };
         if !arrival.is_settled {
-            self.dispose((arrival.id, arrival.id), state);
+            self.dispose(arrival.id, arrival.id, state);
         }
     }
 
@@ -227,7 +234,7 @@ impl Session {
         }
     }
 
-    fn dispose(&self, (first, last): (u32, u32), state: Value<'_>) {
+    fn dispose(&self, first: u32, last: u32, state: Value<'_>) {
         self.send(
             DISPOSITION,
             [Value::Bool(true), Value::uint(first), Value::uint(last), Value::Bool(true), state],
@@ -253,7 +260,8 @@ impl Session {
                     last = next.id;
                 }
                 self.dispose(
-                    (first.id, last),
+                    first.id,
+                    last,
                     if is_stored(&first) {
                         Value::composite(ACCEPTED, [])
                     } else {

@@ -56,7 +56,8 @@ pub(super) struct Pass {
 
 impl Pass {
     pub(super) fn run(broker: &Broker, plan: &Plan, limits: Limits, wait: Wait) -> Pass {
-        let (found, mut buffers) = (Vec::with_capacity(plan.wanted.len()), 0);
+        let found = Vec::with_capacity(plan.wanted.len());
+        let mut buffers = 0;
         let mut pass = Pass {
             found,
             bytes: 0,
@@ -70,8 +71,7 @@ impl Pass {
         for wanted in &plan.wanted {
             // Checked reads from the disk hold their bytes in memory.
             let before = if buffers < COLD_PARTS_OF_ANSWER { pass.bytes } else { usize::MAX };
-            let found =
-                read_partition(broker, (wanted, plan.rack.as_deref()), limits, before, wait);
+            let found = read_partition(broker, wanted, plan.rack.as_deref(), limits, before, wait);
             match &found.fetched {
                 Ok(fetched) => {
                     pass.bytes += fetched.slice.len();
@@ -130,8 +130,8 @@ impl Pass {
         let pauses = self.found.iter().filter_map(|found| {
             let bytes = found.fetched.as_ref().ok()?.slice.len() as u64;
             let storage = found.log.as_ref()?.storage();
-            let (budget, worked) =
-                (storage.dir.budget(), Duration::from_nanos(bytes * COPY_NS_PER_BYTE));
+            let budget = storage.dir.budget();
+            let worked = Duration::from_nanos(bytes * COPY_NS_PER_BYTE);
             budget.is_busy(now).then(|| budget.pause_after(bytes, worked, now))
         });
         let sum = pauses.reduce(|sum, it| sum + it);
@@ -142,18 +142,21 @@ impl Pass {
     /// An unreadable sector is then an error of its partition and does not end the connection. Without
     /// `waiting`, returns false instead of waiting for the disk. With it, adds to the pause for what it has read.
     pub(super) fn load(&mut self, copy_max: usize, waiting: Option<&Broker>) -> bool {
-        let (mut cold, cold_reads) = (0, waiting.map(Broker::cold_reads));
+        let mut cold = 0;
+        let cold_reads = waiting.map(Broker::cold_reads);
         let clock = waiting.map(|it| &*it.env().clock);
         for found in &mut self.found {
             let Ok(fetched) = &found.fetched else { continue };
-            let (regions, before) = (&fetched.slice.regions, cold);
+            let regions = &fetched.slice.regions;
+            let before = cold;
             let began = clock.map(Clock::monotonic);
             let parts = regions.iter().map(|region| load(region, copy_max, cold_reads, &mut cold));
             let parts = parts.collect::<io::Result<Option<_>>>();
             if let (Some(began), Some(clock), Some(log)) = (began, clock, &found.log)
                 && cold > before
             {
-                let (bytes, now) = (fetched.slice.len() as u64, clock.monotonic());
+                let bytes = fetched.slice.len() as u64;
+                let now = clock.monotonic();
                 let worked = now.saturating_sub(began);
                 self.pause += log.storage().dir.budget().pause_after(bytes, worked, now);
             }
@@ -206,7 +209,8 @@ fn load(
 
 fn read_partition(
     broker: &Broker,
-    (wanted, rack): (&Wanted, Option<&str>),
+    wanted: &Wanted,
+    rack: Option<&str>,
     limits: Limits,
     bytes_before: usize,
     wait: Wait,
@@ -223,7 +227,9 @@ fn read_partition(
             if is_unknown { PartitionError::UnknownTopicId.into() } else { ReadRefusal::Denied };
         return Found { log: None, fetched: Err(refusal), parts, elsewhere: None, download: None };
     }
-    let (mut elsewhere, mut is_follower, mut download) = (None, false, None);
+    let mut elsewhere = None;
+    let mut is_follower = false;
+    let mut download = None;
     let partition =
         broker.topic(named).and_then(|topic| match (topic.partition(wanted.partition), rack) {
             (Ok(leader), Some(rack)) => {
@@ -302,7 +308,8 @@ fn read_partition(
     {
         // The client stays before the delayed records until a visible one follows them.
         fetched.slice.regions.clear();
-        (fetched.bytes_available, fetched.in_older_segment) = (0, false);
+        fetched.bytes_available = 0;
+        fetched.in_older_segment = false;
     }
     Found { log: Some(log), fetched, parts, elsewhere, download }
 }

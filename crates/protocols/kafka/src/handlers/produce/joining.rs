@@ -53,7 +53,8 @@ impl Joining {
         call: &Call,
         request: &ProduceRequest,
     ) -> Result<Option<Joining>, ErrorCode> {
-        let (mut asked, mut known) = (Vec::new(), None);
+        let mut asked = Vec::new();
+        let mut known = None;
         for (topic_at, data) in request.topic_data.iter().enumerate() {
             let mut topic = None;
             for (partition_at, part) in data.partition_data.iter().enumerate() {

@@ -13,7 +13,8 @@ pub(super) type Refusals = Vec<(At, PartitionProduceResponse)>;
 
 /// The partitions that the registry has to be asked about.
 pub(super) fn doubtful(broker: &Broker, version: i16, request: &ProduceRequest) -> Vec<At> {
-    let (replicas, mut found) = (broker.replicas(), Vec::new());
+    let replicas = broker.replicas();
+    let mut found = Vec::new();
     if !replicas.topics.may_demand_schemas() {
         return found;
     }
@@ -35,12 +36,14 @@ pub(super) async fn ask(
     request: &ProduceRequest,
     doubtful: Vec<At>,
 ) -> Refusals {
-    let (mut refusals, mut is_away) = (Vec::new(), false);
+    let mut refusals = Vec::new();
+    let mut is_away = false;
     for at in doubtful {
         let Some(data) = request.topic_data.get(at.0) else { continue };
         let Some(part) = data.partition_data.get(at.1) else { continue };
         let Ok(topic) = broker.topic(named(version, data.topic_id, &data.name)) else { continue };
-        let (replicas, batches) = (broker.replicas(), part.records.as_deref().unwrap_or_default());
+        let replicas = broker.replicas();
+        let batches = part.records.as_deref().unwrap_or_default();
         let outcome = match is_away {
             true => {
                 replicas.schema_gate.knows(&topic, batches).then_some(()).ok_or(Barred::Unknown)

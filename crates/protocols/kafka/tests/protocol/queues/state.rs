@@ -31,7 +31,8 @@ async fn acknowledgements_and_delivery_counts_survive_a_power_loss() {
 async fn a_reset_reaches_a_queue_that_is_still_open() {
     let mut bench = Bench::new(&[]).await;
     bench.produce(&[&["a", "b"]]).await;
-    let (mut one, mut two) = (bench.member("one").await, bench.member("two").await);
+    let mut one = bench.member("one").await;
+    let mut two = bench.member("two").await;
     one.acquire(9).await;
     one.settle(0, 1, &[ACCEPT]).await;
     reset(&mut bench, 1).await;

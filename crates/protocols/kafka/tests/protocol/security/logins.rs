@@ -119,7 +119,8 @@ async fn a_stranger_gets_few_bytes_few_requests_and_little_time() {
 #[tokio::test]
 async fn a_login_ends_with_its_time_or_its_user_and_can_be_renewed() {
     let node = Node::secured(&["connections.max.reauth.ms=1000"]).await;
-    let (mut renewing, mut lazy) = (node.connect_as("app").await, node.connect_as("app").await);
+    let mut renewing = node.connect_as("app").await;
+    let mut lazy = node.connect_as("app").await;
     let mut climbing = node.connect_as("app").await;
     assert_eq!(climbing.scram("admin", PASSWORD, false).await.error_code, FAILED);
     assert!(!climbing.is_served().await);
@@ -138,7 +139,8 @@ async fn a_login_ends_with_its_time_or_its_user_and_can_be_renewed() {
 #[tokio::test]
 async fn a_token_logs_in_as_its_owner_until_it_is_ended() {
     let node = Node::secured(&[]).await;
-    let (mut admin, mut app) = (node.connect_as("admin").await, node.connect_as("app").await);
+    let mut admin = node.connect_as("admin").await;
+    let mut app = node.connect_as("app").await;
     let token = admin.call(2, &CreateDelegationTokenRequest::default()).await;
     let password = base64::engine::general_purpose::STANDARD.encode(&token.hmac);
     let mut worker = node.connect().await;
@@ -220,7 +222,8 @@ async fn a_certificate_names_the_user_if_it_is_ours_and_valid() {
 #[tokio::test]
 async fn only_a_valid_token_makes_a_node() {
     let node = Node::secured(&[WITH_TLS]).await;
-    let (env, authority) = (node.sim.env(), node.authority());
+    let env = node.sim.env();
+    let authority = node.authority();
     let token = |in_ms| {
         format!(
             "cluster.join.token={}",
@@ -232,7 +235,8 @@ async fn only_a_valid_token_makes_a_node() {
         node.connect_from(&joined.env_of_node()).await.call(0, &EnvelopeRequest::default()).await;
     assert_eq!(response.error_code, ErrorCode::InvalidRequest.number(), "the quorum has read it");
 
-    let (valid, expired) = (token(1), token(0));
+    let valid = token(1);
+    let expired = token(0);
     let seal_at = valid.find('@').unwrap() - 20;
     for wrong in [&expired, &format!("{}{}", &valid[..seal_at], &expired[seal_at..])] {
         assert!(node.other_guard(&[wrong]).await.unwrap_err().contains("refuses the token"));

@@ -19,7 +19,8 @@ async fn limit(node: &Node, whom: (&str, Option<&str>), kind: QuotaKind, rate: f
 async fn a_producer_over_its_quota_is_told_and_held_back() {
     let node = Node::secured(&[]).await;
     node.set_rules(&["all topic t"]).await;
-    let (mut admin, mut app) = (node.connect_as("admin").await, node.connect_as("app").await);
+    let mut admin = node.connect_as("admin").await;
+    let mut app = node.connect_as("app").await;
     app.create("t", 1).await;
     let records = batch(&["value"]);
     limit(&node, ("user", Some("app")), QuotaKind::Produce, records.len() as f64 / 8.0).await;

@@ -19,7 +19,8 @@ async fn produce_as(client: &mut Client, id: i64, sequence: i32) -> Option<Strin
 async fn a_user_has_a_share_of_new_producers() {
     let node = Node::secured(&["max.new.producers=20"]).await;
     node.set_rules(&["write topic t"]).await;
-    let (mut admin, mut app) = (node.connect_as("admin").await, node.connect_as("app").await);
+    let mut admin = node.connect_as("admin").await;
+    let mut app = node.connect_as("app").await;
     admin.create("t", 1).await;
     for id in 0..18 {
         assert_eq!(produce_as(&mut app, id, 0).await, None);
@@ -33,7 +34,8 @@ async fn a_user_has_a_share_of_new_producers() {
 }
 
 async fn opens_session(client: &mut Client, member: String) -> bool {
-    let (group_id, member_id) = (Some("g".into()), Some(member.into()));
+    let group_id = Some("g".into());
+    let member_id = Some(member.into());
     let request =
         ShareFetchRequest { group_id, member_id, share_session_epoch: 0, ..Default::default() };
     let code = client.call(1, &request).await.error_code;
@@ -45,7 +47,8 @@ async fn opens_session(client: &mut Client, member: String) -> bool {
 async fn a_user_has_a_share_of_share_sessions() {
     let node = Node::secured(&["group.share.max.share.sessions=20"]).await;
     node.set_rules(&["read group g"]).await;
-    let (mut admin, mut app) = (node.connect_as("admin").await, node.connect_as("app").await);
+    let mut admin = node.connect_as("admin").await;
+    let mut app = node.connect_as("app").await;
     for member in 0..19 {
         assert_eq!(opens_session(&mut app, member.to_string()).await, member < 18);
     }

@@ -210,7 +210,8 @@ async fn every_version_of_every_api_needs_exactly_its_permissions() {
         "share.coordinator.state.topic.num.partitions=1",
     ])
     .await;
-    let (mut admin, app) = (node.connect_as("admin").await, node.connect_as("app").await);
+    let mut admin = node.connect_as("admin").await;
+    let app = node.connect_as("app").await;
     admin.find_group("x").await;
     let before_login =
         [ApiKey::ApiVersions, ApiKey::SaslHandshake, ApiKey::SaslAuthenticate].map(ApiKey::number);

@@ -20,7 +20,8 @@ async fn start() -> (Node, Client, Client) {
         "describe topic new",
     ])
     .await;
-    let (mut admin, app) = (node.connect_as("admin").await, node.connect_as("app").await);
+    let mut admin = node.connect_as("admin").await;
+    let app = node.connect_as("app").await;
     for name in ["open", "secret"] {
         admin.create(name, 1).await;
         admin.produce(name, 0, &[name]).await;

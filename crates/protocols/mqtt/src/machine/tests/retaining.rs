@@ -4,8 +4,8 @@ use super::*;
 
 #[test]
 fn a_deletion_outranks_an_older_message_that_another_partition_shows_later() {
-    let (mut retained, mut changes) =
-        (crate::machine::retained::Retained::default(), Changes::default());
+    let mut retained = crate::machine::retained::Retained::default();
+    let mut changes = Changes::default();
     for (number, timestamp, payload, count) in
         [(0, 5, "", 0), (1, 4, "old", 0), (1, 5, "as old", 0), (1, 6, "new", 1)]
     {
@@ -13,15 +13,16 @@ fn a_deletion_outranks_an_older_message_that_another_partition_shows_later() {
         let partition = PartitionId { number, ..PARTITION };
         let kept =
             Kept { partition, offset: timestamp, timestamp, message, topic: Some("t".into()) };
-        retained.keep((&kept, 9), (usize::MAX, None), &mut changes);
+        retained.keep((&kept, 9), usize::MAX, None, &mut changes);
         assert_eq!(retained.count(), count, "after {payload:?}");
     }
 }
 
 impl Lab {
     /// Scans the only record of a partition, unless the shard has passed it. The scan happens at `now_ms`.
-    fn scan_one(&mut self, number: i32, (timestamp, payload): (i64, &'static str), now_ms: i64) {
-        let (partition, limits) = (PartitionId { number, ..PARTITION }, self.limits);
+    fn scan_one(&mut self, number: i32, timestamp: i64, payload: &'static str, now_ms: i64) {
+        let partition = PartitionId { number, ..PARTITION };
+        let limits = self.limits;
         let message = Message { name: "a".into(), payload: payload.into(), ..Message::default() };
         let kept = Kept { partition, offset: 0, timestamp, message, topic: Some("t".into()) };
         let kept = Retainable { shard: 0, kept, now_ms };
@@ -39,12 +40,12 @@ impl Lab {
 fn a_failover_does_not_bring_back_a_replaced_message_from_the_future() {
     for (payload, expected) in [("new", &["a=new"][..]), ("", &[])] {
         let mut lab = Lab::new();
-        lab.scan_one(1, (60_000, "early"), 10);
+        lab.scan_one(1, 60_000, "early", 10);
         assert_eq!(lab.retained("a"), ["a=early"]);
-        lab.scan_one(PARTITION.number, (20, payload), 20);
+        lab.scan_one(PARTITION.number, 20, payload, 20);
         lab.fail_over();
-        lab.scan_one(PARTITION.number, (20, payload), 30);
-        lab.scan_one(1, (60_000, "early"), 30);
+        lab.scan_one(PARTITION.number, 20, payload, 30);
+        lab.scan_one(1, 60_000, "early", 30);
         assert_eq!(lab.retained("a"), expected, "after {payload:?}");
     }
 }
@@ -53,8 +54,8 @@ fn a_failover_does_not_bring_back_a_replaced_message_from_the_future() {
 fn what_a_wrong_clock_has_stamped_outranks_nothing_once_it_is_corrected() {
     for payload in ["old", ""] {
         let mut lab = Lab::new();
-        lab.scan_one(1, (9_000_000, payload), 9_000_050);
-        lab.scan_one(PARTITION.number, (20, "new"), 70);
+        lab.scan_one(1, 9_000_000, payload, 9_000_050);
+        lab.scan_one(PARTITION.number, 20, "new", 70);
         assert_eq!(lab.retained("a"), ["a=new"], "after {payload:?}");
     }
 }
@@ -62,7 +63,7 @@ fn what_a_wrong_clock_has_stamped_outranks_nothing_once_it_is_corrected() {
 #[test]
 fn a_retained_message_names_its_topic_after_a_failover_and_on_another_node() {
     let mut lab = Lab::new();
-    lab.scan_one(PARTITION.number, (20, "m"), 70);
+    lab.scan_one(PARTITION.number, 20, "m", 70);
     lab.step(|shard, changes| shard.rewind(PARTITION, (0, 1), changes));
     lab.fail_over();
     let sent = postcard::to_stdvec(&lab.ask(Request::after(Vec::new())).sourced()).unwrap();
@@ -77,10 +78,10 @@ fn a_retained_message_names_its_topic_after_a_failover_and_on_another_node() {
 #[test]
 fn a_new_leader_knows_the_deletions_of_the_last() {
     let mut lab = Lab::new();
-    lab.scan_one(PARTITION.number, (20, ""), 20);
+    lab.scan_one(PARTITION.number, 20, "", 20);
     lab.pass(60_000, false);
     lab.fail_over();
-    lab.scan_one(1, (10, "old"), 70_000);
+    lab.scan_one(1, 10, "old", 70_000);
     assert_eq!(lab.retained("a"), [""; 0]);
 }
 

@@ -190,8 +190,8 @@ impl Shard {
             self.note_end(&running, turn.now_ms);
             self.give_up(id, actor, running.work, (504, why), turn);
         }
-        (actor.suspect, actor.idle_ms) =
-            (actor.activation.map(|it| it.worker), turn.now_ms + SUSPECT_MS);
+        actor.suspect = actor.activation.map(|it| it.worker);
+        actor.idle_ms = turn.now_ms + SUSPECT_MS;
         self.deactivate(id, actor, &mut turn.effects);
     }
 
@@ -215,7 +215,8 @@ impl Shard {
             Work::Reminder(it) => {
                 actor.put_off(it, turn.now_ms, RETRY_MS);
                 let figures = self.count(id);
-                (figures.calls, figures.errors) = (figures.calls + 1, figures.errors + 1);
+                figures.calls += 1;
+                figures.errors += 1;
             }
         }
     }

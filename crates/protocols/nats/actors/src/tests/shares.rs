@@ -61,7 +61,8 @@ fn a_user_leaves_room_for_replies_also_after_a_restart() {
 #[test]
 fn a_service_has_a_share_of_the_states() {
     let mut stage = Stage::durable();
-    (stage.limits.actors, stage.limits.has_logins) = (10_000, true);
+    stage.limits.actors = 10_000;
+    stage.limits.has_logins = true;
     let state = STANDARD.encode([b'1'; 830]);
     let taken = ["a", "b"].map(|service| {
         stage.caller.1 = if service == "a" { "a.*" } else { "b.*" };

@@ -28,7 +28,8 @@ pub(crate) async fn of_pull(
     reading: Reading<'_>,
     is_in_pull: bool,
 ) -> Result<Expression> {
-    let (fields, own) = (&call.request.fields, own(call, reading));
+    let fields = &call.request.fields;
+    let own = own(call, reading);
     let is_sql = fields.get("expressionType") == Some("SQL92");
     if is_in_pull {
         let given = Filter { is_sql, text: fields.get("subscription").unwrap_or_default().into() };

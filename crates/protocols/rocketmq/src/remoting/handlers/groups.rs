@@ -67,17 +67,16 @@ pub(crate) async fn progress(call: &Call) -> Result<Frame> {
                 .collect()
         }
     };
-    let (mut rows, committed) = (Vec::new(), &committed);
+    let mut rows = Vec::new();
+    let committed = &committed;
     let topics: Vec<_> = names
         .iter()
         .filter_map(|name| call.topic(name, Action::Describe).ok().filter(|it| it.image.is_some()))
         .collect();
     for topic in &topics {
         let row = |place: Place| async move {
-            let (end, known) = (
-                bounds(call, topic, &place).await?,
-                committed.get(&client::TopicPartition::new(&*place.0, place.1)),
-            );
+            let end = bounds(call, topic, &place).await?;
+            let known = committed.get(&client::TopicPartition::new(&*place.0, place.1));
             let offset = known.and_then(|it| it.0).unwrap_or(end.start);
             let time = time_before(call, &place, offset).await;
             Ok((
@@ -97,14 +96,16 @@ pub(crate) async fn connections(call: &Call) -> Result<Frame> {
         .call_member_list(&group, member_list::Call::Members, call.time_left())
         .await?
         .members;
-    let (mut connections, mut body) = (Vec::new(), Map::new());
+    let mut connections = Vec::new();
+    let mut body = Map::new();
     for member in &members {
         let [language, version, port, way, model, from] =
             member.profile.split(' ').collect::<Vec<_>>()[..]
         else {
             continue;
         };
-        let (address, version) = (format!("{}:{port}", member.host), version.parse().unwrap_or(0));
+        let address = format!("{}:{port}", member.host);
+        let version = version.parse().unwrap_or(0);
         connections.push(json!({"clientAddr": address, "clientId": member.id, "language": language, "version": version}));
         body.extend(
             [("consumeType", way), ("messageModel", model), ("consumeFromWhere", from)]
@@ -125,7 +126,8 @@ pub(crate) async fn connections(call: &Call) -> Result<Frame> {
         .await?
         .filters;
     let subscriptions = filters.iter().map(|(topic, filter)| {
-        let (topic, kind) = (spelled_topic(call.gateway(), topic), if filter.is_sql { "SQL92" } else { "TAG" });
+        let topic = spelled_topic(call.gateway(), topic);
+let kind = if filter.is_sql { "SQL92" } else { "TAG" };
         let tags: Vec<_> = filter.text.split("||").map(str::trim).filter(|it| !filter.is_sql && !matches!(*it, "" | "*")).collect();
         (topic.clone(), json!({"expressionType": kind, "subString": filter.text, "tagsSet": tags, "topic": topic}))
     });
@@ -136,10 +138,8 @@ pub(crate) async fn connections(call: &Call) -> Result<Frame> {
 
 /// The groups that have offsets in a topic.
 pub(crate) async fn of_topic(call: &Call) -> Result<Frame> {
-    let (topic, survey) = (
-        call.topic(call.text("topic")?, Action::Describe)?,
-        call.gateway().surveyor().survey().await,
-    );
+    let topic = call.topic(call.text("topic")?, Action::Describe)?;
+    let survey = call.gateway().surveyor().survey().await;
     let groups = survey
         .groups
         .iter()
@@ -150,13 +150,11 @@ pub(crate) async fn of_topic(call: &Call) -> Result<Frame> {
 
 /// Running consumers learn of the new offsets from their next pulls.
 pub(crate) async fn reset(call: &Call) -> Result<Frame> {
-    let (group, topic) = (
-        &call.group(call.text("group")?, Action::Read)?,
-        &call.topic(call.text("topic")?, Action::Read)?,
-    );
+    let group = &call.group(call.text("group")?, Action::Read)?;
+    let topic = &call.topic(call.text("topic")?, Action::Read)?;
     let topic_id = topic.existing()?.id.0.into_bytes();
-    let (time, given) =
-        (call.number::<i64>("timestamp")?, call.optional::<i64>("offset")?.filter(|it| *it >= 0));
+    let time = call.number::<i64>("timestamp")?;
+    let given = call.optional::<i64>("offset")?.filter(|it| *it >= 0);
     let places = match call.optional::<i32>("queueId")?.filter(|it| *it >= 0) {
         Some(queue) => vec![topic.place(queue)?],
         None => topic.places()?,

@@ -83,8 +83,10 @@ pub(crate) fn note_heartbeat(call: &Call) -> Result<Vec<Result<Arc<str>>>> {
 }
 
 fn note_group(call: &Call, id: &Arc<str>, data: &Group) -> Result<Arc<str>> {
-    let (client, group) = (&call.client, call.group(&data.group_name, Action::Read)?);
-    let (mut filters, mut versions) = (Filters::new(), HashMap::new());
+    let client = &call.client;
+    let group = call.group(&data.group_name, Action::Read)?;
+    let mut filters = Filters::new();
+    let mut versions = HashMap::new();
     for subscription in data.subscription_data_set.iter().flatten() {
         let Ok(topic) = topic_name(call.gateway(), &subscription.topic).map(Arc::<str>::from)
         else {
@@ -121,20 +123,23 @@ fn note_group(call: &Call, id: &Arc<str>, data: &Group) -> Result<Arc<str>> {
         &call.agent,
         2 * ITEM_BYTES + filters.iter().map(|it| it.0.len() + it.1.text.len() + 128).sum::<usize>(),
     )?;
-    let (agent, heard, starts_at_time) =
-        (call.agent.clone(), client.directory.now(), from == FROM_TIME);
+    let agent = call.agent.clone();
+    let heard = client.directory.now();
+    let starts_at_time = from == FROM_TIME;
     match client.state.lock().groups.entry(group.clone()) {
         Entry::Occupied(known) => {
             let known = known.into_mut();
-            (known.agent, known.member, known.filters, known.versions) =
-                (agent, member, filters, versions);
-            (known.heard, known.starts_at_time, known.items) = (heard, starts_at_time, items);
+            known.agent = agent;
+            known.member = member;
+            known.filters = filters;
+            known.versions = versions;
+            known.heard = heard;
+            known.starts_at_time = starts_at_time;
+            known.items = items;
         }
         Entry::Vacant(free) => {
-            let (asked, _listing) = (
-                data.group_name.clone(),
-                client.directory.list(client, Role::Consumer(group.clone())),
-            );
+            let asked = data.group_name.clone();
+            let _listing = client.directory.list(client, Role::Consumer(group.clone()));
             free.insert(Membership {
                 agent,
                 asked,
@@ -185,7 +190,8 @@ fn attendance(
     group: &Arc<str>,
     is_renewal: bool,
 ) -> Option<(Arc<RocketAgent>, Attendance)> {
-    let (membership, now) = (state.groups.get(group)?, client.directory.now());
+    let membership = state.groups.get(group)?;
+    let now = client.directory.now();
     let mut queues = BTreeMap::<Arc<str>, Vec<i32>>::new();
     for ((of, (topic, queue)), cursor) in &state.cursors {
         if of == group
@@ -214,7 +220,8 @@ fn attendance(
 
 /// Vouches for a client in its groups, and forgets what it no longer uses.
 pub(crate) async fn renew(client: Arc<Client>) {
-    let (now, guard) = (client.directory.now(), client.directory.gateway.guard());
+    let now = client.directory.now();
+    let guard = client.directory.gateway.guard();
     let (silent, groups): (Vec<_>, Vec<_>) = {
         let state = &mut *client.state.lock();
         state.producers.retain(|_, it| now < it.heard + SILENCE_MAX);

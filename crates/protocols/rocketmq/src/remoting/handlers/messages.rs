@@ -47,8 +47,10 @@ pub(crate) async fn time_before(call: &Call, place: &Place, offset: i64) -> i64 
 }
 
 pub(crate) async fn find(call: &Call) -> Result<Frame> {
-    let (asked, key) = (call.text("topic")?, call.text("key")?);
-    let (topic, fields) = (call.topic(asked, Action::Read)?, &call.request.fields);
+    let asked = call.text("topic")?;
+    let key = call.text("key")?;
+    let topic = call.topic(asked, Action::Read)?;
+    let fields = &call.request.fields;
     let count = call.number::<usize>("maxNum")?.clamp(1, QUERY_MESSAGES_MAX);
     let sought = match (fields.get("_UNIQUE_KEY_QUERY"), fields.get("indexType")) {
         // Clients guess the time from the id, and often guess wrong.
@@ -66,7 +68,7 @@ pub(crate) async fn find(call: &Call) -> Result<Frame> {
         "the search has run out of time; set key.index.enable=true on the topic",
     )?;
     Code::NotFound.unless(!found.messages.is_empty(), "no message has this key")?;
-    let frame = deliver(call, (&topic.name, asked), &found.messages).await?;
+    let frame = deliver(call, &topic.name, asked, &found.messages).await?;
     Ok(frame
         .with("indexLastUpdateTimestamp", call.gateway().env().clock.wall_ms())
         .with("indexLastUpdatePhyoffset", 0))
@@ -79,16 +81,16 @@ pub(crate) async fn view(call: &Call) -> Result<Frame> {
             "this id does not name the topic; use the tools of RocketMQ 5, or the unique key",
         )
     })?;
-    let (topic, position) =
-        (call.topic(asked, Action::Read)?, Position::from_number(call.number("offset")?));
+    let topic = call.topic(asked, Action::Read)?;
+    let position = Position::from_number(call.number("offset")?);
     let found = read_one(call, &topic.place(position.partition)?, position.offset).await?;
     let found = found.filter(|_| topic.is_retry == position.is_retry);
     let found =
         found.ok_or_else(|| Code::Failed.because("the topic has no visible message with this id; find a delayed or transactional one by its unique key"))?;
-    deliver(call, (&topic.name, asked), &[found]).await
+    deliver(call, &topic.name, asked, &[found]).await
 }
 
-async fn deliver(call: &Call, (topic, asked): (&str, &str), messages: &[Stored]) -> Result<Frame> {
+async fn deliver(call: &Call, topic: &str, asked: &str, messages: &[Stored]) -> Result<Frame> {
     let (body, _) =
         Source { topic, asked, host: call.client.door.host, has_letters: call.has_letters(topic) }
             .encode(messages, FRAME_BYTES_MAX / 4);

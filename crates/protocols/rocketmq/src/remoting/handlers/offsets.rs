@@ -44,7 +44,8 @@ pub(crate) async fn end(call: &Call) -> Result<Frame> {
 }
 
 pub(crate) async fn at_time(call: &Call) -> Result<Frame> {
-    let ((topic, place), time) = (call.queue(Action::Describe)?, call.number("timestamp")?);
+    let (topic, place) = call.queue(Action::Describe)?;
+    let time = call.number("timestamp")?;
     Ok(found(if topic.image.is_some() {
         call.agent.offset_at(&place, time, call.time_left()).await?
     } else {
@@ -53,8 +54,8 @@ pub(crate) async fn at_time(call: &Call) -> Result<Frame> {
 }
 
 pub(crate) async fn committed(call: &Call) -> Result<Frame> {
-    let (group, (topic, place)) =
-        (call.group(call.text("consumerGroup")?, Action::Describe)?, call.queue(Action::Describe)?);
+    let group = call.group(call.text("consumerGroup")?, Action::Describe)?;
+    let (topic, place) = call.queue(Action::Describe)?;
     if topic.image.is_none() {
         return Ok(found(0));
     }
@@ -82,8 +83,8 @@ pub(crate) async fn committed(call: &Call) -> Result<Frame> {
 }
 
 pub(crate) fn note_commit(call: &Call) -> Result<()> {
-    let (group, (_, place)) =
-        (call.group(call.text("consumerGroup")?, Action::Read)?, call.queue(Action::Read)?);
+    let group = call.group(call.text("consumerGroup")?, Action::Read)?;
+    let (_, place) = call.queue(Action::Read)?;
     let offset = call.number("commitOffset")?;
     call.agent.require_pulling(&group, &place.0)?;
     call.client.with_cursor(&call.agent, (&group, &place), |cursor| cursor.commit(offset))
@@ -101,11 +102,12 @@ pub(crate) async fn store_for(call: &Call, group: &str) -> Result<()> {
 
 /// Stores the offsets that a connection has noted, and returns the failures. What fails for a passing reason stays noted.
 pub(crate) async fn store(client: &Client, within: Duration) -> HashMap<Arc<str>, Refusal> {
-    let (until, mut failures) = (client.directory.now() + within, HashMap::new());
+    let until = client.directory.now() + within;
+    let mut failures = HashMap::new();
     for (group, (agent, noted)) in unstored(client) {
         let mut all = Vec::with_capacity(noted.len());
         for commit in noted {
-            if Box::pin(is_from_before_recovery(client, (&agent, &group), &commit, within)).await {
+            if Box::pin(is_from_before_recovery(client, &agent, &group, &commit, within)).await {
                 failures.insert(
                     group.clone(),
                     Code::Busy.because("the queue was recovered; pull from it first"),
@@ -143,7 +145,8 @@ pub(crate) async fn store(client: &Client, within: Duration) -> HashMap<Arc<str>
 /// which sends the client back.
 async fn is_from_before_recovery(
     client: &Client,
-    (agent, group): (&RocketAgent, &Arc<str>),
+    agent: &RocketAgent,
+    group: &Arc<str>,
     Commit { queue, offset, .. }: &Commit,
     within: Duration,
 ) -> bool {
@@ -179,8 +182,9 @@ pub(super) async fn cuts_of(
 
 /// Takes the offsets to store, by group.
 fn unstored(client: &Client) -> HashMap<Arc<str>, (Arc<RocketAgent>, Vec<Commit>)> {
-    let (mut state, image, mut groups) =
-        (client.state.lock(), client.directory.gateway.image(), HashMap::new());
+    let mut state = client.state.lock();
+    let image = client.directory.gateway.image();
+    let mut groups = HashMap::new();
     if !std::mem::take(&mut state.has_unstored) {
         return groups;
     }

@@ -47,10 +47,10 @@ pub(crate) struct Pulling {
 
 /// Checks a pull, and notes its commit before that of any later request.
 pub(crate) fn begin(call: &Call) -> Result<Pulling> {
-    let (group, (topic, place)) =
-        (call.group(call.text("consumerGroup")?, Action::Read)?, call.queue(Action::Read)?);
-    let (offset, flag) =
-        (call.number::<i64>("queueOffset")?.max(0), call.number::<i32>("sysFlag")?);
+    let group = call.group(call.text("consumerGroup")?, Action::Read)?;
+    let (topic, place) = call.queue(Action::Read)?;
+    let offset = call.number::<i64>("queueOffset")?.max(0);
+    let flag = call.number::<i32>("sysFlag")?;
     let commit = call.optional::<i64>("commitOffset")?.filter(|_| flag & COMMITS != 0);
     call.agent.require_pulling(&group, &place.0)?;
     call.client.with_cursor(&call.agent, (&group, &place), |cursor| {
@@ -158,7 +158,9 @@ async fn follow_recovery(call: &Call, pulling: &Pulling) -> Result<bool> {
             // A new connection does not show where its offset is from. A group that has committed later records has followed already.
             _ => stored.filter(|stored| cuts.iter().any(|it| (*stored..*offset).contains(it))),
         };
-        (cursor.recoveries.1, cursor.is_outdated, cursor.read_ahead) = (recovery, false, None);
+        cursor.recoveries.1 = recovery;
+        cursor.is_outdated = false;
+        cursor.read_ahead = None;
         if let Some(end) = right_until.filter(|it| it < offset) {
             cursor.move_to(cursor.committed.map_or(end, |it| it.min(end)));
         }
@@ -212,8 +214,8 @@ async fn read(call: &Call, pulling: &Pulling) -> Result<Pulled> {
                 .map_or(max, |it| it.min(max)),
         )
     };
-    let (count, bytes) =
-        (limit("maxMsgNums", PULL_MESSAGES_MAX)?, limit("maxMsgBytes", PULL_BYTES_MAX)?);
+    let count = limit("maxMsgNums", PULL_MESSAGES_MAX)?;
+    let bytes = limit("maxMsgBytes", PULL_BYTES_MAX)?;
     let pull = Pull { place: place.clone(), offset: *offset, count, bytes, filter, wait: left() };
     match &topic.image {
         // The right to each retry is checked when it is read.
@@ -231,9 +233,10 @@ async fn read_with_read_ahead(
     topic: TopicId,
     pull: Pull,
 ) -> Result<Pulled> {
-    let (Call { client, agent, .. }, directory) = (call, &call.client.directory);
-    let (origin, portion) =
-        (Origin::new(topic, &pull.filter), Portion { count: pull.count, bytes: pull.bytes });
+    let Call { client, agent, .. } = call;
+    let directory = &call.client.directory;
+    let origin = Origin::new(topic, &pull.filter);
+    let portion = Portion { count: pull.count, bytes: pull.bytes };
     let key = (group.clone(), pull.place.clone());
     let read_ahead = client.state.lock().cursors.get_mut(&key).and_then(|it| it.read_ahead.take());
     let mut read_ahead = match read_ahead
@@ -245,7 +248,8 @@ async fn read_with_read_ahead(
         }
         None => ReadAhead::new(origin, agent.pull_queue(pull, CALL_TIME).await?, directory.now()),
     };
-    let (pulled, rest) = (read_ahead.take(portion), read_ahead.kept(&directory.read_ahead_room));
+    let pulled = read_ahead.take(portion);
+    let rest = read_ahead.kept(&directory.read_ahead_room);
     if let Some(cursor) = client.state.lock().cursors.get_mut(&key) {
         cursor.read_ahead = rest.map(Box::new);
     }
@@ -266,7 +270,8 @@ async fn fill(
         }
         let mut on = Pull { offset: read_ahead.pulled.next, ..pull.clone() };
         if directory.read_ahead_room.available_permits() > 2 * PULL_BYTES_MAX {
-            (on.count, on.bytes) = (PULL_MESSAGES_MAX, PULL_BYTES_MAX);
+            on.count = PULL_MESSAGES_MAX;
+            on.bytes = PULL_BYTES_MAX;
         }
         let has_some = !read_ahead.pulled.messages.is_empty();
         if has_some {

@@ -14,7 +14,8 @@ use crate::remoting::wire::Position;
 const PUSH_REPLY: i16 = 326;
 
 pub(crate) async fn handle(call: &Call) -> Result<Frame> {
-    let (properties, host) = (Field::PROPERTIES.text(call), call.client.door.host);
+    let properties = Field::PROPERTIES.text(call);
+    let host = call.client.door.host;
     let fits = call.request.body.len() <= BODY_BYTES_MAX && properties.len() <= PROPERTY_BYTES_MAX;
     Code::Illegal.unless(fits, "the reply is too large")?;
     let requester = property(properties, REPLY_TO_CLIENT)

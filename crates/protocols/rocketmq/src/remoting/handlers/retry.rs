@@ -32,10 +32,8 @@ const FAILURES_MAX: i32 = 16;
 const FIRST_LEVEL: i64 = 3;
 
 pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
-    let (group, position) = (
-        call.group(call.text("group")?, Action::Read)?,
-        Position::from_number(call.number("offset")?),
-    );
+    let group = call.group(call.text("group")?, Action::Read)?;
+    let position = Position::from_number(call.number("offset")?);
     // The client names the first topic, also for a message of the retry topic.
     let asked = call.text("originTopic")?;
     let first = call.topic(asked, Action::Read)?.name;
@@ -50,7 +48,7 @@ pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
         stored.ok_or_else(|| Code::Failed.because("the message is no longer in its queue"))?;
     let entry = stored.entry();
     let record = entry.record();
-    let id = id_of(&record, (&place.0, place.1), (stored.offset, stored.timestamp));
+    let id = id_of(&record, (&place.0, place.1), stored.offset, stored.timestamp);
     let is_meant = call
         .request
         .fields
@@ -64,10 +62,8 @@ pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
         offset: stored.offset,
         asked: asked.to_owned(),
     });
-    let (level, max) = (
-        call.number::<i64>("delayLevel")?,
-        call.optional("maxReconsumeTimes")?.filter(|it| *it >= 0),
-    );
+    let level = call.number::<i64>("delayLevel")?;
+    let max = call.optional("maxReconsumeTimes")?.filter(|it| *it >= 0);
     let level = match level {
         _ if earlier.failures >= max.unwrap_or(FAILURES_MAX) => None,
         0 => Some(FIRST_LEVEL + i64::from(earlier.failures)),
@@ -76,7 +72,8 @@ pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
     store(
         call,
         &group,
-        (&record, &full_id_of(&record, (&place.0, place.1), (stored.offset, stored.timestamp))),
+        &record,
+        &full_id_of(&record, (&place.0, place.1), stored.offset, stored.timestamp),
         &Retry { failures: earlier.failures.saturating_add(1), ..earlier },
         level,
     )
@@ -85,18 +82,14 @@ pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
 }
 
 pub(crate) async fn send(call: &Call, message: &Incoming) -> Result<Frame> {
-    let (group, properties) = (
-        message.topic.name.strip_prefix(RETRY_PREFIX).unwrap_or_default(),
-        Field::PROPERTIES.text(call),
-    );
+    let group = message.topic.name.strip_prefix(RETRY_PREFIX).unwrap_or_default();
+    let properties = Field::PROPERTIES.text(call);
     let asked = property(properties, "RETRY_TOPIC");
     let asked = asked.ok_or_else(|| {
         Code::Illegal.because("a retry topic takes only the failed messages of its group")
     })?;
-    let (failures, max) = (
-        Field::FAILURES.number(call)?.unwrap_or(0),
-        Field::FAILURES_MAX.number(call)?.filter(|it| *it >= 0),
-    );
+    let failures = Field::FAILURES.number(call)?.unwrap_or(0);
+    let max = Field::FAILURES_MAX.number(call)?.filter(|it| *it >= 0);
     // An ordered consumer has made all its attempts itself. Older clients do not count the last one.
     let is_orderly = call.client.state.lock().groups.get(group).is_some_and(|it| it.is_orderly);
     let is_dead = is_orderly || failures > max.unwrap_or(FAILURES_MAX);
@@ -108,11 +101,10 @@ pub(crate) async fn send(call: &Call, message: &Incoming) -> Result<Frame> {
     // The client has supplied this message, and any member can make it a dead letter later.
     call.agent.require_dead_lettering(group)?;
     let retry = Retry { failures, place: (first.name, 0), offset: -1, asked: asked.clone() };
-    let (record, id) =
-        (first_record(&message.batch)?, property(properties, "UNIQ_KEY").unwrap_or_default());
-    let offset =
-        store(call, group, (&record, id), &retry, Some(level).filter(|_| !is_dead)).await?;
-    Ok(sent(call, message, (0, offset)))
+    let record = first_record(&message.batch)?;
+    let id = property(properties, "UNIQ_KEY").unwrap_or_default();
+    let offset = store(call, group, &record, id, &retry, Some(level).filter(|_| !is_dead)).await?;
+    Ok(sent(call, message, 0, offset))
 }
 
 /// An ordered consumer leaves its namespace out of the topic. Its subscriptions have it.
@@ -138,7 +130,8 @@ fn first_record(batch: &Bytes) -> Result<Record<'_>> {
 async fn store(
     call: &Call,
     group: &str,
-    (record, full_id): (&Record<'_>, &str),
+    record: &Record<'_>,
+    full_id: &str,
     retry: &Retry,
     level: Option<i64>,
 ) -> Result<i64> {
@@ -150,7 +143,8 @@ async fn store(
     let all = record.headers.map(|(name, value)| (String::from_utf8_lossy(name), value));
     let kept: Vec<(Cow<'_, str>, _)> = all.filter(|it| is_kept(&it.0)).collect();
     let delay = level.map(|it| (it.to_string(), level_ms(it).to_string()));
-    let (origin, id) = (retry.to_string(), without_checksum(full_id));
+    let origin = retry.to_string();
+    let id = without_checksum(full_id);
     // Readers look only at the first headers of a record, so the broker's come first.
     let mut headers = Vec::with_capacity(kept.len() + 5);
     if let Some((level, delay)) = &delay {

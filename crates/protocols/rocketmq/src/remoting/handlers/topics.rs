@@ -73,8 +73,10 @@ pub(crate) fn figures() -> Frame {
 
 /// `consumerProgress` finds groups by their retry topics, so every group has one here.
 pub(crate) async fn list(call: &Call) -> Result<Frame> {
-    let (gateway, agent) = (call.gateway(), &call.agent);
-    let (survey, image) = (gateway.surveyor().survey().await, gateway.image());
+    let gateway = call.gateway();
+    let agent = &call.agent;
+    let survey = gateway.surveyor().survey().await;
+    let image = gateway.image();
     let is_shown = |name: &str| {
         !is_internal(name)
             && !name.starts_with(RETRY_PREFIX)
@@ -118,7 +120,8 @@ pub(crate) fn settings(call: &Call) -> Result<Frame> {
 }
 
 pub(crate) async fn update(call: &Call) -> Result<Frame> {
-    let (asked, queues) = (call.text("topic")?, call.number::<i32>("writeQueueNums")?);
+    let asked = call.text("topic")?;
+    let queues = call.number::<i32>("writeQueueNums")?;
     let topic = call.topic(asked, Action::Describe)?;
     Code::Illegal.unless(!topic.is_retry, "the broker creates retry topics itself")?;
     Code::Illegal.unless(

@@ -59,7 +59,8 @@ impl LogFile {
             opened => opened?,
         };
         let inode = rustix::fs::fstat(file.fd().ok_or(ErrorKind::Unsupported)?)?.st_ino;
-        let (id, modified_ms) = (FileId { inode, born_ns: file.born_ns() }, file.modified_ms()?);
+        let id = FileId { inode, born_ns: file.born_ns() };
+        let modified_ms = file.modified_ms()?;
         Ok(Some(LogFile { id, path: path.into(), is_current, modified_ms, file, unpacked: None }))
     }
 

@@ -53,7 +53,8 @@ impl Cursor {
             self.head = (line.len() as u64, crc32c(line));
         }
         let Some(last) = checksum_before(file, end)? else { return Ok(false) };
-        (self.bytes, self.last) = (end, last);
+        self.bytes = end;
+        self.last = last;
         Ok(true)
     }
 

@@ -64,7 +64,8 @@ impl Tail {
             }
         }
         let entries = cursors.into_iter().map(|cursor| Entry { cursor, file: None }).collect();
-        let (env, path) = (env.clone(), path.to_owned());
+        let env = env.clone();
+        let path = path.to_owned();
         Ok(Tail { env, path, done_before_ms, entries, listed: Vec::new() })
     }
 
@@ -98,7 +99,8 @@ impl Tail {
                 Ok(Place::Copy) => {}
                 Ok(Place::Heir(at)) => {
                     let entry = &mut self.entries[at];
-                    (entry.cursor.id, entry.file) = (Some(file.id), Some(file));
+                    entry.cursor.id = Some(file.id);
+                    entry.file = Some(file);
                 }
                 Ok(Place::New) => self.add(Cursor::at_start(&file), Some(file)),
                 Err(error) if !file.is_compressed() => return Err(error),
@@ -154,7 +156,9 @@ impl Tail {
             if let Some(file) = entry.file.as_mut().filter(|it| !it.is_compressed())
                 && !entry.cursor.fits(file)?
             {
-                (entry.cursor.id, entry.file, found) = (None, None, true);
+                entry.cursor.id = None;
+                entry.file = None;
+                found = true;
             }
         }
         Ok(found)
@@ -243,7 +247,8 @@ impl Tail {
             };
             if is_closed {
                 let entry = &mut self.entries[at];
-                (entry.cursor.is_done, entry.file) = (true, None);
+                entry.cursor.is_done = true;
+                entry.file = None;
             }
         }
         let done = self.entries.iter().take_while(|it| it.cursor.is_done).count();

@@ -109,7 +109,8 @@ impl World {
 
     /// A cooperative classic member: it keeps its partitions while it joins.
     fn classic_beat(&mut self, at: usize, is_lost: bool) {
-        let (client, driver) = (&mut self.clients[at], &mut self.driver);
+        let client = &mut self.clients[at];
+        let driver = &mut self.driver;
         if driver.describe(self.kind).is_none_or(|group| group.members.is_empty()) {
             // Its join would make the group a classic one.
             return *client = Client::default();
@@ -149,7 +150,8 @@ impl World {
     }
 
     fn step(&mut self) -> Result<(), &'static str> {
-        let (at, written) = (self.roll(5), self.driver.log.len());
+        let at = self.roll(5);
+        let written = self.driver.log.len();
         let subscription = self.roll(if self.kind == Kind::Consumer { 4 } else { 3 });
         match self.roll(30) {
             _ if self.clients[at].id.is_empty() => {
@@ -163,7 +165,10 @@ impl World {
                 let _ = self.driver.beat(heartbeat(self.kind, "g", &Words::of(&line)));
                 self.clients[at] = Client::default();
             }
-            3 => (self.clients[at].subscription, self.clients[at].reported) = (subscription, None),
+            3 => {
+                self.clients[at].subscription = subscription;
+                self.clients[at].reported = None;
+            }
             4 => {
                 let size = [0, 1, 4, 4, 7][self.roll(5)];
                 self.driver.set_topic(["t", "u", "v"][at % 3], size);
@@ -194,7 +199,8 @@ impl World {
         let log = &mut self.driver.log;
         log.retain(|record| record.value.is_some() || self.bug != Some(Bug::LogLosesTombstones));
         // Compacts the older half.
-        let (newer, mut seen) = (log.split_off(log.len() / 2), BTreeSet::new());
+        let newer = log.split_off(log.len() / 2);
+        let mut seen = BTreeSet::new();
         log.reverse();
         log.retain(|record| seen.insert(record.key.clone()));
         log.reverse();
@@ -209,7 +215,8 @@ impl World {
         else {
             return Ok(());
         };
-        let (mut active, mut local) = (BTreeSet::new(), BTreeSet::new());
+        let mut active = BTreeSet::new();
+        let mut local = BTreeSet::new();
         for (at, client) in self.clients.iter().enumerate() {
             // A member that was removed does not know it yet, but cannot commit any more.
             let is_member = group.members.iter().any(|member| *member.id == client.id);
@@ -262,7 +269,8 @@ impl World {
 fn run(kind: Kind, seed: u64, bug: Option<Bug>) -> Result<(), &'static str> {
     let mut driver = Driver::new();
     let rules = &mut driver.cluster.rules;
-    (rules.standby_replicas, rules.downgrades) = (1, false);
+    rules.standby_replicas = 1;
+    rules.downgrades = false;
     rules.assignment_interval = Duration::from_secs(seed % 2);
     ["t", "u", "log"].iter().for_each(|name| driver.set_topic(name, 4));
     let mut world = World { kind, bug, dice: (seed, 0), driver, clients: Default::default() };

@@ -19,7 +19,9 @@ fn round(driver: &mut Driver, members: &mut [Heartbeat]) -> usize {
         driver.now += Duration::from_micros(200);
         let reply = driver.beat(member.clone()).unwrap();
         told += usize::from(reply.assignment.is_some());
-        (member.epoch, member.topics, member.owned) = (reply.epoch, None, reply.assignment);
+        member.epoch = reply.epoch;
+        member.topics = None;
+        member.owned = reply.assignment;
     }
     told
 }

@@ -112,7 +112,8 @@ pub(in crate::shard) fn from_assignment(bytes: &[u8]) -> Option<Units> {
 
 /// The metadata of a classic member that keeps partitions while it joins.
 pub(in crate::shard) fn owning(topics: &[&str], owned: &Units) -> Arc<[u8]> {
-    let (plain, list) = (subscription(topics), to_assignment(owned));
+    let plain = subscription(topics);
+    let list = to_assignment(owned);
     [&plain[..plain.len() - 10], &list[2..list.len() - 4], &[0xff; 6]].concat().into()
 }
 
@@ -142,7 +143,8 @@ pub(in crate::shard) fn accepted(reply: &Accepted) -> String {
         streams.topics_to_create.iter().map(|t| format!("create {}:{}", t.name, t.partitions)),
     );
     for at in streams.endpoints.as_deref().unwrap_or_default() {
-        let (epoch, host) = (streams.endpoints_epoch, &at.endpoint.host);
+        let epoch = streams.endpoints_epoch;
+        let host = &at.endpoint.host;
         lines.push(format!("endpoints={epoch} {host} {:?} {:?}", at.active, at.standby));
     }
     lines.join("\n")

@@ -128,7 +128,8 @@ impl World {
 /// Returns the rule about eligible replicas and tombstones that a change of a partition breaks.
 pub(super) fn wrong_safety(
     before: &Image,
-    (topic, number): (&TopicImage, i32),
+    topic: &TopicImage,
+    number: i32,
     now: &PartitionImage,
     operation: &Operation,
 ) -> Option<&'static str> {

@@ -46,7 +46,8 @@ impl World {
         };
         let high_watermark = replica.high_watermark().0;
         if high_watermark < log.start() || high_watermark > log.end() {
-            let (start, end) = (log.start(), log.end());
+            let start = log.start();
+            let end = log.end();
             return Err(format!(
                 "high watermark {high_watermark} of node {node}, log {start}..{end}"
             ));
@@ -87,7 +88,7 @@ impl World {
         let Node { is_up: true, replica, waits, .. } = &mut nodes[node] else { return Ok(()) };
         let mut wrong = None;
         waits.retain(|(end, epoch, value)| {
-            match is_committed((*end, *epoch), replica.high_watermark(), replica.epoch()) {
+            match is_committed(*end, *epoch, replica.high_watermark(), replica.epoch()) {
                 Some(true) => {
                     let at = usize::try_from(end.0 - 1).unwrap();
                     if committed.get(at) != Some(value) {

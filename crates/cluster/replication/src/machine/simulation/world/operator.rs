@@ -42,7 +42,10 @@ impl World {
             (0..self.nodes.len()).filter(|it| *it != node).for_each(|it| self.controller.fence(it));
         }
         let it = &mut self.nodes[node];
-        (it.log, it.saved, it.is_log_lost, it.was_log_lost) = (copy, saved, !self.may_fork, true);
+        it.log = copy;
+        it.saved = saved;
+        it.is_log_lost = !self.may_fork;
+        it.was_log_lost = true;
         if self.pick(2) == 0 { self.restart(node) } else { Ok(()) }
     }
 
@@ -58,7 +61,8 @@ impl World {
 
     /// Removes tombstones as far as the metadata allows. A leader then tells what it has compacted.
     pub(super) fn compact(&mut self, node: usize) {
-        let (image, newest) = (&self.controller.now().image, self.controller.versions.len() - 1);
+        let image = &self.controller.now().image;
+        let newest = self.controller.versions.len() - 1;
         let Node { is_up: true, replica, log, version, .. } = &mut self.nodes[node] else { return };
         if *version == newest && image.is_whole() {
             log.compacted = log.compacted.max(image.safety.settled().0.min(log.end()));

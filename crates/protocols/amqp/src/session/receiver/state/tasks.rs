@@ -85,7 +85,9 @@ impl State {
         if update.cancels
             || (update.drains && (tap.is_draining || tap.is_parked) && !lane.wants_drain)
         {
-            (lane.last, lane.ready, lane.wants_drain) = (Some(sent), ready, false);
+            lane.last = Some(sent);
+            lane.ready = ready;
+            lane.wants_drain = false;
         } else if update.drains {
             lane.limit = u64::MAX;
         }

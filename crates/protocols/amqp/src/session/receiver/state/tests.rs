@@ -3,7 +3,8 @@
 use super::*;
 
 fn subscribed(allowance: Allowance) -> (State, (Subscription, usize)) {
-    let (mut state, mut tap) = (State::default(), Tap::new(None, Terms::default(), allowance));
+    let mut state = State::default();
+    let mut tap = Tap::new(None, Terms::default(), allowance);
     tap.lanes.push(Lane::default());
     let place = (state.add(tap), 0);
     state.attached(place);
