@@ -83,6 +83,7 @@ impl Floor {
         listener.set_nonblocking(true)?;
         let poller = Poller::new()?;
         poller.add(&listener, LISTENER)?;
+
         let store = Store::new(options, listener.local_addr()?)?;
         Ok(Floor {
             listener,
@@ -139,6 +140,7 @@ impl Floor {
             // Round the time up, so that the timer is not reset at every wake-up.
             let until = until.next_multiple_of(1_000_000);
             self.poller.wait(Some(until), now, &mut ready)?;
+
             for event in &ready {
                 if event.token == LISTENER {
                     self.accept()?;
@@ -148,6 +150,7 @@ impl Floor {
                     self.close(event.token);
                 }
             }
+
             self.commit(&ready)?;
             self.wake()?;
         }
@@ -176,6 +179,7 @@ impl Floor {
             };
             stream.set_nonblocking(true)?;
             stream.set_nodelay(true)?;
+
             let token = self.next_token;
             self.next_token += 1;
             self.poller.add(&stream, token)?;
@@ -228,6 +232,7 @@ impl Floor {
             if let Some(copies) = copies {
                 copies.add(request);
             }
+
             match store.answer(request, &mut connection.output) {
                 Some(Answer::Done) => {}
                 Some(Answer::Park(fetch)) => {
@@ -253,6 +258,7 @@ impl Floor {
         if self.parked.is_empty() {
             return Ok(());
         }
+
         let now = clock::now();
         let mut lost = Vec::new();
         for token in std::mem::take(&mut self.parked) {
@@ -263,6 +269,7 @@ impl Floor {
                 self.parked.push(token);
                 continue;
             }
+
             self.store.finish(&fetch, &mut connection.output);
             if !Self::answer(token, connection, &mut self.store, &mut self.copies, &mut self.parked)
                 || connection.flush(token, &self.poller).is_err()
@@ -270,6 +277,7 @@ impl Floor {
                 lost.push(token);
             }
         }
+
         for token in lost {
             self.close(token);
         }

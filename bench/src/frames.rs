@@ -169,6 +169,7 @@ impl FetchFrame {
             }],
             ..FetchRequest::default()
         };
+
         let bytes = encode(&request, FETCH, 0)?.to_vec();
         // The partitions are followed by the forgotten topics (none) and the rack (empty).
         let tail = 4 + 2;
@@ -236,6 +237,7 @@ mod tests {
         let mut fetch = FetchFrame::new("bench", &[3, 1, 8], limits).unwrap();
         fetch.set_offset(0, 111);
         fetch.set_offset(2, i64::MAX);
+
         let mut bytes = Bytes::from(fetch.frame().pieces().0[4..].to_vec());
         frame::decode_request_header(&mut bytes).unwrap();
         let read = FetchRequest::decode_exact(bytes, FETCH).unwrap();

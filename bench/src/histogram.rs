@@ -174,6 +174,7 @@ impl<'de> Deserialize<'de> for Histogram {
         for (greatest, count) in written.buckets {
             histogram.record_many(greatest, count);
         }
+
         if histogram.count > 0 {
             histogram.min = written.min;
             histogram.max = written.max;
@@ -216,6 +217,7 @@ mod tests {
         for micros in 1..=1000 {
             histogram.record(micros * 1000);
         }
+
         for (share, expected) in
             [(0.5, 500_000), (0.99, 990_000), (0.999, 999_000), (1.0, 1_000_000)]
         {

@@ -93,6 +93,7 @@ impl Input {
             self.start = 0;
             self.end = 0;
         }
+
         let needed = self.frame_len()?.unwrap_or(0);
         let short = needed.saturating_sub(self.buffer.len() - self.start);
         if short > 0 || self.end == self.buffer.len() {
@@ -139,6 +140,7 @@ mod tests {
             bytes.extend_from_slice(&i32::try_from(frame.len()).unwrap().to_be_bytes());
             bytes.extend_from_slice(frame);
         }
+
         for step in [1, 2, 3, 7, 64, 1000] {
             let mut input = Input::new(64);
             let mut drip = Drip { bytes: &bytes, step };

@@ -41,6 +41,7 @@ impl Control {
             ..MetadataRequest::default()
         };
         let response = self.exchange(&request, METADATA)?;
+
         let mut addresses = BTreeMap::new();
         for node in &response.brokers {
             let address = u16::try_from(node.port)
@@ -48,6 +49,7 @@ impl Control {
                 .and_then(|port| (node.host.as_str(), port).to_socket_addrs().ok()?.next());
             addresses.extend(address.map(|address| (node.node_id, address)));
         }
+
         let mut found = BTreeMap::new();
         for described in &response.topics {
             check_code(described.error_code, || format!("metadata of {topic}"))?;
@@ -59,6 +61,7 @@ impl Control {
                 }
             }
         }
+
         (0..partitions.cast_signed())
             .map(|index| {
                 found.get(&index).copied().ok_or_else(|| {

@@ -178,6 +178,7 @@ impl fmt::Display for Outcome {
             "requests     {} in {:.2} s, {:.0}/s",
             self.requests, self.seconds, self.achieved_rate
         )?;
+
         if let Some(target) = self.target_rate {
             writeln!(
                 f,
@@ -185,6 +186,7 @@ impl fmt::Display for Outcome {
                 self.generator.lag_us_max
             )?;
         }
+
         if self.batches > 0 {
             writeln!(
                 f,
@@ -194,6 +196,7 @@ impl fmt::Display for Outcome {
                 per_second(self.bytes) / 1e6
             )?;
         }
+
         if self.fetched_bytes > 0 {
             writeln!(f, "consumed     {:.1} MB/s", per_second(self.fetched_bytes) / 1e6)?;
         }
@@ -206,12 +209,14 @@ impl fmt::Display for Outcome {
         if let Some(latency) = &self.end_to_end {
             writeln!(f, "end to end   {latency}")?;
         }
+
         writeln!(
             f,
             "generator    {:.0} % of a core, {:.2} µs a request",
             self.generator.busy_share * 100.0,
             self.generator.cpu_seconds * 1e6 / self.requests.max(1) as f64
         )?;
+
         if let Some(verified) = self.verified {
             writeln!(
                 f,
@@ -219,9 +224,11 @@ impl fmt::Display for Outcome {
                 verified.records, verified.batches_read_back
             )?;
         }
+
         for (code, count) in &self.errors {
             writeln!(f, "error        {code} x {count}")?;
         }
+
         for remark in &self.remarks {
             writeln!(f, "remark       {remark}")?;
         }

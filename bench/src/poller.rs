@@ -75,11 +75,13 @@ impl Poller {
                 None
             }
         };
+
         self.events.clear();
         match epoll::wait(&self.epoll, spare_capacity(&mut self.events), timeout) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
+
         let mut rang = false;
         for event in &self.events {
             let flags = event.flags;
@@ -96,6 +98,7 @@ impl Poller {
                 Err(_) => {}
             }
         }
+
         if rang {
             // Reading the timer silences it until it is armed again.
             let mut expirations = [0_u8; 8];
@@ -109,6 +112,7 @@ impl Poller {
         if self.armed == until {
             return Ok(());
         }
+
         let zero = Timespec { tv_sec: 0, tv_nsec: 0 };
         let at = until.unwrap_or(0);
         let it_value = Timespec {

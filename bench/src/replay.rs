@@ -170,15 +170,18 @@ fn finish(
         reasons.push(format!("{count} responses with {name}"));
         outcome.errors.insert(name, *count);
     }
+
     if outcome.requests == 0 && !matches!(workload.mode, Mode::Idle) {
         reasons.push("no requests were answered in the measured time".to_owned());
     }
+
     if let Some((leaders, before)) = produced.filter(|_| workload.verify && reasons.is_empty()) {
         match verify(workload, &tally, leaders, before) {
             Ok(verified) => outcome.verified = Some(verified),
             Err(error) => reasons.push(error.to_string()),
         }
     }
+
     if reasons.is_empty() {
         Ok(outcome)
     } else {
@@ -205,6 +208,7 @@ fn verify(
         }
         verified.records += rose;
     }
+
     let starts = leaders.log_starts()?;
     let batch_records = i64::from(workload.batch.records);
     let step = after.len().div_ceil(SAMPLES).max(1);
@@ -246,6 +250,7 @@ impl<'a> Engine<'a> {
             poller.add(link.stream(), token).map_err(io("epoll"))?;
             links.push(link);
         }
+
         let context = Context {
             links,
             tally: Tally::new(workload.partitions),
@@ -268,6 +273,7 @@ impl<'a> Engine<'a> {
             if phases.step(now, &load, &mut self.context, mark)? {
                 break;
             }
+
             load.tick(now, &mut self.context)?;
             self.flush()?;
             now = clock::now();
@@ -276,6 +282,7 @@ impl<'a> Engine<'a> {
                 .flatten()
                 .min();
             self.poller.wait(until, now, &mut ready).map_err(io("epoll"))?;
+
             for event in &ready {
                 if event.writable {
                     self.context.unsent.push(event.token);
@@ -288,6 +295,7 @@ impl<'a> Engine<'a> {
                 }
             }
         }
+
         let outcome = phases.outcome(self.workload, &self.context.tally);
         Ok((outcome, self.context.tally))
     }
@@ -435,6 +443,7 @@ impl Phases {
                 .target_rate
                 .is_some_and(|target| achieved_rate < ACHIEVED_SHARE_MIN * target),
         };
+
         let mut remarks = Vec::new();
         if generator.was_limit {
             remarks.push(format!(
@@ -442,12 +451,14 @@ impl Phases {
                 busy_share * 100.0
             ));
         }
+
         if generator.saturated {
             remarks.push(format!(
                 "the broker was saturated: it achieved {achieved_rate:.0} of {:.0} requests per second",
                 self.target_rate.unwrap_or(0.0)
             ));
         }
+
         Outcome {
             workload: workload.clone(),
             seconds,

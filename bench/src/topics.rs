@@ -81,6 +81,7 @@ impl Control {
                 value: Some(value.into()),
             })
             .collect();
+
         let request = CreateTopicsRequest {
             topics: vec![CreatableTopic {
                 name: name.into(),
@@ -92,6 +93,7 @@ impl Control {
             }],
             ..CreateTopicsRequest::default()
         };
+
         let response = self.exchange(&request, CREATE_TOPICS)?;
         for topic in &response.topics {
             let why = topic.error_message.as_deref().unwrap_or_default();
@@ -174,6 +176,7 @@ impl Control {
             }],
             ..ListOffsetsRequest::default()
         };
+
         let response = self.exchange(&request, LIST_OFFSETS)?;
         let mut found = HashMap::new();
         for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
@@ -181,6 +184,7 @@ impl Control {
             check_code(partition.error_code, || format!("offsets of {topic}-{index}"))?;
             found.insert(index, partition.offset);
         }
+
         partitions
             .iter()
             .map(|partition| found.get(&partition.cast_signed()).copied())
@@ -215,6 +219,7 @@ impl Control {
             }],
             ..FetchRequest::default()
         };
+
         let place = || format!("reading back {topic}-{partition} from {offset}");
         let response = self.exchange(&request, FETCH)?;
         check_code(response.error_code, place)?;
@@ -230,6 +235,7 @@ impl Control {
                 count += 1;
             }
         }
+
         if count == 0 {
             return Err(BenchError::Protocol(format!("{}: no batches were returned", place())));
         }
@@ -247,6 +253,7 @@ impl Control {
         let bytes = encode(request, version, self.correlation_id)?;
         let doing = |source| BenchError::Io { doing: format!("{api} request"), source };
         self.stream.write_all(&bytes).map_err(doing)?;
+
         let mut len = [0; 4];
         self.stream.read_exact(&mut len).map_err(doing)?;
         let len = frame::peek_frame_len(&len, REPLY_LEN_MAX)
@@ -254,6 +261,7 @@ impl Control {
             .unwrap_or(0);
         let mut reply = vec![0; len];
         self.stream.read_exact(&mut reply).map_err(doing)?;
+
         let (correlation_id, response) =
             frame::decode_response::<R::Response>(Bytes::from(reply), version)
                 .map_err(|error| BenchError::Protocol(format!("{api} response: {error}")))?;

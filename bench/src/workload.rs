@@ -166,6 +166,7 @@ impl Workload {
         if self.batch.records == 0 {
             return wrong("a batch needs at least one record");
         }
+
         let batch_bytes = u64::from(self.batch.records) * (u64::from(self.batch.value_bytes) + 16);
         if batch_bytes > 100 << 20 {
             return wrong("a batch must not exceed 100 MiB");
@@ -179,6 +180,7 @@ impl Workload {
         if !(self.warm_up_seconds.is_finite() && self.warm_up_seconds >= 0.0) {
             return wrong("the warm-up cannot be negative");
         }
+
         match self.mode {
             Mode::Produce { arrivals, partitions_per_request } => {
                 if partitions_per_request == 0 || partitions_per_request > self.partitions {

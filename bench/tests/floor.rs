@@ -31,6 +31,7 @@ impl Running {
             dir: dir.clone(),
             file_bytes_max: 4 << 20,
         };
+
         // The floor server is bound in its own thread, because the epoll buffer cannot be sent
         // between threads.
         let (tell, told) = std::sync::mpsc::channel();
@@ -123,6 +124,7 @@ fn a_floor_with_a_follower_passes_its_requests_on() {
     let workload = Workload { lists_answers: true, ..short(closed(2)) };
     let outcome = good(&workload, &floor);
     assert_eq!(outcome.answers.len() as u64, outcome.latency.count);
+
     let copy = std::fs::read(floor.dir.join("follower/synced")).unwrap();
     assert!(
         copy[..1 << 20].windows(5).filter(|it| it == b"bench").count() > 8,

@@ -137,6 +137,7 @@ fn check_091(data: &[u8]) {
         assert!(Iterator::eq(table.collect::<TableBuilder>().table(), table));
         assert!(Table::parse(&table.normalized()).is_ok());
     }
+
     if let Ok(properties) = Properties::parse(data) {
         assert_eq!(properties.encode(), data);
         headers::put_properties(&mut stomp::codec::Writer::new(&mut Output(Vec::new()), stomp::codec::Version::V12, "MESSAGE"), &properties);
@@ -162,11 +163,13 @@ fn check_stomp(data: &[u8]) {
     let mut cutter = stomp::codec::Cutter::default();
     let in_pieces = (0..=data.len()).find_map(|len| cutter.frame_len(&data[..len], 1_000).transpose());
     assert_eq!(whole, in_pieces.and_then(Result::ok));
+
     let Some(Ok(frame)) = whole.map(|len| stomp::codec::Frame::parse(&data[..len], stomp::codec::Version::V12)) else { return };
     let _ = headers::arguments_of(&frame);
     if let Ok(encoded) = headers::properties_of(&frame, None) {
         assert!(Properties::parse(&encoded).is_ok());
     }
+
     let mut output = Output(Vec::new());
     let mut writer = stomp::codec::Writer::new(&mut output, stomp::codec::Version::V12, "MESSAGE");
     frame.headers.iter().for_each(|(name, value)| _ = writer.header(name, value));

@@ -17,6 +17,7 @@ fn check(data: &[u8]) {
     let same = tolerant.by_ref().map_while(Result::ok).count();
     assert_eq!(whole.len(), same, "tolerance changes what is whole");
     assert_eq!(strict.position(), tolerant.position());
+
     for batch in &whole {
         batch.check_crc().expect("it was mended");
         one(batch);
@@ -28,12 +29,14 @@ fn one(batch: &Batch<'_>) {
     assert_eq!(BatchHeader::parse(&header.to_bytes()), Ok(header));
     let Ok(section) = batch.uncompressed_records(CAP) else { return };
     assert!(header.codec() == Codec::None || section.len() <= CAP);
+
     let mut walk = batch.records(&section);
     let records: Vec<Record<'_>> = walk.by_ref().map_while(Result::ok).collect();
     let complete =
         i32::try_from(records.len()) == Ok(header.record_count) && walk.rest().is_empty();
     let checked = check_records(&section, &header);
     assert!(checked.is_err() || complete, "checked, and yet not to be walked");
+
     for codec in Codec::ALL {
         let anew = recompress_section(batch, codec, None, &section).expect("small enough");
         let anew = Batch::parse(&anew).expect("we wrote it");
@@ -42,9 +45,11 @@ fn one(batch: &Batch<'_>) {
         let back = anew.uncompressed_records(section.len()).expect("it takes what it took");
         assert_eq!(back, section, "{codec}");
     }
+
     if checked.is_ok() && !records.is_empty() {
         rebuild(&header, &records);
     }
+
     for record in &records {
         for (key, value) in record.headers {
             std::hint::black_box((key, value));
@@ -62,6 +67,7 @@ fn rebuild(header: &BatchHeader, records: &[Record<'_>]) {
     for record in records {
         builder.push_record(record.timestamp(header), record);
     }
+
     let built = builder.build().expect("small enough");
     let batch = Batch::parse(&built).expect("we wrote it");
     let section = batch.uncompressed_records(CAP).expect("not compressed");

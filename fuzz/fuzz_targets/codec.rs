@@ -20,9 +20,11 @@ fn check(data: &[u8]) {
         Ok(plain) => assert!(plain.len() <= cap),
         Err(error) => assert!(!error.to_string().is_empty()),
     }
+
     let packed = compress(codec, None, data).expect("any bytes can be compressed");
     let plain = decompress(codec, &packed, data.len()).expect("within the cap");
     assert_eq!(plain, data);
+
     if let Some(less) = data.len().checked_sub(1) {
         let refused = decompress(codec, &packed, less);
         assert!(matches!(refused, Err(CodecError::TooLarge { .. })), "{codec}: {refused:?}");

@@ -12,6 +12,7 @@ fn check(data: &[u8]) {
     for error in settings.add_file("walser.conf", format, rest) {
         assert!(!error.to_string().is_empty());
     }
+
     for key in BROKER_KEYS {
         for setting in settings.explicit(key.name) {
             let mut again = Settings::new();
@@ -20,6 +21,7 @@ fn check(data: &[u8]) {
             assert_eq!(again.explicit(key.name)[0].value, setting.value, "{}", key.name);
         }
     }
+
     match BrokerConfig::from_settings(settings) {
         Ok(config) => {
             assert!(!config.describe_broker().is_empty());

@@ -15,6 +15,7 @@ fn check(data: &[u8]) {
         let once = subscription.to_payload(version).expect("it was decoded in this version");
         assert_eq!(ConsumerProtocolSubscription::from_payload(once), Ok(subscription));
     }
+
     if let Ok(assignment) = ConsumerProtocolAssignment::from_payload(payload) {
         let once = assignment.to_payload(version).expect("it was decoded in this version");
         assert_eq!(ConsumerProtocolAssignment::from_payload(once), Ok(assignment));

@@ -30,6 +30,7 @@ fn check(data: &[u8]) {
     let (first, second) = rest.split_at(usize::from(cut).min(rest.len()));
     let (frames, end) = take_all(&[rest]);
     assert_eq!(take_all(&[first, second]), (frames.clone(), end.clone()));
+
     for frame in frames {
         assert!(frame.len() <= LIMIT);
         let mut message = frame.clone();
@@ -44,6 +45,7 @@ fn check(data: &[u8]) {
                 assert!(!error.to_string().is_empty());
             }
         }
+
         for (key, version) in [(wire::ApiKey::Fetch, 4), (wire::ApiKey::Fetch, 12)] {
             let mut message = frame.clone();
             let decoded = frame::decode_response_header(&mut message, key, version).ok();

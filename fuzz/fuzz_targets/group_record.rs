@@ -21,6 +21,7 @@ fn check(data: &[u8]) {
             let once = group.encode();
             assert_eq!(GroupMetadata::decode(&once), Ok(group));
         }
+
         match schema::decode_key(key) {
             Ok(Key::Offset(key)) => {
                 let once = schema::offset_key(&key.group, &key.topic, key.partition);
@@ -34,6 +35,7 @@ fn check(data: &[u8]) {
         }
         shard.replay(key, (!value.is_empty()).then_some(value), None);
     }
+
     let _ = shard.loaded(std::time::Duration::ZERO);
     let _ = shard.tick(std::time::Duration::from_secs(3600), Timestamp(3_600_000));
     let _ = (shard.group_count(), shard.offset_count());
@@ -48,12 +50,14 @@ fn seeds() -> Vec<Vec<u8>> {
         expire_timestamp: None,
         topic_id: Some([1; 16]),
     };
+
     let expiring = CommittedOffset {
         leader_epoch: LeaderEpoch::NONE,
         expire_timestamp: Some(Timestamp(2_000)),
         topic_id: None,
         ..offset.clone()
     };
+
     let group = GroupMetadata {
         protocol_type: "consumer".to_owned(),
         generation: 4,
@@ -71,11 +75,13 @@ fn seeds() -> Vec<Vec<u8>> {
             assignment: [1_u8; 4][..].into(),
         }],
     };
+
     let mut seed = Vec::new();
     walser_fuzz::put_part(&mut seed, &schema::offset_key("g", "t", 0));
     walser_fuzz::put_part(&mut seed, &schema::encode_offset(&offset));
     walser_fuzz::put_part(&mut seed, &schema::offset_key("g", "t", 1));
     walser_fuzz::put_part(&mut seed, &schema::encode_offset(&expiring));
+
     let mut groups = Vec::new();
     walser_fuzz::put_part(&mut groups, &schema::group_key("g"));
     walser_fuzz::put_part(&mut groups, &group.encode());

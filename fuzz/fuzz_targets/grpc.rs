@@ -46,9 +46,11 @@ let mut scanner = Scanner::new();
     Scanner::new().scan(&mut whole);
     pieces.chunks_mut(1 + data.len() % 7).for_each(|piece| scanner.scan(piece));
     assert_eq!(whole, pieces);
+
     if let Some(count) = count_messages(data, FIELDS_MAX) {
         assert!(survives::<SendRequest>(data).is_none_or(|it| it.messages.len() <= count));
     }
+
     macro_rules! all {
         ($($request:ty),*) => { $(survives::<$request>(data);)* };
     }

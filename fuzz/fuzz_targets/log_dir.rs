@@ -51,6 +51,7 @@ fn check(data: &[u8]) {
     dir.open_log("t", 0, TOPIC, config()).expect("a new log");
     dir.close().expect("an empty log is closed");
     drop(dir);
+
     let disk: &dyn Disk = &*env.disk;
     for name in FILES {
         let mut content = walser_fuzz::part(&mut data).to_vec();
@@ -61,15 +62,18 @@ fn check(data: &[u8]) {
         if name.ends_with(".log") && flags & MENDED != 0 {
             walser_fuzz::mend_batches(&mut content);
         }
+
         let path = directory.join(name);
         disk.replace(&path, &content).expect("the simulated disk is never full");
         if let Ok(entries) = dump::open(disk, &path) {
             assert!(entries.take(content.len() + 2).count() <= content.len() + 1);
         }
     }
+
     if flags & CLEAN != 0 {
         claim_rest(disk, directory);
     }
+
     let Ok(dir) = LogDir::open(&env, directory, 1) else { return };
     let log = match dir.open_log("t", 0, TOPIC, config()) {
         Ok(log) => log,
@@ -78,6 +82,7 @@ fn check(data: &[u8]) {
             return;
         }
     };
+
     read(&log);
     let value = walser_fuzz::sample_batch(Codec::None, 0);
     let _ = log.append_as_leader(&value, LeaderEpoch(i32::MAX - 1), Origin::Client);
@@ -86,11 +91,13 @@ fn check(data: &[u8]) {
 let end = log.log_end();
     let fenced = log.fenced().is_some();
     drop(log);
+
     let closed = dir.close();
     drop(dir);
     if fenced || closed.is_err() {
         return;
     }
+
     let dir = LogDir::open(&env, directory, 1).expect("it was open before");
     let log = dir.open_log("t", 0, TOPIC, config()).expect("it was open before");
     assert_eq!((log.log_start(), log.log_end()), (start, end), "closed in order and opened again");
@@ -115,6 +122,7 @@ fn read(log: &Log) {
     let end = log.log_end();
     let mut at = log.log_start();
     assert!(at <= end);
+
     while at < end {
         let Ok(slice) = log.read(at, Offset::MAX, 4096, true) else { break };
         let Ok(bytes) = slice.load() else { break };
@@ -124,6 +132,7 @@ fn read(log: &Log) {
         }
         at = slice.next;
     }
+
     let _ = log.offset_for_time(Timestamp(1_500), Offset::MAX);
     let _ = log.max_timestamp(Offset::MAX);
     let _ = log.end_of_epoch(LeaderEpoch(3));
@@ -135,6 +144,7 @@ fn seeds() -> Vec<Vec<u8>> {
     records.extend(walser_fuzz::sample_batch(Codec::Zstd, 2));
     let mut index = 3_u32.to_be_bytes().to_vec();
     index.extend(105_u32.to_be_bytes());
+
     let mut times = 2_000_u64.to_be_bytes().to_vec();
     times.extend(1_u32.to_be_bytes());
     let parts: [&[u8]; 9] = [
@@ -148,6 +158,7 @@ fn seeds() -> Vec<Vec<u8>> {
         b"",
         b"",
     ];
+
     let mut seeds = Vec::new();
     for flags in [MENDED, MENDED | CLEAN] {
         let mut seed = vec![flags];

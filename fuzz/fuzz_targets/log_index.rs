@@ -23,6 +23,7 @@ fn seeds() -> Vec<Vec<u8>> {
         times.extend((u64::from(number) * 1_000).to_be_bytes());
         times.extend((number * 10).to_be_bytes());
     }
+
     let mut seed = (1_u32 << 20).to_be_bytes().to_vec();
     walser_fuzz::put_part(&mut seed, &offsets);
     seed.extend(times);

@@ -67,6 +67,7 @@ fn seeds() -> Vec<Vec<u8>> {
     forget.extend(TOPIC.as_bytes());
     forget.extend(0_i32.to_be_bytes());
     forget.extend(i64::MAX.to_be_bytes());
+
     let batch = walser_fuzz::sample_batch(Codec::None, 0);
     [[body(&batch), Vec::new(), Vec::new()], [body(&batch), forget, body(&batch)]]
         .map(|bodies| {

@@ -31,6 +31,7 @@ fn check(data: &[u8]) {
     if is_mended % 2 == 1 {
         mend(&mut bytes);
     }
+
     let disk = Sim::new(1).env().disk;
     disk.create_dir_all(Path::new("/d")).expect("a new directory");
     let paths = ["/d/a.keys", "/d/b.keys", "/d/c.keys"].map(Path::new);
@@ -38,6 +39,7 @@ fn check(data: &[u8]) {
         paths.map(|path| disk.open(path, OpenMode::Create).expect("the directory is there"));
     given.write_all_at(&[IoSlice::new(&bytes)], 0).expect("the simulated disk is never full");
     assert_eq!(dump::open(&*disk, paths[0]).expect("it is there").count(), 1);
+
     let limit = 16 * data.len() + (64 << 10);
     if walser_fuzz::within(limit, || reread::keys(&*given, &*first)).is_some() {
         reread::keys(&*first, &*second).expect("what the log writes is valid");
@@ -58,6 +60,7 @@ let value = vec![0; 70_000 / count as usize];
         for number in 0..count {
             batch.push(Timestamp(1), Some(&number.to_be_bytes()), Some(&value), &[]);
         }
+
         let batch = batch.build().expect("a valid batch");
         log.append_as_leader(&batch, LeaderEpoch(0), Origin::Client).expect("the log takes it");
         log.index_keys(&FullSpeed).expect("the simulated disk works");

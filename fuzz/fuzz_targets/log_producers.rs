@@ -23,6 +23,7 @@ fn check(data: &[u8]) {
     let once = producers.encode();
     let again = Producers::decode(&once, 0).expect("we wrote it");
     assert_eq!(again.encode(), once);
+
     for producer in producers.entries() {
         let batches = producers.batches_of(producer.producer_id);
         assert!(batches.map(|batch| batch.first_offset()).count() <= 5);
@@ -40,6 +41,7 @@ fn seeds() -> Vec<Vec<u8>> {
     body.extend(1_000_i64.to_be_bytes()); // timestamp
     body.extend((-1_i32).to_be_bytes()); // coordinator epoch
     body.extend((-1_i64).to_be_bytes()); // start of the transaction
+
     let mut seed = vec![0, 1, 0, 0, 0, 0];
     seed.extend(&body);
     let mut with_earlier = seed.clone();

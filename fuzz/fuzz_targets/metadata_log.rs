@@ -20,6 +20,7 @@ fn check(data: &[u8]) {
         segment.extend(crc32c_parts(&[&len, body]).to_be_bytes());
         segment.extend(body);
     }
+
     if let Ok(once) = round_trip::segment(&segment) {
         assert_eq!(round_trip::segment(&once).as_ref(), Ok(&once));
     }

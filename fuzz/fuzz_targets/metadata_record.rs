@@ -18,6 +18,7 @@ fn check(data: &[u8]) {
         assert_eq!(MetadataRecord::decode(&once), Ok(record.clone()));
         records.push(record);
     }
+
     let Ok((image, _)) = Image::default().try_apply(&records) else { return };
     let written = image.to_records();
     let (again, _) = Image::default().try_apply(&written).expect("it is an image");
@@ -46,6 +47,7 @@ fn seeds() -> Vec<Vec<u8>> {
         },
         MetadataRecord::ProducerIds { next: 1_000 },
     ];
+
     let mut seed = Vec::new();
     for record in records {
         let mut bytes = Vec::new();

@@ -60,6 +60,7 @@ fn check(data: &[u8]) {
     if let Some(will) = codec::connect(&frame).ok().and_then(|it| it.will) {
         assert!(names::is_name(&will.message.name) && will.message.qos <= 2);
     }
+
     for version in [Version::V31, Version::V311, Version::V5] {
         match codec::packet(&frame, version) {
             Ok(Packet::Publish(it)) if !it.message.name.is_empty() => survives(&it.message, version),

@@ -25,10 +25,12 @@ fn check(data: &[u8]) {
         assert_eq!(frame::decode(out.into()).expect("its own frame").fields.get("name"), Some(value));
         assert!(wire::properties(value).all(|(name, value)| !name.contains(['\u{1}', '\u{2}']) && !value.contains('\u{2}')));
     }
+
     let mut rest = &*request.body;
     while let Some(draft) = wire::next_draft(&mut rest) {
         assert!(draft.body.len() < request.body.len());
     }
+
     if let Some(flag) = request.fields.get("f").and_then(|it| it.parse().ok()) {
         assert!(wire::unpack(&request.body, flag, BODY_BYTES_MAX).is_none_or(|it| it.len() <= BODY_BYTES_MAX));
     }

@@ -15,6 +15,7 @@ fn check(data: &[u8]) {
     if frame::decode_response_header(&mut message, key, version).is_err() {
         return;
     }
+
     macro_rules! each {
         ($($module:ident, $api:ident, $request:ident, $response:ident;)*) => {
             #[allow(unreachable_patterns, reason = "until every API has its structs")]

@@ -22,6 +22,7 @@ fn check(mut data: &[u8]) {
     let Ok(schema) = parse(&text) else { return };
     let stored = parse(&schema.text()).expect("the stored text parses");
     assert_eq!((stored.text(), stored.identity()), (schema.text(), schema.identity()));
+
     parse(&schema.normalized()).expect("the normalized text parses");
     if let Ok(breaks) = schema.breaks(&stored, &mut Budget::default()) {
         // A field whose alias names its neighbour is the one thing that Avro cannot read from itself.
@@ -31,12 +32,14 @@ fn check(mut data: &[u8]) {
         _ = schema.breaks(&version, &mut Budget::default());
         _ = version.breaks(&schema, &mut Budget::default());
     }
+
     if let Ok(row) = within(DECODED_BYTES_MAX, || schema.row(data)) {
         assert_eq!(
             row.len(),
             schema.columns(schema.table_of(data).expect("a row has a table")).len()
         );
     }
+
     let decoded = within(DECODED_BYTES_MAX, || schema.decode(data));
     for value in decoded.into_iter().chain(serde_json::from_slice(data)) {
         _ = schema.encode(&value, None);

@@ -10,10 +10,12 @@ fn check(data: &[u8]) {
     let parsed = lines.next().and_then(|it| serde_json::from_str::<Definition>(it).ok());
     let Some(definition) = parsed.and_then(|it| it.complete().ok()) else { return };
     assert_eq!(definition.clone().complete().as_ref(), Ok(&definition));
+
     let data = definition.fields.iter().zip(lines).map(|(field, value)| (field.name.clone(), value.to_owned()));
     let Ok(values) = definition.values_of(data.collect()) else { return };
     let shown = definition.render(&values);
     assert!(!shown.title.contains(char::is_control) && !shown.text.contains(|it: char| it.is_control() && it != '\n'));
+
     for (field, value) in definition.fields.iter().zip(&values) {
         let is_long = matches!(field.kind, Some(templates::FieldType::Text | templates::FieldType::Enum));
         assert!(is_long || value.chars().count() <= 64, "{field:?}");

@@ -91,6 +91,7 @@ pub fn message<M: Message>(bytes: &Bytes, version: i16) {
     let name = M::NAME;
     let len = bytes.len();
     let mut rest = bytes.clone();
+
     // A growing array exists twice for a moment.
     let decoded = within(2 * budget_of(len), || M::decode(&mut rest, version));
     let message = match decoded {
@@ -101,6 +102,7 @@ pub fn message<M: Message>(bytes: &Bytes, version: i16) {
             return;
         }
     };
+
     let encode = |message: &M| {
         let encoded = message
             .encode(version)
@@ -110,6 +112,7 @@ pub fn message<M: Message>(bytes: &Bytes, version: i16) {
         assert_eq!(measured, bytes.len(), "{name} {version}: measured and written");
         bytes
     };
+
     let once = encode(&message);
     let again = M::decode_exact(once.clone(), version)
         .unwrap_or_else(|error| panic!("{name} {version}: encoded but not decoded: {error}"));

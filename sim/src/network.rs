@@ -233,6 +233,7 @@ async fn copy_after(
             _ = sender.send((Deadline::after(Duration::ZERO), chunk));
         }
     };
+
     let writing = async {
         while let Some((sent, chunk)) = wire.recv().await {
             sleep(latency.saturating_sub(sent.elapsed())).await;

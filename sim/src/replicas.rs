@@ -148,6 +148,7 @@ impl Replica {
                 _ => ensure!(self.is_compacted, "only one of {nodes} has offset {offset}"),
             }
         }
+
         ensure!(self.offsets.end == other.offsets.end, "{nodes} have other high watermarks");
         ensure!(self.last_stable == other.last_stable, "{nodes} have other open transactions");
         ensure!(!self.is_compacted || self.latest == other.latest, "{nodes} have other keys");

@@ -130,6 +130,7 @@ impl World {
                 Err(_) => {}
             }
         }
+
         history::note(goal);
         Ok(())
     }

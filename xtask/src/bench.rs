@@ -26,10 +26,12 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     {
         return crate::python::build_and_run(script, rest, &["--binary"]);
     }
+
     let root = tidy::root()?;
     let has = |name: &str| arguments.iter().any(|argument| argument == name);
     // The guard writes no figures for the report.
     let guard = has("--counts");
+
     // These do not start a broker, and do not need the slower build.
     let talks =
         ["--help", "-h", "--list", "--render", "--device", "--scale"].iter().any(|name| has(name));
@@ -40,10 +42,12 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     if !talks && !given {
         build.args(["--package", "walser"]);
     }
+
     let built = build.current_dir(&root).status().context("cargo cannot be started")?;
     if !built.success() {
         bail!("the benchmark does not build");
     }
+
     let ended = Command::new(root.join("target").join(profile).join("walser-bench-report"))
         .args(arguments)
         .current_dir(&root)

@@ -55,6 +55,7 @@ impl Build {
             println!("    waiting: another checkout builds {name}");
             lock.lock()?;
         }
+
         let source = directory.join("source");
         let target = directory.join("target");
         fs::create_dir_all(&source)?;
@@ -89,10 +90,12 @@ fn mirror(from: &Path, to: &Path) -> Result<()> {
         }
         return Ok(());
     }
+
     if !to.is_dir() {
         remove(to)?;
         fs::create_dir(to).with_context(context)?;
     }
+
     let mut names = Vec::new();
     for entry in fs::read_dir(from).with_context(context)? {
         let name = entry?.file_name();
@@ -101,6 +104,7 @@ fn mirror(from: &Path, to: &Path) -> Result<()> {
             names.push(name);
         }
     }
+
     for entry in fs::read_dir(to).with_context(context)? {
         let entry = entry?;
         if !names.contains(&entry.file_name()) {

@@ -219,6 +219,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
                 for step in [&FIRST[..], &WAITING, &ISOLATED, &COMPUTING].concat() {
                     println!("  {:<13} {}", step.name, step.about);
                 }
+
                 println!("\n  --after-tests  leaves out the tests, which were run already");
                 println!("  --waiting      runs only the checks that may use fixed ports");
                 println!("  --isolated     runs only the checks that need no fixed port");
@@ -228,11 +229,13 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
             other => bail!("unknown argument {other}; --help lists what there is"),
         }
     }
+
     steps::run(&first)?;
     ensure_room()?;
     // Two processes cannot install packages at once.
     let later = [&WAITING[..], &ISOLATED, &COMPUTING].concat();
     packages::install(&later.iter().flat_map(|step| step.needs).copied().collect::<Vec<_>>())?;
+
     let parts = [("--waiting", "0"), ("--isolated", "0"), ("--computing", "19")];
     let broker = tidy::root()?.join("target/debug/walser");
     let parts = parts.into_iter().map(|(part, niceness)| Part::start(part, niceness, &broker));

@@ -49,6 +49,7 @@ pub fn run(arguments: &[String]) -> Result<ExitCode> {
             other => bail!("unknown argument {other}\n\n{HELP}"),
         }
     }
+
     let root = tidy::root()?;
     let dist = Dist::build(&root, &profile, Architecture::own()?)?;
     dist.is_static()?;
@@ -80,6 +81,7 @@ impl Dist {
                 .args(["--profile", profile, "--", "-Ctarget-feature=+crt-static"])
                 .current_dir(root),
         )?;
+
         let built = root.join("target").join(architecture.target().unwrap_or_default());
         let built = built.join(if profile == "dev" { "debug" } else { profile }).join("walser");
         let directory = root.join("target/dist-static");
@@ -87,6 +89,7 @@ impl Dist {
         if directory.exists() {
             std::fs::remove_dir_all(&directory)?;
         }
+
         std::fs::create_dir_all(rootfs.join("var/lib/walser"))?;
         let binary = directory.join("walser");
         // Keeps function names for backtraces, and removes what only a debugger reads.
@@ -126,6 +129,7 @@ impl Dist {
         std::fs::create_dir_all(root.join("etc"))?;
         std::fs::copy(&self.binary, root.join("walser"))?;
         std::fs::write(root.join("etc/hosts"), format!("127.0.0.1 {HOST}\n"))?;
+
         let directory = root.join(data.trim_start_matches('/'));
         done(as_root("chown").arg(&user).arg(&directory))?;
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
@@ -146,6 +150,7 @@ impl Dist {
                 .stdin(Stdio::null());
             command
         };
+
         let mut broker = Broker(walser(&["start"]).stdout(Stdio::null()).spawn()?);
         let start = Instant::now();
         while TcpStream::connect(("127.0.0.1", port)).is_err() {
@@ -157,23 +162,27 @@ impl Dist {
             }
             std::thread::sleep(Duration::from_millis(20));
         }
+
         output(&mut walser(&["topic", "create", "alone"]))?;
         // The broker advertises the name too, so the client resolves it twice.
         let described = output(&mut walser(&["topic", "describe", "alone"]))?;
         if !described.contains("durability") {
             bail!("`topic describe` printed: {described}");
         }
+
         let mut produce = walser(&["topic", "produce", "alone"]);
         let mut produce = produce.stdin(Stdio::piped()).spawn()?;
         produce.stdin.take().context("a pipe")?.write_all(b"one\n")?;
         if !produce.wait()?.success() {
             bail!("`topic produce` failed in an empty root directory");
         }
+
         let consume = ["topic", "consume", "alone", "--from", "start", "--max", "1"];
         let read = output(&mut walser(&consume))?;
         if read != "one\n" {
             bail!("`topic consume` printed: {read:?}");
         }
+
         broker.stop()?;
         println!("dist: serves as user {user} under a host name in an empty root directory");
         Ok(())
@@ -221,6 +230,7 @@ impl Dist {
         if config["Volumes"].get(self.said("VOLUME")?).is_none() {
             bail!("the image has the volumes {}", config["Volumes"]);
         }
+
         let container = output(&mut buildah(&["from", "--pull-never", "walser"]))?;
         let version = ["run", "--isolation=chroot", container.trim(), "--", "/walser", "--version"];
         let version = output(&mut buildah(&version))?;
@@ -230,6 +240,7 @@ impl Dist {
         if owner.trim() != user {
             bail!("the volume belongs to {}, the broker runs as {user}", owner.trim());
         }
+
         println!("dist: the image runs {} as user {user}", version.trim());
         Ok(())
     }
@@ -243,6 +254,7 @@ fn unit(root: &Path) -> Result<()> {
     std::fs::create_dir_all(&directory)?;
     let copy = directory.join("walser.service");
     write(&copy, &unit.replace("/usr/local/bin/walser ", "/bin/true "))?;
+
     let mut verify = Command::new("systemd-analyze");
     let ended = verify.args(["verify", "--man=no"]).arg(&copy).output();
     let ended = ended.context("systemd-analyze is missing (package systemd)")?;
@@ -250,6 +262,7 @@ fn unit(root: &Path) -> Result<()> {
     if !ended.status.success() || said.contains("walser.service") {
         bail!("systemd-analyze verify: {said}");
     }
+
     println!("dist: the systemd unit is valid");
     Ok(())
 }

@@ -112,6 +112,7 @@ pub fn run(arguments: &[String]) -> Result<ExitCode> {
             other => bail!("no target or option {other}\n\n{HELP}"),
         }
     }
+
     if options.targets.is_empty() {
         options.targets = all;
     }
@@ -126,6 +127,7 @@ fn fuzz(options: &Options) -> Result<ExitCode> {
         let status = fuzz.command(target).arg(input).status()?;
         return Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }
+
     let start = Instant::now();
     fuzz.canary()?;
     println!("fuzz {CANARY}: the planted bug was found after {} s", start.elapsed().as_secs());
@@ -147,10 +149,12 @@ fn fuzz(options: &Options) -> Result<ExitCode> {
             });
         }
     });
+
     let failed = failed.into_inner().unwrap_or_else(|lock| lock.into_inner());
     if failed.is_empty() {
         return Ok(ExitCode::SUCCESS);
     }
+
     println!("fuzz: findings in {failed:?}");
     Ok(ExitCode::FAILURE)
 }
@@ -171,6 +175,7 @@ fn targets() -> Result<Vec<String>> {
             targets.push(name.to_owned());
         }
     }
+
     targets.retain(|name| name != CANARY);
     targets.sort();
     Ok(targets)
@@ -189,6 +194,7 @@ impl Fuzz {
         let root = tidy::root()?;
         let host = host()?;
         let build = Build::open("fuzz")?;
+
         // With `--target`, cargo does not use the flags for build scripts and macros.
         let mut cargo = Command::new("cargo");
         cargo.args(["build", "--release", "--quiet", "--target", &host, "--bin", CANARY]);
@@ -199,6 +205,7 @@ impl Fuzz {
         if !build.run("fuzz", cargo.env("CARGO_ENCODED_RUSTFLAGS", FLAGS.join("\u{1f}")))? {
             bail!("the fuzz targets do not build (they need a C++ compiler for libFuzzer)");
         }
+
         // Another checkout may build its own while ours run.
         let fuzz = Fuzz { root: root.join("fuzz"), work: root.join("target/fuzz") };
         let binaries = fuzz.scratch("bin")?;
@@ -255,11 +262,13 @@ impl Fuzz {
                 tail(&String::from_utf8_lossy(&written.stderr))
             );
         }
+
         let found = self.scratch(&format!("found/{target}"))?;
         let corpus = self.root.join("corpus").join(target);
         let artifacts = self.root.join("artifacts").join(target);
         std::fs::create_dir_all(&corpus)?;
         std::fs::create_dir_all(&artifacts)?;
+
         // libFuzzer writes new inputs into the first directory. It replays all three before it tries new ones.
         let ended = self
             .command(target)
@@ -268,6 +277,7 @@ impl Fuzz {
             .arg("-print_final_stats=1")
             .args([&found, &corpus, &seeds])
             .output()?;
+
         let said = String::from_utf8_lossy(&ended.stderr);
         if !ended.status.success() {
             let input =
@@ -278,6 +288,7 @@ impl Fuzz {
             };
             bail!("a finding\n{}\n  to reproduce it: {again}", tail(&said));
         }
+
         let runs = said
             .lines()
             .find_map(|line| line.strip_prefix("stat::number_of_executed_units:"))
@@ -301,15 +312,18 @@ impl Fuzz {
                 std::fs::copy(&path, merged.join(path.file_name().context("a file's name")?))?;
             }
         }
+
         let old = files(&merged)?;
         let ended = self.command(target).arg("-merge=1").args([&merged, found]).output()?;
         if !ended.status.success() {
             bail!("the merge failed:\n{}", tail(&String::from_utf8_lossy(&ended.stderr)));
         }
+
         let mut total: u64 = files(corpus)?.iter().map(|path| len(path)).sum();
         let mut new = files(&merged)?;
         new.retain(|path| !old.contains(path) && len(path) <= KEPT_BYTES_MAX);
         new.sort_by_key(|path| len(path));
+
         let room = KEPT_FILES_MAX.saturating_sub(count(corpus)?);
         let step = new.len().div_ceil(room.max(1)).max(1);
         let mut kept = 0;

@@ -157,6 +157,7 @@ fn forget_package() -> std::io::Result<()> {
             again.env_remove(name);
         }
     }
+
     if again.get_envs().len() == 0 {
         return Ok(());
     }
@@ -168,6 +169,7 @@ fn main() -> ExitCode {
         eprintln!("cargo xtask cannot start itself again: {error}");
         return ExitCode::FAILURE;
     }
+
     let mut arguments = std::env::args().skip(1);
     let Some(name) = arguments.next() else {
         eprint!("{}", list());
@@ -177,10 +179,12 @@ fn main() -> ExitCode {
         print!("{}", list());
         return ExitCode::SUCCESS;
     }
+
     let Some(verb) = VERBS.iter().find(|verb| verb.name == name) else {
         eprint!("no verb {name}\n\n{}", list());
         return ExitCode::from(2);
     };
+
     let rest: Vec<String> = arguments.collect();
     match (verb.run)(&rest) {
         Ok(code) => code,

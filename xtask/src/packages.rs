@@ -36,6 +36,7 @@ pub(crate) fn install(programs: &[&Program]) -> Result<()> {
     if missing.is_empty() {
         return Ok(());
     }
+
     println!("    installing the Debian packages {}", missing.join(", "));
     let by_hand = || format!("install by hand what the packages {} have", missing.join(", "));
     for arguments in [&["update", "-qq"][..], &["install", "-y", "-qq", "--no-install-recommends"]]
@@ -54,6 +55,7 @@ pub(crate) fn install(programs: &[&Program]) -> Result<()> {
                 .with_context(by_hand);
         }
     }
+
     match programs.iter().find(|program| !is_there(program.name)) {
         Some(program) => bail!("{} is still missing", program.name),
         None => Ok(()),

@@ -35,6 +35,7 @@ impl Part {
             .stderr(input)
             .spawn()
             .with_context(|| format!("cannot start `cargo xtask ci {flag}`"))?;
+
         let (keep, lines) = mpsc::channel();
         std::thread::spawn(move || {
             for line in BufReader::new(output).split(b'\n').map_while(Result::ok) {
@@ -58,10 +59,12 @@ impl Part {
             }
             failed.extend((!has_passed).then_some((flag, last)));
         }
+
         for (flag, last) in &failed {
             println!("\n== the last lines of `cargo xtask ci {flag}`");
             last.iter().for_each(|line| println!("{line}"));
         }
+
         let flags = Vec::from_iter(failed.iter().map(|it| it.0));
         ensure!(flags.is_empty(), "failed: {}", flags.join(", "));
         Ok(())

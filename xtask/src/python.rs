@@ -54,12 +54,14 @@ pub(crate) fn build_and_run(
     if !arguments.iter().any(needless) {
         build_broker()?;
     }
+
     let ended = Command::new("python3")
         .arg(root.join(program))
         .args(arguments)
         .current_dir(&root)
         .status()
         .context("cannot start python3; install Python 3.11 or newer")?;
+
     Ok(match ended.code() {
         Some(code) => ExitCode::from(u8::try_from(code).unwrap_or(1)),
         None => ExitCode::FAILURE,

@@ -56,23 +56,27 @@ pub fn run(arguments: &[String]) -> Result<ExitCode> {
             other => bail!("unknown argument {other}\n\n{HELP}"),
         }
     }
+
     let root = &tidy::root()?;
     let changes = git(root, &["status", "--porcelain"])?;
     ensure!(
         may_be_dirty || changes.is_empty(),
         "a release is one commit; commit this, or give --dirty:\n{changes}"
     );
+
     // Before the first build, which takes long.
     architectures.iter().try_for_each(|it| it.prepare())?;
     packages::install(&[&BUILDAH, &DPKG, &PYTHON])?;
     let folder = root.join("target/release-files");
     files::empty(&folder)?;
+
     let time = git(root, &["log", "-1", "--format=%ct"])?;
     for architecture in architectures {
         let dist = Dist::build(root, profile, architecture)?;
         dist.is_static()?;
         Release { root, folder: &folder, dist: &dist, architecture, time: time.trim() }.make()?;
     }
+
     print!("{}", files::write_checksums(&folder)?);
     if checks {
         done(Command::new("python3").arg(root.join("compat/release/run.py")).arg(&folder))?;

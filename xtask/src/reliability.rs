@@ -54,11 +54,13 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
         write(&page, &page::render(&figures)?)?;
         write(&kept, &format!("{}\n", serde_json::to_string_pretty(&figures)?))
     };
+
     let replace = |name: &str, value: Value| {
         let mut figures = before.clone();
         figures[name] = value;
         keep(figures)
     };
+
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [] => keep(measure()?)?,
         ["--collect"] => {
@@ -92,6 +94,7 @@ fn measure() -> Result<Value> {
         // The page must not have figures of an earlier run.
         remove(&directory.join(format!("{name}.json")))?;
     }
+
     for way in crash::WAYS {
         if crash::full(way)? != ExitCode::SUCCESS {
             bail!("cargo xtask crash {way} failed");

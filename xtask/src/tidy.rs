@@ -125,10 +125,12 @@ pub fn check(root: &Path) -> Result<()> {
         }
         complaints.extend(machine_names(file, &text));
     }
+
     let read = |name: &str| {
         std::fs::read_to_string(root.join(name)).with_context(|| format!("{name} is missing"))
     };
     complaints.extend(readme(&read("README.md")?, &read(".ci/run")?));
+
     let sources: Vec<(String, String)> = files
         .iter()
         .filter(|file| file.ends_with(".rs"))
@@ -136,24 +138,29 @@ pub fn check(root: &Path) -> Result<()> {
             std::fs::read_to_string(root.join(file)).ok().map(|text| (file.clone(), text))
         })
         .collect();
+
     for manifest in files.iter().filter(|file| file.ends_with("/Cargo.toml")) {
         complaints.extend(unbuilt_tests(manifest, &read(manifest)?, &sources));
     }
+
     complaints.extend(sharing::check(root)?);
     complaints.extend(parts::check(&sources));
     complaints.extend(ways::check(&read(ways::TABLE)?, &sources));
     complaints.extend(architecture(&read("ARCHITECTURE.md")?, &files, &sources));
     complaints.extend(limits::check(root, &files));
+
     if reliability::page_of(&read("docs/reliability.json")?)? != read("docs/reliability.md")? {
         complaints.push(
             "docs/reliability.md is out of date; `cargo xtask reliability --render` writes it"
                 .to_owned(),
         );
     }
+
     if complaints.is_empty() {
         println!("tidy: {} files are fine", files.len());
         return Ok(());
     }
+
     for complaint in &complaints {
         eprintln!("tidy: {complaint}");
     }
@@ -179,11 +186,13 @@ fn dependencies(root: &Path) -> Result<BTreeMap<String, BTreeSet<String>>> {
     if !output.status.success() {
         bail!("cargo metadata failed: {}", String::from_utf8_lossy(&output.stderr));
     }
+
     let metadata: serde_json::Value = serde_json::from_slice(&output.stdout)?;
     let packages = metadata["packages"].as_array().context("cargo metadata has no packages")?;
     let short = |name: &str| name.strip_prefix("walser-").unwrap_or(name).to_owned();
     let ours: BTreeSet<&str> =
         packages.iter().filter_map(|package| package["name"].as_str()).collect();
+
     let mut found = BTreeMap::new();
     for package in packages {
         let name = package["name"].as_str().context("a package has no name")?;
@@ -271,6 +280,7 @@ fn inline_code(text: &str) -> Vec<String> {
         prose.push_str(if fence || fenced { "" } else { line });
         prose.push('\n');
     }
+
     let names = |paragraph: &str| {
         let code = paragraph.split('`').skip(1).step_by(2);
         code.map(|name| name.split_whitespace().collect::<Vec<_>>().join(" ")).collect::<Vec<_>>()
@@ -295,6 +305,7 @@ fn architecture(text: &str, files: &[String], sources: &[(String, String)]) -> V
             }
         }
     }
+
     let exists = |name: &str| {
         if is_path(name) {
             return is_file(name, files);
@@ -350,6 +361,7 @@ fn links(file: &str, text: &str, files: &[String]) -> Vec<String> {
         if path.is_empty() || path.contains("://") || path.contains(char::is_whitespace) {
             continue;
         }
+
         let mut place: Vec<&str> = file.split('/').collect();
         place.pop();
         for part in path.split('/') {
@@ -359,6 +371,7 @@ fn links(file: &str, text: &str, files: &[String]) -> Vec<String> {
                 name => place.push(name),
             }
         }
+
         let target = place.join("/");
         let below = format!("{target}/");
         if !files.iter().any(|file| *file == target || file.starts_with(&below)) {

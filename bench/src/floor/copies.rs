@@ -48,6 +48,7 @@ impl Copies {
         if len == 0 {
             return Ok(());
         }
+
         let head = u32::try_from(len).map_err(io::Error::other)?.to_be_bytes();
         self.round[..HEAD_LEN].copy_from_slice(&head);
         self.followers.iter_mut().try_for_each(|it| it.write_all(&self.round))?;

@@ -52,12 +52,14 @@ impl Partition {
             }
             self.position = 0;
         }
+
         // Drop the batches that this write overwrites.
         while self.batches.front().is_some_and(|oldest| {
             oldest.position < self.position + len && self.position < oldest.position + oldest.len
         }) {
             self.batches.pop_front();
         }
+
         self.file.write_all_at(batch, self.position)?;
         let place = Place { base_offset: self.next_offset, position: self.position, len };
         self.batches.push_back(place);
@@ -79,6 +81,7 @@ impl Partition {
         let Some(start) = first.checked_sub(1).and_then(|at| self.batches.get(at)) else {
             return 0;
         };
+
         let end_max = start.position + bytes_max.max(start.len);
         let mut end = start.position + start.len;
         for place in self.batches.range(first..) {
@@ -87,6 +90,7 @@ impl Partition {
             }
             end += place.len;
         }
+
         let len = usize::try_from(end - start.position).unwrap_or(0);
         out.put_file(&self.file, start.position, len);
         len

@@ -102,6 +102,7 @@ impl Store {
         if key == ApiKey::Produce.number() && version == PRODUCE {
             return self.produce(request, correlation_id, out).map(|()| Answer::Done);
         }
+
         let mut bytes = Bytes::copy_from_slice(request);
         let header = frame::decode_request_header(&mut bytes).ok()?;
         let at = out.at();
@@ -169,6 +170,7 @@ impl Store {
         out.put(&[0; 4]);
         out.put(&correlation_id.to_be_bytes());
         let mut at = HEADER_LEN;
+
         // Keep positions instead of slices, because batches are patched in place.
         fn read<'a, T>(
             request: &'a [u8],
@@ -182,6 +184,7 @@ impl Store {
         }
         read(request, &mut at, Cursor::text)?;
         read(request, &mut at, Cursor::text)?;
+
         let _acks = read(request, &mut at, Cursor::int16)?;
         let _timeout = read(request, &mut at, Cursor::int32)?;
         let topics = read(request, &mut at, Cursor::int32)?;
@@ -193,11 +196,13 @@ impl Store {
             let mut topic = self.topics.get_mut(name);
             let count = read(request, &mut at, Cursor::int32)?;
             out.put(&count.to_be_bytes());
+
             for _ in 0..count {
                 let index = read(request, &mut at, Cursor::int32)?;
                 let len = read(request, &mut at, Cursor::count)?;
                 let batch = request.get_mut(at..at.checked_add(len)?)?;
                 at += len;
+
                 let partition = topic
                     .as_mut()
                     .and_then(|partitions| partitions.get_mut(usize::try_from(index).ok()?));
@@ -209,6 +214,7 @@ impl Store {
                 out.put(&index.to_be_bytes());
                 out.put(&error.to_be_bytes());
                 out.put(&base_offset.to_be_bytes());
+
                 // No append time, log start offset 0, no record errors, no error message.
                 out.put(&(-1_i64).to_be_bytes());
                 out.put(&0_i64.to_be_bytes());
@@ -216,6 +222,7 @@ impl Store {
                 out.put(&(-1_i16).to_be_bytes());
             }
         }
+
         // No throttling.
         out.put(&0_i32.to_be_bytes());
         put_len(out, frame_at)
@@ -242,6 +249,7 @@ impl Store {
         let frame_at = out.at();
         out.put(&[0; 4]);
         out.put(&fetch.correlation_id.to_be_bytes());
+
         // No throttling, no error, no session.
         out.put(&[0; 4 + 2 + 4]);
         put_count(out, fetch.request.topics.len());
@@ -251,6 +259,7 @@ impl Store {
             out.put(&u16::try_from(name.len()).unwrap_or(0).to_be_bytes());
             out.put(name);
             put_count(out, topic.partitions.len());
+
             let partitions = self.topics.get(name);
             for asked in &topic.partitions {
                 let partition = partitions
@@ -268,16 +277,19 @@ impl Store {
                         (code, end, start)
                     }
                 };
+
                 out.put(&asked.partition.to_be_bytes());
                 out.put(&code.number().to_be_bytes());
                 out.put(&end.to_be_bytes());
                 out.put(&end.to_be_bytes());
                 out.put(&start.to_be_bytes());
+
                 // No aborted transactions, no preferred read replica.
                 out.put(&0_i32.to_be_bytes());
                 out.put(&(-1_i32).to_be_bytes());
                 let len_at = out.at();
                 out.put(&[0; 4]);
+
                 let mut len = 0;
                 if let Some(found) = partition
                     && code.is_ok()
@@ -287,6 +299,7 @@ impl Store {
                     let limit = u64::try_from(asked.partition_max_bytes).unwrap_or(0).min(left);
                     len = found.read(asked.fetch_offset, limit, out);
                 }
+
                 left = left.saturating_sub(len as u64);
                 out.set(len_at, i32::try_from(len).unwrap_or(0));
             }
@@ -452,10 +465,12 @@ fn append(
         found.check_crc().map_err(|_| corrupt)?;
         i64::from(found.header.last_offset_delta) + 1
     };
+
     let base_offset = partition.next_offset;
     if let Some(place) = batch.first_chunk_mut() {
         *place = base_offset.to_be_bytes();
     }
+
     match partition.append(batch, records) {
         Ok(()) => Ok(base_offset),
         Err(_) => Err(ErrorCode::KafkaStorageError.number()),

@@ -58,6 +58,7 @@ impl EndToEnd {
             }
             Ok(Consumer { frame, partitions, offsets })
         };
+
         Ok(EndToEnd {
             producers: Produce::new(workload, leaders)?.noting_starts(workload.partitions),
             producer_count: workload.connections as usize,
@@ -100,6 +101,7 @@ impl EndToEnd {
                 context.tally.error(found.error_code);
                 return;
             }
+
             let at = found.index as usize;
             let Ok(place) = consumer.partitions.binary_search(&found.index) else { return };
             let Some(offset) = consumer.offsets.get_mut(place) else { return };
@@ -109,6 +111,7 @@ impl EndToEnd {
                 if batch.base_offset < *offset {
                     continue;
                 }
+
                 let number = usize::try_from((batch.base_offset - first) / self.records).ok();
                 match number.and_then(|number| self.producers.start_of(at, number)) {
                     Some(start) if batch.base_offset == *offset => {
@@ -121,6 +124,7 @@ impl EndToEnd {
             consumer.frame.set_offset(place, *offset);
         })
         .ok_or_else(|| BenchError::Protocol("a fetch response was truncated".to_owned()))?;
+
         match unknown {
             None => Ok(()),
             Some((partition, offset)) => Err(BenchError::Protocol(format!(
@@ -166,6 +170,7 @@ impl Load for EndToEnd {
                     *acked += 1;
                 }
             };
+
             self.producers.answered(sent, body, now, context, each)?;
             return match wrong {
                 None => Ok(()),
@@ -174,6 +179,7 @@ impl Load for EndToEnd {
                 ))),
             };
         };
+
         context.tally.other_request();
         self.consumed(number, body, now, context)?;
         let caught_up = self.consumers.get(number).is_some_and(|consumer| self.is_there(consumer));

@@ -42,6 +42,7 @@ impl Fetch {
         let mut readers = Vec::new();
         let connections = workload.connections as usize;
         let window = window as usize;
+
         for number in 0..connections * window {
             let led = leaders.share(number / window, connections).partitions;
             let partition = led.get(number % led.len().max(1)).copied().unwrap_or(0);
@@ -51,6 +52,7 @@ impl Fetch {
                 offset: starts.get(partition as usize).copied().unwrap_or(0),
             });
         }
+
         let schedule = rate_max.and_then(|rate| Schedule::new(Arrivals::Constant { rate }));
         let waiting = VecDeque::new();
         Ok(Fetch { begun: false, schedule, waiting, readers, window })
@@ -121,28 +123,33 @@ impl Load for Fetch {
                 context.tally.error(found.error_code);
                 return;
             }
+
             let before = reader.offset;
             for batch in batches(found.records) {
                 let records = u64::try_from(batch.next_offset - batch.base_offset).unwrap_or(0);
                 context.tally.read(records, batch.bytes);
                 reader.offset = batch.next_offset;
             }
+
             if reader.offset >= found.high_watermark {
                 reader.offset = found.log_start;
             } else if reader.offset == before {
                 stuck = Some(before);
             }
+
             if found.high_watermark <= found.log_start {
                 stuck = Some(found.log_start);
             }
         })
         .ok_or_else(|| BenchError::Protocol("a fetch response was truncated".to_owned()))?;
+
         if let Some(offset) = stuck {
             return Err(BenchError::Protocol(format!(
                 "there is nothing to read in partition {} at offset {offset}",
                 reader.partition
             )));
         }
+
         if !context.stopping {
             self.go_on(number, now, context);
         }

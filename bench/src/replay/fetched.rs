@@ -45,6 +45,7 @@ pub(super) fn partitions<'a>(
             records: &[],
         });
     }
+
     for _ in 0..body.count()? {
         body.text()?;
         for _ in 0..body.count()? {
@@ -56,6 +57,7 @@ pub(super) fn partitions<'a>(
             for _ in 0..body.count()? {
                 body.take(16)?;
             }
+
             let _preferred_replica = body.int32()?;
             let len = body.count()?;
             let records = body.take(len)?;
@@ -96,6 +98,7 @@ mod tests {
         let batch = frames::batch(shape, 1).unwrap();
         let mut records = [&batch[..], &batch[..], &batch[..]].concat();
         records[batch.len() + 7] = 3;
+
         let len = batch.len() as u64;
         let expected = [
             FetchedBatch { base_offset: 0, next_offset: 3, bytes: len },

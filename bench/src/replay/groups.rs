@@ -134,11 +134,13 @@ impl Groups {
         if may_pass(response.error_code) {
             return self.join(member, now, context);
         }
+
         check_code(response.error_code, || "joining".to_owned())?;
         let group_id = self.group_id(member);
         if let Some(generation) = self.generations.get_mut(member % self.groups) {
             *generation = (*generation).max(response.generation_id);
         }
+
         let assignments = response
             .members
             .iter()
@@ -147,6 +149,7 @@ impl Groups {
                 assignment: Bytes::from_static(&[0; 32]),
             })
             .collect();
+
         let sync = SyncGroupRequest {
             group_id: group_id.clone(),
             generation_id: response.generation_id,
@@ -154,12 +157,14 @@ impl Groups {
             assignments,
             ..SyncGroupRequest::default()
         };
+
         let heartbeat = HeartbeatRequest {
             group_id: group_id.clone(),
             generation_id: response.generation_id,
             member_id: response.member_id.clone(),
             group_instance_id: None,
         };
+
         let commit = OffsetCommitRequest {
             group_id,
             generation_id_or_member_epoch: response.generation_id,
@@ -177,12 +182,14 @@ impl Groups {
             }],
             ..OffsetCommitRequest::default()
         };
+
         if let Some(found) = self.members.get_mut(member) {
             found.id = response.member_id.detach();
             found.generation = response.generation_id;
             found.heartbeat = Some(frame(&heartbeat, HEARTBEAT)?);
             found.commit = Some(frame(&commit, OFFSET_COMMIT)?);
         }
+
         context.send(Sent { link: member, intended: now, tag: SYNC }, frame(&sync, SYNC_GROUP)?);
         Ok(())
     }
@@ -201,10 +208,12 @@ impl Groups {
             // same.
             return self.join(member, now, context);
         }
+
         check_code(code, || "forming a group".to_owned())?;
         if let Some(found) = self.members.get_mut(member).filter(|_| !is_stable) {
             found.stable = true;
         }
+
         self.formed = self.members.iter().enumerate().all(|(member, found)| {
             found.stable && self.generations.get(member % self.groups) == Some(&found.generation)
         });
@@ -242,6 +251,7 @@ impl Load for Groups {
         if context.stopping {
             return Ok(());
         }
+
         let begun_at = match self.begun_at {
             Some(begun_at) => begun_at,
             None => {
@@ -251,6 +261,7 @@ impl Load for Groups {
                 *self.begun_at.insert(now)
             }
         };
+
         if !self.formed && now > begun_at + FORMED_WITHIN {
             let stable = self.members.iter().filter(|member| member.stable).count();
             return Err(BenchError::Protocol(format!(
@@ -258,6 +269,7 @@ impl Load for Groups {
                 self.members.len()
             )));
         }
+
         while let Some(due) = self.schedule.take(now) {
             context.tally.lag(now - due);
             let link = self.next;
@@ -268,6 +280,7 @@ impl Load for Groups {
             {
                 context.send(Sent { link, intended: due, tag: COMMIT }, commit.clone());
             }
+
             if let Some(member) = self.members.get(opposite)
                 && let Some(heartbeat) = member.heartbeat.as_ref().filter(|_| member.stable)
             {
@@ -300,6 +313,7 @@ impl Load for Groups {
                         _ => Ok(()),
                     };
                 }
+
                 context.tally.other_request();
                 if code != 0 {
                     context.tally.error(code);

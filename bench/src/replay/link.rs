@@ -93,6 +93,7 @@ impl Link {
                 three.copy_from_slice(&[head, front, tail].map(IoSlice::new));
                 count += 3;
             }
+
             match (&self.stream).write_vectored(slices.get(..count).unwrap_or_default()) {
                 Ok(written) => {
                     full = written < asked;
@@ -103,6 +104,7 @@ impl Link {
                 Err(error) => return Err(error),
             }
         }
+
         let changed = full != self.waits_for_room;
         self.waits_for_room = full;
         Ok(changed.then_some(full))

@@ -47,11 +47,13 @@ impl Produce {
                 return Err(BenchError::Workload("this mode does not produce".to_owned()));
             }
         };
+
         let batch = frames::batch(workload.batch, workload.seed)?;
         let shared = Rc::from(&batch[..]);
         let mut built: BTreeMap<Vec<u32>, Frame> = BTreeMap::new();
         let mut lanes = Vec::new();
         let connections = workload.connections as usize;
+
         for connection in 0..connections {
             let mut lane = Lane { frames: Vec::new(), partitions: Vec::new(), next: 0 };
             for set in partition_sets(leaders.share(connection, connections), per_request) {
@@ -68,6 +70,7 @@ impl Produce {
             }
             lanes.push(lane);
         }
+
         Ok(Produce {
             schedule: Schedule::new(arrivals),
             window: match arrivals {
@@ -107,6 +110,7 @@ impl Produce {
             context.send(Sent { link, intended, tag: 0 }, frame.clone());
             self.outstanding += 1;
         }
+
         if let Some(starts) = &mut self.starts
             && let Some(partition) = lane.partitions.get(lane.next)
             && let Some(starts) = starts.get_mut(*partition as usize)
@@ -181,6 +185,7 @@ fn acked_batch(body: &mut Cursor<'_>) -> Option<Acked> {
         let _index = body.int32()?;
         let _message = body.text()?;
     }
+
     let _message = body.text()?;
     // A broker that returns no offset has not appended the batch.
     let error_code = if error_code == 0 && base_offset < 0 { -1 } else { error_code };
@@ -196,6 +201,7 @@ impl Load for Produce {
         if context.stopping {
             return Ok(());
         }
+
         let first = !std::mem::replace(&mut self.begun, true);
         if let Some(mut schedule) = self.schedule.take() {
             if first {
@@ -236,6 +242,7 @@ fn partition_sets(share: Share<'_>, per_request: u32) -> Vec<Vec<u32>> {
     if per_request == 1 && rank < count {
         return partitions.iter().skip(rank).step_by(ranks).map(|one| vec![*one]).collect();
     }
+
     // A node may lead fewer partitions than a request has.
     let per_request = count.min(per_request as usize);
     let sets = if per_request == 1 { 1 } else { count.div_ceil(per_request) };
@@ -260,9 +267,11 @@ mod tests {
         assert_eq!(of(&all, 1, 4, 1), [[1], [5], [9], [13]]);
         assert_eq!(of(&all, 17, 100, 1), [[1]]);
         assert_eq!(of(&all[..8], 1, 2, 4), [[4, 5, 6, 7], [0, 1, 2, 3]]);
+
         let whole = of(&all, 3, 4, 16);
         assert_eq!(whole.len(), 1);
         assert_eq!(whole[0].len(), 16);
+
         // A node that leads some of the partitions.
         assert_eq!(of(&[2, 5, 8], 1, 2, 1), [[5]]);
         assert_eq!(of(&[2, 5, 8], 0, 1, 16), [[2, 5, 8]]);

@@ -75,6 +75,7 @@ impl Ballast {
                 }
                 Ok(())
             });
+
             let done = work();
             over.store(true, Ordering::Relaxed);
             cutting

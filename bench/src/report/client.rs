@@ -122,6 +122,7 @@ impl Client {
                 value: Some(Str::from(*value)),
             })
             .collect();
+
         let topic = CreatableTopic {
             name: Str::from(name),
             num_partitions: partitions,
@@ -129,6 +130,7 @@ impl Client {
             configs,
             ..CreatableTopic::default()
         };
+
         let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
         for answer in self.ask(CREATE_TOPICS, &request)?.topics {
             let why = answer.error_message.as_ref().map_or("", |text| text.as_str());
@@ -213,6 +215,7 @@ impl Frame {
         for _ in 0..records {
             batch.push(time, None, Some(&value), &[]);
         }
+
         let batch = batch.build()?;
         let parts =
             partitions.map(|index| PartitionProduceData { index, records: Some(batch.clone()) });

@@ -115,6 +115,7 @@ pub(crate) fn run(walser: &Path, file: &Path, scratch: &Path, write: bool) -> Re
         Err(_) if write => Record::default(),
         Err(error) => return Err(error).context(file.display().to_string()),
     };
+
     let mut counted = Record::default();
     for subject in SUBJECTS {
         let name = subject.name.to_owned();
@@ -127,6 +128,7 @@ pub(crate) fn run(walser: &Path, file: &Path, scratch: &Path, write: bool) -> Re
             twice = twice.min(total(walser, scratch, subject, subject.requests * 2)?);
             each.instructions = twice.instructions.saturating_sub(once.instructions) / requests;
             each.calls = twice.calls.saturating_sub(once.calls) * 100 / requests;
+
             let instructions = recorded.instructions_per_request.get(&name);
             let calls = recorded.system_calls_per_100_requests.get(&name);
             let good = instructions
@@ -136,6 +138,7 @@ pub(crate) fn run(walser: &Path, file: &Path, scratch: &Path, write: bool) -> Re
                 break;
             }
         }
+
         let Cost { instructions, calls } = each;
         println!(
             "{instructions:>9} instructions, {:.2} system calls  {name} ({})",
@@ -145,6 +148,7 @@ pub(crate) fn run(walser: &Path, file: &Path, scratch: &Path, write: bool) -> Re
         counted.instructions_per_request.insert(name.clone(), instructions);
         counted.system_calls_per_100_requests.insert(name, calls);
     }
+
     if write {
         return record(file, counted);
     }
@@ -166,6 +170,7 @@ fn compare(recorded: &Record, counted: &Record) -> Result<ExitCode> {
             eprintln!("{name}: 100 requests make {calls} system calls, and the record is {before}");
         }
     }
+
     for (name, count) in &counted.instructions_per_request {
         let Some(before) = recorded.instructions_per_request.get(name) else {
             bail!("{name} has no recorded count; run `{again}`");
@@ -185,9 +190,11 @@ fn compare(recorded: &Record, counted: &Record) -> Result<ExitCode> {
             );
         }
     }
+
     if worse == 0 {
         return Ok(ExitCode::SUCCESS);
     }
+
     let rustc = rustc()?;
     let processor = crate::machine::processor()?;
     if rustc != recorded.rustc {
@@ -196,6 +203,7 @@ fn compare(recorded: &Record, counted: &Record) -> Result<ExitCode> {
     if processor != recorded.processor {
         eprintln!("recorded on {}, counted on {processor}", recorded.processor);
     }
+
     eprintln!(
         "find out what a request does in addition (callgrind_annotate); if that is intended or caused \
          by another compiler or processor, record the new counts with `{again}`"
@@ -215,6 +223,7 @@ fn record(file: &Path, counted: Record) -> Result<ExitCode> {
         processor: crate::machine::processor()?,
         ..counted
     };
+
     std::fs::write(file, serde_json::to_string_pretty(&record)? + "\n")
         .with_context(|| format!("cannot write {}", file.display()))?;
     println!("recorded; commit the file");
@@ -228,6 +237,7 @@ fn total(walser: &Path, scratch: &Path, subject: &Subject, requests: u32) -> Res
     let port = crate::peers::free_port()?;
     let mut out = std::ffi::OsString::from("--callgrind-out-file=");
     out.push(&output);
+
     let mut child = Command::new("valgrind")
         .args(["--tool=callgrind", "--quiet", "--collect-systime=yes"])
         .arg(out)
@@ -240,17 +250,20 @@ fn total(walser: &Path, scratch: &Path, subject: &Subject, requests: u32) -> Res
         .stdout(Stdio::null())
         .spawn()
         .context("cannot start valgrind")?;
+
     let address = std::net::SocketAddr::from(([127, 0, 0, 1], port));
     let done = drive(&mut child, address, subject, requests);
     if done.is_err() {
         // The error is returned below. The child must not outlive it.
         let _ = child.kill();
     }
+
     let ended = child.wait()?;
     done?;
     if !ended.success() {
         bail!("the broker under callgrind ended with {ended}");
     }
+
     let text = std::fs::read_to_string(&output).context("callgrind wrote no output file")?;
     let totals = text
         .lines()
@@ -280,6 +293,7 @@ fn drive(
         }
         pause(Duration::from_millis(20));
     };
+
     client.create_topic(TOPIC, PARTITIONS, &[("durability", "relaxed")])?;
     // Fill the topic so that there is something to fetch, and touch each partition before the
     // counted requests.
@@ -287,10 +301,12 @@ fn drive(
     for _ in 0..8 {
         client.send(&filling)?;
     }
+
     let frame = (subject.frame)()?;
     for _ in 0..requests {
         client.send(&frame)?;
     }
+
     drop(client);
     crate::peers::terminate(child.id())
 }

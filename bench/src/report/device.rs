@@ -145,6 +145,7 @@ fn groups(dir: &Path, partitions: usize, way: Way) -> Result<f64> {
     let entry = vec![4; (partitions * APPEND_BYTES).next_multiple_of(4096)];
     let room = JOURNAL_BYTES / entry.len() as u64;
     rustix::fs::syncfs(&journal)?;
+
     let speed = per_second(MEASURED, |n| {
         for file in &files {
             file.write_all_at(&piece, n * APPEND_BYTES as u64)?;
@@ -174,6 +175,7 @@ fn writes(dir: &Path, files: u64) -> Result<f64> {
     for file in &opened {
         file.write_all_at(&piece, 0)?;
     }
+
     opened.iter().take(1).try_for_each(rustix::fs::syncfs)?;
     let mut next = opened.iter().cycle();
     let speed = per_second(MEASURED, |n| {

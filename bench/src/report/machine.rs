@@ -43,6 +43,7 @@ pub(crate) fn describe(dir: &std::path::Path) -> Result<Machine> {
         .and_then(|rest| rest.split_whitespace().next())
         .and_then(|number| number.parse().ok())
         .context("/proc/meminfo has no MemTotal")?;
+
     // Keep only the release number, without the suffix of the kernel's builder.
     let release = read("/proc/sys/kernel/osrelease")?;
     let kernel = release.trim().split('-').next().unwrap_or_default().to_owned();
@@ -66,6 +67,7 @@ pub(crate) fn processor() -> Result<String> {
             .and_then(|line| line.split_once(':'))
             .map_or_else(String::new, |(_, value)| value.trim().to_owned())
     };
+
     // Virtual machines often hide the product name. Family and model still identify the generation.
     let name = field("model name");
     let family = field("cpu family");
@@ -218,11 +220,13 @@ pub(crate) fn raise_open_files(wanted: u64) -> Result<u64> {
     if enough(limit.current) {
         return Ok(limit.current.unwrap_or(u64::MAX));
     }
+
     let hard = if enough(limit.maximum) { limit.maximum } else { Some(wanted) };
     let raised = Rlimit { current: Some(wanted), maximum: hard };
     if rustix::process::setrlimit(Resource::Nofile, raised).is_ok() {
         return Ok(wanted);
     }
+
     // Only root may raise the hard limit. Go as far as it allows.
     rustix::process::setrlimit(
         Resource::Nofile,

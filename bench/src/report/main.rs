@@ -125,6 +125,7 @@ fn run(cli: &Cli) -> Result<ExitCode> {
         scale::run()?;
         return Ok(ExitCode::SUCCESS);
     }
+
     let root = root()?;
     let (page, all) = if cli.cluster {
         (page::CLUSTER, scenarios::cluster())
@@ -133,6 +134,7 @@ fn run(cli: &Cli) -> Result<ExitCode> {
     } else {
         (page::SINGLE, scenarios::all())
     };
+
     let scenarios = chosen(cli, all.clone())?;
     if cli.list {
         for scenario in &scenarios {
@@ -140,6 +142,7 @@ fn run(cli: &Cli) -> Result<ExitCode> {
         }
         return Ok(ExitCode::SUCCESS);
     }
+
     let ours = root.join("bench");
     let scratch = cli.scratch.clone().unwrap_or_else(|| root.join("target/bench"));
     let beside = std::env::current_exe()?;
@@ -148,6 +151,7 @@ fn run(cli: &Cli) -> Result<ExitCode> {
     if cli.counts {
         return counts::run(&walser, &ours.join("instructions.json"), &scratch, cli.write);
     }
+
     let output = cli.output.clone().unwrap_or_else(|| root.join("docs/benchmarks"));
     if cli.render {
         let raw = raw_file(cli, &output, None)?;
@@ -155,6 +159,7 @@ fn run(cli: &Cli) -> Result<ExitCode> {
         println!("{}", output.display());
         return Ok(ExitCode::SUCCESS);
     }
+
     let open_files = machine::raise_open_files(OPEN_FILES)?;
     if cli.device {
         device::run(&scratch)?;
@@ -163,6 +168,7 @@ fn run(cli: &Cli) -> Result<ExitCode> {
     if open_files < 12_000 {
         eprintln!("the limit is {open_files} open files, which is too low for 10,000 connections");
     }
+
     let mut programs = Programs {
         walser: walser.clone(),
         floor: beside.join("walser-bench"),
@@ -173,6 +179,7 @@ fn run(cli: &Cli) -> Result<ExitCode> {
         measure::timeline::run(&programs, &scratch, &scenarios, cli.seconds.unwrap_or(4.0))?;
         return Ok(ExitCode::SUCCESS);
     }
+
     // Three JVMs that share two cores with their load compile for minutes.
     let warm_up_seconds = if cli.cluster { 120.0 } else { 90.0 };
     let publishes = publish::is_published(&output, &root);
@@ -187,6 +194,7 @@ fn run(cli: &Cli) -> Result<ExitCode> {
             },
         )?;
     }
+
     let options = |seconds: f64, repeats: u32, kinds: Vec<Kind>, output: PathBuf| Options {
         repeats: cli.repeats.unwrap_or(repeats).max(1),
         seconds: cli.seconds.unwrap_or(seconds),
@@ -204,6 +212,7 @@ fn run(cli: &Cli) -> Result<ExitCode> {
     if !cli.without_kafka {
         programs.kafka = Some(Kafka::install(&root)?);
     }
+
     let kinds: Vec<Kind> =
         Kind::ALL.into_iter().filter(|kind| *kind != Kind::Kafka || !cli.without_kafka).collect();
     let raw = raw_file(cli, &output, programs.kafka.as_ref())?;
@@ -213,12 +222,14 @@ fn run(cli: &Cli) -> Result<ExitCode> {
         // It has no coordinators.
         results.programs.remove(&Kind::Floor);
     }
+
     // A run that fails or is interrupted must not leave half of its figures in the report.
     let draft = if publishes { scratch.join("draft.json") } else { raw.clone() };
     let options = options(4.0, publish::REPEATS_MIN, kinds, draft);
     let began = machine::now();
     let mut session = Session::new(programs, options, results)?;
     session.run(&scenarios)?;
+
     let failures = session.failures.clone();
     let results = session.into_results();
     if failures.is_empty() || !publishes {
@@ -231,6 +242,7 @@ fn run(cli: &Cli) -> Result<ExitCode> {
             scratch.join("draft.json").display()
         );
     }
+
     for failure in &failures {
         eprintln!("FAILED {failure}");
     }
@@ -262,6 +274,7 @@ fn raw_file(cli: &Cli, dir: &Path, kafka: Option<&Kafka>) -> Result<PathBuf> {
     if let Some(kafka) = kafka {
         return Ok(dir.join(format!("kafka-{}.json", kafka.version)));
     }
+
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let found = entries.map(|entry| entry.path()).filter(|path| {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
@@ -284,6 +297,7 @@ fn describe(
             .len();
         Ok(format!("{:.1} MB", f64::from(u32::try_from(bytes / 1000)?) / 1000.0))
     };
+
     let mut about = BTreeMap::new();
     let version = std::process::Command::new(walser)
         .arg("--version")
@@ -291,6 +305,7 @@ fn describe(
         .with_context(|| format!("cannot start {}", walser.display()))?;
     about.insert("version".to_owned(), String::from_utf8_lossy(&version.stdout).trim().to_owned());
     about.insert("binary".to_owned(), size(walser)?);
+
     if let Some(path) = static_binary {
         about.insert("static binary".to_owned(), size(path)?);
     } else if let Some(before) =
@@ -298,6 +313,7 @@ fn describe(
     {
         about.insert("static binary".to_owned(), before.clone());
     }
+
     results.programs.insert(Kind::Walser, about);
     if let Some(kafka) = &programs.kafka {
         let about = BTreeMap::from([
@@ -310,6 +326,7 @@ fn describe(
         ]);
         results.programs.insert(Kind::Kafka, about);
     }
+
     let floor = "one thread, one epoll: receives, checks CRC-32C, sets the offset, writes, answers; no features".to_owned();
     results.programs.insert(Kind::Floor, BTreeMap::from([("what".to_owned(), floor)]));
     Ok(())

@@ -132,6 +132,7 @@ impl Session {
             .flat_map(|scenario| kinds.iter().map(|kind| scenario.repeats(*kind, repeats)))
             .map(|repeats| repeats as usize)
             .sum();
+
         for turn in [Turn::Served(Place::Memory), Turn::Served(Place::Disk), Turn::Fresh] {
             let of_turn: Vec<&Scenario> =
                 scenarios.iter().filter(|scenario| turn_of(scenario) == turn).collect();
@@ -159,6 +160,7 @@ impl Session {
         if self.options.needs_idle && idle < self.options.idle_share {
             bail!("the machine is only {:.0} % idle", idle * 100.0);
         }
+
         let Turn::Served(place) = turn else {
             for scenario in scenarios {
                 let storage = self.storage(scenario.place)?;
@@ -192,12 +194,14 @@ impl Session {
             }
             return Ok(());
         };
+
         let storage = self.storage(place)?;
         let programs = self.programs.clone();
         let count = self.options.nodes;
         let start = |name: &str| cluster::start(&programs, kind, &storage.path().join(name), count);
         let mut nodes = start("broker")?;
         self.warm(kind, &nodes)?;
+
         for scenario in scenarios {
             nodes.iter_mut().try_for_each(Peer::alive)?;
             if kind == Kind::Floor {
@@ -206,6 +210,7 @@ impl Session {
                 cluster::stop(nodes)?;
                 nodes = start(scenario.name)?;
             }
+
             let load = machine::load_average()?;
             let measured = match (&scenario.work, nodes.as_slice()) {
                 (Work::Load { workload, fill }, _) => {
@@ -235,12 +240,14 @@ impl Session {
         if self.options.warm_up_seconds <= 0.0 {
             return Ok(());
         }
+
         // Programs without a JVM only need to touch their memory once.
         let whole = match kind {
             Kind::Kafka => self.options.warm_up_seconds,
             Kind::Walser | Kind::Floor => self.options.warm_up_seconds.min(3.0),
         };
         eprintln!("{kind}: warming up for {whole:.0} s");
+
         let base = Workload {
             // Each load has to begin where the one before it ended, so replicas must not lag.
             acks: if nodes.len() > 1 { -1 } else { 1 },
@@ -250,6 +257,7 @@ impl Session {
             verify: false,
             ..Workload::default()
         };
+
         let produce = |records, share: f64| Workload {
             batch: BatchShape { records, value_bytes: 1000 },
             seconds: (whole * share).max(0.3),
@@ -259,6 +267,7 @@ impl Session {
             mode: Mode::EndToEnd { arrivals: Arrivals::Constant { rate: 2_000.0 }, consumers: 2 },
             ..produce(1, 0.3)
         };
+
         for workload in [produce(1, 0.3), produce(16, 0.3), produce(1000, 0.1), end_to_end] {
             let is_bulk = nodes.len() > 1 && workload.batch.records > 1;
             let mut left = workload.seconds;
@@ -292,14 +301,17 @@ impl Session {
             let most = if scenario.beside_device { COMPILE_SECONDS / 3.0 } else { COMPILE_SECONDS };
             self.compile(nodes, synced, workload, most)?;
         }
+
         create(nodes, workload.partitions, synced)?;
         if let Some(fill) = fill {
             generate(fill, nodes).context("while filling the topic")?;
         }
+
         let seconds = self.options.seconds.min(scenario.seconds_max);
         let workload =
             Workload { seconds, warm_up_seconds: (seconds / 2.0).min(2.0), ..workload.clone() };
         cluster::pin(nodes)?;
+
         let device =
             || scenario.beside_device.then(|| limits(storage.path(), &workload)).transpose();
         let before = device()?;
@@ -309,6 +321,7 @@ impl Session {
             }
             _ => generate(&workload, nodes),
         };
+
         let after = device()?;
         delete(nodes)?;
         let (outcome, used) = measured?;
@@ -317,6 +330,7 @@ impl Session {
         if let (Some(before), Some(after)) = (before, after) {
             add_limits(&mut figures, before.or_better(after));
         }
+
         let generator = outcome.generator;
         Ok((figures, Limits { generator: generator.was_limit, rate: generator.saturated }))
     }
@@ -395,15 +409,18 @@ impl Session {
         acknowledged(&mut client, &frame)?;
         drop(client);
         first.stop()?;
+
         let prepared = Prepared::new(&self.programs, kind, &dir, &[])?;
         machine::wait_until_idle(self.options.idle_share, self.options.idle_wait)?;
         let began = now();
         let mut peer = prepared.spawn()?;
+
         // Do not pin the process. On a user's machine, a broker starts with all cores.
         peer.ready()?;
         let listening = began.elapsed();
         let mut client = Client::connect(peer.address)?;
         acknowledged(&mut client, &frame)?;
+
         let first_ack = began.elapsed();
         peer.stop()?;
         Ok(BTreeMap::from([
@@ -445,6 +462,7 @@ impl Session {
                 return Ok(());
             }
         };
+
         let mut line = String::new();
         for shown in scenario.shown {
             if let Some(value) = figures.get(shown.figure) {
@@ -452,12 +470,14 @@ impl Session {
                 line.push_str(&format!("  {} {value} {}", shown.label, shown.unit));
             }
         }
+
         let bound = match limits {
             Limits { rate: true, .. } => "  (the rate was not reached)",
             Limits { generator: true, .. } => "  (generator-bound)",
             Limits { .. } => "",
         };
         eprintln!("{progress} {:<13} {kind:<7} load {:.2} {line}{bound}", scenario.name, load[0]);
+
         let fresh = || -> Result<Measured> {
             Ok(Measured {
                 at: jiff::Timestamp::now().strftime("%Y-%m-%d %H:%M UTC").to_string(),
@@ -471,6 +491,7 @@ impl Session {
         if self.begun.insert(scenario.name) {
             self.results.scenarios.insert(scenario.name.to_owned(), fresh()?);
         }
+
         let measured = self
             .results
             .scenarios

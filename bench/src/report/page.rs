@@ -113,6 +113,7 @@ impl Page {
             columns.join(" | "),
             "--:|".repeat(columns.len())
         );
+
         for (title, name, figures) in self.headlines {
             let all = scenarios.iter().filter(|it| it.name == *name).flat_map(|it| it.shown);
             for shown in all.filter(|shown| figures.contains(&shown.figure)) {
@@ -123,6 +124,7 @@ impl Page {
                 if median(&Kind::Walser).is_none() {
                     continue;
                 }
+
                 let ratio =
                     |&peer| results.ratio(name, shown.figure, Kind::Walser, peer).map(short);
                 let cells = programs.iter().map(median).chain(peers.iter().map(ratio));
@@ -131,6 +133,7 @@ impl Page {
                 let _ = writeln!(text, "| {title} | {label}, {unit} | {} |", cells.join(" | "));
             }
         }
+
         for (symbol, meaning) in [
             ('†', "The load generator limited the rate. The CPU time is still valid."),
             ('‡', "The program did not reach the requested rate."),
@@ -220,6 +223,7 @@ fn plots(results: &Results, scenarios: &[Scenario]) -> Vec<(String, String)> {
     };
     let shorter = "Lower is better. Bars show the median, whiskers the minimum and maximum.";
     let of = |section| scenarios.iter().filter(move |scenario| scenario.section == section);
+
     // One panel per scenario, with its first figure. The scenarios for record sizes appear only in
     // the curve.
     let first = |section| {
@@ -231,6 +235,7 @@ fn plots(results: &Results, scenarios: &[Scenario]) -> Vec<(String, String)> {
             .collect();
         panels
     };
+
     put(
         PRODUCE_PLOT,
         bars("Broker CPU for receiving records", shorter, &first(Section::Produce), 2),
@@ -241,6 +246,7 @@ fn plots(results: &Results, scenarios: &[Scenario]) -> Vec<(String, String)> {
     put(SYNCED_SIZES_PLOT, storage::synced(results));
     put(PARTITIONS_PLOT, storage::partitions(results));
     put(RECOVERY_PLOT, storage::recovery(results));
+
     for (name, section, title, subtitle) in OTHER_PLOTS {
         let mut panels = Vec::new();
         for scenario in of(section) {
@@ -309,6 +315,7 @@ fn curve(results: &Results) -> Option<String> {
     if lines.is_empty() {
         return None;
     }
+
     let chart = Chart {
         title: "Produce, by record size".to_owned(),
         x_title: "record size".to_owned(),
@@ -328,6 +335,7 @@ fn latency(results: &Results) -> Option<String> {
         (100.0, "p99", "e2e_p99_us"),
         (1000.0, "p99.9", "e2e_p999_us"),
     ];
+
     let mut charts = Vec::new();
     for (scenario, title) in [
         ("e2e-1k", "1,000 records of 1 KB per second"),
@@ -361,6 +369,7 @@ fn latency(results: &Results) -> Option<String> {
             });
         }
     }
+
     let subtitle = "Records are sent at a fixed rate. Both axes are logarithmic; lower is better.";
     (!charts.is_empty()).then(|| plot::lines("End-to-end latency", subtitle, &charts))
 }
@@ -394,6 +403,7 @@ mod tests {
             rate_missed: false,
             figures: BTreeMap::from([("cpu_us_per_request".to_owned(), value)]),
         };
+
         let measured = Measured {
             at: "2026-01-02 03:04 UTC".to_owned(),
             commit: "new".to_owned(),
@@ -407,10 +417,12 @@ mod tests {
                 run(Kind::Floor, 1, 3.5),
             ],
         };
+
         let mut results = Results::default();
         let earlier = Measured { commit: "earlier".to_owned(), runs: vec![], ..measured.clone() };
         results.scenarios.insert("produce-1k".to_owned(), measured);
         results.scenarios.insert("start".to_owned(), earlier);
+
         let scenarios = crate::scenarios::all();
         let page = SINGLE.text(&results, &scenarios, "kafka.json", &[PRODUCE_PLOT]);
         let row = "| produce 1 KB | CPU per request, µs | 42 | 7† | 0.167 |\n\n† ";
@@ -436,6 +448,7 @@ mod tests {
             let names: Vec<&str> = plots.iter().map(|(name, _)| name.as_str()).collect();
             let text = page.text(&results, &scenarios, raw, &names);
             assert_eq!(text, committed, "run `{} --render`", page.command);
+
             let rows: usize = page.headlines.iter().map(|(_, _, figures)| figures.len()).sum();
             assert_eq!(text.matches("\n| ").count(), 1 + rows, "{}", page.file);
         }
@@ -454,6 +467,7 @@ mod tests {
                 ("mb_per_second".to_owned(), 100.0 / value),
             ]),
         };
+
         let mut results = Results::default();
         for (scenario, runs) in [
             ("partitions-1k", vec![run(Kind::Kafka, 4.0), run(Kind::Walser, 0.5)]),
@@ -469,10 +483,12 @@ mod tests {
             };
             results.scenarios.insert(scenario.to_owned(), measured);
         }
+
         let scenarios = crate::scenarios::all();
         let plots = plots(&results, &scenarios);
         assert_eq!(plots.len(), 1);
         assert!(!plots[0].1.contains("NaN"));
+
         let page = SINGLE.text(&results, &scenarios, "kafka.json", &[PARTITIONS_PLOT]);
         assert!(page.contains("| produce to all partitions, MB/s | – | 400 | – |"), "{page}");
         assert!(!page.contains("| 10,000 "), "a scenario without results has no row");

@@ -104,6 +104,7 @@ impl Kafka {
         if !done.status.success() {
             bail!("Apache Kafka cannot be installed");
         }
+
         let text = String::from_utf8(done.stdout)?;
         let mut lines = text.lines().rev();
         let classpath = lines.next().context("the installer printed no class path")?.to_owned();
@@ -115,6 +116,7 @@ impl Kafka {
             .next()
             .context("there is no broker among Kafka's jars")?
             .to_owned();
+
         let about = Command::new("java").arg("-version").output().context("cannot start java")?;
         let about = String::from_utf8_lossy(&about.stderr).into_owned();
         let java = about
@@ -150,10 +152,12 @@ impl Kafka {
         let mut put = |key: &str, value: &str| text.push_str(&format!("{key}={value}\n"));
         put("process.roles", "broker,controller");
         put("node.id", "1");
+
         let is_member = settings.iter().any(|(key, _)| key == QUORUM_VOTERS);
         if !is_member {
             put("controller.quorum.bootstrap.servers", &format!("127.0.0.1:{controller}"));
         }
+
         let listeners = format!("PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller}");
         put("listeners", &listeners);
         put("advertised.listeners", &listeners);
@@ -164,6 +168,7 @@ impl Kafka {
             "log.dirs",
             data.to_str().context("the path of the data directory is not valid UTF-8")?,
         );
+
         // As in the `config/server.properties` of a release. A single node cannot use the built-in
         // default of 3.
         for key in [
@@ -175,6 +180,7 @@ impl Kafka {
         ] {
             put(key, "1");
         }
+
         // Deleted topics leave the tmpfs immediately instead of after a minute. This does not
         // affect records.
         put("log.segment.delete.delay.ms", "0");
@@ -182,6 +188,7 @@ impl Kafka {
         for (key, value) in settings {
             put(key, value);
         }
+
         let properties = dir.join("server.properties");
         std::fs::write(&properties, text)?;
         if !data.join("meta.properties").exists() {
@@ -374,9 +381,11 @@ impl Prepared {
                 command
             }
         };
+
         let timeline = programs.timelines.as_ref().map(|dir| dir.join(port.to_string()));
         let mut log = std::fs::File::create(timeline.unwrap_or_else(|| dir.join("output.log")))?;
         writeln!(log, "{kind} on port {port}")?;
+
         // Environment variables of the calling shell must not affect the measurement.
         for (name, _) in std::env::vars() {
             if ["WALSER_", "KAFKA_", "TOKIO_", "JAVA_TOOL_OPTIONS", "_JAVA_OPTIONS", "MIMALLOC_"]
@@ -386,6 +395,7 @@ impl Prepared {
                 command.env_remove(name);
             }
         }
+
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         Ok(Prepared { kind, address, dir: dir.to_owned(), command })
     }
@@ -409,6 +419,7 @@ fn ports(dir: &Path) -> Result<(u16, u16)> {
             return Ok((one, other));
         }
     }
+
     let one = free_port()?;
     let other = free_port()?;
     std::fs::write(file, format!("{one} {other}\n"))?;

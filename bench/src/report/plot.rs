@@ -80,6 +80,7 @@ pub(crate) fn bars(title: &str, subtitle: &str, panels: &[Panel], columns: usize
     const MARGIN: f64 = 24.0;
     const ROW: f64 = 26.0;
     const GAP: f64 = 36.0;
+
     let columns = columns.max(1);
     let inner = (WIDTH - 2.0 * MARGIN - GAP * float(columns - 1)) / float(columns);
     let tallest = panels.iter().map(|panel| panel.bars.len()).max().unwrap_or(0);
@@ -89,6 +90,7 @@ pub(crate) fn bars(title: &str, subtitle: &str, panels: &[Panel], columns: usize
     let mut svg = open(title, WIDTH, height);
     text(&mut svg, "h", MARGIN, 34.0, title);
     text(&mut svg, "m", MARGIN, 54.0, subtitle);
+
     for (index, panel) in panels.iter().enumerate() {
         let left = MARGIN + float(index % columns) * (inner + GAP);
         let top = 74.0 + float(index / columns) * panel_height;
@@ -102,6 +104,7 @@ fn draw_panel(svg: &mut String, panel: &Panel, left: f64, top: f64, width: f64, 
     const VALUES: f64 = 62.0;
     text(svg, "t", left, top + 14.0, &panel.title);
     text(svg, "m e", left + width, top + 14.0, &panel.unit);
+
     let longest = panel.bars.iter().map(|bar| bar.value.max).fold(0.0, f64::max);
     let room = width - NAMES - VALUES;
     let scale = if longest > 0.0 { room / longest } else { 0.0 };
@@ -111,10 +114,12 @@ fn draw_panel(svg: &mut String, panel: &Panel, left: f64, top: f64, width: f64, 
         (left + NAMES, top + 24.0),
         (left + NAMES, top + 28.0 + row * float(panel.bars.len())),
     );
+
     for (index, bar) in panel.bars.iter().enumerate() {
         let y = top + 28.0 + row * float(index);
         let middle = y + row / 2.0 - 2.0;
         text(svg, "l e", left + NAMES - 8.0, middle + 4.0, &bar.name);
+
         // Draw at least a sliver, even for values close to zero.
         let long = (bar.value.median * scale).max(1.5);
         let _ = writeln!(
@@ -125,6 +130,7 @@ fn draw_panel(svg: &mut String, panel: &Panel, left: f64, top: f64, width: f64, 
             y,
             row - 6.0
         );
+
         let from = left + NAMES + bar.value.min * scale;
         let to = left + NAMES + bar.value.max * scale;
         if to - from > 2.0 {
@@ -132,6 +138,7 @@ fn draw_panel(svg: &mut String, panel: &Panel, left: f64, top: f64, width: f64, 
             line(svg, "whisker", (from, middle - 4.0), (from, middle + 4.0));
             line(svg, "whisker", (to, middle - 4.0), (to, middle + 4.0));
         }
+
         let after = (left + NAMES + long).max(to) + 7.0;
         text(svg, "l", after, middle + 4.0, &short(bar.value.median));
     }
@@ -178,22 +185,26 @@ fn draw_chart(svg: &mut String, chart: &Chart, top: f64) {
     if smallest > largest {
         return;
     }
+
     let x_low = chart.x_ticks.iter().map(|tick| tick.0).fold(f64::MAX, f64::min);
     let x_high = chart.x_ticks.iter().map(|tick| tick.0).fold(0.0, f64::max);
     let x = Axis { low: x_low, high: x_high, from: left, to: right };
     let y = Axis { low: smallest * 0.8, high: largest * 1.25, from: lower, to: upper };
     text(svg, "t", 24.0, top + 18.0, &chart.title);
     text(svg, "m", 24.0, top + 34.0, &chart.y_title);
+
     for tick in steps(y.low, y.high) {
         let at = y.place(tick);
         line(svg, "grid", (left, at), (right, at));
         text(svg, "m e", left - 8.0, at + 4.0, &short(tick));
     }
+
     for (value, label) in &chart.x_ticks {
         let at = x.place(*value);
         line(svg, "grid", (at, upper), (at, lower));
         text(svg, "m c", at, lower + 18.0, label);
     }
+
     text(svg, "m c", (left + right) / 2.0, lower + 38.0, &chart.x_title);
     let mut ends: Vec<(f64, &Line)> = Vec::new();
     for one in &chart.lines {
@@ -213,6 +224,7 @@ fn draw_chart(svg: &mut String, chart: &Chart, top: f64) {
             one.class,
             joined(&middle)
         );
+
         for (at, value) in middle {
             let _ = writeln!(
                 svg,
@@ -221,6 +233,7 @@ fn draw_chart(svg: &mut String, chart: &Chart, top: f64) {
             );
         }
     }
+
     // Write the names at the ends of their lines, and move them apart where lines meet.
     ends.sort_by(|one, other| one.0.total_cmp(&other.0));
     let mut free = f64::MIN;
@@ -271,12 +284,14 @@ pub(crate) fn short(value: f64) -> String {
         }
         return format!("{sign}{grouped}");
     }
+
     let places = match size {
         _ if size >= 100.0 => 0,
         _ if size >= 10.0 => 1,
         _ if size >= 1.0 || size == 0.0 => 2,
         _ => 3,
     };
+
     let text = format!("{value:.places$}");
     if text.contains('.') {
         return text.trim_end_matches('0').trim_end_matches('.').to_owned();
@@ -364,6 +379,7 @@ mod tests {
         let svg = bars("title", "subtitle", &[panel], 2);
         assert!(svg.contains("A &lt;b&gt;") && svg.contains("one &amp; two"));
         assert_eq!(svg.matches("<svg").count(), svg.matches("</svg>").count());
+
         let points = vec![(1.0, value), (10.0, value)];
         let line = Line { name: "x".to_owned(), class: "b", points };
         let ticks = vec![(1.0, "1".to_owned()), (10.0, "10".to_owned())];

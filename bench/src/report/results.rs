@@ -144,6 +144,7 @@ mod tests {
             rate_missed: false,
             figures: BTreeMap::from([("cpu_us_per_request".to_owned(), value)]),
         };
+
         let runs = [2.0, 4.0, 90.0]
             .iter()
             .flat_map(|value| [run(Kind::Kafka, value * 10.0), run(Kind::Floor, *value)])
@@ -156,6 +157,7 @@ mod tests {
             seconds: 1.0,
             runs,
         };
+
         let mut results = Results::default();
         results.scenarios.insert("x".to_owned(), measured);
         let ratio = results.ratio("x", "cpu_us_per_request", Kind::Floor, Kind::Kafka);

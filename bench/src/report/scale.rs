@@ -64,6 +64,7 @@ fn row<T>(name: &str, work: impl Fn() -> T, describe: impl Fn(&T) -> String) -> 
             (begun.elapsed(), describe(&result))
         })
         .collect();
+
     let time = spread(runs.iter().map(|(time, _)| time.as_secs_f64() * 1e3).collect())
         .context("no run")?;
     println!("| {name} | {:.0} | {} |", time.median, runs.last().map_or("", |(_, text)| text));
@@ -120,12 +121,14 @@ pub(crate) fn run() -> Result<()> {
         "The image takes {:.0} MB.\n\n| step | ms | result |\n|---|--:|---|",
         resident()? - before
     );
+
     let size = |records: &Vec<MetadataRecord>| {
         format!("{} records, {} KB", records.len(), encoded(records).len() / 1_000)
     };
     let epoch = image.broker(NodeId(1)).context("no node")?.epoch;
     let fence = Operation::FenceBroker { node: NodeId(1), epoch };
     row("decide the failover of one node", || records(&image, &fence), size)?;
+
     let entry = records(&image, &fence);
     row(
         "replay it, on each node",
@@ -143,12 +146,14 @@ pub(crate) fn run() -> Result<()> {
         || encoded(&image.to_records()),
         |bytes| format!("{} MB", bytes.len() / 1_000_000),
     )?;
+
     let snapshot = image.to_records();
     row(
         "replay a snapshot",
         || Image::default().apply(&snapshot),
         |(image, _)| format!("{} topics", image.topic_count()),
     )?;
+
     let grown = after(&image, &registration(NODES + 1));
     let usage = usage(&grown);
     let dead = BTreeSet::new();
@@ -159,6 +164,7 @@ pub(crate) fn run() -> Result<()> {
         sheds: true,
         evening: Some(Tolerance::TIGHT),
     };
+
     for (name, moves_max) in [
         ("plan the next moves to a new node", 1_024),
         ("plan all of them, as a dry run does", 100_000),

@@ -274,6 +274,7 @@ fn produce_scenarios() -> Vec<Scenario> {
         },
         ..produce(1, 1000, 5)
     };
+
     let hundred = Workload { connections: 100, ..produce(1, 1000, 1) };
     let of = |name, title, workload, shown| load(name, title, Section::Produce, workload, shown);
     let short = |scenario: Scenario| Scenario { seconds_max: WRITING_SECONDS_MAX, ..scenario };
@@ -365,12 +366,14 @@ fn other_scenarios() -> Vec<Scenario> {
         shown("first_ack_ms", "first acknowledged produce", "ms"),
         shown("listening_ms", "accepts connections", "ms"),
     ];
+
     let synced = |name, title, connections| Scenario {
         place: Place::Disk,
         syncs: Syncs::Always,
         programs: BROKERS,
         ..load(name, title, Section::Synced, Workload { connections, ..produce(1, 1000, 1) }, ACKS)
     };
+
     let groups = Workload {
         mode: Mode::Groups { groups: 1000, members: 10, interval_ms: 1000 },
         ..produce(1, 1000, 1)
@@ -430,6 +433,7 @@ mod tests {
                 | Work::Coordinated(_) => {}
             }
         }
+
         let plotted = CURVE.iter().map(|(_, _, name)| *name);
         let plotted = plotted.chain(PARTITION_COUNTS.iter().map(|(_, _, name)| *name));
         for name in plotted.chain(SYNCED_CELLS.iter().flatten().map(|(name, _)| *name)) {

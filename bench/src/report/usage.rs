@@ -65,6 +65,7 @@ impl CpuClock {
                 all.threads.insert(thread, numbers.next().context("schedstat is not a number")?);
                 all.wake_ups += numbers.nth(1).unwrap_or(0);
             }
+
             let (user, system) = ticks(&read(&format!("/proc/{pid}/stat"))?)?;
             all.user_ticks += user;
             all.system_ticks += system;
@@ -83,10 +84,12 @@ impl CpuClock {
             .sum();
         #[expect(clippy::cast_precision_loss, reason = "2^53 nanoseconds are 104 days")]
         let mut seconds = nanoseconds as f64 / 1e9;
+
         // The `schedstat` of a thread disappears when it exits. `stat` still includes its time.
         if earlier.threads.keys().any(|thread| !self.threads.contains_key(thread)) {
             seconds = seconds.max((user + system) / TICKS_PER_SECOND);
         }
+
         let user_share = if user + system > 0.0 { user / (user + system) } else { 0.0 };
         CpuTime { seconds, user_share, wake_ups: self.wake_ups.saturating_sub(earlier.wake_ups) }
     }

@@ -59,6 +59,7 @@ impl File {
                     .respond();
             }
         };
+
         let mut hash = DefaultHasher::new();
         hash.write(&content);
         let tag = format!("\"{:x}\"", hash.finish());

@@ -69,9 +69,11 @@ impl<T: DeserializeOwned + JsonSchema + Send + 'static> Input for Json<T> {
                 "Send the body with 'Content-Type: application/json', as 'curl --json' does.",
             ));
         }
+
         if !body.trim_ascii_start().starts_with(b"{") {
             return Err(invalid("The body must be a JSON object."));
         }
+
         serde_json::from_slice(&body)
             .map(Json)
             .map_err(|error| invalid(format!("The body is invalid: {error}.")))

@@ -120,11 +120,13 @@ impl Logins {
         // The cookie comes first: a proxy in front of the console may have a login of its own.
         let secrets =
             cookie(headers, peer).into_iter().chain(authorization.map(Secret::Authorization));
+
         if let Some(caller) =
             secrets.filter_map(|it| self.find(it, peer)).find(|it| guard.is_current(it))
         {
             return Ok(caller);
         }
+
         let required =
             || Code::LoginRequired.says("Log in, or send a user and password or a bearer token.");
         let authorization = authorization.ok_or_else(required)?;

@@ -23,6 +23,7 @@ pub fn document(more: &[Routes]) -> Value {
         };
         paths[&route.path][route.method.as_str().to_ascii_lowercase()] = operation.describe(&route);
     }
+
     let failure = responses.subschema_for::<Failure>();
     // A type that goes both ways gets the schema of requests, in which fewer fields are required.
     let mut schemas = responses.take_definitions(true);
@@ -53,6 +54,7 @@ impl Operation<'_> {
             self.parameters
                 .push(json!({ "name": name, "in": "path", "required": true, "schema": schema }));
         }
+
         self.value = json!({ "operationId": route.id, "summary": route.summary, "description": format!("Needs {}.", route.need) });
         (route.describe)(&mut self);
         if route.appends {
@@ -64,15 +66,18 @@ impl Operation<'_> {
                 "schema": { "type": "string", "minLength": 1, "maxLength": 255 },
             }));
         }
+
         if let Some(media) = route.media {
             self.value["responses"]["200"] =
                 json!({ "description": "Done.", "content": { media: {} } });
         }
+
         match route.need {
             Need::Nothing | Need::Link => self.value["security"] = json!([]),
             Need::Token(_) => self.value["security"] = json!([{ "bearer": [] }]),
             _ => {}
         }
+
         self.value["responses"]["default"] = match route.need {
             Need::Link => {
                 json!({ "description": "A failure, as a page for a person.", "content": { "text/html": {}, "application/json": {} } })

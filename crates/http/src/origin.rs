@@ -29,11 +29,13 @@ pub(crate) fn check(headers: &HeaderMap, allowed: &[String], is_open: bool) -> R
     let is_known = name == "localhost"
         || name.parse::<IpAddr>().is_ok()
         || allowed.iter().filter_map(|it| authority(it)).any(|it| without_port(it) == name);
+
     if is_open && !is_known {
         return Err(Code::ForeignOrigin.says(format!(
             "A broker without a login answers only to localhost and IP addresses. Add http://{host} to http.allowed.origins."
         )));
     }
+
     let is_own = match (header(headers, "sec-fetch-site"), header(headers, "origin")) {
         (Some(site), _) => site == "same-origin" || site == "none",
         (None, Some(origin)) => authority(origin) == Some(&host),
@@ -42,6 +44,7 @@ pub(crate) fn check(headers: &HeaderMap, allowed: &[String], is_open: bool) -> R
     if is_own || listed(headers, allowed).is_some() {
         return Ok(());
     }
+
     Err(Code::ForeignOrigin
         .says("The request comes from another web page. Add its origin to http.allowed.origins."))
 }

@@ -59,20 +59,24 @@ pub(crate) fn build(app: &Arc<App>, additions: &Additions) -> Router {
         };
         router = router.route(&path, on(method, handler));
     }
+
     for file in console::FILES.iter().filter(|_| is_own) {
         let app = app.clone();
         let handler = async move |request: Request| file.serve(&app, request.headers());
         router = router.route(&format!("{prefix}/{}", file.path()), get(handler));
     }
+
     if !prefix.is_empty() {
         router = router.route(prefix, get(Redirect::temporary(&format!("{prefix}/"))));
     }
+
     let unknown = Code::NotFound.says(match is_own {
         true => format!("There is no such route. {prefix}/api/v1/openapi.json lists them."),
         false => {
             "This port serves only routes below /api. The console has a port of its own.".to_owned()
         }
     });
+
     let one = app.clone();
     let other = app.clone();
     router
@@ -109,6 +113,7 @@ pub(crate) async fn answer(app: &App, router: Router, request: Request) -> Respo
         } else {
             TowerToHyperService::new(router).call(request).await.into_response()
         };
+
     protect(&mut response);
     if let Some(origin) = listed {
         set(&mut response, "access-control-allow-origin", origin);
@@ -116,10 +121,12 @@ pub(crate) async fn answer(app: &App, router: Router, request: Request) -> Respo
     } else if is_for_any_page {
         set(&mut response, "access-control-allow-origin", "*");
     }
+
     if is_for_any_page {
         set(&mut response, "cross-origin-resource-policy", "cross-origin");
         set(&mut response, "access-control-max-age", "600");
     }
+
     if response.status() == StatusCode::UNAUTHORIZED {
         set(
             &mut response,
@@ -127,6 +134,7 @@ pub(crate) async fn answer(app: &App, router: Router, request: Request) -> Respo
             if is_browser || is_for_any_page { "Bearer" } else { r#"Basic realm="walser""# },
         );
     }
+
     monitor::requests::count_http(response.status().as_u16());
     response
 }
@@ -148,16 +156,19 @@ async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Respo
     if !is_by_token && (!is_public || route.method != Method::GET) {
         origin::check(&head.headers, &app.config.allowed_origins, guard.is_open())?;
     }
+
     let peer = *head.extensions.get::<Peer>().ok_or_else(|| internal("the request has no peer"))?;
     let caller = match is_public || is_by_token || guard.is_open() {
         true => guard.anonymous(peer.entrance.address),
         false => app.logins.identify(app.gateway.guard(), &head.headers, peer).await?,
     };
+
     if caller.is_user()
         && head.extensions.get::<ConnectionSlot>().is_some_and(|it| !it.assign(&caller))
     {
         return Ok(turn_away(&app, &head.uri));
     }
+
     let names = RawPathParams::from_request_parts(&mut head, &())
         .await
         .map_err(|it| invalid(it.body_text()))?;
@@ -166,6 +177,7 @@ async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Respo
     if is_by_token {
         guard.check_entrance(peer.entrance).map_err(TurnedAway::from)?;
     }
+
     let mut call = Call { app: app.clone(), head, peer, agent, names };
     match route.need {
         Need::Nothing | Need::Login | Need::Link => {}
@@ -174,9 +186,11 @@ async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Respo
         Need::Topic(action) => call.require(action, Resource::topic(call.name("topic")))?,
         Need::Group(action) => call.require(action, Resource::group(call.name("group")))?,
     }
+
     if route.method == Method::GET {
         return handle(&route, call, Bytes::new()).await;
     }
+
     let (body, room) = receive(&call, body, route.body_bytes_max).await?;
     if !guard.is_valid(call.agent.caller()) {
         return Err(login::ended());
@@ -184,6 +198,7 @@ async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Respo
     if is_public || is_by_token || route.is_brief {
         return handle(&route, call, body).await;
     }
+
     let place = app.changes.take(call.user(), 1).await;
     let (sender, outcome) = oneshot::channel();
     app.tasks.spawn(async move {
@@ -220,6 +235,7 @@ async fn receive(call: &Call, body: Body, bytes_max: usize) -> Result<(Bytes, Op
         .ok()
         .filter(|it| *it as usize <= bytes_max)
         .ok_or_else(too_large)?;
+
     let mut room = None;
     if bytes as usize > BODY_BYTES_MAX {
         let granted = timeout(RECEIVE_WAIT, call.app.body_bytes.take(call.user(), bytes)).await;
@@ -228,10 +244,12 @@ async fn receive(call: &Call, body: Body, bytes_max: usize) -> Result<(Bytes, Op
                 .says("Too many large requests are in flight, in all or of this user. Try again.")
         })?);
     }
+
     let read = timeout(RECEIVE_WAIT, axum::body::to_bytes(body, bytes_max)).await;
     let body = read
         .ok_or_else(|| invalid("The body did not arrive in time."))?
         .map_err(|_| too_large())?;
+
     // A body without a declared length has taken room for the largest one.
     if let Some(room) = &mut room {
         room.shrink(body.len());

@@ -83,6 +83,7 @@ impl Server {
                 place,
             )
         };
+
         listeners::Backlog::prepare(&listener);
         let table = self.app.gateway.connections().clone();
         self.app.tasks.spawn_supervised(&self.app.gateway.env().supervisor, async move {
@@ -108,6 +109,7 @@ impl Server {
         else {
             return;
         };
+
         let slot = ConnectionSlot::new(place);
         let socket = Socket::new(
             stream,
@@ -115,6 +117,7 @@ impl Server {
             slot.clone(),
             self.app.gateway.budget().clone(),
         );
+
         let service = service_fn(move |mut request: hyper::Request<Incoming>| {
             request.extensions_mut().insert(peer);
             request.extensions_mut().insert(slot.clone());
@@ -126,6 +129,7 @@ impl Server {
                 Ok::<_, Infallible>(response.map(|it| Counted::new(it, app.gateway.budget())))
             }
         });
+
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new())
             .header_read_timeout(RECEIVE_WAIT)

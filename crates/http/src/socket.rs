@@ -83,6 +83,7 @@ impl Socket {
             self.stall = None;
             return polled;
         }
+
         ready!(
             self.stall
                 .get_or_insert_with(|| Timer::at(Deadline::after(self.patience)))

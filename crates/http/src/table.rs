@@ -51,6 +51,7 @@ pub(crate) fn all(more: &[Routes]) -> Vec<Route> {
         route("POST dead-letters/{topic}/redrive", Topic(Read), letters::redrive, "Sends records again, if the caller may write to their topics and the ledger"),
         route("POST dead-letters/{topic}/discard", Topic(Read), letters::discard, "Settles letters, if the caller may write to the ledger"),
     ];
+
     let last = [
         route("GET connections", Login, insight::connections, "Lists the caller's connections, or all if the caller may describe the cluster"),
         route("DELETE connections/{connection}", Cluster(Alter), insight::close, "Ends a connection"),

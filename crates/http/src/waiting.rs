@@ -64,6 +64,7 @@ fn answer(waiting: &Waiting, path: &str, headers: &HeaderMap) -> Response {
             .map(|it| Problem { summary: summary.to_owned(), command: None, ..it })
             .collect();
     }
+
     let reasons = problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
     match path.strip_prefix(&config.path_prefix).unwrap_or(path) {
         "/livez" => typed("text/plain", "ok\n".into()),

@@ -43,12 +43,14 @@ impl Upgrade {
         {
             return Ok(None);
         }
+
         let socket = head.extensions.get::<OnUpgrade>().cloned();
         drop(
             WebSocketUpgrade::from_request_parts(head, &())
                 .await
                 .map_err(|it| invalid(it.body_text()))?,
         );
+
         let accept = derive_accept_key(
             header(&head.headers, "sec-websocket-key").unwrap_or_default().as_bytes(),
         );
@@ -71,6 +73,7 @@ impl Upgrade {
             let socket = TokioIo::new(socket.await.ok()?);
             let (mut sink, mut incoming) =
                 WebSocketStream::from_raw_socket(socket, Role::Server, Some(config)).await.split();
+
             // Reading answers pings, and notices a close.
             let reading = async { while let Some(Ok(_)) = incoming.next().await {} };
             tokio::select! {
@@ -80,6 +83,7 @@ impl Upgrade {
             drop(frames);
             sink.close().await.ok()
         });
+
         let headers = [
             ("connection", "upgrade"),
             ("upgrade", "websocket"),

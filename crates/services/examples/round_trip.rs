@@ -68,6 +68,7 @@ async fn measure(link: &str, bus: &Bus) -> Result<(), Box<dyn Error>> {
         }
         Ok::<_, walser_services::Error>(times.split_off(WARM_UP))
     });
+
     let mut times = measuring.await??;
     times.sort_unstable();
     let micros = |percent: usize| times[REQUESTS * percent / 100].as_secs_f64() * 1e6;

@@ -60,6 +60,7 @@ impl Bus {
                 answer(self, &question.reply, outcome, Block::default()).await;
             }
         };
+
         tokio::select! {
             reply = &mut replied => reply,
             () = answering => replied.await,
@@ -106,6 +107,7 @@ impl Bus {
                 Err(error @ (Error::Service(_) | Error::Json(_))) => return Err(error),
                 Err(error) => error,
             };
+
             // After one attempt that may have run, the caller must not hear that the call did not.
             if error.is_outcome_unknown() {
                 unknown = Some(error.clone());
@@ -113,6 +115,7 @@ impl Bus {
             if !error.is_retriable() || left() <= 2 * pause {
                 return Err(unknown.unwrap_or(error));
             }
+
             sleep(pause).await;
             pause = env::doubled(pause, PAUSE_MAX, 1);
         }

@@ -76,6 +76,7 @@ impl Bus {
                 answer(&listing.bus, &call.reply, outcome, Block::default()).await;
             }
         };
+
         let task = tokio::spawn(async move {
             let mut running = JoinSet::new();
             while let Some(event) = intake.next().await {

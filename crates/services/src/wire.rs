@@ -75,6 +75,7 @@ impl Outbox {
             *pending = Pending { bytes: Vec::new(), is_closed: true };
             return self.overflowed.notify_one();
         }
+
         let was_empty = pending.bytes.is_empty();
         write(&mut pending.bytes);
         drop(pending);
@@ -118,13 +119,16 @@ impl Outbox {
             if bytes.len() >= UNSENT_BYTES_MAX {
                 self.emptied.notify_waiters();
             }
+
             for part in bytes.chunks(4 * BUFFER_BYTES) {
                 timeout(STALL, writer.write_all(part)).await.ok_or(End::Slow)??;
             }
+
             timeout(STALL, writer.flush()).await.ok_or(End::Slow)??;
             if is_last {
                 return Ok(());
             }
+
             bytes.clear();
             bytes.shrink_to(4 * BUFFER_BYTES);
             self.filled.notified().await;
@@ -153,11 +157,13 @@ pub(crate) async fn run<S: Side>(
         received = receiving => received.map_or_else(|end| end, End::Fault),
         () = watch(&silences, side) => End::Silent,
     };
+
     if let End::Fault(fault) = end {
         side.refuse(fault);
         outbox.close();
         let _ = timeout(STALL, sending).await;
     }
+
     outbox.close();
     end
 }
@@ -177,6 +183,7 @@ pub(crate) async fn read_until<T>(
                 return Ok(taken);
             }
         }
+
         unread.reserve(BUFFER_BYTES);
         if unread.is_empty() && unread.capacity() > 4 * BUFFER_BYTES {
             *unread = BytesMut::with_capacity(BUFFER_BYTES);

@@ -16,10 +16,12 @@ pub(crate) fn raise(connections: usize) {
     {
         tracing::warn!(%error, "the limit on open files cannot be raised");
     }
+
     let now = getrlimit(Resource::Nofile).current;
     let shown = |limit: Option<u64>| limit.map_or("none".to_owned(), |limit| limit.to_string());
     // At debug level, because a refused start should print only its reason.
     tracing::debug!(before = shown(before.current), now = shown(now), "limit on open files");
+
     let connections = u64::try_from(connections).unwrap_or(u64::MAX);
     if now.is_some_and(|now| now < connections) {
         tracing::debug!(

@@ -105,6 +105,7 @@ impl Options {
         let thread = std::thread::Builder::new().name("walser".to_owned());
         let thread =
             thread.spawn(move || run(config, self.patience, &ready, stopped)).map_err(system)?;
+
         match started.recv() {
             Ok(addresses) => {
                 Ok(Broker { addresses, stop: Some(stop), thread: Some(thread), _folder: temporary })
@@ -121,12 +122,14 @@ impl Options {
                 "the name of the folder {folder} has a comma"
             )));
         }
+
         let mut own = vec![("log.dirs", folder), ("listeners", "PLAINTEXT://127.0.0.1:0")];
         // `protocols` would have no effect on a protocol with its own listeners.
         if self.settings.iter().all(|(name, _)| name != "protocols") {
             own.extend(cfg!(feature = "http").then_some(("http.listeners", "127.0.0.1:0")));
             own.extend(cfg!(feature = "rocketmq").then_some(("rocketmq.listeners", "127.0.0.1:0")));
         }
+
         let mut settings = Settings::new();
         let source = Source::Flag(Arc::from("Options::set"));
         for (name, value) in
@@ -136,6 +139,7 @@ impl Options {
                 .set(name, value, source.clone())
                 .map_err(|it| StartError::Settings(it.to_string()))?;
         }
+
         BrokerConfig::from_settings(settings).map_err(|errors| {
             StartError::Settings(
                 errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "),
@@ -233,6 +237,7 @@ fn run(
             stomp: running.stomp.first().copied(),
             nats: running.nats.first().copied(),
         });
+
         let failure = tokio::select! {
             _ = stopped => None,
             () = running.removed() => None,

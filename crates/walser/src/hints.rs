@@ -14,6 +14,7 @@ pub(crate) fn explain(mut error: clap::Error) -> clap::Error {
         ErrorKind::InvalidSubcommand => (ContextKind::InvalidSubcommand, of_subcommand),
         _ => return error,
     };
+
     let tip = match error.get(kind) {
         Some(ContextValue::String(given)) => tip(given),
         _ => None,

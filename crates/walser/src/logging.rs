@@ -35,6 +35,7 @@ pub(crate) fn start(filter: Option<&str>, default_level: &str) -> Result<(), Fai
              give error, warn, info, debug, trace or TARGET=LEVEL with commas between"
         ))
     })?;
+
     let lines = fmt::layer()
         .with_writer(std::io::stderr)
         .with_ansi(output::has_colour(std::io::stderr().is_terminal()))
@@ -95,6 +96,7 @@ where
         if !IS_JSON.load(Ordering::Relaxed) {
             return self.0.format_event(context, line, event);
         }
+
         let mut fields = Fields(Map::new());
         let mut time = String::new();
         SystemTime.format_time(&mut Writer::new(&mut time))?;

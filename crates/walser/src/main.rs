@@ -38,6 +38,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Verb::Quickstart(_) => "off",
         _ => "warn",
     };
+
     let filter = cli.log_level.as_deref().map(units::log_filter).transpose();
     logging::start(filter.map_err(Failure::usage)?.as_deref(), default_level)?;
     match cli.verb {

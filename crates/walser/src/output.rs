@@ -65,9 +65,11 @@ impl Rows {
         for row in &self.rows {
             table.add_row(row.iter().map(cell_text));
         }
+
         for column in table.column_iter_mut() {
             column.set_padding((0, 2));
         }
+
         let mut text = String::new();
         for line in table.lines() {
             text.push_str(line.trim_end());

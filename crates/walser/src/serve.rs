@@ -109,6 +109,7 @@ pub async fn serve_on(
         addresses.push(socket.local_address().map_err(|error| cannot_listen(listener, &error))?);
         sockets.push(listeners::proxy::behind(socket, &config.security));
     }
+
     #[cfg(feature = "http")]
     let mut http = http::bind(&env, &config).await?;
     #[cfg(feature = "rocketmq")]
@@ -131,6 +132,7 @@ pub async fn serve_on(
         &config.amqp.management_listeners,
     )
     .await?;
+
     #[cfg(feature = "stomp")]
     let stomp =
         sockets::Sockets::bind(&env, &config, Protocol::STOMP, &config.amqp.stomp_listeners)
@@ -172,6 +174,7 @@ pub async fn serve_on(
         broker.stop().await;
         return Err(StartError::Settings(reason));
     }
+
     let admin_password = broker.accounts().ensure_admin().await.unwrap_or_else(|error| {
         tracing::error!(%error, "cannot store the password of the first user; start again with admin.password");
         None
@@ -184,6 +187,7 @@ pub async fn serve_on(
     for (listener, socket) in listeners.iter().zip(sockets) {
         front.listen_as(&listener.name, socket);
     }
+
     #[cfg(feature = "http")]
     let urls = http.urls.clone();
     #[cfg(feature = "http")]
@@ -212,6 +216,7 @@ pub async fn serve_on(
             mqtt::Server::listen,
         ),
     );
+
     #[cfg(not(feature = "mqtt"))]
     let mqtt = Vec::new();
     #[cfg(feature = "amqp")]
@@ -225,6 +230,7 @@ pub async fn serve_on(
             },
         ),
     );
+
     #[cfg(not(feature = "amqp"))]
     let amqp = Vec::new();
     #[cfg(not(feature = "amqp"))]
@@ -245,6 +251,7 @@ pub async fn serve_on(
             it.listen(socket, tls);
         },
     );
+
     #[cfg(not(all(feature = "amqp", feature = "http")))]
     let amqp_management = Vec::new();
     #[cfg(all(not(feature = "amqp"), feature = "http"))]
@@ -260,6 +267,7 @@ pub async fn serve_on(
             },
         ),
     );
+
     #[cfg(not(feature = "stomp"))]
     let stomp = Vec::new();
     #[cfg(not(feature = "stomp"))]
@@ -312,6 +320,7 @@ fn check_protocols(config: &BrokerConfig) -> Result<(), StartError> {
             "protocols cannot have '{name}': there are kafka, {known} and all"
         )));
     }
+
     let built = [
         (Protocol::ROCKETMQ, cfg!(feature = "rocketmq"), config.rocketmq.listeners.is_empty()),
         (
@@ -335,6 +344,7 @@ fn check_protocols(config: &BrokerConfig) -> Result<(), StartError> {
             config.nats.websocket_listeners.is_empty(),
         ),
     ];
+
     for (protocol @ Protocol { name, .. }, is_built, is_off) in built {
         let is_wanted = config.beside_kafka(protocol).is_some()
             || (config.has_listeners_of(protocol) && !is_off);
@@ -402,6 +412,7 @@ impl Running {
         if let Some(mqtt) = self.mqtt_server {
             mqtt.stop().await;
         }
+
         // Their clients' last messages and acknowledgements need this node's partitions.
         self.services.iter().for_each(listeners::Service::close);
         self.gateway.leave();
@@ -410,12 +421,14 @@ impl Running {
         for service in self.services {
             service.stop().await;
         }
+
         notify::finish_attempts(&self.gateway).await;
         self.broker.membership().hand_over().await;
         #[cfg(feature = "http")]
         for http in self.http_servers {
             http.stop().await;
         }
+
         #[cfg(feature = "rocketmq")]
         if let Some(rocketmq) = self.rocketmq_server {
             rocketmq.stop().await;
@@ -424,6 +437,7 @@ impl Running {
         if let Some(remoting) = self.remoting_server {
             remoting.stop().await;
         }
+
         self.gateway.stop().await;
         self.front.stop().await;
         self.broker.stop().await;

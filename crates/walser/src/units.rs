@@ -11,6 +11,7 @@ pub(crate) fn duration(text: &str) -> Option<SignedDuration> {
     if !text.chars().any(char::is_alphabetic) {
         return None;
     }
+
     // A capital M may mean months.
     let span = text.parse::<Span>().ok().or_else(|| {
         let lower = (!text.contains('M')).then(|| text.to_lowercase());
@@ -37,6 +38,7 @@ pub(crate) fn bytes(text: &str) -> Option<Result<i64, String>> {
             },
         },
     };
+
     let power = match prefix {
         "" => 0,
         "k" => 1,
@@ -45,12 +47,14 @@ pub(crate) fn bytes(text: &str) -> Option<Result<i64, String>> {
         "t" => 4,
         _ => return None,
     };
+
     if base == 0 {
         let prefix = prefix.to_uppercase();
         return Some(Err(format!(
             "'{text}' is ambiguous: write {number}{prefix}B or {number}{prefix}iB"
         )));
     }
+
     let bytes = i64::checked_pow(base, power).and_then(|unit| number.checked_mul(unit));
     Some(bytes.ok_or_else(|| format!("'{text}' is too large")))
 }
@@ -72,6 +76,7 @@ pub(crate) fn log_filter(text: &str) -> Result<String, String> {
         level if ("0"..="5").contains(&level) => Some(level.to_owned()),
         _ => None,
     };
+
     let directive = |part: &str| {
         match part.split_once('=') {
         // A level that is not known here is left to the filter itself.

@@ -33,6 +33,7 @@ fn only_a_cleanly_closed_kafka_directory_is_imported() {
         let unfinished = sandbox.path("data.importing");
         assert!(!disk().exists(&unfinished), "files of the import were left behind");
     };
+
     refused("it is not a directory of a Kafka broker", 5);
     let meta = "version=1\ncluster.id=abc\nnode.id=1\n";
     put(&kafka, "meta.properties", meta);
@@ -96,10 +97,12 @@ fn kafka_directory(dir: &Path, topic: &str, epochs: &str, segments: &[(i64, Vec<
         disk().replace(&dir.join(format!("{base:020}.log")), bytes).unwrap();
     };
     write(&dir.join("__cluster_metadata-0"), 0, &log);
+
     let partition = dir.join(format!("{topic}-0"));
     for (base, bytes) in segments {
         write(&partition, *base, bytes);
     }
+
     put(&partition, "partition.metadata", "version: 0\ntopic_id: BwcHBwcHBwcHBwcHBwcHBw");
     put(&partition, "leader-epoch-checkpoint", epochs);
 }
@@ -110,16 +113,19 @@ fn imported(name: &str, epochs: &str, segments: &[(i64, Vec<u8>)]) -> (Vec<(i64,
     let kafka = sandbox.path("kafka");
     let data = sandbox.path("data");
     kafka_directory(&kafka, "t", epochs, segments);
+
     let mut dry = walser();
     let list = format!("{},{}", kafka.display(), kafka.display());
     dry.arg("import").arg("--from").arg(list).arg("--data-dir").arg(&data).arg("--dry-run");
     let dry = finished(dry, "");
     let done = import(&kafka, &data);
     assert_eq!((dry.code, done.code), (0, 0), "{dry:?} {done:?}");
+
     let broker = sandbox.start(&["--set", "log.retention.ms=-1"]);
     let meta = disk().read(&data.join("meta.properties"), 1000).unwrap();
     let meta = String::from_utf8(meta).unwrap();
     assert!(meta.contains("cluster.id=qWeRtYuIoPaSdFgHjKlZxC\n"), "{meta}");
+
     let text = broker.out(&["topic", "consume", "t", "-o", "json"]);
     let record = |line: &str| {
         let record: serde_json::Value = serde_json::from_str(line).unwrap();
@@ -174,6 +180,7 @@ fn aborted_transactions_stay_aborted() {
         let marker = BatchBuilder::end_txn(abort, id, epoch, now).unwrap();
         (at, [&record.build().unwrap()[..], &(at + 1).to_be_bytes(), &marker[8..]].concat())
     };
+
     // One in a sealed segment, one in the active one. The snapshots spare a start from reading them.
     kafka_directory(&kafka, "t", "0\n1\n1 0\n", &[transaction(0), transaction(2)]);
     for at in [0, 2] {
@@ -183,6 +190,7 @@ fn aborted_transactions_stay_aborted() {
         let snapshot = log::Producers::default().encode();
         disk().replace(&kafka.join(format!("t-0/{:020}.snapshot", at + 2)), &snapshot).unwrap();
     }
+
     let done = import(&kafka, &data);
     assert_eq!(done.code, 0, "{done:?}");
     let dir = log::LogDir::open(&env::Env::system(), &data, 1).unwrap();

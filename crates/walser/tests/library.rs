@@ -19,6 +19,7 @@ async fn exchange(
         Cluster::connect(&Env::system(), broker.bootstrap(), ClientOptions::named("test")).await?;
     let producer = Producer::new(&cluster, ProducerOptions::default());
     producer.send(NewRecord::new("t", value).to_partition(0)).await?.wait().await?;
+
     let mut consumer = Consumer::new(&cluster, ConsumerOptions::default());
     let mut values = Vec::new();
     consumer.assign_topic("t", OffsetSpec::Earliest).await?;
@@ -57,6 +58,7 @@ async fn temporary_brokers_run_side_by_side_and_free_their_ports() {
         (one.console().is_some(), one.rocketmq().is_some()),
         (cfg!(feature = "http"), cfg!(feature = "rocketmq"))
     );
+
     let address = one.bootstrap().to_owned();
     one.stop().unwrap();
     assert!(std::net::TcpStream::connect(address).is_err());

@@ -82,6 +82,7 @@ fn the_verbs_work_on_the_broker_and_by_url() {
         assert_eq!(json("delete S --permanent --yes")["deleted"], json!([1, 2]));
         assert_eq!(json("list S --deleted"), json!([]));
     }
+
     broker.out_with(&words("schema register urn:x:1"), ORDER);
     fails(&broker, "schema show urn:x:1", "", 5, "write 'urn:x:1:latest'");
     let both = "--config confluent.key.schema.validation=true --config errors.deadletterqueue.group.enable=true";

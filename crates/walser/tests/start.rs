@@ -55,6 +55,7 @@ fn a_data_directory_in_use_is_refused() {
         "--set",
         "listeners=PLAINTEXT://127.0.0.1:0",
     ]);
+
     assert_eq!(second.code, 7, "{second:?}");
     assert_eq!(second.err.lines().count(), 1, "{second:?}");
     assert!(second.err.contains("another process"), "{second:?}");
@@ -148,6 +149,7 @@ fn wrong_settings_end_the_start_before_anything_is_written() {
         "--set",
         "nod.id=5",
     ]);
+
     assert_eq!(refused.code, 2, "{refused:?}");
     assert_eq!(
         refused.err,
@@ -157,9 +159,11 @@ fn wrong_settings_end_the_start_before_anything_is_written() {
              error: --set nod.id=5: there is no broker setting 'nod.id'; did you mean 'node.id'?\n"
         )
     );
+
     let refused = sandbox.refused(&["--set", "listeners=PLAINTEXT://0.0.0.0:0"]);
     assert_eq!(refused.code, 2, "{refused:?}");
     assert!(refused.err.contains("--insecure"), "{refused:?}");
+
     let refused = sandbox.refused(&["--config", "/nonexistent/walser.toml"]);
     assert_eq!(refused.code, 2, "{refused:?}");
     assert!(refused.err.contains("/nonexistent/walser.toml"), "{refused:?}");
@@ -181,12 +185,14 @@ fn flags_override_the_environment_which_overrides_the_file() {
         .env("WALSER_CONFIG", file)
         .arg("--data-dir")
         .arg(sandbox.path("data"));
+
     let broker = crate::support::Broker::spawn(command);
     broker.out(&["topic", "create", "t"]);
     assert_eq!(
         broker.json(&["topic", "describe", "t"])[0]["partitions"].as_array().unwrap().len(),
         4
     );
+
     let settings = broker.json(&["config", "list", "--topic", "t"]);
     let value = |name: &str| {
         let all = settings.as_array().unwrap();
@@ -216,24 +222,29 @@ fn a_stock_server_properties_starts_a_broker() {
             data.display()
         ),
     );
+
     let mut command = walser();
     command
         .args(["start", "--port", "0", "--config"])
         .arg(file)
         .stderr(std::process::Stdio::piped());
+
     let mut broker = crate::support::Broker::spawn_as_is(command);
     let mut log = broker.take_stderr().unwrap();
     assert!(broker.address.starts_with("127.0.0.1:"), "{}", broker.address);
+
     broker.out(&["topic", "create", "t"]);
     let explained = broker.out(&["config", "explain", "node.id"]);
     assert!(
         explained.contains("in force     4 (file, environment or flag; broker 4 at "),
         "{explained}"
     );
+
     let explained = broker.json(&["config", "explain", "retention.ms"]);
     assert_eq!(explained[0]["value"], "604800000");
     assert_eq!(explained[0]["from"], "log.retention.hours=168, default");
     assert_eq!(broker.stop(), Some(0));
+
     let mut text = String::new();
     log.read_to_string(&mut text).unwrap();
     let warnings: Vec<&str> = text.lines().filter(|line| line.contains("WARN")).collect();
@@ -264,9 +275,11 @@ fn each_listener_advertises_its_own_address() {
         .env("WALSER_PORT", "tcp://10.0.0.1:9092")
         .env("WALSER_PORT_9092_TCP_ADDR", "10.0.0.1")
         .env("WALSER_SERVICE_PORT_KAFKA", "9092");
+
     let broker = crate::support::Broker::spawn(command);
     let addresses: Vec<&str> = broker.address.split(", ").collect();
     assert_eq!(addresses.len(), 2, "{}", broker.greeting);
+
     for address in addresses {
         let explained = broker.out(&["config", "explain", "cluster.id", "-b", address]);
         assert!(explained.contains(&format!("broker 1 at {address})")), "{explained}");
@@ -319,13 +332,16 @@ fn quickstarts_share_a_folder_with_each_other_and_with_a_broker() {
         assert_eq!((done.code, done.err.as_str()), (0, ""), "{done:?}");
         assert!(parts.iter().all(|part| done.out.contains(part)), "{done:?}");
     };
+
     for nodes in ["3", "2"] {
         run(&["--nodes", nodes], &["3 brokers are ready", "none is missing"]);
     }
+
     let mut command = walser();
     command.args(["start", "--port", "0"]).current_dir(sandbox.path(""));
     let broker = crate::support::Broker::spawn_as_is(command);
     run(&[], &["using ./walser-quickstart", "console    http://"]);
+
     let mut command = walser();
     command.args(["start", "--port", "0", "--data-dir", "second", "--join", &broker.address]);
     command.current_dir(sandbox.path(""));

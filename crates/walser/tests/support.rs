@@ -150,6 +150,7 @@ impl Launched {
             let read = broker.out.read_line(greeting).unwrap();
             assert!(read > 0, "the broker ended before it was ready: {greeting}");
         }
+
         broker.address = greeting
             .lines()
             .find_map(|line| line.strip_prefix("listening"))
@@ -305,6 +306,7 @@ impl Mounted {
             },
             "",
         );
+
         assert_eq!(
             done.code, 0,
             "this test mounts a small tmpfs and has to be run by someone who may (root, or \

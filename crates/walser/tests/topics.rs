@@ -61,6 +61,7 @@ fn a_compacted_topic_keeps_the_last_record_of_each_key() {
     let settings = ["cleanup.policy=compact", "segment.ms=1", "min.cleanable.dirty.ratio=0"];
     let settings = settings.iter().flat_map(|setting| ["-c", setting]);
     broker.out(&["topic", "create", "t"].into_iter().chain(settings).collect::<Vec<_>>());
+
     // Each batch has its own timestamp, so each starts a segment.
     for n in 0..6_i64 {
         let time = 1_700_000_000_000_i64 + n * 1000;
@@ -68,11 +69,13 @@ fn a_compacted_topic_keeps_the_last_record_of_each_key() {
         let input = format!("{}\n{}\n", record("a"), record(if n < 3 { "b" } else { "c" }));
         broker.out_with(&["topic", "produce", "t", "--json"], &input);
     }
+
     let consume = ["topic", "consume", "t", "-o", "json"];
     let fields = |line: &str| {
         let record: serde_json::Value = serde_json::from_str(line).unwrap();
         (record["offset"].as_i64().unwrap(), record["key"].clone(), record["value"].clone())
     };
+
     // The last segment is not compacted. Before it remain the newest record of each key: one of
     // `a`, the last of `b`, and one of `c`.
     let expected = [(5, "b", "2"), (8, "a", "4"), (9, "c", "4"), (10, "a", "5"), (11, "c", "5")];
@@ -83,6 +86,7 @@ fn a_compacted_topic_keeps_the_last_record_of_each_key() {
         is_compacted()
     });
     assert!(patience.take(1200).any(|done| done), "not compacted: {}", broker.out(&consume));
+
     let keyless = broker.run_with(&["topic", "produce", "t"], "no key\n");
     assert_ne!(keyless.code, 0, "{keyless:?}");
     assert!(keyless.err.contains("a compacted topic"), "{keyless:?}");
@@ -102,6 +106,7 @@ fn the_broker_refuses_impossible_requests_with_a_reason() {
         assert_eq!(done.code, 2, "{done:?}");
         assert!(done.err.to_lowercase().contains(&part.to_lowercase()), "no '{part}' in {done:?}");
     }
+
     broker.out(&["topic", "create", "t", "-p", "2"]);
     let done = broker.run(&["topic", "alter", "t", "-p", "1"]);
     assert_eq!(done.code, 2, "{done:?}");
@@ -123,15 +128,18 @@ fn records_come_back_as_they_were_sent() {
         json!({"partition": 1, "timestamp": 1_700_000_000_003_i64, "key": "", "value": "",
                "headers": {}}),
     ];
+
     for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
         let input: String = lines.iter().map(|line| format!("{line}\n")).collect();
         let produce = ["topic", "produce", "t", "--json", "--compression", codec];
         broker.out_with(&produce, &input);
     }
+
     let text = broker.out(&["topic", "consume", "t", "--partition", "0", "-o", "json"]);
     let found: Vec<serde_json::Value> =
         text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(found.len(), 15, "{text}");
+
     for (offset, mut record) in found.into_iter().enumerate() {
         assert_eq!(record["offset"], offset);
         record.as_object_mut().unwrap().remove("offset");
@@ -149,6 +157,7 @@ fn consume_respects_its_start_and_its_limit() {
     };
     let input: String = (0..10).map(line).collect();
     broker.out_with(&["topic", "produce", "t", "--json"], &input);
+
     let consume = |arguments: &[&str]| {
         broker.out(&[&["topic", "consume", "t"], arguments].concat()).replace('\n', " ")
     };
@@ -166,10 +175,12 @@ fn follow_waits_for_new_records() {
     let broker = sandbox.start(&[]);
     broker.out(&["topic", "create", "t"]);
     broker.out_with(&["topic", "produce", "t"], "before\n");
+
     let mut command = walser();
     command
         .args(["topic", "consume", "t", "--follow", "--max", "2"])
         .env("WALSER_BOOTSTRAP_SERVER", &broker.address);
+
     let following = std::thread::spawn(move || finished(command, ""));
     broker.out_with(&["topic", "produce", "t"], "after\n");
     let done = following.join().unwrap();
@@ -196,6 +207,7 @@ fn an_invalid_line_is_reported_with_the_number_of_records_sent() {
     let produce = |input: &str| broker.run_with(&["topic", "produce", "t", "--json"], input);
     let good = "{\"value\": \"good\"}\n";
     let bad = "{\"valu\": \"bad\"}\n";
+
     for (input, code, part) in [
         (format!("{bad}{good}"), 2, "line 1 is not a record: it has 'valu'"),
         (format!("{bad}{good}"), 2, "; nothing was sent\n"),
@@ -206,10 +218,12 @@ fn an_invalid_line_is_reported_with_the_number_of_records_sent() {
         assert_eq!(done.code, code, "{done:?}");
         assert!(done.err.contains(part), "no '{part}' in {done:?}");
     }
+
     assert_eq!(broker.out(&["topic", "consume", "t"]), "good\n".repeat(3));
     let mut command = std::process::Command::new("sh");
     command.args(["-c", "exec \"$@\" </", "sh"]).arg(walser().get_program());
     command.args(["topic", "produce", "t", "-b", &broker.address]);
+
     let done = command.output().unwrap();
     let said = String::from_utf8(done.stderr).unwrap();
     assert_eq!(done.status.code(), Some(1), "{said}");
@@ -224,6 +238,7 @@ fn produce_announces_a_topic_that_it_creates() {
     let done = broker.run_with(&["topic", "produce", "ordrs"], "one\n");
     let said = "there was no topic 'ordrs': created it with 1 partition; did you mean 'orders'?\n";
     assert!(done.code == 0 && done.err.contains(said), "{done:?}");
+
     let done = broker.run_with(&["topic", "produce", "orders"], "one\n");
     assert_eq!(done.err, "1 record sent to orders\n");
     for verb in [&["topic", "consume", "odrers"][..], &["topic", "describe", "odrers"]] {
@@ -250,10 +265,12 @@ fn input_may_have_a_byte_order_mark_crlf_and_trailing_blank_lines() {
             "{name}"
         );
     }
+
     let keys = broker.out(&["topic", "consume", "keys", "-k", "\\t"]);
     assert_eq!(keys, "a\tone\n");
     let address = format!("PLAINTEXT://{}, 127.0.0.1:1", broker.address);
     assert!(broker.out(&["topic", "list", "-b", &address]).contains("json"));
+
     let done = broker.run(&["topic", "list", "-b", "SASL_SSL://host:9093"]);
     assert_eq!(done.code, 2, "{done:?}");
 }
@@ -353,9 +370,11 @@ fn settings_are_listed_and_explained_without_a_broker() {
     let keys: serde_json::Value = serde_json::from_str(&done.out).unwrap();
     let count = broker::config::Scope::ALL.iter().flat_map(|scope| scope.keys()).count();
     assert_eq!(keys.as_array().unwrap().len(), count);
+
     let done = run(&["config", "explain", "retention.ms"]);
     assert!(done.out.contains("(topic setting)"), "{done:?}");
     assert!(done.out.contains("no broker answers at 127.0.0.1:1,"), "{done:?}");
+
     let done = run(&["config", "explain", "retenton.ms"]);
     assert_eq!(done.code, 5, "{done:?}");
     assert!(done.err.contains("did you mean 'retention.ms'?"), "{done:?}");
@@ -367,11 +386,13 @@ fn files_are_dumped_without_a_broker() {
     let broker = sandbox.start(&[]);
     broker.out(&["topic", "create", "t"]);
     broker.out_with(&["topic", "produce", "t", "-k", ":"], "a:1\nb:2\n");
+
     // Closing a small log writes no snapshot.
     broker.out(&["topic", "create", "large"]);
     let lines = format!("{}\n", "v".repeat(100_000)).repeat(30);
     broker.out_with(&["topic", "produce", "large"], &lines);
     assert_eq!(broker.stop(), Some(0));
+
     let dump = |name: &str, arguments: &[&str]| {
         let mut command = walser();
         command.arg("dump").arg(sandbox.path("data/t-0").join(name)).args(arguments);
@@ -381,10 +402,12 @@ fn files_are_dumped_without_a_broker() {
     assert_eq!(done.code, 0, "{done:?}");
     assert!(done.out.starts_with("baseOffset: 0 lastOffset: 1 count: 2"), "{done:?}");
     assert!(done.out.contains(r#""key":"b","value":"2""#), "{done:?}");
+
     let done = dump("00000000000000000000.log", &["-o", "json"]);
     let first: serde_json::Value = serde_json::from_str(done.out.lines().next().unwrap()).unwrap();
     assert_eq!((&first["base_offset"], &first["crc_is_right"]), (&json!(0), &json!(true)));
     assert_eq!(dump("00000000000000000001.log", &[]).code, 5);
+
     for name in ["partition.metadata", "../catalogue", "../large-0/00000000000000000030.snapshot"] {
         assert_eq!(dump(name, &[]).code, 0, "{name} is shown too");
     }

@@ -22,11 +22,13 @@ async fn run(config: BrokerConfig, address: &str) -> Result<(), Box<dyn Error>> 
     let gateway = running.gateway().clone();
     let mut terminate = signal(SignalKind::terminate())?;
     walser_lines::attach(&gateway);
+
     let (listener, address) = listeners::bind::bind(gateway.env(), address, false).await?;
     let is_trusted = address.ip().is_loopback() || allows_insecure;
     if !is_trusted && gateway.guard().is_open() {
         return Err("other machines may connect only to a broker with a login".into());
     }
+
     let tls = if is_trusted { Tls::Optional } else { Tls::Required };
     let service = walser_lines::listen(gateway, listener, tls);
     println!("lines {address} kafka {}", running.addresses[0]);

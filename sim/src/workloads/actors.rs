@@ -136,6 +136,7 @@ async fn read(line: &mut Line) -> Result<Message> {
             command.ends_with('\n') && !command.starts_with("-ERR"),
             "it ends with {command:?}"
         );
+
         match command.split_whitespace().next() {
             Some("MSG" | "HMSG") => break command,
             Some("PING") => line.write_all(b"PONG\r\n").await?,

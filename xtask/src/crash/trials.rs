@@ -147,6 +147,7 @@ impl Kind {
         let counts = (trials.to_string(), from.to_string());
         let seeds = [(&*names.0, &*counts.0), (&*names.1, &*counts.1)];
         let (passed, lines) = test(&self.command(), self.trials, &seeds)?;
+
         if !passed {
             println!(
                 "a trial failed; `cargo xtask crash trials --only {} --seed SEED` replays it",
@@ -154,6 +155,7 @@ impl Kind {
             );
             return Ok(None);
         }
+
         let report = lines.iter().find_map(|line| line.strip_prefix("REPORT "));
         Ok(Some(serde_json::from_str(report.context("the trials printed no report")?)?))
     }
@@ -176,6 +178,7 @@ fn test(command: &[&str], name: &str, seeds: &[(&str, &str)]) -> Result<(bool, V
         .stdout(Stdio::piped())
         .spawn()
         .context("cargo cannot be started")?;
+
     let mut lines = Vec::new();
     for line in BufReader::new(child.stdout.take().context("the tests have no output")?).lines() {
         let line = line?;

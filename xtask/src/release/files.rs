@@ -54,6 +54,7 @@ impl Release<'_> {
         copy(&self.root.join("LICENSE"), &top.join("LICENSE"))?;
         write(&top.join(NOTICES), &notices::text(self.root, self.architecture)?)?;
         copy(&self.root.join("packaging/walser.service"), &top.join("walser.service"))?;
+
         let walser = || self.architecture.command(&self.dist.binary);
         output(walser().arg("man").arg(top.join("man")))?;
         for (shell, file, _) in COMPLETIONS {
@@ -62,6 +63,7 @@ impl Release<'_> {
                 &output(walser().args(["completions", shell]))?,
             )?;
         }
+
         let mut tar = Command::new("tar");
         tar.args(["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "--mode=go-w,a+rX"]);
         tar.arg(format!("--mtime=@{}", self.time))
@@ -77,6 +79,7 @@ impl Release<'_> {
         copy(&archive.join("walser"), &stage.join("usr/bin/walser"))?;
         copy(&archive.join("LICENSE"), &stage.join("usr/share/doc/walser/copyright"))?;
         copy(&archive.join(NOTICES), &stage.join("usr/share/doc/walser").join(NOTICES))?;
+
         let unit = fs::read_to_string(archive.join("walser.service"))?;
         write(
             &stage.join("usr/lib/systemd/system/walser.service"),
@@ -85,6 +88,7 @@ impl Release<'_> {
         for (_, file, place) in COMPLETIONS {
             copy(&archive.join("completions").join(file), &stage.join(place))?;
         }
+
         copy_files(&archive.join("man"), &stage.join("usr/share/man/man1"))?;
         done(Command::new("gzip").arg("-9nr").arg(stage.join("usr/share/man")))?;
         copy_files(&ours, &stage.join("DEBIAN"))?;
@@ -105,16 +109,19 @@ impl Release<'_> {
         let name = self.architecture.name;
         copy_files(&self.root.join("packaging/python/walser"), &stage.join("walser"))?;
         copy(&self.dist.binary, &stage.join(format!("walser-{VERSION}.data/scripts/walser")))?;
+
         let info = stage.join(format!("walser-{VERSION}.dist-info"));
         for file in ["LICENSE", NOTICES] {
             copy(&archive.join(file), &info.join("licenses").join(file))?;
         }
+
         let metadata = format!(
             "Metadata-Version: 2.4\nName: walser\nVersion: {VERSION}\nRequires-Python: >=3.10\n\
              Summary: A broker for clients of Kafka, RocketMQ, MQTT, AMQP, STOMP, NATS and HTTP, with a pytest fixture\n\
              License-File: LICENSE\nLicense-File: {NOTICES}\nClassifier: Framework :: Pytest\n"
         );
         write(&info.join("METADATA"), &metadata)?;
+
         let tags = ["manylinux_2_17", "musllinux_1_1"]
             .map(|it| format!("Tag: py3-none-{it}_{name}\n"))
             .concat();
@@ -123,6 +130,7 @@ impl Release<'_> {
             &format!("Wheel-Version: 1.0\nGenerator: xtask\nRoot-Is-Purelib: false\n{tags}"),
         )?;
         write(&info.join("entry_points.txt"), "[pytest11]\nwalser = walser.pytest_plugin\n")?;
+
         let tool = self.stage("wheel-tool")?;
         done(Command::new("python3").args(["-m", "venv"]).arg(&tool))?;
         output(Command::new(tool.join("bin/pip")).args(["install", WHEEL_TOOL]))?;

@@ -39,12 +39,14 @@ pub(super) fn text(root: &Path, architecture: Architecture) -> Result<String> {
     let mut all = format!("{OPENING}\n");
     let mut texts = BTreeMap::<String, Vec<String>>::new();
     texts.insert(fs::read_to_string(LGPL).context(LGPL)?, vec!["The GNU C Library".to_owned()]);
+
     for package in metadata["packages"].as_array().context("the packages")? {
         let field = |name: &str| package[name].as_str().unwrap_or_default();
         let name = format!("{} v{}", field("name"), field("version"));
         if field("source").is_empty() || !linked.contains(&name) {
             continue;
         }
+
         writeln!(all, "{name}: {}", field("license"))?;
         for file in licence_files(Path::new(field("manifest_path")).parent().context("a folder")?)?
         {
@@ -52,6 +54,7 @@ pub(super) fn text(root: &Path, architecture: Architecture) -> Result<String> {
             texts.entry(text).or_default().push(name.clone());
         }
     }
+
     for (text, names) in texts {
         write!(all, "\n==== {} ====\n\n{text}", names.join(", "))?;
     }
@@ -70,6 +73,7 @@ fn licence_files(folder: &Path) -> Result<Vec<PathBuf>> {
             found.push(entry.path());
         }
     }
+
     found.sort();
     Ok(found)
 }

@@ -31,9 +31,11 @@ pub(super) fn render(figures: &Value) -> Result<String> {
     for place in PLANTED {
         ensure!(figure(figures, &format!("/{place}/noticed"))? == "true", "not noticed: {place}");
     }
+
     for place in ["/chaos/problems", "/mistakes/0/problems", "/mistakes/1/problems"] {
         ensure!(figure(figures, place)? == "0", "a run of the cluster found problems: {place}");
     }
+
     let mut page = String::new();
     let mut rest = TEMPLATE;
     while let Some((before, after)) = rest.split_once("{/") {
@@ -42,6 +44,7 @@ pub(super) fn render(figures: &Value) -> Result<String> {
         page.push_str(&figure(figures, &format!("/{place}"))?);
         rest = after;
     }
+
     page.push_str(rest);
     Ok(page)
 }

@@ -58,6 +58,7 @@ pub(super) fn check(sources: &[(String, String)]) -> Vec<String> {
         if home == CHECKED_BY_FOLDER {
             imports = by_folder(imports);
         }
+
         if let Some(circle) = circle(&imports) {
             complaints.push(format!(
                 "in {root}, these modules import each other: {}",
@@ -65,6 +66,7 @@ pub(super) fn check(sources: &[(String, String)]) -> Vec<String> {
             ));
         }
     }
+
     for (file, text) in sources.iter().filter(|it| it.0.starts_with("crates/edge/gateway/src/")) {
         let code = code(text).to_lowercase();
         let named = PROTOCOLS.iter().filter(|it| code.contains(*it));
@@ -72,6 +74,7 @@ pub(super) fn check(sources: &[(String, String)]) -> Vec<String> {
             named.map(|it| format!("{file} names {it}; that code belongs to the protocol")),
         );
     }
+
     for (file, text) in sources {
         let forbidden: &[&str] = match file.strip_prefix("crates/node/broker/src/") {
             Some(name) if !OF_THE_WHOLE.contains(&name) => &["Broker"],
@@ -79,12 +82,14 @@ pub(super) fn check(sources: &[(String, String)]) -> Vec<String> {
             _ => continue,
         };
         let code = code(text);
+
         // `Scope::Broker` is a variant, and `broker::Broker` the type.
         let is_named = |path: &str, name: &str| {
             let mut parts =
                 path.split("::").skip_while(|it| it.starts_with(char::is_lowercase) && *it != name);
             parts.next() == Some(name)
         };
+
         for name in forbidden.iter().filter(|name| paths(&code).any(|path| is_named(path, name))) {
             complaints.push(format!(
                 "{file} uses {name}; give it the part that it needs, or an operation of the gateway"
@@ -154,9 +159,11 @@ fn imports(files: &BTreeMap<String, String>) -> BTreeMap<&str, BTreeSet<&str>> {
                     _ => parts.push(part),
                 }
             }
+
             let known = |len| files.get_key_value(&parts[..len].join("::"));
             (0..=parts.len()).rev().find_map(known).map(|it| it.0.as_str())
         });
+
         let mut targets: BTreeSet<&str> = targets.filter(|it| *it != own).collect();
         // The root imports everything, so an import from it closes a circle.
         targets
@@ -189,6 +196,7 @@ fn circle<'a>(imports: &BTreeMap<&'a str, BTreeSet<&'a str>>) -> Option<Vec<&'a 
     {
         left.remove(leaf);
     }
+
     let mut way = vec![*left.keys().next_back()?];
     loop {
         let next = *left.get(way.last()?)?.iter().find(|it| left.contains_key(*it))?;
@@ -247,6 +255,7 @@ mod tests {
         assert!(
             check(&[("protocols/mqtt/src/a.rs", "client::Admin::new(x)")]).contains("uses Admin")
         );
+
         let driver = "agent.gateway().remote().spawn(x)";
         assert!(check(&[("protocols/mqtt/src/connection.rs", driver)]).contains("uses remote"));
         assert_eq!(check(&[("protocols/mqtt/src/driver/a.rs", driver)]), "");

@@ -127,6 +127,7 @@ fn a_protocol_or_an_internal_topic_without_a_way_is_found() {
         let sources = sources.map(|(file, text)| (format!("crates/cluster/{file}"), text));
         super::ways::check(table, &sources).len()
     };
+
     assert_eq!(complaints("mqtt", "\"__a\""), 0);
     assert_eq!(complaints("coap", "\"__a\""), 1);
     assert_eq!(complaints("mqtt", "\"__b\""), 1, "no way uses it");

@@ -18,6 +18,7 @@ pub(super) fn check(table: &str, sources: &[(String, String)]) -> Vec<String> {
         }
         names
     };
+
     let protocols = declared(PROTOCOLS, "Protocol { name: ");
     let topics = declared(INTERNAL_TOPICS, "_TOPIC: &str = ");
     // A name such as `nats.websocket` is a second listener of a protocol.
@@ -25,6 +26,7 @@ pub(super) fn check(table: &str, sources: &[(String, String)]) -> Vec<String> {
     for protocol in protocols.filter(|it| !ways.contains(&format!(", \"{it}\", "))) {
         complaints.push(format!("the protocol {protocol} has no way in {TABLE}"));
     }
+
     for topic in topics.iter().filter(|it| it.starts_with("__")) {
         let constant = constants.lines().find_map(|it| it.strip_suffix(&format!(" = \"{topic}\"")));
         if !constant.is_some_and(|it| ways.contains(it)) {

@@ -67,12 +67,14 @@ pub(crate) fn limits(dir: &Path, workload: &Workload) -> Result<Limits> {
     let Mode::Produce { arrivals: Arrivals::Closed { window }, .. } = workload.mode else {
         bail!("the device limit is defined only for a closed window");
     };
+
     let bench = Bench {
         dir: dir.to_owned(),
         in_flight: usize::try_from(workload.connections * window)?.max(1),
         batch_bytes: usize::try_from(workload.batch.records * workload.batch.value_bytes)?.max(1),
     };
     let dir = File::open(dir)?;
+
     // Writes that a broker has left in the page cache must not affect the device, and vice versa.
     rustix::fs::syncfs(&dir)?;
     let limits = Limits { over: bench.limit(false)?, growing: bench.limit(true)? };
@@ -101,9 +103,11 @@ impl Bench {
                 break;
             }
         }
+
         if growing && self.in_flight > 1 {
             self.try_way(Way { growing, direct: false, by: By::One }, &mut best)?;
         }
+
         let (tried, Some(way)) = best else { bail!("no way to write works here") };
         Ok(self.batches(way, MEASURED)?.unwrap_or(0.0).max(tried))
     }
@@ -150,6 +154,7 @@ impl Bench {
         if way.direct {
             options.custom_flags(i32::try_from(rustix::fs::OFlags::DIRECT.bits())?);
         }
+
         let dir = if way.growing { self.growing_dir() } else { self.dir.clone() };
         std::fs::create_dir_all(&dir)?;
         let mut opened = Vec::new();

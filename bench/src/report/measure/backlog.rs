@@ -130,6 +130,7 @@ impl Session {
         tail(alone).context("the tail alone")?;
         delete(peer)?;
         create(peer, load.partitions, synced)?;
+
         let scan_seconds = load.warm_up_seconds + seconds + SCAN_MARGIN_SECONDS;
         std::thread::scope(|scope| {
             let scanning = scope.spawn(|| scan(peer, backlog, scan_seconds, Some(SCAN_RATE)));
@@ -163,6 +164,7 @@ fn scan(peer: &Peer, topic: &str, seconds: f64, rate_max: Option<f64>) -> Result
         gives_way: true,
         ..Workload::default()
     };
+
     let read: Mutex<Vec<Result<u64>>> = Mutex::default();
     let note = |_: Mark| {
         if let Ok(mut read) = read.lock() {
@@ -182,6 +184,7 @@ fn fill(peer: &Peer, bytes: u64) -> Result<()> {
     const RECORDS: usize = 1_000;
     const RECORD_BYTES: usize = 1_000;
     let mut client = Client::connect(peer.address)?;
+
     // The records have old timestamps. With retention enabled, a broker could delete them during
     // the run.
     let settings = [settings(peer.kind, false), &[("retention.ms", "-1")]].concat();

@@ -52,6 +52,7 @@ pub(super) fn alternate(
     for _ in 0..ROUNDS {
         round(&mut alone, &mut beside)?;
     }
+
     let mut put = |name: &str, value| figures.insert(format!("{prefix}{name}"), value);
     put("beside_to_alone", median(&mut beside.p99_us) / median(&mut alone.p99_us));
     for (when, mut latencies) in [("alone", alone), ("beside", beside)] {
@@ -85,6 +86,7 @@ mod tests {
             beside.p50_us.push(rounds);
             Ok(())
         };
+
         alternate(&mut figures, "synced_", round).unwrap();
         let expected = [
             ("synced_alone_p99_us", 11.0),

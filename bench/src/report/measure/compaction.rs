@@ -105,10 +105,12 @@ impl Session {
             rounds += 1;
             fill(&peer, &topic, bytes, segment_bytes)?;
             machine::sync_disk(storage.path())?;
+
             let produce = |latencies: &mut LatencySamples| {
                 latencies.add(&load, &peer, |outcome| Some(&outcome.latency))
             };
             produce(alone).context("produce alone")?;
+
             let produced = AtomicBool::new(false);
             let cleaned = std::thread::scope(|scope| {
                 let cleaning = scope.spawn(|| compact(&peer, &topic, &produced));
@@ -119,6 +121,7 @@ impl Session {
                     .map_err(|_| anyhow!("the thread that watches the cleaner panicked"))?;
                 latencies.and(cleaned)
             })?;
+
             Client::connect(peer.address)?.delete_topic(&topic)?;
             took = took.max(cleaned.took.as_secs_f64());
             share = share.min(cleaned.took.as_secs_f64() / run);
@@ -138,6 +141,7 @@ fn compact(peer: &Peer, topic: &str, may_end: &AtomicBool) -> Result<Cleaned> {
     let before = client.topic_bytes(topic)?;
     let cpu = CpuClock::read(peer.pid())?;
     client.set_topic(topic, "cleanup.policy", "compact")?;
+
     let began: Instant = now();
     let mut bytes = before;
     let mut last_change = None;
@@ -179,6 +183,7 @@ fn fill(peer: &Peer, topic: &str, bytes: u64, segment_bytes: u64) -> Result<()> 
         ("retention.ms", "-1"),
     ]);
     client.create_topic(topic, 1, &topic_settings)?;
+
     let keys = bytes / (VALUE_BYTES as u64) / RECORDS_PER_KEY;
     let mut sent = 0;
     let mut random = 0x9e37_79b9_7f4a_7c15;

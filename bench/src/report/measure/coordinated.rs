@@ -35,10 +35,12 @@ impl Session {
             Task::Queue { .. } => PARTITIONS,
             Task::Rebalance { members } => members,
         };
+
         // Retention would delete the segments of old records in the middle of a long run.
         let time = Timestamp(jiff::Timestamp::now().as_millisecond());
         create_probed(std::slice::from_ref(peer), partitions, peer.kind == Kind::Walser, time)?;
         let figures = self.run_task(peer, name, task);
+
         // Also after a failure: the next scenario creates the topic again.
         let deleted = delete(peer);
         figures.and_then(|figures| deleted.map(|()| figures))
@@ -48,6 +50,7 @@ impl Session {
         if matches!(task, Task::Queue { .. }) {
             queue::fill(peer)?;
         }
+
         let run = |name: &str, seconds| match task {
             Task::Transactions { partitions } => transactions::run(peer, name, partitions, seconds),
             Task::Queue { members } => queue::run(peer, name, members),
@@ -56,6 +59,7 @@ impl Session {
         if peer.kind == Kind::Kafka {
             run(&format!("{name}-warm-up"), self.options.warm_up_seconds)?;
         }
+
         peer.pin()?;
         run(name, self.options.seconds)
     }

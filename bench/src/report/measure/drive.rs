@@ -63,9 +63,11 @@ pub(super) fn create_probed(
     if nodes.len() > 1 {
         settings.push(("min.insync.replicas", "2"));
     }
+
     let mut client = Client::connect(first.address)?;
     let count = i32::try_from(partitions)?;
     let replicas = i16::try_from(nodes.len())?;
+
     // Kafka responds as soon as the controller knows the topic, shortly before its partitions have
     // leaders. After a deletion, the old topic may also exist for a moment.
     let began = now();
@@ -76,6 +78,7 @@ pub(super) fn create_probed(
             Err(_) => pause(Duration::from_millis(50)),
         }
     }
+
     if nodes.len() > 1 && first.kind != Kind::Floor {
         await_in_sync(nodes, partitions)?;
         // Kafka names a leader in its metadata before that node has opened the partition.
@@ -143,6 +146,7 @@ pub(super) fn generate(workload: &Workload, nodes: impl AsRef<[Peer]>) -> Result
             if pids.len() == 1 {
                 machine::pin_this_thread(machine::GENERATOR_CORE)?;
             }
+
             let mut clocks: [Option<Result<(CpuClock, f64)>>; 2] = [None, None];
             let clock = || Ok((CpuClock::read_all(pids)?, machine::stolen_seconds()?));
             let mut footprint = None;
@@ -153,6 +157,7 @@ pub(super) fn generate(workload: &Workload, nodes: impl AsRef<[Peer]>) -> Result
                     footprint = Some(usage::footprint_of_all(pids));
                 }
             });
+
             let outcome = outcome.map_err(refused)?;
             let [Some(from), Some(to)] = clocks else { bail!("the generator gave no marks") };
             let (from, stolen_before) = from?;

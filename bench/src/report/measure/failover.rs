@@ -59,6 +59,7 @@ impl Session {
         let mut nodes = cluster::start(&self.programs, kind, &dir, count)?;
         let began = now();
         create(&nodes, partitions, kind == Kind::Walser)?;
+
         let mut figures = BTreeMap::from([
             ("create_ms".to_owned(), milliseconds(began.elapsed())),
             ("kills".to_owned(), kills as f64),
@@ -67,6 +68,7 @@ impl Session {
         if rest_seconds > 0.0 {
             figures.extend(rest(&nodes, rest_seconds)?);
         }
+
         let probes = Probes::start(&nodes, partitions)?;
         let mut pauses = Vec::new();
         for kill in 0..kills {
@@ -74,6 +76,7 @@ impl Session {
             let number = kill % count;
             let killed_at = now();
             nodes.remove(number).kill();
+
             let longest = milliseconds(probes.pause_since(killed_at)?);
             eprintln!(
                 "    {kind}: no writes for {longest:.0} ms after a kill of node {}",
@@ -81,15 +84,18 @@ impl Session {
             );
             figures.insert(format!("kill_{}_pause_ms", kill + 1), longest);
             pauses.push(longest);
+
             let mut node = cluster::spawn(&self.programs, kind, &dir, number, count)?;
             node.ready()?;
             nodes.insert(number, node);
             await_in_sync(&nodes, partitions)?;
         }
+
         if let Some(spread) = spread(pauses) {
             figures.insert("pause_ms".to_owned(), spread.median);
             figures.insert("pause_ms_max".to_owned(), spread.max);
         }
+
         cluster::stop(nodes)?;
         Ok(figures)
     }
@@ -101,6 +107,7 @@ fn rest(nodes: &[Peer], seconds: f64) -> Result<Figures> {
     let before = read()?;
     let began = now();
     pause(Duration::from_secs_f64(seconds));
+
     let after = read()?;
     let seconds = began.elapsed().as_secs_f64();
     let mut figures = Figures::new();
@@ -110,6 +117,7 @@ fn rest(nodes: &[Peer], seconds: f64) -> Result<Figures> {
         figures.insert(format!("node_{number}_rest_core_share"), share);
         most = most.max(share);
     }
+
     figures.insert("rest_core_share_max".to_owned(), most);
     Ok(figures)
 }
@@ -201,10 +209,12 @@ mod tests {
         // One more acknowledgement after the kill at 100 ms, then none until 900 ms.
         let mut acks: Vec<Instant> = [0, 90, 110, 900].map(at).to_vec();
         assert_eq!(longest(at(100), &acks), None, "two acknowledgements are not enough");
+
         acks.extend((1..=8).map(|number| at(900 + number * 20)));
         assert_eq!(longest(at(100), &acks), Some(Duration::from_millis(790)));
         // A pause before the kill does not count.
         assert_eq!(longest(at(895), &acks), None);
+
         acks.push(at(1080));
         assert_eq!(longest(at(895), &acks), Some(Duration::from_millis(20)));
     }

@@ -49,6 +49,7 @@ pub(super) fn figures(outcome: &Outcome, used: &Used) -> Figures {
     put("mb_per_second", rate(outcome.bytes) / 1e6);
     put("generator_share", outcome.generator.busy_share);
     put("generator_lag_us", outcome.generator.lag_us_max);
+
     let mut latency = |of: &str, latency: &Latency| {
         if latency.count > 0 {
             put(&format!("{of}_p50_us"), latency.p50_us);
@@ -58,6 +59,7 @@ pub(super) fn figures(outcome: &Outcome, used: &Used) -> Figures {
             put(&format!("{of}_max_us"), latency.max_us);
         }
     };
+
     latency("ack", &outcome.latency);
     if let Some(end_to_end) = &outcome.end_to_end {
         latency("e2e", end_to_end);

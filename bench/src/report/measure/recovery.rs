@@ -91,16 +91,19 @@ impl Session {
         let partition = i32::try_from(logs.ends.len() / 2)?;
         let frame = Frame::produce_to(TOPIC, partition..partition + 1, 1, 1000, LONG_AGO)?;
         machine::wait_until_idle(self.options.idle_share, self.options.idle_wait)?;
+
         let began = now();
         let mut peer = prepared.spawn()?;
         // Do not pin the process. On a user's machine, a broker starts with all cores.
         peer.ready()?;
+
         let listening = milliseconds(began.elapsed());
         acknowledged(&mut Client::connect(peer.address)?, &frame)?;
         let first_ack = milliseconds(began.elapsed());
         let count = u32::try_from(logs.ends.len())?;
         let found = ends(&peer, count, SERVED_WITHIN)?;
         let all = milliseconds(began.elapsed());
+
         for (index, (found, acknowledged)) in found.iter().zip(&logs.ends).enumerate() {
             let written_here = i64::from(usize::try_from(partition)? == index);
             ensure!(

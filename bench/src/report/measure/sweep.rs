@@ -48,6 +48,7 @@ impl Sweep {
             if began.elapsed() > within {
                 break;
             }
+
             let after = first + i32::try_from(ends.len())?;
             let size = usize::try_from(RECORD_BYTES)?;
             let records = usize::try_from(records)?;

@@ -57,6 +57,7 @@ pub(crate) fn run(
         let storage = Storage::on_disk(&scratch.join("logs"))?;
         let nodes = cluster::start(&programs, Kind::Walser, storage.path(), NODES)?;
         create(&nodes, workload.partitions, scenario.syncs.is_before_ack(Kind::Walser))?;
+
         let load =
             Workload { seconds, warm_up_seconds: 2.0, lists_answers: true, ..workload.clone() };
         let is_done = AtomicBool::new(false);
@@ -66,10 +67,12 @@ pub(crate) fn run(
             is_done.store(true, Ordering::Relaxed);
             (generated, watching.join().unwrap_or_default())
         });
+
         let (outcome, _) = generated?;
         let files =
             Vec::from_iter(nodes.iter().map(|it| lines.path().join(it.address.port().to_string())));
         cluster::stop(nodes)?;
+
         let read = |file| Ok(Timeline::parse(&std::fs::read_to_string(file)?));
         let timelines = files.iter().map(read).chain([Ok(machine)]).collect::<Result<Vec<_>>>()?;
         println!("## {}: {:.0} a second\n", scenario.title, outcome.achieved_rate);

@@ -16,6 +16,7 @@ pub(super) fn synced(results: &Results) -> Option<String> {
                 .zip(SYNCED_CELLS)
                 .filter_map(move |((size, _), row)| Some((size, row.get(column)?.0)))
         };
+
         let mut lines = programs_lines(|program| {
             cells()
                 .filter_map(|(size, name)| {
@@ -26,6 +27,7 @@ pub(super) fn synced(results: &Results) -> Option<String> {
         if lines.is_empty() {
             continue;
         }
+
         // The device limits as measured next to Walser's runs.
         for (figure, name, class) in [
             ("device_mb_per_second", "overwriting", "c"),
@@ -40,6 +42,7 @@ pub(super) fn synced(results: &Results) -> Option<String> {
                 lines.push(Line { name: name.to_owned(), class, points: device });
             }
         }
+
         let each = if connections == 1 { "connection" } else { "connections" };
         charts.push(Chart {
             title: format!("{connections} {each}, one request in flight on each"),
@@ -52,6 +55,7 @@ pub(super) fn synced(results: &Results) -> Option<String> {
             lines,
         });
     }
+
     let subtitle = "Both axes are logarithmic; higher is better. Overwriting, growing: the device alone, with files of that kind.";
     (!charts.is_empty())
         .then(|| plot::lines("Synced before the acknowledgement, by size", subtitle, &charts))
@@ -65,6 +69,7 @@ pub(super) fn partitions(results: &Results) -> Option<String> {
         ("mb_per_second", "Produce to all partitions, 16 KB batches", "MB/s, higher is better"),
         ("rest_descriptors", "File descriptors at rest", "open files of the process"),
     ];
+
     let mut charts = Vec::new();
     for (figure, title, y_title) in FIGURES {
         let lines = programs_lines(|program| {
@@ -90,6 +95,7 @@ pub(super) fn partitions(results: &Results) -> Option<String> {
             });
         }
     }
+
     let subtitle = "Both axes are logarithmic; lower is better unless stated otherwise.";
     (!charts.is_empty()).then(|| plot::lines("From 1 to 100,000 partitions", subtitle, &charts))
 }
@@ -105,6 +111,7 @@ pub(super) fn recovery(results: &Results) -> Option<String> {
         ("recovery-10k", Kind::Walser, "Walser"),
         ("recovery-10gib", Kind::Walser, "10 GiB"),
     ];
+
     let mut panels = Vec::new();
     for (figure, title) in FIGURES {
         let bars: Vec<Bar> = BARS
@@ -118,6 +125,7 @@ pub(super) fn recovery(results: &Results) -> Option<String> {
             panels.push(Panel { title: title.to_owned(), unit: "ms".to_owned(), bars });
         }
     }
+
     let subtitle = "From the start of the process; shorter is better. \"10 GiB\" is Walser with that much data.";
     (!panels.is_empty()).then(|| plot::bars("Start with 10,000 partitions", subtitle, &panels, 2))
 }

@@ -28,6 +28,7 @@ pub(crate) fn start(
     if count == 1 {
         return Ok(vec![Peer::start(programs, kind, dir, &[])?]);
     }
+
     let mut nodes = Vec::new();
     if kind == Kind::Floor {
         // The leader connects to its followers as it starts.
@@ -38,6 +39,7 @@ pub(crate) fn start(
         }
         return Ok(nodes);
     }
+
     for number in 0..count {
         let mut node = spawn(programs, kind, dir, number, count)?;
         // Walser's first node starts a cluster, which the others join. Kafka's nodes need each
@@ -47,6 +49,7 @@ pub(crate) fn start(
         }
         nodes.push(node);
     }
+
     nodes.iter_mut().try_for_each(Peer::ready)?;
     // A node listens before it gets replicas. A topic of that moment would have no leader on it.
     let began = now();
@@ -111,6 +114,7 @@ fn kafka_settings(dir: &Path, number: usize, count: usize) -> Result<Vec<(String
         let (_, controller) = ports(&node_dir(dir, node)?)?;
         voters.push(format!("{}@{HOST}:{controller}", node + 1));
     }
+
     let mut settings = vec![
         ("node.id".to_owned(), (number + 1).to_string()),
         (QUORUM_VOTERS.to_owned(), voters.join(",")),

@@ -92,6 +92,7 @@ fn synced() -> Vec<Scenario> {
             scale: 100.0,
         },
     ];
+
     let of = |name, title, workload| Scenario {
         place: Place::Disk,
         syncs: Syncs::Always,
@@ -100,6 +101,7 @@ fn synced() -> Vec<Scenario> {
         beside_device: true,
         ..load(name, title, Section::SyncedSizes, workload, SHOWN)
     };
+
     let mut all = Vec::new();
     for (records, cells) in [1, 16, 64, 1000].into_iter().zip(SYNCED_CELLS) {
         for (connections, (name, title)) in SYNCED_CONNECTIONS.into_iter().zip(cells) {
@@ -108,6 +110,7 @@ fn synced() -> Vec<Scenario> {
             all.push(of(name, title, workload));
         }
     }
+
     for (records, (name, title)) in [1, 16].into_iter().zip(SYNCED_IN_FLIGHT) {
         let workload = Workload {
             connections: 100,

@@ -78,6 +78,7 @@ impl NotifyAgent {
             let Reply::Figures(of_apps) = reply else { return Err(unexpected()) };
             of_apps.into_iter().for_each(|(app, more)| *figures.entry(app).or_default() += more);
         }
+
         let show = |app: &Arc<templates::App>| App {
             name: app.name.clone(),
             templates: catalog.templates(&app.name).count(),
@@ -140,12 +141,14 @@ impl NotifyAgent {
             .catalog()
             .template(app, name)
             .map(|it| Definition { banned: definition.banned, ..Definition::clone(&it.latest) });
+
         // A ban must work also after the settings have changed.
         if known.as_ref() != Some(&definition) {
             ledgers.require_channels(app, &definition.channels, &definition)?;
             self.require_category(&definition)?;
             self.require_catalog_share(app)?;
         }
+
         let mut secret = Secret([0; 32]);
         self.gateway().env().random.fill(&mut secret.0);
         let wish = Wish::Put(app.to_owned(), name.to_owned(), definition, secret);

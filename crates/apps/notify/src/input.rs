@@ -166,6 +166,7 @@ pub(crate) fn texts(data: &Data) -> Result<BTreeMap<String, String>, BadField> {
         #[serde(borrow)]
         value: &'a RawValue,
     }
+
     let text = |json: &str| {
         let json = if json.starts_with('{') {
             serde_json::from_str::<Wrapped<'_>>(json).ok()?.value.get()
@@ -177,6 +178,7 @@ pub(crate) fn texts(data: &Data) -> Result<BTreeMap<String, String>, BadField> {
             false => serde_json::from_str(json).ok(),
         }
     };
+
     let refusal =
         |name| BadField::of(name, r#"Its value must be a text, a number or {"value": ...}."#);
     data.iter()
@@ -201,6 +203,7 @@ impl Sending {
             }
             (None, span) => Ok(span.map(|it| base.saturating_add_unsigned(it))),
         };
+
         let due = either("at and delay_ms", (&self.at, self.delay_ms), now)?.unwrap_or(now);
         let expires =
             either("expires_at and expires_in_ms", (&self.expires_at, self.expires_in_ms), due)?;
@@ -284,6 +287,7 @@ mod tests {
         };
         assert_eq!(times(r#""delay_ms": 5, "expires_in_ms": 7"#), Some((5, 12)));
         assert_eq!(times(r#""at": "2027-01-15T09:00:01+01:00""#), Some((1000, 1000 + LIFETIME_MS)));
+
         for rest in [
             r#""at": 1800000000"#,
             r#""at": "2027-01-15T09:00""#,

@@ -47,6 +47,7 @@ pub fn attach(gateway: &Gateway, channels: Channels) {
     for channel in ledgers.channels.iter() {
         remote.spawn(sender::run(ledgers.clone(), channel.clone()));
     }
+
     gateway.attach(&ledgers);
     insight::add(gateway, Arc::new(driver::inspect::Notices));
     gateway.administer::<NotifyRequest>();

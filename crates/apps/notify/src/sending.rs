@@ -72,9 +72,11 @@ impl LedgerClient {
         let data = texts(&sending.data)?;
         check_item(sending.item.as_ref())?;
         sending.page.iter().try_for_each(|it| check_page(it))?;
+
         let version = sending.version.unwrap_or(template.number());
         let definition =
             template.version(version).ok_or_else(|| missing("version", &version.to_string()))?;
+
         // The template's channels were checked with it. A node that lacks one for a while must not refuse messages.
         let channels = match &sending.channels {
             None => definition.channels.clone(),
@@ -84,6 +86,7 @@ impl LedgerClient {
                 named
             }
         };
+
         let created = self.remote.now_ms();
         let (due, expires) = sending.times(created)?;
         // A lifetime counts from the latest that it may be.
@@ -137,6 +140,7 @@ impl NotifyAgent {
             sending.user.as_deref().ok_or_else(|| invalid("A message needs a user."))?,
         )?;
         let own_key = ledgers.key_or_random(key)?;
+
         match ledgers.draft(&person.app.name, sending) {
             Ok(message) => {
                 self.pay(QuotaKind::Produce, size(&message)).await;
@@ -182,14 +186,17 @@ impl NotifyAgent {
         if sending.user.is_some() {
             return Err(invalid("A broadcast has no user."));
         }
+
         let draft =
             Draft { key: ledgers.key_or_random(key)?, message: ledgers.draft(&app.name, sending)? };
         if ledgers.template(&app.name, &sending.template)?.is_banned() {
             return Err(Refusal::Banned.into());
         }
+
         let bytes = size(&draft.message);
         self.pay(QuotaKind::Produce, bytes).await;
         let counts = ledgers.scan(&app, &Scan::Broadcast(draft)).await?;
+
         // The next request waits for this.
         self.charge(
             QuotaKind::Produce,
@@ -210,10 +217,12 @@ impl NotifyAgent {
         if user.is_some() == all_users {
             return Err(invalid("Give either a user, or all_users as true."));
         }
+
         let which = Cancellation { template: ledgers.template(&app.name, &template)?.id, item };
         let Some(user) = user else {
             return Ok(ledgers.scan(&app, &Scan::Cancel(which, ledgers.random())).await?.into());
         };
+
         match ledgers.ask(&Person::new(app, &user)?, Ask::Cancel(which)).await? {
             Reply::Counts(counts, _) => Ok(counts.into()),
             _ => Err(unexpected()),
@@ -266,6 +275,7 @@ impl NotifyAgent {
         let mut at = Cursor::read(&app.name, cursor)?;
         let mut items = Vec::new();
         let until = Deadline::after(LIST_TIME_MAX);
+
         while items.len() < limit && ledgers.partitions().contains(&at.0) && !until.has_passed() {
             let scan = Scan::Messages { filter, skip: at.1, limit: limit - items.len() };
             let Reply::Messages(found, next) = ledgers.step(at.0, &app, at.2.clone(), scan).await?

@@ -58,6 +58,7 @@ impl LedgerClient {
                 sleep(RETRY_PAUSE).await;
                 continue;
             };
+
             mark = Some(next);
             if let Some(Feed { by_tag, .. }) = self.feeds.lock().get(&partition) {
                 match tags {
@@ -94,6 +95,7 @@ impl Subscriber {
             )?;
             bells.push(bell.clone());
         }
+
         let mut stream = InboxStream {
             subscriber: self,
             place,
@@ -102,6 +104,7 @@ impl Subscriber {
             unread: 0,
             events: VecDeque::new(),
         };
+
         let Inbox { items: newest, unread, .. } =
             Box::pin(stream.subscriber.notices(Reading::Before(i64::MAX, 1))).await?;
         let end = newest.first().map_or(0, |it| it.position);
@@ -128,12 +131,14 @@ impl InboxStream {
             {
                 return InboxEvent::Expired;
             }
+
             if let Some(event) = self.events.pop_front() {
                 return event;
             }
             if quiet.has_passed() {
                 return InboxEvent::Idle;
             }
+
             if timeout(IDLE_PERIOD.min(Duration::from_millis(left)), self.bell.notified())
                 .await
                 .is_some()
@@ -154,6 +159,7 @@ impl InboxStream {
         if next.is_some() {
             self.bell.notify_one();
         }
+
         self.events.extend(notices.into_iter().map(Box::new).map(InboxEvent::Notice));
         if std::mem::replace(&mut self.unread, unread) != unread {
             self.events.push_back(InboxEvent::Unread(unread));

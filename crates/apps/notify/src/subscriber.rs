@@ -77,6 +77,7 @@ impl NotifyAgent {
         else {
             return Err(bad_token());
         };
+
         if withdraws {
             self.ledgers
                 .ask(&Person::new(app, &user)?, Ask::Withdraw(template, None, Origin::Mail))
@@ -97,6 +98,7 @@ impl LedgerClient {
         if !(1..=PROMPT_MAX).contains(&names.len()) {
             return Err(invalid(format_args!("A prompt has 1 to {PROMPT_MAX} templates.")));
         }
+
         let mut all: Vec<(Arc<Template>, Option<Answer>)> = Vec::new();
         for name in names {
             let template = self.template(app, name)?;
@@ -106,6 +108,7 @@ impl LedgerClient {
             if all.iter().any(|it| it.0.latest.kind != template.latest.kind) {
                 return Err(invalid("A prompt has either one-time or long-term templates."));
             }
+
             let is_double =
                 all.iter().any(|it| it.1.is_none() && it.0.latest.title == template.latest.title);
             let answer = if template.is_banned() {
@@ -135,11 +138,13 @@ impl LedgerClient {
                 .iter()
                 .filter_map(|(template, answer)| Some((template.name.clone(), (*answer)?))),
         );
+
         // A rejection counts whatever its result is.
         let counts = |(template, answer): &&(Arc<Template>, Option<Answer>)| {
             answer.is_none() || prompted.reject.contains(&template.name)
         };
         let asked = Vec::from_iter(offered.iter().filter(counts).map(|it| &it.0));
+
         // With the ids, a key that was used before a template was deleted counts anew.
         let ids = BTreeSet::from_iter(asked.iter().map(|it| it.id.to_be_bytes()));
         let number =
@@ -153,11 +158,13 @@ impl LedgerClient {
                 are_kept: prompted.always,
                 origin,
             });
+
             let Reply::Accepted(accepted) =
                 self.ask_as(person.app.id, &person.key, u64::from_be_bytes(number), ask).await?
             else {
                 return Err(unexpected());
             };
+
             for (template, accepts) in asked.into_iter().zip(accepted) {
                 results.entry(template.name.clone()).or_insert(accepts.into());
             }
@@ -264,6 +271,7 @@ impl Subscriber {
         else {
             return Err(unexpected());
         };
+
         let catalog = self.ledgers.catalog();
         let mut messages = messages.into_iter();
         let mut items = Vec::<Notice>::new();
@@ -278,6 +286,7 @@ impl Subscriber {
             });
             items.extend(notice);
         }
+
         Ok(Inbox {
             next: items.last().filter(|_| has_more || messages.len() > 0).map(|it| it.position),
             items,

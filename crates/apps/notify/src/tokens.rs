@@ -68,6 +68,7 @@ mod tests {
         let user = "u".repeat(128);
         let grant = Grant::User { epoch: u32::MAX, expires: i64::MAX };
         catalog.apply(&Change::App(app.clone()));
+
         let token = sign(&app, &user, grant);
         assert_eq!(verify(&catalog, &token), Some((Arc::new(app.clone()), user, grant)));
         let bytes = decode(&token).unwrap();
@@ -77,6 +78,7 @@ mod tests {
             assert_eq!(verify(&catalog, &encode(&changed)), None, "bit {bit}");
             assert_eq!(verify(&catalog, &encode(&bytes[..bit / 8])), None, "{} bytes", bit / 8);
         }
+
         catalog.apply(&Change::App(App { id: 2, secret: Secret([8; 32]), ..app }));
         assert_eq!(verify(&catalog, &token), None);
     }

@@ -65,6 +65,7 @@ impl NotifyAgent {
         else {
             return Err(unexpected());
         };
+
         let head = head.ok_or_else(|| missing("user", user))?;
         let catalog = ledgers.catalog();
         let (consents, choices) = views::agreements(&catalog, &head);

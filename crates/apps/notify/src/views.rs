@@ -304,6 +304,7 @@ impl Notice {
         else {
             return Ok(None);
         };
+
         let templates::Rendering { title, text, fields } = definition.render(&message.values);
         let id = id.to_string();
         let template = template.to_owned();

@@ -51,6 +51,7 @@ impl RegistryAgent {
             }
             _ => None,
         };
+
         let change = change.map(|(name, subject)| {
             (name, format!("{:.512}", subject.map_or("the registry", |it| it)))
         });
@@ -60,6 +61,7 @@ impl RegistryAgent {
             }
             _ => None,
         };
+
         let outcome = Box::pin(self.carry_out(call)).await;
         let result = outcome.as_ref().map_or_else(|it| it.error_code, |_| Code(200));
         if let Some((name, subject)) = change.filter(|_| result != Code::DENIED) {
@@ -214,6 +216,7 @@ impl RegistryAgent {
                 .await;
             return known.or_else(|other| self.require_import().and(Err(other)));
         }
+
         self.ensure_registry().await?;
         let mut checked = None;
         for _ in 0..CHECKS_MAX {
@@ -263,6 +266,7 @@ impl RegistryAgent {
         else {
             return Err(unexpected());
         };
+
         if !uses.iter().any(|it| self.may_subject(Action::Read, &it.0.subject)) {
             let caller = self.caller();
             let what = format!("schema {mark}");
@@ -272,6 +276,7 @@ impl RegistryAgent {
                 &what,
                 "no rule allows it for any of its subjects",
             );
+
             let user = caller.principal();
             return Err(Code::DENIED.because(format_args!(
                 "{user} lacks the permission 'read' on a subject of {what}."

@@ -83,6 +83,7 @@ impl RegistryAgent {
                 "A schema may have {TEXT_BYTES_MAX} bytes and {IMPORTS_MAX} references at most."
             ),
         )?;
+
         for reference in &references {
             self.require_subject(Action::Read, &reference.subject)?;
             Code::BAD_SCHEMA.unless(
@@ -90,14 +91,17 @@ impl RegistryAgent {
                 "A reference needs a name of 1 to 1024 bytes.",
             )?;
         }
+
         let Reply::Resolved(resolved) =
             self.ask(&Request::Resolve { subject: subject.to_owned(), references }).await?
         else {
             return Err(unexpected());
         };
+
         self.require_subjects(&resolved.subjects)?;
         let ((draft, schema), unsorted) =
             self.work(move || parse_submitted(submission, resolved, normalize)).await?;
+
         // Release 4a70d7a normalized Protobuf without sorting its fields, and such a version is still the caller's schema.
         if let Some(unsorted) = unsorted {
             let subject = subject.to_owned();
@@ -166,6 +170,7 @@ fn parse_submitted(
         submission.rule_set.as_ref().is_none_or(is_empty),
         "This registry has no rule sets. Send the schema without its ruleSet.",
     )?;
+
     let mut metadata = submission.metadata.filter(|it| !is_empty(it));
     metadata.iter_mut().for_each(Value::sort_all_objects);
     Code::TOO_LARGE.unless(
@@ -176,6 +181,7 @@ fn parse_submitted(
             "Metadata may have {METADATA_BYTES_MAX} bytes and {METADATA_DEPTH_MAX} levels at most."
         ),
     )?;
+
     let submitted = Schema::parse(format, &submission.schema, &imports).map_err(invalid)?;
     let text = if normalize || normalizes { submitted.normalized() } else { submitted.text() };
     // What is stored has to parse again, also at a limit.
@@ -183,6 +189,7 @@ fn parse_submitted(
     let mut sorted =
         Vec::from_iter(references.iter().map(|it| (&it.name, &it.subject, it.version)));
     sorted.sort();
+
     let around = json!([format.name(), sorted, imported, metadata]);
     let digest = digest_of(&around, &schema.identity());
     let declared = (format == Format::Protobuf).then(|| digest_of(&around, &submitted.identity()));
@@ -195,6 +202,7 @@ fn parse_submitted(
         .map(|it| it.parse())
         .transpose()
         .map_err(invalid)?;
+
     let id = submission.id.unwrap_or(0).max(0);
     let definition = Definition {
         id,
@@ -205,6 +213,7 @@ fn parse_submitted(
         rule_set: None,
         schema: text,
     };
+
     let version = submission.version.filter(|it| *it > 0);
     let draft = Box::new(Draft { definition, digest, written_out, referred, version });
     let unsorted = declared.filter(|it| *it != digest).map(|digest| {
@@ -241,6 +250,7 @@ fn breaks(
                 format!("Version {number} (reader) cannot read the new schema (writer)"),
             ),
         ];
+
         for (_, reader, writer, who) in ways.into_iter().filter(|it| it.0) {
             let found = reader.breaks(writer, &mut budget).map_err(|it| {
                 Code::TOO_LARGE.because(format_args!(
@@ -249,6 +259,7 @@ fn breaks(
             })?;
             messages.extend(found.iter().map(|it| format!("{who}: {it}")));
         }
+
         if messages.len() >= MESSAGES_MAX {
             break;
         }

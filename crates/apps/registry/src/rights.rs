@@ -24,6 +24,7 @@ impl RegistryAgent {
             Action::Write => &[Action::Write],
             _ => &[],
         };
+
         let guard = self.gateway().guard();
         let caller = self.caller();
         let of_subject =
@@ -55,6 +56,7 @@ impl RegistryAgent {
         if self.may_subject(action, subject) {
             return Ok(());
         }
+
         let user = self.caller().principal();
         let action = action.name();
         let what = format!("topic {SCHEMAS}{subject}");

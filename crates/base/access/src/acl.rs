@@ -221,6 +221,7 @@ impl Acls {
             let own = self.of_amqp.entry(acl.principal.clone()).or_default();
             own.entry(acl.clone()).or_insert_with(|| regex.to_owned().into());
         }
+
         let by_name = self.rules.entry((acl.kind, acl.is_prefix)).or_default();
         let denied = acl.hides_topics().then(|| acl.principal.clone());
         if by_name.entry(acl.name.clone()).or_default().insert(acl) {
@@ -236,28 +237,33 @@ impl Acls {
         {
             self.of_amqp.remove(&acl.principal);
         }
+
         if let Some(rules) = self.of_names.get_mut(&acl.principal)
             && rules.remove(acl)
             && rules.is_empty()
         {
             self.of_names.remove(&acl.principal);
         }
+
         let Some(by_name) = self.rules.get_mut(&(acl.kind, acl.is_prefix)) else { return };
         let Some(rules) = by_name.get_mut(&acl.name) else { return };
         if !rules.remove(acl) {
             return;
         }
+
         self.count -= 1;
         if !acl.allows
             && let Some((principal, count @ 2..)) = self.denials.remove_entry(&acl.principal)
         {
             self.denials.insert(principal, count - 1);
         }
+
         if acl.hides_topics()
             && let Some((principal, count @ 2..)) = self.hiding.remove_entry(&acl.principal)
         {
             self.hiding.insert(principal, count - 1);
         }
+
         if rules.is_empty() {
             by_name.remove(&acl.name);
         }

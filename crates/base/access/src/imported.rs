@@ -55,6 +55,7 @@ impl Credential {
                 );
             }
         };
+
         let iterations = iterations.parse().ok().filter(|it| IMPORTED_ITERATIONS.contains(it));
         let iterations = iterations.ok_or("its hash needs 1 to 250,000 iterations")?;
         match [salt, digest].map(|it| STANDARD.decode(it)) {
@@ -88,6 +89,7 @@ impl Credential {
             }
             _ => return false,
         };
+
         std::hint::black_box(Hash::Sha512.salted(
             password,
             salt,

@@ -422,12 +422,14 @@ fn check_acl(acl: &Acl) -> Result<(), Invalid> {
     check_name("A principal", acl.principal.as_bytes())?;
     check_name("A host", acl.host.as_bytes())?;
     require(acl.principal.contains(':'), "A principal has the form User:NAME.")?;
+
     let is_host = acl.has_host(Ipv4Addr::LOCALHOST.into()).is_some();
     require(is_host, "A host is an IP address, a network such as 10.0.0.0/8, or *.")?;
     require(
         acl.names().is_none_or(|it| !acl.is_prefix && names::Pattern::is_valid(it)),
         "A rule about MQTT names is literal, and has a filter such as plant/%c/#. Each of +, #, %u and %c is a whole level.",
     )?;
+
     let is_token = |it: &str| {
         matches!(it, "%u" | "*" | ">")
             || !["%u", "%c", "*", ">"].iter().any(|mark| it.contains(mark))
@@ -438,6 +440,7 @@ fn check_acl(acl: &Acl) -> Result<(), Invalid> {
         }),
         "A rule about subjects is literal, and has a filter such as news.%u.>. Each of *, > and %u is a whole token.",
     )?;
+
     if let Some((_, regex)) = acl.amqp() {
         require(
             acl.allows
@@ -447,6 +450,7 @@ fn check_acl(acl: &Acl) -> Result<(), Invalid> {
         )?;
         Regex::from(regex.to_owned()).check().map_err(Invalid::Value)?;
     }
+
     let is_named = acl.kind != ResourceKind::Cluster || acl.name == Resource::CLUSTER.name;
     require(is_named, "The name of the cluster resource is kafka-cluster.")
 }
@@ -463,6 +467,7 @@ fn check_quota(entity: &Entity, kind: QuotaKind, rate: Option<Rate>) -> Result<(
         check_name("A name", name.as_bytes())?;
         require(!is_address || name.parse::<IpAddr>().is_ok(), "The name is not an IP address.")?;
     }
+
     require(
         rate.is_none_or(|it| it.get().is_finite() && it.get() > 0.0),
         "A quota is a number above 0.",

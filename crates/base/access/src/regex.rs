@@ -37,6 +37,7 @@ impl Regex {
             if text.len() > NAME_BYTES_MAX {
                 return Err(format!("A regular expression has at most {NAME_BYTES_MAX} bytes."));
             }
+
             // The limit counts for each part, and each group or escape can begin one.
             let parts = 1 + text.matches(['(', '\\']).count();
             let mut builder = RegexBuilder::new(&as_in_pcre(text));

@@ -219,12 +219,14 @@ impl Hello {
         let mut fields = signed.split(',');
         let header = STANDARD.decode(fields.next()?.strip_prefix("c=")?).ok()?;
         let nonce = fields.next()?.strip_prefix("r=")?.strip_suffix(own_nonce)?;
+
         // librdkafka before 2.6.1 sends its own nonce twice.
         if header != self.header.as_bytes()
             || (nonce != self.nonce && nonce != self.nonce.repeat(2))
         {
             return None;
         }
+
         let exchange = format!("{},{},{signed}", self.bare, self.challenge(credential, own_nonce));
         let signature = hash.sign(&credential.stored_key, exchange.as_bytes());
         let client_key = xor(&STANDARD.decode(proof).ok()?, signature.expose())?;

@@ -71,6 +71,7 @@ pub fn note(protocol: &'static str, reason: &'static str, count: u64, about: Abo
     if count == 0 {
         return;
     }
+
     let connection = CURRENT.try_with(Clone::clone).ok().flatten();
     let (user, client) = connection.as_ref().map(|it| it.identity()).unwrap_or_default();
     let (protocol, peer) = connection.map_or((protocol, None), |it| (it.protocol, Some(it.peer)));
@@ -82,6 +83,7 @@ pub fn note(protocol: &'static str, reason: &'static str, count: u64, about: Abo
             && (it.peer.map(|it| it.ip()), &it.user, &it.client)
                 == (peer.map(|it| it.ip()), &user, &client)
     };
+
     let at = Deadline::after(Duration::ZERO);
     let mut all = KEPT.lock();
     let kept = all.entry([protocol, reason]).or_default();
@@ -92,6 +94,7 @@ pub fn note(protocol: &'static str, reason: &'static str, count: u64, about: Abo
         known.place.iter_mut().for_each(|it| it.1.end += 1);
         return;
     }
+
     kept.truncate(KEPT_MAX - 1);
     let topic = topic.map(|it| cut(it).into());
     let detail = detail.into();

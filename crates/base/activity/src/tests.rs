@@ -52,9 +52,11 @@ fn a_flood_of_drops_stays_bounded_and_hides_no_other_reason() {
             About { topic: Some("q"), place: Some((0, offset)), detail: "" },
         );
     }
+
     for number in 0..1000 {
         drops::note("test", "unroutable", 1, About::detail(&number.to_string().repeat(500)));
     }
+
     let (expired, flood): (Vec<_>, Vec<_>) =
         drops::all().into_iter().partition(|it| it.reason == "expired");
     let places = Vec::from_iter(expired.into_iter().map(|it| (it.place.unwrap().1, it.count)));

@@ -70,6 +70,7 @@ mod tests {
         for (due, key) in [(5, "b"), (5, "a"), (3, "c"), (6, "d")] {
             all.set(due, key);
         }
+
         all.change(&"c", Some(3), Some(7));
         all.cancel(6, "d");
         assert_eq!(all.due(4).count(), 0);

@@ -240,6 +240,7 @@ impl dyn Disk + '_ {
                 ),
             ));
         }
+
         let mut bytes = vec![0; usize::try_from(len).unwrap_or(usize::MAX)];
         file.read_exact_at(&mut bytes, 0)?;
         Ok(bytes)
@@ -262,6 +263,7 @@ impl dyn Disk + '_ {
         if mode == OpenMode::CreateSecret && self.exists(&beside) {
             self.remove_file(&beside)?;
         }
+
         let file = self.open(&beside, mode)?;
         file.set_len(0)?;
         if let Err(error) = file.write_all_at(&[IoSlice::new(content)], 0) {
@@ -271,6 +273,7 @@ impl dyn Disk + '_ {
             }
             return Err(error);
         }
+
         file.sync_data()?;
         self.rename(&beside, path)?;
         match path.parent() {

@@ -58,6 +58,7 @@ impl<'a> Properties<'a> {
             app_id: has(12).then(|| reader.short()).transpose()?,
             cluster_id: has(13).then(|| reader.short()).transpose()?,
         };
+
         match reader.0.is_empty() && !has(14) && !has(15) {
             true => Ok(properties),
             false => Err(Malformed("a message has unknown properties")),
@@ -73,6 +74,7 @@ impl<'a> Properties<'a> {
             Byte(u8),
             Time(u64),
         }
+
         let fields = [
             self.content_type.map(Field::Short),
             self.content_encoding.map(Field::Short),
@@ -89,6 +91,7 @@ impl<'a> Properties<'a> {
             self.app_id.map(Field::Short),
             self.cluster_id.map(Field::Short),
         ];
+
         let flags =
             fields.iter().fold(0_u16, |flags, it| (flags << 1) | u16::from(it.is_some())) << 2;
         let mut out = Vec::with_capacity(64);

@@ -150,6 +150,7 @@ impl<'a> Value<'a> {
             _ => return Ok(()),
         };
         let depth = depth.checked_sub(1).ok_or(Malformed("a table is nested more than 32 deep"))?;
+
         while !reader.0.is_empty() {
             if has_names {
                 reader.short()?;

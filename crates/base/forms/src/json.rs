@@ -27,6 +27,7 @@ pub fn unescaped(mut rest: &[u8]) -> Option<Vec<u8>> {
         plain.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
         rest = escape.get(len..).unwrap_or_default();
     }
+
     plain.extend_from_slice(rest);
     Some(plain)
 }

@@ -20,11 +20,13 @@ fn escaped<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
         let turns_text = matches!(it, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
         (it.is_control() || turns_text) && !kept.contains(&it)
     };
+
     // Most texts are printable ASCII, which this finds many bytes at a time.
     let is_plain = |part: &[u8]| part.iter().fold(true, |all, it| all & (b' '..=b'~').contains(it));
     if text.as_bytes().chunks(256).all(is_plain) || !text.contains(is_harmful) {
         return text.into();
     }
+
     let mut escaped = String::with_capacity(text.len());
     for it in text.chars() {
         match it {

@@ -249,6 +249,7 @@ impl Log {
             }
             at += u64::try_from(len).unwrap_or(0);
         }
+
         let end = u64::from(position) + u64::from(block.size);
         assert!(at == end, "the write has an unexpected size");
         Ok(())
@@ -318,6 +319,7 @@ impl Log {
         let created = self.env.disk.open(&path, OpenMode::CreateNew);
         let created = created.map_err(|error| LogError::of_write(&path, "create", error));
         let file = self.fenced_unless_passing(created)?;
+
         // A truncated segment may have left index files with the same base offset. They must not be
         // taken for those of the new segment.
         for kind in [names::INDEX, names::TIME_INDEX, names::TXN_INDEX] {
@@ -326,6 +328,7 @@ impl Log {
                 self.fencing(files::remove(&*self.env.disk, &stale))?;
             }
         }
+
         if writer.reserved > 0 {
             // Frees reserved blocks that were not used.
             let size = u64::from(writer.active.extent().size);
@@ -336,10 +339,12 @@ impl Log {
                     .map_err(|error| LogError::io(&writer.active.path(), "trim", error)),
             )?;
         }
+
         let active = Arc::new(Segment::active(path, base, file.clone()));
         let sealed = writer.active.clone();
         let sealed_file = writer.file.clone();
         writer.switch_to(active, file);
+
         let unsynced = &mut writer.unsynced;
         if std::mem::take(&mut unsynced.active) {
             match self.handles.hold(sealed_file, &*self.env.disk) {
@@ -347,16 +352,19 @@ impl Log {
                 None => unsynced.unheld = true,
             }
         }
+
         self.set_indexed(None);
         let index = sealed.seal();
         if let Some(list) = sealed.aborted.complete() {
             sealed.aborted.set_filed(&list);
             unsynced.pending.push(Pending::Aborted(sealed.clone(), list));
         }
+
         unsynced.pending.push(Pending::Indexes(sealed, index));
         unsynced.pending.push(Pending::Snapshot(base, writer.producers.encode()));
         unsynced.names = true;
         writer.opened_ms = self.env.clock.wall_ms();
+
         let mut segments = self.segments.load().as_ref().clone();
         segments.push(writer.active.clone());
         self.segments.store(Arc::new(segments));
@@ -376,6 +384,7 @@ impl Log {
         if step == 0 || end < step || end <= writer.reserved {
             return Ok(());
         }
+
         let ahead = step.min(u64::from(segment_bytes_max(config)).saturating_sub(end));
         let allocated = writer
             .file
@@ -385,10 +394,12 @@ impl Log {
             // The reservation is optional, and there may still be room for the batches themselves.
             return Ok(());
         }
+
         self.fencing(allocated)?;
         if let Some(room) = &self.room {
             room.take(ahead);
         }
+
         writer.reserved = end + ahead;
         Ok(())
     }

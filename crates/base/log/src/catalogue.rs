@@ -176,6 +176,7 @@ impl Catalogue {
         if is_behind {
             bytes.extend(self.marks_from.to_be_bytes());
         }
+
         bytes.extend(u32::try_from(self.topics.len()).unwrap_or(u32::MAX).to_be_bytes());
         for (id, topic) in &self.topics {
             bytes.extend(id.as_bytes());
@@ -186,6 +187,7 @@ impl Catalogue {
                 put(&mut bytes, *number, listed);
             }
         }
+
         let crc = records::crc::crc32c(bytes.get(COVERED_FROM..).unwrap_or_default());
         if let Some(place) = bytes.get_mut(4..COVERED_FROM) {
             place.copy_from_slice(&crc.to_be_bytes());
@@ -204,6 +206,7 @@ impl Catalogue {
         if from.u32() != Some(records::crc::crc32c(covered)) {
             return Err("its checksum does not match its content");
         }
+
         let mut catalogue = Catalogue::default();
         let is_behind = magic == Some(MAGIC_WITH_MARKS_FROM);
         fill(&mut from, &mut catalogue, is_behind)
@@ -222,20 +225,24 @@ fn put(bytes: &mut Vec<u8>, number: i32, listed: &Listed) {
     let is_open = listed.rest.is_some_and(|rest| rest.has_open_transaction);
     let damaged = if listed.is_damaged { DAMAGED } else { 0 };
     bytes.push(rests | indexed | epochs | damaged | if is_open { OPEN_TRANSACTION } else { 0 });
+
     // A reader trusts the list of epochs up to the recovery point.
     let recovery_point = recovery_point.min(listed.epochs_to.max(log_start));
     for offset in [log_start, recovery_point, durable_end] {
         bytes.extend(offset.0.to_be_bytes());
     }
+
     if let Some(Rest { last_base, last_size, bytes: all, oldest, .. }) = listed.rest {
         bytes.extend(last_base.0.to_be_bytes());
         bytes.extend(last_size.to_be_bytes());
         bytes.extend(all.to_be_bytes());
         bytes.extend(oldest.unwrap_or(Timestamp::NONE).0.to_be_bytes());
     }
+
     if let Some(checksum) = listed.index {
         bytes.extend(checksum.to_be_bytes());
     }
+
     if let Some(epochs) = &listed.epochs {
         bytes.extend(u32::try_from(epochs.len()).unwrap_or(u32::MAX).to_be_bytes());
         for (epoch, start) in &**epochs {
@@ -256,6 +263,7 @@ fn fill(from: &mut Cursor<'_>, catalogue: &mut Catalogue, is_behind: bool) -> Op
         true => from.u64().filter(|entry| *entry > catalogue.journal_start)?,
         false => catalogue.journal_start,
     };
+
     for _ in 0..from.u32()? {
         let id = Uuid::from_bytes(from.array()?);
         let mut topic = Topic { name: take_name(from)?, partitions: BTreeMap::new() };
@@ -284,6 +292,7 @@ fn take_listed(from: &mut Cursor<'_>) -> Option<Listed> {
             has_open_transaction: flags & OPEN_TRANSACTION != 0,
         })
     };
+
     let index = if flags & INDEXED == 0 { None } else { Some(from.u32()?) };
     let epochs = if flags & EPOCHS == 0 { None } else { Some(take_epochs(from)?) };
     let marks = Marks { log_start, recovery_point, durable_end };
@@ -363,6 +372,7 @@ mod tests {
         let b = Uuid::from_u128(2);
         *catalogue.entry((a, 0), "größe") =
             listed(marks(1, 5, 9), None, Some(6), &[(3, 1), (5, 2)]);
+
         let rest = Rest {
             last_base: Offset(3),
             last_size: 88,
@@ -370,6 +380,7 @@ mod tests {
             oldest: None,
             has_open_transaction: false,
         };
+
         *catalogue.entry((a, 7), "größe") =
             Listed { epochs: None, ..listed(marks(0, 4, 4), Some(rest), None, &[]) };
         let rest = Rest { oldest: Some(Timestamp(12)), has_open_transaction: true, ..rest };
@@ -382,6 +393,7 @@ mod tests {
         let file = sample().encode();
         assert_eq!(Catalogue::decode(&file), Ok(sample()));
         assert_eq!(Catalogue::decode(&Catalogue::default().encode()), Ok(Catalogue::default()));
+
         let behind = Catalogue { marks_from: 79, ..sample() };
         assert_eq!(Catalogue::decode(&behind.encode()), Ok(behind));
         for bit in 0..file.len() * 8 {
@@ -389,6 +401,7 @@ mod tests {
             flipped[bit / 8] ^= 1 << (bit % 8);
             assert!(Catalogue::decode(&flipped).is_err(), "bit {bit}");
         }
+
         for len in 0..file.len() {
             assert!(Catalogue::decode(&file[..len]).is_err(), "{len} bytes");
         }

@@ -36,6 +36,7 @@ impl Log {
         if wait == Wait::Never && (is_cold || region.len > INLINE_BYTES_MAX) {
             return Err(LogError::NotInMemory);
         }
+
         let cached = CachedOnly(&*region.file);
         let file = if wait == Wait::Never { &cached } else { &*region.file };
         let start = u32::try_from(region.position).unwrap_or(u32::MAX);
@@ -62,6 +63,7 @@ impl Log {
                     order.add(position, &batch.header)?;
                 }
             }
+
             let extent = segment.extent();
             let following = match segment.headers(file, stop, extent.size).next() {
                 Ok(Some((_, header))) => header.base_offset,

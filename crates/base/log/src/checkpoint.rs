@@ -54,6 +54,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<BTreeMap<Key, Offset>, usize> {
     if lines.next() != Some("0") {
         return Err(1);
     }
+
     let count: usize = lines.next().and_then(|line| line.parse().ok()).ok_or(2_usize)?;
     let mut entries = BTreeMap::new();
     for (number, line) in (3_usize..).zip(lines) {

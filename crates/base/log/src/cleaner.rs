@@ -132,6 +132,7 @@ impl Cleaner {
                 None
             }
         };
+
         let ends = bytes.map_or_else(BTreeMap::new, |bytes| {
             let mut ends = checkpoint::decode(&bytes).unwrap_or_default();
             if checkpoint::take_checksum(&mut ends) != Some(true) {
@@ -237,6 +238,7 @@ impl Cleaner {
             if !self.is_available(&key, &candidate.log) {
                 continue;
             }
+
             let plan = match candidate.plan() {
                 Ok(plan) => plan,
                 Err(LogError::Closed | LogError::Fenced { .. } | LogError::Full { .. }) => continue,
@@ -248,6 +250,7 @@ impl Cleaner {
                     continue;
                 }
             };
+
             let is_quiet = candidate.is_sealed_early && self.is_due_as_quiet(&key, &candidate.log);
             let occasion = match plan.is_due(candidate.log.dirty_ratio_min()) {
                 true => Occasion::NewRecords,
@@ -275,6 +278,7 @@ impl Cleaner {
         if state.running.contains(key) || state.uncleanable.get(key) == Some(&log.topic_id()) {
             return false;
         }
+
         // Without an entry it stays unknown, because the file may have been lost.
         if log.cleaned_end().is_none()
             && let Some(end) = state.ends.get(key).filter(|end| **end <= log.log_end())

@@ -229,10 +229,12 @@ impl Log {
                 has_skipped = true;
                 continue;
             }
+
             if has_skipped {
                 // Without its tombstone, a value in a skipped segment would come back.
                 filter.marks_kept_from = &all_marks;
             }
+
             let cleaned = self
                 .rewrite(group, &aborted, &mut filter, &settings, &mut meter)
                 .map_err(|error| self.unless_changed(group, error))?;
@@ -296,6 +298,7 @@ impl Log {
         let mut transactions = Transactions::from(aborted, from);
         let mut looked_up = Vec::with_capacity(LOOKED_UP_TOGETHER);
         let cap = self.config.load().decompressed_bytes_max;
+
         for segment in segments.iter().filter(|segment| segment.extent().next > from) {
             let path = segment.path();
             let extent = segment.extent();
@@ -306,6 +309,7 @@ impl Log {
                     .map(|(position, _)| position),
                 false => Some(0),
             };
+
             let Some(start) = start else { continue };
             let mut seen = segment.base;
             let mut walk = segment.batches(&*file, start, extent.size);
@@ -316,6 +320,7 @@ impl Log {
                 meter.read(header.size_in_bytes())?;
                 check_base_offset(segment, &header, position, seen)?;
                 seen = header.next_offset();
+
                 let without_keys = match header.attributes.is_control() {
                     true => {
                         transactions.control(&batch);
@@ -323,6 +328,7 @@ impl Log {
                     }
                     false => transactions.data(&header),
                 };
+
                 let count = usize::try_from(header.record_count).unwrap_or(0);
                 if without_keys || count == 0 {
                     map.entered(header.next_offset());
@@ -331,12 +337,14 @@ impl Log {
                 if !map.make_room(count, header.last_offset()) {
                     return Ok(map);
                 }
+
                 let damaged = |what: String| LogError::Damaged {
                     path: path.clone(),
                     position: u64::from(position),
                     offset: header.base_offset,
                     what,
                 };
+
                 let section =
                     Section::of(&batch, cap).map_err(|error| damaged(codec_text(&error)))?;
                 let mut records = batch.records(&section).peekable();

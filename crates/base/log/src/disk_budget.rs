@@ -86,6 +86,7 @@ impl DiskBudget {
             quick if took > quick => quick + quick / 1024 + 1,
             quick => quick - quick / 128,
         };
+
         self.quick_ns.store(quick, Relaxed);
         let pause = self.pause.load(Relaxed);
         let pause = match took.saturating_sub(SLOW_MORE_NS) / SLOW_TIMES > quick {
@@ -195,12 +196,14 @@ mod tests {
         let pause = budget.pause_after(1_000_000, STEP, NOW);
         assert_eq!(STEP + pause, Duration::from_millis(10), "twice the 50 MB/s of the appends");
         assert_eq!(budget.pause_after(1 << 40, NOW, NOW), PAUSE_MAX);
+
         let later = NOW + Duration::from_secs(2);
         assert_eq!(
             budget.pause_after(1_000_000, STEP, later),
             Duration::ZERO,
             "nobody writes any more"
         );
+
         let unlimited = limited(100);
         commit(&unlimited, 2, 100);
         assert_eq!(unlimited.longest_pause(1_000_000, STEP, NOW), Duration::ZERO);

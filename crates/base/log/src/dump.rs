@@ -185,6 +185,7 @@ impl fmt::Display for BatchEntry {
             header.codec().name(),
             header.leader_epoch,
         )?;
+
         if let Some(id) = header.producer_id {
             write!(
                 f,
@@ -194,12 +195,14 @@ impl fmt::Display for BatchEntry {
                 header.last_sequence()
             )?;
         }
+
         if header.attributes.is_transactional() {
             f.write_str(" transactional")?;
         }
         if header.attributes.is_control() {
             f.write_str(" control")?;
         }
+
         let valid = if *crc_is_valid { "valid" } else { "DAMAGED" };
         write!(f, " crc: {:08x} {valid}", header.crc)
     }
@@ -219,6 +222,7 @@ impl fmt::Display for SnapshotEntry {
         if let Some(epoch) = producer.coordinator_epoch {
             write!(f, " coordinatorEpoch: {epoch}")?;
         }
+
         f.write_str(" batches:")?;
         for batch in &self.batches {
             write!(
@@ -264,6 +268,7 @@ pub fn open(disk: &dyn Disk, path: &Path) -> Result<Dump, DumpError> {
         let len = file.len().map_err(failed)?;
         return Ok(Dump(Source::Segment(SegmentDump { file, len, position: 0, next: base })));
     }
+
     let read = || disk.read(path, WHOLE_FILE_MAX).map_err(failed);
     let entries = match names::parse_segment_file(name) {
         Some((base, names::INDEX)) => offsets(base, &read()?),
@@ -301,12 +306,14 @@ impl SegmentDump {
         if self.position >= self.len {
             return None;
         }
+
         let position = self.position;
         let damage = |what: String| Some(Entry::Damage { position, what });
         let (Ok(from), Ok(limit)) = (u32::try_from(self.position), u32::try_from(self.len)) else {
             self.position = self.len;
             return damage("a segment holds at most 2 GiB".to_owned());
         };
+
         let header = match HeaderWalk::new(&*self.file, from, limit).next() {
             Ok(Some((_, header))) => header,
             Ok(None) => return None,
@@ -319,6 +326,7 @@ impl SegmentDump {
                 });
             }
         };
+
         let size = header.size_in_bytes();
         self.position += u64::try_from(size).unwrap_or(u64::MAX);
         let expected = std::mem::replace(&mut self.next, header.next_offset());
@@ -328,10 +336,12 @@ impl SegmentDump {
                 header.base_offset
             ));
         }
+
         let mut bytes = vec![0; size];
         if let Err(error) = self.file.read_exact_at(&mut bytes, position) {
             return damage(error.to_string());
         }
+
         let crc_is_valid =
             records::Batch::parse(&bytes).is_ok_and(|batch| batch.check_crc().is_ok());
         Some(Entry::Batch(BatchEntry { position, header, crc_is_valid }))
@@ -360,6 +370,7 @@ fn offsets(base: Offset, bytes: &[u8]) -> Vec<Entry> {
     let mut entries = Vec::new();
     let mut last: Option<index::OffsetEntry> = None;
     let found = index::offset_entries(bytes.get(..whole).unwrap_or_default());
+
     for (number, entry) in found.into_iter().flatten().enumerate() {
         let increases = last
             .is_none_or(|last| entry.relative > last.relative && entry.position > last.position);
@@ -371,6 +382,7 @@ fn offsets(base: Offset, bytes: &[u8]) -> Vec<Entry> {
         }
         last = Some(entry);
     }
+
     entries.append(&mut tail);
     entries
 }
@@ -381,6 +393,7 @@ fn times(base: Offset, bytes: &[u8]) -> Vec<Entry> {
     let mut entries = Vec::new();
     let mut last: Option<index::TimeEntry> = None;
     let found = index::time_entries(bytes.get(..whole).unwrap_or_default());
+
     for (number, entry) in found.into_iter().flatten().enumerate() {
         let increases = last
             .is_none_or(|last| entry.timestamp > last.timestamp && entry.relative >= last.relative);
@@ -392,6 +405,7 @@ fn times(base: Offset, bytes: &[u8]) -> Vec<Entry> {
         }
         last = Some(entry);
     }
+
     entries.append(&mut tail);
     entries
 }

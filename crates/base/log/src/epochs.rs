@@ -97,6 +97,7 @@ impl Epochs {
         if self.latest()? == epoch {
             return Some((epoch, log_end));
         }
+
         let above = self.entries.partition_point(|(known, _)| *known <= epoch);
         // Nothing is known about an epoch above the newest one.
         let (_, end) = self.get(above)?;
@@ -152,6 +153,7 @@ impl Epochs {
         if lines.next()? != "0" {
             return None;
         }
+
         let count: usize = lines.next()?.parse().ok()?;
         let mut epochs = Epochs::default();
         for line in lines.by_ref().take(count) {
@@ -162,6 +164,7 @@ impl Epochs {
                 return None;
             }
         }
+
         (epochs.entries.len() == count && lines.next().is_none() && text.ends_with('\n'))
             .then_some(epochs)
     }

@@ -102,6 +102,7 @@ pub(crate) fn examine(
             }
             Err(fault) => fault,
         };
+
         let header = fault.header.filter(|header| progress.expects(header.base_offset));
         let due = header.map(|header| header.next_offset());
         let length_is_right = match fault.end_position {
@@ -159,12 +160,14 @@ impl Window<'_, '_> {
         if let Some(skip) = skip.filter(|_| is_there) {
             return Ok(self.bytes.get(skip..).unwrap_or_default());
         }
+
         self.bytes.resize(left.min(WINDOW), 0);
         let read = self.plot.file.read_exact_uncached(&mut self.bytes, u64::from(position));
         if let Err(error) = read {
             self.bytes.clear();
             return Err(error.into());
         }
+
         self.at = position;
         if !(self.spent)(self.bytes.len()) {
             return Err(Unexamined::Stopped);
@@ -189,6 +192,7 @@ impl Window<'_, '_> {
             let left = size - position;
             return fault(format!("a batch has {len} bytes, but only {left} are left"), None, None);
         };
+
         let mut sum = crc::Running::default();
         let mut at = position + COVERED_FROM;
         while at < end_position {
@@ -198,6 +202,7 @@ impl Window<'_, '_> {
             sum.update(part);
             at += u32::try_from(part.len()).unwrap_or(u32::MAX);
         }
+
         let what = if sum.finish() != header.crc {
             format!(
                 "the checksum is {:08x}, but the content gives {:08x}",
@@ -236,6 +241,7 @@ impl Window<'_, '_> {
         if agrees(&whole.header) {
             return Ok(Ok(whole));
         }
+
         let epoch = known(&whole.header).unwrap_or(whole.header.leader_epoch);
         let before = before.map(|header| agrees(&header));
         let after = match self.batch_at(whole.end_position)? {
@@ -245,10 +251,12 @@ impl Window<'_, '_> {
             }
             Err(_) => None,
         };
+
         let is_sure = before.or(after).is_some() && ![before, after].contains(&Some(false));
         if !is_sure {
             return Ok(Ok(whole));
         }
+
         let what = format!("the leader epoch is {}, expected {epoch}", whole.header.leader_epoch);
         let header = Some(whole.header);
         let end_position = Some(whole.end_position);
@@ -285,6 +293,7 @@ impl Window<'_, '_> {
                     && base < end
                     && len >= header_len - LENGTH_END
             };
+
             let found = bytes.windows(HEADER_LEN).position(looks_like_one);
             let last = bytes.len().saturating_sub(HEADER_LEN - 1);
             position += u32::try_from(found.unwrap_or(last)).unwrap_or(u32::MAX);
@@ -451,6 +460,7 @@ impl<'a> Progress<'a> {
                 self.open_at(last.position, what);
             }
         }
+
         if is_exact && self.end < end {
             let what = format!("the offsets from {} up to {end} are missing", self.end);
             self.open_at(size, what);

@@ -24,6 +24,7 @@ pub(crate) fn write(
     if !file.is_empty().map_err(failed)? {
         file.set_len(0).map_err(failed)?;
     }
+
     if let Err(error) = file.write_all_at(&[IoSlice::new(content)], 0) {
         // Free the space of the partial file. It is useless, and may hold the last free blocks.
         let _ = file.set_len(0);
@@ -116,10 +117,12 @@ mod tests {
         let disk: &dyn Disk = &*sim.disk;
         let path = Path::new("/large");
         write(disk, path, &[7; 120]).unwrap();
+
         let before = sim.disk.changes();
         shrink(&env, path);
         assert_eq!(disk.read(path, 1000).unwrap(), [7; 20]);
         assert_eq!(sim.disk.changes() - before, 2);
+
         shrink(&env, path);
         assert_eq!(sim.disk.changes() - before, 2, "the file is already small");
         shrink(&env, Path::new("/missing"));

@@ -39,12 +39,14 @@ impl Log {
             // The leader has already decided to accept the records.
             room.admit_own(u64::try_from(bytes.len()).unwrap_or(u64::MAX))?;
         }
+
         let copied = check(bytes)?;
         let log_start = self.log_start();
         let log_end = self.log_end();
         let begins_inside = |batch: &Batch<'_>| {
             batch.header.base_offset < log_end && batch.header.next_offset() > log_end
         };
+
         if log_start == log_end && copied.first().is_some_and(begins_inside) {
             let first = copied.first().map_or(log_end, |batch| batch.header.base_offset);
             let inherited = self.producers_below(first).unwrap_or_default();
@@ -99,6 +101,7 @@ impl Log {
                 batches: block.iter().map(|batch| Written::of(&batch.header)).collect(),
             };
             info.is_journaled = self.write(&mut writer, &config, &written)?;
+
             for batch in block {
                 let header = &batch.header;
                 self.epochs.assign(header.leader_epoch, header.base_offset);
@@ -108,6 +111,7 @@ impl Log {
                     self.transactions.note(&writer.active, change);
                 }
             }
+
             let end = written.batches.last().map_or(info.log_end, |last| last.last.next());
             self.log_end.store(end.0, Ordering::Release);
             left = after;
@@ -123,6 +127,7 @@ impl Log {
         if first < log_end {
             return Err(AppendError::OutOfOrder { first, log_end });
         }
+
         check_gap(header, log_end)?;
         let Some(epoch) = known_epoch(header.leader_epoch) else { return Ok(()) };
         let is_stale = || self.latest_epoch().filter(|latest| epoch < *latest);
@@ -130,6 +135,7 @@ impl Log {
             // This replica may have begun an epoch as the leader without appending a record.
             self.epochs.change(|epochs| epochs.truncate_from_end(log_end));
         }
+
         match is_stale() {
             Some(latest) => Err(AppendError::StaleLeaderEpoch { epoch, latest }),
             None => Ok(()),
@@ -157,6 +163,7 @@ impl Log {
         if writer.active.index_is_full(config.segment_index_bytes) {
             return 0;
         }
+
         let extent = writer.active.extent();
         let mut position = u64::from(extent.size);
         let mut end = extent.next;
@@ -186,12 +193,14 @@ fn check(bytes: &[u8]) -> Result<SmallVec<[Batch<'_>; 4]>, AppendError> {
             let max = i32::MAX.unsigned_abs();
             return Err(AppendError::LargerThanSegment { size, max });
         }
+
         if i64::from(header.record_count) > i64::from(header.last_offset_delta) + 1 {
             return Err(AppendError::invalid(format!(
                 "the batch has {} records, but its last offset delta is {}",
                 header.record_count, header.last_offset_delta
             )));
         }
+
         let end = checked.last().map_or(Offset::ZERO, |before| before.header.next_offset());
         if header.base_offset < end || header.next_offset() == Offset::MAX {
             return Err(AppendError::invalid(format!(
@@ -199,6 +208,7 @@ fn check(bytes: &[u8]) -> Result<SmallVec<[Batch<'_>; 4]>, AppendError> {
                 header.base_offset
             )));
         }
+
         if !checked.is_empty() {
             check_gap(header, end)?;
         }

@@ -94,6 +94,7 @@ impl Index {
             offsets.extend_from_slice(&entry.relative.to_be_bytes());
             offsets.extend_from_slice(&entry.position.to_be_bytes());
         }
+
         let mut times = Vec::with_capacity(self.times.len() * TIME_ENTRY_LEN);
         for entry in &self.times {
             times.extend_from_slice(&entry.timestamp.0.to_be_bytes());
@@ -115,6 +116,7 @@ impl Index {
             }
             index.offsets.push(entry);
         }
+
         for entry in time_entries(times)? {
             let increases = index.times.last().is_none_or(|last| {
                 entry.timestamp > last.timestamp && entry.relative >= last.relative

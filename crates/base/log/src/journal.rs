@@ -193,22 +193,26 @@ impl Journal {
                 .map_err(|error| LogError::io(&journal_dir, "create", error))?;
             files::sync_dir(disk, dir)?;
         }
+
         // A process that was killed may have created a file without syncing the directory.
         files::sync_dir(disk, &journal_dir)?;
         let began = env.clock.monotonic();
         let chain = Chain::read(disk, &journal_dir, directory, catalogue.journal_start)?;
         let looked = env.clock.monotonic();
         chain.sync(disk)?;
+
         let synced = env.clock.monotonic();
         if room.is_used_up() {
             chain.shrink_files(disk, &journal_dir)?;
         }
+
         let mut replayed = replay::replay(disk, dir, &chain, catalogue)?;
         let wrote = env.clock.monotonic();
         replayed.took = [looked - began, synced - looked, wrote - synced];
         if !replayed.unsynced {
             catalogue.journal_start = chain.next;
         }
+
         let start = catalogue.journal_start;
         let writer = Writer {
             ring: Ring::open(disk, &journal_dir, config.file_bytes, start, &chain.last_entries())?,
@@ -224,6 +228,7 @@ impl Journal {
             spares: Vec::new(),
             stuck: VecDeque::new(),
         };
+
         let journal = Journal {
             env: env.clone(),
             journal_dir,
@@ -299,6 +304,7 @@ impl Journal {
         if !pending.has_room(self.entry_bytes_max(), entry::WRITE_LEN + len, member) {
             return false;
         }
+
         pending.add_member(member);
         member.bytes.fetch_add(len, Ordering::Relaxed);
         pending.needs_proof = true;
@@ -307,6 +313,7 @@ impl Journal {
         for part in parts {
             body.extend_from_slice(part);
         }
+
         member.written.store(end.0, Ordering::Release);
         true
     }
@@ -373,12 +380,14 @@ impl Journal {
         if state.ended || self.fence.get().is_some() {
             return Ok(());
         }
+
         let Some(proven) = self.proof.due(&mut state) else { return Ok(()) };
         let members = self.proof.take_unmarked();
         if let Err(error) = self.write_proofs(&members, mark) {
             members.iter().for_each(|member| self.proof.add_member(member));
             return Err(error);
         }
+
         self.proof.is_done(&mut state, proven);
         drop(state);
         self.free_buffers();

@@ -104,6 +104,7 @@ impl Log {
             segment.is_none_or(|segment| Arc::as_ptr(segment) != run.segment.as_ptr())
         };
         unchecked.extend(checked.extract_if(.., is_stale).map(|run| run.head.offsets));
+
         // A crash during a merge leaves a run and its parts. The larger one wins.
         unchecked.sort_by_key(|offsets| (offsets.start, Reverse(offsets.end)));
         for offsets in std::mem::take(unchecked) {
@@ -129,6 +130,7 @@ impl Log {
         let mut last = [0; HEADER_LEN];
         let file = segment.file(&*self.env.disk, &self.warm).ok()?;
         file.read_exact_at(&mut last, head.last_position.into()).ok()?;
+
         let is_there = head.last_position < extent.size
             && offsets.end <= extent.next
             && self.fingerprint(headers, &last) == head.fingerprint
@@ -146,11 +148,13 @@ impl LogDir {
         let Some(log) = self.resting(key.0, key.1).filter(|log| log.bytes >= tail) else {
             return false;
         };
+
         let dir = self.path().join(names::partition_dir(topic, key.1));
         let names = self.disk().read_dir(&dir).unwrap_or_default();
         if !is_indexed {
             return files_in(&names).next().is_some();
         }
+
         let count =
             |offsets: &Range<Offset>| u128::from((offsets.end - offsets.start).unsigned_abs());
         let whole = log.log_start..log.log_end;

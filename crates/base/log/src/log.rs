@@ -389,11 +389,13 @@ impl Log {
         if let Some(joined) = &self.journal {
             joined.forget(Offset::MAX)?;
         }
+
         let doomed = rename_for_deletion(&self.env, &self.dir)?;
         self.note_moved_to(&doomed);
         if let Some(parent) = self.dir.parent() {
             files::sync_dir(&*self.env.disk, parent)?;
         }
+
         let removed = self.env.disk.remove_dir_all(&doomed);
         removed.map_err(|error| LogError::io(&doomed, "remove", error))
     }

@@ -165,10 +165,12 @@ impl LogDir {
         let (mut catalogue, written) = read_catalogue(disk, path)?;
         let room = Arc::new(Room::new(env, path.to_owned()));
         room.give_up_ballast();
+
         let has_crashed = in_use::mark(disk, path)?;
         // The catalogue may have been replaced just before a crash. Make that durable before
         // relying on it.
         files::sync_dir(disk, path)?;
+
         let deleted = Deleted::find_interrupted(disk, path)?;
         let fence = Arc::new(OnceLock::new());
         // A new directory gets a catalogue below, so only earlier releases leave one without.
@@ -176,6 +178,7 @@ impl LogDir {
         if is_missing {
             catalogue.journal_start = Journal::first_safe_entry(disk, path, identity.directory_id)?;
         }
+
         let (journal, replayed) = Journal::open(
             env,
             path,
@@ -185,6 +188,7 @@ impl LogDir {
             room.clone(),
             &mut catalogue,
         )?;
+
         replayed.report(path);
         if is_missing {
             rebuild::rebuild(disk, path, &mut catalogue)?;
@@ -192,12 +196,14 @@ impl LogDir {
         if has_crashed {
             in_use::find_reopened(disk, path, &mut catalogue);
         }
+
         let clean = !is_new
             && !has_crashed
             && replayed.entries == 0
             && catalogue.iter().all(|(_, _, listed)| listed.rest.is_some());
         let start = catalogue.journal_start;
         let is_done = replayed.entries > 0 && !replayed.unsynced;
+
         // The numbers of lost entries will be used again, and the marks in the new entries must
         // count.
         let is_ahead = catalogue.marks_from > journal.next_entry();
@@ -225,6 +231,7 @@ impl LogDir {
             handles: Arc::default(),
             lock: Mutex::new(Some(lock)),
         };
+
         if is_done || is_ahead || is_missing {
             // The journal's content is in the segments now. Record that in the catalogue, so that
             // the journal can start anew.
@@ -287,9 +294,11 @@ impl LogDir {
             while logs.busy.contains(&key) || awaits_room(&logs) {
                 self.busy_changed.wait(&mut logs);
             }
+
             if logs.closed {
                 return Err(LogError::Closed);
             }
+
             if let Some((_, log)) = logs.open.get(&key) {
                 if !log.is_closed() {
                     log.touch();
@@ -303,6 +312,7 @@ impl LogDir {
                 logs.busy.insert(key);
             }
         }
+
         let opened = self.ensure_written(key).and_then(|()| {
             let listed = self.logs.lock().catalogue.get(key).cloned();
             self.open_new(topic, key, config.into(), listed)
@@ -316,6 +326,7 @@ impl LogDir {
             }
             self.is_crowded(&logs)
         };
+
         self.busy_changed.notify_all();
         if crowded {
             self.rest_least_recently_used(key);
@@ -354,6 +365,7 @@ impl LogDir {
             suspects: Some(self.suspects.clone()),
             handles: self.handles.clone(),
         };
+
         let opened = Log::open_with(&self.env, &dir, key.0, config.clone(), state());
         let opened = match opened {
             // A crash interrupted the deletion of an earlier topic, or the metadata is wrong.
@@ -503,10 +515,12 @@ impl LogDir {
             }
             catalogue
         };
+
         catalogue.marks_from = catalogue.marks_from.max(next);
         if is_done {
             catalogue.journal_start = catalogue.journal_start.max(next);
         }
+
         let bytes = catalogue.encode();
         self.catalogue_len.store(bytes.len(), Ordering::Relaxed);
         let checksum = checksum(&bytes);
@@ -515,6 +529,7 @@ impl LogDir {
             files::replace(&*self.env.disk, &self.path.join(CATALOGUE), &bytes)?;
             *written = checksum;
         }
+
         self.logs.lock().catalogue.journal_start = catalogue.journal_start;
         self.journal.release(catalogue.journal_start);
         Ok(())

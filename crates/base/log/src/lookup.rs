@@ -39,10 +39,12 @@ impl Log {
             if segment.base >= end {
                 break;
             }
+
             let max = segment.max_timestamp(&*self.env.disk, &self.warm)?;
             if max.is_none_or(|max| max.timestamp < at_or_after) {
                 continue;
             }
+
             let found = self.first_in_segment(
                 segment,
                 log_start,
@@ -51,6 +53,7 @@ impl Log {
                 |timestamp| timestamp >= at_or_after,
                 at_or_after,
             )?;
+
             match found {
                 Some(found) if found.offset < end => return Ok(Some(found)),
                 Some(_) => return Ok(None),
@@ -70,6 +73,7 @@ impl Log {
             if segment.base >= end {
                 break;
             }
+
             let known = segment.max_timestamp(&*self.env.disk, &self.warm)?;
             let max = match known {
                 Some(max) if max.offset < end && segment.base >= log_start => Some(max),
@@ -80,12 +84,14 @@ impl Log {
                 }
                 Some(_) | None => None,
             };
+
             if let Some(max) = max
                 && best.as_ref().is_none_or(|(known, _)| max.timestamp > known.timestamp)
             {
                 best = Some((max, segment.clone()));
             }
         }
+
         let Some((max, segment)) = best else { return Ok(None) };
         self.first_in_segment(
             &segment,
@@ -117,6 +123,7 @@ impl Log {
             if header.last_offset() < log_start || header.record_count == 0 {
                 continue;
             }
+
             let mut timestamp = header.max_timestamp;
             if header.base_offset < log_start {
                 // The log starts inside this batch, and the record with the highest timestamp may
@@ -129,6 +136,7 @@ impl Log {
                     false
                 })?;
             }
+
             if timestamp.is_some() && best.is_none_or(|best| timestamp > best.timestamp) {
                 best = Some(MaxTimestamp { timestamp, offset: header.last_offset() });
             }
@@ -153,6 +161,7 @@ impl Log {
         let start = relative(segment.base, start);
         let hint =
             segment.with_index(&*self.env.disk, &self.warm, |index| index.entry_at(start))?;
+
         let mut walk = segment.headers_hinted(&*file, hint, 0, extent.size);
         while let Some((position, header)) =
             walk.next().map_err(|error| error.in_file(&segment.path(), segment.base))?
@@ -163,6 +172,7 @@ impl Log {
             if header.last_offset() < log_start || !batch_wanted(&header) {
                 continue;
             }
+
             let found =
                 self.first_in_batch(segment, &*file, position, &header, |offset, time| {
                     offset >= log_start && wanted(time)
@@ -188,12 +198,14 @@ impl Log {
             offset: header.base_offset,
             what,
         };
+
         let mut bytes = vec![0; header.size_in_bytes()];
         file.read_exact_at(&mut bytes, u64::from(position))
             .map_err(|error| LogError::io(&segment.path(), "read", error))?;
         let batch = Batch::parse(&bytes).map_err(|error| damaged(error.to_string()))?;
         let cap = self.config.load().decompressed_bytes_max;
         let section = Section::of(&batch, cap).map_err(|error| damaged(codec_text(&error)))?;
+
         for record in batch.records(&section) {
             let record = record.map_err(|error| damaged(error.to_string()))?;
             let offset = header.base_offset.plus(i64::from(record.offset_delta));

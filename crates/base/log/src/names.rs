@@ -136,6 +136,7 @@ pub fn parse_id(text: &str) -> Option<Uuid> {
     if bytes.len() != 22 {
         return None;
     }
+
     let mut bits = 0_u128;
     for (n, byte) in bytes.iter().enumerate() {
         let value = ALPHABET.iter().position(|letter| letter == byte)?;

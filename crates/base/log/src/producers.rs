@@ -147,6 +147,7 @@ impl Producers {
         let out_of_order = |expected| {
             Err(AppendError::OutOfOrderSequence { producer_id, epoch, sequence: first, expected })
         };
+
         let Some(producer) = self.table.get(&producer_id) else {
             // The producer is unknown, for instance because its records were deleted. Accept any
             // sequence number, unless it must be 0: then an earlier batch is still on its way.
@@ -155,16 +156,19 @@ impl Producers {
                 origin.is_client() && origin.verification().is_some_and(Verification::begins_epoch);
             return if begins_epoch && first != 0 { out_of_order(0) } else { Ok(Admission::New) };
         };
+
         producer.check_epoch(producer_id, epoch)?;
         if !origin.is_client() {
             self.check_transaction(Some(producer), header, origin)?;
             return Ok(Admission::New);
         }
+
         let last = header.last_sequence();
         if epoch > producer.epoch {
             self.check_transaction(Some(producer), header, origin)?;
             return if first == 0 { Ok(Admission::New) } else { out_of_order(0) };
         }
+
         let known = producer
             .batches
             .iter()
@@ -172,6 +176,7 @@ impl Producers {
         if let Some(batch) = known {
             return Ok(Admission::Duplicate(*batch));
         }
+
         self.check_transaction(Some(producer), header, origin)?;
         let expected =
             producer.batches.back().map_or(0, |last| sequence::add(last.last_sequence, 1));
@@ -191,6 +196,7 @@ impl Producers {
         if producer_id.is_of_key() && !self.table.contains_key(&producer_id) {
             self.remember_key(producer_id);
         }
+
         let producer = self.table.entry(producer_id).or_insert_with(|| Producer {
             epoch: header.producer_epoch,
             batches: VecDeque::new(),
@@ -204,15 +210,18 @@ impl Producers {
             producer.epoch = header.producer_epoch;
             producer.batches.clear();
         }
+
         producer.seen_ms = now_ms;
         producer.last_timestamp = header.max_timestamp;
         if header.attributes.is_control() {
             return producer.end_transaction(header, producer_id, marker);
         }
+
         let begins = header.attributes.is_transactional() && producer.txn_start.is_none();
         if begins {
             producer.txn_start = Some(header.base_offset);
         }
+
         if header.base_sequence >= 0 {
             if producer.batches.len() == BATCHES_REMEMBERED {
                 producer.batches.pop_front();
@@ -315,6 +324,7 @@ impl Producers {
             body.extend(ERA_ID.0.to_be_bytes().into_iter().chain(self.era.to_be_bytes()));
             body.extend([0xFF; ENTRY_LEN - 10]);
         }
+
         for (id, producer) in &self.table {
             let last = producer.batches.back();
             body.extend_from_slice(&id.0.to_be_bytes());
@@ -328,6 +338,7 @@ impl Producers {
             body.extend_from_slice(&coordinator_epoch.to_be_bytes());
             body.extend_from_slice(&producer.txn_start.map_or(none, |start| start.0).to_be_bytes());
         }
+
         self.encode_earlier(&mut body);
         let mut file = Vec::with_capacity(body.len() + 6);
         file.extend_from_slice(&SNAPSHOT_VERSION.to_be_bytes());
@@ -345,6 +356,7 @@ impl Producers {
                 body.extend_from_slice(&EARLIER_MAGIC.to_be_bytes());
                 started = true;
             }
+
             body.extend_from_slice(&id.0.to_be_bytes());
             let earlier = producer.batches.len() - 1;
             body.extend_from_slice(&count(earlier).to_be_bytes());
@@ -364,11 +376,13 @@ impl Producers {
         if version != SNAPSHOT_VERSION {
             return Err(SnapshotError::Version(version));
         }
+
         let stored = u32::from_be_bytes(take(&mut from)?);
         let computed = crc::crc32c(from);
         if stored != computed {
             return Err(SnapshotError::Checksum { stored, computed });
         }
+
         let mut table = BTreeMap::new();
         let entries = i32::from_be_bytes(take(&mut from)?);
         for _ in 0..entries {
@@ -380,6 +394,7 @@ impl Producers {
             let timestamp = Timestamp(i64::from_be_bytes(take(&mut from)?));
             let coordinator_epoch = i32::from_be_bytes(take(&mut from)?);
             let txn_start = i64::from_be_bytes(take(&mut from)?);
+
             let mut batches = VecDeque::new();
             if last_sequence >= 0 {
                 batches.push_back(ProducedBatch {
@@ -389,6 +404,7 @@ impl Producers {
                     timestamp,
                 });
             }
+
             let producer = Producer {
                 epoch,
                 batches,
@@ -400,11 +416,13 @@ impl Producers {
             };
             table.insert(id, producer);
         }
+
         let era = table.remove(&ERA_ID).map_or(0, |it| it.epoch.0.max(0));
         let mut of_keys: Vec<_> = table.keys().copied().filter(|id| id.is_of_key()).collect();
         of_keys.sort_by_cached_key(|id| {
             table.get(id).and_then(|it| Some(it.batches.front()?.last_offset))
         });
+
         let mut producers = Producers { of_keys: of_keys.into(), table, built_at: 0, era };
         if !from.is_empty() {
             producers.decode_earlier(from)?;
@@ -420,6 +438,7 @@ impl Producers {
             let id = ProducerId(i64::from_be_bytes(take(&mut from)?));
             let earlier = i32::from_be_bytes(take(&mut from)?);
             let producer = self.table.get_mut(&id).ok_or(SnapshotError::TrailingBytes)?;
+
             // A producer with earlier batches must also have a last one, and all of them have
             // sequence numbers.
             let last = producer.batches.pop_back().ok_or(SnapshotError::TrailingBytes)?;

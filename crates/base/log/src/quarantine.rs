@@ -83,6 +83,7 @@ impl Quarantine {
         if self.ranges.iter().any(covers) {
             return None;
         }
+
         let mut all = new.clone();
         self.ranges.retain(|known| {
             let apart = known.segment != all.segment
@@ -96,6 +97,7 @@ impl Quarantine {
             }
             apart
         });
+
         let place = |range: &Damage| (range.first, range.segment, range.position);
         let at = self.ranges.partition_point(|known| place(known) < place(&all));
         self.ranges.insert(at, all);
@@ -121,6 +123,7 @@ impl Quarantine {
                 "{segment} {position} {end_position} {first} {end} {found_ms} {what}"
             );
         }
+
         let sum = crc::crc32c(text.as_bytes());
         let _ = writeln!(text, "crc32c {sum:08x}");
         text
@@ -134,10 +137,12 @@ impl Quarantine {
         if sum != format!("crc32c {:08x}", crc::crc32c(covered.as_bytes())) {
             return None;
         }
+
         let mut lines = covered.lines();
         if lines.next()? != "0" {
             return None;
         }
+
         let count: usize = lines.next()?.parse().ok()?;
         let ranges = lines.map(parse_line).collect::<Option<Vec<Damage>>>()?;
         (ranges.len() == count).then_some(Quarantine { ranges })

@@ -85,10 +85,12 @@ impl Log {
         if from < log_start || from > log_end {
             return Err(ReadError::OutOfRange { from, log_start, log_end });
         }
+
         let end = limits.end.min(log_end);
         if from >= end {
             return Ok(Slice::empty(from));
         }
+
         let limits = Limits { end: self.undamaged_end(from, end)?, ..limits };
         loop {
             let segments = self.segments.load();
@@ -97,6 +99,7 @@ impl Log {
             if from < log_start {
                 return Err(ReadError::OutOfRange { from, log_start, log_end });
             }
+
             let result = self.read_from(&segments, from, limits);
             // If the segments were replaced in the meantime, their files may be gone. Try again
             // with the new ones.
@@ -118,12 +121,14 @@ impl Log {
             if segment.base >= limits.end {
                 break;
             }
+
             let left = limits.bytes_max.saturating_sub(slice.len());
             let first = slice.is_empty();
             let at_least_one = first && limits.at_least_one;
             if left == 0 && !at_least_one {
                 break;
             }
+
             let limits = Limits { bytes_max: left, at_least_one, ..limits };
             let found = match limits.is_checked {
                 true => self.read_checked(segment, slice.next, limits)?,
@@ -133,6 +138,7 @@ impl Log {
             if first && !part.regions.is_empty() {
                 slice.start = part.start;
             }
+
             slice.regions.extend(part.regions);
             slice.next = slice.next.max(part.next);
             if !to_its_end || limits.is_checked {
@@ -172,6 +178,7 @@ impl Log {
                 Limits { bytes_max: COLD_BYTES_MAX, at_least_one: true, ..limits },
             )?;
         }
+
         if let Some((slice, _)) = &mut found {
             self.check(segment, slice, limits.wait)?;
         }
@@ -191,6 +198,7 @@ impl Log {
         if extent.next <= from || extent.next == segment.base {
             return Ok(None);
         }
+
         let file = match limits.wait {
             Wait::ForDisk => segment.file(&*self.env.disk, &self.warm)?,
             Wait::Never => segment.open_file().ok_or(LogError::NotInMemory)?,
@@ -199,6 +207,7 @@ impl Log {
             Wait::ForDisk => self.part(segment, &*file, extent, from, limits)?,
             Wait::Never => self.part(segment, &CachedOnly(&*file), extent, from, limits)?,
         };
+
         let Some((position, start, Extent { size: stop, next })) = found else {
             // Compaction leaves gaps but always keeps the last batch of a segment, so this is
             // damage.
@@ -209,9 +218,11 @@ impl Log {
                 what: format!("the segment has no batch before its end at offset {}", extent.next),
             });
         };
+
         if stop == position {
             return Ok(Some((Slice::empty(from), false)));
         }
+
         let len = usize::try_from(stop - position).unwrap_or(0);
         let regions = vec![Region { file, position: u64::from(position), len }];
         Ok(Some((Slice { start, next, regions }, stop == extent.size)))
@@ -251,6 +262,7 @@ impl Log {
                 None => Ok(None),
             };
         }
+
         let at = relative(segment.base, from);
         let hint = self.with_index(segment, wait, |index| index.entry_at(at))?;
         let mut walk = segment.headers_hinted(file, hint, 0, extent.size);
@@ -285,6 +297,7 @@ impl Log {
         if extent.next <= end && extent.size <= limit && !segment.has_holes() {
             return Ok(extent);
         }
+
         let at = relative(segment.base, end);
         let hint = self.with_index(segment, wait, |index| index.last_within(at, limit))?;
         let mut walk = segment.headers_hinted(file, hint, position, extent.size);
@@ -300,11 +313,13 @@ impl Log {
             if header.last_offset() >= end || (over && !(at_least_one && begin == position)) {
                 break;
             }
+
             stop = Extent { size: begin.saturating_add(whole), next: header.next_offset() };
             if over {
                 break;
             }
         }
+
         if stop.next == segment.base && stop.size > position {
             // The walk stopped at the index entry itself. There is nothing between the previous batch
             // and the one there.

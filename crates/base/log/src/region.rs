@@ -108,6 +108,7 @@ impl Region {
         if memory.len() < PAGE_BYTES + pages {
             memory = BytesMut::zeroed(PAGE_BYTES + pages);
         }
+
         let start = memory.as_ptr().align_offset(PAGE_BYTES);
         let mut read = 0;
         let from = self.position - before as u64;
@@ -120,6 +121,7 @@ impl Region {
                 Err(error) => return Err(error),
             }
         }
+
         let begin = start + before;
         Ok(UncachedBytes { memory: memory.freeze(), place: begin..begin + len })
     }

@@ -69,6 +69,7 @@ pub(crate) fn each_header(
         if extent.next <= from || extent.size == 0 {
             continue;
         }
+
         let file = segment.file(disk, warm)?;
         let at = relative(segment.base, from);
         let hint = segment.with_index(disk, warm, |index| index.entry_at(at))?;
@@ -99,6 +100,7 @@ pub(crate) fn replay(
         if header.producer_id.is_none() || header.base_offset < from || header.base_offset >= end {
             return Ok(());
         }
+
         let mut marker = None;
         if header.attributes.is_control() || state.producers.begins_transaction(header) {
             let mut bytes = vec![0; header.size_in_bytes()];
@@ -106,6 +108,7 @@ pub(crate) fn replay(
                 .file(disk, warm)?
                 .read_exact_at(&mut bytes, u64::from(position))
                 .map_err(|error| LogError::io(&segment.path(), "read", error))?;
+
             let checked =
                 records::Batch::parse(&bytes).and_then(|batch| batch.check_crc().map(|()| batch));
             let batch = checked.map_err(|error| {
@@ -113,6 +116,7 @@ pub(crate) fn replay(
             })?;
             marker = header.attributes.is_control().then(|| marker_of(&batch)).flatten();
         }
+
         state.enter(header, marker, now);
         Ok(())
     })

@@ -145,6 +145,7 @@ fn clear(
     if let Some(joined) = journal {
         joined.cut(Marks { log_start: start, recovery_point: start, durable_end: start })?;
     }
+
     let entries = disk.read_dir(dir).map_err(|error| LogError::io(dir, "list", error))?;
     let kept = restart_file(start);
     let is_void = |name: &str| {

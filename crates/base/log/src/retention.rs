@@ -66,6 +66,7 @@ impl Log {
         let _one_at_a_time = self.syncing.lock();
         self.check_open()?;
         let config = self.config.load();
+
         // By the same settings as the deletion, because they can change meanwhile.
         let uploaded_end = uploaded_end.or(config.tiering.map(|_| self.log_start()));
         let limit = uploaded_end.map_or(limit, |end| end.min(limit));
@@ -78,6 +79,7 @@ impl Log {
                 .first_timestamp
                 .and_then(|it| u64::try_from(self.env.clock.wall_ms().saturating_sub(it.0)).ok());
             let is_overdue = config.cleanup.compact && age > Some(config.max_compaction_lag_ms);
+
             if writer.active.extent().size > 0
                 && (is_overdue
                     || self.is_active_segment_mostly_trimmed()
@@ -87,11 +89,13 @@ impl Log {
                 report.rolled = true;
             }
         }
+
         let segments = self.segments.load_full();
         let doomed = self.deletable(&segments, &config, limit)?;
         if doomed > 0 {
             self.delete_first(&segments, doomed, &config, &mut report)?;
         }
+
         report.log_start = self.log_start();
         Ok(report)
     }
@@ -150,6 +154,7 @@ impl Log {
         let mut left: u64 = segments.iter().map(|segment| u64::from(segment.extent().size)).sum();
         let mut count = 0;
         let (retention_ms, retention_bytes) = config.local_retention();
+
         // Do not use `self.warm`. The log would then keep a file and indexes open that nobody
         // reads.
         let passing = Mutex::default();
@@ -158,6 +163,7 @@ impl Log {
             if extent.next > limit || extent.size == 0 {
                 break;
             }
+
             let size = u64::from(extent.size);
             let before_start = extent.next <= log_start;
             let too_much = retention_bytes.is_some_and(|bytes| left.saturating_sub(size) >= bytes);
@@ -171,6 +177,7 @@ impl Log {
             if !(before_start || too_much || too_old) {
                 break;
             }
+
             left -= size;
             count += 1;
         }
@@ -209,6 +216,7 @@ impl Log {
                 report.rolled = true;
             }
         }
+
         // Sync first. Then no indexes or snapshots of deleted segments are still to be written, and
         // the segment that stays is durable before those in front of it are gone.
         self.sync_locked()?;
@@ -216,20 +224,24 @@ impl Log {
         let count = count.min(current.len().saturating_sub(1));
         let Some((gone, stay)) = current.split_at_checked(count) else { return Ok(()) };
         let Some(start) = stay.first().map(|segment| segment.base) else { return Ok(()) };
+
         if !self.raise_log_start(start)? {
             // The log start did not change, so record the new recovery point separately. Recovery
             // needs it to trust the snapshots that were just synced.
             self.persist_marks()?;
         }
+
         if let Some(joined) = &self.journal {
             self.fenced_unless_passing(joined.forget(start))?;
         }
+
         {
             let writer = self.writer.lock();
             let stay = self.segments.load().iter().skip(count).cloned().collect();
             self.segments.store(Arc::new(stay));
             drop(writer);
         }
+
         let mut segments = Vec::new();
         for segment in gone {
             report.segments_deleted += 1;
@@ -237,6 +249,7 @@ impl Log {
             let paths = self.fencing(segment.rename_deleted(&*self.env.disk))?;
             segments.push((segment.clone(), paths));
         }
+
         self.retain_damage(|damage| damage.end > start)?;
         let due = self.env.clock.monotonic() + Duration::from_millis(config.file_delete_delay_ms);
         self.doomed.lock().push(Doomed { due, segments });
@@ -307,6 +320,7 @@ impl Log {
         if before >= to.0 {
             return Ok(false);
         }
+
         assert!(self.log_start() <= self.log_end(), "the log start passed the log end");
         if let Err(error) = self.persist_marks() {
             if error.is_full() {
@@ -316,6 +330,7 @@ impl Log {
             }
             return Err(error);
         }
+
         self.epochs.change(|epochs| epochs.truncate_from_start(to));
         self.decide_start(Offset(before), to).map(|()| true)
     }

@@ -131,6 +131,7 @@ impl Room {
         if is_within(end) {
             return Ok(());
         }
+
         // The count is probably too high, so the free space is measured again.
         self.taken.fetch_sub(bytes, Ordering::AcqRel);
         self.measure();
@@ -202,6 +203,7 @@ impl Room {
                 return true;
             }
         };
+
         let reserve = self.reserve_on(space.total);
         // Slightly more than the reserve, so that producers are not refused and accepted in quick
         // succession.
@@ -223,6 +225,7 @@ impl Room {
                  the disk larger"
             );
         }
+
         let left_above = |kept| match reserve {
             0 => u64::MAX,
             _ => taken.saturating_add(space.available.saturating_sub(kept)),

@@ -84,6 +84,7 @@ impl Scrubber {
         if !state.pass.is_over {
             return Duration::ZERO;
         }
+
         // If the clock was set back, the next pass is due at once. Otherwise it could be delayed
         // forever.
         let since = u64::try_from(now.saturating_sub(state.pass.began_ms)).ok();
@@ -91,6 +92,7 @@ impl Scrubber {
         if let Some(left) = left.filter(|left| !left.is_zero()) {
             return left;
         }
+
         state.pass = Pass { began_ms: now, ..Pass::default() };
         self.save(&mut state);
         Duration::ZERO
@@ -114,9 +116,11 @@ impl Scrubber {
                 least.pop();
             }
         }
+
         if let Some(last) = least.peek() {
             all.retain(|(key, _)| key <= last);
         }
+
         all.sort_by_key(|(key, _)| *key);
         all.into_iter().map(|(_, log)| log).collect()
     }
@@ -178,6 +182,7 @@ fn decode(bytes: &[u8]) -> Option<Pass> {
     if lines.next()? != "0" {
         return None;
     }
+
     let began_ms = lines.next()?.parse().ok()?;
     let place = lines.next()?;
     let after = match place.strip_prefix("after ") {
@@ -188,6 +193,7 @@ fn decode(bytes: &[u8]) -> Option<Pass> {
         None if place == "over" || place == "begun" => None,
         None => return None,
     };
+
     let mut counts = lines.next()?.split(' ').map(str::parse);
     let mut count = || counts.next()?.ok();
     let logs = count()?;
@@ -214,6 +220,7 @@ mod tests {
         let env = bench.sim.env();
         let mut scrubber = Scrubber::open(&env, &bench.dir);
         assert_eq!(scrubber.wait(WEEK), WEEK, "the first pass is due after one interval");
+
         bench.sim.clock.advance(WEEK);
         assert_eq!(scrubber.wait(WEEK), Duration::ZERO);
         let mut visited = Vec::new();
@@ -224,9 +231,11 @@ mod tests {
                 scrubber.passed(id, number, done);
                 visited.push((id, number));
             }
+
             if next.is_empty() {
                 break;
             }
+
             if round == 3 {
                 scrubber.keep();
                 scrubber = Scrubber::open(&env, &bench.dir);
@@ -237,13 +246,16 @@ mod tests {
                 );
             }
         }
+
         let mut expected: Vec<Key> = (0..50).map(key).collect();
         expected.sort_unstable();
         assert_eq!(visited, expected);
+
         scrubber.end();
         bench.sim.clock.advance(WEEK / 2);
         let scrubber = Scrubber::open(&env, &bench.dir);
         assert_eq!(scrubber.wait(WEEK), WEEK / 2);
+
         bench.sim.clock.advance(WEEK / 2);
         assert_eq!(scrubber.wait(WEEK), Duration::ZERO);
         assert_eq!(scrubber.upcoming((0..50).map(key), |key| *key, 7).len(), 7);

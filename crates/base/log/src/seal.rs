@@ -54,6 +54,7 @@ impl Log {
         let ratio_min = self.dirty_ratio_min();
         let mut writer = self.writer.lock();
         self.check_open()?;
+
         let active_bytes = u64::from(writer.active.extent().size);
         let sealed = Cleanable { dirty_bytes: plan.dirty_bytes + active_bytes, ..*plan };
         // If a sealed segment cannot be compacted yet, for example because of an open transaction,
@@ -62,6 +63,7 @@ impl Log {
         if active_bytes < bytes_min || is_held_up || !sealed.is_due(ratio_min) {
             return Ok(false);
         }
+
         self.roll(&mut writer, self.log_end())?;
         Ok(true)
     }

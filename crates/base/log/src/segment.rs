@@ -296,12 +296,14 @@ impl Segment {
         if let Some(file) = self.open_file() {
             return Ok(file);
         }
+
         // Hold the path lock while opening, so that the file cannot be renamed for deletion in
         // between. Do not hold the handle lock, because readers that must not wait take it.
         let path = self.path.lock();
         if let Some(file) = self.open_file() {
             return Ok(file);
         }
+
         let file =
             disk.open(&path, OpenMode::Read).map_err(|error| LogError::io(&path, "open", error))?;
         *self.handle.lock() = Handle::OnDemand(Arc::downgrade(&file));
@@ -331,6 +333,7 @@ impl Segment {
             {
                 max = Some(MaxTimestamp { timestamp: batch.max_timestamp, offset: batch.last });
             }
+
             state.max = Some(max);
             if let Resident::Active(index) = &mut state.index
                 && state.bytes_since_entry > interval
@@ -341,6 +344,7 @@ impl Segment {
                 }
                 state.bytes_since_entry = 0;
             }
+
             state.size += batch.size;
             state.bytes_since_entry = state.bytes_since_entry.saturating_add(batch.size);
             state.next = batch.last.next();
@@ -418,6 +422,7 @@ impl Segment {
             disk.rename(&from, &to).map_err(|error| LogError::io(&from, "rename", error))?;
             renamed.push(to);
         }
+
         if let Some(log) = renamed.first() {
             path.clone_from(log);
         }
@@ -449,6 +454,7 @@ impl Segment {
             None => self.build_index(&*file)?,
         });
         self.state.write().index = Resident::Sealed(Arc::downgrade(&index));
+
         let mut warm = warm.lock();
         let aborted = std::mem::take(&mut warm.aborted);
         let now = Warm { file: Some(file), _index: Some(index.clone()), aborted };

@@ -39,6 +39,7 @@ impl Log {
                 let (start, base) = found.ok().flatten().unwrap_or((0, segment.base));
                 let copy = disk
                     .open(&aside.join(names::segment_file(base, names::LOG)), OpenMode::Create)?;
+
                 for position in (start..extent.size).step_by(PART_BYTES) {
                     let mut part = vec![0; PART_BYTES.min((extent.size - position) as usize)];
                     source.read_exact_at(&mut part, position.into())?;
@@ -48,11 +49,13 @@ impl Log {
             }
             disk.sync_dir(&aside)
         };
+
         if let Err(error) = copy() {
             // The next attempt needs the room.
             let _ = disk.remove_dir_all(&aside);
             return Err(LogError::of_write(&aside, "write", error));
         }
+
         files::sync_dir(disk, aside.parent().unwrap_or(&aside))?;
         Ok(aside)
     }

@@ -140,6 +140,7 @@ impl Syncer {
             background: Background::default(),
             starved: Mutex::default(),
         });
+
         // If a thread cannot be started, dropping this ends the others.
         let syncer = Syncer { shared, threads: Mutex::default() };
         let committing: Work = Box::new(|shared| shared.run_committers());
@@ -274,11 +275,13 @@ impl Shared {
         for log in &logs {
             log.queued.store(false, Ordering::Release);
         }
+
         let committed = self.dir.commit();
         // Nothing is lost if the journal has no room, or no descriptor for its next file. The
         // segments are synced instead.
         let passing = committed.as_ref().is_err_and(LogError::is_passing);
         let failed = committed.as_ref().err().filter(|_| !passing);
+
         let mut piece = self.piece.lock();
         let mut results = Vec::with_capacity(logs.len());
         for log in logs {
@@ -292,6 +295,7 @@ impl Shared {
             piece.add(&log);
             results.push((log, failed.map_or(Ok(()), |error| Err(error.clone()))));
         }
+
         self.notifier.notify(SyncResults(results));
         self.background.note_commit(&self.dir, &mut piece);
     }
@@ -324,6 +328,7 @@ impl Shared {
         if number >= SYNCS_AT_ONCE {
             return;
         }
+
         let shared = self.clone();
         let thread =
             self.dir.env().supervisor.spawn_thread(format!("sync-{number}"), move || shared.sync());

@@ -60,6 +60,7 @@ impl Log {
             let known = self.damages();
             let result = self.truncate_unless_damaged(to);
             let Err(LogError::Damaged { path, .. }) = &result else { return result };
+
             // The next attempt skips what is quarantined.
             let scrubbed = self.scrub_file(path, &FullSpeed);
             self.check_open()?;
@@ -80,6 +81,7 @@ impl Log {
         if to < log_start {
             return Err(LogError::OutOfRange { offset: to, log_start, log_end });
         }
+
         if to >= log_end {
             // This replica may have begun an epoch as the leader without appending a record. Other
             // replicas do not know that epoch.
@@ -88,6 +90,7 @@ impl Log {
             self.epochs.change(|epochs| epochs.truncate_from_end(log_end));
             return Ok(());
         }
+
         // After this, no sync has to write files for segments that are removed now.
         self.sync_locked()?;
         let mut writer = self.writer.lock();
@@ -100,6 +103,7 @@ impl Log {
             // The log starts inside a batch or a gap, and nothing is left after its start.
             return self.restart(writer, log_start);
         }
+
         self.lower_ends(&mut writer, cut.end)?;
         self.replayed_with.store(self.quarantine.load_full());
         self.fencing(self.truncate_files(&mut writer, cut))
@@ -187,6 +191,7 @@ impl Log {
         self.synced_end.fetch_min(end.0, Ordering::AcqRel);
         self.compaction.cut(end);
         self.log_end.store(end.0, Ordering::Release);
+
         let lowered = self.journal.as_ref().map_or(Ok(()), |joined| joined.cut(self.marks()));
         let lowered = self.fenced_unless_passing(lowered);
         if lowered.is_err() {
@@ -212,25 +217,30 @@ impl Log {
         // Do this before the files change, because new records will reuse these offsets.
         self.retain_damage(|range| range.end <= end)?;
         kept.set_holes(self.holes(kept.base));
+
         for segment in cut.later.iter().rev() {
             for kind in [names::LOG, names::INDEX, names::TIME_INDEX, names::TXN_INDEX] {
                 files::remove(disk, &segment.sibling(kind))?;
             }
         }
+
         for kind in [names::INDEX, names::TIME_INDEX] {
             files::remove(disk, &kept.sibling(kind))?;
         }
+
         if active.aborted.complete().is_none_or(|list| list.is_empty()) {
             // Otherwise the file stays, because snapshots before the end rely on it. Its later
             // entries are ignored until it is written again.
             files::remove(disk, &kept.sibling(names::TXN_INDEX))?;
         }
+
         let failed = |error| LogError::io(&kept.path(), "truncate", error);
         file.set_len(u64::from(position)).map_err(failed)?;
         file.sync_data().map_err(failed)?;
         for snapshot in &cut.snapshots {
             files::remove(disk, snapshot)?;
         }
+
         self.sync_names()?;
         self.transactions.change(|ongoing| ongoing.truncate(end, &cut.producers));
         writer.producers = cut.producers;
@@ -268,15 +278,18 @@ impl Log {
         let mut producers = Producers::default();
         let mut later = Vec::new();
         let compacted_to = self.config.load().cleanup.compact.then_some(end);
+
         for entry in &entries {
             let Some((offset, names::SNAPSHOT)) = names::parse_segment_file(&entry.name) else {
                 continue;
             };
+
             let path = self.dir.join(&entry.name);
             if offset > end {
                 later.push(path);
                 continue;
             }
+
             match disk.read(&path, SNAPSHOT_MAX).map_err(|error| LogError::io(&path, "read", error))
             {
                 // Do not skip this snapshot: it may have the only trace of batches that were
@@ -292,6 +305,7 @@ impl Log {
                 Ok(_) | Err(_) => {}
             }
         }
+
         let mut state = Replayed { producers, ..Replayed::default() };
         replay(disk, &self.warm, segments, from, end, &mut state, now)?;
         state.producers.void_verifications();
@@ -319,11 +333,13 @@ pub(crate) fn resume(
     if position != last.position {
         return;
     }
+
     index.times.retain(|entry| entry.relative <= last.relative);
     let covered = base.plus(i64::from(last.relative)).next();
     if !is_sure && matches!(segment.confirms(file, Newest::of(&index), covered, size), Ok(false)) {
         return;
     }
+
     index.times.retain(|entry| entry.relative < last.relative);
     let next =
         index.offsets.last().map_or(base, |entry| base.plus(i64::from(entry.relative)).next());

@@ -127,6 +127,7 @@ pub(crate) fn prepare<'a>(
         }
         prepared.push(prepare_one(&batch, origin, config, now)?);
     }
+
     if prepared.is_empty() {
         return Err(AppendError::invalid("there is no record batch to append"));
     }
@@ -161,11 +162,13 @@ fn prepare_one<'a>(
                 records: Vec::new(),
             });
         }
+
         let section = section.insert(decompressed(batch, config)?);
         let summary = check_records(section, header).map_err(|error| record_error(&error))?;
         if config.cleanup.compact && summary.without_key > 0 && !header.attributes.is_control() {
             return Err(missing_keys(batch, section));
         }
+
         check_decompressed(batch, section, config)?;
         if create_time {
             check_timestamps(batch, section, &summary, config, now)?;
@@ -256,12 +259,14 @@ fn check_header(header: &BatchHeader, origin: Origin) -> Result<(), AppendError>
     if header.record_count <= 0 {
         return Err(AppendError::invalid("the batch has no records"));
     }
+
     if header.last_offset_delta != header.record_count - 1 {
         return Err(AppendError::invalid(format!(
             "the batch has {} records, but its last offset delta is {}",
             header.record_count, header.last_offset_delta
         )));
     }
+
     if header.producer_id.is_some() {
         if header.producer_epoch.0 < 0 {
             return Err(AppendError::invalid("the batch has a producer id, but no producer epoch"));
@@ -273,6 +278,7 @@ fn check_header(header: &BatchHeader, origin: Origin) -> Result<(), AppendError>
             )));
         }
     }
+
     if !origin.is_client() {
         return Ok(());
     }
@@ -282,6 +288,7 @@ fn check_header(header: &BatchHeader, origin: Origin) -> Result<(), AppendError>
     if header.attributes.is_transactional() && header.producer_id.is_none() {
         return Err(AppendError::invalid("a transactional batch needs a producer id"));
     }
+
     if header.base_offset != Offset::ZERO {
         return Err(AppendError::invalid(format!(
             "the base offset of a produced batch must be 0, not {}",
@@ -301,6 +308,7 @@ fn record_error(error: &RecordError) -> AppendError {
         | RecordError::LongRecord { index }
         | RecordError::BadOffsetDelta { index, .. } => Some(*index),
     };
+
     let message = error.to_string();
     let records =
         index.map(|index| RecordFault { index, message: message.clone() }).into_iter().collect();
@@ -333,6 +341,7 @@ fn check_decompressed(
     if section.len() <= max || batch.header.codec() == Codec::None {
         return Ok(());
     }
+
     let len = |part: Option<&[u8]>| part.map_or(0, <[u8]>::len);
     let mut records = batch.records(section).flatten();
     match records.find(|it| len(it.key) + len(it.value) + it.headers.raw().len() > max) {
@@ -364,6 +373,7 @@ fn check_timestamps(
     if summary.min_timestamp >= earliest && summary.max_timestamp <= latest {
         return Ok(());
     }
+
     // A second pass finds out which records are wrong. It is worth the cost only now.
     let faults: Vec<RecordFault> = batch
         .records(section)
@@ -383,6 +393,7 @@ fn check_timestamps(
     if faults.is_empty() {
         return Ok(());
     }
+
     Err(AppendError::InvalidTimestamp {
         message: "one or more records have been rejected due to invalid timestamp".to_owned(),
         records: faults,

@@ -85,12 +85,14 @@ impl<'a> Walk<'a> {
         if self.buffer.len() >= skip.saturating_add(wanted.min(left)) {
             return Ok(self.buffer.get(skip..).unwrap_or_default());
         }
+
         self.buffer.resize(left.min(wanted.max(self.at_once)), 0);
         if let Err(error) = self.file.read_exact_at(&mut self.buffer, u64::from(self.position)) {
             // The buffer does not hold valid data now.
             self.buffer.clear();
             return Err(error.into());
         }
+
         self.buffer_at = self.position;
         Ok(&self.buffer)
     }
@@ -126,6 +128,7 @@ impl<'a> HeaderWalk<'a> {
                 Err(error) if error.would_block() => return walk,
                 bytes => bytes.ok().and_then(|bytes| BatchHeader::parse(bytes).ok()),
             };
+
             let last = base.plus(i64::from(hint.relative));
             if header.is_some_and(|header| header.last_offset() == last) {
                 return walk;

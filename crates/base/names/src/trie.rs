@@ -71,6 +71,7 @@ impl<T, S: Syntax> Trie<T, S> {
                     }
                     return result;
                 };
+
                 let result = child.update_below(path, change);
                 if child.is_empty() {
                     self.children.remove(level);
@@ -96,9 +97,11 @@ impl<T, S: Syntax> Trie<T, S> {
             .iter()
             .filter(|_| is_wild && (S::REST_MAY_BE_EMPTY || path.is_some()))
             .for_each(&mut *found);
+
         let Some((level, path)) = path.map(split::<S>) else {
             return self.value.iter().for_each(found);
         };
+
         let any = self.any.as_deref().filter(|_| is_wild);
         for child in any.into_iter().chain(self.children.get(level)) {
             child.select_below(path, hidden.saturating_sub(1), found);

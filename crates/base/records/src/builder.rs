@@ -180,6 +180,7 @@ impl BatchBuilder {
             self.put_bytes(Some(name.as_bytes()));
             self.put_bytes(*value);
         }
+
         self.end();
         self
     }
@@ -221,6 +222,7 @@ impl BatchBuilder {
         if self.overflowed {
             return Err(BuildError::TooLarge);
         }
+
         let mut header = self.header;
         if let Some(delta) = self.last_offset_delta {
             header.last_offset_delta = delta;
@@ -242,11 +244,13 @@ impl BatchBuilder {
         if header.attributes.timestamp_type() == TimestampType::CreateTime {
             header.max_timestamp = header.max_timestamp.max(timestamp);
         }
+
         header.last_offset_delta = offset_delta;
         match header.record_count.checked_add(1) {
             Some(count) => header.record_count = count,
             None => self.overflowed = true,
         }
+
         let timestamp_delta = timestamp.ms_since(header.base_timestamp);
         self.scratch.clear();
         self.scratch.push(0);
@@ -300,6 +304,7 @@ pub(crate) fn assemble(
             &compressed
         }
     };
+
     let total = HEADER_LEN.saturating_add(section.len());
     header.batch_length = i32::try_from(total - LOG_OVERHEAD).map_err(|_| BuildError::TooLarge)?;
     header.crc = patch::header_crc(&header, section);

@@ -71,10 +71,12 @@ impl ControlKind {
         let Some(&[a, b, c, d]) = key.first_chunk::<4>() else {
             return Err(ControlError::ShortKey { len: key.len() });
         };
+
         let version = i16::from_be_bytes([a, b]);
         if version < 0 {
             return Err(ControlError::BadKeyVersion { version });
         }
+
         Ok(match i16::from_be_bytes([c, d]) {
             0 => Self::Abort,
             1 => Self::Commit,
@@ -112,6 +114,7 @@ impl EndTxnMarker {
         let Some(&[a, b, c, d, e, f]) = value.first_chunk::<6>() else {
             return Err(ControlError::ShortValue { len: value.len() });
         };
+
         let version = i16::from_be_bytes([a, b]);
         if version < 0 {
             return Err(ControlError::BadValueVersion { version });

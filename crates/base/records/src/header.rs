@@ -274,21 +274,25 @@ impl BatchHeader {
         let Some(header) = bytes.first_chunk::<HEADER_LEN>() else {
             return Err(Self::refuse_short(bytes));
         };
+
         let magic = i8::from_be_bytes(field::<MAGIC, 1>(header));
         check_magic(magic)?;
         let batch_length = i32::from_be_bytes(field::<BATCH_LENGTH, 4>(header));
         if batch_length < LENGTH_MIN {
             return Err(BatchError::BadLength { length: batch_length });
         }
+
         let attributes = Attributes::from_bits(i16::from_be_bytes(field::<ATTRIBUTES, 2>(header)))?;
         let last_offset_delta = i32::from_be_bytes(field::<LAST_OFFSET_DELTA, 4>(header));
         if last_offset_delta < 0 {
             return Err(BatchError::NegativeOffsetDelta { delta: last_offset_delta });
         }
+
         let record_count = i32::from_be_bytes(field::<RECORD_COUNT, 4>(header));
         if record_count < 0 {
             return Err(BatchError::NegativeRecordCount { count: record_count });
         }
+
         let producer_id = i64::from_be_bytes(field::<PRODUCER_ID, 8>(header));
         Ok(Self {
             base_offset: Offset(i64::from_be_bytes(field::<BASE_OFFSET, 8>(header))),

@@ -198,12 +198,14 @@ impl<'a> Records<'a> {
         if self.rest.is_empty() {
             return Err(RecordError::TooFew { declared: self.count, found: index });
         }
+
         let len = varint::read_i32(&mut self.rest)
             .and_then(|len| usize::try_from(len).ok())
             .ok_or(RecordError::BadLength { index })?;
         let Some((body, rest)) = self.rest.split_at_checked(len) else {
             return Err(RecordError::BadLength { index });
         };
+
         let record = read_body(body, index)?;
         self.rest = rest;
         Ok(record)
@@ -233,21 +235,25 @@ fn read_body(mut body: &[u8], index: i32) -> Result<Record<'_>, RecordError> {
     let body = &mut body;
     let (_attributes, after) = body.split_first().ok_or(bad(Field::Attributes))?;
     *body = after;
+
     let timestamp_delta = varint::read_i64(body).ok_or(bad(Field::TimestampDelta))?;
     let offset_delta = varint::read_i32(body).ok_or(bad(Field::OffsetDelta))?;
     let key = read_bytes(body).map_err(|Malformed| bad(Field::Key))?;
     let value = read_bytes(body).map_err(|Malformed| bad(Field::Value))?;
     let count = varint::read_i32(body).ok_or(bad(Field::HeaderCount))?;
+
     // A header takes at least two bytes.
     if usize::try_from(count).map_or(true, |count| count > body.len() / 2) {
         return Err(bad(Field::HeaderCount));
     }
+
     let headers = Headers { raw: body, count };
     for _ in 0..count {
         let key = read_bytes(body).map_err(|Malformed| bad(Field::HeaderKey))?;
         key.ok_or(bad(Field::HeaderKey))?;
         read_bytes(body).map_err(|Malformed| bad(Field::HeaderValue))?;
     }
+
     if !body.is_empty() {
         return Err(RecordError::LongRecord { index });
     }
@@ -288,18 +294,21 @@ pub fn check_records(bytes: &[u8], header: &BatchHeader) -> Result<RecordsSummar
         let last_offset_delta = header.last_offset_delta;
         return Err(RecordError::BadLastOffsetDelta { count, last_offset_delta });
     }
+
     let mut summary = RecordsSummary {
         min_timestamp: Timestamp(i64::MAX),
         max_timestamp: Timestamp::NONE,
         offset_delta_of_max: 0,
         without_key: 0,
     };
+
     let mut records = Records::new(bytes, count);
     for (index, record) in (0_i32..).zip(records.by_ref()) {
         let record = record?;
         if record.offset_delta != index {
             return Err(RecordError::BadOffsetDelta { index, delta: record.offset_delta });
         }
+
         let timestamp = record.timestamp(header);
         summary.min_timestamp = summary.min_timestamp.min(timestamp);
         if timestamp > summary.max_timestamp {
@@ -308,9 +317,11 @@ pub fn check_records(bytes: &[u8], header: &BatchHeader) -> Result<RecordsSummar
         }
         summary.without_key += i32::from(record.key.is_none());
     }
+
     if count == 0 {
         summary.min_timestamp = Timestamp::NONE;
     }
+
     match records.rest() {
         [] => Ok(summary),
         rest => Err(RecordError::TrailingBytes { declared: count, bytes: rest.len() }),

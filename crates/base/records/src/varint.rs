@@ -39,10 +39,12 @@ fn read_bounded(bytes: &mut &[u8], len_max: usize) -> Option<u64> {
         *bytes = rest;
         let bits = u64::from(byte & 0x7f);
         let shift = 7 * u32::try_from(place).ok()?;
+
         // The tenth byte has room for only one bit.
         if shift == 63 && bits > 1 {
             return None;
         }
+
         number |= bits << shift;
         if byte & 0x80 == 0 {
             return Some(number);

@@ -170,6 +170,7 @@ pub fn put_head(out: &mut Vec<u8>, sid: Option<&[u8]>, message: &Message<'_>) {
     if !headers.is_empty() {
         out.push(b'H');
     }
+
     out.extend_from_slice(if sid.is_some() { b"MSG " } else { b"PUB " });
     for word in [subject.as_bytes(), sid.unwrap_or_default(), reply.as_bytes()] {
         if !word.is_empty() {
@@ -177,10 +178,12 @@ pub fn put_head(out: &mut Vec<u8>, sid: Option<&[u8]>, message: &Message<'_>) {
             out.push(b' ');
         }
     }
+
     if !headers.is_empty() {
         put_number(out, headers.len());
         out.push(b' ');
     }
+
     put_number(out, headers.len() + payload.len());
     out.extend_from_slice(b"\r\n");
     out.extend_from_slice(headers);

@@ -111,10 +111,12 @@ impl<'a, S> Selection<'a, S> {
                 None => parts.extend(entry.groups.values().map(Vec::as_slice)),
             }
         }
+
         for (part, node) in parts.iter_mut().zip(node.into_iter().cycle()) {
             *part = &part[part.partition_point(|it| it.0.node < node)
                 ..part.partition_point(|it| it.0.node <= node)];
         }
+
         let count: usize = parts.iter().map(|it| it.len()).sum();
         let twice = parts.clone().into_iter().chain(parts).flatten();
         twice.skip(turn % count.max(1)).take(count).map(|it| &it.1)

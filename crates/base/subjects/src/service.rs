@@ -152,6 +152,7 @@ impl Services {
             "A wildcard is a whole token, as in cart.*.",
         )?;
         mode.check(pattern)?;
+
         for (other, its) in self.iter().filter(|it| **it.0 != *pattern) {
             require(
                 !overlap(pattern, other),
@@ -160,6 +161,7 @@ impl Services {
             let is_shared = matches!(mode, Mode::Bound(_)) && its == mode;
             require(!is_shared, &format!("The service {other} has this topic."))?;
         }
+
         let has_room = self.0.len() < DECLARATIONS_MAX || self.0.contains_key(pattern);
         require(has_room, "A cluster has at most 1,000 declarations.")?;
         match self.get(pattern) {
@@ -207,6 +209,7 @@ impl Mode {
                     "A session ends with its connection, so it cannot be durable.",
                 )?;
                 require(*mailbox > 0, "A mailbox holds at least one call.")?;
+
                 let are_valid = [idle_ms, timeout_ms].iter().all(|it| (1..=MS_MAX).contains(it));
                 require(
                     are_valid,

@@ -46,6 +46,7 @@ fn a_group_takes_turns_across_filters_and_within_a_node() {
     for (id, filter, node) in [(1, "a.b", 1), (2, "a.b", 2), (3, "a.*", 2), (4, "a.b", 3)] {
         router.insert(filter, Some("q"), Peer { node, id }, id);
     }
+
     let firsts = |router: &Router<u64>, node| {
         let found = router.select("a.b");
         let mut firsts: Vec<u64> = (0..4)
@@ -54,11 +55,13 @@ fn a_group_takes_turns_across_filters_and_within_a_node() {
         firsts.sort_unstable();
         firsts
     };
+
     assert_eq!(*router.select("a.b").groups(), ["q"]);
     assert_eq!(
         (firsts(&router, None), firsts(&router, Some(2))),
         (vec![1, 2, 3, 4], vec![2, 2, 3, 3])
     );
+
     router.remove("a.*", Some("q"), Peer { node: 2, id: 3 });
     assert_eq!((firsts(&router, Some(2)), firsts(&router, Some(4))), (vec![2; 4], vec![]));
 }
@@ -111,9 +114,11 @@ fn a_subject_has_one_declaration() {
         assert_eq!(services.check(pattern, &keyed), Ok(()), "{pattern}");
         services.set(pattern, Some(keyed.clone()));
     }
+
     for pattern in ["cart.*.add", "*.a", "_INBOX.*", "plain", "x.a*.*", "x..*"] {
         assert!(services.check(pattern, &keyed).is_err(), "{pattern}");
     }
+
     let found = ["cart.a", "cart.a.b", "cart", "car.a"].map(|it| services.of(it).map(|it| &**it.0));
     assert_eq!(found, [Some("cart.*"), Some("cart.*.>"), None, None]);
 }

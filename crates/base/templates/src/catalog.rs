@@ -227,6 +227,7 @@ impl Catalog {
         check_name("The name of an application", app)?;
         check_name("The name of a template", name)?;
         let known = self.template(app, name);
+
         // A program that stores its templates at each start must not lift a ban.
         let banned = definition.banned.or(Some(known.is_some_and(|it| it.is_banned())));
         let definition = &Definition { banned, ..definition.clone() };
@@ -236,6 +237,7 @@ impl Catalog {
             number,
             definition: definition.clone(),
         };
+
         let below = |count: usize, limit: usize, what: &str| match count < limit {
             true => Ok(()),
             false => Err(format!("There are {limit} {what}, which is the limit.")),
@@ -251,6 +253,7 @@ impl Catalog {
                 ));
             }
         }
+
         below(
             self.templates.values().map(|it| it.number() as usize).sum(),
             ALL_VERSIONS_MAX,
@@ -264,6 +267,7 @@ impl Catalog {
             below(self.templates(app).count(), TEMPLATES_MAX, "templates in this application")?;
             return Ok(vec![version(self.last_id + 1, 1)]);
         }
+
         below(self.apps.len(), APPS_MAX, "applications")?;
         let new = App { id: self.last_id + 1, name: app.to_owned(), secret, token_epoch: 0 };
         Ok(vec![Change::App(new), version(self.last_id + 2, 1)])
@@ -323,6 +327,7 @@ impl Catalog {
                 },
             )
         });
+
         let last = (self.last_id > 0).then_some(Change::LastId(self.last_id));
         let erasures = self.erasures.iter().map(|(user, time)| Change::Erasure(*user, *time));
         self.apps()

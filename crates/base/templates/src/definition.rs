@@ -115,6 +115,7 @@ impl Definition {
         if self.fields.len() > FIELDS_MAX {
             return Err(format!("A template has at most {FIELDS_MAX} fields.").into());
         }
+
         for at in 0..self.fields.len() {
             let name = self.fields[at].name.clone();
             if self.position(&name) != Some(at) {
@@ -122,6 +123,7 @@ impl Definition {
             }
             self.fields[at].complete().map_err(|it| BadField::of(&name, &it))?;
         }
+
         self.text = self.text.map(|it| it.replace("\r\n", "\n")).filter(|it| !it.trim().is_empty());
         self.text.iter().try_for_each(|it| self.check_text(it))?;
         let of_field = |it: &TemplateField| {
@@ -153,6 +155,7 @@ impl Definition {
                 .to_owned()
                 .into());
         }
+
         let names = Vec::from_iter(pieces(text).filter_map(|it| it.1));
         if let Some(field) = self
             .fields
@@ -164,6 +167,7 @@ impl Definition {
                 &format!("The text names it more than {PLACEHOLDERS_MAX} times."),
             ));
         }
+
         let unknown = names.into_iter().find(|it| self.position(it).is_none());
         unknown.map_or(Ok(()), |it| {
             Err(BadField::of(it, "The text names it, and the template lacks it."))
@@ -180,6 +184,7 @@ impl Definition {
             let known = Vec::from_iter(self.fields.iter().map(|it| &*it.name)).join(", ");
             return Err(BadField::of(name, &format!("The template has only these: {known}.")));
         }
+
         let mut bytes = 0;
         let take = |field: &TemplateField| {
             let refuse = |reason: &str| BadField::of(&field.name, reason);
@@ -205,6 +210,7 @@ impl Definition {
                 label: field.label().to_owned(),
                 value: value.clone(),
             }));
+
         let value = |name: Option<&str>| values.get(self.position(name?)?).map(String::as_str);
         let text = match &self.text {
             Some(text) => pieces(text)

@@ -108,6 +108,7 @@ impl TemplateField {
         if (kind == FieldType::Enum) == self.values.is_empty() {
             return Err("An enum needs values, and no other type takes them.".to_owned());
         }
+
         match self.max_length {
             Some(length) if kind != FieldType::Text || !(1..=TEXT_CHARS.1).contains(&length) => {
                 Err(format!("Only a text takes a max_length, from 1 to {}.", TEXT_CHARS.1))
@@ -149,6 +150,7 @@ impl TemplateField {
             FieldType::Enum => self.values.iter().any(|it| it == value),
             FieldType::Text => count <= length,
         };
+
         match kind {
             _ if fits => Ok(()),
             FieldType::Enum => Err(format!("It takes one of: {}.", self.values.join(", "))),

@@ -31,6 +31,7 @@ fn each_type_takes_its_values_and_refuses_others_by_name() {
         ("date2", &["10月1日", "01-01", "02/29", "10月1日 15:01", "10月1日~10月7日", "2019年10月", "2018-01"], &["13月1日", "02-30", "2018-13", "10月", "2018-01-", "2019"]),
         ("text1", &[&wide(200)], &[&wide(201)]),
     ];
+
     for (name, good, bad) in cases {
         let definition = definition(&[name]).complete().unwrap();
         let check = |value: &str| definition.values_of([(name.into(), value.into())].into());
@@ -85,6 +86,7 @@ fn versions_grow_and_ids_are_never_used_twice() {
             catalog.deletions(),
         ))
     };
+
     let put = |definition| Wish::Put("a".into(), "t".into(), definition, Secret([1; 32]));
     assert_eq!(wish(put(definition(&[]))), Ok((Some((2, 1, false)), 0)));
     assert_eq!(wish(put(definition(&[]))), Ok((Some((2, 1, false)), 0)));

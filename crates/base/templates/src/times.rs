@@ -35,6 +35,7 @@ fn after_date(text: &str) -> Option<&str> {
         let is_whole = rest == if plain.is_some() { "" } else { "月" };
         return (is_year && is_whole && (1..=12).contains(&month)).then_some("");
     };
+
     let days = match month {
         2 if year % 4 == 0 && (year % 100 != 0 || year % 400 == 0) => 29,
         2 => 28,

@@ -103,6 +103,7 @@ fn value_impl(schema: &Schema) -> TokenStream {
             None => size,
         }
     });
+
     let puts = untagged(schema).map(|member| put(schema, member));
     let put_tagged = put_tagged(schema);
     let gets = untagged(schema).map(|member| get(schema, member));
@@ -180,6 +181,7 @@ fn put(schema: &Schema, member: &Member) -> TokenStream {
         },
         None => put,
     };
+
     match (within(member.versions), absent(schema, member)) {
         (None, _) => put,
         (Some(within), None) => quote!(if #within { #put }),
@@ -196,6 +198,7 @@ fn put_tagged(schema: &Schema) -> TokenStream {
             }
         };
     }
+
     let flags: Vec<_> = tagged.iter().map(|(_, m)| format_ident!("has_{}", m.name)).collect();
     let conditions = tagged.iter().map(|(_, member)| {
         let has_default = has_default(member);
@@ -204,6 +207,7 @@ fn put_tagged(schema: &Schema) -> TokenStream {
             None => quote!(version.flexible() && !(#has_default)),
         }
     });
+
     let puts = tagged.iter().zip(&flags).map(|((tag, member), flag)| {
         let name = &member.name;
         quote!(if #flag { ::wire::value::put_tagged(#tag, &self.#name, sink, version)?; })
@@ -237,6 +241,7 @@ fn get(schema: &Schema, member: &Member) -> TokenStream {
         },
         None => get,
     };
+
     let get = quote!({ reader.enter(#label); #get });
     match within(member.versions) {
         None => quote!(let #name = #get;),
@@ -256,12 +261,14 @@ fn get_tagged(schema: &Schema) -> TokenStream {
             }
         };
     }
+
     let starts = tagged.iter().map(|(_, member)| {
         let name = local(member);
         let ty = &member.ty;
         let default = default_of(member);
         quote!(let mut #name: #ty = #default;)
     });
+
     let arms = tagged.iter().map(|(tag, member)| {
         let name = local(member);
         let guard = within(member.versions).map(|within| quote!(if #within));
@@ -274,6 +281,7 @@ fn get_tagged(schema: &Schema) -> TokenStream {
             }
         }
     });
+
     quote! {
         #(#starts)*
         if version.flexible() {
@@ -301,6 +309,7 @@ fn generate_impl(schema: &Schema) -> TokenStream {
             },
             None => generate,
         };
+
         match (within(member.versions), member.tag) {
             // These tags are Walser's own, so the codecs that ours is compared with do not know them.
             (_, Some(100..)) => quote!(#field: #default),
@@ -344,6 +353,7 @@ fn top_level(schema: &Schema, top: &TopLevel) -> TokenStream {
                 }
             }
         });
+
     let role = top.api.as_ref().map(|api| match text.strip_suffix("Request") {
         Some(stem) => {
             let response = format_ident!("{stem}Response");
@@ -361,6 +371,7 @@ fn top_level(schema: &Schema, top: &TopLevel) -> TokenStream {
             }
         },
     });
+
     quote! {
         impl ::wire::Message for #name {
             const NAME: &'static str = #text;

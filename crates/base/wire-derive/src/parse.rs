@@ -26,6 +26,7 @@ impl Range {
         if let Some(min) = value.strip_suffix('+') {
             return Ok(Range { min: number(min)?, max: i16::MAX });
         }
+
         match value.split_once('-') {
             Some((min, max)) => Ok(Range { min: number(min)?, max: number(max)? }),
             None => Ok(Range { min: number(&value)?, max: number(&value)? }),
@@ -68,9 +69,11 @@ impl Schema {
                 "a message cannot have generic parameters",
             ));
         }
+
         let Data::Struct(data) = &input.data else {
             return Err(Error::new_spanned(&input.ident, "only a struct can be a message"));
         };
+
         let fields = match &data.fields {
             Fields::Named(fields) => fields.named.iter().collect(),
             Fields::Unit => Vec::new(),
@@ -80,6 +83,7 @@ impl Schema {
         for attribute in input.attrs.iter().filter(|a| a.path().is_ident("message")) {
             top = Some(read_top(attribute)?);
         }
+
         let members = fields.into_iter().map(read_member).collect::<Result<Vec<_>>>()?;
         for (at, member) in members.iter().enumerate() {
             let twin = members.iter().take(at).any(|m| m.tag.is_some() && m.tag == member.tag);
@@ -130,6 +134,7 @@ fn read_member(field: &Field) -> Result<Member> {
         tag: None,
         optional: is_option(&field.ty),
     };
+
     for attribute in field.attrs.iter().filter(|a| a.path().is_ident("field")) {
         attribute.parse_nested_meta(|meta| {
             if meta.path.is_ident("versions") {
@@ -150,6 +155,7 @@ fn read_member(field: &Field) -> Result<Member> {
             Ok(())
         })?;
     }
+
     if member.nullable.is_some() && !member.optional {
         return Err(Error::new_spanned(&field.ty, "a nullable field must be an `Option`"));
     }

@@ -86,6 +86,7 @@ pub fn put_request<R: Request>(
         correlation_id,
         client_id: client_id.map(Str::from),
     };
+
     let mut size = Counter::default();
     put_request_header(&mut size, &header)?;
     request.encode_to(version, &mut size)?;
@@ -153,17 +154,20 @@ pub fn decode_request_header(frame: &mut Bytes) -> Result<RequestHeader, DecodeE
     let mut reader = Reader::new(frame);
     reader.enter("RequestHeader");
     let number = i16::from_be_bytes(reader.array()?);
+
     // Removed APIs are treated as unknown, because one of them had its own header format.
     let known = ApiKey::from_number(number).filter(|key| !key.versions().is_empty());
     let Some(api_key) = known else {
         return reader.fail(DecodeReason::UnknownApi(number));
     };
+
     let api_version = i16::from_be_bytes(reader.array()?);
     let correlation_id = i32::from_be_bytes(reader.array()?);
     let client_id = Option::<Str>::decode_value(&mut reader, NEVER_COMPACT)?;
     if api_key.request_header_version(api_version) >= 2 {
         reader.skip_tagged()?;
     }
+
     let used = reader.position();
     frame.advance(used);
     Ok(RequestHeader { api_key, api_version, correlation_id, client_id })

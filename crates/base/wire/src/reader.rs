@@ -159,6 +159,7 @@ impl<'a> Reader<'a> {
             let declared = self.uvarint()?;
             let declared = self.length(declared)?;
             let start = self.at;
+
             // This also checks that the whole field is there.
             self.take(declared)?;
             let outer_end = std::mem::replace(&mut self.end, self.at);

@@ -258,11 +258,13 @@ impl Width {
             }
             (Some(len), _) => i32::try_from(len).map_err(|_| EncodeError::TooLong { what, len })?,
         };
+
         if version.flexible() {
             // The smallest number is -1, so the sum is never negative.
             sink.put_uvarint(number.wrapping_add(1).cast_unsigned());
             return Ok(());
         }
+
         match self {
             Width::Two => match i16::try_from(number) {
                 Ok(number) => sink.put(&number.to_be_bytes()),

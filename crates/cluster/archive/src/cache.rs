@@ -165,6 +165,7 @@ impl Cache {
             .range_mut((folder.name.clone(), offset.next())..)
             .next()
             .filter(|(place, _)| place.0 == folder.name);
+
         if let Some((_, slot)) = next
             && let Some(object) = slot.cell.get().filter(|it| it.offsets.start <= offset).cloned()
         {
@@ -182,6 +183,7 @@ impl Cache {
             }
             return Ok(object);
         }
+
         let place = (folder.name.clone(), offset);
         if let Some(download) = state.downloads.get(&place) {
             return Err(download
@@ -190,11 +192,13 @@ impl Cache {
                 .clone()
                 .map_or_else(|| Miss::Pending(download.clone()), Miss::Failed));
         }
+
         if state.downloads.len() >= DOWNLOADS_MAX {
             return Err(Miss::Failed(BucketError::Failed(
                 "too many readers wait for it".to_owned(),
             )));
         }
+
         let (failure, download) = watch::channel(None);
         state.downloads.insert(place.clone(), Download(download.clone()));
         let task = shared.clone();
@@ -302,6 +306,7 @@ impl Shared {
                         None => env::clock::sleep(ROOM_CHECK).await,
                     }
                 };
+
                 drop(turn);
                 match self.fill(folder, &entry, &cell).await {
                     Ok(()) => return Ok(()),
@@ -328,6 +333,7 @@ impl Shared {
                 Err(other) => BucketError::Failed(other.to_string()),
             },
         };
+
         let lack = if matches!(error, BucketError::Failed(_)) { Lack::Answer } else { lack };
         let manifest = manifest.clone();
         let seen = self.env.clock.monotonic();
@@ -348,6 +354,7 @@ impl Shared {
             if offsets.is_empty() {
                 return;
             }
+
             // The reader meets any failure again.
             let Ok(Some(entry)) = entry_at(&folder, &manifest, offsets.start).await else { return };
             let Some(cell) =
@@ -355,6 +362,7 @@ impl Shared {
             else {
                 return;
             };
+
             offsets.start = Offset(entry.end);
             if !cell.initialized() {
                 let task = self.clone();
@@ -369,11 +377,13 @@ impl Shared {
         let place = (folder.name.clone(), Offset(entry.end));
         let now = self.env.clock.monotonic();
         let mut state = self.state.lock();
+
         // A rebuilt manifest can give an earlier first offset to the object with this end.
         let is_same = |it: &&Slot| it.cell.get().is_none_or(|it| it.offsets.start.0 <= entry.first);
         if let Some(slot) = state.slots.get(&place).filter(is_same) {
             return Some(slot.cell.clone());
         }
+
         while !state.slots.is_empty()
             && state.slots.values().map(|it| it.bytes).sum::<u64>() + entry.bytes > self.bytes_max
         {
@@ -389,6 +399,7 @@ impl Shared {
                 .clone();
             state.slots.remove(&oldest);
         }
+
         let cell = Cell::default();
         state.slots.insert(
             place,
@@ -417,6 +428,7 @@ impl Shared {
             Some(_) => drop(state.slots.remove(&place)),
             None => {}
         }
+
         if outcome.is_ok()
             && state
                 .losses

@@ -273,6 +273,7 @@ impl Folder {
             covering.extend(std::iter::from_fn(|| later.next_if(|(it, _)| it.first <= at)));
             covering.retain(|(it, _)| it.end > at);
             let mut end = later.peek().map_or(offsets.end, |(it, _)| it.first.min(offsets.end));
+
             // An earlier leader may have uploaded records that an unclean election has given up.
             if let Some((entry, _)) = covering.iter().max_by_key(|(it, epoch)| (*epoch, it.end)) {
                 end = end.min(entry.end);
@@ -307,6 +308,7 @@ impl Folder {
             if names == before {
                 return Ok(());
             }
+
             self.bucket.delete(&names).await?;
             if names.len() < LISTED_AT_ONCE / 2 {
                 return Ok(());

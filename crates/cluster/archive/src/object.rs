@@ -98,6 +98,7 @@ impl Draft {
         let numbers = aborted.iter().flat_map(|it| [it.producer_id.0, it.first.0, it.last.0]);
         self.bytes
             .extend(numbers.flat_map(i64::to_be_bytes).chain((aborted.len() as u64).to_be_bytes()));
+
         let (content, crc) = seal::seal(self.bytes, BATCHES);
         let entry = Entry {
             name: String::new(),
@@ -139,6 +140,7 @@ impl Object {
             first: Offset(it.get_i64()),
             last: Offset(it.get_i64()),
         });
+
         let mut index = Vec::new();
         let mut position = 0;
         let mut end = Offset::ZERO;
@@ -150,6 +152,7 @@ impl Object {
             position += batch.bytes.len();
             end = batch.header.next_offset();
         }
+
         let offsets = Offset(entry.first)..Offset(entry.end);
         (end >= offsets.end).then(|| Object {
             offsets,
@@ -187,6 +190,7 @@ impl Object {
             slice.next = batch.header.next_offset();
             taken.end += batch.bytes.len();
         }
+
         slice.regions.extend((!taken.is_empty()).then(|| Region::of(self.batches.slice(taken))));
         slice
     }
@@ -211,6 +215,7 @@ impl Object {
                     leader_epoch,
                 });
             };
+
             let mut all = batch.records(&section).map_while(Result::ok).map(|it| TimedOffset {
                 timestamp: it.timestamp(header),
                 offset: header.base_offset.plus(it.offset_delta.into()),

@@ -48,11 +48,13 @@ impl Bench {
         let folder = Folder::new(&bucket, FOLDER);
         let mut manifest = Manifest::default();
         bucket.put(&marker_of(FOLDER), bytes::Bytes::new()).await.unwrap();
+
         for first in (0..80).step_by(10) {
             let (entry, content) = object(first..first + 10);
             folder.put(&entry, content).await.unwrap();
             manifest.objects.push(entry);
         }
+
         let name = folder.put_manifest(&mut manifest, 1).await.unwrap().into();
         Bench { sim, bucket, folder, manifest, name }
     }
@@ -94,6 +96,7 @@ fn a_read_takes_whole_batches_within_its_limits() {
             "{from}..{end} in {bytes_max}"
         );
     };
+
     check(10, 99, usize::MAX, false, (10, 30, 10));
     check(21, 25, usize::MAX, false, (20, 24, 2));
     check(21, 99, 25_000, false, (20, 24, 2));
@@ -112,6 +115,7 @@ fn damage_is_refused_and_never_panics() {
         let at = [below(70), content.len() - 1 - below(20)][below(2)];
         damaged[at] ^= 1 << below(8);
         assert!(Object::open(&entry.name, &entry, &damaged.clone().into()).is_err(), "byte {at}");
+
         damaged.truncate([damaged.len() - 8, below(damaged.len())][below(2)]);
         let (sealed, crc) = seal::seal(damaged, seal::BATCHES);
         if let Ok(object) = Object::open(&format!("a-{crc}.batches"), &entry, &sealed) {
@@ -169,6 +173,7 @@ async fn a_reader_downloads_each_object_once_in_a_small_cache() {
     let read = || bench.bucket.traffic().bytes_read.load(Ordering::Relaxed);
     let cache = bench.cache(3 * size);
     let before = read();
+
     for offset in (0..80).step_by(5) {
         let object = bench.read(&cache, offset).await.unwrap();
         assert!(object.offsets.contains(&Offset(offset)));
@@ -176,6 +181,7 @@ async fn a_reader_downloads_each_object_once_in_a_small_cache() {
             cache.finish(&bench.name, &object);
         }
     }
+
     assert_eq!((read() - before) / size, 8);
     let found = cache.first_since(&bench.name, Offset(13)..Offset(80), Timestamp(0)).await.unwrap();
     assert_eq!(found.unwrap().offset, Offset(13));
@@ -202,6 +208,7 @@ async fn a_missing_manifest_is_no_loss_of_records() {
     let mut losses = Vec::new();
     let searched = cache.first_since(&bench.name, Offset(0)..Offset(80), Timestamp(0)).await;
     assert!(matches!(searched, Err(BucketError::Failed(_))));
+
     cache.review_losses(|_, it| {
         losses.push(it.lack);
         true

@@ -97,6 +97,7 @@ impl Connections {
             });
             idle.iter().rposition(|it| it.0 == server).map(|at| idle.remove(at).1)
         };
+
         let mut connection = match kept {
             Some(connection) => connection,
             None if head.uri.scheme_str() == Some("https") => {
@@ -108,6 +109,7 @@ impl Connections {
             }
             None => Connection::open(plain, &head.uri).await?,
         };
+
         // The connection adds the host itself.
         let headers = head.headers.iter().filter(|(name, _)| *name != "host");
         let headers = headers
@@ -122,6 +124,7 @@ impl Connections {
         if idle.len() < KEPT_MAX {
             idle.push((server, connection, plain.clock.monotonic()));
         }
+
         Ok(Response::from_parts(
             head,
             HttpResponseBody::new(Full::new(body).map_err(|never| match never {})),

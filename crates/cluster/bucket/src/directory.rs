@@ -70,11 +70,13 @@ impl Store for Directory {
             if is_new && disk.exists(path) {
                 return Ok(());
             }
+
             let unfinished = PathBuf::from(format!("{}.{random:016x}.tmp", path.display()));
             let outcome = write(disk, &unfinished, path, &content);
             if outcome.is_err() {
                 let _ = disk.remove_file(&unfinished);
             }
+
             // Only a read finds an object missing or too large.
             outcome.map_err(|error| match error.kind() {
                 ErrorKind::NotFound | ErrorKind::FileTooLarge => io::Error::other(error),
@@ -113,6 +115,7 @@ fn write(disk: &dyn Disk, unfinished: &Path, path: &Path, content: &[u8]) -> io:
     let file = disk.open(unfinished, OpenMode::CreateNew)?;
     file.write_all_at(&[IoSlice::new(content)], 0)?;
     file.sync_data()?;
+
     // The check of an upload then reads the disk, and the history takes no memory from live records.
     file.evict();
     disk.rename(unfinished, path)?;

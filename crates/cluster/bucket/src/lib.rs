@@ -74,6 +74,7 @@ impl Bucket {
                         .to_owned(),
                 ),
             };
+
         Ok(Bucket {
             store,
             url: url.trim_end_matches('/').into(),

@@ -17,6 +17,7 @@ fn wrong_settings_are_named() {
     for url in ["s3://bucket", " S3://bucket/a/b/ ", "file:///mnt/archive"] {
         assert!(Bucket::open(&env, &config(url)).is_ok(), "{url}");
     }
+
     for (url, words) in [
         ("bucket", "s3://BUCKET"),
         ("file://mnt", "three slashes"),
@@ -25,6 +26,7 @@ fn wrong_settings_are_named() {
     ] {
         assert!(Bucket::open(&env, &config(url)).unwrap_err().contains(words), "{url}");
     }
+
     let endpoint = Some("minio:9000".to_owned());
     assert!(
         Bucket::open(&env, &BucketConfig { endpoint, ..config("s3://a") })
@@ -58,12 +60,14 @@ async fn a_directory_keeps_its_objects_through_a_power_cut() {
     for name in ["a/b/2", "a/b/1", "a/c", "other/d"] {
         bucket.put_verified(name, name.into()).await.unwrap();
     }
+
     sim.disk.crash(CrashLoss::Everything);
     let bucket = Bucket::open(&sim.env(), &config("file:///mnt/archive")).unwrap();
     assert_eq!(bucket.list("a", 9).await.unwrap(), ["a/b/1", "a/b/2", "a/c"]);
     assert_eq!(bucket.list("a", 1).await.unwrap(), ["a/b/1"]);
     assert_eq!(bucket.get("a/b/2", 5).await.unwrap(), "a/b/2");
     assert_eq!(bucket.get("a/b/2", 4).await, Err(BucketError::Damaged("a/b/2".to_owned())));
+
     bucket.delete(&["a/c".to_owned(), "a/none".to_owned()]).await.unwrap();
     assert_eq!(bucket.get("a/c", 9).await, Err(BucketError::Missing("a/c".to_owned())));
 }

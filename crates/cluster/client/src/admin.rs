@@ -115,6 +115,7 @@ impl Admin {
             if !error.is_retriable() {
                 return Err(error);
             }
+
             match to {
                 Answerer::GroupCoordinator(group) => {
                     self.cluster.forget_coordinator(crate::cluster::CoordinatorKind::Group, group);
@@ -127,6 +128,7 @@ impl Admin {
                 Answerer::Any => self.cluster.doubt_metadata(),
                 Answerer::Node(_) => {}
             }
+
             if !backoff.wait().await {
                 return Err(error);
             }

@@ -71,6 +71,7 @@ impl Cluster {
         if topic_id.is_some() && topic.id != topic_id {
             return Err(ClientError::UnknownTopic { topic: place.topic.to_string() }.into());
         }
+
         let connection = self.node(node).await?;
         let newest = connection.version::<ProduceRequest>()?;
         let version = if topic.id.is_some() { newest } else { newest.min(PRODUCE_BY_NAME) };
@@ -96,12 +97,14 @@ impl Cluster {
             connection.send_unanswered(&request).await?;
             return Ok(Appended { base_offset: None, append_time: None });
         }
+
         let response = connection.send_version(&request, version, within).await?;
         let answer = response
             .responses
             .iter()
             .flat_map(|topic| &topic.partition_responses)
             .find(|partition| partition.index == place.partition);
+
         match answer {
             Some(answer) => outcome_in(answer, place),
             None => Err(ClientError::Missing {
@@ -128,6 +131,7 @@ impl Cluster {
         let Some(answer) = response.topics.first().and_then(|it| it.partitions.first()) else {
             return Err(ClientError::Missing { api, subject: place.to_string() });
         };
+
         let code = ErrorCode::from_wire(answer.error_code);
         code.ok().map_err(|code| ClientError::broker(api, place.to_string(), code, None))?;
         let known = answer.active_producers.iter().find(|it| it.producer_id == producer.0);

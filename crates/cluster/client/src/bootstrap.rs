@@ -45,10 +45,12 @@ fn parse_one(entry: &str, protection: Protection) -> Result<String, String> {
         }
         None => entry,
     };
+
     let address = address.strip_suffix('/').unwrap_or(address);
     if address.contains('/') {
         return Err("a broker's address has no path; give host:port".to_owned());
     }
+
     if let Some(rest) = address.strip_prefix('[') {
         let (host, port) = rest.split_once(']').ok_or("the ']' is missing")?;
         check_v6(host)?;
@@ -58,6 +60,7 @@ fn parse_one(entry: &str, protection: Protection) -> Result<String, String> {
             None => Err(format!("'{port}' is not a port; write [{host}]:{PORT}")),
         };
     }
+
     match address.matches(':').count() {
         0 if address.parse::<u16>().is_ok() => {
             Err(format!("that is a port without a host; write 127.0.0.1:{address}"))
@@ -95,6 +98,7 @@ fn check_listener(name: &str, protection: Protection) -> Result<(), String> {
                 .to_owned(),
         );
     }
+
     if name.starts_with("http") {
         return Err(format!(
             "that is a web address; a broker's is host:port, where the port is usually {PORT}"

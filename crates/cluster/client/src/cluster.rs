@@ -149,6 +149,7 @@ impl Cluster {
             }
             known.rotation.order(addresses)
         };
+
         let mut failure = ClientError::Resolve {
             address: self.inner.bootstrap.join(","),
             reason: "no address is given".to_owned(),
@@ -208,6 +209,7 @@ impl Cluster {
                 Err(error) => failure = Some(error),
             }
         }
+
         match failure {
             Some(error) if connections.is_empty() => Err(error),
             _ => Ok(connections),
@@ -220,11 +222,13 @@ impl Cluster {
         if let Some(connection) = slot.as_ref().filter(|connection| !connection.is_lost()) {
             return Ok(connection.clone());
         }
+
         if slot.take().is_some() {
             // An isolated node closes its connections, so that its clients look for the new leaders.
             self.inner.known.lock().topics.clear();
             self.doubt_metadata();
         }
+
         let connection =
             match Connection::connect(&self.inner.env, address, &self.inner.options).await {
                 // Once the cluster has answered, this is a node that has died during the handshake.
@@ -298,6 +302,7 @@ impl Cluster {
         if let Some(topic) = self.cached(name) {
             return Ok(topic);
         }
+
         let mut backoff = self.backoff();
         let mut creation = self.backoff_within(self.inner.options.topic_creation_timeout);
         loop {
@@ -305,6 +310,7 @@ impl Cluster {
                 Ok(topic) => return Ok(topic),
                 Err(error) => error,
             };
+
             // A topic that is being created stays unknown until it is ready.
             let is_pending = create && matches!(error, ClientError::UnknownTopic { .. });
             let may_retry = match is_pending {
@@ -370,6 +376,7 @@ impl Cluster {
         let response = self.any().await?.send(&request).await?;
         let code = ErrorCode::from_wire(response.error_code);
         code.ok().map_err(|code| ClientError::broker("Metadata", "the cluster", code, None))?;
+
         let info = ClusterInfo::from_wire(&response);
         if !info.brokers.is_empty() {
             self.inner.known.lock().info = info;
@@ -434,6 +441,7 @@ impl Cluster {
         } else {
             request.key = key.into();
         }
+
         let response = connection.send(&request).await?;
         let (code, message, node) = if batched {
             let Some(found) = response.coordinators.into_iter().next() else {
@@ -446,11 +454,13 @@ impl Cluster {
         } else {
             (response.error_code, response.error_message, response.node_id)
         };
+
         ErrorCode::from_wire(code).ok().map_err(|code| {
             let api = FindCoordinatorRequest::KEY.name();
             ClientError::broker(api, key, code, message.as_deref())
         })?;
         self.inner.known.lock().coordinators.insert((kind, key.to_owned()), node);
+
         match self.node(node).await {
             // The broker may have joined after the last metadata response.
             Err(ClientError::UnknownNode { .. }) => {

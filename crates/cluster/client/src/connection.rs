@@ -64,6 +64,7 @@ impl Connection {
                 reason: format!("no answer within {} ms", within.as_millis()),
             })
         })?;
+
         // Not within that time: a broker delays the answer to a wrong password.
         let credential = match &options.login {
             Some(login) => Box::pin(login.run(env, &link, &versions)).await?,

@@ -74,6 +74,7 @@ impl Consumer {
             .collect();
         let ends = offsets::list_offsets(&self.cluster, isolation, &missing).await?;
         self.partitions.clear();
+
         for listed in found.into_iter().chain(ends) {
             if let Some(position) = listed.offset {
                 self.partitions.insert(listed.place, PartitionState::at(position));
@@ -153,6 +154,7 @@ impl Consumer {
             env::clock::sleep(wait).await;
             return Ok(Vec::new());
         }
+
         self.round = self.round.wrapping_add(1);
         let mut asking = JoinSet::new();
         while let Some((node, request)) = by_node.pop_first() {
@@ -163,6 +165,7 @@ impl Consumer {
                 (request, answer)
             });
         }
+
         let mut records = Vec::new();
         let mut failure = None;
         let mut answers = Vec::new();
@@ -170,6 +173,7 @@ impl Consumer {
             // A task that panicked has no response. The next poll asks again.
             answers.extend(joined);
         }
+
         // No await from here on: either positions move and records are returned, or neither.
         let mut resets = Vec::new();
         for (request, answer) in answers {
@@ -182,6 +186,7 @@ impl Consumer {
                 failure = Some(error);
             }
         }
+
         match failure {
             Some(error) if records.is_empty() => self.after_failure(error, wait).await,
             _ if records.is_empty() && !resets.is_empty() => {
@@ -213,6 +218,7 @@ impl Consumer {
             self.partitions.iter_mut().filter(|(_, state)| !state.paused).collect();
         let first = self.round.checked_rem(active.len()).unwrap_or(0);
         active.rotate_left(first);
+
         for (place, state) in active {
             let leader = self.cluster.leader(&place.topic, place.partition).await?;
             let epoch = leader.partition.leader_epoch.unwrap_or(LeaderEpoch::NONE);
@@ -227,6 +233,7 @@ impl Consumer {
                     state.leader_epoch = None;
                 }
             }
+
             state.checked_in = state.checked_in.map(|it| it.max(epoch));
             let partition = FetchPartition {
                 partition: place.partition,
@@ -235,6 +242,7 @@ impl Consumer {
                 partition_max_bytes: self.options.partition_max_bytes,
                 ..FetchPartition::default()
             };
+
             let node = by_node.entry(leader.node).or_insert(NodeRequest { topics: Vec::new() });
             match node.topics.iter_mut().find(|(topic, _)| topic.name == leader.topic.name) {
                 Some((_, partitions)) => partitions.push(partition),
@@ -256,6 +264,7 @@ impl Consumer {
         ErrorCode::from_wire(answer.error_code)
             .ok()
             .map_err(|code| ClientError::broker(api, "these partitions", code, None))?;
+
         let mut result = Ok(());
         for response in &answer.responses {
             let asked = request.topics.iter().find(|(topic, _)| {
@@ -272,6 +281,7 @@ impl Consumer {
                     state.checked_in =
                         sent.map(|it| LeaderEpoch(it.current_leader_epoch)).filter(|it| it.0 >= 0);
                 }
+
                 match take_partition(&self.options, &place, state, data, records) {
                     Err(error) if error.code() == Some(ErrorCode::OffsetOutOfRange) => {
                         match self.options.reset {
@@ -294,6 +304,7 @@ impl Consumer {
         };
         let wanted: Vec<_> = places.into_iter().map(|place| (place, to)).collect();
         let isolation = self.options.isolation;
+
         for listed in offsets::list_offsets(&self.cluster, isolation, &wanted).await? {
             if let Some(position) = listed.offset {
                 tracing::info!(partition = %listed.place, %position, "position did not exist, moved");
@@ -315,6 +326,7 @@ fn take_partition(
     ErrorCode::from_wire(data.error_code)
         .ok()
         .map_err(|code| ClientError::broker(api, place.to_string(), code, None))?;
+
     let known = |offset: i64| Some(Offset(offset)).filter(|offset| offset.0 >= 0);
     state.high_watermark = known(data.high_watermark).or(state.high_watermark);
     state.stable_end = known(data.last_stable_offset);

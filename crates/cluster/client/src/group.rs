@@ -94,6 +94,7 @@ impl GroupConsumer {
         if offsets.is_empty() {
             return Ok(());
         }
+
         self.membership.commit(&offsets).await?;
         self.committed.extend(offsets.into_iter().map(|(place, state)| (place, state.position)));
         Ok(())
@@ -173,6 +174,7 @@ impl GroupConsumer {
             };
             wanted.push((place, from));
         }
+
         tracing::info!(group = %self.options.group, partitions = wanted.len(), "joined group");
         self.consumer.assign(wanted).await
     }

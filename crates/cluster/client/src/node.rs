@@ -159,6 +159,7 @@ impl Connection {
             }
             code => return Err(ClientError::broker("Fetch", self.address(), code, None).into()),
         }
+
         let parts = response.responses.into_iter().flat_map(parts).collect();
         Ok(ReplicaFetched { session_id: response.session_id, parts })
     }
@@ -218,6 +219,7 @@ fn request(fetch: &ReplicaFetch) -> FetchRequest {
             }),
         }
     }
+
     let forgotten = fetch.forgotten.iter().map(|(topic_id, partition)| ForgottenTopic {
         topic_id: *topic_id,
         partitions: vec![*partition],

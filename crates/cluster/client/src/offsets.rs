@@ -122,6 +122,7 @@ pub(crate) async fn list_offsets(
                 Some(Ok(_)) | None => {}
             }
         }
+
         if let Some(error) = passing {
             if !backoff.wait().await {
                 return Err(error);
@@ -188,6 +189,7 @@ async fn ask_once(
                 asked.push((index, question));
             }
         }
+
         let answers = ask_node(cluster, isolation, node, &asked).await;
         for (place, (index, (TopicPartition { topic, .. }, _))) in asked.iter().enumerate() {
             let answer = match &answers {
@@ -226,12 +228,14 @@ async fn ask_node(
             }),
         }
     }
+
     let request = ListOffsetsRequest {
         replica_id: -1,
         isolation_level: isolation.number(),
         topics,
         ..ListOffsetsRequest::default()
     };
+
     let response = cluster.node(node).await?.send(&request).await?;
     let answer = |(_, (place, _)): &(usize, &(TopicPartition, OffsetSpec))| {
         let found = response

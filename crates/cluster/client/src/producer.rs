@@ -123,6 +123,7 @@ impl Producer {
         if let Some(running) = lanes.get(&place) {
             return running.lane.clone();
         }
+
         let options = self.sender.options();
         let sealing =
             Sealing { codec: options.codec, level: options.level, bytes: options.batch_bytes };

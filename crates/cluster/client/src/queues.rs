@@ -107,6 +107,7 @@ impl Connection {
                 timestamp,
             }],
         });
+
         let request =
             ListOffsetsRequest { replica_id: -1, topics: topics.collect(), ..Default::default() };
         let response = self.send_within(&request, within).await?;
@@ -135,6 +136,7 @@ impl Connection {
             timeout_ms: i32::try_from(within.as_millis()).unwrap_or(i32::MAX),
             topic_data: vec![TopicProduceData { name: name.into(), topic_id, partition_data }],
         };
+
         let response = self.send_within(&request, within).await?;
         let answer = response.responses.first().and_then(|it| it.partition_responses.first());
         Ok(

@@ -268,6 +268,7 @@ impl FakeBroker {
             None => state.topics.keys().cloned().collect(),
             Some(topics) => topics.iter().map(|t| t.name.as_ref().unwrap().to_string()).collect(),
         };
+
         let mut topics = Vec::new();
         for name in wanted {
             let mut topic = metadata::MetadataResponseTopic {
@@ -299,6 +300,7 @@ impl FakeBroker {
             }
             topics.push(topic);
         }
+
         metadata::MetadataResponse {
             brokers: vec![metadata::MetadataResponseBroker {
                 node_id: 0,
@@ -381,6 +383,7 @@ fn produced(
                         }
                     }
                 };
+
                 match fresh {
                     Ok(()) => {
                         let partition = usize::try_from(data.index).unwrap();
@@ -392,6 +395,7 @@ fn produced(
             }
             partition_responses.push(answer);
         }
+
         responses.push(produce::TopicProduceResponse {
             name: topic.name.clone(),
             topic_id: topic.topic_id,
@@ -415,6 +419,7 @@ fn fetched(state: &State, request: &fetch::FetchRequest, code: i16) -> fetch::Fe
                 aborted_transactions: Some(partition.aborted.clone()),
                 ..Default::default()
             };
+
             let position = Offset(asked.fetch_offset);
             if position < partition.start || position > partition.end {
                 data.error_code = ErrorCode::OffsetOutOfRange.number();
@@ -427,6 +432,7 @@ fn fetched(state: &State, request: &fetch::FetchRequest, code: i16) -> fetch::Fe
                     }
                     from = batches.position();
                 }
+
                 let limit = usize::try_from(asked.partition_max_bytes).unwrap();
                 let rest = &partition.log[from..];
                 data.records = Some(Bytes::copy_from_slice(&rest[..rest.len().min(limit)]).into());
@@ -455,6 +461,7 @@ fn listed(
             };
             topic.partitions.iter().filter(same).count() == 1
         };
+
         assert!(topic.partitions.iter().all(once), "a partition is asked about twice");
         let partitions = topic.partitions.iter().map(|asked| {
             let partition = &found.partitions[usize::try_from(asked.partition_index).unwrap()];
@@ -488,11 +495,13 @@ fn joined(
     if code != 0 {
         return response;
     }
+
     if request.member_id.is_empty() {
         response.error_code = ErrorCode::MemberIdRequired.number();
         response.member_id = format!("member-{}", state.seen.len()).into();
         return response;
     }
+
     state.generation += 1;
     response.generation_id = state.generation;
     response.protocol_name = Some(request.protocols[0].name.clone());

@@ -88,6 +88,7 @@ impl Connection {
                 transaction_version: end.version,
             }],
         };
+
         let response = self.send_within(&request, within).await?;
         let mut codes = HashMap::new();
         for topic in response.markers.iter().flat_map(|marker| &marker.topics) {
@@ -95,6 +96,7 @@ impl Connection {
                 codes.insert((&*topic.name, partition.partition_index), partition.error_code);
             }
         }
+
         let is_done = |(topic, number): &Place| {
             let code = codes.get(&(&**topic, *number)).copied().map(ErrorCode::from_wire);
             // After the two errors, a later marker has taken the place of this one.
@@ -131,11 +133,13 @@ impl Connection {
             }],
             ..AddPartitionsToTxnRequest::default()
         };
+
         let response = self.send_within(&request, within).await?;
         if response.error_code != ErrorCode::None.number() {
             let refused = no_member(ErrorCode::from_wire(response.error_code));
             return Ok(partitions.iter().map(|_| refused).collect());
         }
+
         let mut codes = HashMap::new();
         let results = response.results_by_transaction.iter();
         for topic in results.flat_map(|transaction| &transaction.topic_results) {
@@ -143,6 +147,7 @@ impl Connection {
                 codes.insert((&*topic.name, found.partition_index), found.partition_error_code);
             }
         }
+
         let outcome = |(topic, number): &Place| match codes.get(&(&**topic, *number)) {
             Some(code) => no_member(ErrorCode::from_wire(*code)),
             None => Err(NoMember::Refused),

@@ -224,6 +224,7 @@ impl BrokerConfig {
         let read = Reader { settings: &settings };
         let (Listeners { listeners, advertised, kept_local, security }, mut errors) =
             listeners::resolve(&settings);
+
         // Kafka's older name counts where the newer is not set.
         let broker_id = read.text("broker.id").and_then(|id| id.parse().ok()).filter(|id| *id >= 0);
         let node_id_is_set = !settings.explicit("node.id").is_empty() || broker_id.is_some();
@@ -392,6 +393,7 @@ impl BrokerConfig {
             let at = At::source(source.unwrap_or(Source::Default));
             errors.push(ConfigError::Conflict { problem, fix, at });
         };
+
         if self.queued_max_request_bytes < self.socket_request_max_bytes {
             conflict(
                 "queued.max.request.bytes",
@@ -402,6 +404,7 @@ impl BrokerConfig {
                 "raise the first or lower the second".to_owned(),
             );
         }
+
         if self.group_min_session_timeout_ms > self.group_max_session_timeout_ms {
             conflict(
                 "group.min.session.timeout.ms",
@@ -412,6 +415,7 @@ impl BrokerConfig {
                 "lower the first or raise the second".to_owned(),
             );
         }
+
         let node_id = self.node_id.to_string();
         if let Some(setting) = settings.explicit("broker.id").first()
             && setting.value != node_id
@@ -423,10 +427,12 @@ impl BrokerConfig {
                 "leave out broker.id, the older name of the same setting".to_owned(),
             );
         }
+
         let mut directories: Vec<&PathBuf> = self.log_dirs.iter().collect();
         if !self.log_dirs.contains(&self.metadata_log_dir) {
             directories.push(&self.metadata_log_dir);
         }
+
         for (place, directory) in directories.iter().enumerate() {
             for other in directories.iter().skip(place + 1) {
                 let (directory, other) = if other.starts_with(directory) {
@@ -436,6 +442,7 @@ impl BrokerConfig {
                 } else {
                     continue;
                 };
+
                 let problem = if directory == other {
                     format!("log.dirs names {} twice", directory.display())
                 } else {

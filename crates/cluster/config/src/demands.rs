@@ -76,6 +76,7 @@ impl Demands {
             it.client_auth == ClientAuth::Required || !it.protocol.has_sasl()
         };
         let certificate = public().next().filter(|_| public().all(|it| needs_certificate(&it)));
+
         // A login has to be enough for one listener. Parts of what several take do not add up.
         let takers = || with_sasl().filter(|it| certificate.is_some() || !needs_certificate(it));
         let takes_passwords =

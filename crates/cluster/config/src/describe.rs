@@ -168,15 +168,18 @@ impl BrokerConfig {
                 source: own_source.clone(),
             })
             .collect();
+
         for synonym in key.synonyms {
             let Some(broker_key) = tables::lookup(Scope::Broker, synonym.name) else { continue };
             synonyms.extend(self.synonyms_of(broker_key));
         }
+
         synonyms.extend(key.default.map(|value| DescribedSynonym {
             name: key.name,
             value: Some(value.to_owned()),
             source: Source::Default,
         }));
+
         // Values that were set come before defaults. The sort is stable and keeps the order of the keys.
         synonyms.sort_by_key(|synonym| synonym.source == Source::Default);
         DescribedConfig {
@@ -206,6 +209,7 @@ impl BrokerConfig {
                 source: setting.source.clone(),
             })
             .collect();
+
         synonyms.extend(key.default.map(|value| DescribedSynonym {
             name: key.name,
             value: shown(value),

@@ -55,6 +55,7 @@ pub(crate) fn setting(variable: &str, value: &str) -> Option<(Form, String)> {
     if CLUSTER_ID_VARIABLES.contains(&variable) {
         return (!value.is_empty()).then(|| (Form::Kafka, "cluster.id".to_owned()));
     }
+
     let (form, name) = if let Some(name) = variable.strip_prefix("WALSER_") {
         (Form::Walser, name)
     } else if let Some(name) = variable.strip_prefix("KAFKA_CFG_") {
@@ -65,6 +66,7 @@ pub(crate) fn setting(variable: &str, value: &str) -> Option<(Form, String)> {
     if RESERVED_VARIABLES.contains(&variable) || is_of_kubernetes(name, value) {
         return None;
     }
+
     let is_for_scripts = name.ends_with("_OPTS") || name == "OPTS" || name.starts_with("LOG4J_");
     if form == Form::Kafka && (is_for_scripts || OTHER_KAFKA_VARIABLES.contains(&variable)) {
         return None;
@@ -86,6 +88,7 @@ fn is_of_kubernetes(name: &str, value: &str) -> bool {
     let is_address = value.split_once("://").is_some_and(|(scheme, _)| {
         ["tcp", "udp", "sctp"].iter().any(|known| scheme.eq_ignore_ascii_case(known))
     });
+
     // PORT_9092_TCP, with _ADDR, _PORT or _PROTO behind it.
     let names_port = name.rsplit_once("PORT_").is_some_and(|(before, port)| {
         let mut words = port.split('_');
@@ -93,6 +96,7 @@ fn is_of_kubernetes(name: &str, value: &str) -> bool {
             && words.next().is_some_and(|port| port.parse::<u16>().is_ok())
             && words.next().is_some_and(|word| ["TCP", "UDP", "SCTP"].contains(&word))
     });
+
     ends("SERVICE_HOST")
         || ends("SERVICE_PORT")
         || name.starts_with("SERVICE_PORT_")

@@ -72,6 +72,7 @@ fn text_of(format: Format, bytes: &[u8]) -> Result<String, (usize, &'static str)
             _ => Err((1, "the file begins as UTF-16 and is damaged; save it as UTF-8")),
         }
     };
+
     let text = match bytes {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
@@ -91,6 +92,7 @@ fn text_of(format: Format, bytes: &[u8]) -> Result<String, (usize, &'static str)
             }
         },
     };
+
     if text.contains('\0') {
         let problem = "the file has zero bytes: it is UTF-16 without a byte-order mark, or no text; \
                        save it as UTF-8";
@@ -115,6 +117,7 @@ fn properties(path: &Arc<str>, text: &str) -> Result<Vec<Entry>, ConfigError> {
         if line.is_empty() || line.starts_with(['#', '!']) {
             continue;
         }
+
         while is_continued(&line) {
             line.pop();
             match lines.next() {
@@ -122,6 +125,7 @@ fn properties(path: &Arc<str>, text: &str) -> Result<Vec<Entry>, ConfigError> {
                 None => break,
             }
         }
+
         let (name, value) = split(&line);
         let unescape = |text: &str| {
             unescape(text).ok_or_else(|| {
@@ -163,6 +167,7 @@ fn unescape(text: &str) -> Option<String> {
     let push = |units: &mut Vec<u16>, c: char| {
         units.extend_from_slice(c.encode_utf16(&mut [0; 2]));
     };
+
     while let Some(c) = chars.next() {
         if c != '\\' {
             push(&mut units, c);
@@ -193,6 +198,7 @@ fn toml(path: &Arc<str>, text: &str) -> Result<Vec<Entry>, ConfigError> {
         let line = error.span().map_or(1, |span| line_of(span.start));
         syntax(path, line, format!("not TOML: {}", error.message()))
     })?;
+
     let mut entries = Vec::new();
     let mut tables = vec![(String::new(), document.get_ref())];
     while let Some((prefix, table)) = tables.pop() {
@@ -203,6 +209,7 @@ fn toml(path: &Arc<str>, text: &str) -> Result<Vec<Entry>, ConfigError> {
                 tables.push((format!("{name}."), inner));
                 continue;
             }
+
             let Some(value) = toml_text(value.get_ref()) else {
                 return Err(syntax(
                     path,
@@ -213,6 +220,7 @@ fn toml(path: &Arc<str>, text: &str) -> Result<Vec<Entry>, ConfigError> {
             entries.push(Entry { name, value, line });
         }
     }
+
     entries.sort_by_key(|entry| entry.line);
     Ok(entries)
 }

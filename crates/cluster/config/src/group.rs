@@ -120,6 +120,7 @@ pub(crate) fn assignors(read: Reader<'_>, errors: &mut Vec<ConfigError>) -> Vec<
         "range" | "RangeAssignor" => Some("range".to_owned()),
         _ => None,
     };
+
     let names = list::items(&value).map(short).collect::<Option<Vec<_>>>().unwrap_or_default();
     if let Some(setting) = read.settings.explicit(key).first().filter(|_| names.is_empty()) {
         let expected = "uniform, range or both".to_owned();
@@ -163,6 +164,7 @@ impl GroupSettings {
             assignment_interval: ms(&format!("{kind}.assignment.interval.ms")),
             size_max: Reader { settings }.parsed(&format!("group.{kind}.max.size")),
         };
+
         GroupSettings {
             consumer: members("consumer"),
             share: members("share"),

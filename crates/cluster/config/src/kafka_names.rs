@@ -34,6 +34,7 @@ pub(crate) fn judge(name: &str, value: &str) -> Option<Verdict> {
             false => Verdict::Unmet(guard.asks_for, guard.way_out),
         });
     }
+
     // These configure a client of Confluent's, and check nothing.
     let is_client = own_name.contains(".reporter.") || own_name.contains(".exporter.");
     let protects = !is_client && PROTECTING_WORDS.iter().any(|word| own_name.contains(word));
@@ -43,6 +44,7 @@ pub(crate) fn judge(name: &str, value: &str) -> Option<Verdict> {
             LEAVE_OUT,
         ));
     }
+
     let is_known = WITHOUT_EFFECT.binary_search(&own_name).is_ok()
         || PREFIXES_WITHOUT_EFFECT.iter().any(|prefix| name.starts_with(prefix));
     is_known.then_some(Verdict::WithoutEffect)

@@ -108,6 +108,7 @@ pub fn rows(name: &str) -> Result<Vec<&'static ConfigKey>, ConfigError> {
     if !found.is_empty() {
         return Ok(found);
     }
+
     let at = At::source(Source::Default);
     let of_broker = tables::find(Scope::Broker, name, &at);
     match (of_broker, tables::find(Scope::Topic, name, &at)) {

@@ -33,6 +33,7 @@ impl Listener {
         {
             return None;
         }
+
         let (host, port) = address.rsplit_once(':')?;
         let host = match host.strip_prefix('[') {
             Some(rest) => {

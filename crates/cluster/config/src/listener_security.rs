@@ -89,6 +89,7 @@ impl ListenerSecurity {
         let read = Reader { settings };
         let text = |name: &str| read.text(name).filter(|value| !value.is_empty());
         let tls = TlsSettings::read(|name| read.text(name));
+
         // As in Kafka, a SASL listener asks for certificates only by a setting of its own.
         let is_own = settings.explicit(CLIENT_AUTH) != all.explicit(CLIENT_AUTH);
         let asked =
@@ -107,11 +108,13 @@ impl ListenerSecurity {
                 ClientAuth::Required
             }
         };
+
         if client_auth != ClientAuth::None && tls.keys.is_some() && tls.trust.is_none() {
             let problem =
                 format!("{listener} asks for client certificates and trusts no authority");
             errors.push(conflict(settings, CLIENT_AUTH, problem, "set ssl.truststore.location"));
         }
+
         let mechanisms =
             if protocol.has_sasl() { mechanisms(settings, protocol, errors) } else { Vec::new() };
         let jaas = text("sasl.jaas.config").filter(|_| mechanisms.contains(&Mechanism::Plain));
@@ -131,6 +134,7 @@ impl ListenerSecurity {
             mechanisms,
             session_ms_max: Some(read.parsed("connections.max.reauth.ms")).filter(|ms| *ms > 0),
         };
+
         let maps_foreign_names =
             protocol.has_tls() && found.tls.trust.is_some() && found.mapping_rules.is_some();
         if (found.oauth.is_some() || maps_foreign_names) && all.explicit("super.users").is_empty() {
@@ -160,6 +164,7 @@ impl OauthSettings {
             user_claim: read.parsed("sasl.oauthbearer.sub.claim.name"),
             skew_seconds: read.parsed("sasl.oauthbearer.clock.skew.seconds"),
         };
+
         for (claim, is_expected) in
             [("issuer", found.issuer.is_some()), ("audience", !found.audiences.is_empty())]
         {
@@ -196,6 +201,7 @@ fn mechanisms(
     let Some(named) = read.text(MECHANISMS).filter(|it| !it.is_empty()) else {
         return Mechanism::ALL.into_iter().filter(|it| lack(Some(*it)).is_none()).collect();
     };
+
     for name in list::items(&named) {
         if let Some((problem, fix)) = lack(Mechanism::named(name)) {
             errors.push(conflict(settings, MECHANISMS, format!("{name} {problem}"), fix));

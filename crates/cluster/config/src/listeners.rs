@@ -28,6 +28,7 @@ pub(crate) fn set_port(
     let mut advertised = list("advertised.listeners");
     let mut for_clients =
         listeners.iter_mut().filter(|listener| !is_for_controllers(&controllers, listener));
+
     let (Some(listener), None) = (for_clients.next(), for_clients.next()) else {
         return Err(ConfigError::Conflict {
             problem: "a port alone needs exactly one listener for clients".to_owned(),
@@ -35,10 +36,12 @@ pub(crate) fn set_port(
             at: At::source(source.clone()),
         });
     };
+
     let before = std::mem::replace(&mut listener.port, port);
     let name = listener.name.clone();
     let text = |all: &[Listener]| all.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     settings.set("listeners", &text(&listeners), source.clone())?;
+
     let same = |listener: &&mut Listener| listener.name == name && listener.port == before;
     if let Some(listener) = advertised.iter_mut().find(same) {
         listener.port = port;
@@ -64,6 +67,7 @@ pub(crate) fn for_nodes(
     let first =
         by_protocol.or(listeners.first()).map(|listener| listener.name.clone()).unwrap_or_default();
     let Some(setting) = settings.explicit(FOR_NODES).first() else { return first };
+
     match listeners.iter().find(|listener| listener.name.eq_ignore_ascii_case(&setting.value)) {
         Some(listener) => listener.name.clone(),
         None => {
@@ -96,6 +100,7 @@ pub(crate) fn members_to_join(
         list("listeners").into_iter().chain(list("advertised.listeners")).collect();
     let mut members = Vec::new();
     let mut is_listed = false;
+
     // A token ends with the address of a member.
     let addresses = setting.value.rsplit('@').next().unwrap_or_default();
     for item in list::items(addresses) {
@@ -111,6 +116,7 @@ pub(crate) fn members_to_join(
             });
             continue;
         };
+
         let is_own = |listener: &Listener| {
             // 127.0.0.1 and 127.0.0.2 are two addresses, and `localhost` is the first of them.
             let same_host = listener.host.eq_ignore_ascii_case(&member.host)
@@ -118,11 +124,13 @@ pub(crate) fn members_to_join(
                 || (member.is_loopback() && listener.host.is_empty());
             same_host && listener.port == member.port
         };
+
         match own.iter().any(is_own) {
             true => is_listed = true,
             false => members.push(member.host_and_port()),
         }
     }
+
     // Kafka's file for a single broker does not mean that there are others.
     let is_listed = is_listed && (ours.is_some() || !members.is_empty());
     (members, is_listed)
@@ -174,6 +182,7 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
                 ),
             );
         }
+
         let protocol = protocol.unwrap_or(Security::Plaintext);
         let security = ListenerSecurity::read(settings, &listener, protocol, &mut of_security);
         let lack = match (protocol.has_tls(), security.has_login()) {
@@ -182,6 +191,7 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
             (false, true) => Some("no encryption"),
             (false, false) => Some("neither encryption nor login"),
         };
+
         let lack = lack.filter(|_| !is_open);
         found.security.push(security);
         if lack.is_some() && listener.host.is_empty() {

@@ -60,10 +60,12 @@ impl MqttConfig {
                 errors.push(ConfigError::Value { key, value, expected, at });
             }
         };
+
         let default_rule = Rule { prefix: "".into(), topic: text("mqtt.topic").into() };
         if !is_topic(&default_rule.topic) {
             refuse("mqtt.topic", &default_rule.topic, "a topic name that does not begin with '__'");
         }
+
         let mut rules = Vec::new();
         for item in list::items(&text("mqtt.rules")) {
             match parse(item, &rules, &default_rule) {
@@ -71,6 +73,7 @@ impl MqttConfig {
                 Err(expected) => refuse("mqtt.rules", item, expected),
             }
         }
+
         rules.sort_by_key(|it| std::cmp::Reverse(it.prefix.len()));
         let exchange_filters =
             Vec::from_iter(list::items(&text("mqtt.amq.topic.filters")).map(str::to_owned));
@@ -81,6 +84,7 @@ impl MqttConfig {
                 "filters such as plant/#, with commas between them",
             );
         }
+
         MqttConfig {
             listeners: list::items(&text("mqtt.listeners")).map(str::to_owned).collect(),
             connections_max: read.parsed("mqtt.max.connections"),
@@ -158,6 +162,7 @@ fn parse(item: &str, earlier: &[Rule], default_rule: &Rule) -> Result<Rule, &'st
     if stem.split('=').skip(1).any(ends_a_rule) {
         return Err("a comma between two rules");
     }
+
     let rule = Rule { prefix: format!("{stem}/").into(), topic: topic.into() };
     let mut others = earlier.iter().chain([default_rule]);
     if others.any(|it| it.prefix == rule.prefix || it.topic == rule.topic) {

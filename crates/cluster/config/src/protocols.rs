@@ -114,6 +114,7 @@ impl BrokerConfig {
         {
             return None;
         }
+
         let all = || self.listeners.iter().zip(&self.security.listeners);
         let (kafka, security) = all().find(|it| it.0.name != self.node_listener).or(all().next())?;
         let has_tls = security.protocol.has_tls();

@@ -57,6 +57,7 @@ pub(crate) fn inherited(
     if let Some(own) = key.default {
         return (own.to_owned(), key.name, Source::Default);
     }
+
     let candidates = || {
         key.synonyms.iter().filter_map(|synonym| {
             tables::lookup(Scope::Broker, synonym.name).map(|broker_key| (synonym, broker_key))

@@ -69,6 +69,7 @@ impl SecurityConfig {
             .filter(|it| !it.is_empty())
             .map(str::to_owned)
             .collect();
+
         let is_enforced = text("authorizer.class.name").is_some()
             || listeners.iter().any(ListenerSecurity::has_login);
         if is_enforced
@@ -81,6 +82,7 @@ impl SecurityConfig {
                 "write User:NAME;User:OTHER",
             ));
         }
+
         let items =
             |key| Vec::from_iter(list::items(&text(key).unwrap_or_default()).map(str::to_owned));
         let proxies = items("proxy.protocol.addresses");
@@ -95,6 +97,7 @@ impl SecurityConfig {
                 fix,
             ));
         }
+
         for item in ports.iter().filter(|it| it.parse::<u16>().is_err()) {
             let key = "proxy.protocol.ports";
             let fix = "write numbers, such as 1883,5672";
@@ -105,6 +108,7 @@ impl SecurityConfig {
                 fix,
             ));
         }
+
         SecurityConfig {
             may_drop_logins: read.boolean("allow.start.without.login"),
             allows_insecure: read.boolean("allow.insecure.listeners"),

@@ -60,11 +60,13 @@ impl Settings {
             if is_other_jaas {
                 return self.take_note(name, value, Verdict::WithoutEffect, at);
             }
+
             if !is_per_listener {
                 let verdict =
                     Verdict::Unmet("a value for one listener", "set it for the whole broker");
                 return self.take_note(name, value, verdict, at);
             }
+
             let own = self.of_listeners.entry(listener.to_lowercase()).or_default();
             // The mechanisms of a listener share one row, and the shortest session counts.
             let shorter = |known: &Setting| {
@@ -78,16 +80,19 @@ impl Settings {
             }
             return own.set(key, value, source);
         }
+
         if tables::lookup(Scope::Broker, name).is_none()
             && let Some(verdict) = kafka_names::judge(name, value)
         {
             return self.take_note(name, value, verdict, at);
         }
+
         let key = tables::find(Scope::Broker, name, &at)?;
         if CLASS_KEYS.contains(&key.name) && !kafka_names::is_class_of_kafka(value.trim()) {
             let verdict = Verdict::Unmet(kafka_names::OWN_CLASS, kafka_names::LEAVE_OUT);
             return self.take_note(name, value, verdict, at);
         }
+
         let value = value::check(key, value, &at)?;
         let settings = self.values.entry(key.name).or_default();
         settings.retain(|setting| rank(&setting.source) != rank(&source));
@@ -182,6 +187,7 @@ impl Settings {
             Some((form, variable, name, value))
         };
         let mut found: Vec<_> = variables.into_iter().filter_map(setting).collect();
+
         // What is set later replaces what was set before.
         found.sort();
         let mut errors = Vec::new();

@@ -37,6 +37,7 @@ impl BrokerConfig {
         let names = Vec::from_iter(
             shared.into_iter().chain(changed.flat_map(|it| it.keys().map(String::as_str))),
         );
+
         let mut config = self.clone();
         let mut taken = Vec::new();
         // Twice, because a value may fit only after another.
@@ -66,11 +67,13 @@ impl BrokerConfig {
             changes.retain(|name, _| takes(name));
             changes
         });
+
         let mut settings = self.dynamic_settings(&every_broker, &this_broker)?;
         for (name, keeps) in SHARED_SETTINGS.into_iter().filter(|it| takes(it.0)) {
             let key = tables::lookup(Scope::Broker, name);
             let Some((key, shared)) = key.zip(image.shared_setting(name)) else { continue };
             let own = own_value(&settings, name);
+
             // A running node cannot follow such a setting. It keeps at least as much as the cluster may agree on next.
             let value = match key.update {
                 Update::Restart => keeps.most(&[shared, &own]).unwrap_or(shared),

@@ -75,6 +75,7 @@ fn every_row_is_complete() {
             "{} is served",
             key.name
         );
+
         if let Some(default) = key.default {
             let at = At::source(Source::Default);
             assert_eq!(value::check(key, default, &at).as_deref(), Ok(default), "{}", key.name);
@@ -115,6 +116,7 @@ fn stronger_sources_win_and_the_weaker_are_remembered() {
     let mut settings = Settings::new();
     let file = "num.partitions=2\nlog.retention.hours=1\n";
     assert_eq!(settings.add_file("a.properties", Format::Properties, file), []);
+
     let check = |settings: &Settings, partitions: i32, sources: &[&str]| {
         let config = BrokerConfig::from_settings(settings.clone()).unwrap();
         assert_eq!(config.num_partitions, partitions);
@@ -125,19 +127,23 @@ fn stronger_sources_win_and_the_weaker_are_remembered() {
             .collect();
         assert_eq!(found, sources);
     };
+
     check(&settings, 2, &["a.properties:1"]);
     settings.set_flag("num.partitions=4").unwrap();
     check(&settings, 4, &["--set num.partitions=4", "a.properties:1"]);
     let environment = [("WALSER_NUM_PARTITIONS".to_owned(), "3".to_owned())];
     assert_eq!(settings.add_environment(environment), []);
+
     check(&settings, 4, &["--set num.partitions=4", "WALSER_NUM_PARTITIONS", "a.properties:1"]);
     settings.set_flag("num.partitions=5").unwrap();
     let config = BrokerConfig::from_settings(settings).unwrap();
     assert_eq!(config.num_partitions, 5, "the last flag counts");
+
     let changed = config
         .with_dynamic(&map(&[("num.partitions", "6")]), &map(&[("num.partitions", "7")]))
         .unwrap();
     assert_eq!(changed.num_partitions, 7);
+
     let changed = changed.with_dynamic(&map(&[("num.partitions", "6")]), &map(&[])).unwrap();
     assert_eq!(changed.num_partitions, 6);
     assert_eq!(changed.with_dynamic(&map(&[]), &map(&[])).unwrap(), config);
@@ -174,11 +180,13 @@ fn topic_overrides_win_over_the_broker() {
         ]),
     )
     .unwrap();
+
     assert_eq!(topic.log.retention_ms, None);
     assert_eq!(topic.log.cleanup, Cleanup { delete: true, compact: true });
     assert_eq!(topic.log.durability, Durability::Relaxed);
     assert_eq!(topic.log.compression, Compression::Codec(Codec::Zstd, Some(3)));
     assert_eq!(TopicConfig::resolve(&config, &map(&[])).unwrap(), config.topic_defaults);
+
     let gzip = map(&[("compression.type", "gzip")]);
     assert_eq!(
         TopicConfig::resolve(&config, &gzip).unwrap().log.compression,
@@ -290,6 +298,7 @@ fn errors_name_flag_and_variable() {
         errors[0].to_string(),
         "--set num.partitions=0: num.partitions cannot be '0': it takes a whole number, 1 or more"
     );
+
     let errors = set(&["num.partitions"]).unwrap_err();
     assert_eq!(errors[0].to_string(), "--set num.partitions: a setting is given as KEY=VALUE");
     let variable = [("WALSER_NUM_PARTITION".to_owned(), "1".to_owned())];
@@ -318,6 +327,7 @@ fn changes_at_run_time_are_checked() {
         validate_broker_override("background.threads", "1").unwrap_err().to_string(),
         "'background.threads' is a broker setting of Kafka that has no effect in Walser"
     );
+
     let misspelled = validate_topic_override("retension.ms", "1");
     assert!(matches!(misspelled, Err(ConfigError::Unknown { .. })));
 }
@@ -342,11 +352,13 @@ fn toml_tables_join_with_dots() {
     let file = "node.id = 3\n\"max.connections.per.ip\" = 9\n\n[log]\ndurability = 'relaxed'\ncleanup.policy = ['compact', 'delete']\n[log.retention]\nms = -1\n";
     assert_eq!(settings.add_file("w.toml", Format::Toml, file), []);
     assert_eq!(settings.explicit("log.retention.ms")[0].source.to_string(), "w.toml:8");
+
     let config = BrokerConfig::from_settings(settings).unwrap();
     assert_eq!((config.node_id, config.max_connections_per_ip), (3, 9));
     assert_eq!(config.topic_defaults.log.durability, Durability::Relaxed);
     assert_eq!(config.topic_defaults.log.retention_ms, None);
     assert!(config.topic_defaults.log.cleanup.compact);
+
     let complaints =
         |file: &str| Settings::new().add_file("w.toml", Format::Toml, file)[0].to_string();
     assert_eq!(
@@ -367,6 +379,7 @@ fn listeners_are_understood() {
     assert_eq!(parse("PLAINTEXT://[::1]:0"), Some(("[::1]:0".to_owned(), true)));
     assert_eq!(parse("PLAINTEXT://:9092"), Some(("[::]:9092".to_owned(), false)));
     assert_eq!(parse("PLAINTEXT://10.0.0.1:9092"), Some(("10.0.0.1:9092".to_owned(), false)));
+
     for wrong in [
         "",
         "127.0.0.1:1",
@@ -379,6 +392,7 @@ fn listeners_are_understood() {
     ] {
         assert_eq!(parse(wrong), None, "{wrong}");
     }
+
     let text = "PLAINTEXT://[::1]:5";
     assert_eq!(Listener::parse(text).unwrap().to_string(), text);
 }
@@ -389,6 +403,7 @@ fn topics_are_described_with_their_sources() {
     let found = topic_described(&config, &[("retention.ms", "5")], "retention.ms");
     assert_eq!(found.value.as_deref(), Some("5"));
     assert_eq!((found.source.kafka_number(), found.is_default, found.read_only), (1, false, false));
+
     let synonyms: Vec<(&str, Option<&str>, i8)> = found
         .synonyms
         .iter()
@@ -402,10 +417,12 @@ fn topics_are_described_with_their_sources() {
             ("log.retention.hours", Some("168"), 5),
         ]
     );
+
     let found = topic_described(&config, &[], "retention.ms");
     assert_eq!((found.value.as_deref(), found.source.kafka_number()), (Some("3600000"), 4));
     let found = topic_described(&config, &[], "segment.bytes");
     assert_eq!((found.source.kafka_number(), found.is_default), (5, true));
+
     let changed =
         config.with_dynamic(&map(&[("log.segment.bytes", "1048576")]), &map(&[])).unwrap();
     let found = topic_described(&changed, &[], "segment.bytes");
@@ -418,6 +435,7 @@ fn brokers_are_described() {
     let config = broker(&["node.id=5"]);
     let all = config.describe_broker();
     assert_eq!(all.len(), BROKER_KEYS.len());
+
     let find = |name: &str| all.iter().find(|found| found.name == name).unwrap();
     assert_eq!(find("node.id").value.as_deref(), Some("5"));
     assert_eq!((find("node.id").source.kafka_number(), find("node.id").read_only), (4, true));
@@ -426,6 +444,7 @@ fn brokers_are_described() {
         (None, true)
     );
     assert!(!find("num.partitions").read_only);
+
     let every = BrokerConfig::describe_every_broker(&map(&[("num.partitions", "2")]));
     assert_eq!(every.len(), 1);
     assert_eq!(every[0].source.kafka_number(), 3);
@@ -466,6 +485,7 @@ fn topic_settings_are_refused_by_value_and_not_by_name() {
         let found = topic_described(&BrokerConfig::default(), &[(name, value)], name);
         assert_eq!(found.value.as_deref(), Some(value), "{name} is kept");
     }
+
     assert!(is_of_other_release("message.format.version", None));
     assert!(!is_of_other_release("retention.ms", None));
     let limit = |value| is_of_other_release("message.timestamp.difference.max.ms", Some(value));

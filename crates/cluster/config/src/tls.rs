@@ -73,6 +73,7 @@ pub fn jaas_options(mut line: &str) -> BTreeMap<String, Secret> {
         while let Some(next) = chars.next().filter(|next| !is_end(next)) {
             value.extend(if next == '\\' { chars.next() } else { Some(next) });
         }
+
         let name = before.split_whitespace().next_back().unwrap_or_default();
         options.insert(name.to_owned(), Secret::new(value));
         line = chars.as_str();

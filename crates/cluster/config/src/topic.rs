@@ -93,6 +93,7 @@ impl TopicConfig {
                 None => (key.name, inherited(settings, key).0),
             })
             .collect();
+
         let text = |name: &str| match values.get(name) {
             Some(value) => value.as_str(),
             None => unreachable!("{name} is read but not in the registry"),
@@ -122,6 +123,7 @@ impl TopicConfig {
                 is_uploading,
             }
         });
+
         // The broker's default can change at any time, and must not make such a topic compacted.
         let may_compact =
             !(delivery_delay || tiering.is_some()) || overrides.contains_key("cleanup.policy");
@@ -138,6 +140,7 @@ impl TopicConfig {
             "zstd" => Compression::Codec(Codec::Zstd, Some(int("compression.zstd.level"))),
             _ => Compression::Producer,
         };
+
         TopicConfig {
             log: LogConfig {
                 segment_bytes: bytes("segment.bytes"),

@@ -31,6 +31,7 @@ impl TopicConfig {
         if overrides.is_empty() {
             return broker.topic_defaults.clone();
         }
+
         let at = At::source(Source::DynamicTopic);
         let mut checked = BTreeMap::new();
         for (name, value) in overrides {
@@ -56,6 +57,7 @@ impl TopicConfig {
         if overrides.is_empty() {
             return Ok(built);
         }
+
         let min = built.log.min_compaction_lag_ms;
         let max = built.log.max_compaction_lag_ms;
         if min > max {
@@ -67,6 +69,7 @@ impl TopicConfig {
                 at,
             });
         }
+
         if built.delivery_delay && built.log.cleanup.compact {
             return Err(ConfigError::Conflict {
                 problem: "compaction would drop records that delivery.delay holds back".to_owned(),
@@ -74,11 +77,13 @@ impl TopicConfig {
                 at,
             });
         }
+
         if built.log.tiering.is_some() {
             check_tiering(broker, &built, overrides).map_err(|(problem, fix)| {
                 ConfigError::Conflict { problem, fix: fix.to_owned(), at: at.clone() }
             })?;
         }
+
         if built.dead_letter_enabled && (built.demands_key_schema || built.demands_value_schema) {
             return Err(ConfigError::Conflict {
                 problem:

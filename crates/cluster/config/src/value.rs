@@ -18,6 +18,7 @@ pub(crate) fn check(key: &'static ConfigKey, value: &str, at: &At) -> Result<Str
         expected: key.valid_words(),
         at: at.clone(),
     };
+
     let normal = match key.value_type {
         ValueType::Boolean => match value.to_ascii_lowercase().as_str() {
             "true" => "true".to_owned(),
@@ -37,6 +38,7 @@ pub(crate) fn check(key: &'static ConfigKey, value: &str, at: &At) -> Result<Str
         ValueType::String | ValueType::Password => value.to_owned(),
         ValueType::List => items(value).collect::<Vec<_>>().join(","),
     };
+
     let allowed = match key.valid {
         Valid::Any => true,
         Valid::Range(min, max) => in_range(&normal, min, max),

@@ -205,6 +205,7 @@ impl Group {
                 *votes.entry(&protocol.name).or_default() += 1;
             }
         }
+
         votes
             .into_iter()
             .max_by(|(a_name, a), (b_name, b)| a.cmp(b).then_with(|| b_name.cmp(a_name)))
@@ -219,6 +220,7 @@ impl Group {
         if self.members.is_empty() {
             return Some(BTreeSet::new());
         }
+
         let protocol = self.protocol_name.as_deref()?;
         let mut topics = BTreeSet::new();
         for member in self.members.values() {
@@ -287,18 +289,22 @@ impl Group {
             if let Some(instance_id) = &member.instance_id {
                 self.statics.remove(instance_id);
             }
+
             if let Some(token) = member.join.take() {
                 self.awaiting_join -= 1;
                 let refused = JoinRefused { error, member_id: "".into() };
                 turn.reply(token, GroupReply::Join(Err(refused)));
             }
+
             if let Some(token) = member.sync.take() {
                 turn.reply(token, GroupReply::Sync(Err(error)));
             }
         }
+
         if self.is_leader(member_id) {
             self.leader = self.members.keys().next().cloned();
         }
+
         self.remove_pending(turn.timers, member_id);
         self.pending_sync.remove(member_id);
     }

@@ -118,6 +118,7 @@ impl GroupMembers {
         let Attendance { member, queues, mut filters, connection, is_renewal, is_guest } =
             attendance;
         let known = self.members.get(&member.id);
+
         // An old connection that nobody has closed must not take the member back.
         if is_renewal && known.is_some_and(|it| it.connection.is_some_and(|it| it != connection)) {
             return Ok(());
@@ -125,10 +126,12 @@ impl GroupMembers {
         if is_guest && known.is_some_and(|it| !it.is_guest) {
             return Err(GroupError::InconsistentGroupProtocol);
         }
+
         let known = known.filter(|it| it.is_guest == is_guest);
         if known.is_none() && self.of_kind(is_guest).count() >= MEMBER_LIST_MEMBERS_MAX {
             return Err(GroupError::GroupMaxSizeReached);
         }
+
         filters.sort_unstable();
         if !is_guest && known.is_none_or(|it| it.member != member || it.filters != filters) {
             let others = self.of_kind(false).filter(|it| it.0.id != member.id);
@@ -138,6 +141,7 @@ impl GroupMembers {
             }
             records.push(put(group, &Entry::Member(member.id.clone()), &(&member, &filters)));
         }
+
         let connection = Some(connection);
         let until = now + MEMBER_TIME;
         self.members.insert(

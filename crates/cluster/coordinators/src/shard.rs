@@ -107,6 +107,7 @@ impl GroupShard {
             effects.replies.push((token, request.refuse(error)));
             return effects;
         }
+
         let group = request.group_id().and_then(|id| self.groups.get_mut(id));
         if let Some(group) = group.filter(|it| it.managed.is_none() && !it.has_member_list()) {
             let config = &self.config;
@@ -115,11 +116,13 @@ impl GroupShard {
             let turn = &mut Turn { config, timers, now, wall, effects };
             group.follow_recoveries(turn, &*self.cluster.topics());
         }
+
         // A commit takes its records back, or puts them into a transaction. That must not happen to the record of the removal.
         if !effects.records.is_empty() && matches!(request, GroupRequest::CommitOffsets(_)) {
             effects.replies.push((token, request.refuse(GroupError::UnknownMemberId)));
             return effects;
         }
+
         let reply = match request {
             GroupRequest::Join(request) => {
                 self.join(now, wall, token, request, &mut effects);
@@ -214,10 +217,12 @@ impl GroupShard {
         | TimerKey::Sync { group }
         | TimerKey::MemberList { group }
         | TimerKey::Offsets { group }) = &key;
+
         let group_id = Arc::clone(group);
         if let TimerKey::MemberList { .. } = key {
             return self.sweep_member_list(&group_id, now, key, effects);
         }
+
         let Some(group) = self.groups.get_mut(&group_id) else { return };
         let config = &self.config;
         let timers = &mut self.timers;
@@ -228,6 +233,7 @@ impl GroupShard {
             managed.fire(turn, member, &key);
             return group.downgrade_if_all_classic(turn, &*self.cluster);
         }
+
         let timer = match &key {
             TimerKey::Rebalance { .. } | TimerKey::MemberList { .. } => None,
             TimerKey::Session { member, .. } => group.session_timer(member),
@@ -235,10 +241,12 @@ impl GroupShard {
             TimerKey::Sync { .. } => Some(&mut group.sync_timer),
             TimerKey::Offsets { .. } => Some(&mut group.offsets_timer),
         };
+
         let Some(timer) = timer else { return };
         if !turn.timers.fires(timer, now, key.clone()) {
             return;
         }
+
         match key {
             TimerKey::Rebalance { .. } | TimerKey::MemberList { .. } => {}
             TimerKey::Session { member, .. } => group.session_expired(turn, &member),
@@ -266,6 +274,7 @@ impl GroupShard {
         for group in self.groups.values_mut() {
             group.release(error, &mut replies);
         }
+
         self.groups.clear();
         self.leftovers.clear();
         self.timers.clear();

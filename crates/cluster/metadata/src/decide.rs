@@ -237,6 +237,7 @@ pub fn decide(
             }))
         }
     };
+
     let mut records = if operation.is_validation() { Vec::new() } else { draft.records };
     match operation {
         Operation::CreateTopics { directories, .. }
@@ -335,11 +336,13 @@ fn producer_ids(
     if image.broker(node).is_none() {
         return Err(Refusal::UnknownBroker { node });
     }
+
     if !(1..=PRODUCER_ID_BLOCK_MAX).contains(&count) {
         return Err(Refusal::InvalidRequest {
             reason: format!("A block has 1 to {PRODUCER_ID_BLOCK_MAX} producer ids, not {count}."),
         });
     }
+
     let first = image.next_producer_id;
     let next = first.checked_add(i64::from(count)).ok_or(Refusal::ProducerIdsExhausted)?;
     Ok((vec![MetadataRecord::ProducerIds { next }], ProducerIdBlock { first, count }))

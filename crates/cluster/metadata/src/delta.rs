@@ -87,6 +87,7 @@ impl Delta {
             controller_changed: before.controller != after.controller,
             ..Delta::default()
         };
+
         for id in &touched.topics {
             match (before.topics.get(id), after.topics.get(id)) {
                 (Some(old), Some(new)) => delta.compare(old, new),
@@ -95,6 +96,7 @@ impl Delta {
                 (None, None) => {}
             }
         }
+
         for resource in &touched.configs {
             let stays = match resource {
                 ConfigResource::Topic(name) => {
@@ -107,6 +109,7 @@ impl Delta {
                 delta.configs_changed.push(resource.clone());
             }
         }
+
         for node in &touched.brokers {
             if before.broker(*node) != after.broker(*node)
                 || before.demotion(*node) != after.demotion(*node)
@@ -114,6 +117,7 @@ impl Delta {
                 delta.brokers_changed.push(*node);
             }
         }
+
         for node in after.demotions.keys() {
             if before.is_kept_out_of_sync(*node) != after.is_kept_out_of_sync(*node)
                 && !delta.brokers_changed.contains(node)
@@ -121,6 +125,7 @@ impl Delta {
                 delta.brokers_changed.push(*node);
             }
         }
+
         let may_differ = !touched.brokers.is_empty() || !Arc::ptr_eq(&before.agreed, &after.agreed);
         let differs =
             |(key, _): &(&str, _)| before.shared_setting(key) != after.shared_setting(key);

@@ -87,6 +87,7 @@ impl FromStr for TopicId {
         if text.len() != 22 {
             return Err(refuse());
         }
+
         let mut bits: u128 = 0;
         for (place, byte) in text.bytes().enumerate() {
             let group =

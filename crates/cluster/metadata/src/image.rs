@@ -282,6 +282,7 @@ impl Image {
         if let Some(id) = &self.cluster_id {
             records.push(MetadataRecord::ClusterId { id: id.to_string() });
         }
+
         if let Some(identity) = &self.identity {
             records.push(MetadataRecord::Identity(identity.clone()));
             records.extend(self.deleted.iter().map(|id| MetadataRecord::DeletedTopic { id: *id }));
@@ -289,16 +290,20 @@ impl Image {
                 self.deleted_names.iter().map(|name| MetadataRecord::DeletedName(name.to_string())),
             );
         }
+
         records.extend(self.level.map(MetadataRecord::Level));
         for (&node, values) in self.start_settings.iter() {
             records.push(MetadataRecord::StartSettings { node, values: values.clone() });
         }
+
         if !self.agreed.is_empty() {
             records.push(MetadataRecord::AgreedSettings((*self.agreed).clone()));
         }
+
         for (name, level) in self.features.iter() {
             records.push(MetadataRecord::Feature { name: name.clone(), level: *level });
         }
+
         for broker in self.brokers.values() {
             records.push(MetadataRecord::RegisterBroker {
                 node: broker.id,
@@ -309,28 +314,34 @@ impl Image {
                 fenced: broker.fenced,
             });
         }
+
         for (node, directories) in self.directories.iter() {
             let directories = directories.clone();
             records.push(MetadataRecord::Directories { node: *node, directories });
         }
+
         records.extend(
             self.services.iter().map(|(&node, &service)| MetadataRecord::Service { node, service }),
         );
         for (&node, directories) in self.ailing.iter() {
             records.push(MetadataRecord::Ailing { node, directories: directories.clone() });
         }
+
         for (&node, replicas) in self.damaged.iter() {
             records.push(MetadataRecord::Damaged { node, replicas: replicas.clone() });
         }
+
         for (&node, &symptom) in self.demotions.iter() {
             records.push(MetadataRecord::Demotion { node, symptom: Some(symptom) });
         }
+
         if self.balancing != Balancing::default() {
             records.push(MetadataRecord::Balancing(self.balancing));
         }
         if self.next_producer_id > 0 {
             records.push(MetadataRecord::ProducerIds { next: self.next_producer_id });
         }
+
         records.extend(self.bucket_folder.map(MetadataRecord::BucketFolder));
         records.extend(self.backed_up_ms.map(MetadataRecord::BackedUp));
         records.extend(
@@ -338,6 +349,7 @@ impl Image {
                 .iter()
                 .map(|&generation| MetadataRecord::Discarded { generation, is_left: true }),
         );
+
         for topic in self.topics() {
             records.push(MetadataRecord::Topic {
                 id: topic.id,
@@ -350,12 +362,14 @@ impl Image {
             if topic.placing != Placing::Free {
                 records.push(MetadataRecord::Placing { topic: topic.id, placing: topic.placing });
             }
+
             if topic.generation > 0 {
                 records.push(MetadataRecord::Generation(Generation {
                     topic: topic.id,
                     number: topic.generation,
                 }));
             }
+
             for (number, partition) in (0..).zip(&topic.partitions) {
                 records.push(MetadataRecord::partition(topic.id, number, partition));
                 records.extend(partition.safety.records(&Safety::default(), topic.id, number));
@@ -365,11 +379,13 @@ impl Image {
                     remote: Box::new(it.clone()),
                 }));
             }
+
             records.extend(topic.mirror_records());
             for (&partition, moving) in &topic.reassignments {
                 let moving = Some(moving.clone());
                 records.push(MetadataRecord::Reassignment { topic: topic.id, partition, moving });
             }
+
             for (&(partition, node), &directory) in &topic.directories {
                 let topic = topic.id;
                 records.push(MetadataRecord::PartitionDirectory {
@@ -380,6 +396,7 @@ impl Image {
                 });
             }
         }
+
         for (resource, overrides) in self.configs.iter() {
             for (key, value) in overrides.iter() {
                 records.push(MetadataRecord::SetConfig {
@@ -389,6 +406,7 @@ impl Image {
                 });
             }
         }
+
         records.extend(self.mirrors().map(|(name, it)| MetadataRecord::Mirror {
             name: name.to_owned(),
             mirror: Some(Box::new(it.clone())),

@@ -33,6 +33,7 @@ pub(crate) fn spread(
                 .to_owned(),
         });
     }
+
     if ring.is_empty() && image.brokers().next().is_some() {
         return Err(Refusal::InvalidReplicationFactor {
             reason: format!(
@@ -41,12 +42,14 @@ pub(crate) fn spread(
             ),
         });
     }
+
     let fenced: Vec<NodeId> = image
         .brokers()
         .map(|broker| broker.id)
         .filter(|node| !image.takes_replicas(*node))
         .collect();
     let registered = ring.len() + fenced.len();
+
     if wanted > registered {
         return Err(Refusal::InvalidReplicationFactor {
             reason: format!(
@@ -56,6 +59,7 @@ pub(crate) fn spread(
             ),
         });
     }
+
     let racks: BTreeSet<&str> = ring.iter().map(|candidate| candidate.rack).collect();
     let chance = below(random, ring.len());
     let start = (chance..chance + ring.len())
@@ -195,6 +199,7 @@ fn ring(image: &Image) -> Vec<Candidate<'_>> {
     for broker in image.brokers().filter(|broker| image.takes_replicas(broker.id)) {
         racks.entry(broker.rack.as_deref().unwrap_or_default()).or_default().push(broker.id);
     }
+
     let longest = racks.values().map(Vec::len).max().unwrap_or(0);
     (0..longest)
         .flat_map(|place| {

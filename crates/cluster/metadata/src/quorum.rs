@@ -357,6 +357,7 @@ impl Quorum {
             folder.confirm_alone().await;
             return Ok(());
         }
+
         match folder.confirm(true).await {
             // The file does not exist yet. The node has to start on a full disk too.
             Err(error)
@@ -522,6 +523,7 @@ impl Quorum {
         let Some(running) = self.inner.running.lock().take() else {
             return;
         };
+
         let node = &self.inner.node;
         node.queue.lock().take();
         node.is_stopping.store(true, Ordering::Release);
@@ -529,11 +531,13 @@ impl Quorum {
         if let Err(error) = running.controller.await {
             tracing::warn!(%error, "the controller task failed before shutdown");
         }
+
         node.has_left.store(true, Ordering::Release);
         running.tasks.abort();
         if let Err(error) = self.inner.raft.shutdown().await {
             tracing::warn!(%error, "the quorum failed before shutdown");
         }
+
         if !self.is_alone() {
             let folder = &node.folder;
             let saved = if folder.is_confirmed() {
@@ -545,10 +549,12 @@ impl Quorum {
                 tracing::warn!(%error, "cannot record that the node stops in order");
             }
         }
+
         self.leave().await;
         let _ = self.inner.writer.run(|done| Job::Stop { done }).await;
         // The thread has replied to `Stop` and is about to exit.
         running.writer.join();
+
         // openraft does not wait for a snapshot in progress.
         node.snapshots.close().await;
         node.published.close();

@@ -108,6 +108,7 @@ impl Image {
                         partitions.len()
                     ));
                 }
+
                 partitions.push(PartitionImage {
                     leader: *leader,
                     leader_epoch: *leader_epoch,
@@ -137,6 +138,7 @@ impl Image {
                         .directories
                         .retain(|(other, node), _| other != partition || replicas.contains(node));
                 }
+
                 let place = usize::try_from(*partition).map_err(|_| unknown())?;
                 let image = image.partitions.get_mut(place).ok_or_else(unknown)?;
                 *image = PartitionImage {
@@ -268,6 +270,7 @@ impl Image {
                     Arc::make_mut(&mut self.topology)
                         .apply(&crate::topology::state::Change::RemoveQueue(*id));
                 }
+
                 self.configs
                     .remove(&crate::image::settings::ConfigResource::Topic(topic.name.to_string()));
                 if self.is_upgraded() {

@@ -103,6 +103,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
             self.len = 1;
             return None;
         };
+
         let chunk = Arc::make_mut(chunk);
         match chunk.binary_search_by(|(other, _)| other.cmp(&key)) {
             Ok(place) => chunk.get_mut(place).map(|(_, old)| std::mem::replace(old, value)),

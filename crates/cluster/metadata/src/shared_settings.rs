@@ -139,15 +139,18 @@ pub(crate) fn announce(image: &Image, node: NodeId, values: &SharedValues) -> Ve
     if !image.knows(Level::CONTRACT) || image.broker(node).is_none() {
         return Vec::new();
     }
+
     let mut agreed = (*image.agreed).clone();
     let of = |other: NodeId, key: &str| match other == node {
         true => values.get(key).map(String::as_str),
         false => image.announced(other, key),
     };
+
     for (key, keeps) in SHARED_SETTINGS {
         let Some(all) = image.brokers().map(|it| of(it.id, key)).collect::<Option<Vec<_>>>() else {
             continue;
         };
+
         let Some(most) = keeps.most(&all) else { continue };
         let is_taken = agreed.get(key).is_none_or(|old| {
             // A node that has always differed may be the last one left, after a removal or a recovery.
@@ -169,6 +172,7 @@ pub(crate) fn announce(image: &Image, node: NodeId, values: &SharedValues) -> Ve
             agreed.insert(key.to_owned(), most.to_owned());
         }
     }
+
     let own = (image.start_settings.get(&node) != Some(values))
         .then(|| MetadataRecord::StartSettings { node, values: values.clone() });
     own.into_iter()

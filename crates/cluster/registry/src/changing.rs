@@ -25,6 +25,7 @@ impl Registry {
         if let Some(known) = self.known(subject, &draft, is_import)? {
             return self.version(subject, known).map(Reply::Version);
         }
+
         self.require_writable(Some(subject))?;
         let (id, number) = match is_import {
             true => self.imported_place(subject, &draft)?,
@@ -35,6 +36,7 @@ impl Registry {
         if !is_free && checked != Some(&stamp(level, &earlier)) {
             return self.earlier(subject, None);
         }
+
         for (reference, id) in draft.definition.references.iter().zip(&draft.referred) {
             let found = self.find(
                 &reference.subject,
@@ -49,6 +51,7 @@ impl Registry {
                 ),
             )?;
         }
+
         self.require_room_for_version()?;
         let sizes =
             self.versions(subject, Shown::All).map(|it| self.body(it.1.id).map_or(0, Body::bytes));
@@ -61,6 +64,7 @@ impl Registry {
             let schema = self.to_store(id, draft)?;
             self.write(Key::Schema(id), Some(Value::Schema(schema)));
         }
+
         let entry = Entry { id, registered_ms: now_ms, is_deleted: false };
         self.write(Key::Version(subject.to_owned(), number), Some(Value::Version(entry)));
         // As in Confluent's registry, the new version replaces soft-deleted ones of the same schema.
@@ -124,6 +128,7 @@ impl Registry {
                 "Subject {subject} is not in import mode, so the registry chooses the id."
             ),
         )?;
+
         let number = self.next_number(subject)?;
         Code::BAD_SCHEMA.unless(
             draft.version.is_none_or(|it| it == number),
@@ -148,6 +153,7 @@ impl Registry {
                 "Overwrite new schema with id {id} is not permitted: another schema has or had it."
             ),
         )?;
+
         let number = draft.version.map_or_else(|| self.next_number(subject), Ok)?;
         Code::NOT_PERMITTED.unless(
             self.entry(subject, number).is_none(),
@@ -168,6 +174,7 @@ impl Registry {
             holders.all(|it| self.schemas.get(&it.1).is_some_and(|it| it.digest == digest)),
             format_args!("Another schema has or had the GUID {guid}."),
         )?;
+
         let body = Body {
             format: definition.schema_type,
             text: definition.schema,
@@ -186,6 +193,7 @@ impl Registry {
         if !self.subjects.contains_key(subject) {
             return Err(no_subject(subject));
         }
+
         let live = Vec::from_iter(self.versions(subject, Shown::Live));
         let doomed = match (permanent, live.is_empty()) {
             (false, false) => live,
@@ -237,6 +245,7 @@ impl Registry {
                     && !(it.subject == subject && numbers.contains(&it.version))
             })
         };
+
         for number in &numbers {
             if let Some(id) = self.referrers_of(subject, *number).find(stays) {
                 return Err(Code::REFERENCED.because(format_args!(
@@ -244,6 +253,7 @@ impl Registry {
                 )));
             }
         }
+
         for (number, entry) in doomed {
             let rest = (!permanent).then_some(Value::Version(Entry { is_deleted: true, ..*entry }));
             self.write(Key::Version(subject.to_owned(), *number), rest);
@@ -257,6 +267,7 @@ impl Registry {
                 );
             }
         }
+
         // An import goes on after a version that it has deleted.
         let is_ended = self.versions(subject, Shown::Live).next().is_none();
         if !permanent && is_ended && self.mode_in_force(Some(subject)) != Mode::Import {

@@ -229,6 +229,7 @@ impl Registry {
                 ids.find(|id| self.body(*id).is_ok()).ok_or_else(|| no_schema(mark))?
             }
         };
+
         let references = if with_imports { &self.body(id)?.references[..] } else { &[] };
         let Gathered { imports, subjects, .. } = self.gather(references)?;
         Ok(Reply::Schema {
@@ -258,6 +259,7 @@ impl Registry {
                 })?;
             Ok((Reference { version, ..reference }, entry.id))
         };
+
         let found = references.into_iter().map(with_id).collect::<Result<Vec<_>, Refusal>>()?;
         let Gathered { imports, subjects, seen: imported, .. } = self.gather(&found)?;
         let (references, referred) = found.into_iter().unzip();
@@ -286,6 +288,7 @@ impl Registry {
             if all.seen.contains_key(&reference.name) {
                 continue;
             }
+
             all.seen.insert(reference.name.clone(), *id);
             let body = self.body(*id)?;
             all.bytes += body.bytes();
@@ -325,6 +328,7 @@ impl Registry {
                 versions = vec![found.map_err(|it| Code::NO_VERSION.because(it))?];
             }
         }
+
         let stamp = stamp(level, &versions);
         let mut bundles = Vec::new();
         let mut bytes = 0;

@@ -36,6 +36,7 @@ impl Registry {
                 normalize: own.normalize.or(global.normalize),
             });
         };
+
         Code::NO_LEVEL.unless(
             own.level.is_some() || own.normalize.is_some(),
             format_args!(
@@ -108,6 +109,7 @@ impl Registry {
             mode != Mode::ReadOnlyOverride || subject.is_none(),
             "READONLY_OVERRIDE is a mode of the whole registry.",
         )?;
+
         let is_live = |name: &String| self.versions(name, Shown::Live).next().is_some();
         let begins_import =
             mode == Mode::Import && self.mode_in_force(subject.as_deref()) != Mode::Import;
@@ -120,6 +122,7 @@ impl Registry {
         if subject.is_some() && !self.settings.contains_key(&subject) {
             self.require_room()?;
         }
+
         let old = self.own(subject.as_deref());
         self.put(subject, Settings { mode: Some(mode), ..old });
         Ok(Reply::Mode(mode))

@@ -184,6 +184,7 @@ impl Registry {
                     .map(|(it, _)| (Use { subject: it.subject.clone(), version: it.version }, id)),
             )
         };
+
         if let Some(old) = self.schemas.remove(&id) {
             self.bytes -= bytes(&old);
             self.by_digest.remove(&(old.digest, id));
@@ -192,6 +193,7 @@ impl Registry {
                 self.referrers.remove(&edge);
             }
         }
+
         self.bytes += bytes(&schema);
         self.by_digest.insert((schema.digest, id));
         self.by_guid.insert((schema.guid, id));
@@ -207,6 +209,7 @@ impl Registry {
             self.bytes -= bytes;
             self.uses.remove(&(old.id, place.clone()));
         }
+
         match entry {
             Some(entry) => {
                 self.bytes += bytes;

@@ -33,6 +33,7 @@ impl Led {
         let Reply::Resolved(Resolved { references, referred, .. }) = self.ask(request)? else {
             panic!()
         };
+
         let mut digest = [text; 32];
         digest[1..]
             .iter_mut()
@@ -152,9 +153,11 @@ fn a_check_counts_only_while_the_subject_is_as_it_was() {
         |checked| Request::Register { subject: "a".to_owned(), draft: draft.clone(), checked };
     let Ok(Reply::Earlier(first)) = led.ask(request(None)) else { panic!("it was not checked") };
     led.register("a", 3, &[]).unwrap();
+
     let Ok(Reply::Earlier(second)) = led.ask(request(Some(first.stamp))) else {
         panic!("an old check counted")
     };
+
     assert_eq!(second.versions[0].0, 2);
     assert!(matches!(led.ask(request(Some(second.stamp))), Ok(Reply::Version(_))));
 }
@@ -171,9 +174,11 @@ fn a_reference_keeps_its_schema() {
         ["a", "b"]
     );
     assert_eq!(led.delete("b", None, false), Err(42206));
+
     led.delete("c", None, false).unwrap();
     led.delete("b", None, false).unwrap();
     assert_eq!(led.delete("b", None, true), Err(42206));
+
     led.delete("c", None, true).unwrap();
     assert_eq!(led.delete("b", None, true), Ok(()));
 }
@@ -184,6 +189,7 @@ fn modes_decide_who_chooses_ids() {
     led.register("a", 1, &[]).unwrap();
     assert_eq!(led.import("a", 2, 50, 2), Err(42205));
     assert_eq!(led.set_mode(None, Mode::Import, false), Err(42205));
+
     led.set_mode(Some("b"), Mode::Import, false).unwrap();
     assert_eq!(led.register("b", 2, &[]), Err(42205));
     assert_eq!(led.import("b", 2, 1, 1), Err(42205), "the id is taken");
@@ -191,6 +197,7 @@ fn modes_decide_who_chooses_ids() {
     assert_eq!(led.import("b", 2, 50, 4), Ok((50, 4)));
     assert_eq!(led.import("b", 3, 51, 4), Err(42205), "the version is taken");
     assert_eq!(led.register("a", 3, &[]), Ok((51, 2)));
+
     led.set_mode(Some("a"), Mode::ReadWrite, false).unwrap();
     led.set_mode(None, Mode::ReadOnlyOverride, false).unwrap();
     assert_eq!(led.register("a", 3, &[]), Ok((51, 2)), "a known schema needs no change");
@@ -255,6 +262,7 @@ fn the_format_of_records_stays() {
     led.set_mode(None, Mode::ReadOnly, false).unwrap();
     let mut digest = [1; 32];
     digest[15] = 0;
+
     let schema = [&[0][..], &digest, &[16], &digest[..16], &[1, 0, 1, b'1', 0, 0, 0]].concat();
     let expected = [
         (vec![0, 2], Some(schema)),
@@ -324,6 +332,7 @@ fn an_id_that_a_recovery_has_lost_is_not_given_again() {
             led.registry = Registry::default();
             led.log.iter().for_each(|it| assert!(led.registry.replay(&it.0, it.1.as_deref())));
         }
+
         let draft = led.draft("s", 1, &[]).unwrap();
         let (id, _) = led.submit("s", draft).unwrap();
         assert!(id > last, "{id} after {last}");

@@ -95,6 +95,7 @@ impl Replica {
         {
             return None;
         }
+
         let recalled = ends.and_then(|ends| self.recall(ends));
         let is_new_epoch = image.leader_epoch > self.epoch;
         self.epoch = image.leader_epoch;

@@ -317,6 +317,7 @@ impl Partition {
         if self.is_retired() {
             return Ok(());
         }
+
         let _opened = self.set_remote(image);
         let _fitting = self.may_misfit(image).then(|| self.log());
         let _uncut = self.cutting.lock();
@@ -324,6 +325,7 @@ impl Partition {
         let image = leaderless.as_ref().unwrap_or(image);
         self.replica_count.store(image.replicas.len(), Ordering::Relaxed);
         self.protect(image);
+
         let (has_new_epoch, begun) = {
             let mut leading = self.leading.write();
             // With an outdated end, a leader would admit a follower that lacks committed records.
@@ -335,6 +337,7 @@ impl Partition {
             let moved = state.replica.assign(image, ends);
             let epoch = state.replica.epoch();
             assert!(epoch >= before, "the leader epoch of {:?} would fall", self.id);
+
             self.leader_epoch.store(epoch.0, Ordering::Release);
             *leading = match state.replica.role() {
                 Role::Leader(leader) => Some(Leading {
@@ -349,6 +352,7 @@ impl Partition {
                 }),
                 Role::Follower(_) | Role::None => None,
             };
+
             let woken = self.publish(&mut state, moved);
             self.review(&mut state);
             drop(state);
@@ -356,12 +360,14 @@ impl Partition {
             let begun = leading.map_or(Ok(()), |leading| self.begin_epoch(leading.epoch));
             (epoch > before, begun)
         };
+
         self.readmit_followers(has_new_epoch);
         if has_new_epoch {
             self.fresh_from.store(i64::MAX, Ordering::Relaxed);
             self.waiters.wake_all();
             self.own_waiters.wake_all();
         }
+
         self.follow_leader();
         begun
     }
@@ -442,10 +448,12 @@ impl Partition {
         if leading.is_some_and(|it| it.writer != writer) {
             return Err(AppendRefusal::Mirrored);
         }
+
         let Leading { epoch, is_replicated, .. } = Partition::admit(*leading, replicas_min)?;
         log.touch();
         let info = write(log, epoch)?;
         self.trace("appended", info.log_end);
+
         // Acknowledges the batches once they are durable, or at once if the topic is relaxed.
         if log.durable_end() > info.last {
             // Another sync, such as a checkpoint, may have included the batches. It notifies nobody.
@@ -455,6 +463,7 @@ impl Partition {
         } else {
             self.hold(|| info.last.next());
         }
+
         if is_replicated {
             self.offer();
         }
@@ -652,11 +661,13 @@ impl DurableListener for Partition {
         let mut state = self.state.lock();
         let end = log.durable_end();
         self.trace("durable", end);
+
         let moved = state.replica.held(end);
         let woken = self.publish(&mut state, moved);
         let fetcher = state.fetcher.clone();
         drop(state);
         woken.wake();
+
         // With one replica, everyone waits for the high watermark.
         if self.replica_count() > 1 {
             self.own_waiters.wake_all();
@@ -688,6 +699,7 @@ impl DurableListener for Partition {
             // Only the log knows the last stable offset.
             self.known.store(false, Ordering::Release);
         }
+
         let current = self.log.load();
         if current.as_deref().is_some_and(|current| std::ptr::eq(current, log)) {
             self.log.compare_and_swap(&*current, None);

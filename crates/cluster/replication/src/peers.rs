@@ -207,6 +207,7 @@ impl Peers {
         if let Some(pool) = pools.get(&route).filter(|pool| pool.address == address) {
             return Ok(pool.clone());
         }
+
         let pool = Arc::new(Pool::new(address));
         pools.insert(route, pool.clone());
         Ok(pool)

@@ -116,10 +116,12 @@ mod tests {
                 wait => now += wait + Duration::from_millis(1),
             }
         }
+
         assert!((9_950_000..10_050_000).contains(&sent), "{sent}");
         throttle.set_rate(1, now);
         throttle.charge(1 << 20, 0, now);
         assert_eq!(throttle.wait(now + Duration::from_secs(60)), WAIT_MAX);
+
         throttle.set_rate(u64::MAX, now);
         assert_eq!(throttle.wait(now + Duration::from_secs(61)), Duration::ZERO);
     }

@@ -55,12 +55,14 @@ impl Waiters {
         if list.reached >= offset {
             return None;
         }
+
         if let Some(place) = before
             && let Some((_, known)) = list.find(place).ok().and_then(|at| list.waiting.get_mut(at))
         {
             known.clone_from(waker);
             return before;
         }
+
         let place = Place { offset, number: list.next };
         list.next += 1;
         let at = match list.waiting.last() {

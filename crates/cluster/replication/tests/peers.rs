@@ -158,6 +158,7 @@ impl Scene {
                 tokio::spawn(serve(stream, recovery.clone()));
             }
         });
+
         let replicator = Replicator::new(env.clone(), NodeId(1));
         replicator.set_nodes(
             0,

@@ -76,6 +76,7 @@ impl Audit {
             pending.lost += 1;
             return;
         }
+
         let time = jiff::Timestamp::from_millisecond(self.env.clock.wall_ms()).unwrap_or_default();
         let mut line = json!({
             "time": format!("{time:.3}"),
@@ -86,6 +87,7 @@ impl Audit {
             "subject": cut(subject),
             "result": cut(result),
         });
+
         let lost = std::mem::take(&mut pending.lost);
         if lost > 0 {
             line["lost"] = lost.into();
@@ -94,6 +96,7 @@ impl Audit {
             let audit = self.clone();
             env::blocking(move || audit.flush());
         }
+
         pending.text.push_str(&forms::text::harmless_lines(&format!("{line}\n")));
         pending.events += 1 + lost;
     }
@@ -106,12 +109,14 @@ impl Audit {
         if !can_write && !pending.has_folder {
             return;
         }
+
         let text = std::mem::take(&mut pending.text);
         let events = std::mem::take(&mut pending.events);
         drop(pending);
         if text.is_empty() {
             return;
         }
+
         let written = self.append(text.as_bytes());
         if let Err(error) = &written {
             self.pending.lock().lost += events;
@@ -140,6 +145,7 @@ impl Audit {
         if len < AUDIT_FILE_BYTES {
             return Ok(());
         }
+
         let older = |number: u32| self.path.with_extension(format!("log.{number}"));
         for number in (1..AUDIT_FILES_KEPT).rev().filter(|number| disk.exists(&older(*number))) {
             disk.rename(&older(number), &older(number + 1))?;

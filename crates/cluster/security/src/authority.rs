@@ -177,6 +177,7 @@ impl Authority {
         let Some(own) = found.first().filter(|own| own.issuer == issuer) else {
             return self.renew(env, folder, hosts);
         };
+
         let missing: Vec<String> =
             hosts.iter().filter(|host| !own.hosts.contains(host)).cloned().collect();
         if missing.is_empty() && own.expires_ms - env.clock.wall_ms() > EXPIRY_NOTICE_MS {
@@ -213,6 +214,7 @@ fn parameters(env: &Env, name: &str, days: u32) -> CertificateParams {
     let mut wanted = CertificateParams::default();
     wanted.distinguished_name = DistinguishedName::new();
     wanted.distinguished_name.push(DnType::CommonName, name);
+
     // The clock of a peer may be behind.
     wanted.not_before = in_days(-1);
     wanted.not_after = in_days(days.min(AUTHORITY_DAYS).into());

@@ -96,6 +96,7 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     if let (Some(short), Ok(value)) = (short, attribute.as_str()) {
         return format!("{short}={}", escape(value));
     }
+
     let value = attribute.attr_value();
     let hex: String = value.data.iter().map(|byte| format!("{byte:02x}")).collect();
     format!("{}=#{:02x}{:02x}{hex}", short.unwrap_or(&id), value.tag().0, value.data.len())

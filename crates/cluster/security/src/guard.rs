@@ -94,6 +94,7 @@ impl Guard {
             true => Some(find_authority(env, broker, &folder).await?),
             false => None,
         };
+
         let mut gates = Vec::new();
         for settings in config.listeners.iter().cloned() {
             let keyring = settings
@@ -112,6 +113,7 @@ impl Guard {
                 issuer,
             }));
         }
+
         let decoy_key = match &authority {
             Some(authority) => authority.seal(b"decoy"),
             None if config.is_enforced => Secret::new(env.random.id()),
@@ -161,6 +163,7 @@ impl Guard {
         let disk = &self.env.disk;
         let had_certificate = || !policy.users().is_empty() && disk.exists(&self.folder.node());
         let had_checks = || self.is_open() && disk.exists(&self.folder.audit_log());
+
         // The options that `walser mqtt import` prints must not open what Mosquitto had closed.
         let opens_mosquitto = || {
             let mut imported =

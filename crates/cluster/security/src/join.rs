@@ -60,6 +60,7 @@ impl Authority {
                 "the token is incomplete; copy the whole line of 'walser cluster token'".to_owned(),
             ));
         };
+
         let pinned = tls::dial_to_join(env, &ticket[..FINGERPRINT_BYTES])?;
         let mut failure =
             SetupError("the token names no other member; add one with --join HOST:PORT".to_owned());

@@ -59,6 +59,7 @@ impl Keyring {
                 Some(Store::Text(authority.issue_for_node(env, &["localhost".to_owned()])?));
             managed = Some(Store::Text(Secret::new(authority.certificate_pem())));
         }
+
         let issues_all = managed.is_some() && settings.trust.is_none();
         let default_rules = if issues_all { "RULE:CN=(.*)/$1/" } else { "DEFAULT" };
         let seen = Mutex::new(contents(env, &first));
@@ -103,6 +104,7 @@ impl Loaded {
         let trust = settings.trust.as_ref().or(managed).cloned();
         let has_trust = trust.is_some();
         let material = Material::load(env, &TlsSettings { trust, ..settings.clone() })?;
+
         // Managed nodes trust their own authority alone. It issues server certificates only to nodes, so any host will do.
         let own = managed.map(|it| TlsSettings {
             trust: Some(it.clone()),

@@ -24,6 +24,7 @@ impl Mapping {
             regex(r"^\s*(?:DEFAULT|RULE:((?:\\.|[^\\/])*)/((?:\\.|[^\\/])*)/([LU]?))\s*(?:,|$)")?;
         let group = regex(r"\$(\d)")?;
         let escaped = regex(r"\\(.)")?;
+
         let mut rules = Vec::new();
         let mut rest = text.trim();
         while !rest.is_empty() {
@@ -32,6 +33,7 @@ impl Mapping {
                     "ssl.principal.mapping.rules: '{rest}' is neither RULE:pattern/replacement/ nor DEFAULT"
                 )));
             };
+
             let part = |number, default| found.get(number).map_or(default, |it| it.as_str());
             // In Java, letters may follow the number of a group.
             let replacement = group.replace_all(part(2, "$0"), "$${$1}");

@@ -54,10 +54,12 @@ impl<K: Hash + Eq> Meters<K> {
             self.buckets.retain(|_, bucket| bucket.level_at(now) > 0.0);
             self.swept_at = now;
         }
+
         let key = Some(key);
         let has_room = self.buckets.len() < METERED_MAX || self.buckets.contains_key(&key);
         let bucket = self.buckets.entry(key.filter(|_| has_room)).or_default();
         let level = bucket.level_at(now) + amount;
+
         // A rate below one still lets one through.
         let over = level - (rate * BURST_SECONDS).max(1.0);
         let pause =

@@ -61,6 +61,7 @@ impl Issuer {
                 (env, Place::Server { url, allows_insecure })
             }
         };
+
         let issuer = Issuer {
             env,
             settings: settings.clone(),
@@ -68,6 +69,7 @@ impl Issuer {
             keys: ArcSwap::default(),
             read_at: None.into(),
         };
+
         // A server that is down must not keep the broker from starting. A wrong path should.
         if matches!(issuer.place, Place::File(_)) {
             issuer.read().await.map_err(because(format!("cannot use {}", settings.keys_url)))?;
@@ -82,6 +84,7 @@ impl Issuer {
         if let Ok(mut read_at) = self.read_at.try_lock() {
             self.refresh(&mut read_at, self.settings.refresh.max(KEYS_READ_PAUSE)).await;
         }
+
         match check() {
             Err(Rejected::Signature) => {
                 let asked_at = self.env.clock.monotonic();
@@ -104,6 +107,7 @@ impl Issuer {
         if read_at.is_some_and(|at| now.saturating_sub(at) < age_max) {
             return;
         }
+
         let is_news =
             read_at.replace(now).is_none_or(|at| now.saturating_sub(at) >= KEYS_READ_PAUSE);
         if let Err(error) = self.read().await

@@ -37,6 +37,7 @@ impl Contents {
             }
             (_, text) => Contents::of_pem(text, key_password),
         };
+
         let contents = contents.map_err(because(format!("cannot use {}", name(store))))?;
         if contents.certificates.is_empty() {
             return Err(SetupError(format!(

@@ -66,6 +66,7 @@ impl Material {
         provider.cipher_suites.retain(|it| {
             is_on(&settings.suites, &format!("{:?}", it.suite()).replace("TLS13", "TLS"))
         });
+
         let versions = [("TLSv1.3", &rustls::version::TLS13), ("TLSv1.2", &rustls::version::TLS12)];
         let mut material = Material {
             provider: Arc::new(provider),
@@ -81,6 +82,7 @@ impl Material {
             ignores_host: settings.ignores_host,
             chain: Vec::new(),
         };
+
         if let Some(keys) = &settings.keys {
             let Contents { key, certificates } = Contents::load(env, keys, &settings.key_password)?;
             let name = store::name(keys);
@@ -93,6 +95,7 @@ impl Material {
                 .map_err(because(format!("{name} needs a certificate of version 3 that belongs to its key, before any other")))?;
             material.own = Some(Arc::new(own.into()));
         }
+
         if let Some(trust) = &settings.trust {
             material.trusted = Contents::load(env, trust, &settings.key_password)?.certificates;
             let mut roots = RootCertStore::empty();
@@ -165,6 +168,7 @@ impl Material {
                 ignores_host: self.ignores_host,
                 algorithms,
             }));
+
         let mut config = match self.own.clone() {
             Some(own) => builder.with_client_cert_resolver(own),
             None => builder.with_no_client_auth(),

@@ -77,6 +77,7 @@ impl Connection {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
+
         let request = request.body(Full::new(body))?;
         self.sender.ready().await?;
         Ok(self.sender.send_request(request).await?)

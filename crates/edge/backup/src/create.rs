@@ -114,6 +114,7 @@ pub async fn create(
             copies: Copies::new(),
             failures: BTreeMap::new(),
         };
+
         let lock = Lock::take(cluster.env(), bucket, Purpose::Create, progress).await?;
         let outcome = lock.hold(run.make()).await;
         match &outcome {
@@ -123,6 +124,7 @@ pub async fn create(
             }
             _ => lock.release_unfinished().await,
         }
+
         if let Some(outcome) = outcome {
             return outcome;
         }
@@ -269,6 +271,7 @@ impl Run<'_> {
             if (has_all && moment.vanished.is_empty()) || time_max >= broker::pauses::PAUSE_MAX {
                 return Ok(moment);
             }
+
             env::clock::sleep(time_max).await;
             time_max *= 2;
         }
@@ -310,6 +313,7 @@ impl Run<'_> {
                 ),
             }
         }
+
         tasks.sort_by_key(|it| it.saved.end);
         tasks
     }
@@ -320,6 +324,7 @@ impl Run<'_> {
         if image.identity().map(|it| it.id) != Some(self.identity) {
             return Err(malformed("the cluster was recovered meanwhile; make the backup again"));
         }
+
         for (topic, number) in self.partitions(before) {
             let now = image.topic_by_id(topic.id).and_then(|it| it.partition(number));
             if topic

@@ -79,6 +79,7 @@ impl<'a> Source<'a> {
         if backoff.wait().await {
             return Ok(());
         }
+
         *patience.lock() = SHORT_WAIT;
         Err(error)
     }
@@ -128,6 +129,7 @@ impl<'a> Source<'a> {
                         .because(format_args!("{}-{partition} has no leader", known.name)),
                 )
             });
+
             match async { self.at_node(leader?, request.clone()).await }.await {
                 Err(error) => self.outlast(error, &mut backoff, &self.leader_patience).await?,
                 answer => return answer.map(Some),

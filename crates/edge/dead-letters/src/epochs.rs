@@ -41,6 +41,7 @@ impl Epochs {
         if let Some(end) = self.ends.get(&(partition, epoch)) {
             return Ok(*end);
         }
+
         let end = cluster
             .end_of_epoch(topic, partition, records::LeaderEpoch(epoch))
             .await?

@@ -84,6 +84,7 @@ impl Ledger {
             Err(ClientError::UnknownTopic { .. }) => return Ok(ledger),
             found => found?,
         };
+
         let whole = extents(cluster, &[TopicPartition::new(LEDGER, 0)]).await?;
         let mut reader = Reader::new(cluster, whole);
         while let Some(record) = reader.next().await? {

@@ -168,6 +168,7 @@ impl Originals {
         if !has_partition(&self.cluster, source).await? {
             return Ok(Source::Unknown);
         }
+
         match extents_in(self.isolation, &self.cluster, std::slice::from_ref(source)).await?.pop() {
             Some((_, held)) if *offset >= held.end => Ok(Source::NeverHad),
             Some((place, held)) if held.contains(offset) => {

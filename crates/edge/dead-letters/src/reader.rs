@@ -108,6 +108,7 @@ impl Reader {
             if !self.consumer.seek(place, range.start) {
                 self.consumer.assign([(place.clone(), OffsetSpec::Exact(range.start))]).await?;
             }
+
             let records = self.consumer.poll(WAIT).await?.into_iter();
             self.fetched.extend(records.filter(|record| range.contains(&record.offset)));
             match self.consumer.state(place).filter(|state| state.position > range.start) {

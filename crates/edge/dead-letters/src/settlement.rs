@@ -132,6 +132,7 @@ impl<'a> Settlement<'a> {
             self.skipped += 1;
             return Ok(None);
         }
+
         // A caller who names the target decides for itself.
         let trust = if is_for_source {
             self.trusts.get(&letter.claim()).copied()
@@ -168,6 +169,7 @@ impl<'a> Settlement<'a> {
             let Some(original) = self.record_of(&letter, to.is_none()).await? else {
                 return Ok(());
             };
+
             let original = with_id(original, &source);
             let record = NewRecord {
                 partition: to.is_none().then_some(letter.source.partition),
@@ -187,6 +189,7 @@ impl<'a> Settlement<'a> {
             // The letters of RocketMQ's ordered consumers all have the offset -1.
             self.sent.extend(Some(source).filter(|it| it.1 >= Offset::ZERO));
         }
+
         self.unsaved.push((letter.record.partition, letter.record.offset, delivery));
         Ok(())
     }
@@ -209,6 +212,7 @@ impl<'a> Settlement<'a> {
             }
             outcome = outcome.and(sent);
         }
+
         if !self.dry_run {
             let mut deliveries = Vec::new();
             for entry in letters.ledger.entries(&ranges, self.action.outcome()) {
@@ -218,6 +222,7 @@ impl<'a> Settlement<'a> {
                 delivery.wait().await?;
             }
         }
+
         self.settled += count;
         Ok(outcome?)
     }

@@ -40,6 +40,7 @@ impl Tally {
                 self.settled.entry(topic.to_owned()).or_default().add(partition, first, end);
             }
         }
+
         self.next = held.end;
         Ok(())
     }

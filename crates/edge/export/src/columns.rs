@@ -55,6 +55,7 @@ impl Union {
         if self.known.len() + new.count() > COLUMNS_MAX {
             return None;
         }
+
         let next = self.layout.generation + 1;
         let mut placement = Placement { generation: 0, indexes: Vec::new() };
         for column in columns {
@@ -63,6 +64,7 @@ impl Union {
                 self.known.entry(column.name.to_lowercase()).or_insert((end, next));
             let old = self.layout.columns.get(*index).map(|it| it.kind);
             let kind = old.map_or(column.kind, |old| wider(old, column.kind));
+
             if old != Some(kind) {
                 let layout = Arc::make_mut(&mut self.layout);
                 layout.generation = next;
@@ -72,6 +74,7 @@ impl Union {
                     None => layout.columns.push(column),
                 }
             }
+
             placement.generation = placement.generation.max(*changed);
             placement.indexes.push(*index);
         }
@@ -100,6 +103,7 @@ pub(crate) fn renamed(mut fields: Vec<Column>) -> Vec<Column> {
         stems.any(|it| it.is_empty() || RESERVED.contains(&it))
     };
     let mut order: Vec<&mut Column> = fields.iter_mut().collect();
+
     // Lower case first. The order of the fields does not matter, so that a new version can change it.
     order.sort_by(|a, b| b.name.cmp(&a.name));
     order.retain(|it| is_reserved(&it.name) || !taken.insert(it.name.to_lowercase()));

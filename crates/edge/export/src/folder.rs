@@ -60,6 +60,7 @@ impl Folder {
             io::ErrorKind::WouldBlock => ExportError::Locked(dir.clone()),
             _ => at(&lock)(error),
         })?;
+
         // A killed run may have left names that are not durable yet.
         for folder in to.ancestors() {
             match disk.sync_dir(folder) {
@@ -68,6 +69,7 @@ impl Folder {
                 _ => {}
             }
         }
+
         let draft = to.join(format!(".{name}.new"));
         let upload = options
             .bucket
@@ -95,11 +97,13 @@ impl Folder {
                 disk.remove_dir_all(stale)?;
                 sync_parent()?;
             }
+
             let dirs = (0..starts.len()).map(|it| self.draft.join(format!("partition={it}")));
             for (dir, start) in dirs.clone().zip(starts) {
                 disk.create_dir_all(&dir)?;
                 disk.open(&dir.join(bookmark_name(start.next, start)), OpenMode::CreateNew)?;
             }
+
             dirs.into_iter().try_for_each(|dir| disk.sync_dir(&dir))?;
             disk.sync_dir(&self.draft)?;
             disk.rename(&self.draft, &self.dir)?;
@@ -132,6 +136,7 @@ impl Folder {
         for folder in [&self.dir, &dir] {
             self.disk.sync_dir(folder).map_err(at(folder))?;
         }
+
         let mut files = Vec::new();
         let mut bookmarks = Vec::new();
         for entry in self.disk.read_dir(&dir).map_err(at(&dir))? {
@@ -146,11 +151,13 @@ impl Folder {
                 None => {}
             }
         }
+
         let read = |(_, path, named): File| self.end_of(&path, named);
         let (cursor, columns) = self.remove_doubles(&files)?.map(read).transpose()?.unzip();
         let mut found = Found { cursor, bookmark: None, columns: columns.unwrap_or_default() };
         let end = found.cursor.map(|it| it.next);
         bookmarks.sort_by_key(|((_, cursor), _)| std::cmp::Reverse(cursor.next));
+
         for ((first, cursor), path) in bookmarks {
             // A bookmark that does not follow the last file is old, or someone has removed files to export them again.
             if found.bookmark.is_none() && end.is_none_or(|end| end == first && end < cursor.next) {
@@ -204,10 +211,12 @@ impl Folder {
             }
             beyond.push(entry.name);
         }
+
         if !beyond.is_empty() {
             let path = self.bookmark(partition, cursor.next, &cursor);
             self.mark(partition, &path).map_err(at(&path))?;
         }
+
         beyond.reverse();
         Ok(beyond)
     }
@@ -242,6 +251,7 @@ impl Folder {
         if self.disk.exists(&path) {
             return Err(io::Error::other(format!("{} exists already", path.display())));
         }
+
         self.upload.iter().try_for_each(|it| it.store(&self.open_file(partition), &path))?;
         self.disk.rename(&self.open_file(partition), &path)?;
         self.disk.sync_dir(&dir)

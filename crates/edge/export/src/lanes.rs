@@ -145,6 +145,7 @@ impl Write for Appender<'_> {
         let bytes = &bytes[..bytes.len().min(usize::try_from(step).unwrap_or(usize::MAX))];
         let _turn = yields.then(|| self.2.turn.blocking_lock());
         self.0.write_all_at(&[IoSlice::new(bytes)], *self.1)?;
+
         let before = *self.1;
         *self.1 += bytes.len() as u64;
         let has_passed = |step| before / step != *self.1 / step;
@@ -184,6 +185,7 @@ impl Lane {
                 if let (Format::Parquet(compression), None) = (format, &open.encoder) {
                     open.encoder = Some(Encoder::new(&layout, *compression, &mut out)?);
                 }
+
                 match (chunk, &mut open.encoder) {
                     (Chunk::Parquet(group), Some(encoder)) => encoder.write(*group, &mut out)?,
                     (Chunk::Parquet(_), None) => unreachable!("a run has one format"),

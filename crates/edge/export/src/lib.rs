@@ -44,10 +44,12 @@ pub async fn run(
         read = reader.run(schemas, report) => read.map(|()| false),
         () = stop => Ok(true),
     };
+
     // After a cut, the open files can hold records that the log has lost.
     if let Err(error @ ExportError::Cut { .. }) = read {
         return Err(error);
     }
+
     let finished = reader.sink.finish().await;
     let was_stopped = read?;
     Ok(Progress { was_stopped, ..finished? })

@@ -42,16 +42,19 @@ fn line(out: &mut Vec<u8>, layout: &Layout, row: &Row<'_>) {
     bytes(out, b",\"key", row.key);
     bytes(out, b",\"value", row.value);
     out.extend_from_slice(b",\"headers\":[");
+
     for (index, (name, value)) in row.headers.enumerate() {
         let before: &[u8] = if index == 0 { b"{\"name\":" } else { b",{\"name\":" };
         field(out, before, &String::from_utf8_lossy(name));
         bytes(out, b",\"value", value);
         out.push(b'}');
     }
+
     out.push(b']');
     if let Some(error) = row.error {
         field(out, b",\"decode_error\":", &error);
     }
+
     for (index, kind, cell) in row.cells {
         if let Some(column) = layout.columns.get(*index) {
             field(out, b",", &column.name);

@@ -84,6 +84,7 @@ impl Encoder {
                     rep_level_encoding: Encoding::RLE,
                     statistics: None,
                 };
+
                 let written = SerializedPageWriter::new(&mut out)
                     .write_page(CompressedPage::new(stored, plain_len))
                     .map_err(unwrapped)?;
@@ -91,9 +92,11 @@ impl Encoder {
                 piece.plain_bytes += (written.uncompressed_size as u64).cast_signed();
                 piece.count += i64::from(count);
             }
+
             self.position += piece.stored_bytes;
             pieces.push(piece);
         }
+
         self.groups.push((group.rows, pieces));
         io::Write::flush(&mut out)
     }
@@ -111,6 +114,7 @@ impl Encoder {
             Compression::Snappy => basic::Compression::SNAPPY,
             Compression::Zstd => basic::Compression::ZSTD(basic::ZstdLevel::default()),
         };
+
         let mut groups = Vec::new();
         for ((rows, pieces), ordinal) in self.groups.iter().zip(0..) {
             let columns = pieces.iter().zip(self.schema.columns()).map(|(piece, column)| {
@@ -132,6 +136,7 @@ impl Encoder {
                 .set_column_metadata(columns.collect::<Result<_, _>>()?);
             groups.push(group.build()?);
         }
+
         let values = [cursor.next.to_string(), cursor.check(), cursor.topic.to_string()];
         let pairs = KEYS.iter().zip(values).map(|(key, it)| KeyValue::new((*key).to_owned(), it));
         let file = FileMetaData::new(
@@ -172,11 +177,13 @@ pub(crate) fn footer_of(file: &dyn File) -> io::Result<(Cursor, Vec<schemas::Col
     let end = file.len()?.saturating_sub(8);
     let mut tail = [0; 8];
     file.read_exact_at(&mut tail, end)?;
+
     let [a, b, c, d, magic @ ..] = tail;
     let len = u32::from_le_bytes([a, b, c, d]);
     if magic != *MAGIC || u64::from(len) > end.min(FOOTER_BYTES_MAX) {
         return Err(invalid("it has no footer"));
     }
+
     let mut footer = vec![0; len as usize];
     file.read_exact_at(&mut footer, end - u64::from(len))?;
     let metadata =

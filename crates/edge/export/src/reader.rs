@@ -97,6 +97,7 @@ impl Reader {
             refresh: Deadline::after(METADATA_EVERY),
             unknown_until: None,
         };
+
         let ends = reader.list(0..count, OffsetSpec::Latest, Isolation::ReadCommitted).await?;
         reader.sink.progress.was_continued = !reader.sink.folder.is_new()?;
         if !reader.sink.progress.was_continued {
@@ -112,6 +113,7 @@ impl Reader {
             });
             reader.sink.folder.begin(&starts.collect::<Vec<_>>())?;
         }
+
         reader.sink.grow(count, id)?;
         if !options.follows {
             let mut total = 0;
@@ -189,6 +191,7 @@ impl Reader {
                     failure.unwrap_or(ExportError::Stuck { place: self.place(partition), next })
                 );
             }
+
             let before = self.sink.progress.offsets;
             let stepped = self.step(schemas).await;
             let has_moved = self.sink.progress.offsets > before || !self.pause().is_zero();
@@ -205,6 +208,7 @@ impl Reader {
                 }
                 other => other?,
             }
+
             self.sink.save(self.options.file_age).await?;
             // After that, because it may wait for a slow bucket.
             if has_moved {
@@ -219,6 +223,7 @@ impl Reader {
         if self.refresh.has_passed() {
             self.read_metadata().await?;
         }
+
         // Unlike that of `--rate`, a node's pause does not renew the patience of the run.
         let asked_until = self.pausing_nodes.values().max().copied().unwrap_or_default();
         let asked = asked_until.saturating_sub(self.cluster.env().clock.monotonic());
@@ -227,6 +232,7 @@ impl Reader {
             sleep(pause.min(WAIT)).await;
             return Ok(());
         }
+
         self.ask();
         let (node, asked, answer) = match timeout(2 * WAIT, self.asking.join_next()).await {
             None => return Ok(()),
@@ -238,9 +244,11 @@ impl Reader {
                 return Err(ClientError::NoLeader { topic: topic.to_string(), partition }.into());
             }
         };
+
         self.busy_nodes.remove(&node);
         asked.keys().for_each(|it| self.states[*it].is_asked = false);
         let known = |number: i32| asked.get_key_value(&usize::try_from(number).ok()?);
+
         // One partition that fails must not hold up the others.
         let mut result = Ok(());
         let mut note = |outcome: Result<(), ExportError>| match outcome {
@@ -253,6 +261,7 @@ impl Reader {
         if answer.is_err() {
             self.states.iter_mut().for_each(|state| _ = state.node.take_if(|it| *it == node));
         }
+
         let (connection, answer) = answer?;
         self.connections.insert(node, connection);
         match answer {
@@ -312,6 +321,7 @@ impl Reader {
             self.sink.grow(topic.partitions.len(), topic.id.unwrap_or_default())?;
             self.states.resize(self.sink.parts.len(), State::default());
         }
+
         let is_led = topic.partitions.iter().all(|it| it.leader.is_some());
         self.refresh = Deadline::after(if is_led { METADATA_EVERY } else { WAIT });
         self.topic = topic;
@@ -341,6 +351,7 @@ impl Reader {
                 state.is_compared &= state.node.replace(node) == Some(node);
                 let again = cursor.last.filter(|_| !state.is_compared).map(|it| it.0);
                 state.is_comparing = !state.is_compared;
+
                 match cursor.epoch {
                     Some(leader_epoch)
                         if self.states[index].checked != Some(current_leader_epoch) =>
@@ -361,6 +372,7 @@ impl Reader {
                 }
                 self.states[index].is_asked = true;
             }
+
             self.busy_nodes.insert(node);
             let cluster = self.cluster.clone();
             let topic = self.topic.clone();
@@ -402,6 +414,7 @@ impl Reader {
             }
             other => other?,
         }
+
         let bytes = batches_in(data);
         let cursor = self.sink.parts[partition].cursor;
         if self.states[partition].is_comparing {
@@ -414,6 +427,7 @@ impl Reader {
             }
             self.compare(partition, &bytes).await?;
         }
+
         self.states[partition].is_reached = true;
         if !bytes.is_empty() {
             self.turn += 1;
@@ -433,6 +447,7 @@ impl Reader {
         let end = find(OffsetSpec::Latest).await?;
         let place = self.place(partition);
         let next = self.sink.parts[partition].cursor.next;
+
         if next > end {
             return Err(self.cut(partition, end).await);
         } else if next >= start {

@@ -96,6 +96,7 @@ impl Sink {
             if cursor.topic != topic && !cursor.topic.is_nil() {
                 return Err(ExportError::OtherTopic(self.folder.dir.clone()));
             }
+
             // Types keep widening from run to run. Otherwise a reader would have to unite them, and fails at some.
             self.decoder.union.place(found.columns);
             self.parts.push(Part {
@@ -130,6 +131,7 @@ impl Sink {
                 self.advance(partition, end, epoch_of(&batch));
                 break;
             }
+
             let next = batch.header.next_offset().0.min(end);
             self.witness(partition, batch.header.max_timestamp.0);
             if filter.passes(&batch) && cursor.next < next {
@@ -156,6 +158,7 @@ impl Sink {
         let Some(batch) = records::batches(bytes).tolerating_partial_tail().next() else {
             return Ok(None);
         };
+
         let batch = batch.map_err(|error| self.damaged(partition, &error))?;
         batch.check_crc().map_err(|error| self.damaged(partition, &error))?;
         let section = batch.uncompressed_records(BATCH_BYTES_MAX);
@@ -194,6 +197,7 @@ impl Sink {
             if !(part.cursor.next..part.end).contains(&offset) {
                 continue;
             }
+
             let mut decoded = Decoded::default();
             let marks = if self.options.is_raw { [None, None] } else { decoder::marks(&record) };
             if marks.iter().any(Option::is_some) {
@@ -203,6 +207,7 @@ impl Sink {
                     self.flush(partition, true).await?;
                 }
             }
+
             let timestamp = record.timestamp(&batch.header).0;
             let (is_chunk_full, is_file_full) =
                 self.push(partition, offset, timestamp, &record, decoded);
@@ -216,6 +221,7 @@ impl Sink {
             }
             last = Some((offset, record));
         }
+
         if let Some((offset, record)) = last {
             self.parts[partition].cursor.last = Some((offset, checksum(batch, &record)));
         }
@@ -241,10 +247,12 @@ impl Sink {
         if !(-1..=TIMESTAMP_MAX).contains(&timestamp) {
             decoded.error.get_or_insert_with(|| format!("timestamp {timestamp} is out of range"));
         }
+
         // Each line of NDJSON has its own types.
         if self.options.format != Format::Ndjson {
             decoded.widen(&file.layout);
         }
+
         let row = Row {
             offset,
             timestamp: Some(timestamp).filter(|it| (0..=TIMESTAMP_MAX).contains(it)),
@@ -254,6 +262,7 @@ impl Sink {
             error: decoded.error.as_deref(),
             cells: &decoded.cells,
         };
+
         chunk.push(&file.layout, &row);
         self.buffered += chunk.bytes() - before;
         self.progress.records += 1;
@@ -287,6 +296,7 @@ impl Sink {
             completes |= file.pieces >= pieces_max;
             jobs.push(Job::Append(file.layout.clone(), chunk));
         }
+
         if completes {
             let old = part.bookmark.take();
             if let Some(file) = part.file.take() {
@@ -297,10 +307,12 @@ impl Sink {
                 part.bookmark = Some((first, path.clone()));
                 jobs.push(Job::Bookmark(path));
             }
+
             jobs.extend(old.map(|it| Job::Remove(it.1)));
             part.saved = part.cursor.next;
             part.moved = None;
         }
+
         self.lanes.send(partition, jobs, room);
         Ok(())
     }

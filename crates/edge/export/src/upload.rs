@@ -61,6 +61,7 @@ impl Upload {
             // An earlier run has not recorded the start of all partitions.
             return self.ask(dir, async move |bucket, _| bucket.delete(&names).await);
         }
+
         // The store is not trusted with our paths.
         for path in names
             .iter()

@@ -81,6 +81,7 @@ impl Gateway {
         self.administer::<ConsumedLetters>();
         self.administer::<Accounts>();
         self.administer::<BackupRequest>();
+
         let link = Arc::downgrade(&self.router.link);
         let gateway = Arc::downgrade(self);
         self.count_letters_of_queues();

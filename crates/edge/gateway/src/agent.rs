@@ -81,6 +81,7 @@ impl Agent {
             self.gateway.guard().allows(&self.caller, action, resource),
             format_args!("{user} lacks the permission '{name}' on {resource}."),
         )?;
+
         match (action, resource.kind) {
             (Action::Read, ResourceKind::Topic) => activity::note_topic(resource.name),
             (Action::Write, ResourceKind::Topic) => activity::note_write(resource.name),

@@ -78,6 +78,7 @@ impl Filter {
         if *kind == SQL {
             return parse::sql(expression, false);
         }
+
         let tags = expression.split("||").map(str::trim).filter(|tag| !tag.is_empty());
         // Such a filter would skip every message for good.
         let can_match = tags.clone().next().is_some() && !tags.clone().any(|tag| tag.contains('|'));

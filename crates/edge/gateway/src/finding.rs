@@ -138,6 +138,7 @@ impl Term {
                     || derived().is_some_and(|derived| derived == id)
             }
         };
+
         match self {
             Term::Key(key) => has_key(key),
             Term::Id(id) => has_id(id.as_str()),

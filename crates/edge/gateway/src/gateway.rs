@@ -42,10 +42,12 @@ impl Gateway {
         let here = Arc::new(Leader::new(node.clone(), replicas, drivers));
         let link = Arc::new(Link::new(here.clone()));
         here.serve(&link.services);
+
         let router = Arc::new(Router { here, link });
         let remote = Arc::new(Remote::new(router.clone(), broker.guard().clone()));
         // A tenure ends only if somebody looks at each version of the metadata.
         remote.when_given_up(|| {});
+
         let peers = Arc::new(Peers::new(node.clone(), pipes));
         let surveyor = Arc::new(Surveyor::new(broker.clone(), peers.clone(), remote.clone()));
         Arc::new(Gateway {

@@ -106,11 +106,13 @@ impl Link {
         if node == self.node.id {
             return self.services.perform(request.duplicate()).await;
         }
+
         let knows = |level| level == Level::FIRST || self.node.image().knows(level);
         Kind::Unavailable.unless(
             knows(request.level()),
             "this works once all nodes of the cluster are upgraded",
         )?;
+
         let (sender, outcome) = oneshot::channel();
         let asking = Asking(self, (node, self.next.fetch_add(1, Ordering::Relaxed)));
         self.asked.lock().insert(asking.1, sender);
@@ -164,6 +166,7 @@ impl Link {
         if let Some((_, read)) = readers.iter_mut().find(|it| it.0 == kind) {
             return read(key.0, value);
         }
+
         let (outcome, rest): (Outcome, _) = match kind {
             REQUEST | UNADMITTED => {
                 let (request, rest) = self.services.take_request(value)?;
@@ -255,6 +258,7 @@ impl Link {
         if !self.node.image().knows(Level::FRAMES) {
             return content(&mut frame).map(|()| frame);
         }
+
         frame.extend([SIZED, 0, 0, 0, 0]);
         let start = frame.len();
         content(&mut frame)?;
@@ -281,6 +285,7 @@ impl Link {
                 relay: self.leader.replicas.budget.new_relay(),
             }
         });
+
         let room =
             outbox.room.clone().try_acquire_many_owned(bytes.len().try_into().unwrap_or(u32::MAX));
         let free = outbox.room.available_permits();
@@ -326,6 +331,7 @@ async fn carry(link: Weak<Link>, node: NodeId, mut frames: mpsc::UnboundedReceiv
         };
         let Some(link) = link.upgrade() else { return };
         let known = connection.take();
+
         if let Some((first, _)) = first {
             let mut mail = [RELAYED, &first].concat();
             while mail.len() < MAIL_BYTES
@@ -335,6 +341,7 @@ async fn carry(link: Weak<Link>, node: NodeId, mut frames: mpsc::UnboundedReceiv
             }
             connection = Box::pin(link.deliver(node, known, mail)).await;
         }
+
         if connection.is_none() {
             // A failed task must not arrive after its repetition, or an ordered message would come again late.
             let mut asked = link.asked.lock();

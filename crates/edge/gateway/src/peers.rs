@@ -83,6 +83,7 @@ impl Peers {
                 Connection::connect(&self.node.env, &self.address(node)?, &self.options).await?
             }
         };
+
         // Nodes do not advertise Envelope.
         let version = if R::KEY == ApiKey::Envelope { 0 } else { connection.version::<R>()? };
         let response = connection.send_version(request, version, NODE_WAIT).await?;
@@ -159,6 +160,7 @@ impl Peers {
                 ListOffsetsPartition { partition_index, current_leader_epoch: -1, timestamp };
             by_leader.entry(self.leader(topic.id, partition_index)?).or_default().push(wanted);
         }
+
         let mut found = Offsets::new();
         for (leader, partitions) in by_leader {
             let request = ListOffsetsRequest {
@@ -174,6 +176,7 @@ impl Peers {
                 found.insert(answer.partition_index, answer.offset);
             }
         }
+
         if partitions.iter().all(|it| found.contains_key(it)) {
             Ok(found)
         } else {

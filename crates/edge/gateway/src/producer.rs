@@ -136,6 +136,7 @@ impl Producer {
                 .is_ok_and(|it| it.header.record_count == 1 && it.header.codec() == Codec::None);
         let lane = self.lane(topic, partition);
         let tenure = self.router.here.tenures.current();
+
         if !is_small
             && self.router.now() < patience.until
             && let Some(mut taken) = lane.take_if_idle()
@@ -143,6 +144,7 @@ impl Producer {
             let callers = Callers { patience, tenure, is_sure, group: &[] };
             return Box::pin(lane.send(&mut taken.slot, batch, is_delayed, callers)).await;
         }
+
         let (outcome, done) = oneshot::channel();
         {
             let mut state = lane.state.lock();
@@ -151,6 +153,7 @@ impl Producer {
                 state.sweep_at = self.router.now() + HELD_AFTER;
                 state.waiting.retain(|it| !it.outcome.is_closed());
             }
+
             state.waiting.push_back(Waiting {
                 batch,
                 is_delayed,
@@ -162,9 +165,11 @@ impl Producer {
             });
             lane.wake(&mut state);
         }
+
         if patience.is_endless() {
             return done.await.map_err(unavailable)?;
         }
+
         let done =
             env::clock::timeout(patience.until.saturating_sub(self.router.now()), done).await;
         done.ok_or_else(|| {
@@ -182,6 +187,7 @@ impl Producer {
             let image = self.router.here.node.image();
             lanes.retain(|(id, _), _| image.topic_by_id(*id).is_some());
         }
+
         let router = self.router.clone();
         let place = (topic.name.clone(), partition);
         let lane = Arc::new(Lane {
@@ -264,9 +270,11 @@ impl Lane {
                     !it.stays_alone && !next.stays_alone && terms(it) == terms(next)
                 })
         };
+
         while let Some(next) = state.waiting.pop_front_if(|next| fits(&group, next)) {
             group.extend((!next.outcome.is_closed()).then_some(next));
         }
+
         state.is_collected = false;
         self.wake(&mut state);
         group
@@ -296,6 +304,7 @@ impl Lane {
         if !node.image().is_upgraded() {
             return self.store(&Request::Append { place, batch, is_delayed }, callers).await;
         }
+
         let count =
             Batch::parse(&batch).map_err(|it| Kind::Invalid.because(it))?.header.record_count;
         loop {
@@ -308,6 +317,7 @@ impl Lane {
             let batch = batch.map_err(|it| Kind::Invalid.because(it))?;
             let task =
                 Request::Store { place: place.clone(), topic: self.topic, batch, is_delayed };
+
             // After a failure, or if the caller leaves, the batch may be stored or not. A new epoch begins at 0 in both cases.
             *slot = epoch.0.checked_add(1).map(|next| (id, ProducerEpoch(next), 0));
             let outcome = self.store(&task, callers).await;

@@ -164,6 +164,7 @@ impl Router {
             if !is_unavailable || self.now() + pause >= patience.retries_until {
                 return outcome;
             }
+
             sleep(pause).await;
             task = again;
             pause = RETRY_MAX.min(2 * pause);
@@ -196,6 +197,7 @@ impl Router {
             let exists = self.here.node.image().topic_by_id(topic).is_some();
             Kind::NoTopic.unless(exists, "The topic was deleted.")?;
         }
+
         let leader = self.leader(place)?;
         let mut asking = pin!(self.link.at_node(leader, task));
         loop {

@@ -114,6 +114,7 @@ impl Surveyor {
         if is_usable && age < age_max {
             return last;
         }
+
         self.wanted.notify_one();
         let wait = if is_usable { SHORT_WAIT } else { 4 * REPORT_WAIT };
         let mut newer = self.last.subscribe();
@@ -138,6 +139,7 @@ async fn run(surveyor: Arc<Surveyor>) {
         if image.version() != seen.version() {
             surveyor.history.lock().compare(&seen, &image, clock.wall_ms());
         }
+
         seen = image;
         let last = surveyor.last.borrow().clone();
         let age = now.saturating_sub(last.taken);
@@ -174,6 +176,7 @@ async fn renew(
     let joining = env::blocking(move || Survey::join(&broker, now, reports, &last));
     let Ok(mut survey) = joining.await else { return };
     timeout(REPORT_WAIT, Box::pin(read_ledger(surveyor, &survey, ledger))).await;
+
     let none = Tally::default();
     let tally = ledger.as_ref().map_or(&none, |it| &it.1);
     let queues = match surveyor.letter_queues.get() {
@@ -189,6 +192,7 @@ async fn renew(
         let done = own.map(|(_, it)| it.start.max(held.start)..it.end.min(held.end));
         open(held.clone()) - done.filter(|it| !it.is_empty()).map(open).sum::<i64>()
     });
+
     let surveyor = surveyor.clone();
     let recording = env::blocking(move || {
         surveyor.history.lock().record(&survey);

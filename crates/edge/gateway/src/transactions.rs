@@ -92,6 +92,7 @@ impl Transactor {
             // Another call may be creating it.
             let _ = here.replicas.auto_create(TRANSACTION_STATE_TOPIC).await;
         }
+
         let until = self.router.now() + COMMIT_TIMEOUT;
         loop {
             if let Some(shard) = here.drivers.transactions.partition_of_gateway(producer) {

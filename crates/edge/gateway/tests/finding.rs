@@ -52,6 +52,7 @@ impl Bench {
         let endpoint = Endpoint { name, host, port: 1, security: Security::Plaintext };
         let starting = Broker::open(sim.env(), config, vec![endpoint]).await.unwrap();
         let broker = starting.finish().await.unwrap();
+
         // A search asks no Kafka front end.
         let pipes = client::Pipes(Arc::new(|| env::net::Stream::Simulated(tokio::io::duplex(1).0)));
         let gateway = Gateway::start(broker.clone(), pipes);
@@ -63,6 +64,7 @@ impl Bench {
             ("segment.bytes", (4 << 20).to_string()),
             ("durability", "relaxed".to_owned()),
         ];
+
         let configs = configs.map(|(name, value)| (name.to_owned(), value)).into();
         let new = CreateTopic { name: "t".into(), partitions: Some(2), configs, ..<_>::default() };
         let topic = agent.create_topic(new).await.unwrap();
@@ -156,6 +158,7 @@ async fn only_what_a_committed_reader_sees_is_found() {
         append(&partition, &batch.build().unwrap(), Acks::Leader, admission).unwrap();
         bench.index().await;
         assert_eq!(bench.all(key("a")).await, visible, "the transaction is open");
+
         let marker = Marker { producer_id, epoch, committed, coordinator_epoch: 0, version: 1 };
         partition.append_marker(&marker).unwrap();
         bench.index().await;
@@ -171,9 +174,11 @@ async fn an_answer_that_is_cut_short_says_so() {
     for time in 0..12 {
         bench.put(0, &one(time, "a", 1_000_000, &[])).await;
     }
+
     let large = bench.find(&Sought::ever(key("a"), 100)).await;
     assert_eq!(places(&large), Vec::from_iter((7..12).rev().map(|offset| (0, offset))));
     assert!(!large.is_complete);
+
     let absent = Sought::ever(key("b"), 1);
     assert!(bench.find(&absent).await.is_complete);
     assert!(!bench.agent.find(&bench.topic, &absent, Duration::ZERO).await.unwrap().is_complete);
@@ -197,12 +202,14 @@ async fn the_pages_of_any_stretch_have_each_match_once() {
                 batch.push(Timestamp(1), Some(key.as_bytes()), Some(&vec![0; size]), &[]);
                 keys.push(key);
             }
+
             bench.put(0, &batch).await;
             if round == 60 {
                 bench.index().await;
                 keys.push("filler".to_owned());
             }
         }
+
         for case in 0..24 {
             let (wanted, count) = if case < 4 { (20, 700) } else { (below(20), 1 + below(9)) };
             let wanted = wanted.to_string();
@@ -214,6 +221,7 @@ async fn the_pages_of_any_stretch_have_each_match_once() {
             if is_backward {
                 expected.reverse();
             }
+
             let sought = Sought::ever(key(&wanted), count);
             let mut rest =
                 vec![Stretch { partition: 0, offsets, is_backward, is_uncommitted: false }];

@@ -44,6 +44,7 @@ pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Backlog>> {
     let text = wanted.q.to_lowercase();
     let is_known = wanted.kind.as_deref().is_none_or(|it| KINDS.contains(&it));
     Kind::Invalid.unless(is_known, format_args!("The kinds are {}.", KINDS.join(", ")))?;
+
     let (answers, survey) =
         tokio::join!(ask_all(agent, &Ask::Readers), agent.gateway().surveyor().survey());
     let parts = answers
@@ -56,6 +57,7 @@ pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Backlog>> {
             && (text.is_empty() || it.reader.to_lowercase().contains(&text))
             && need.is_met(agent, &it.reader, it.topic.as_deref())
     });
+
     let open_letters = |topic: &String| {
         let topic = survey
             .image
@@ -63,6 +65,7 @@ pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Backlog>> {
             .filter(|_| agent.may(Action::Describe, Resource::topic(topic)))?;
         survey.topic(topic.id).open_letters
     };
+
     let mut all = Vec::from_iter(joined(shown.collect()).into_iter().map(|it| {
         Backlog {
             dead_letters: it

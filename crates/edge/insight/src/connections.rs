@@ -76,6 +76,7 @@ pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<OpenConnectio
     if !sees_all && principal.get_or_insert_with(|| own.to_owned()) != own {
         agent.require(Action::Describe, Resource::CLUSTER)?;
     }
+
     let protocol = wanted.protocol.map(|it| it.to_lowercase());
     let text = wanted.q.to_lowercase();
     let selection = Selection {
@@ -85,6 +86,7 @@ pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<OpenConnectio
         is_by_rate: wanted.busiest,
         count: page.end,
     };
+
     let answers = ask_all(agent, &Ask::Connections(selection)).await;
     let mut all = Vec::new();
     let mut total = 0;
@@ -94,6 +96,7 @@ pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<OpenConnectio
             total += count;
         }
     }
+
     // A protocol of a program that embeds the broker has a name of its own.
     let is_known = total > 0 || protocol.is_none_or(|it| PROTOCOLS.contains(&&*it));
     Kind::Invalid.unless(is_known, format_args!("The protocols are {}.", PROTOCOLS.join(", ")))?;
@@ -137,6 +140,7 @@ pub async fn close(agent: &Agent, id: &str) -> Result<()> {
     let (node, number) =
         parts.ok_or_else(|| Kind::Invalid.because("The id of a connection looks like 1-4711."))?;
     agent.gateway().image().broker(node).ok_or_else(|| no_such("connection", id))?;
+
     let router = &agent.gateway().remote().router;
     let ask = Ask::Close(number);
     let told = timeout(NODE_WAIT, router.at_node(node, &ask)).await;

@@ -34,6 +34,7 @@ pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Dropped>> {
         let named = all.iter_mut().filter(|it| it.topic.is_none() && it.reason != "limit");
         named.for_each(|it| it.detail.clear());
     }
+
     all.retain(|it| {
         let texts = [&it.protocol, &it.topic, &it.user, &it.client].into_iter().flatten();
         texts.chain([&it.reason, &it.detail]).any(|it| it.to_lowercase().contains(&text))

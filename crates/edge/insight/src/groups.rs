@@ -91,6 +91,7 @@ impl Inspect for Groups {
                         .collect(),
                 )
                 .await;
+
             let counting =
                 Vec::from_iter(queues.into_iter().map(|it| count_queues(here, &image, it)));
             let mut readers: Vec<_> = stream::iter(counting).buffered(AT_ONCE).collect().await;
@@ -212,6 +213,7 @@ fn reader(node: &Node, group: &Group, topic: Option<&str>) -> Reader {
         topic,
         Need::Group,
     );
+
     reader.backlog.consumers = Some(group.members);
     reader.backlog.warning = warning(group).map(str::to_owned);
     let own =
@@ -238,6 +240,7 @@ async fn count_queues(
     backlog.in_flight = is_whole.then(|| counts.values().map(|it| it.held).sum());
     backlog.delayed = counts.values().map(|it| it.delayed).sum();
     backlog.estimated = counts.values().any(|it| it.is_estimate);
+
     let is_open = |number| {
         counts.get(&(topic.clone(), number)).is_some_and(|it| it.ready + it.retrying + it.held > 0)
     };
@@ -256,6 +259,7 @@ async fn standing(
         .filters
         .iter()
         .filter(|it| it.0 == *topic && !matches!(it.1.trim(), "" | "*"));
+
     for (_, text) in filters.take(FILTERS_MAX) {
         let separator = if standing.detail.is_empty() { "" } else { "; " };
         standing.detail = format!(
@@ -280,6 +284,7 @@ async fn standing_by_progress(
             ..standing
         };
     }
+
     let committed = at.iter().find(|it| it.partition == spot.partition.number).map(|it| it.offset);
     match (committed, spot.offset) {
         (_, None) => Standing::new(reader, State::Waiting, ""),

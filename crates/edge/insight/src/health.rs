@@ -396,6 +396,7 @@ fn nodes(agent: &Agent, survey: &Survey, findings: &mut Findings) {
                 .add(NODE_SILENT, format!("Node {} has not reported all its figures.", node.id));
         }
     }
+
     if image.brokers().count() == 2 {
         findings.add(TWO_NODES, "A cluster of two nodes can stop when one fails.".to_owned());
     }
@@ -442,6 +443,7 @@ fn groups(agent: &Agent, survey: &Survey, findings: &mut Findings) {
         {
             continue;
         }
+
         let known = findings.0.len();
         if let Some(topic) = overtaken_in(group, survey) {
             findings.add(
@@ -456,6 +458,7 @@ fn groups(agent: &Agent, survey: &Survey, findings: &mut Findings) {
                 format!("The group '{name}' has a lag of {lag}, which keeps growing."),
             );
         }
+
         // Clients choose the name, and people paste the command into a shell.
         let is_plain = name.starts_with(char::is_alphanumeric)
             && name.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it));
@@ -507,12 +510,14 @@ fn security(agent: &Agent, survey: &Survey, findings: &mut Findings) {
             format!("Anyone who reaches {listener} can read and delete everything."),
         );
     }
+
     if guard.policy().is_secured() && !agent.gateway().config().security.has_login() {
         findings.add(
             UNPROTECTED,
             "This cluster was secured, and this node runs without logins.".to_owned(),
         );
     }
+
     for certificate in guard.certificates() {
         let when = match (certificate.expires_ms - survey.time_ms).div_euclid(DAY_MS) {
             ..0 => "has expired".to_owned(),

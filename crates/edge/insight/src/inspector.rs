@@ -168,6 +168,7 @@ impl Inspector {
                 by_leader.entry(leader).or_default().push(place);
             }
         }
+
         let asking = by_leader.into_iter().map(|(leader, places)| async move {
             let ask = Ask::Heads(places.clone());
             match timeout(LEADER_WAIT, self.remote.router.at_node(leader, &ask)).await {
@@ -185,6 +186,7 @@ impl Inspector {
         let Some(offset) = spot.offset else {
             return Standing::in_queue(reader, Some((broker::queues::Standing::Ready, 0)));
         };
+
         let ask = Ask::InQueue(name.to_owned(), spot.partition, offset);
         let asking = async { self.remote.router.at_node(leader?, &ask).await.ok() };
         let told = timeout(LEADER_WAIT, asking).await.flatten();
@@ -228,6 +230,7 @@ impl Inspector {
             has_gaps: false,
             is_held_up: false,
         };
+
         if (partition.last_stable()..end).contains(&from) {
             let window = self
                 .remote
@@ -240,6 +243,7 @@ impl Inspector {
                 .is_some_and(|it| self.remote.now_ms().saturating_sub(it) >= TRANSACTION_AGE_MS);
             return Some(Head { timestamp, has_gaps: true, is_held_up, ..head });
         }
+
         let first =
             if from < end { Some(self.first(id, &partition, from..end).await?) } else { None };
         match first {
@@ -247,6 +251,7 @@ impl Inspector {
             Some(First::NoneBefore(offset)) if offset >= end => head.offsets = 0,
             _ => {}
         }
+
         head.has_gaps = head.offsets > 0
             && (partition.config().cleanup.compact
                 || partition.delays_delivery()
@@ -271,6 +276,7 @@ impl Inspector {
         if known.is_some() {
             return known;
         }
+
         let reading =
             self.remote.replicas.read_entries(partition, offsets.start, Isolation::Committed);
         let window = reading.await.ok()?;
@@ -282,6 +288,7 @@ impl Inspector {
         if times.len() >= TIMES_MAX {
             *times = HashMap::new();
         }
+
         times.insert(place, first);
         Some(first)
     }

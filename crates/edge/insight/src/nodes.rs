@@ -199,6 +199,7 @@ pub(crate) async fn ask_all_within(agent: &Agent, ask: &Ask, time: Duration) -> 
         };
         (node.id, timeout(time, asking).await.flatten())
     });
+
     let mut answers = Answers { told: Vec::new(), missing: Vec::new() };
     for (node, told) in join_all(Vec::from_iter(asking)).await {
         match told {

@@ -46,6 +46,7 @@ pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Unsettled>> {
     for topic in shown.iter().filter_map(|it| it.reader.backlog.topic.as_deref()) {
         agent.require(Action::Read, Resource::topic(topic))?;
     }
+
     let here = agent.gateway().part::<Inspector>();
     let mut found = Vec::new();
     let mut total = 0;
@@ -55,6 +56,7 @@ pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Unsettled>> {
     let scanning = shown
         .into_iter()
         .map(|it| async move { here.scan(it, count, until.checked_sub(router.now())?).await });
+
     let mut scanning = stream::iter(Vec::from_iter(scanning)).buffer_unordered(AT_ONCE);
     while let Some(scanned) = scanning.next().await {
         let scanned = scanned.ok_or_else(|| gateway::unavailable("A leader does not answer."))?;

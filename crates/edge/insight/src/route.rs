@@ -23,6 +23,7 @@ pub async fn explain(agent: &Agent, mut question: Question) -> Result<Listing<St
     };
     let Routed { mut steps, mut topics } = routed.ok_or_else(unknown)??;
     topics.retain(|it| agent.may(Action::Describe, Resource::topic(&it.0)));
+
     let is_for_queue = matches!(&*question.protocol, "amqp" | "stomp");
     let asking = Vec::from_iter(
         topics.into_iter().take(STANDINGS_MAX).map(|it| readers(agent, it, is_for_queue)),
@@ -41,6 +42,7 @@ pub async fn explain(agent: &Agent, mut question: Question) -> Result<Listing<St
         }
         missing.extend(silent);
     }
+
     missing.sort_unstable();
     missing.dedup();
     Ok(Listing::of(agent, steps, 0..usize::MAX, missing))
@@ -57,6 +59,7 @@ async fn readers(
             Vec::new(),
         );
     };
+
     let number = key.as_ref().map(|it| client::partition_for_key(it, topic.partitions.len()));
     let mut stored =
         match number.map(|number| (number, topic.partition(number).and_then(|it| it.leader))) {
@@ -71,6 +74,7 @@ async fn readers(
             ),
             None => Step::new("topic", &name, true, "any partition"),
         };
+
     let spot = Spot {
         topic: name,
         partition: PartitionId::of(&topic, number.unwrap_or(0)),
@@ -78,6 +82,7 @@ async fn readers(
         key,
         has_qos_0: false,
     };
+
     let (mut all, missing) = standings(agent, spot).await;
     let is_full = |it: &Standing| it.state == State::Skipped && it.reader.backlog.kind == "queue";
     if let Some(at) = all.iter().position(is_full) {
@@ -90,6 +95,7 @@ async fn readers(
             all[at].detail = String::new();
         }
     }
+
     let steps = all.into_iter().map(|Standing { reader, state, detail, .. }| {
         let why = match (&*detail, reader.backlog.consumers) {
             ("", Some(0)) => "it reads the topic, and has no consumer now",

@@ -22,6 +22,7 @@ pub(crate) async fn scan(here: &Inspector, pending: &Pending, count: usize) -> R
     let excerpt = excerpt(here, pending).await?;
     let mut from = excerpt.start().max(partition.log_start());
     let end = partition.last_stable();
+
     let mut scanned = Scanned::default();
     let mut bytes = 0;
     while from < end && bytes < SCAN_BYTES_MAX && (count == 0 || scanned.first.len() < count) {
@@ -36,6 +37,7 @@ pub(crate) async fn scan(here: &Inspector, pending: &Pending, count: usize) -> R
             let held = matches!(standing, Standing::Held(_));
             *(if held { &mut scanned.held } else { &mut scanned.waiting }) += 1;
             scanned.oldest.get_or_insert(entry.timestamp.0);
+
             if scanned.first.len() < count {
                 let text = |it: &[u8]| {
                     String::from_utf8_lossy(&it[..it.len().min(PEEKED_BYTES_MAX)]).into_owned()
@@ -53,6 +55,7 @@ pub(crate) async fn scan(here: &Inspector, pending: &Pending, count: usize) -> R
                 });
             }
         }
+
         // What is done between two runs need not be read.
         let next = window.offsets.end.max(from.next());
         let run = excerpt.open.get(excerpt.open.partition_point(|it| it.0.end <= next));
@@ -60,6 +63,7 @@ pub(crate) async fn scan(here: &Inspector, pending: &Pending, count: usize) -> R
         bytes += window.bytes.max(WINDOW_BYTES_MIN);
         tokio::task::consume_budget().await;
     }
+
     scanned.waiting += (end - from).max(0);
     scanned.is_estimate = from < end || excerpt.open.len() == RUNS_MAX;
     Ok(scanned)

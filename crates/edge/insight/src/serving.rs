@@ -77,20 +77,24 @@ async fn connections(here: &Inspector, selection: &Selection) -> Told {
     all.retain(|it| selection.matches(here.remote.node().id, it));
     let total = all.len();
     all.truncate(if selection.is_by_rate { total } else { selection.count });
+
     let began = here.remote.router.now();
     let mut measured = Vec::from_iter(all.iter().map(|it| (it, it.traffic())));
     if !all.is_empty() {
         sleep(RATE_TIME).await;
     }
+
     let ms =
         u64::try_from((here.remote.router.now() - began).as_millis()).unwrap_or(u64::MAX).max(1);
     for (connection, bytes) in &mut measured {
         let now = connection.traffic();
         *bytes = [0, 1].map(|it| now[it].saturating_sub(bytes[it]) * 1000 / ms);
     }
+
     if selection.is_by_rate {
         measured.sort_by_key(|(_, [received, sent])| Reverse(received + sent));
     }
+
     let rows = measured.into_iter().take(selection.count).map(|(it, rates)| {
         let Notes { user, client, host, reads, writes } = it.notes();
         let [reads, writes] = [reads, writes]
@@ -109,6 +113,7 @@ async fn connections(here: &Inspector, selection: &Selection) -> Told {
             writes,
         }
     });
+
     // A proxy's connection may have got another user meanwhile.
     let is_own = |it: &Open| selection.principal.is_none() || it.principal == selection.principal;
     Told::Connections(rows.filter(is_own).collect(), total)
@@ -122,6 +127,7 @@ impl Selection {
         if self.principal.is_none() && self.text.is_empty() {
             return true;
         }
+
         let Notes { user, client, .. } = connection.notes();
         self.principal.as_deref().is_none_or(|it| user.as_deref() == Some(it))
             && (client.is_some_and(|it| it.to_lowercase().contains(&self.text))

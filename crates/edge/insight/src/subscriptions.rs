@@ -100,6 +100,7 @@ pub async fn open(
     let key = (agent.caller().principal().to_owned(), token.clone());
     let logout = agent.logout();
     all.open.lock().insert(key.clone(), requests);
+
     let connections = gateway.connections().clone();
     let number = activity::current_number();
     let disconnected = async move {
@@ -114,6 +115,7 @@ pub async fn open(
             () = disconnected => None,
         };
         all.open.lock().remove(&key);
+
         let closed = subscriber.close().await;
         drop((subscriber, portion));
         if let Some(reply) = last {
@@ -136,6 +138,7 @@ async fn serve(
         if !matches!(next, Next::Abandon) {
             subscriber.settle();
         }
+
         let Next::Take(most) = next else { return Some(reply) };
         let taking = subscriber.next(most.clamp(1, RECEIVED_MAX));
         let taken = timeout(RECEIVE_WAIT, taking).await.unwrap_or(Ok(Vec::new()));

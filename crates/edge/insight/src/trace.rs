@@ -86,6 +86,7 @@ pub async fn follow(agent: &Agent, wanted: Wanted) -> Result<Trace> {
     Kind::Unavailable
         .unless(is_upgraded, "This works once all nodes of the cluster are upgraded.")?;
     Kind::Invalid.unless(!wanted.id.is_empty(), "The id is empty.")?;
+
     let (found, complete) = search(agent, &wanted).await?;
     let asking = found.iter().map(|(topic, it)| {
         let partition = PartitionId::of(topic, it.partition);
@@ -97,6 +98,7 @@ pub async fn follow(agent: &Agent, wanted: Wanted) -> Result<Trace> {
             Spot { topic: topic.name.clone(), partition, offset: Some(it.offset), key, has_qos_0 },
         )
     });
+
     let answers: Vec<_> = stream::iter(Vec::from_iter(asking)).buffered(AT_ONCE).collect().await;
     let done = answers.iter().flat_map(|it| &it.0).filter(|it| it.state == State::Done);
     let letter_topics = BTreeSet::from_iter(done.flat_map(|it| &it.reader.letter_topics));
@@ -107,6 +109,7 @@ pub async fn follow(agent: &Agent, wanted: Wanted) -> Result<Trace> {
     let (drops, silent) = drops::of_visible_topics(agent).await;
     let missing = answers.iter().flat_map(|it| &it.1).copied().chain(silent);
     let missing_nodes = BTreeSet::from_iter(missing).into_iter().collect();
+
     let mut items = Vec::new();
     for ((topic, stored), (standings, _)) in found.iter().zip(answers) {
         let place = Event {
@@ -116,6 +119,7 @@ pub async fn follow(agent: &Agent, wanted: Wanted) -> Result<Trace> {
             time: Some(stored.timestamp),
             ..Event::default()
         };
+
         let origin = letter_in(&topic.name, stored)
             .filter(|it| agent.may(Action::Describe, Resource::topic(&it.source.0)));
         let detail = match origin {
@@ -154,6 +158,7 @@ async fn search(agent: &Agent, wanted: &Wanted) -> Result<(Vec<(Arc<TopicImage>,
             gateway.image().topics().filter(is_searched).cloned().collect()
         }
     };
+
     let router = &gateway.remote().router;
     let sought = &sought;
     let until = router.now() + SEARCH_TIME;
@@ -161,6 +166,7 @@ async fn search(agent: &Agent, wanted: &Wanted) -> Result<(Vec<(Arc<TopicImage>,
         let left = until.checked_sub(router.now())?;
         Some((agent.find(&topic, sought, left).await.ok()?, topic))
     });
+
     let mut searching = stream::iter(Vec::from_iter(searching)).buffer_unordered(AT_ONCE);
     let mut all = Vec::new();
     let mut is_complete = true;
@@ -172,6 +178,7 @@ async fn search(agent: &Agent, wanted: &Wanted) -> Result<(Vec<(Arc<TopicImage>,
         is_complete &= all.len() <= MATCHES_MAX;
         all.truncate(MATCHES_MAX);
     }
+
     all.reverse();
     Ok((all, is_complete))
 }
@@ -249,14 +256,17 @@ fn event(place: &Event, standing: Standing, letters: &[Letter], drops: &[Dropped
         State::Skipped => "skipped",
         State::Unknown => "unknown",
     };
+
     let is_idle = state == State::Waiting && backlog.consumers == Some(0);
     let texts = [&*detail, if is_idle { "no consumer is connected" } else { "" }];
     let detail = Vec::from_iter(texts.into_iter().filter(|it| !it.is_empty())).join("; ");
+
     // A topic has at most one queue, so the letters and drops without a group are its own.
     let is_own = |group: Option<&str>| {
         state == State::Done
             && group.map_or(need == Need::Topic, |it| need == Need::Group && it == backlog.reader)
     };
+
     // What is older than the record belongs to an earlier topic of this name.
     let is_later = |time: i64| Some(time) >= place.time;
     let letter = letters.iter().filter(|it| is_later(it.time)).find(|it| {

@@ -69,6 +69,7 @@ impl Backlog {
             self.0 = None;
             return false;
         };
+
         let stuck = self.0.get_or_insert_with(|| {
             let timer = Timer::at(Deadline::after(PERIOD));
             Box::new(Stuck {
@@ -79,6 +80,7 @@ impl Backlog {
                 lag: Default::default(),
             })
         });
+
         stuck.room.count(own);
         while stuck.timer.poll(context).is_ready() {
             let progress = sent.wrapping_sub(std::mem::replace(&mut stuck.sent, sent));
@@ -88,6 +90,7 @@ impl Backlog {
             } else {
                 Default::default()
             };
+
             let is_patient = may_be_busy && !budget.deliveries().is_full();
             if stuck.lag.1 >= if is_patient { BUSY_PATIENCE } else { PATIENCE }
                 && budget.deliveries().is_short()
@@ -96,6 +99,7 @@ impl Backlog {
                 self.0 = None;
                 return true;
             }
+
             stuck.silence = if progress == 0 { stuck.silence + PERIOD } else { Duration::ZERO };
             stuck.timer.set(Deadline::after(PERIOD));
         }

@@ -22,6 +22,7 @@ pub async fn bind(env: &Env, address: &str, may_move: bool) -> io::Result<(Liste
     {
         bound = env.net.listen(SocketAddr::new(address.ip(), port)).await;
     }
+
     let socket = bound?;
     socket.local_address().map(|address| (socket, address))
 }

@@ -133,6 +133,7 @@ impl Counts {
         let reached = [(open.total, total), (here, of_address)]
             .into_iter()
             .find(|(count, it)| *count >= it.0);
+
         if let Some((_, (_, limit))) = reached {
             broker::refusals::count(self.protocol, limit);
             open.refused += 1;
@@ -143,6 +144,7 @@ impl Counts {
             }
             return None;
         }
+
         open.by_address.insert(address, here + 1);
         open.total += 1;
         self.gauge.inspect(|it| _ = it.fetch_add(1, Relaxed));

@@ -391,6 +391,7 @@ impl Duplex {
             timeout(LINGER_TIME, poll_fn(|context| output.poll_send(context, &mut stream, 0)))
                 .await;
         }
+
         // The goodbye of a layer would flush messages that have gone back to their queue.
         let stream = if is_marked && output.handed < output.sent {
             stream.into_socket()
@@ -398,6 +399,7 @@ impl Duplex {
             Some(stream)
         };
         drop(output);
+
         // A closed socket would answer the client's next frame with a reset, which destroys the messages that it has not read.
         if let Some(mut stream) = stream {
             timeout(READING_TIME, until_peer_closes(&mut stream)).await;
@@ -419,6 +421,7 @@ impl Duplex {
         self.read(context, budget, protocol)?;
         let was_paused = !self.may_read();
         protocol.work(context)?;
+
         let may_read = self.outlet.0.queued.load(Relaxed) < QUEUED_BYTES_MAX;
         let (incomplete, _) = protocol.incomplete(&self.input);
         self.input.settle(incomplete + self.outlet.0.queued.load(Relaxed), may_read);
@@ -427,12 +430,14 @@ impl Duplex {
         if std::mem::replace(&mut self.is_blocked, is_blocked) != is_blocked {
             protocol.set_blocked(is_blocked);
         }
+
         let is_arriving = !is_paused && incomplete + self.input.bytes().len() > UNCOUNTED_BYTES;
         if is_due(&mut self.arrival, is_arriving, MESSAGE_TIME, context)
             || self.is_silent(context, is_paused)
         {
             return Err(None);
         }
+
         let unsent = self.send(context);
         if self.backlog.look(context, (budget, P::NAME), unsent, P::HAS_BUSY_CLIENTS)
             || self.backlog.silence() >= P::UNREAD_TIME_MAX
@@ -440,6 +445,7 @@ impl Duplex {
             self.outlet.cut();
             return Err(None);
         }
+
         if was_paused && self.may_read() {
             context.waker().wake_by_ref();
         }
@@ -456,6 +462,7 @@ impl Duplex {
             if !self.may_read() {
                 return Ok(());
             }
+
             let before = self.outlet.0.queued.load(Relaxed);
             while protocol.take(&mut self.input)? {}
             let queued = self.outlet.0.queued.load(Relaxed);
@@ -464,6 +471,7 @@ impl Duplex {
             if self.input.poll_room(context, budget, queued + incomplete, missing).is_pending() {
                 return Ok(());
             }
+
             match self.input.poll_fill(context, &mut self.stream) {
                 Poll::Ready(Ok(())) => {
                     self.beats.iter_mut().for_each(|it| it.heard.1 = Duration::ZERO);
@@ -497,17 +505,20 @@ impl Duplex {
         if state.output.len() > 0 {
             self.beats.iter_mut().for_each(|it| it.sent.1 = Duration::ZERO);
         }
+
         let before = state.output.handed;
         if state.is_cut
             || matches!(state.output.poll_send(context, &mut self.stream, 0), Poll::Ready(Err(_)))
         {
             state.cut();
         }
+
         let Output { sent, handed, .. } = state.output;
         if handed != before {
             state.watching.drain(..).for_each(Waker::wake);
             self.stall = None;
         }
+
         let is_owed = state.is_closed && state.marked.as_ref().is_some_and(|it| handed < it.0);
         if is_due(&mut self.stall, is_owed && !state.is_cut, LINGER_TIME, context) {
             state.cut();
@@ -515,6 +526,7 @@ impl Duplex {
         if !state.is_closed && state.output.len() < DELIVERY_BYTES_MAX / 2 {
             std::mem::take(&mut state.waiting).into_iter().for_each(Waker::wake);
         }
+
         state
             .output
             .unsent()

@@ -84,10 +84,12 @@ impl Input {
             self.grant = None;
             return Poll::Ready(());
         }
+
         let whole = requests + rest;
         let grant =
             self.grant.get_or_insert_with(|| Box::new(budget.grant_for(self.payer.clone())));
         ready!(grant.poll_hold(context, held, whole));
+
         // It needs less than it has queued for.
         self.grant.take_if(|it| it.is_waiting());
         Poll::Ready(())

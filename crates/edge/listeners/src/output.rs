@@ -90,6 +90,7 @@ impl Output {
         if payload.len() <= COPIED_BYTES_MAX {
             return self.tail.extend_from_slice(payload);
         }
+
         self.seal();
         self.part_bytes += payload.len();
         self.shared_bytes += payload.len();
@@ -139,6 +140,7 @@ impl Output {
             if self.parts.is_empty() && self.tail_after <= saved {
                 self.seal();
             }
+
             let mut slices = [IoSlice::new(&[]); PARTS_MAX];
             let mut count = 0;
             for (slice, part) in
@@ -152,9 +154,11 @@ impl Output {
                     break;
                 }
             }
+
             if count == 0 {
                 break;
             }
+
             let written = match &slices[..count] {
                 [only] => ready!(Pin::new(&mut *stream).poll_write(context, only))?,
                 several => ready!(Pin::new(&mut *stream).poll_write_vectored(context, several))?,
@@ -162,11 +166,13 @@ impl Output {
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
+
             self.advance(written);
             if unit.is_none() {
                 self.handed = self.sent;
             }
         }
+
         if self.len() == 0 {
             (self.parts, self.tail) = Default::default();
         }

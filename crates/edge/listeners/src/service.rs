@@ -72,6 +72,7 @@ impl Service {
                 drop(place);
             }
         };
+
         crate::backlog::Backlog::prepare(&listener);
         let table = self.table.clone();
         self.tasks.spawn_supervised(&self.supervisor, async move {

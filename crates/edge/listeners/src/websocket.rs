@@ -55,6 +55,7 @@ pub async fn accept(stream: Stream, start: Bytes, terms: Terms<'_>) -> io::Resul
         .max_write_buffer_size(4 * WRITE_BYTES_MAX)
         .max_frame_size(Some(terms.message_bytes_max))
         .max_message_size(Some(terms.message_bytes_max));
+
     let (reader, writer) = tokio::io::split(stream);
     let rewound = tokio::io::join(AsyncReadExt::chain(io::Cursor::new(start), reader), writer);
     let messages = tokio_tungstenite::accept_hdr_async_with_config(rewound, terms, Some(config));
@@ -75,6 +76,7 @@ impl Callback for Terms<'_> {
         };
         let headers = request.headers();
         let text = |name| headers.get(name).map(|it| it.to_str().unwrap_or_default());
+
         if let (Some(allowed), Some(origin)) = (self.origins, text(ORIGIN))
             && !is_welcome(origin, text(HOST).unwrap_or_default(), allowed)
         {
@@ -82,11 +84,13 @@ impl Callback for Terms<'_> {
                 "This broker has no login. Add the page's origin to http.allowed.origins.\n";
             return Err(refusal(StatusCode::FORBIDDEN, advice.to_owned()));
         }
+
         if self.subprotocols.is_empty()
             || (self.is_text && !headers.contains_key(SEC_WEBSOCKET_PROTOCOL))
         {
             return Ok(response);
         }
+
         let offers =
             headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|it| it.to_str().ok());
         let known = |offer: &str| self.subprotocols.iter().find(|it| **it == offer.trim());
@@ -94,6 +98,7 @@ impl Callback for Terms<'_> {
             let advice = format!("Ask for the subprotocol {}.\n", self.subprotocols.join(" or "));
             return Err(refusal(StatusCode::BAD_REQUEST, advice));
         };
+
         response.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(chosen));
         Ok(response)
     }
@@ -146,6 +151,7 @@ impl AsyncRead for Socket {
                 Some(_) => {}
             }
         }
+
         let count = self.unread.len().min(buffer.remaining());
         buffer.put_slice(&self.unread.split_to(count));
         Poll::Ready(Ok(()))

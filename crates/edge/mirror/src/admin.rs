@@ -114,6 +114,7 @@ impl Operator {
         ) {
             all.extend(self.mirrors.status(&image, name).await);
         }
+
         for status in &mut all {
             status.partitions.retain(|it| self.sees(&it.topic));
             if !self.agent.may(Action::DescribeConfigs, Resource::CLUSTER) {
@@ -137,6 +138,7 @@ impl Operator {
             if !matches!(change, MirrorChange::Create(..)) {
                 self.find(name)?;
             }
+
             let locks_subjects =
                 || self.find(name).is_ok_and(|it| it.choice.schemas && it.stage != Stage::Promoted);
             let had_locked = locks_subjects();
@@ -261,6 +263,7 @@ impl Operator {
                 !image.mirrored(name).any(|it| matches!(it.1.phase, Phase::Stopped(_))),
                 "Partitions have stopped; see 'walser mirror status'. Resume them, delete their topics here, or give --force.",
             )?;
+
             let without = |error: gateway::Error| {
                 unavailable(format_args!("{} Only --force works without it.", error.message))
             };
@@ -315,6 +318,7 @@ impl Operator {
                 true => choice.excluded.clone_from(&mirror.choice.excluded),
                 false => choice.excluded.retain(|it| mirror.choice.excluded.contains(it)),
             }
+
             choice.groups.extend_from_slice(&mirror.choice.groups);
             acls.extend(
                 mirror
@@ -344,6 +348,7 @@ impl Operator {
                 }),
             );
         }
+
         Kind::NotFound.unless(
             !topics.is_empty(),
             "The other cluster has no promoted mirror of this one. Run this at the former source.",
@@ -364,6 +369,7 @@ impl Operator {
             self.find(name).is_err(),
             format_args!("There is a mirror '{name}' already. If it is promoted, remove it with 'walser mirror delete'."),
         )?;
+
         let other = self.connect(&source).await?;
         let image = self.mirrors.node().image();
         let connection = other.cluster.any().await?;
@@ -371,9 +377,11 @@ impl Operator {
             connection.versions().feature(wire::WALSER).is_some(),
             "Run this at the former source, with a file that names the promoted cluster. Both have to be Walser.",
         )?;
+
         let request = MirrorRequest::Promoted(image.cluster_id().to_owned());
         let (choice, mut acls, mut reversals): (Choice, BTreeSet<Acl>, Vec<Reversal>) =
             admin::read(&connection.ask_node(request.encode(), SOURCE_WAIT).await?)?;
+
         // The rules that the other cluster has copied go here if they have gone there.
         acls.retain(|it| choice.acls && rules::is_copied(it));
         // A topic that is gone here is copied anew.
@@ -390,6 +398,7 @@ impl Operator {
                 }
             }));
         }
+
         if is_meant {
             let mirror = Mirror {
                 source,

@@ -73,6 +73,7 @@ pub(crate) async fn run(mirrors: Arc<Mirrors>, name: String) {
         tasks,
         paid_until: Default::default(),
     };
+
     let mut has_changed = true;
     loop {
         let image = it.mirrors.node().image();
@@ -80,6 +81,7 @@ pub(crate) async fn run(mirrors: Arc<Mirrors>, name: String) {
         if std::mem::take(&mut has_changed) {
             it.follow_leadership(&image);
         }
+
         let pause = it.dispatch(&image, mirror);
         tokio::select! {
             Some(done) = it.tasks.join_next() => {
@@ -113,6 +115,7 @@ impl Copying {
                 else {
                     continue;
                 };
+
                 let lane = match known.remove(&key) {
                     Some(lane) if lane.is_current() => lane,
                     earlier => Lane::new(self.mirrors.clone(), partition, earlier),
@@ -147,6 +150,7 @@ impl Copying {
                 }
             }
         }
+
         if matches!(mirror.stage, Stage::Paused | Stage::Opening | Stage::Promoted) {
             self.link = None;
             self.connects_at = self.connects_at.min(now + RETRY_PAUSE);
@@ -157,6 +161,7 @@ impl Copying {
             self.tasks
                 .spawn(async move { Done::Connected(Box::new(mirrors.connect(&source).await)) });
         }
+
         if !self.is_stepping && !steps.is_empty() {
             let wanted = steps
                 .into_iter()
@@ -167,6 +172,7 @@ impl Copying {
             self.is_stepping = true;
             self.tasks.spawn(async move { Done::Stepped(steps::take(&mirrors, wanted).await) });
         }
+
         // Lanes that keep failing slowly must not take every turn.
         unready.sort_unstable_by_key(|it| it.0);
         for (_, key, need) in unready.into_iter().take(ASKED_AT_ONCE.saturating_sub(self.preparing))
@@ -181,6 +187,7 @@ impl Copying {
                 Done::Prepared(Box::new(lane))
             });
         }
+
         for (node, keys) in fetches {
             let lanes = Vec::from_iter(keys.into_iter().filter_map(|it| self.lend(it)));
             let rate = mirror.choice.rate;
@@ -237,6 +244,7 @@ impl Copying {
                 lanes
             }
         };
+
         let has_changed = lanes.iter().any(|it| !it.is_current());
         for lane in lanes {
             lane.publish();

@@ -18,6 +18,7 @@ pub(crate) async fn run(mirrors: Arc<Mirrors>) {
             Vec::from_iter(image.mirrors().map(|(name, it)| (name.to_owned(), it.source.clone())));
         running.retain(|key, _| wanted.contains(key));
         mirrors.problems.lock().retain(|(name, _), _| image.mirror(name).is_some());
+
         for key in wanted {
             running.entry(key).or_insert_with_key(|(name, _)| {
                 let mut tasks = JoinSet::supervised(&mirrors.node().env.supervisor);
@@ -26,6 +27,7 @@ pub(crate) async fn run(mirrors: Arc<Mirrors>) {
                 tasks
             });
         }
+
         if applied.changed().await.is_err() {
             return;
         }

@@ -38,6 +38,7 @@ async fn repeat(mirrors: &Mirrors, name: &str, part: Part) {
         let began = Deadline::after(Duration::ZERO);
         let Some(mirror) = image.mirror(name) else { return };
         let is_controller = mirrors.node().quorum_status().leader == Some(mirrors.node().id);
+
         // A round with a source that hangs must not outlast a forced promotion.
         let changed = changed(mirrors, name, mirror, is_controller);
         let working = async {
@@ -59,11 +60,13 @@ async fn repeat(mirrors: &Mirrors, name: &str, part: Part) {
                     Vec::new()
                 }
             };
+
             // A person may have corrected the source's file.
             if !problems.is_empty() && reconnects_at.has_passed() {
                 source = None;
                 reconnects_at = Deadline::after(SLOW_ROUND_PAUSE);
             }
+
             // The quick part names all that a promotion waits for.
             let is_shown = part == Part::Quick || mirror.stage != Stage::Promoting;
             mirrors.note_problems(name, part, if is_shown { problems } else { Vec::new() });
@@ -76,6 +79,7 @@ async fn repeat(mirrors: &Mirrors, name: &str, part: Part) {
             })
             .await;
         };
+
         tokio::select! {
             () = working => {}
             () = changed => mirrors.note_problems(name, part, Vec::new()),
@@ -90,6 +94,7 @@ async fn changed(mirrors: &Mirrors, name: &str, known: &Mirror, was_controller: 
     let is_same = |it: &Mirror| {
         (it.stage, &it.choice, &it.cluster_id) == (known.stage, &known.choice, &known.cluster_id)
     };
+
     while node.image().mirror(name).is_some_and(is_same)
         && (node.quorum_status().leader == Some(node.id)) == was_controller
     {
@@ -169,6 +174,7 @@ async fn unmatched(round: &Round<'_>) -> Vec<String> {
     if let Ok(topics) = round.source.cluster.topics().await {
         check("topic", &choice.topics, topics.iter().map(|it| &*it.name).collect());
     }
+
     if !choice.groups.is_empty()
         && let Ok(groups) = round.theirs().list_groups_of(false).await
     {

@@ -40,6 +40,7 @@ pub(crate) fn check(choice: &Choice) -> Result<(), String> {
         (&choice.groups, &is_of_group),
         (&choice.excluded_groups, &is_of_group),
     ];
+
     for (patterns, is_allowed) in kinds {
         if patterns.len() > PATTERNS_MAX {
             return Err(format!("A mirror has at most {PATTERNS_MAX} patterns of a kind."));
@@ -53,6 +54,7 @@ pub(crate) fn check(choice: &Choice) -> Result<(), String> {
             ));
         }
     }
+
     match choice.rate {
         Some(..1_024) => Err("The rate is at least 1KiB.".to_owned()),
         _ => Ok(()),

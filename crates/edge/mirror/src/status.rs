@@ -100,6 +100,7 @@ pub(crate) async fn report(mirrors: Arc<Mirrors>, Report(name): Report) -> Resul
             .partitions
             .extend(mirrors.led(topic).into_iter().map(|(number, it)| ((topic.id, number), it)));
     }
+
     let problems = mirrors.problems.lock();
     reported.problems.extend(
         problems.iter().filter(|it| it.0.0 == name).flat_map(|it| it.1.texts.iter().cloned()),
@@ -118,6 +119,7 @@ impl Mirrors {
         let Ok(here) = self.remote.replicas.topic(TopicRef::Id(topic.id)) else {
             return Vec::new();
         };
+
         let name = topic.mirror.as_ref().map_or("", |it| &it.mirror);
         let led = here.partitions().into_iter().filter(|it| it.is_mirror()).map(|it| {
             let number = it.id().index;
@@ -158,6 +160,7 @@ impl Mirrors {
             led.extend(reported.partitions);
             problems.extend(reported.problems);
         }
+
         problems.sort_unstable();
         problems.dedup();
         (led, problems)

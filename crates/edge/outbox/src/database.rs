@@ -51,6 +51,7 @@ impl Database {
         };
         let mut attempts: FuturesUnordered<_> =
             address.servers.iter().map(String::as_str).map(attempt).collect();
+
         let mut reasons = Vec::new();
         let mut refusal = None;
         while let Some((server, outcome)) = attempts.next().await {

@@ -74,6 +74,7 @@ impl From<tokio_postgres::Error> for OutboxError {
                 None => OutboxError::Invalid(format!("cannot use PostgreSQL: {text}")),
             };
         };
+
         let text = said.message().to_owned();
         let code = said.code();
         match code.code().get(..2) {

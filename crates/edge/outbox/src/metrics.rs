@@ -60,6 +60,7 @@ pub(crate) async fn serve(
         }
         Ok::<_, Infallible>(response)
     };
+
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             sleep(PAUSES.1).await;
@@ -80,6 +81,7 @@ fn text(counters: &Counters, status: Option<Status>) -> String {
         );
         format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
     };
+
     let Counters { is_active, published, refused, database_errors, broker_errors } = counters;
     let own = [
         line(
@@ -97,6 +99,7 @@ fn text(counters: &Counters, status: Option<Status>) -> String {
             &u8::from(status.is_some()),
         ),
     ];
+
     let of_queue = status.map(|it| {
         [
             line("trigger", "1 if new rows reach the queue.", &u8::from(it.has_trigger)),

@@ -135,6 +135,7 @@ impl Planner {
         if self.producer.replace(producer) != Some(producer) {
             self.sequences.clear();
         }
+
         let mut verdicts = Verdicts::default();
         let mut held_keys = HashSet::new();
         let mut batches = BTreeMap::<Place, (Batch, i64)>::new();
@@ -147,6 +148,7 @@ impl Planner {
                 }
                 found => found.as_ref().map_err(|reason| Some(reason.clone())),
             };
+
             let topic = match topic {
                 Ok(topic) => topic,
                 Err(reason) => {
@@ -155,6 +157,7 @@ impl Planner {
                     continue;
                 }
             };
+
             let run = (row.number / KEYLESS_RUN).to_be_bytes();
             let hashed = row.key.as_deref().unwrap_or(&run);
             let place = (topic.name.clone(), partition_for_key(hashed, topic.partitions.len()));
@@ -172,6 +175,7 @@ impl Planner {
                 };
                 (batch, 0)
             });
+
             // Rows that are left out count too, so that no later one overtakes them.
             *bytes += row.bytes;
             if batch.rows.is_empty() || (batch.rows.len() < rows_max && *bytes <= ROUND_BYTES_MAX) {
@@ -195,6 +199,7 @@ impl Planner {
         if was_repeated && !matches!(outcome, Outcome::Stored) {
             self.producer = None;
         }
+
         match outcome {
             Outcome::Stored => {
                 verdicts.stored.extend(&batch.rows);

@@ -72,6 +72,7 @@ impl Relay<'_> {
             if !self.has_started.get() && !error.is_retriable() {
                 return Err(error);
             }
+
             let is_broker = matches!(error, OutboxError::Broker(_));
             add(
                 if is_broker {
@@ -81,11 +82,13 @@ impl Relay<'_> {
                 },
                 1,
             );
+
             let earlier = self.failures.replace(self.failures.get().saturating_add(1));
             let text = error.to_string();
             if earlier == 0 || text != last {
                 tracing::warn!(error = text, "the relay cannot publish, and tries again");
             }
+
             last = text;
             sleep(env::doubled(PAUSES.0, PAUSES.1, earlier)).await;
         }
@@ -110,6 +113,7 @@ impl Relay<'_> {
                     sleep(STANDBY_PAUSE).await;
                 }
             }
+
             self.counters.is_active.set(true);
             tracing::info!(table = table.outbox, "the relay is publishing");
             loop {
@@ -119,6 +123,7 @@ impl Relay<'_> {
                 }
             }
         };
+
         tokio::select! {
             outcome = working => outcome,
             Err(error) = watch(&database, &tables) => Err(error),
@@ -141,6 +146,7 @@ impl Relay<'_> {
             retries_at: Some(Deadline::after(Duration::ZERO)),
             last_wait: String::new(),
         };
+
         if !inherited.is_empty() {
             let rows = rounds.queue.rows_of(&inherited).await?;
             // A person may have deleted some.
@@ -152,6 +158,7 @@ impl Relay<'_> {
             });
             rounds.finish(inherited, &rows, true, Verdicts::default()).await?;
         }
+
         let mut troubled = Vec::<Arc<str>>::new();
         while !self.is_stopping.get() {
             rounds.retry_topics().await?;

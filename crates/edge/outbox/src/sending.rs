@@ -104,6 +104,7 @@ impl<'a> Sender<'a> {
             else {
                 return Ok((Outcome::Stored, is_repeated));
             };
+
             self.cluster.forget_topic(&place.topic);
             let may_appear = is_unknown(&failure.error)
                 && !unknown_until
@@ -114,6 +115,7 @@ impl<'a> Sender<'a> {
             }
             is_repeated = true;
         };
+
         let reason = error.to_string();
         let is_forgotten = is_unknown(&error) || error.code() == Some(ErrorCode::UnknownProducerId);
         let is_blamed_by_policy =

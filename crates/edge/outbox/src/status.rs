@@ -74,6 +74,7 @@ impl Database {
                 FROM (SELECT topic, error, created FROM {queue} WHERE is_held ORDER BY number LIMIT {COUNTED_ROWS_MAX}) oldest
             ) held"
         );
+
         let row = self.client.query_one(&sql, &[&round]).await?;
         Ok(Status {
             waiting: row.try_get(0)?,

@@ -25,10 +25,12 @@ pub async fn read(source: &Server, skip: &[String]) -> Result<(Contents, i32), F
             "--skip names '{unknown}', but the source has no such subject"
         )));
     }
+
     let mut contents = Contents::default();
     contents.config = config_of(source, None, &mut contents.uncopied).await?;
     let mut bytes = 0;
     let mut last_id = 0;
+
     // A context has ids of its own.
     for subject in subjects.into_iter().filter(|it| !(skip.contains(it) && it.starts_with(":."))) {
         for (number, deleted) in source.numbers(&subject).await? {
@@ -37,12 +39,14 @@ pub async fn read(source: &Server, skip: &[String]) -> Result<(Contents, i32), F
             if skip.contains(&subject) {
                 continue;
             }
+
             bytes += found.definition.schema.len();
             if bytes > TEXT_BYTES_MAX {
                 return Err(Failure::failed(
                     "the schemas have more than 1 GiB; use --skip SUBJECT",
                 ));
             }
+
             let found = Version { subject: subject.clone(), version: number, deleted, ..found };
             contents.versions.insert((subject.clone(), number), found);
         }
@@ -112,6 +116,7 @@ async fn take(step: &Step<'_>, target: &Server) -> Result<(), Failure> {
                 version: Some(*version),
                 guid: it.guid.map(|it| it.to_string()),
             };
+
             let call = Call::Register { subject: subject.clone(), submission, normalize: false };
             let made: Version = target.get(call).await?;
             return match (made.version, made.definition.id) {

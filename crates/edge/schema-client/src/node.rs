@@ -36,6 +36,7 @@ impl Nodes {
         if connection.versions().feature(wire::WALSER).is_none() {
             return Ok(None);
         }
+
         let answer = connection.ask_node(admin::encode(Call::NAME, call), ANSWER_WITHIN).await?;
         let answer = match admin::read(&answer) {
             Ok(answer) => answer,

@@ -122,12 +122,14 @@ impl Rest {
             if !is_full || all.len() == before {
                 return Ok(Ok(all));
             }
+
             if all.len() > LISTED_MAX {
                 let base = &self.base;
                 return Err(Failure::failed(format!(
                     "a list of {base} has over {LISTED_MAX} items"
                 )));
             }
+
             page = match self.exchange(&request.clone().with("offset", all.len())).await? {
                 Ok(page) => page,
                 Err(refusal) => return Ok(Err(refusal)),
@@ -149,6 +151,7 @@ impl Rest {
             let line = format!("the registry at {} does not answer: {cause}", self.base);
             Failure::new(Meaning::Unreachable, line)
         })?;
+
         match status {
             StatusCode::NO_CONTENT => Ok(Ok(Value::Null)),
             _ if status.is_success() => {
@@ -167,6 +170,7 @@ impl Rest {
             vec![("accept", "application/vnd.schemaregistry.v1+json, application/json")];
         headers.extend(request.body.as_ref().map(|_| ("content-type", MEDIA_TYPE)));
         headers.extend(self.authorization.as_ref().map(|it| ("authorization", it.expose_text())));
+
         let body = Bytes::from(request.body.as_ref().map(Value::to_string).unwrap_or_default());
         let mut idle = self.idle.lock().await;
         loop {
@@ -177,6 +181,7 @@ impl Rest {
                     .await
                     .ok_or("the connection timed out")??,
             };
+
             let response =
                 match connection.send(request.method.clone(), url, &headers, body.clone()).await {
                     // The server may have closed an idle connection.
@@ -246,6 +251,7 @@ fn authorization(
             secret(&access.password).map(|it| format!("{user}:{it}"))
         }
     };
+
     let pair = pair.ok_or_else(|| {
         let name = variable(option, "PASSWORD");
         Failure::usage(format!("the login at the registry needs a password; set {name}"))

@@ -113,6 +113,7 @@ impl Server {
             }
             sleep(RETRY_AFTER).await;
         };
+
         self.has_answered.store(true, Ordering::Relaxed);
         match answer {
             Ok(value) => serde_json::from_value(value).map(Ok).map_err(|error| {

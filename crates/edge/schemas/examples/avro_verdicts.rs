@@ -25,6 +25,7 @@ fn answer(question: &Value) -> Result<Value, Box<dyn Error>> {
         let breaks = reader.breaks(writer, &mut Budget::default())?;
         answer["rules"] = breaks.iter().map(|it| it.rule).collect();
     }
+
     if let (Ok(writer), Some(payload)) = (&writer, question["payload"].as_str()) {
         let payload = STANDARD.decode(payload)?;
         let both = writer.row(&payload).and_then(|_| writer.decode(&payload));

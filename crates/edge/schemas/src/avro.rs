@@ -48,6 +48,7 @@ impl Schema {
                 Invalid(format!("in the reference {}: {problem}", values::short(&import.name)))
             })?;
         }
+
         let first_own = parser.types.len();
         let root = parser.document(text).map_err(Invalid)?;
         let types = parser.types;

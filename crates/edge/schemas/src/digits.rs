@@ -94,6 +94,7 @@ pub(crate) fn repeats_a_name(value: &Value, json: &str) -> bool {
             _ => 0,
         }
     }
+
     let mut is_quoted = false;
     let mut is_escaped = false;
     let colons = json.bytes().filter(|&it| {

@@ -72,12 +72,14 @@ impl Schema {
         if self.overrides.is_empty() && writer.overrides.is_empty() {
             return compare::breaks(self.top(), writer.top(), budget);
         }
+
         let mut is_same = self.overrides.len() == writer.overrides.len();
         for (&own, &other) in
             self.overrides.iter().zip(&writer.overrides).chain([(&self.root, &writer.root)])
         {
             is_same &= same::is_same(self.nodes.at(own), writer.nodes.at(other), budget)?;
         }
+
         Ok(Vec::from_iter((!is_same).then(|| {
             Break {
                 rule: "KEYWORD_CHANGED",
@@ -98,12 +100,14 @@ impl Schema {
         if !values::is_within(value, DEPTH_MAX) {
             return Err(Misfit::at("", values::too_deep()));
         }
+
         if !self.overrides.is_empty() {
             return Err(Misfit::at(
                 "",
                 "cannot check a schema in which a dynamic anchor overrides another",
             ));
         }
+
         validate::validate(self.top(), value)?;
         Ok(value.to_string().into_bytes())
     }

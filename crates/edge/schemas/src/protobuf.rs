@@ -44,11 +44,13 @@ impl Schema {
         if let Source::Text(text) = source {
             return Ok(Schema { linked, messages, text: text.to_owned(), printed });
         }
+
         // The registry keeps only the text. Going through it refuses a descriptor that could not be read again.
         let unprintable = |why: &str| Invalid(format!("the descriptor has no .proto text: {why}"));
         if printed.len() > TEXT_BYTES_MAX {
             return Err(unprintable(&format!("it would have more than {TEXT_BYTES_MAX} bytes")));
         }
+
         let again = Schema::parse(&printed, imports).map_err(|why| unprintable(&why.0))?;
         if !again.messages.has_positions_of(&messages) {
             return Err(unprintable("its groups are not in the order of their fields"));

@@ -18,6 +18,7 @@ pub(crate) fn check_size(text: &str, imports: &[Import]) -> Result<(), Invalid> 
             text.len()
         )));
     }
+
     if all > BUNDLE_BYTES_MAX {
         return Err(Invalid(format!(
             "it has {all} bytes with its references, and the limit is {BUNDLE_BYTES_MAX}"

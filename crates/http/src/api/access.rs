@@ -213,6 +213,7 @@ pub(crate) async fn test(call: Call, Query(asked): Query<Question>) -> Result<Js
     if !asked.principal.contains(':') {
         return Err(invalid("A principal has the form User:NAME."));
     }
+
     let guard = call.gateway().guard();
     let config = call.gateway().config();
     let address = asked.host.unwrap_or(call.peer.entrance.address);

@@ -89,6 +89,7 @@ pub(crate) async fn show(call: Call, Query(wanted): Query<Wanted>) -> Result<Jso
         bytes,
         disk_percent,
     };
+
     let ids = |nodes: Vec<NodeId>| nodes.iter().map(|node| node.0).collect();
     let step = |MoveView { topic, partition, from, to, bytes, copied, reason }| Move {
         topic,
@@ -99,6 +100,7 @@ pub(crate) async fn show(call: Call, Query(wanted): Query<Wanted>) -> Result<Jso
         copied,
         reason,
     };
+
     Ok(Json(Balance {
         enabled: overview.is_enabled,
         paused: overview.is_paused,

@@ -139,6 +139,7 @@ pub(crate) async fn nodes(call: Call, (): ()) -> Result<Json<Page<Node>>> {
         used_bytes,
         error,
     };
+
     let page =
         Page::of(&survey, &image.brokers().collect::<Vec<_>>(), (0, Some(PAGE_MAX)), |node| {
             let figures = survey.nodes.get(&node.id);

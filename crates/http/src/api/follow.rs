@@ -88,6 +88,7 @@ async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> 
     let source = Source::of(&call, wanted.uncommitted)?;
     let partitions = cursor::partitions(&source.topic, wanted.partition)?;
     cursor::check_count(partitions.len())?;
+
     let last_id = header(&call.head.headers, "last-event-id").filter(|it| !it.is_empty());
     let last_id = last_id.or(wanted.cursor.as_deref());
     // The ids of a recreated topic always name it. So an id without a name is that of an earlier topic.
@@ -98,6 +99,7 @@ async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> 
     if is_recreated && !has_name {
         known = known.map(|_| Default::default());
     }
+
     let (positions, epochs) = match known {
         // A partition that the cursor lacks is newer than the cursor, so all its records are new.
         Some((known, epochs)) => (
@@ -112,6 +114,7 @@ async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> 
             (source.locate(&partitions, Origin::parse("from", from)?).await?, epochs)
         }
     };
+
     let tail = Tail::new(
         Plan {
             call,
@@ -124,6 +127,7 @@ async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> 
         positions,
         epochs,
     );
+
     let ready = stream::iter([vec![(Event::Ready, tail.cursor())]]);
     let rest = stream::unfold(Some((tail, place)), |state| async move {
         let (mut tail, place) = state?;

@@ -94,6 +94,7 @@ pub(crate) async fn list(call: Call, Query(listing): Query<Listing>) -> Result<J
             groups.push((group, lag, topics));
         }
     }
+
     page::sort(
         &mut groups,
         listing.sort.as_deref(),
@@ -103,6 +104,7 @@ pub(crate) async fn list(call: Call, Query(listing): Query<Listing>) -> Result<J
             ("state", |a, b| a.0.state.cmp(&b.0.state)),
         ],
     )?;
+
     let page =
         Page::of(&survey, &groups, (listing.offset, listing.limit), |(group, lag, topics)| Group {
             name: group.name.clone(),
@@ -127,6 +129,7 @@ pub(crate) async fn show(call: Call, (): ()) -> Result<Json<GroupDetails>> {
     for &place in owners.keys() {
         committed.entry(place.clone()).or_default();
     }
+
     let offsets = committed.iter().map(|(place, &(committed, lag))| {
         let extent =
             image.topic(&place.topic).and_then(|it| survey.topic(it.id).extent(place.partition));
@@ -139,6 +142,7 @@ pub(crate) async fn show(call: Call, (): ()) -> Result<Json<GroupDetails>> {
             member: owners.get(place).map(|id| id.to_string()),
         }
     });
+
     let offsets: Vec<_> = offsets.collect();
     let members = group.members.iter().map(|member| {
         let seen = member.partitions.iter();
@@ -151,6 +155,7 @@ pub(crate) async fn show(call: Call, (): ()) -> Result<Json<GroupDetails>> {
             partitions,
         }
     });
+
     let coordinator = call.agent.coordinator_of(&group.id);
     Ok(Json(GroupDetails {
         members: members.collect(),

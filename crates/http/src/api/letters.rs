@@ -196,6 +196,7 @@ pub(crate) async fn errors(call: Call, Query(wanted): Query<Wanted>) -> Result<J
             counts.entry((letter.reason, letter.group, letter.source.topic)).or_insert((0, at, at));
         *count = (count.0 + 1, count.1.min(at), count.2.max(at));
     }
+
     let error = |((reason, group, source), (letters, oldest, newest))| LetterError {
         reason,
         group,
@@ -280,6 +281,7 @@ async fn settle(
     let mut walk =
         Walk::open(call, &topic, Wanted { reason, group, source, limit: None, cursor }).await?;
     walk.letters.begin(action, dry_run).await?;
+
     let taking = async {
         while let Some(letter) = walk.next().await? {
             let id =
@@ -290,6 +292,7 @@ async fn settle(
         }
         Ok(())
     };
+
     let taken: gateway::Result<()> = taking.await;
     let (settled, skipped) = walk.letters.save(taken.err()).await?;
     let remaining = walk.letters.rest().1;

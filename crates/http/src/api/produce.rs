@@ -153,6 +153,7 @@ impl Input for Draft {
                 }
             }
         }
+
         let mut headers = Headers::default();
         for header in &fields.header {
             let (name, value) = header
@@ -160,6 +161,7 @@ impl Input for Draft {
                 .ok_or_else(|| invalid("A header has the form NAME:VALUE."))?;
             headers.push(name, Some(value.as_bytes())).map_err(invalid)?;
         }
+
         Ok(Draft {
             headers,
             key: decode("key", fields.key, fields.key_base64)?,
@@ -262,6 +264,7 @@ async fn append(call: &Call, drafts: Vec<Draft>) -> Result<Vec<Result<Stored>>> 
     let env = call.gateway().env();
     let config = call.gateway().wait_for_config(topic.id).await?;
     let bytes_max = config.log.max_message_bytes.min(config.log.segment_bytes) as usize;
+
     // Records without a key stay together, and so in order.
     let shared_key = key.as_ref().map_or_else(|| env.random.id().to_vec(), |it| it.seed().to_vec());
     let is_append_time = config.log.timestamp_type == TimestampType::LogAppendTime;
@@ -272,6 +275,7 @@ async fn append(call: &Call, drafts: Vec<Draft>) -> Result<Vec<Result<Stored>>> 
         let batches = batches.iter().map(|batch| batch_of(batch.iter().map(|it| &it.1), now));
         encoded.push((*partition, batches.collect::<Result<_>>()?));
     }
+
     let done = call.agent.append(&topic, encoded, key.as_ref()).await?;
     let mut outcomes = Vec::new();
     for ((partition, batches), done) in lanes.into_iter().zip(done) {
@@ -290,6 +294,7 @@ async fn append(call: &Call, drafts: Vec<Draft>) -> Result<Vec<Result<Stored>>> 
             }
         }
     }
+
     outcomes.sort_by_key(|it| it.0);
     Ok(outcomes.into_iter().map(|it| it.1).collect())
 }
@@ -309,12 +314,14 @@ fn deal(
                 topic.partitions.len(),
             )
         };
+
         let partition = draft.partition.unwrap_or_else(by_key);
         let size = size_max(&draft);
         topic.partition(partition).ok_or_else(|| no_such("partition", partition))?;
         if draft.timestamp.is_some_and(|it| it < -i64::from(draft.is_copy)) {
             return Err(invalid("A timestamp cannot be negative."));
         }
+
         let (batches, filled) = lanes.entry(partition).or_default();
         match batches.last_mut().filter(|_| *filled + size <= bytes_max) {
             Some(batch) => batch.push((at, draft)),

@@ -44,6 +44,7 @@ pub(crate) async fn list(call: Call, (): ()) -> Result<Json<Queues>> {
     if group.kind != GroupKind::Share {
         return Err(invalid("Only share groups and RocketMQ groups have queues."));
     }
+
     let known = committed.iter().filter_map(|(place, (start, lag))| {
         Some(((place.topic.clone(), place.partition), (Offset((*start)?), (*lag)?)))
     });

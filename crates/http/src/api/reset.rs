@@ -68,10 +68,12 @@ pub(crate) async fn reset(call: Call, Json(reset): Json<Reset>) -> Result<Json<O
         }
         Err(error) => return Err(error.into()),
     };
+
     let mut changes = Vec::new();
     for (topic, partitions) in reset.select(&call, &committed)? {
         changes.extend(reset.plan(&call, topic, &partitions, &committed).await?);
     }
+
     if !reset.dry_run {
         if members > 0 {
             return Err(Code::Conflict.says(
@@ -126,12 +128,14 @@ impl Reset {
             Some(Time::Text(_)) => Err(invalid("An offset and a shift must be numbers.")),
             None => Err(invalid("An offset, a time and a shift need a value.")),
         };
+
         let topic = call.topic_named(topic)?;
         let look_up = |at| call.agent.offsets(&topic, partitions, at, Isolation::ReadUncommitted);
         let timed =
             if self.to == ResetTarget::Time { look_up(value()?).await? } else { Offsets::new() };
         let starts = look_up(START).await?;
         let ends = look_up(END).await?;
+
         let mut changes = Vec::new();
         for ((partition, start), end) in starts.into_iter().zip(ends.into_values()) {
             let place = TopicPartition::new(topic.name.clone(), partition);
@@ -144,6 +148,7 @@ impl Reset {
                 (ResetTarget::Shift, Some(before)) => before.saturating_add(value()?),
                 (ResetTarget::Shift, None) => continue,
             };
+
             let after = wanted.max(start).min(end);
             let extent = Extent { start, end, bytes: 0 };
             let lag_before = lag.or(before.map(|it| extent.lag(it)));

@@ -102,6 +102,7 @@ async fn search(call: &Call, wanted: Wanted) -> Result<Found> {
             "budget_ms may be {BUDGET_MS_MAX} at most. Go on with the cursor instead."
         )));
     }
+
     let filter =
         Filter::new(wanted.key.clone(), wanted.contains.as_deref(), wanted.filter.as_deref())?
             .and_message_key(wanted.message_key.clone());
@@ -117,6 +118,7 @@ async fn search(call: &Call, wanted: Wanted) -> Result<Found> {
     let ranges = ranges(&source, &wanted, origin).await?;
     let place = call.app.searches.take(call.user(), 1).await;
     let clock = &call.gateway().env().clock;
+
     // The answer counts once it exists. So no search begins while unread ones have taken all room.
     call.gateway().budget().deliveries().until_room().await;
     let began = clock.monotonic();
@@ -130,9 +132,11 @@ async fn search(call: &Call, wanted: Wanted) -> Result<Found> {
         until,
         bytes_max: wanted.budget_bytes.unwrap_or(usize::MAX),
     };
+
     let mut outcome = search.run(&call.app, ranges).await?;
     drop(place);
     outcome.scanned.ms = (clock.monotonic() - began).as_millis().try_into().unwrap_or(u64::MAX);
+
     // The gateway has charged for what the index has found.
     let unpaid = if search.indexed.is_some() { 0 } else { outcome.scanned.bytes };
     call.agent.pay(QuotaKind::Fetch, unpaid).await;
@@ -161,6 +165,7 @@ async fn ranges(
             source.locate(&cursor::partitions(&source.topic, wanted.partition)?, origin).await?
         }
     };
+
     let (starts, ends) = source.bounds(&edges.keys().copied().collect::<Vec<_>>()).await?;
     let ranges = edges.into_iter().zip(starts.into_values().zip(ends.into_values())).map(
         |((partition, edge), (start, end))| {

@@ -71,6 +71,7 @@ pub(crate) async fn log_in(
             cookie(&call, ""),
         ));
     }
+
     let caller = guard.log_in(&given.user, &given.password, call.peer.entrance).await?;
     let token = random_text(call.gateway().env());
     call.app.logins.remember(Secret::Cookie(&token), call.peer, &caller);

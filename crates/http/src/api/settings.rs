@@ -156,6 +156,7 @@ pub(crate) async fn change(
                 hint.unwrap_or_default()
             )));
         };
+
         let after =
             value.as_deref().or(old.default.as_deref()).filter(|_| !old.secret).map(str::trim);
         let warning =
@@ -167,6 +168,7 @@ pub(crate) async fn change(
             warning,
         });
     }
+
     call.agent.change_settings(owner, &new.changes, new.dry_run).await?;
     if let SettingsOf::Node(node) = owner
         && !new.dry_run

@@ -52,17 +52,20 @@ pub(crate) async fn trim(call: Call, Json(trim): Json<Trim>) -> Result<Json<Trim
     if matches!(before, Origin::Lookup(ms) if ms > call.gateway().env().clock.wall_ms()) {
         return Err(invalid("That time is in the future. To delete all records, give 'end'."));
     }
+
     let here = call.gateway().topic_config(topic.id);
     if here.is_some_and(|it| !it.log.cleanup.delete) {
         return Err(Code::Conflict
             .says("The topic is only compacted. To trim it, add delete to its cleanup.policy."));
     }
+
     let numbers = cursor::partitions(&topic, trim.partition)?;
     let look_up = |at| call.agent.offsets(&topic, &numbers, at, Isolation::ReadUncommitted);
     let (starts, mut ends) = match before {
         Origin::Lookup(at) => (look_up(START).await?, look_up(at).await?),
         Origin::Offset(_) => (look_up(START).await?, look_up(END).await?),
     };
+
     if let Origin::Offset(offset) = before {
         if ends.values().all(|end| *end < offset) {
             return Err(invalid(format!(
@@ -71,6 +74,7 @@ pub(crate) async fn trim(call: Call, Json(trim): Json<Trim>) -> Result<Json<Trim
         }
         ends.values_mut().for_each(|end| *end = offset.min(*end));
     }
+
     let plan = starts.into_iter().zip(ends.into_values()).map(|((partition, start), end)| {
         TrimmedPartition { partition, start, new_start: end.max(start) }
     });

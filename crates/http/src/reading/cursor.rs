@@ -30,6 +30,7 @@ impl Origin {
         if let Some(offset) = natural(text) {
             return Ok(Origin::Offset(offset));
         }
+
         let is_date = text.get(4..5) == Some("-");
         match text.strip_prefix('@').or(is_date.then_some(text)) {
             Some(time) => Time::Text(time.to_owned()).ms().map(Origin::Lookup),

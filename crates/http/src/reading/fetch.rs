@@ -130,6 +130,7 @@ impl Chunk {
             Code::Internal
                 .says(format!("Partition {partition} cannot be read after offset {from}: {cause}"))
         };
+
         let mut committed = AbortFilter::new(Isolation::ReadCommitted, &self.aborted);
         for batch in records::batches(&self.bytes).tolerating_partial_tail() {
             let batch = batch.map_err(|it| damaged(&it))?;
@@ -147,12 +148,14 @@ impl Chunk {
                     if offset < self.next {
                         continue;
                     }
+
                     headers.clear();
                     headers.extend(record.headers.take(HEADERS_MAX));
                     let timestamp = record.timestamp(&batch.header).0;
                     let key = record.key;
                     let value = record.value;
                     self.next = offset + 1;
+
                     if visitor(&Seen {
                         partition,
                         offset,
@@ -168,6 +171,7 @@ impl Chunk {
                     }
                 }
             }
+
             self.next = self.next.max(batch.header.next_offset().0.min(end));
             if self.next >= end {
                 break;

@@ -101,11 +101,13 @@ impl Search {
             reached: None,
             window: WINDOW_MIN,
         };
+
         let mut lanes: Vec<_> = ranges.into_iter().map(lane).collect();
         // The first window is read whatever the budget says.
         if let Some(first) = lanes.last_mut().filter(|_| self.is_backward) {
             first.window = 1;
         }
+
         let mut turns: BinaryHeap<_> = (0..lanes.len()).map(|at| (i64::MAX, at)).collect();
         let mut records = Vec::new();
         let mut scanned = Scanned::default();
@@ -124,6 +126,7 @@ impl Search {
                 if stopped.is_some() || lane.unread.is_empty() {
                     continue;
                 }
+
                 let wanted = self.limit - records.len();
                 held += match &self.indexed {
                     Some(term) => self.look_up(app, lane, term, &mut scanned).await?,
@@ -131,9 +134,11 @@ impl Search {
                 };
                 has_moved = true;
             }
+
             let time = lane.found.front().map(|it| it.timestamp).or(lane.reached);
             turns.push((time.map_or(i64::MAX, |it| if self.is_backward { it } else { !it }), at));
         }
+
         let rest: Vec<_> = lanes
             .iter()
             .map(|it| (it.partition, self.rest(it)))
@@ -180,6 +185,7 @@ impl Search {
             None => lane.unread.end..lane.unread.end,
         };
         lane.window = lane.window.saturating_mul(4);
+
         let Some(last) = page.messages.last() else { return Ok(0) };
         lane.reached = Some(last.timestamp);
         let filter = self.filter.clone();
@@ -197,6 +203,7 @@ impl Search {
             }
             Ok(window)
         });
+
         let window = filtering.await?;
         scanned.records += window.records;
         scanned.bytes += window.bytes;
@@ -219,6 +226,7 @@ impl Search {
             true => (start.max(end - lane.window), end),
             false => (start, end.min(start.saturating_add(lane.window))),
         };
+
         let mut window = Window::default();
         let mut next = start;
         let mut fetch_bytes = i32::try_from(lane.window.min(1024) << 10).unwrap_or(i32::MAX);
@@ -228,6 +236,7 @@ impl Search {
             {
                 break;
             }
+
             let mut chunk = self.source.read(lane.partition, next, fetch_bytes).await?;
             let filter = self.filter.clone();
             let until = self.until;
@@ -242,6 +251,7 @@ impl Search {
             (window, next) = visiting.await?;
             fetch_bytes = (fetch_bytes * 2).min(1 << 20);
         }
+
         scanned.bytes += window.bytes;
         if !is_backward {
             lane.unread.start = next;
@@ -252,6 +262,7 @@ impl Search {
             // The newest part of the window is unread, so none of it counts.
             return Ok(0);
         }
+
         scanned.records += window.records;
         lane.window = match window.bytes < WINDOW_BYTES && !window.is_full && !window.is_slow {
             true => lane.window.saturating_mul(4),
@@ -274,6 +285,7 @@ impl Window {
         // An empty record takes time too.
         self.bytes += seen.size().max(8);
         self.reached = self.reached.filter(|_| is_backward).or(Some(seen.timestamp));
+
         let Some(record) = filter.select(seen) else { return ControlFlow::Continue(()) };
         self.cost += record.cost();
         if !is_backward {
@@ -281,6 +293,7 @@ impl Window {
             self.is_full = self.found.len() >= wanted || self.cost > WINDOW_BYTES;
             return if self.is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
         }
+
         self.found.push_front(record);
         while (self.found.len() > wanted || (self.cost > WINDOW_BYTES && self.found.len() > 1))
             && let Some(oldest) = self.found.pop_back()

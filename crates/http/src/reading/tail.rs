@@ -158,6 +158,7 @@ impl Tail {
             (self.fetches, self.asked) = Default::default();
             sleep(pause).await;
         }
+
         let topic = call.gateway().current(source.topic.id)?;
         let mut by_leader = BTreeMap::<_, Vec<_>>::new();
         for number in cursor::partitions(&topic, *only)? {
@@ -171,6 +172,7 @@ impl Tail {
                 let Ok(kept_end) = asking.await else { continue };
                 *position = kept_end.min(*position);
             }
+
             // This node may know of fewer epochs than the one that gave the cursor.
             self.epochs.insert(number, partition.leader_epoch.0.max(epoch.unwrap_or(0)));
             if let Some(leader) = topic
@@ -181,6 +183,7 @@ impl Tail {
                 by_leader.entry(leader).or_default().push((number, *position));
             }
         }
+
         cursor::check_count(self.positions.len())?;
         for (leader, mut from) in by_leader {
             // The first partitions may use up the fetch, so they take turns.
@@ -189,11 +192,13 @@ impl Tail {
             self.asked.insert(leader);
             self.fetches.spawn(ask(source.clone(), leader, from, rate.is_some()));
         }
+
         let Some(joined) = timeout(SECOND, self.fetches.join_next()).await else { return Ok(()) };
         let Some((leader, from, chunks)) = joined.transpose().map_err(internal)? else {
             sleep(PAUSE).await;
             return Ok(());
         };
+
         self.asked.remove(&leader);
         let mut refusal = None;
         for chunk in chunks {
@@ -214,6 +219,7 @@ impl Tail {
                 Err(error) => return Err(error),
             }
         }
+
         if let Some(error) = refusal {
             let mut is_explained = false;
             for (number, end) in source.ends(&Vec::from_iter(from.keys().copied())).await? {
@@ -232,6 +238,7 @@ impl Tail {
                 return Err(error);
             }
         }
+
         self.pause =
             call.agent.charge(QuotaKind::Fetch, self.chunks.iter().map(|it| it.bytes.len()).sum());
         Ok(())
@@ -242,11 +249,13 @@ impl Tail {
         if now >= self.second.0 {
             self.second = (now + SECOND, 0);
         }
+
         let allowed = self.plan.rate.map_or(usize::MAX, |rate| rate.saturating_sub(self.second.1));
         if allowed == 0 {
             sleep(self.second.0 - now).await;
             return self.skip().await;
         }
+
         let filter = self.plan.filter.clone();
         let visiting = self.plan.call.app.work(move || {
             let mut records = Vec::new();
@@ -264,6 +273,7 @@ impl Tail {
             })?;
             Ok((chunk, records, has_more))
         });
+
         let (chunk, records, has_more) = visiting.await?;
         let count = records.len();
         let mut events = Events::new();
@@ -273,6 +283,7 @@ impl Tail {
             let has_cursor = self.positions.len() <= CURSOR_EACH_MAX || events.len() + 1 == count;
             events.push((Event::Record(record), if has_cursor { self.cursor() } else { None }));
         }
+
         self.positions.insert(chunk.partition, chunk.next);
         self.chunks.extend(has_more.then_some(chunk));
         Ok(events)
@@ -293,6 +304,7 @@ async fn ask(source: Source, leader: NodeId, from: Vec<(i32, i64)>, is_paced: bo
     if is_paced {
         sleep(PAUSE).await;
     }
+
     let mut room = source.agent.room(&source.topic.name);
     let chunks = loop {
         let fetched = source.fetch(leader, &from, FETCH_BYTES, FETCH_WAIT_MS).await;
@@ -304,6 +316,7 @@ async fn ask(source: Source, leader: NodeId, from: Vec<(i32, i64)>, is_paced: bo
         drop(chunks);
         room.turn().await;
     };
+
     // A failure is answered at once, and asking again at once would spin.
     if chunks.iter().flatten().all(|it| it.bytes.is_empty()) && chunks.iter().any(Result::is_err) {
         sleep(PAUSE).await;

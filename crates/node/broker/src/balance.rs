@@ -208,6 +208,7 @@ impl Cluster {
         let config = self.node.config().balance;
         let mut dead = self.dead();
         dead.retain(|node| !image.is_alive(*node));
+
         let look = move || {
             let sheds = config.is_enabled && image.balancing().is_awake;
             let plan = plan(
@@ -265,6 +266,7 @@ impl Look {
                 reason: None,
             })
         });
+
         let planned = plan.moves.iter().filter(|it| it.reason != Reason::Cancel).filter_map(|it| {
             let topic = image.topic_by_id(it.topic)?.name.to_string();
             let bytes = it.bytes * it.added().count() as u64;
@@ -278,6 +280,7 @@ impl Look {
                 reason: Some(it.reason),
             })
         });
+
         let mut running = Vec::from_iter(running);
         let mut planned = Vec::from_iter(planned);
         for MoveView { from, to, reason, .. } in running.iter().chain(&planned) {
@@ -291,6 +294,7 @@ impl Look {
                 }
             }
         }
+
         let bytes_left =
             running.iter().chain(&planned).map(|it| it.bytes.saturating_sub(it.copied)).sum();
         let running_count = running.len();
@@ -322,6 +326,7 @@ impl Look {
                 .iter()
                 .find(|node| !image.is_alive(**node) && (is_copied || it.added.contains(node)))
         });
+
         // A damaged replica leads only if no other can.
         let damaged = image.brokers().map(|broker| broker.id).find(|node| {
             let has_work = !plan.running.is_empty()
@@ -332,6 +337,7 @@ impl Look {
             };
             has_work && image.damaged(*node).iter().any(leads)
         });
+
         Some(match plan.blocked {
             _ if image.balancing().is_paused => "The balancer is paused.".to_owned(),
             _ if let Some(node) = stalled => format!("Moves wait for node {node}, which is down."),
@@ -380,6 +386,7 @@ impl Look {
             };
             (broker.id, view)
         };
+
         let mut nodes = BTreeMap::from_iter(self.image.brokers().map(view));
         for partition in self.image.topics().flat_map(|topic| &topic.partitions) {
             for node in partition.replicas.iter() {

@@ -57,6 +57,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         uneven_since: None,
         is_round_due: false,
     };
+
     loop {
         let image = node.image();
         let begun = node.env.clock.monotonic();
@@ -129,6 +130,7 @@ impl Balancer {
         if age < FRUITLESS_FOR && image.version() == self.looked.1 {
             return false;
         }
+
         let full_percent = self.cluster.node.config().balance.full_percent;
         let is_full = |used: replicas::among_nodes::NodeUsage| {
             used.usage.disks.iter().any(|disk| disk.percent_with(0) >= full_percent)
@@ -148,10 +150,12 @@ impl Balancer {
         if self.is_round_due && self.steer(Steer::Begin(Round::Due)).await {
             self.is_round_due = false;
         }
+
         let may_begin = is_enabled && state.is_awake;
         if !self.is_look_due(image, may_begin).await {
             return;
         }
+
         let evening = if state.round.is_some() {
             Some(Tolerance::TIGHT)
         } else {
@@ -161,6 +165,7 @@ impl Balancer {
         else {
             return;
         };
+
         // A node that has not answered is asked again soon.
         let is_complete =
             image.brokers().all(|broker| broker.fenced || usage.contains_key(&broker.id));
@@ -171,6 +176,7 @@ impl Balancer {
         self.is_round_due |=
             self.uneven_since.is_some_and(|since| self.now() >= since + UNEVEN_FOR);
         plan.moves.retain(|it| state.round.is_some() || !is_for_evenness(it.reason));
+
         let is_even = plan.moves.is_empty()
             && plan.running.is_empty()
             && !plan.waits_for_node
@@ -181,6 +187,7 @@ impl Balancer {
                 || it.added().next().is_some()
                 || self.vetting.has_intact(it.topic, it.partition, &it.target)
         });
+
         let moves = plan.next_moves();
         if let Some(first) = moves.first() {
             let bytes: u64 = moves.iter().map(|it| it.bytes).sum();
@@ -189,6 +196,7 @@ impl Balancer {
         } else if is_even && state.round.is_some() && !state.is_paused {
             self.steer(Steer::End).await;
         }
+
         self.dismiss(&image).await;
         self.vetting.forget_unused();
     }
@@ -199,6 +207,7 @@ impl Balancer {
         let defaults = defaults(&node.config_at_start, node.id);
         let may_go = |id: &NodeId| !image.balancing().is_paused && may_leave(image, &defaults, *id);
         let mut leaving = Vec::from_iter(image.brokers().map(|broker| broker.id).filter(may_go));
+
         // This node last, because it stops then.
         leaving.sort_by_key(|id| *id == node.id);
         let is_staying = |id: &NodeId| image.service(*id) != Service::Leaving;

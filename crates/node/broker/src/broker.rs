@@ -158,6 +158,7 @@ impl Broker {
             upkeep: Arc::default(),
             flush_changed: Arc::default(),
         };
+
         Broker {
             applier: Arc::new(applier),
             marks: Arc::new(Marks { node: node.clone(), replicas: replicas.clone(), cleaners }),
@@ -205,11 +206,13 @@ impl Broker {
         tasks.spawn(self.applier.moves.clone().move_replicas());
         crate::disk_probes::spawn(&mut tasks, replicas, self.connections.clone());
         self.drivers.spawn(&mut tasks);
+
         let rounds =
             Upkeep { node: node.clone(), replicas: replicas.clone(), observer: observer.clone() };
         tasks.spawn(upkeep::run(Arc::new(rounds), upkeep.clone()));
         tasks.spawn(full_disk::watch(replicas.clone(), upkeep.clone(), observer.clone()));
         tasks.spawn(flush::run(Arc::downgrade(replicas), self.applier.flush_changed.clone()));
+
         let recovering = replicas.clone();
         node.env.supervisor.spawn_blocking(move || recovering.recover());
         cleaner::start(&self.applier.cleaners, replicas);
@@ -223,11 +226,13 @@ impl Broker {
             if image.version() <= *self.node.applied.borrow() {
                 continue;
             }
+
             self.guard.set_policy(image.policy());
             if delta.is_empty() {
                 self.node.applied.send_replace(image.version());
                 continue;
             }
+
             let broker = self.clone();
             let done = env::blocking(move || {
                 broker.applier.apply(&image, &delta);
@@ -251,6 +256,7 @@ impl Broker {
             self.drivers.delays.stop();
             self.replicas.replicator.stop().await;
             self.node.quorum.shutdown().await;
+
             let closing = env::blocking(move || {
                 self.marks.save_high_watermarks();
                 self.guard.close();

@@ -94,6 +94,7 @@ mod tests {
             };
             start.report(Duration::from_secs(uptime))
         };
+
         let reports = BTreeMap::from([
             (NodeId(1), report(10, is_complete_for[0])),
             (NodeId(2), report(uptime, is_complete_for[1])),

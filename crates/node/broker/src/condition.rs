@@ -239,6 +239,7 @@ fn no_majority(status: &QuorumStatus) -> Problem {
             Reach::Silent => format!("{who} does not answer."),
         };
     }
+
     summary += match status.trust {
         Trust::Whole => "",
         Trust::Copied => {
@@ -248,6 +249,7 @@ fn no_majority(status: &QuorumStatus) -> Problem {
             " This node's folder is empty or old, so it does not vote until it has caught up."
         }
     };
+
     let fix = "Start the other nodes, or repair the network between them. If their addresses have changed, start each with \
                --join and the new addresses of all, which loses nothing. Only if they are gone for good, recover the cluster, \
                which may lose records that only they had.";
@@ -279,6 +281,7 @@ impl Leaderless {
                 true => partition.replicas.iter().copied().filter(is_member).collect(),
                 false => partition.complete().filter(is_member).collect(),
             };
+
             if awaited.is_empty() && !awaits_all {
                 found.unsafe_count += 1;
             } else {
@@ -298,6 +301,7 @@ fn partitions(image: &Image) -> Vec<Problem> {
     let mut problems = Vec::new();
     let mut all = image.topics().flat_map(|topic| &topic.partitions);
     let is_after_crash = all.any(|it| it.leader.is_none() && image.lacks_second_replica(it));
+
     if waiting_count > 0 {
         let limit = if is_after_crash {
             " Some go on by themselves after crash.recovery.wait.ms."
@@ -313,6 +317,7 @@ fn partitions(image: &Image) -> Vec<Problem> {
             recover,
         ));
     }
+
     if is_after_crash {
         problems.push(warning(
             "crash_wait",
@@ -320,6 +325,7 @@ fn partitions(image: &Image) -> Vec<Problem> {
             "They go on without it after crash.recovery.wait.ms. Raise that setting if a disk was rolled back to a snapshot.",
         ));
     }
+
     if unsafe_count > 0 {
         problems.push(critical(
             "no_safe_leader",
@@ -328,6 +334,7 @@ fn partitions(image: &Image) -> Vec<Problem> {
             recover,
         ));
     }
+
     if single > 0 {
         problems.push(warning(
             "single_copy",
@@ -362,6 +369,7 @@ let side = if *ahead_ms > 0 { "ahead of" } else { "behind" };
                 "Check the clocks of all machines, and start the nodes that are down.",
             );
         }
+
         warning(
             "clock",
             format!("The clock of node {node} is {seconds} s {side} the cluster's time. The node uses the cluster's time instead."),

@@ -134,6 +134,7 @@ impl Settings {
                 return Err(AlterRefusal::UnknownResource);
             }
         };
+
         let image = self.node.image();
         let mut after: BTreeMap<String, String> =
             image.config(&request.resource).map(|all| (**all).clone()).unwrap_or_default();
@@ -155,6 +156,7 @@ impl Settings {
                     if !is_kept(&request.resource, key, value) {
                         continue;
                     }
+
                     let edit = match edit {
                         RequestedEdit::Set(value) => ConfigEdit::Set(validate(key, value)?),
                         RequestedEdit::Delete => ConfigEdit::Delete,
@@ -173,6 +175,7 @@ impl Settings {
                 ConfigChange::Incremental(checked)
             }
         };
+
         self.check_together(&request.resource, &after)?;
         if let ConfigResource::Topic(topic) = &request.resource {
             let before = image.config(&request.resource);
@@ -233,13 +236,16 @@ impl Settings {
             }
             _ => (Scope::Broker, self.node.config().describe_broker()),
         };
+
         match lookup(scope, key) {
             Some(known) if known.value_type == ValueType::List => {}
             _ => return Err(AlterRefusal::NotAList { key: key.to_owned() }),
         }
+
         if let Some(value) = overrides.get(key) {
             return Ok(value.clone());
         }
+
         let found = described.into_iter().find(|config| config.name == key);
         Ok(found.and_then(|config| config.value).unwrap_or_default())
     }

@@ -68,6 +68,7 @@ impl Membership {
                 else {
                     break;
                 };
+
                 if !self.node.is_cut_off() {
                     tracing::info!("the cluster counts this node as down; asking to be admitted");
                     let admission = Operation::UnfenceBroker { node: self.node.id, epoch };
@@ -103,6 +104,7 @@ impl Membership {
             self.node.image().broker(self.node.id).is_none()
                 && self.node.image().brokers().next().is_some()
         };
+
         // The sender lives as long as `self`.
         let _ = applied.wait_for(is_removed).await.map(drop);
         loop {
@@ -126,6 +128,7 @@ impl Membership {
         else {
             return;
         };
+
         let leave = Operation::FenceBroker { node: self.node.id, epoch: registered.epoch };
         match env::clock::timeout(HAND_OVER_WAIT, self.node.submit(leave)).await {
             Some(Ok(_)) => {}

@@ -94,6 +94,7 @@ async fn answer(node: &NodeMessages, message: &[u8]) -> Vec<u8> {
             Err("this node still waits for its cluster; see 'walser cluster status'".to_owned())
         }
     };
+
     let answer = async {
         let question = serde_json::from_slice(message.strip_prefix(PREFIX).unwrap_or_default());
         match question.map_err(|error| format!("the node does not know this question: {error}"))? {

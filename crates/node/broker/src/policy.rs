@@ -29,21 +29,25 @@ impl Accounts {
         if changes.is_empty() {
             return Ok(Vec::new());
         }
+
         if changes.iter().any(|it| matches!(it, Change::EndLogins(..)))
             && !self.node.image().knows(metadata::Level::CONTRACT)
         {
             let why = "Logins can be ended once all nodes of the cluster are upgraded.";
             return Ok(vec![Err(Invalid::Value(why.to_owned())); changes.len()]);
         }
+
         let is_import =
             |it: &Change| matches!(it, Change::SetCredential { hash: access::Hash::Imported, .. });
         if changes.iter().any(is_import) && !self.node.image().knows(metadata::Level::FRAMES) {
             let why = "Hashes can be imported once all nodes of the cluster are upgraded.";
             return Ok(vec![Err(Invalid::Value(why.to_owned())); changes.len()]);
         }
+
         let quorum = self.node.quorum.clone();
         let guard = self.guard.clone();
         let caller = caller.clone();
+
         // In a task of its own, so that a client cannot escape the audit log by leaving.
         let audited = env::spawn(async move {
             let outcome = match quorum.submit(Operation::ChangePolicy(changes.clone())).await {
@@ -85,6 +89,7 @@ impl Accounts {
         let Some(admin) = config.security.admin().filter(|_| has_passwords) else {
             return Ok(None);
         };
+
         let known = policy.users().get(admin);
         let is_stored = |it: &String| {
             it.strip_prefix("User:").is_some_and(|name| policy.users().contains_key(name))
@@ -103,6 +108,7 @@ impl Accounts {
             None if has_others || !config.cluster_join.is_empty() => return Ok(None),
             None => Secret::new(security::random_text(&self.node.env)),
         };
+
         let changes = Change::password(admin, password.expose_text(), self.node.env.random.id());
         let results = self
             .change_policy(&self.guard.anonymous(Ipv4Addr::UNSPECIFIED.into()), changes)

@@ -80,10 +80,12 @@ impl Starting {
             clock: Some(clock),
             ..QuorumConfig::default()
         };
+
         let address = address.unwrap_or_default();
         let config = identify(&waiting, &address, &mut quorum_config).await?;
         let claimed = Claimed::take(env, &config)?;
         guard.settle(&address)?;
+
         let node = NodeId(config.node_id);
         quorum_config.cluster_id = Some(claimed.cluster_id().to_owned());
         quorum_config.defaults = defaults(&config, node);
@@ -95,11 +97,13 @@ impl Starting {
             let known = members.status().peers.into_iter().filter_map(|peer| peer.address);
             known.chain(admitting.iter().cloned()).collect()
         });
+
         let for_cluster = if quorum.is_alone() { Ok(()) } else { guard.check_for_cluster() };
         if let Err(error) = guard.check_logins_kept(quorum.image().policy()).and(for_cluster) {
             quorum.shutdown().await;
             return Err(error.into());
         }
+
         stage.send_replace(Stage::Open(node, quorum.clone()));
         Ok(Opened {
             env: env.clone(),
@@ -126,12 +130,14 @@ async fn prepare(
         .map(|it| Bucket::open(&env, it))
         .transpose()
         .map_err(StartError::Bucket)?;
+
     let clock = Arc::new(ClusterClock::new(env.clock.clone()));
     let env = Env { clock: clock.clone(), ..env };
     let guard = Guard::open(&env, &config).await?;
     if !config.cluster_join.is_empty() {
         guard.check_for_cluster()?;
     }
+
     let shown =
         Shown { env: guard.env_of_node(), config, guard, stage: watch::Sender::new(Stage::Begun) };
     Ok(Starting { waiting: Waiting(Arc::new(shown)), endpoints, clock, bucket })
@@ -149,6 +155,7 @@ async fn identify(
     let Ok(identity) = Claim::look(&*env.disk, &config.metadata_log_dir) else {
         return Ok(config.clone());
     };
+
     let mut config = match &identity {
         Some(identity) if !config.node_id_is_set => {
             config.clone().with_node_id(identity.node_id, "the data directory")
@@ -159,6 +166,7 @@ async fn identify(
     {
         return Ok(config);
     }
+
     let wanted = (config.node_id_is_set || identity.is_some()).then_some(NodeId(config.node_id));
     let seeker = Arc::new(Seeker::new(
         env,
@@ -167,6 +175,7 @@ async fn identify(
         config.is_on_join_list,
         wanted,
     ));
+
     stage.send_replace(Stage::Seeking(seeker.clone()));
     match seeker.seek().await? {
         Found::Cluster(admission) => {
@@ -177,6 +186,7 @@ async fn identify(
                     Some(&admission.cluster_id),
                 )?;
             }
+
             config = config.with_node_id(admission.node.0, "the cluster");
             config.cluster_id = Some(admission.cluster_id);
             quorum.join.push(admission.leader);

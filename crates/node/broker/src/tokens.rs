@@ -47,6 +47,7 @@ impl Accounts {
         if !renewers.iter().chain([&owner]).all(|it| it.starts_with("User:")) {
             return Err(TokenRefusal::NotUser);
         }
+
         let config = self.node.config();
         let now_ms = self.node.env.clock.wall_ms();
         let lifetime_ms =
@@ -60,6 +61,7 @@ impl Accounts {
             expires_ms: now_ms.saturating_add(lifetime_ms.min(config.security.token_lifetime_ms)),
             expires_ms_max: now_ms.saturating_add(lifetime_ms),
         };
+
         let policy = self.guard.policy();
         let expired = policy.tokens().values().filter(|it| it.expires_ms <= now_ms);
         let removals =
@@ -90,6 +92,7 @@ impl Accounts {
         if period_ms.is_some() && token.expires_ms <= now_ms {
             return Err(TokenRefusal::Expired);
         }
+
         let expires_ms = period_ms.map(|ms| now_ms.saturating_add(ms).min(token.expires_ms_max));
         let change = Change::SetTokenExpiry { id: token.id.clone(), expires_ms };
         self.change_policy(caller, vec![change]).await?.pop().transpose()?;

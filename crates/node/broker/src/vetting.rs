@@ -64,11 +64,13 @@ impl Vetting {
                 return true;
             }
         }
+
         let image = self.replicas.node.image();
         let isr = image.topic_by_id(topic).and_then(|it| it.partition(partition)).map(|it| &it.isr);
         let is_fit = |node: &&NodeId| {
             isr.is_some_and(|isr| isr.contains(node)) && !image.is_damaged(**node, topic, partition)
         };
+
         if let Some(&node) = staying.iter().find(is_fit)
             && self.running.insert((topic, partition, node))
         {

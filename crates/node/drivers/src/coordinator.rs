@@ -184,6 +184,7 @@ impl<M: Machine> Coordinator<M> {
                 if shards.get(&number).is_some_and(|shard| is_leader && shard.epoch == epoch) {
                     continue;
                 }
+
                 ended.extend(shards.remove(&number));
                 if is_leader {
                     let partition = partition.clone();
@@ -193,6 +194,7 @@ impl<M: Machine> Coordinator<M> {
                 }
             }
         }
+
         // Set last: clients now find their coordinator and send requests.
         *self.partition_count.write() = Some(partition_count);
         ended.iter().for_each(|shard| shard.resign());
@@ -224,6 +226,7 @@ impl<M: Machine> Coordinator<M> {
                     if state.resigned {
                         return;
                     }
+
                     state.appended = end;
                     state.deadline = machine.deadline();
                     if shard.partition.lacks_replicas() {
@@ -231,6 +234,7 @@ impl<M: Machine> Coordinator<M> {
                         let later = coordinator.env.clock.monotonic() + REPLICAS_PAUSE;
                         state.deadline = state.deadline.map(|due| due.max(later));
                     }
+
                     state.machine = Some(machine);
                     coordinator.sooner.notify_one();
                 }
@@ -258,12 +262,14 @@ impl<M: Machine> Coordinator<M> {
         if self.quorum.is_cut_off() {
             return M::refuse(&request, Unavailable::NotCoordinator);
         }
+
         // After a refused append, the whole shard has to be replayed.
         if M::may_write(&request)
             && (shard.partition.lacks_replicas() || !M::has_room(&shard.partition, Some(&request)))
         {
             return M::refuse(&request, Unavailable::NotAvailable);
         }
+
         let waiting = {
             let mut state = shard.state.lock();
             // Checked under the lock, because the machine cannot take back what the log refuses.
@@ -272,6 +278,7 @@ impl<M: Machine> Coordinator<M> {
             {
                 return M::refuse(&request, Unavailable::NotAvailable);
             }
+
             let token = Token(state.token_next);
             state.token_next += 1;
             let resigned = state.resigned;
@@ -282,10 +289,12 @@ impl<M: Machine> Coordinator<M> {
                 };
                 return M::refuse(&request, why);
             };
+
             let (now, wall) = self.now_for(machine);
             let step = machine.take(now, wall, token, request);
             self.carry_out(shard, &mut state, step, Some(token), verification)
         };
+
         let answered = match waiting {
             Ok(answer) => Ok(answer),
             Err(parked) => parked.await,
@@ -294,6 +303,7 @@ impl<M: Machine> Coordinator<M> {
             // The broker is stopping, and will end the connection.
             return std::future::pending().await;
         };
+
         match self.committed(shard, visible_at).await {
             Ok(()) => reply,
             Err(why) => M::replace(reply, why),
@@ -374,21 +384,25 @@ impl<M: Machine> Coordinator<M> {
                 }
             }
         };
+
         for task in std::mem::take(&mut step.tasks) {
             let epoch = shard.epoch;
             let shard = shard.partition.id().index;
             // Fails if the broker is stopping.
             let _ = self.tasks.send(Due { shard, epoch, after: visible_at, task });
         }
+
         let own_reply = own.and_then(|own| {
             let at = step.replies.iter().position(|(token, _)| *token == own)?;
             Some(step.replies.swap_remove(at).1)
         });
         state.release(step.replies, visible_at);
+
         let deadline = state.machine.as_ref().and_then(M::deadline);
         if deadline.is_some_and(|new| state.deadline.is_none_or(|known| new < known)) {
             self.sooner.notify_one();
         }
+
         state.deadline = deadline;
         match (own_reply, own) {
             (Some(reply), _) => Ok((reply, visible_at)),
@@ -417,6 +431,7 @@ impl<M: Machine> Coordinator<M> {
             None if is_removal => Origin::Internal,
             None => Origin::Coordinator,
         };
+
         let mut end = Offset::ZERO;
         // Every prefix of the records can be replayed, so a large change may take several batches.
         for records in batches::split(records, M::HAS_FULL_RECORDS, M::belong_together) {
@@ -425,9 +440,11 @@ impl<M: Machine> Coordinator<M> {
                 // As in Kafka. The log does not check the sequence numbers of coordinators.
                 batch = batch.producer(producer, epoch, 0).transactional();
             }
+
             for record in records {
                 batch.push(wall, Some(&record.key), record.value.as_deref(), &[]);
             }
+
             let batch = batch.build().map_err(|error| error.to_string())?;
             let appended = shard.partition.append(&batch, origin, shard.partition.min_in_sync());
             end = appended.map_err(|error| error.to_string())?.acknowledged_at;
@@ -458,6 +475,7 @@ impl<M: Machine> Coordinator<M> {
                 shards.values().filter_map(|shard| shard.state.lock().deadline).min()
             };
             let now = self.env.clock.monotonic();
+
             match due {
                 Some(due) if due <= now => self.tick(now),
                 Some(due) => {
@@ -488,6 +506,7 @@ impl<M: Machine> Coordinator<M> {
             if state.deadline.is_none_or(|deadline| deadline > now) {
                 continue;
             }
+
             let (now, _) = self.now();
             match state.machine.as_mut() {
                 Some(_) if !M::has_room(&shard.partition, None) => {

@@ -19,6 +19,7 @@ impl Drivers {
                 other => unreachable!("a heartbeat was answered with {other:?}"),
             };
         let missing = std::mem::take(&mut accepted.streams.topics_to_create);
+
         if !missing.is_empty()
             && let Some(failure) = Box::pin(self.create_internal_topics(&missing)).await
         {
@@ -38,6 +39,7 @@ impl Drivers {
             configs: topic.configs.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect(),
             ..CreateTopic::default()
         });
+
         let creation = self.replicas.create_topics(topics.collect(), false);
         let outcomes = env::clock::timeout(TOPIC_CREATION_INTERVAL, creation).await?;
         missing.iter().zip(outcomes).find_map(|(topic, outcome)| match outcome {

@@ -35,6 +35,7 @@ impl Groups {
         let config = group_config(&all);
         let commit_timeout = Duration::from_millis(all.offsets_commit_timeout_ms);
         let cluster = GroupCluster::new(node.quorum.clone(), &all, node.group_settings.clone());
+
         // The machine has no tasks.
         let (tasks, _) = mpsc::unbounded_channel();
         let quorum = cluster.quorum.clone();
@@ -47,6 +48,7 @@ impl Groups {
         let GroupRequest::FetchOffsets(fetch) = &request else {
             return self.request_in_transaction(request, None).await;
         };
+
         let group = fetch.group_id.clone();
         let is_listed = fetch.topics.is_some();
         match self.request_in_transaction(request, None).await {

@@ -63,6 +63,7 @@ pub(crate) async fn end_of_epoch(
     if let Some((_, end)) = partition.at_rest().filter(|(start, end)| start == end) {
         return Ok(end);
     }
+
     let partition = partition.clone();
     let search = move || {
         let log = partition.log()?;
@@ -89,6 +90,7 @@ pub(crate) async fn ends_of_epochs(
             by_leader.entry(leader).or_default().push(*epoch);
         }
     }
+
     let asking = by_leader.into_iter().map(async |(leader, epochs)| {
         if leader == replicas.node.id {
             return ends_of_led_epochs(replicas, epochs).await;

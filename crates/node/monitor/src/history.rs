@@ -64,6 +64,7 @@ impl History {
         if last.is_some_and(|it| age(it) < STEP.max(SPAN * groups / VALUES_MAX)) {
             return;
         }
+
         let written = survey.total.written;
         let rate = last.map_or(0.0, |it| (written - it.written) as f64 / age(it).as_secs_f64());
         let totals = [rate, survey.total.bytes as f64, survey.lag() as f64];
@@ -77,6 +78,7 @@ impl History {
         for group in &survey.groups {
             self.lags.entry(group.name.clone()).or_default();
         }
+
         self.lags.retain(|name, values| {
             let lag = survey.group(name).map(|group| group.lag as f64);
             values.push_back(lag.filter(|_| survey.missing.is_empty()).unwrap_or(f64::NAN));

@@ -146,6 +146,7 @@ fn partitions(broker: &Broker) -> Report {
             report.topics.push((topic.id, led));
         }
     }
+
     report.disks.extend(broker.log_dirs().offline().iter().map(|dir| Disk {
         path: dir.path.display().to_string(),
         error: Some(dir.reason.clone()),
@@ -177,6 +178,7 @@ pub async fn groups(node: &Node, drivers: &Drivers, has_interests: bool) -> (Vec
     )
     .await
     .and_then(Result::ok);
+
     let mut groups = Vec::new();
     let mut lacks_some = listed.is_none();
     for group in listed.unwrap_or_default() {
@@ -210,17 +212,20 @@ async fn positions(drivers: &Drivers, image: &Image, group: &ListedGroup) -> Opt
     if group.group_type.eq_ignore_ascii_case("share") {
         return Box::pin(queue_positions(drivers, image, &group.group_id)).await;
     }
+
     let all = FetchOffsets {
         group_id: group.group_id.to_string(),
         topics: None,
         require_stable: false,
         member: None,
     };
+
     let GroupReply::FetchOffsets(Ok(topics)) =
         drivers.groups.request(GroupRequest::FetchOffsets(all)).await
     else {
         return None;
     };
+
     let topics = topics.iter().map(|topic| {
         let positions = topic.partitions.iter().filter_map(|it| {
             Some(Position {

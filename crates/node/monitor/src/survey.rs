@@ -131,12 +131,14 @@ impl Survey {
         let nodes = image.brokers().map(|node| (node.id, NodeFigures::default())).collect();
         let mut survey =
             Survey { taken, time_ms, image: image.clone(), nodes, ..Survey::default() };
+
         for (node, report) in reports {
             if report.as_ref().is_none_or(|it| it.lacks_groups) {
                 survey.missing.push(node.0);
             }
             survey.add_report(node, report.unwrap_or_default());
         }
+
         image.topics().for_each(|topic| survey.count_replicas(broker, topic));
         survey.add_up(before);
         survey.compute_lags();
@@ -241,6 +243,7 @@ impl Survey {
                 let old_end = earlier.extent(number).map(|it| it.end).or(is_new.then_some(0));
                 growth += old_end.map_or(0, |old| (extent.end - old).max(0));
             }
+
             figures.continue_from(earlier, growth, window);
             if self.image.topic_by_id(*id).is_some_and(|topic| !topic.internal) {
                 self.total.records += figures.records;

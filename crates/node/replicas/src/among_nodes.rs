@@ -151,6 +151,7 @@ impl Replicas {
             ))
             .ok()?;
         }
+
         if unreadable(&log).next().is_some() {
             replica.report_damage();
             return None;

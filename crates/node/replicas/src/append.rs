@@ -40,6 +40,7 @@ pub fn append(
     };
     let origin = admission.map_or(Origin::Client, Origin::Transaction);
     let count = |appended: &Appended| partition.count_in(&appended.info);
+
     if partition.delays_delivery()
         && let Some(held) = hide_delayed(partition, batches)?
     {
@@ -57,6 +58,7 @@ fn hide_delayed(partition: &Partition, batch: &[u8]) -> Result<Option<Vec<u8>>, 
     if size > usize::try_from(max).unwrap_or(usize::MAX) {
         return Err(AppendError::BatchTooLarge { size, max });
     }
+
     let held = coordinators::delay::hold(batch, partition.now(), config.decompressed_bytes_max);
     held.map_err(|(index, refusal)| {
         let records = vec![RecordFault { index, message: refusal.to_string() }];
@@ -142,6 +144,7 @@ impl Acknowledgement {
                 true => (Partition::outcome_here, partition.own_waiters()),
                 false => (Partition::outcome, partition.waiters()),
             };
+
         if let Some(outcome) = decide(partition, *offset, *epoch) {
             if outcome.is_ok() {
                 // The partition removed the entry when it moved the high watermark.
@@ -149,6 +152,7 @@ impl Acknowledgement {
             }
             return Poll::Ready(outcome);
         }
+
         // Registers before it checks again: tasks are woken when the log directory fails, the topic is
         // deleted or another broker leads.
         *place = waiters.register(*place, *offset, context.waker());

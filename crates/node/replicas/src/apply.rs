@@ -50,6 +50,7 @@ impl Applier {
         for topic in image.topics() {
             self.open_topic(image, topic);
         }
+
         for dir in self.replicas.log_dirs.dirs() {
             let is_known = |id| self.replicas.topics.topic(TopicRef::Id(TopicId(id))).is_some();
             let left = dir.forget_missing(is_known);
@@ -61,6 +62,7 @@ impl Applier {
                 );
             }
         }
+
         self.remove_misplaced(image);
         // A killed process may have left files of deleted topics.
         self.replicas.remove_deleted();
@@ -93,15 +95,18 @@ impl Applier {
             }
             self.remove_topic(topic);
         }
+
         for topic in &delta.topics_created {
             self.open_topic(image, topic);
         }
+
         let mut grown: Vec<&Arc<TopicImage>> =
             delta.partitions_added.iter().map(|added| &added.topic).collect();
         grown.dedup_by_key(|topic| topic.id);
         for topic in grown {
             self.grow_topic(topic);
         }
+
         let mut changed = delta.partitions_changed.as_slice();
         while let Some(first) = changed.first() {
             let len = changed.partition_point(|other| other.topic.id == first.topic.id);
@@ -109,16 +114,19 @@ impl Applier {
             self.change_partitions(&first.topic, of_topic, &mut switching);
             changed = rest;
         }
+
         self.replicas.replicator.set_level(image);
         // After the partitions: a broker that is registered again must not be served in an old epoch.
         if !delta.brokers_changed.is_empty() {
             self.introduce_nodes(image);
         }
+
         for changed in &delta.configs_changed {
             if let ConfigResource::Group(group) = changed {
                 self.node.group_settings.update(&self.node.config(), image, group);
             }
         }
+
         if delta.configs_changed.iter().any(is_for_brokers) {
             self.take_over_configuration(image);
             for topic in self.replicas.topics.topics() {
@@ -142,6 +150,7 @@ impl Applier {
             dir.set_reserve(config.log_dir_reserve_bytes);
             dir.budget().set_percent_min(config.log_background_percent_min);
         }
+
         self.replicas.replicator.set_rates(config.balance.send_rate, config.balance.receive_rate);
         self.replicas.replicator.set_checks_reads(config.balance.checks_reads);
         self.node.quorum.set_latency_limits(config.slow_nodes.limits);
@@ -191,6 +200,7 @@ impl Applier {
                 );
             }
         }
+
         self.cleaners.forget(&topic.name);
         // From here on, only readers still hold the partitions. They can finish reading.
         drop((partitions, topic));
@@ -202,10 +212,12 @@ impl Applier {
         let config = self.topic_config(image, &topic.name);
         self.replicas.topics.expect(&config);
         topic.set_config(config, |index| known.factor(index));
+
         let config = topic.config();
         for replica in topic.partitions() {
             replica.set_throttled(self.throttled(known, replica.id().index, &config));
         }
+
         self.observer.follow(topic);
         self.flush_changed.notify_one();
         if topic.is_due() {
@@ -236,10 +248,12 @@ impl Applier {
         if !image.replicas.contains(&self.node.id) {
             return Place::Elsewhere;
         }
+
         let id = PartitionId { topic_id: topic.id, topic: topic.name.clone(), index };
         let Some(storage) = self.replicas.log_dirs.of(topic, index).cloned() else {
             return Place::Offline;
         };
+
         let settings = (log.clone(), config.delivery_delay);
         let partition =
             Partition::new(id, storage, settings, image, &self.replicas.replicator.context);

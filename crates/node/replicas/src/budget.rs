@@ -125,6 +125,7 @@ impl Budget {
             lines: Lines::default(),
             gates: Gates::default(),
         };
+
         let replies = AtomicI64::new(0);
         let pool = Mutex::new(pool);
         let users = Mutex::default();
@@ -276,6 +277,7 @@ impl Grant {
         if more <= 0 {
             return Poll::Ready(());
         }
+
         let whole = signed(whole.max(bytes)) - self.held();
         let Grant { budget, payer, open, lent, ticket } = self;
         let mut has_share = false;
@@ -301,6 +303,7 @@ impl Grant {
                     return Poll::Pending;
                 }
             }
+
             if let Some(ticket) = ticket.take() {
                 pool.lines.leave(payer, ticket, true);
             }
@@ -333,6 +336,7 @@ impl Grant {
         if more <= 0 {
             return true;
         }
+
         let total = self.budget.total();
         let mut pool = self.budget.0.pool.lock();
         // What others hold, or wait for, must not get a user refused.
@@ -343,6 +347,7 @@ impl Grant {
         if pool.open - more < room / part || has_line {
             return false;
         }
+
         pool.open -= more;
         self.payer.add_requests(more);
         drop(pool);
@@ -356,6 +361,7 @@ impl Grant {
         if surplus <= 0 {
             return;
         }
+
         let lent = surplus.min(self.lent);
         let open = surplus - lent;
         self.lent -= lent;
@@ -405,6 +411,7 @@ impl Tally {
         if self.ticket.is_none() && !self.budget.is_crowded() {
             return Poll::Ready(());
         }
+
         self.count(bytes);
         let Tally { budget, payer, bytes, ticket } = self;
         let free = budget.total() - budget.0.replies.load(Ordering::Relaxed);
@@ -412,6 +419,7 @@ impl Tally {
         if has_share && ticket.is_none() {
             payer.note_share();
         }
+
         budget.change(|pool, _| {
             let number = match ticket.take() {
                 Some(number) => {
@@ -420,12 +428,14 @@ impl Tally {
                 }
                 None => pool.ticket(),
             };
+
             let with = *bytes > 0 || has_share;
             let gate = if with { &mut pool.gates.with } else { &mut pool.gates.without };
             let is_first = gate.keys().next().is_none_or(|first| *first > number);
             if is_first && budget.has_room_for_replies(with) {
                 return Poll::Ready(());
             }
+
             gate.insert(number, context.waker().clone());
             *ticket = Some(number);
             Poll::Pending

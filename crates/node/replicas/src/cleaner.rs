@@ -75,6 +75,7 @@ pub fn start(cleaners: &Cleaners, replicas: &Arc<Replicas>) {
     if !config.log_cleaner_enable {
         return;
     }
+
     let supervisor = &replicas.node.env.supervisor;
     let start = |n: usize| {
         let shared = cleaners.shared.clone();
@@ -98,6 +99,7 @@ fn run(shared: &Shared, replicas: &Weak<Replicas>) {
         let threads = u32::try_from(config.log_cleaner_threads.max(1)).unwrap_or(u32::MAX);
         let rate = config.log_cleaner_io_max_bytes_per_second / f64::from(threads);
         let mut round = Round::Nothing;
+
         // Log directories take turns, so that a busy disk does not hold up the others.
         for _ in &shared.cleaners {
             let turn = shared.turn.fetch_add(1, Ordering::Relaxed) % shared.cleaners.len();
@@ -109,6 +111,7 @@ fn run(shared: &Shared, replicas: &Weak<Replicas>) {
                 break;
             }
         }
+
         drop(replicas);
         let wait = match round {
             Round::Done(log, done) => {

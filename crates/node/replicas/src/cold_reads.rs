@@ -85,6 +85,7 @@ impl ColdReads {
         if let Some(bytes) = self.recent(region) {
             return Ok(bytes);
         }
+
         let oldest = {
             let mut recent = self.recent.lock();
             recent.was_used = true;
@@ -144,6 +145,7 @@ mod tests {
         };
         let reads = ColdReads::default();
         assert_eq!(reads.load(&region).unwrap().len(), COLD_READ_BYTES);
+
         disk.forget_pages();
         disk.fail_reads(true);
         // What is left of a part that somebody else began to read elsewhere.
@@ -152,15 +154,18 @@ mod tests {
         assert_eq!(reads.load(&Region { len: 7, ..from(1000) }).unwrap().len(), 7);
         assert!(reads.load(&from(COLD_READ_BYTES)).is_err(), "nobody read that far");
         assert!(reads.load(&other).is_err(), "another file");
+
         disk.fail_reads(false);
         for part in 1..=COLD_PARTS_KEPT {
             reads.load(&from(COLD_READ_BYTES + part)).unwrap();
             reads.load(&Region { len: 1, ..from(2 * COLD_READ_BYTES + part) }).unwrap();
         }
+
         assert!(reads.recent.lock().parts.len() <= COLD_PARTS_KEPT);
         let last = from(2 * COLD_READ_BYTES + COLD_PARTS_KEPT);
         reads.forget_unused();
         assert!(reads.recent(&last).is_some(), "it was just read");
+
         reads.forget_unused();
         assert!(reads.recent(&last).is_none());
     }

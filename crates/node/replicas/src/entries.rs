@@ -80,6 +80,7 @@ impl Window {
             Cow::Owned(section) => section.into(),
         };
         self.bytes += section.len();
+
         let mut records = batch.records(&section);
         let mut position = 0;
         while let Some(record) = records.next() {
@@ -89,6 +90,7 @@ impl Window {
             if self.entries.len() >= ENTRIES_MAX {
                 return Ok(());
             }
+
             if offset >= self.offsets.end {
                 let timestamp = record.timestamp(&batch.header);
                 let bytes = section.slice(position..end);
@@ -98,6 +100,7 @@ impl Window {
             }
             position = end;
         }
+
         self.offsets.end = self.offsets.end.max(batch.header.next_offset());
         Ok(())
     }
@@ -167,10 +170,12 @@ impl Replicas {
             replica.storage().dir.examine_suspects(&log::FullSpeed);
             log.damages().into_iter().find(|it| (it.first..it.end).contains(&from))
         };
+
         let damage = self.cold_reads.run(examine).await.ok().flatten();
         if partition.report_damage() {
             return Err(ReadRefusal::Repairing);
         }
+
         let Some(damage) = damage.filter(|it| partition.is_lost(it)) else { return Ok(None) };
         let id = partition.id();
         let end = damage.end.min(partition.high_watermark());
@@ -193,11 +198,13 @@ fn window(
         }
         other => other?,
     };
+
     fetched.aborted.sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.last));
     let mut window = Window::at(from);
     let Some(region) = fetched.slice.regions.first() else {
         return Ok(Window { offsets: from..fetched.slice.next.max(from), ..window });
     };
+
     let stored = load(region, wait)?;
     for batch in batches(&stored) {
         let added = match batch {
@@ -229,6 +236,7 @@ fn window(
             }
         }
     }
+
     window.bytes = window.bytes.max(stored.len());
     Ok(window)
 }

@@ -43,6 +43,7 @@ pub async fn run(replicas: Weak<Replicas>, changed: Arc<Notify>) {
         if has_changed {
             find(&replicas.topics.topics(), &mut flushed, now);
         }
+
         let wait = flush(&mut flushed, now);
         drop(replicas);
         has_changed = match wait {
@@ -119,11 +120,13 @@ mod tests {
         assert_eq!(flush(&mut flushed, ms(1000)), Some(ms(100)));
         assert_eq!(flush(&mut flushed, ms(1100)), Some(ms(100)));
         assert_eq!(flush(&mut flushed, ms(1200)), Some(ms(50)));
+
         // A change of one topic does not restart the interval of the others.
         topics[0].set_config(config(Some(5000)), |_| 1);
         find(&topics, &mut flushed, ms(1200));
         assert_eq!(flushed.len(), 3);
         assert_eq!(flush(&mut flushed, ms(1200)), Some(ms(50)));
+
         topics[2].set_config(config(None), |_| 1);
         assert_eq!(flush(&mut flushed, ms(1250)), Some(ms(50)), "of the one that has 100");
         drop(topics);

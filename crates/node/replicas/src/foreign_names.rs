@@ -26,6 +26,7 @@ pub(crate) fn find(
     let others = config.mqtt.rules().filter(|it| it.topic != own.topic);
     let inner =
         Vec::from_iter(others.filter_map(|it| Some((it.prefix.strip_prefix(&*own.prefix)?, it))));
+
     // The log refuses what cannot be read here.
     batches(bytes).take_while(|_| !inner.is_empty()).map_while(Result::ok).find_map(|batch| {
         let section = batch.uncompressed_records(unpacked_bytes_max).ok()?;

@@ -41,6 +41,7 @@ pub async fn watch(replicas: Arc<Replicas>, upkeep: Arc<Wanted>, observer: Arc<d
                 prove(&storage.dir);
             }
         }
+
         if online.iter().any(|storage| storage.dir.is_full()) {
             if full_for.is_multiple_of(UPKEEP_EVERY) {
                 upkeep.ask_for_all(full_for == 0);

@@ -32,6 +32,7 @@ pub async fn run(replicas: Arc<Replicas>) {
         // Meanwhile a new leader of a queue deletes what the one before had deleted.
         let patience = Duration::from_millis(node.config().replica_lag_time_max_ms);
         env::clock::timeout(LOOK_EVERY.min(patience / 2), waiting.notified()).await;
+
         let now = node.env.clock.monotonic();
         let mut before = std::mem::take(&mut since);
         for partition in replicas.topics.topics().iter().flat_map(|topic| topic.partitions()) {
@@ -46,6 +47,7 @@ pub async fn run(replicas: Arc<Replicas>) {
                     if is_missed {
                         waiting.notify_one();
                     }
+
                     if is_due && is_late {
                         replicas.replace_late(&partition, follower, start).await;
                         seen = now;
@@ -93,6 +95,7 @@ impl Replicas {
             .filter(|it| !it.fenced)
             .zip(image.broker(own))
             .map(|it| (it.0.epoch, it.1.epoch));
+
         if let Some((epoch, own_epoch)) = epochs
             && self.is_intact(own, topic, index).await
         {
@@ -112,6 +115,7 @@ fn keeps_below(leader: &Arc<Partition>, start: Offset) -> Result<bool, LogError>
     if leader.remote().is_some_and(|it| it.end >= start.0) {
         return Ok(false);
     }
+
     let log = leader.log()?;
     let (ms, bytes) = leader.config().local_retention();
     // The leader has no cheap way to the size from `start` on, so it counts all records as equally large, and leaves room for error.
@@ -120,6 +124,7 @@ fn keeps_below(leader: &Arc<Partition>, start: Offset) -> Result<bool, LogError>
     if bytes.is_some_and(|most| log.size_bytes() > most && 2 * kept >= u128::from(most)) {
         return Ok(false);
     }
+
     let Some(ms) = ms else { return Ok(log.log_start() < start) };
     let oldest = Timestamp(leader.now().0.saturating_sub_unsigned(ms).max(0));
     Ok(log.offset_for_time(oldest, start)?.is_some_and(|found| found.offset < start))

@@ -33,6 +33,7 @@ impl Replicas {
             )
             .into());
         }
+
         if (is_required || config.dead_letter_auto_create)
             && self.node.image().topic(name).is_none()
         {
@@ -43,6 +44,7 @@ impl Replicas {
             let topic = CreateTopic { name: name.to_owned(), configs, ..CreateTopic::default() };
             self.create_topics(vec![topic], false).await.pop().transpose()?;
         }
+
         match self.topic(TopicRef::Name(name)) {
             Ok(topic) if topic.config().dead_letter_enabled && !topic.internal => Ok(topic),
             Ok(_) => Err(format!("set {ENABLE}=true on the topic {name}").into()),
@@ -67,6 +69,7 @@ impl Replicas {
                 .append(leader, (&topic.name, topic.id.0), number, batch)
                 .await??);
         }
+
         let partition = topic.partition(number)?;
         let appended = append(&partition, &batch, Acks::All, None)?;
         let stored = acknowledged(&partition, appended.acknowledged_at, appended.epoch);

@@ -99,6 +99,7 @@ impl Claimed {
             }
             found.push(dir);
         }
+
         let expected = Claim::look(disk, &metadata)?;
         let cluster_id = expected.as_ref().map(|identity| identity.cluster_id.as_str());
         for dir in &found {
@@ -106,12 +107,14 @@ impl Claimed {
                 identity.check(&dir.path, config.node_id, cluster_id)?;
             }
         }
+
         let is_mistaken = |dir: &Found| dir.look.as_ref().is_err_and(is_a_mistake);
         if let Some(place) = found.iter().position(is_mistaken)
             && let Err(error) = found.swap_remove(place).look
         {
             return Err(error.into());
         }
+
         if !disk.exists(&metadata.join(METADATA_DIR)) {
             let others = found.iter().filter(|dir| dir.path != metadata);
             let mut ours = others.filter(|dir| dir.id().is_some());
@@ -120,6 +123,7 @@ impl Claimed {
                 return Err(StartError::MetadataMissing { metadata, other });
             }
         }
+
         let founded = config.cluster_id.as_deref().filter(|_| expected.is_none());
         let claim = Claim::take(env, &metadata, config.node_id, founded, None)?;
         Ok(Claimed { found, metadata, claim })
@@ -146,6 +150,7 @@ impl Claimed {
         let mut claim = Some(claim);
         let present: Vec<Uuid> = found.iter().filter_map(Found::id).collect();
         known.retain(|directory| !is_lost || present.contains(&directory.id));
+
         let mut online: Vec<LogDir> = Vec::new();
         let mut offline: Vec<OfflineLogDir> = Vec::new();
         let mut first_error = None;
@@ -180,6 +185,7 @@ impl Claimed {
                     })
                 }
             };
+
             match opened {
                 Ok(dir) => {
                     if env.disk.exists(&replaces) {
@@ -196,14 +202,17 @@ impl Claimed {
                 }
             }
         }
+
         if online.is_empty() {
             return Err(first_error.map_or(StartError::NoLogDir { offline }, StartError::from));
         }
+
         let old_home = Some(metadata_id).filter(|_| !is_lost);
         let directories =
             directories(image, node, &known, &online, &mut offline, metadata_id, old_home);
         let home = directories.first().map(|home| home.id).unwrap_or_default();
         online.iter().for_each(|dir| dir.share_handles(online.len()));
+
         let online = online.into_iter().map(|dir| storage(node, dir)).collect::<Result<_, _>>()?;
         let log_dirs =
             LogDirs { node, home, metadata_id, online, offline, metadata: Mutex::new(claim) };
@@ -237,6 +246,7 @@ fn directories(
                 if !is_listed && is_empty && place > 0 {
                     continue;
                 }
+
                 if !is_listed && !is_empty {
                     offline.push(OfflineLogDir {
                         id: Some(id),
@@ -249,16 +259,19 @@ fn directories(
             }
         }
     }
+
     if all.is_empty() && image.topic_count() > 0 && old_home.is_some_and(|id| open(id).is_none()) {
         // The metadata comes from a version that supported only one directory, and that directory is
         // missing.
         all.push(Directory { id: metadata_id, path: String::new() });
     }
+
     if all.is_empty()
         && let Some(home) = open(metadata_id).or(online.first())
     {
         all.push(Directory { id: home.identity().directory_id, path: path(home) });
     }
+
     for dir in online {
         let id = dir.identity().directory_id;
         if all.iter().all(|it| it.id != id) {
@@ -365,6 +378,7 @@ impl LogDirs {
         {
             return None;
         }
+
         let working = |storage: &&Arc<Storage>| storage.dir.fenced().is_none();
         let roomy = |storage: &&Arc<Storage>| working(storage) && !storage.dir.is_full();
         let load = |storage: &Arc<Storage>| {

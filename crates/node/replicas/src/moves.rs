@@ -127,6 +127,7 @@ impl Moves {
                 MoveRefusal::UnknownDirectory
             });
         };
+
         let replica = self
             .replicas
             .topics
@@ -138,6 +139,7 @@ impl Moves {
         if cannot_copy && !Arc::ptr_eq(replica.storage(), target) {
             return Err(MoveRefusal::Storage);
         }
+
         let mut wanted = self.wanted.lock();
         if wanted.get(replica.id()).is_none_or(|known| !Arc::ptr_eq(&known.target, target)) {
             // Even if the replica is there now: it may be too late to cancel its move.
@@ -182,6 +184,7 @@ impl Moves {
             if saved.get(&path).map_or("", String::as_str) == list {
                 continue;
             }
+
             match if list.is_empty() {
                 disk.remove_file(&path)
             } else {
@@ -226,6 +229,7 @@ impl Moves {
                 self.added.notified().await;
                 continue;
             };
+
             if let Some(replica) =
                 self.replica_of(&id).filter(|it| !Arc::ptr_eq(it.storage(), &wish.target))
             {
@@ -247,6 +251,7 @@ impl Moves {
         let copied = env::blocking(move || moves.transfer(&moved, &wished)).await;
         let PartitionId { topic, index: partition, .. } = replica.id();
         let to = wish.target.dir.path().display().to_string();
+
         match &copied {
             Ok(Ok(())) => tracing::info!(%topic, partition, to, "copied the partition"),
             Ok(Err(LogError::Closed)) | Err(_) => {}
@@ -254,6 +259,7 @@ impl Moves {
                 tracing::error!(%topic, partition, to, %error, "cannot move the partition");
             }
         }
+
         let storage = if matches!(copied, Ok(Ok(()))) { &wish.target } else { replica.storage() };
         // A request without an answer may still take effect, so there is no way back.
         while let Some(change) = self.directory_change(replica, storage) {
@@ -292,11 +298,13 @@ impl Moves {
             (wish.cancel.wait(after) && !replica.is_retired()).then_some(()).ok_or(LogError::Closed)
         };
         go_on(Duration::ZERO)?;
+
         let id = replica.id();
         let source = &replica.storage().dir;
         let target = &wish.target.dir;
         let throttle = Mutex::new(Throttle::new(&wish.cancel, &self.node.env, source, f64::MAX));
         let rate = Rate { node: &self.node, replica, throttle };
+
         let mut transfer = Transfer::begin(target, &id.topic, id.topic_id.0, id.index)?;
         loop {
             let log = replica.log()?;
@@ -309,12 +317,14 @@ impl Moves {
                 break;
             }
         }
+
         let mut switching = self.switching.lock();
         go_on(Duration::ZERO)?;
         replica.resign();
         if let Some(topic) = self.replicas.topics.topic(TopicRef::Id(id.topic_id)) {
             self.observer.follow(&topic);
         }
+
         let log = source.open_log(&id.topic, id.index, id.topic_id.0, replica.config())?;
         transfer.finish(source, &log)?;
         *switching = Some((replica.clone(), wish.target.clone()));

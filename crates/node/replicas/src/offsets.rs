@@ -98,6 +98,7 @@ impl Replicas {
         let replica = partition.clone();
         let local = self.cold_reads.run(move || find(&replica, at, isolation)).await;
         let local = local.map_err(|_| PartitionError::Offline)??;
+
         // Read after the search, so that nothing has left the disk unseen.
         let local_start = partition.local_start();
         let remote = partition.remote();
@@ -111,6 +112,7 @@ impl Replicas {
             }
             _ => return Ok(local),
         };
+
         let found = match time
             .zip(remote.manifest.as_ref())
             .filter(|(time, _)| *time <= latest && start < local_start)
@@ -120,6 +122,7 @@ impl Replicas {
             }
             None => Ok(None),
         };
+
         Ok(match found.map_err(|error| OffsetRefusal::Unavailable(error.to_string()))? {
             None => TimedOffset { offset: local.offset.map(|it| it.max(start)), ..local },
             found => timed(found),
@@ -144,10 +147,12 @@ pub fn find(
     if let Some(found) = find_at_rest(partition, at) {
         return Ok(found);
     }
+
     let log = partition.log()?;
     if !partition.knows_high_watermark() {
         return Err(PartitionError::EndUnknown.into());
     }
+
     let end = isolation.end(partition);
     let at_offset = |offset: Offset| TimedOffset {
         offset: Some(offset),
@@ -210,12 +215,14 @@ pub fn delete_records(
     if partition.is_mirror() {
         return Err(OffsetRefusal::Mirrored);
     }
+
     let log = partition.log()?;
     let end = partition.high_watermark();
     let to = before.unwrap_or(end);
     if to > end || to < Offset::ZERO {
         return Err(OffsetRefusal::OutOfRange { asked: to, start: partition.log_start(), end });
     }
+
     if to > partition.log_start().min(log.log_start()) {
         check(to)?;
         if to > partition.log_start()
@@ -231,6 +238,7 @@ pub fn delete_records(
             advanced => advanced?,
         }
     }
+
     partition.announce_log_start();
     Ok(partition.log_start())
 }

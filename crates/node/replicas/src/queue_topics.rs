@@ -83,6 +83,7 @@ impl Replicas {
         if partition.at_rest().is_some_and(|(start, end)| start == end) {
             return Ok(Vec::new());
         }
+
         let partition = partition.clone();
         let search = move || {
             let log = partition.log()?;
@@ -103,6 +104,7 @@ impl Replicas {
                 }
                 found.push((earlier, low));
             }
+
             // Only an upper bound is known for the epochs in the bucket.
             if found.is_empty() && epoch > LeaderEpoch::ZERO && partition.log_start() < low {
                 let last = partition.remote().and_then(|it| it.last_epoch);
@@ -110,6 +112,7 @@ impl Replicas {
             }
             Ok(found)
         };
+
         self.cold_reads
             .run(search)
             .await

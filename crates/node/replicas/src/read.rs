@@ -112,12 +112,14 @@ pub fn read(
         // Waiting at the end of an idle partition does not open its log.
         return Ok(Fetched::nothing(offset, end, log_start));
     }
+
     let log = match wait {
         Wait::ForDisk => {
             partition.log().map_err(|error| ReadRefusal::Storage(error.to_string()))?
         }
         Wait::Never => partition.log_at_hand().ok_or(ReadRefusal::NotInMemory)?,
     };
+
     let high_watermark = partition.high_watermark();
     let log_start = partition.start_beside(log.log_start());
     if offset < log_start || offset > high_watermark.max(log_start) {
@@ -132,9 +134,11 @@ pub fn read(
             end: high_watermark,
         });
     }
+
     if isolation == Isolation::Committed && log.doubts_transactions() && partition.report_damage() {
         return Err(ReadRefusal::Repairing);
     }
+
     let last_stable = log.last_stable(high_watermark);
     let end = match isolation {
         Isolation::Uncommitted | Isolation::Stored => high_watermark,
@@ -143,6 +147,7 @@ pub fn read(
     if offset >= end {
         return Ok(Fetched { last_stable, ..Fetched::nothing(offset, high_watermark, log_start) });
     }
+
     // Read after the high watermark: the setting is older than any hidden record below it.
     let may_hide = partition.delays_delivery() && isolation != Isolation::Stored;
     let bytes_max = if may_hide { bytes_max.min(visible::READ_BYTES_MAX) } else { bytes_max };
@@ -173,6 +178,7 @@ pub fn read(
                 // Other threads copy what is not in a file, and their passes limit how much.
                 return Err(ReadRefusal::NotInMemory);
             }
+
             let (slice, object) =
                 tiers::reads::read(downloads, partition, offset..end, (bytes_max, at_least_one))?;
             let (slice, is_stand_in) =
@@ -184,6 +190,7 @@ pub fn read(
         }
         Err(error) => return Err(refusal(&error)),
     };
+
     let aborted = match (isolation, remote, wait) {
         (Isolation::Uncommitted | Isolation::Stored, ..) => Ok(Some(Vec::new())),
         (Isolation::Committed, Some(object), _) => Ok(Some(object.aborted(offset, slice.next))),
@@ -193,6 +200,7 @@ pub fn read(
     let Some(aborted) = aborted.map_err(|error| ReadRefusal::Storage(error.to_string()))? else {
         return Err(ReadRefusal::NotInMemory);
     };
+
     let is_cut = slice.next < end;
     let active = log.active_segment();
     Ok(Fetched {

@@ -158,11 +158,13 @@ pub async fn announce_when_possible(node: Arc<Node>) {
             env::clock::sleep(TRY_AGAIN_AFTER).await;
             continue;
         }
+
         let image = node.image();
         let values = node.config_at_start.shared_values();
         let has_agreed =
             metadata::SHARED_SETTINGS.iter().all(|(key, _)| image.shared_setting(key).is_some())
                 && !lacks_mark(&image, &node.config_at_start);
+
         // The sender lives as long as `node`.
         if (has_agreed && !image.needs_announcement(node.id, &values))
             || applied.changed().await.is_err()

@@ -96,6 +96,7 @@ impl Mender {
         let key = (self.replica.id().topic_id, self.replica.id().index);
         let clock = &self.replicas.node.env.clock;
         let id = self.replica.id();
+
         while !self.replica.is_retired() {
             // Damage that is found during this attempt gets another.
             let tried = self.replica.damage_digest();
@@ -106,6 +107,7 @@ impl Mender {
             if ending != Ending::Whole {
                 unrepaired.lock().insert(key);
             }
+
             // An attempt at a copy makes another node read its whole replica.
             if ending == Ending::NeedsCopy && clock.monotonic() >= copy_at {
                 ending = self.copy_anew().await;
@@ -120,10 +122,12 @@ impl Mender {
             if ending != Ending::NeedsCopy {
                 self.replica.set_beyond_repair((ending == Ending::Hopeless).then_some(tried));
             }
+
             env::clock::sleep(PAUSE_MIN).await;
             env::clock::timeout(pause - PAUSE_MIN, self.again.notified()).await;
             pause = env::doubled(pause, PAUSE_MAX, 1);
         }
+
         self.replica.set_beyond_repair(None);
         unrepaired.lock().remove(&key);
         self.replica.set_lost(Vec::new());
@@ -155,6 +159,7 @@ impl Mender {
             replica.storage().dir.examine_suspects(&FullSpeed);
             Ok(log)
         };
+
         let log = match env::blocking(examine).await {
             _ if !self.replicas.node.image().is_upgraded() || self.others().is_empty() => {
                 return Ending::Hopeless;
@@ -167,6 +172,7 @@ impl Mender {
             }
             Ok(Err(_)) => return Ending::NeedsCopy,
         };
+
         let mut worst = Ending::Whole;
         let mut has_hope = false;
         let mut hopeless = Vec::new();
@@ -177,6 +183,7 @@ impl Mender {
             worst = worst.max(ending);
             has_hope = has_hope || ending == Ending::Later;
         }
+
         self.replica.set_lost(hopeless);
         if has_hope { Ending::Later } else { worst }
     }
@@ -193,6 +200,7 @@ impl Mender {
                 from: missing.start.0,
                 end: missing.end.0,
             };
+
             for node in self.others() {
                 let answer = match self.replicas.node.image().is_alive(node) {
                     true => self.replicas.ask::<Option<Vec<u8>>>(node, request, READ_WITHIN).await,
@@ -210,12 +218,14 @@ impl Mender {
                     });
                     continue;
                 };
+
                 let log = log.clone();
                 let Ok((Ok(repaired), rest)) =
                     env::blocking(move || (log.repair(&mut repair, &bytes), repair)).await
                 else {
                     return Ending::Later;
                 };
+
                 repair = rest;
                 match repaired {
                     Repaired::Partly => continue 'pieces,
@@ -253,6 +263,7 @@ impl Mender {
                     .map(|end| (end, broker.epoch)),
                 None => None,
             };
+
             match answer {
                 None => best = Ending::Later,
                 Some((Some(end), epoch)) if end >= committed.0 => {
@@ -264,6 +275,7 @@ impl Mender {
                     {
                         return Ending::Later;
                     }
+
                     self.replicas.mended.repaired.fetch_add(1, Ordering::Relaxed);
                     tracing::warn!(topic = %id.topic, partition, from = %node, "this replica is damaged, and copies the partition anew; check the disk");
                     // The replica is retired by now, unless the controller has added it again in the same step.

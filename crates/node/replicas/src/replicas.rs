@@ -102,6 +102,7 @@ impl Replicas {
                 broker_epoch: epoch,
                 changes: changes.clone(),
             };
+
             match self.node.quorum.submit(operation).await {
                 Ok(Outcome::PartitionsAltered(answers)) => {
                     for (change, answer) in changes.iter().zip(answers) {
@@ -169,6 +170,7 @@ impl Replicas {
                 let _ = partition.log();
             }
         };
+
         let disk = &self.node.env.disk;
         let threads = match disk.threads_max() {
             1 => 1,

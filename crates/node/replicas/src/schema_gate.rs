@@ -105,6 +105,7 @@ impl SchemaGate {
         if self.knows(topic, batches) {
             return Ok(());
         }
+
         if let Some(fault) = foreign_names::find(
             &self.node.config(),
             (&topic.name, topic.config().log.decompressed_bytes_max),
@@ -112,12 +113,14 @@ impl SchemaGate {
         ) {
             return Err(Barred::refused(fault));
         }
+
         for side in demanded(topic) {
             let subject = side.subject(&topic.name);
             // No answer helps a record without an id.
             if let Err((fault, false)) = check(topic, side, &self.known(&subject), batches) {
                 return Err(Barred::refused(fault));
             }
+
             let answer = self.registry.get().ok_or(Barred::Unknown)?(subject.clone()).await;
             let is_answered = answer.is_some();
             let now = self.node.env.clock.monotonic();
@@ -126,6 +129,7 @@ impl SchemaGate {
                 |it| Arc::new(it.into_iter().collect()),
             );
             let known = Known { marks, until: now + TRUST };
+
             {
                 let mut all = self.known.lock();
                 if all.len() == all.capacity() {
@@ -133,6 +137,7 @@ impl SchemaGate {
                 }
                 all.insert(subject, known.clone());
             }
+
             check(topic, side, &known, batches).map_err(|(fault, has_mark)| {
                 match has_mark && !is_answered {
                     true => Barred::Unknown,
@@ -155,6 +160,7 @@ fn check(
         (RecordFault { index: 0, message: format!("its schema cannot be checked: {cause}") }, false)
     };
     let bytes_max = topic.config().log.decompressed_bytes_max;
+
     // The log refuses a damaged batch, with an error that makes the producer send it again.
     for batch in batches(bytes).map_while(Result::ok).take_while(|it| it.check_crc().is_ok()) {
         let section = batch.uncompressed_records(bytes_max).map_err(|it| unreadable(&it))?;

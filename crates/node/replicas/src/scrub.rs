@@ -55,9 +55,11 @@ impl Scrub {
         if threads.is_empty() {
             return;
         }
+
         for thread in threads {
             thread.join();
         }
+
         for (shared, _) in
             self.directories.iter().zip(dirs).filter(|(_, dir)| dir.fenced().is_none())
         {
@@ -100,16 +102,19 @@ fn step(shared: &Shared, replicas: &Replicas, storage: &Arc<Storage>) -> Duratio
     let pace =
         Throttle::new(&shared.stop, &replicas.node.env, dir, config.log_scrub_bytes_per_second);
     examine_suspects(shared, replicas, dir);
+
     let Some(interval) = config.log_scrub_interval_ms.map(Duration::from_millis) else {
         return LOOKS_EVERY;
     };
     if dir.fenced().is_some() {
         return LOOKS_EVERY;
     }
+
     let up = replicas.node.env.clock.monotonic().saturating_sub(shared.started);
     if up < BEGINS_AFTER.min(interval) || !shared.scrubber.wait(interval).is_zero() {
         return LOOKS_EVERY;
     }
+
     let topics = replicas.topics.topics();
     let all = topics.iter().flat_map(|topic| topic.partitions());
     let here = all.filter(|partition| Arc::ptr_eq(partition.storage(), storage));
@@ -119,6 +124,7 @@ fn step(shared: &Shared, replicas: &Replicas, storage: &Arc<Storage>) -> Duratio
         shared.scrubber.end();
         return LOOKS_EVERY;
     }
+
     for partition in chosen {
         let id = partition.id();
         match scrub(dir, &partition, &pace) {
@@ -169,6 +175,7 @@ fn scrub(
     if let Some(log) = partition.open_log() {
         return scrub(&log);
     }
+
     let id = partition.id();
     let resting = dir.resting(id.topic_id.0, id.index);
     if resting.is_some_and(|resting| resting.bytes == 0)
@@ -176,6 +183,7 @@ fn scrub(
     {
         return Ok(Scrubbed::default());
     }
+
     let log = partition.log()?;
     let end = log.log_end();
     let done = scrub(&log);

@@ -108,20 +108,24 @@ impl Search<'_> {
         if is_empty && partition.knows_high_watermark() {
             return Ok(Step::default());
         }
+
         let log = partition.log().map_err(|error| ReadRefusal::Storage(error.to_string()))?;
         if !partition.knows_high_watermark() {
             return Err(ReadRefusal::Partition(PartitionError::EndUnknown));
         }
+
         let is_committed = self.isolation == Isolation::Committed;
         if is_committed && log.doubts_transactions() && partition.report_damage() {
             return Err(ReadRefusal::Repairing);
         }
+
         let end = self.isolation.end(partition);
         let local_start = log.log_start();
         let all = offsets.start.max(partition.start_beside(local_start))..offsets.end.min(end);
         let mut step = Step { rest: all.clone(), ..Step::default() };
         let look_up =
             |term, offsets| log.look_up(term, &offsets, self.times.clone(), self.direction);
+
         // The bucket has no index.
         let local = all.start.max(local_start).min(all.end)..all.end;
         let mut parts = vec![(all.start..local.start, false)];
@@ -133,6 +137,7 @@ impl Search<'_> {
             ]),
             None => parts.push((local, true)),
         }
+
         let mut parts = parts.into_iter();
         while let Some((part, is_indexed)) = self.direction.next_of(&mut parts) {
             let term = self.term.filter(|_| is_indexed);
@@ -172,6 +177,7 @@ impl Search<'_> {
             if step.read_bytes >= STEP_BYTES {
                 return Ok(false);
             }
+
             let span_now = span.min(left.end - left.start);
             let asked = match self.direction {
                 Direction::Forward => left.start..left.start.plus(span_now),
@@ -183,11 +189,13 @@ impl Search<'_> {
                 true => span_now.saturating_mul(4),
                 false => (span_now / 2).max(1),
             };
+
             if self.direction == Direction::Backward && window.offsets.end < asked.end {
                 // The records have become larger. The newest are unread, so none of them counts.
                 span = (span_now / 16).max(1);
                 continue;
             }
+
             step.read_bytes = read_bytes;
             if !self.take(window, step) {
                 return Ok(false);
@@ -210,6 +218,7 @@ impl Search<'_> {
                 return false;
             }
         }
+
         pass(&mut step.rest, window.offsets);
         true
     }
@@ -245,6 +254,7 @@ impl Search<'_> {
                 }
                 Err(error) => return Err(refusal(&error)),
             };
+
             let mut aborted = match (self.isolation, remote) {
                 (Isolation::Committed, Some(object)) => object.aborted(from, slice.next),
                 (Isolation::Committed, None) => {
@@ -252,11 +262,13 @@ impl Search<'_> {
                 }
                 (Isolation::Uncommitted | Isolation::Stored, _) => Vec::new(),
             };
+
             aborted.sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.last));
             let stored = slice.load().map_err(|error| storage(&error))?;
             let damaged = |error: &dyn Error| {
                 ReadRefusal::Damaged(format!("a batch from offset {from} on: {error}"))
             };
+
             // Without a batch, compaction has left nothing up to the end.
             window.offsets.end = if stored.is_empty() { asked.end } else { from };
             for batch in batches(&stored) {
@@ -266,6 +278,7 @@ impl Search<'_> {
                 if !header.attributes.is_control() && !is_aborted(&header, &aborted) {
                     self.add(&batch, rest, &mut window).map_err(|error| damaged(&*error))?;
                 }
+
                 window.offsets.start = window.offsets.start.min(header.base_offset);
                 window.offsets.end = header.next_offset().max(from.next());
                 if window.offsets.end >= asked.end || window.read_bytes >= STEP_BYTES {
@@ -287,6 +300,7 @@ impl Search<'_> {
             window.read_bytes += unpacked.saturating_sub(batch.bytes.len());
             return batches(&visible).try_for_each(|batch| self.add(&batch?, rest, window));
         }
+
         batch.check_crc()?;
         let section = batch.uncompressed_records(SECTION_BYTES_MAX)?;
         window.read_bytes += section.len().saturating_sub(batch.bytes.len());
@@ -298,18 +312,21 @@ impl Search<'_> {
             let bytes = std::mem::replace(&mut before, after);
             let offset = batch.header.base_offset.plus(record.offset_delta.into());
             let timestamp = record.timestamp(&batch.header);
+
             if !rest.contains(&offset)
                 || !self.times.contains(&timestamp.0)
                 || !(self.matches)(&record, offset, timestamp)
             {
                 continue;
             }
+
             if window.entries.len() >= self.wanted() {
                 match self.direction {
                     Direction::Forward => break,
                     Direction::Backward => drop(window.entries.pop_front()),
                 }
             }
+
             // A copy, so that a small match does not keep a large batch in memory.
             let bytes = Bytes::copy_from_slice(&bytes[..bytes.len() - after.len()]);
             window.entries.push_back(Entry { offset, timestamp, bytes });

@@ -87,6 +87,7 @@ impl Replicas {
         if self.node.may_be_deposed() {
             return Err(PartitionError::NotLeader.into());
         }
+
         let image = self.node.image();
         let id = partition.id();
         let safety = image
@@ -110,6 +111,7 @@ impl Replicas {
             );
             Ok((stored, pause))
         });
+
         let (stored, pause) = reading.await?;
         if !pause.is_zero() {
             env::clock::sleep(pause).await;
@@ -137,10 +139,12 @@ fn read(
             ..StoredBatches::default()
         });
     }
+
     let log = partition.log().map_err(|error| storage(&error))?;
     if !partition.knows_high_watermark() {
         return Err(PartitionError::EndUnknown.into());
     }
+
     let start = partition.log_start();
     let end = partition.high_watermark();
     let batches_at = |at: Offset, bytes_max| {
@@ -161,6 +165,7 @@ fn read(
             .map_err(|error| storage(&error))?
             .unwrap_or_default())
     };
+
     // Two logs that have a batch with the same end, epoch and checksum are the same up to there.
     let is_last = |it: BatchHeader| (it.next_offset(), Some(LastBatch::of(&it))) == (from, doubted);
     let has_diverged = from > end
@@ -172,6 +177,7 @@ fn read(
     if has_diverged || from < start {
         return Ok(stored);
     }
+
     let batches = batches_at(from, READ_BYTES)?;
     // After the batches, because the cleaner may have run just before them.
     let may_be_cleaned = log.config().cleanup.compact && from < log.active_segment();

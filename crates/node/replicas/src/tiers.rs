@@ -155,6 +155,7 @@ impl Tiers {
         for job in &mut *jobs {
             outcomes.push(self.measure(job).await);
         }
+
         // The image has the setting of a copy before this node's configuration does.
         self.node().catch_up().await;
         let may_write = self.may_write();
@@ -177,6 +178,7 @@ impl Tiers {
             }
             other => outcomes.push(other.map(drop)),
         }
+
         outcomes
             .into_iter()
             .filter_map(Result::err)
@@ -198,6 +200,7 @@ impl Tiers {
                 bucket.delete(&[marker_of(&id.to_string())]).await?;
             }
         }
+
         let Some(id) = node.image().bucket_folder() else { return Ok(None) };
         match bucket.get(&marker_of(&id.to_string()), MARKER_BYTES_MAX).await {
             Err(BucketError::Missing(marker)) => {

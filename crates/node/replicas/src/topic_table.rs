@@ -184,6 +184,7 @@ impl Topic {
             partition.set_unclean_allowed(config.unclean_leader_election_enable);
             partition.set_delays_delivery(config.delivery_delay);
         }
+
         self.config.store(Arc::new(config));
         if has_changed {
             // Set after the new settings are stored, so that upkeep sees them.

@@ -96,6 +96,7 @@ impl Replicas {
                 Err(refusal) => answers.push(Some(Err(refusal))),
             }
         }
+
         let decided = if asked.is_empty() {
             Ok(Vec::new())
         } else {
@@ -185,10 +186,12 @@ impl Replicas {
             }
             configs.insert(key, value);
         }
+
         // The controller does the same, unless it runs an earlier release.
         if let Some(row) = InternalTopic::named(&topic.name) {
             row.complete(&mut configs);
         }
+
         TopicConfig::resolve(&config, &configs)?;
         let internal = is_internal(&topic.name);
         let default_factor = config.default_replication_factor.filter(|_| !internal);
@@ -229,6 +232,7 @@ impl Replicas {
                 assignments: topic.assignments.map(|all| all.into_iter().map(ids).collect()),
             })
             .collect();
+
         let decided = match self
             .node
             .submit(Operation::CreatePartitions {

@@ -42,16 +42,19 @@ impl Replicas {
                 let _ = applied.changed().await;
                 continue;
             }
+
             let ailing = self.ailing();
             if ailing != image.ailing(self.node.id) {
                 self.report(Trouble::Ailing(ailing)).await;
             }
+
             let unrepaired = Vec::from_iter(
                 self.mended.unrepaired.lock().iter().copied().take(PARTITIONS_PER_OPERATION_MAX),
             );
             if unrepaired != image.damaged(self.node.id) {
                 self.report(Trouble::Unrepaired(unrepaired)).await;
             }
+
             if !self.log_dirs.offline().is_empty()
                 && std::mem::replace(&mut seen, image.version()) != image.version()
             {

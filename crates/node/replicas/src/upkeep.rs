@@ -64,6 +64,7 @@ pub async fn run(upkeep: Arc<Upkeep>, wanted: Arc<Wanted>) {
                 () = &mut time => break,
                 () = wanted.asked.notified() => {}
             }
+
             let is_for_all = wanted.all.swap(false, Ordering::AcqRel);
             let shows_compacted = wanted.compacted.swap(false, Ordering::AcqRel);
             let asked_for = move |upkeep: &Upkeep| match is_for_all {
@@ -75,11 +76,13 @@ pub async fn run(upkeep: Arc<Upkeep>, wanted: Arc<Wanted>) {
             };
             round(&upkeep, asked_for).await;
         }
+
         since_retention += wait;
         let retention_is_due = since_retention >= retention;
         if retention_is_due {
             since_retention = Duration::ZERO;
         }
+
         let by_the_clock = move |upkeep: &Upkeep| {
             if retention_is_due {
                 upkeep.retain_all(false);
@@ -204,6 +207,7 @@ impl Upkeep {
                 partition.log()?
             }
         };
+
         log.expire_producers();
         let uploaded_end = partition.remote().map(|it| Offset(it.end));
         let may_delete = match uploaded_end {

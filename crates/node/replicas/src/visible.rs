@@ -30,16 +30,19 @@ pub(crate) fn only(
         if batches(&stored).all(|batch| batch.is_ok_and(|batch| !has_hidden(&batch.header))) {
             return Ok((slice, false));
         }
+
         let copied = batches(&stored).try_for_each(|batch| found.add(&batch?, from));
         if let Some((start, next)) = found.offsets {
             // The next read reports damage after these records.
             return Ok((in_memory(found.visible, start, next), false));
         }
+
         copied.map_err(damaged)?;
         let more = if found.unpacked < UNPACKED_BYTES_MAX { read_on(slice.next) } else { None };
         let Some(more) = more.filter(|more| !more.is_empty()) else { break };
         slice = more;
     }
+
     let Some(last) = found.last else { return Ok((Slice::empty(from), false)) };
     let marker = stand_in(&last).map_err(damaged)?;
     Ok((in_memory(marker, last.last_offset(), last.next_offset()), true))
@@ -60,6 +63,7 @@ impl Found {
         if self.unpacked >= UNPACKED_BYTES_MAX {
             return Ok(());
         }
+
         let header = batch.header;
         let before = self.visible.len();
         if has_hidden(&header) {
@@ -69,10 +73,12 @@ impl Found {
         } else {
             self.visible.extend_from_slice(batch.bytes);
         }
+
         if self.visible.len() > before {
             let start = self.offsets.map_or(header.base_offset, |(start, _)| start);
             self.offsets = Some((start, header.next_offset()));
         }
+
         self.last = Some(header);
         Ok(())
     }

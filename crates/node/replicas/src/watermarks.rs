@@ -44,6 +44,7 @@ impl Marks {
                 cut.iter().for_each(|partition| marks.cleaners.forget_partition(partition));
                 marks.save_high_watermarks();
             };
+
             // The runtime is stopping if there is an error.
             let _ = env::blocking(save).await;
             let took = self.node.env.clock.monotonic().saturating_sub(begun);
@@ -126,6 +127,7 @@ impl Marks {
             .topics()
             .into_iter()
             .filter(|topic| topic.config().log.cleanup.compact);
+
         let unsettled = topics.flat_map(|topic| topic.partitions()).filter_map(|replica| {
             let topic = replica.id().topic_id;
             let partition = replica.id().index;

@@ -182,6 +182,7 @@ impl AmqpAgent {
                 && (&**its, &**local) > after
                 && self.sees_queue(its, local)
         };
+
         let image = self.gateway().image();
         let shown = image
             .topology()
@@ -238,10 +239,12 @@ impl AmqpAgent {
         // A queue on the dead-letter topic of a group only reads it.
         let queue = queue
             .filter(|it| it.owns_topic || self.topics_of_dead_letters().contains(&*topic.name));
+
         // Without that topic, no queue has stored anything.
         let Some(queue) = queue.filter(|_| self.gateway().topic(SHARE_STATE_TOPIC).is_ok()) else {
             return Ok(consumed);
         };
+
         self.routing.open(&queue).await?;
         for partition in (0..).take(topic.partitions.len()) {
             let done = self.routing.remote.drivers.queues.done_offsets(&queue, partition).await?;
@@ -276,6 +279,7 @@ impl AmqpAgent {
                 (None, _) => false,
             };
         }
+
         for binding in image
             .topology()
             .bindings()
@@ -285,6 +289,7 @@ impl AmqpAgent {
                 queues.insert((&binding.source.host, name));
             }
         }
+
         let shown = queues.into_iter().filter(|(host, name)| {
             image.topology().queue(host, name).is_some_and(|it| !is_step(it))
                 && self.sees_queue(host, name)

@@ -54,6 +54,7 @@ pub fn attach(gateway: &Gateway) {
     remote.spawn(routing.clone().patrol());
     gateway.attach(&routing);
     insight::add(gateway, Arc::new(driver::inspect::Queues(routing.clone())));
+
     // It tells the connections at once, and then only waits.
     remote.when_given_up(move || _ = routing.evict(Eviction::Lost).now_or_never());
     gateway.attach(&Arc::new(LetterQueues {

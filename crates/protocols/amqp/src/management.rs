@@ -65,6 +65,7 @@ async fn answer(call: Call, body: Bytes) -> Result<Response> {
     if ![Action::Describe, Action::Alter].into_iter().any(|it| call.may(it, Resource::CLUSTER)) {
         call.require(Action::Describe, Resource::topic(MANAGEMENT))?;
     }
+
     // The router has decoded the path as a whole, so `%2F` would be a separator there.
     let parts =
         call.head.uri.path().split('/').skip(2).map(|it| percent_decode_str(it).decode_utf8());
@@ -77,6 +78,7 @@ async fn answer(call: Call, body: Bytes) -> Result<Response> {
                 .map_err(|it| invalid(format_args!("The body is no JSON object: {it}")))?,
         ),
     };
+
     let request = Request {
         agent: AmqpAgent::new(call.agent.clone()),
         query: http::exchange::query(&call.head)?,

@@ -161,6 +161,7 @@ impl<'a> Message<'a> {
         let due = self.due_ms.map(|it| it.to_string());
         let deaths = (self.deaths > 0).then(|| self.deaths.to_string());
         let Jms { group, sequence, created_ms } = self.jms;
+
         // Clients of STOMP name a group by this header.
         let group = group.or_else(|| properties.header("JMSXGroupID")?.as_text());
         let sequence = sequence.map(|it| it.to_string());
@@ -182,12 +183,14 @@ impl<'a> Message<'a> {
             (REPLY_TO, properties.reply_to),
             (MESSAGE_ID, properties.message_id),
         ];
+
         let plain = |(name, value): (_, Value<'_>)| {
             Some((
                 str::from_utf8(name).ok().filter(|it| !is_reserved(it) && *it != MESSAGE_ID)?,
                 value.plain()?.into_owned(),
             ))
         };
+
         let plain: Vec<_> = properties
             .headers
             .into_iter()
@@ -195,6 +198,7 @@ impl<'a> Message<'a> {
             .filter_map(plain)
             .take(HEADERS_MAX / 2)
             .collect();
+
         let mut headers = Vec::with_capacity(own.len() + more.len() + plain.len());
         headers.extend(own.into_iter().filter(|it| it.1.is_some()));
         headers.extend(more.iter().map(|(name, value)| (*name, Some(value.as_bytes()))));
@@ -212,6 +216,7 @@ impl<'a> Message<'a> {
             body: record.value.unwrap_or_default(),
             ..Message::default()
         };
+
         for (name, value) in record.headers.take(HEADERS_MAX) {
             if name == EXCHANGE.as_bytes() {
                 message.exchange = short(value).unwrap_or_default();
@@ -233,6 +238,7 @@ impl<'a> Message<'a> {
                 return Message { properties: value.into(), ..message };
             }
         }
+
         let odd_key = record.key.filter(|_| short(record.key).is_none());
         Message {
             properties: foreign_properties(record, timestamp, odd_key).into(),
@@ -256,6 +262,7 @@ fn foreign_properties(
     };
     let mut table = TableBuilder::default();
     let all = record.headers.take(HEADERS_MAX).enumerate();
+
     // A table has each name once. As in Kafka's clients, the last header of a name counts.
     let last: HashMap<&[u8], usize> = all.clone().map(|(place, it)| (it.0, place)).collect();
     let headers = all.filter(|(place, it)| last.get(it.0) == Some(place)).map(|it| it.1);
@@ -284,6 +291,7 @@ fn foreign_properties(
             _ => {}
         }
     }
+
     Properties { headers: Some(table.table()).filter(|it| !it.encoded().is_empty()), ..properties }
         .encode()
 }
@@ -369,6 +377,7 @@ mod tests {
             body: b"b",
             ..Message::default()
         };
+
         with_record(
             |it| sent.push(it, Timestamp(1), &properties, &[]),
             |record| {
@@ -431,6 +440,7 @@ mod tests {
             kind: Some(b"car"),
             ..Properties::default()
         };
+
         for (selector, expected) in [
             ("n-1 = 2 * 3 AND on AND JMSType = 'car' AND JMSPriority = 4", true),
             ("-n + 1 BETWEEN -12 / 2 AND 0.5", true),

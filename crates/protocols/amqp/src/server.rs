@@ -61,6 +61,7 @@ async fn open(
         entrance,
         certified,
     };
+
     match guest.header().await? {
         v091::HEADER => Box::pin(v091::open(guest)).await,
         header @ (crate::v1::frames::HEADER | crate::v1::frames::SASL_HEADER) => {

@@ -59,12 +59,14 @@ impl Bench {
         ] {
             settings.set_flag(flag).unwrap();
         }
+
         let config = BrokerConfig::from_settings(settings).unwrap();
         let name = "PLAINTEXT".to_owned();
         let host = "127.0.0.1".to_owned();
         let endpoint = Endpoint { name, host, port: 1, security: Security::Plaintext };
         let starting = Broker::open(sim.env(), config, vec![endpoint]).await.unwrap();
         let broker = starting.finish().await.unwrap();
+
         // A commit asks no Kafka front end.
         let pipes = client::Pipes(Arc::new(|| env::net::Stream::Simulated(tokio::io::duplex(1).0)));
         let gateway = Gateway::start(broker.clone(), pipes);
@@ -86,6 +88,7 @@ impl Bench {
         for message in messages {
             assert!(commit.add(message).await?);
         }
+
         let accept =
             |tag: &u64| Settlement { tags: *tag..=*tag, outcome: Outcome::Accept, only: None };
         Box::pin(commit.finish(&mut self.receiver, &Vec::from_iter(acks.iter().map(accept))))
@@ -125,6 +128,7 @@ fn a_power_cut_at_any_step_leaves_a_commit_whole_or_absent() {
             sim.disk.stop_at(step);
             let transfer = TRANSFER.map(message);
             let acks = [order];
+
             let mut committing = pin!(bench.commit(&transfer, &acks));
             loop {
                 match timeout(PAUSE, &mut committing).await {
@@ -134,16 +138,19 @@ fn a_power_cut_at_any_step_leaves_a_commit_whole_or_absent() {
                 }
             }
         });
+
         let is_last = !sim.disk.stopped();
         sim.disk.crash(CrashLoss::Everything);
         sim.clock.advance(Duration::from_secs(5));
         let counts = live(&sim, async |mut bench| bench.counts().await);
         assert!(!is_answered || counts == [2, 2, 0], "step {step}: {counts:?}");
+
         seen.push(counts);
         if is_last {
             break;
         }
     }
+
     seen.sort_unstable();
     seen.dedup();
     // The last of these is the order that comes again although its transfer is stored.
@@ -274,6 +281,7 @@ fn a_queue_is_not_empty_while_a_message_waits_behind_an_open_transaction() {
         batch.push(Timestamp(gateway.env().clock.wall_ms()), None, Some(b"open"), &[]);
         open.append((&topic, 0), (batch.build().unwrap(), false), 0).await.unwrap();
         bench.commit(&[message("debits")], &[]).await.unwrap();
+
         let refusal = bench.connection.delete_queue("debits", false, true).await.unwrap_err();
         assert_eq!(refusal.kind, Kind::Conflict);
         let aborting = async {

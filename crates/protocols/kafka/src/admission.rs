@@ -57,6 +57,7 @@ async fn log_in(shared: &Arc<Shared>, stream: &mut Stream, session: &mut Session
             is_bare = (header.api_key, header.api_version) == (ApiKey::SaslHandshake, 0);
             write(stream, dispatch(shared, session, frame).ok()?).await?;
         }
+
         stream.flush().await.ok()?;
         match *peer.standing.lock() {
             Standing::Stranger => {}

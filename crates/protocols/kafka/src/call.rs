@@ -49,10 +49,12 @@ impl Call {
             }
             Some(rights) => rights.finish(response),
         };
+
         let response = finished.as_ref().unwrap_or(response);
         if let Some(code) = wire::Value::first_error(response) {
             monitor::requests::count_error(self.api, code);
         }
+
         match frame::encode_response(self.version, self.correlation_id, response) {
             Ok(encoded) => Answer::new(encoded, regions),
             Err(error) => {

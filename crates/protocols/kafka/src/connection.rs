@@ -105,6 +105,7 @@ impl Connection {
             let flushed = self.output.poll_flush(context, &mut self.stream, cold_reads, &mut sent);
             self.watch.sent(sent);
             self.tally.count(self.answers_cost());
+
             match flushed {
                 Poll::Ready(Err(error)) => return Poll::Ready(Ended::Io(error)),
                 Poll::Ready(Ok(())) if self.pipeline.is_empty() => {
@@ -114,19 +115,23 @@ impl Connection {
                 }
                 Poll::Ready(Ok(())) | Poll::Pending => {}
             }
+
             if held_up && sent > 0 && self.answers_cost() == 0 {
                 // All replies of this connection are sent, so it may pass after all.
                 continue;
             }
+
             if held_up || !self.may_dispatch() {
                 // Woken when other replies free memory, when a parked request is answered, or when the
                 // peer reads.
                 self.input.shrink();
                 return self.sleep(context, false);
             }
+
             if self.input.has_frame() {
                 continue;
             }
+
             match self.input.poll_receive(context, &mut self.stream) {
                 // The peer sends no more. It may still read its replies.
                 Poll::Ready(Ok(0)) => self.closing = Some(Ended::ByPeer),
@@ -146,6 +151,7 @@ impl Connection {
             {
                 return true;
             }
+
             let frame = match self.input.next_frame() {
                 Ok(Some(frame)) => frame,
                 Ok(None) => break,
@@ -154,6 +160,7 @@ impl Connection {
                     break;
                 }
             };
+
             self.watch.handled_request();
             self.watch.frame_ended();
             match dispatch(&self.shared, &mut self.session, frame) {
@@ -216,12 +223,14 @@ impl Connection {
         if !awaits_own_change() && self.session.is_logged_out(context) {
             return Poll::Ready(Ended::LoggedOut);
         }
+
         let clock = &self.shared.broker.env().clock;
         let waits = WaitsFor {
             frame: listening && self.input.is_partial(),
             reader: !self.output.is_empty() && !self.output.waits_for_disk(),
             holds_memory: self.input.held() > 0 || self.answers_cost() > FREE_OUTPUT_BYTES,
         };
+
         if let Some(soon) = self.watch.sleep(|| clock.monotonic(), waits).map(Deadline::after)
             && let Some(timer) = &mut self.timer
             && timer.deadline() > soon

@@ -153,6 +153,7 @@ pub(crate) fn dispatch(
     if header.api_key == ApiKey::ApiVersions {
         return Ok(Reply::Now(api_versions(shared, call, frame)));
     }
+
     let guard = shared.broker.guard();
     if !guard.is_open() || guard.has_quotas() {
         call.rights = Rights::of(
@@ -163,6 +164,7 @@ pub(crate) fn dispatch(
         )
         .map_err(Ended::Malformed)?;
     }
+
     // After the login, so that a stranger cannot put findings into health.
     if (0..*call.api.versions().start()).contains(&call.version) {
         return Err(refuse_outdated(&call));
@@ -206,6 +208,7 @@ fn run<R: Row>(
         }
         Err(refusal) => return Ok(Reply::Now(call.answer(&refusal))),
     }
+
     let reply = handle(shared, call, request);
     rights.stop_clock();
     Ok(reply)

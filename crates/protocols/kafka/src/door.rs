@@ -92,6 +92,7 @@ async fn answer_all(node: Node, stream: Stream, address: IpAddr) -> Option<()> {
         env::clock::sleep(LOGIN_WITHIN).await;
         return None;
     }
+
     let mut buffer = BytesMut::new();
     loop {
         while let Some(mut request) = frame::take_frame(&mut buffer, FRAME_BYTES_MAX).ok()? {

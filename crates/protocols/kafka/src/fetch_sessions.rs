@@ -146,6 +146,7 @@ impl FetchSessions {
             .get(&session_id)
             .cloned()
             .ok_or(ErrorCode::FetchSessionIdNotFound)?;
+
         let wanted = {
             let mut session = session.lock();
             if *session.owner != *owner {
@@ -157,12 +158,14 @@ impl FetchSessions {
             if session.epoch_next != request.session_epoch {
                 return Err(ErrorCode::InvalidFetchSessionEpoch);
             }
+
             session.epoch_next = following(session.epoch_next);
             session.used_at = now;
             session.forget(&request.forgotten_topics_data);
             for changed in wanted(request) {
                 session.put(changed);
             }
+
             let mut wanted = session.partitions.clone();
             let first = session.first.checked_rem(wanted.len()).unwrap_or(0);
             wanted.rotate_left(first);
@@ -187,12 +190,14 @@ impl Cache {
         if share::admits((self.sessions.len(), slots), 1, own) {
             return true;
         }
+
         let idle = self
             .sessions
             .iter()
             .map(|(id, session)| (session.lock().used_at, *id))
             .min()
             .filter(|(used_at, _)| now.saturating_sub(*used_at) >= EVICTABLE_AFTER);
+
         let has_room = idle.is_some_and(|(_, id)| self.sessions.remove(&id).is_some());
         if !has_room && self.sessions.len() < slots {
             let limit = "max.incremental.fetch.session.cache.slots";
@@ -206,6 +211,7 @@ impl Cache {
         while self.sessions.contains_key(&self.id_last) {
             self.id_last = following(self.id_last);
         }
+
         let mut session = Session {
             owner: owner.into(),
             epoch_next: 1,
@@ -215,9 +221,11 @@ impl Cache {
             places: HashMap::with_capacity(wanted.len()),
             first: 0,
         };
+
         for partition in wanted {
             session.put(partition);
         }
+
         let wanted = session.partitions.clone();
         let session = Arc::new(Mutex::new(session));
         self.sessions.insert(self.id_last, session.clone());
@@ -250,12 +258,14 @@ impl Session {
         if forgotten.is_empty() {
             return;
         }
+
         for topic in forgotten {
             let key = TopicKey { name: topic.topic.clone(), id: topic.topic_id };
             for partition in &topic.partitions {
                 self.places.remove(&(key.clone(), *partition));
             }
         }
+
         let places = &self.places;
         self.partitions
             .retain(|known| places.contains_key(&(known.topic.clone(), known.partition)));
@@ -269,6 +279,7 @@ impl Session {
         let Some(place) = self.places.get(&(topic.clone(), said.partition_index)) else {
             return true;
         };
+
         let place = *place;
         let Some(known) = self.partitions.get_mut(place) else { return true };
         let reported = Reported {
@@ -280,10 +291,12 @@ impl Session {
         if has_records {
             self.first = place + 1;
         }
+
         let news = has_records
             || said.error_code != 0
             || said.preferred_read_replica >= 0
             || known.reported != Some(reported);
+
         // As in Kafka, errors are repeated in every reply.
         known.reported = (said.error_code == 0).then_some(reported);
         news

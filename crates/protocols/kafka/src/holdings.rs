@@ -51,6 +51,7 @@ impl Call {
                 known,
                 fresh: None,
             };
+
             async move {
                 if let Some(broker) = broker.upgrade() {
                     broker.transactions().transaction(TransactionRequest::Init(init)).await;

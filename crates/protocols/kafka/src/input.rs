@@ -63,6 +63,7 @@ impl Input {
         if self.buffer.len() < LENGTH_BYTES + len {
             return Ok(None);
         }
+
         self.buffer.advance(LENGTH_BYTES);
         let frame = self.buffer.split_to(len).freeze();
         if self.grant.borrows() {
@@ -154,6 +155,7 @@ impl Input {
         if room >= wanted {
             return Poll::Ready(());
         }
+
         // Reuse the space of earlier frames: cheaper than a new buffer.
         let is_fitting = self.allocated <= self.read_bytes.max(FREE_INPUT_BYTES);
         let whole = self.allocated.saturating_sub(held);
@@ -163,6 +165,7 @@ impl Input {
         if room >= ROOM_BYTES_MIN || (rest > 0 && room >= rest) {
             return Poll::Ready(());
         }
+
         let bytes = if wanted > needed && self.grant.try_hold(counted(held + wanted)) {
             held + wanted
         } else {
@@ -170,6 +173,7 @@ impl Input {
             ready!(self.grant.poll_hold(context, counted(bytes), counted(held + rest)));
             bytes
         };
+
         self.reallocate(bytes - held);
         if !self.grant.borrows() {
             self.grant.shrink(counted(self.allocated));

@@ -92,6 +92,7 @@ async fn serve(
     };
     let ended = serving.serve().await;
     shared.share_sessions.disconnected(peer);
+
     match ended {
         Ended::ByPeer | Ended::Outdated | Ended::Upgraded(_) => {}
         Ended::Io(error) => tracing::debug!(%peer, %error, "connection lost"),

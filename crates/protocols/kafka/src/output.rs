@@ -94,6 +94,7 @@ impl FilePiece {
         if self.in_memory > 0 || !self.read.is_empty() {
             return Poll::Ready(Ok(()));
         }
+
         let current = match cold_read {
             Some(cold_read) => cold_read,
             None if self.region.is_in_memory(COLD_READ_BYTES) => {
@@ -110,6 +111,7 @@ impl FilePiece {
                 cold_read.insert(Box::pin(cold_reads.run(move || reads.load(&region))))
             }
         };
+
         let read = ready!(current.as_mut().poll(context));
         *cold_read = None;
         self.read = read??;
@@ -126,6 +128,7 @@ impl FilePiece {
             let some = self.read.len().min(YIELD_BYTES);
             return Pin::new(stream).poll_write(context, self.read.get(..some).unwrap_or_default());
         }
+
         let Region { file, position, len } = &self.region;
         let some = self.in_memory.min(*len).min(YIELD_BYTES);
         match stream.poll_send_file(context, &**file, *position, some)? {
@@ -192,21 +195,25 @@ impl Output {
             if some == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
+
             *sent += some;
             self.advance(some);
             if *sent - yielded_at >= YIELD_BYTES {
                 env::thread::yield_now();
                 yielded_at = *sent;
             }
+
             if *sent >= TURN_BYTES_MAX && !self.pieces.is_empty() {
                 // A fast peer would otherwise keep this worker to itself.
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
         }
+
         if self.pieces.capacity() > SLICES_MAX {
             self.pieces = VecDeque::new();
         }
+
         match stream {
             // TLS keeps what the socket did not take.
             Stream::Layered(layer) => Pin::new(layer).poll_flush(context),
@@ -241,6 +248,7 @@ impl Output {
                     *slice = IoSlice::new(bytes);
                     count += 1;
                 }
+
                 let slices = slices.get(..count).unwrap_or_default();
                 if count < self.pieces.len() {
                     stream.poll_write_more(context, slices)

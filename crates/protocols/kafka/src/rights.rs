@@ -57,6 +57,7 @@ impl Rights {
         if guard.is_open() && NODE_CLIENT_IDS.iter().any(|it| client_id.starts_with(it)) {
             return Ok(None);
         }
+
         let peer = session.peer(broker).clone();
         session.is_changing_users = key == ApiKey::AlterUserScramCredentials;
         let is_login = matches!(key, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate);
@@ -76,6 +77,7 @@ impl Rights {
                 ));
             }
         };
+
         let began = (guard.has_quotas() && !is_login).then(|| broker.env().clock.monotonic());
         Ok(Some(Arc::new(Rights {
             peer,
@@ -256,11 +258,13 @@ impl Rights {
                 response.measure(self.version).map_or(0, |size| size.total()) as f64,
             );
         }
+
         if let (subjects, result) = &mut *self.changes.lock()
             && !subjects.is_empty()
         {
             *result = Some(ErrorCode::from_wire(response.first_error().unwrap_or(0)));
         }
+
         let pause = self.peer.pause_left();
         (self.amendment.get().is_some() || !pause.is_zero()).then(|| {
             let mut response = response.clone();

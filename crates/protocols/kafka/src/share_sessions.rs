@@ -55,6 +55,7 @@ impl ShareSessions {
                 "The group id cannot have the byte 0x1F.",
             ));
         }
+
         let mut sessions = self.table.lock();
         let peer = call.peer;
         if epoch == OPENING && !sessions.contains_key(&key) {
@@ -69,16 +70,19 @@ impl ShareSessions {
                 Arc::new(Consumer::new(broker.queues().clone(), key.0.clone(), key.1.clone()));
             sessions.insert(key.clone(), Session { consumer, epoch, peer, _share: share });
         }
+
         let Some(session) = sessions.get_mut(&key) else {
             return Err(Fault::new(
                 ErrorCode::ShareSessionNotFound,
                 "The member has no share session.",
             ));
         };
+
         if ![OPENING, CLOSING, session.epoch].contains(&epoch) {
             let message = format!("The share session expects the epoch {}.", session.epoch);
             return Err(Fault::new(ErrorCode::InvalidShareSessionEpoch, message));
         }
+
         session.epoch = epoch.checked_add(1).unwrap_or(1);
         session.peer = peer;
         let consumer = session.consumer.clone();

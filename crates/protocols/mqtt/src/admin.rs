@@ -55,6 +55,7 @@ impl MqttAgent {
             let Reply::Listed(some) = reply else { return Err(incomplete()) };
             all.extend(some);
         }
+
         all.sort_unstable_by(|one, other| one.client.cmp(&other.client));
         all.truncate(count);
         Ok(all)
@@ -102,10 +103,12 @@ impl MqttAgent {
             names::is_filter(filter),
             "A filter has levels between slashes. + and a final # are whole levels.",
         )?;
+
         let remote = &self.fanout.remote;
         let config = self.gateway().config();
         self.require_name(Action::Read, filter, &config.mqtt.rule_for(filter).topic)?;
         self.require_service()?;
+
         // The caller sees what it has published before.
         let partitions =
             crate::driver::mapping::all(remote.node(), |prefix| names::reaches(filter, prefix));
@@ -147,6 +150,7 @@ impl MqttAgent {
             "A name is not empty, and has no +, # or control character.",
         )?;
         Kind::Invalid.unless(message.qos <= 2, "The QoS is 0, 1 or 2.")?;
+
         let remote = &self.fanout.remote;
         let config = self.gateway().config();
         self.require_publishing(&config.mqtt, &message.name)?;
@@ -154,6 +158,7 @@ impl MqttAgent {
         if message.is_retained {
             remote.ensure_shards().await?;
         }
+
         self.pay(QuotaKind::Produce, record::size_of(message)).await;
         remote.publish(message, self.client(), self.caller().who()).await
     }

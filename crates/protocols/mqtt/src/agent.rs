@@ -64,6 +64,7 @@ impl MqttAgent {
         if self.may_name(action, name, topic) {
             return Ok(());
         }
+
         let user = self.caller().principal();
         let action = action.name();
         // A line of the audit log must not grow with what a client sends.

@@ -183,6 +183,7 @@ impl Client {
         Reason::NOT_AUTHORIZED
             .unless(self.logout.poll(context).is_pending(), "the login has ended")?;
         let eviction = self.session.poll_eviction(context);
+
         // The client may have sent messages and DISCONNECT before it has connected again.
         let is_taken_over = eviction == Poll::Ready(Eviction::TakenOver);
         if let Poll::Ready(eviction) = eviction {
@@ -190,6 +191,7 @@ impl Client {
             self.deadlines.end.get_or_insert_with(|| Deadline::after(EVICTED_TIME));
             self.deadlines.reading.get_or_insert_with(|| Deadline::after(TAKEOVER_READ_TIME));
         }
+
         self.poll_save(context)?;
         let mut is_drained = false;
         if self.ending.is_none() && self.may_read() {
@@ -198,10 +200,12 @@ impl Client {
                 Err(end) => self.ending = Some(end),
             }
         }
+
         if is_taken_over && (is_drained || self.deadlines.reading.is_some_and(|it| it.has_passed()))
         {
             self.ending.get_or_insert(fault_of(Eviction::TakenOver).into());
         }
+
         let was_paused = !self.may_read();
         let errand = self.poll_intake(context)?;
         // Its last messages may wait for a long time.
@@ -209,6 +213,7 @@ impl Client {
             self.session.stop_sharing();
             self.window.return_leases();
         }
+
         let is_served = self.ending.is_none() && !self.is_deaf && !is_taken_over;
         let is_blocked = is_served && self.poll_deliveries(context)?;
         self.begin_save(context)?;
@@ -220,6 +225,7 @@ impl Client {
         if let Some(end) = self.ending.filter(|_| self.intake.is_idle() && errand.is_none()) {
             return Err(end);
         }
+
         self.poll_deadlines(context, is_blocked)?;
         if std::mem::take(&mut self.again)
             || (was_paused && self.may_read())
@@ -243,6 +249,7 @@ impl Client {
             self.output = Output::default();
             self.is_deaf = true;
         }
+
         if is_in_the_way {
             self.session.stall();
             self.ending =
@@ -268,11 +275,13 @@ impl Client {
                     return Ok(false);
                 }
             }
+
             let rest = codec::frame_len(self.input.bytes())?.unwrap_or(0);
             let budget = self.session.agent().gateway().budget();
             if self.input.poll_room(context, budget, self.intake.bytes, rest).is_pending() {
                 return Ok(false);
             }
+
             match self.input.poll_fill(context, &mut self.stream) {
                 Poll::Ready(Ok(())) => self.deadlines.heard(self.terms.keep_alive_seconds),
                 Poll::Ready(Err(_)) => return Err(End::Closed),
@@ -317,6 +326,7 @@ impl Client {
         if let End::Fault(fault) = end {
             note_limit(fault.reason, fault.text);
         }
+
         let progress = self.progress();
         let Client { stream, mut output, terms, session, saving, window, intake, .. } = *self;
         let is_revoked = session.agent().gateway().guard().is_revoked(session.agent().caller());

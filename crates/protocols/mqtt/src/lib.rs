@@ -43,6 +43,7 @@ pub fn attach(gateway: &Gateway) {
     remote.spawn(fanout.clone().keep());
     remote.spawn(driver::retention::run(client.clone()));
     remote.spawn(driver::session_driver::run(client.clone()));
+
     // It tells the connections at once, and then only waits.
     remote.when_given_up(move || _ = client.evict_all(Eviction::Lost).now_or_never());
     gateway.attach(&fanout);

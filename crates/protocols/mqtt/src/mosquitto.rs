@@ -283,6 +283,7 @@ impl Translation {
             };
             let is_rule = ["read", "write", "readwrite", "deny"].contains(&access)
                 && names::is_filter(filter);
+
             let mut note = |text: &str| self.notes.push(format!("line {number} of {path} {text}"));
             match (word, user) {
                 ("user", _) if !rest.is_empty() => user = Some(rest),
@@ -332,10 +333,12 @@ impl Translation {
                 _ => note("is left out: %c is only a whole level, and only in a pattern"),
             }
         }
+
         if self.accounts.rules.iter().any(|it| it.allows && it.principal == principal_of(WILDCARD))
         {
             self.notes.push(format!("the patterns of {path} count for every user of this broker, also for those of other protocols"));
         }
+
         self.fence_dollars();
         Ok(())
     }
@@ -348,6 +351,7 @@ impl Translation {
         let allowing = self.accounts.rules.iter().filter(|it| it.allows);
         let everybody = principal_of(WILDCARD);
         let named = Vec::from_iter(allowing.clone().filter(|it| first(it).starts_with('$')));
+
         let mut denials = BTreeSet::new();
         let mut open = BTreeSet::new();
         for level in BTreeSet::from_iter(named.iter().map(|it| first(it)).chain(["$SYS"])) {
@@ -374,6 +378,7 @@ impl Translation {
                 }
             }
         }
+
         let fenced = BTreeSet::from_iter(denials.iter().map(|it| &it.name));
         self.notes.extend(fenced.iter().map(|it| format!("users with a leading wildcard get a denial for {it}, which it does not cover in Mosquitto")));
         self.notes.extend(open);

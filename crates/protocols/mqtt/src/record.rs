@@ -63,12 +63,14 @@ pub(crate) fn push(
         (CORRELATION_ID, properties.correlation.as_deref()),
         (REPLY_TO, properties.reply_to.as_ref().map(String::as_bytes)),
     ];
+
     let names: Vec<Cow<'_, str>> = (properties.user.iter())
         .map(|(name, _)| match is_reserved(name) {
             true => format!("{ESCAPE}{name}").into(),
             false => name.into(),
         })
         .collect();
+
     let user =
         names.iter().zip(&properties.user).map(|(name, it)| (&**name, Some(it.1.as_bytes())));
     let headers: Vec<_> = more
@@ -149,6 +151,7 @@ pub(crate) fn message_of(name: &str, record: &Record<'_>, bytes: &Bytes) -> Mess
             }
         }
     }
+
     message.properties = (properties != Properties::default()).then(|| Box::new(properties));
     message
 }
@@ -173,6 +176,7 @@ mod tests {
             correlation: Some("\0".into()),
             ..Properties::default()
         };
+
         let sent = Message {
             name: "a/b".to_owned(),
             qos: 2,
@@ -181,10 +185,12 @@ mod tests {
             properties: Some(Box::new(properties)),
             ..Message::default()
         };
+
         let mut batch = BatchBuilder::new(Codec::None);
         push(&mut batch, (Timestamp(1), key_of(&rule("a/"), &sent.name)), &sent, "me", None);
         let bytes = batch.build().unwrap();
         assert!(bytes.len() <= size_of(&sent) + 64);
+
         let record = gateway::stored::parse(Batch::parse(&bytes).unwrap().record_section());
         assert!(!is_retained(&record));
         assert_eq!(message_of(&name_of(&rule("a/"), &record), &record, &bytes), sent);

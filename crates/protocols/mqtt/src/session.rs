@@ -165,6 +165,7 @@ impl MqttAgent {
                 }
             }
         }
+
         if expiry_seconds > 0 && !self.has_names() {
             let why = "A user who may neither publish nor subscribe cannot keep a session.";
             gateway.guard().denied(
@@ -175,6 +176,7 @@ impl MqttAgent {
             );
             return Err(Kind::Denied.because(why));
         }
+
         self.require_service()?;
         remote.ensure_shards().await?;
         let node = gateway.node();
@@ -189,6 +191,7 @@ impl MqttAgent {
         let is_guarded = !gateway.guard().is_open();
         let mut claim =
             Claim { holder, peer, is_guarded, is_clean, expiry_seconds, will, replaces: None };
+
         // From here on, a failure releases the session: a claim may count although its answer was lost.
         let mut session =
             Session::new(self, token, window, Release { keeps_will: false, expiry_seconds });
@@ -231,6 +234,7 @@ impl MqttAgent {
                 _ => return Err(incomplete()),
             }
         }
+
         Err(unavailable(
             "other connections keep taking this client id, or the nodes have different rules",
         ))
@@ -384,6 +388,7 @@ impl Session {
             let owed = self.late.iter().flat_map(|it| &it.owed).map(|it| it.1.clone()).collect();
             Progress { cursors: cursors.into_iter().collect(), owed, epochs, ..progress }
         });
+
         if let Some(Progress { cursors, .. }) =
             progress.as_ref().filter(|_| self.has_unsaved_subscriptions)
         {
@@ -394,6 +399,7 @@ impl Session {
             }
             self.directory.iter_mut().for_each(|it| it.measure(&self.subscriptions));
         }
+
         let progress = progress.filter(|_| self.farewell.1.expiry_seconds > 0);
         let subscriptions = std::mem::take(&mut self.has_unsaved_subscriptions)
             .then(|| self.subscriptions.iter().map(|it| it.1.clone()).collect());
@@ -419,6 +425,7 @@ impl Drop for Session {
         fanout.remove(self.filters());
         self.stop_sharing();
         self.inbox.clear();
+
         let remote = fanout.remote.clone();
         let client = self.agent.client().clone();
         let token = self.token;

@@ -24,6 +24,7 @@ pub(crate) fn split_delay(text: &str) -> Result<(u32, &str)> {
     let Some(rest) = text.strip_prefix("$delayed/").filter(has_number) else {
         return Ok((0, text));
     };
+
     let parts =
         rest.split_once('/').and_then(|(seconds, name)| Some((seconds.parse().ok()?, name)));
     parts

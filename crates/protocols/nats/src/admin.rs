@@ -74,6 +74,7 @@ impl NatsAgent {
             "Services work once all nodes of the cluster are upgraded.",
         )?;
         image.services().check(pattern, &mode).map_err(|it| Kind::Invalid.because(it))?;
+
         match &mode {
             Mode::Keyed(_) => {
                 drop(remote.ensure(ACTORS_TOPIC, remote.replicas.auto_create(ACTORS_TOPIC)).await?);
@@ -104,6 +105,7 @@ impl NatsAgent {
         if is_found {
             self.audit("DeleteService", pattern, router.declare(pattern, None).await)?;
         }
+
         let shards =
             image.topic(ACTORS_TOPIC).filter(|_| purges).map_or(0, |it| it.partitions.len());
         for number in (0..).take(shards) {
@@ -119,6 +121,7 @@ impl NatsAgent {
             };
             is_found |= insist(purge).await?;
         }
+
         match (is_found, purges) {
             (false, _) => Err(no_such("service", pattern)),
             (true, true) => self.audit("PurgeService", pattern, Ok(())),
@@ -134,6 +137,7 @@ impl NatsAgent {
         if services.iter().next().is_none() {
             return Ok(Vec::new());
         }
+
         let mut sums = BTreeMap::<Arc<str>, (Figures, [f64; 2])>::new();
         for told in router.ask_all(Question::Figures).await {
             let Told::Figures(all) = told else { continue };
@@ -142,6 +146,7 @@ impl NatsAgent {
                 *sum = (sum.0 + figures, [sum.1[0] + calls, sum.1[1] + errors]);
             }
         }
+
         let members = {
             let table = router.table.read();
             let others = table
@@ -154,6 +159,7 @@ impl NatsAgent {
                     .map(|(node, it)| (node, it.clone())),
             )
         };
+
         let describe = |(pattern, mode): (&Arc<str>, &Mode)| {
             let (Figures { live, waiting, calls, errors }, [calls_per_second, errors_per_second]) =
                 sums.get(pattern).copied().unwrap_or_default();
@@ -182,11 +188,13 @@ impl NatsAgent {
             .services()
             .get(pattern)
             .ok_or_else(|| no_such("service", pattern))?;
+
         let count = count.min(LISTED_MAX);
         let mut all = Vec::new();
         for told in self.router.ask_all(Question::Actors(pattern.to_owned(), count)).await {
             all.extend(if let Told::Actors(some) = told { some } else { Vec::new() });
         }
+
         keep_busiest(&mut all, count);
         Ok(all
             .into_iter()
@@ -215,6 +223,7 @@ impl NatsAgent {
                 (Some("DECLARE"), Err(error)) => Err(Kind::Invalid.because(error)),
                 _ => Err(Kind::Invalid.because("The broker does not know this request.")),
             };
+
             let headers = outcome.err().map_or_else(Vec::new, |error| match error.kind {
                 Kind::Denied => headers::error(403, &error.message),
                 Kind::Unavailable => headers::error(503, &error.message),

@@ -87,6 +87,7 @@ impl Conversation {
         } = self;
         let user = client.agent().caller().clone();
         drop(client);
+
         let mut rest = std::mem::take(&mut outbox.held.lock().output);
         match end {
             End::Closed => {}
@@ -96,6 +97,7 @@ impl Conversation {
                 return tracing::info!(user = user.name(), address = %user.address(), "a slow NATS subscriber was cut off");
             }
         }
+
         let sent = env::clock::timeout(
             STALL_TIME / 5,
             poll_fn(|context| sending.poll_send(context, &mut stream, 0)),
@@ -123,12 +125,14 @@ impl Conversation {
                 self.arrival = None;
                 return Ok(());
             }
+
             let (used, next) = self.session.take(self.input.bytes());
             if used > 0 {
                 self.input.take(used);
                 self.unanswered = 0;
                 self.arrival = None;
             }
+
             self.session.end_round();
             self.input.settle(0, true);
             let Some(whole) = next? else { break };
@@ -138,6 +142,7 @@ impl Conversation {
             if self.input.poll_room(context, self.door.gateway.budget(), 0, whole).is_pending() {
                 return Ok(());
             }
+
             match self.input.poll_fill(context, &mut self.stream) {
                 Poll::Ready(filled) => filled.map_err(|_| End::Closed)?,
                 Poll::Pending => return Ok(()),
@@ -158,6 +163,7 @@ impl Conversation {
             }
             self.session.say(b"PING\r\n");
         }
+
         let is_arriving = !is_held_up && self.input.bytes().len() > listeners::UNCOUNTED_BYTES;
         if is_due(&mut self.arrival, is_arriving, MESSAGE_TIME, context) {
             Err(End::Error("Stale Connection"))
@@ -172,6 +178,7 @@ impl Conversation {
         // What was taken before goes first. Only when it is all sent can the rest be taken.
         let mut is_sent = (before == 0 && self.stall.is_none()) || self.send(context);
         self.throttle.take_if(|it| it.poll(context).is_ready());
+
         let (is_cut, must_end, left, (messages, bytes)) = {
             let mut held = self.session.outbox.held.lock();
             let mut taken = (0, 0);
@@ -183,17 +190,20 @@ impl Conversation {
             held.task.get_or_insert_with(|| context.waker().clone());
             (held.is_cut, held.must_end, (held.output.own_len(), held.output.len()), taken)
         };
+
         if messages > 0 {
             DELIVERED.fetch_add(messages, Relaxed);
             let pause = self.session.client.charge_sent(bytes);
             self.throttle = (!pause.is_zero()).then(|| Timer::at(Deadline::after(pause)));
             self.throttle.take_if(|it| it.poll(context).is_ready());
         }
+
         if bytes > 0 {
             self.taken += bytes as u64;
             is_sent = self.send(context);
             self.session.outbox.held.lock().taken = self.sending.len();
         }
+
         self.stall.take_if(|_| bytes > 0 || self.sending.len() < before);
         let is_stalled = is_due(&mut self.stall, !is_sent, STALL_TIME, context);
         if is_cut || is_stalled || self.takes_too_much(context, left) {

@@ -42,6 +42,7 @@ pub(crate) fn subject_of<'a>(pattern: &str, record: &Record<'a>) -> Cow<'a, str>
             .map(|it| if matches!(it, "*" | ">") { first.take().unwrap_or("_") } else { it });
         Vec::from_iter(tokens).join(".")
     };
+
     if fits(key) {
         key.into()
     } else {
@@ -104,6 +105,7 @@ mod tests {
             Timestamp(1),
             &Message { headers: headers.as_bytes(), ..Message::default() },
         );
+
         let bytes = batch.build().unwrap();
         let record = parse(Batch::parse(&bytes).unwrap().record_section());
         let expected =

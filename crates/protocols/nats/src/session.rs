@@ -63,6 +63,7 @@ impl NatsAgent {
         )?;
         self.require_service()?;
         router.until_in_step().await;
+
         let who = Arc::new(Who {
             principal: self.caller().principal().into(),
             address: self.caller().address(),
@@ -77,6 +78,7 @@ impl NatsAgent {
             subscriptions: Default::default(),
             grants: Default::default(),
         });
+
         let mut table = router.table.write();
         Kind::Unavailable.unless(!table.is_leaving, "The node stops.")?;
         table.clients.insert(client.id, client.clone());
@@ -108,6 +110,7 @@ impl Client {
             router.answer_call(client.id, message, round);
             return Ok(None);
         }
+
         let checked = headers::checked(message.headers);
         let message = Message { headers: &checked, ..message };
         let table = router.table.read();
@@ -125,15 +128,18 @@ impl Client {
             nobody(&table, round);
             return Ok(None);
         }
+
         // A worker that answers such a request would end a call of somebody else.
         if is_brokers(reply) || callbacks(&message).flatten().any(is_brokers) {
             return Err(Refusal::DeniedReply);
         }
+
         let service = table.services.of(subject);
         if !router.guard().is_open() {
             check(agent, client, &table, &message, service.is_some())
                 .inspect_err(|_| Dropped::Denied.count())?;
         }
+
         match service {
             None if subject.starts_with(OWN) => {
                 return Ok(Some(agent.take_request(message.owned())));
@@ -171,6 +177,7 @@ impl Client {
                     tell(&table, &headers::error(400, "A key has at most 256 bytes."), round);
                     return Ok(None);
                 };
+
                 client.is_known.fetch_or(options.per == Per::Session, Relaxed);
                 drop(table);
                 router.call(
@@ -199,6 +206,7 @@ impl Client {
         if !subjects::is_filter(filter) {
             return Err(Refusal::Invalid);
         }
+
         let may_read = {
             let table = router.table.read();
             let would_work = queue.is_some()
@@ -214,11 +222,13 @@ impl Client {
         if queue.is_some_and(|it| self.agent.require(Action::Read, Resource::group(it)).is_err()) {
             return Err(Refusal::Denied);
         }
+
         broker::activity::note_filter(if subjects::inbox_of(filter).is_some() {
             "_INBOX"
         } else {
             filter
         });
+
         let delivered = 0.into();
         let most = u64::MAX.into();
         let filter = Arc::<str>::from(filter);
@@ -235,6 +245,7 @@ impl Client {
             delivered,
             most,
         };
+
         match if may_read {
             router.subscribe(subscription, &mut self.round)
         } else {
@@ -243,6 +254,7 @@ impl Client {
             Err(Refusal::Denied) => return Err(deny(&self.agent, Action::Read, &filter)),
             outcome => outcome?,
         }
+
         self.has_changed = true;
         Ok((!router.are_feeds_placed(&filter))
             .then(|| async move { router.until_feeds_are_placed(&filter).await }.boxed()))
@@ -282,6 +294,7 @@ impl Client {
         if count == 0 {
             return None;
         }
+
         PUBLISHED.fetch_add(count, Relaxed);
         self.router().reap();
         let lacks_memory = self.router().budget.is_crowded();
@@ -291,6 +304,7 @@ impl Client {
         } else {
             Duration::ZERO
         });
+
         // A backlog outlives its connection, so a full disk could gather any number of them.
         let most = if lacks_memory { 0 } else { BACKLOG_BYTES_MAX };
         let backlog = self.backlog.as_ref().filter(|it| it.bytes() > most).cloned();
@@ -349,21 +363,25 @@ fn check(
                 (subject, table.services.topic_of(subject)),
             )
     };
+
     let is_own = subject.starts_with(OWN);
     if !is_own && !may_write(subject) {
         return Err(deny(agent, Action::Write, subject));
     }
+
     let may_name = |it: &str, is_for_broker: bool| match subjects::inbox_of(it) {
         Some(_) => !table.inboxes.is_foreign(it, &client.who) || client.is_granted(it),
         None => {
             it.is_empty() || !(is_for_broker || table.services.of(it).is_some()) || may_write(it)
         }
     };
+
     if may_name(reply, is_service || is_own)
         && callbacks(message).all(|it| it.is_some_and(|it| may_name(it, false)))
     {
         return Ok(());
     }
+
     deny(agent, Action::Write, reply);
     Err(Refusal::DeniedReply)
 }

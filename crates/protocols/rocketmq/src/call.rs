@@ -49,6 +49,7 @@ impl Call {
             (1..=ID_BYTES_MAX).contains(&client.len()),
             "x-mq-client-id is missing or too long",
         )?;
+
         let agent =
             RocketAgent::new(Agent::new(peer.shared.gateway.clone(), caller, client.into()));
         let call = Call { agent, shared: peer.shared.clone(), headers, until };

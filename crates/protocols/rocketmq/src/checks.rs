@@ -30,10 +30,12 @@ impl Shared {
         let guard = self.gateway.guard();
         let now = self.now();
         let entry = half.entry();
+
         // That is the transaction of a classic client.
         if text(&entry.record(), PRODUCER_GROUP_HEADER).is_some() {
             return None;
         }
+
         let producers = self.sessions.all().into_iter().filter_map(|session| {
             let session = session.lock();
             let published =
@@ -47,6 +49,7 @@ impl Shared {
                 && guard.permits(caller, Action::Write, Resource::topic(topic));
             may_write.then(|| (published.name.clone(), commands.clone()))
         });
+
         let producers: Vec<_> = producers.collect();
         let (name, commands) = producers.get(self.dice.below(producers.len()))?;
         let message = to_message(half, topic, name, false);

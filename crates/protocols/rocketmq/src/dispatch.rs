@@ -31,6 +31,7 @@ pub(crate) async fn answer(peer: Arc<Peer>, request: Request<Incoming>) -> Respo
     let Some(method) = head.uri.path().strip_prefix(SERVICE) else {
         return tonic::Status::unimplemented("Walser serves only the MessagingService").into_http();
     };
+
     let budget = peer.shared.gateway.budget();
     let call = Call::begin(&peer, head.headers).await;
     let payer = call.as_ref().map(|it| budget.payer(it.agent.caller(), "rocketmq"));
@@ -38,6 +39,7 @@ pub(crate) async fn answer(peer: Arc<Peer>, request: Request<Incoming>) -> Respo
     if method == "Telemetry" {
         return telemetry::handle(call, input);
     }
+
     let bytes_max = if method == "SendMessage" { SEND_BYTES_MAX } else { REQUEST_BYTES_MAX };
     let outcome = match call {
         Err(status) => {
@@ -50,6 +52,7 @@ pub(crate) async fn answer(peer: Arc<Peer>, request: Request<Incoming>) -> Respo
             Some(Ok(request)) => async { handler(&call, method, request)?.await }.await,
         },
     };
+
     let frames = outcome.unwrap_or_else(|status| {
         tracing::debug!(method, status.code, status.message, "RocketMQ call refused");
         unary((status, ()))

@@ -45,11 +45,13 @@ impl Input {
                 if is_compressed != 0 {
                     return Err(Status::unimplemented("compressed requests are not supported"));
                 }
+
                 if len > bytes_max {
                     let limit = format!("this request can have at most {bytes_max} bytes");
                     broker::refusals::note("rocketmq", &limit);
                     return Err(Status::out_of_range(limit));
                 }
+
                 if self.buffer.len() >= PREFIX_LEN + len {
                     self.buffer.advance(PREFIX_LEN);
                     let message = self.buffer.split_to(len).freeze();
@@ -59,6 +61,7 @@ impl Input {
                     return Ok(Some(message));
                 }
             }
+
             let frame = poll_fn(|context| Pin::new(&mut self.body).poll_frame(context));
             let frame = match self.buffer.is_empty() {
                 true => frame.await,
@@ -67,6 +70,7 @@ impl Input {
             let Some(Ok(Ok(data))) = frame.map(|it| it.map(hyper::body::Frame::into_data)) else {
                 return Ok(None);
             };
+
             // Waiting would stall the other calls of the connection, which hold the memory.
             if !self.grant.try_hold_request(CALL_BYTES + self.buffer.len() + data.len()) {
                 let limit = "queued.max.request.bytes is used up, or the user has its share of it";

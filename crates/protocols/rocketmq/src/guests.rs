@@ -42,6 +42,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
                 due.extend(groups(&shared, &state));
             }
         }
+
         let attend = |(agent, group, (queues, filters)): Guest| async move {
             let member = Member {
                 id: agent.client().clone(),

@@ -52,6 +52,7 @@ pub fn attach(gateway: &Gateway) {
         checkers: Default::default(),
         audience: Default::default(),
     });
+
     remote.router.serve(&driver, Driver::answer);
     remote.router.serve(&driver, Driver::ask_producer);
     remote.spawn(trace::write(remote.clone(), events));

@@ -70,6 +70,7 @@ impl Server {
                 }
             })
         };
+
         Backlog::prepare(&listener);
         let table = self.shared.gateway.connections().clone();
         self.tasks.spawn_supervised(&self.shared.gateway.env().supervisor, async move {
@@ -87,6 +88,7 @@ async fn serve(shared: Arc<Shared>, stream: Stream, place: Place, tls: Tls) -> i
     if shared.gateway.is_isolated() {
         return Err(io::Error::other(ISOLATED));
     }
+
     let guard = shared.gateway.guard();
     let address = place.address();
     let place = Mutex::new(Some(place));
@@ -106,6 +108,7 @@ async fn serve(shared: Arc<Shared>, stream: Stream, place: Place, tls: Tls) -> i
         logout: Default::default(),
         place,
     });
+
     let mut backlog = Backlog::default();
     let isolated = Notify::new();
     let service = hyper::service::service_fn(|request| {
@@ -114,6 +117,7 @@ async fn serve(shared: Arc<Shared>, stream: Stream, place: Place, tls: Tls) -> i
         }
         dispatch::answer(peer.clone(), request).map(Ok::<_, Infallible>)
     });
+
     let executor = Executor::default();
     let connection = http2::Builder::new(executor.clone())
         .timer(TokioTimer::new())
@@ -121,6 +125,7 @@ async fn serve(shared: Arc<Shared>, stream: Stream, place: Place, tls: Tls) -> i
         .keep_alive_interval(PATROL_PERIOD)
         .max_concurrent_streams(STREAMS_MAX)
         .serve_connection(TokioIo::new(Blanked::new(stream)), service);
+
     tokio::select! {
         // The calls run first, and may add a login or an answer.
         biased;
@@ -158,11 +163,13 @@ impl Peer {
             if Arc::strong_count(&earlier) > 1 {
                 return "it does not read its answers";
             }
+
             idle = if self.is_active.swap(false, Ordering::Relaxed) {
                 Duration::ZERO
             } else {
                 idle + PATROL_PERIOD
             };
+
             if self
                 .shared
                 .gateway

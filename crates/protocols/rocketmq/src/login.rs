@@ -21,6 +21,7 @@ impl Peer {
         if guard.is_open() {
             return Ok(guard.anonymous(self.entrance.address));
         }
+
         let authorization = header(headers, "authorization");
         let time = header(headers, "x-mq-date-time");
         if let Some((known, at, caller)) = &*self.login.0.lock()
@@ -30,15 +31,18 @@ impl Peer {
         {
             return Ok(caller.clone());
         }
+
         let Some((user, signature)) = parse(authorization) else {
             return Err(
                 Code::Unauthorized.because("this broker needs an access key and a secret key")
             );
         };
+
         let is_recent = noon_ms(time)
             .is_some_and(|ms| ms.abs_diff(gateway.env().clock.wall_ms()) < SKEW_MS_MAX);
         Code::Unauthorized
             .unless(is_recent, "the date of the request is wrong; check the client's clock")?;
+
         let caller = guard.log_in_signed(user, time.as_bytes(), &signature, self.entrance).await;
         let caller = caller.map_err(|why| match why {
             TurnedAway::TooWeak(lack) => Code::Unauthorized.because(lack.to_string()),
@@ -46,6 +50,7 @@ impl Peer {
                 Code::Unauthorized.because("the access key or the secret key is wrong")
             }
         })?;
+
         self.logout.lock().watch(guard, &caller);
         self.place.lock().take_if(|it| !it.assign(&caller));
         *self.login.0.lock() = Some((authorization.to_owned(), time.to_owned(), caller.clone()));

@@ -94,6 +94,7 @@ impl Call {
                 })
             }
         };
+
         let age = self.age(topic)?;
         let now = self.shared.now();
         if read.registered.is_none_or(|(then, at)| then != age || now > at + REGISTER_EVERY) {
@@ -149,6 +150,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
             .table
             .lock()
             .retain(|_, it| Arc::strong_count(it) > 1 || now < it.lock().alive_until + KEPT_FOR);
+
         for session in shared.sessions.all() {
             let mut state = session.lock();
             state.renewed.retain(|_, it| now < it.since + RENEWAL_MAX);
@@ -166,6 +168,7 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
                 ));
             }
         }
+
         let renewing = stream::iter(renewals).for_each_concurrent(
             RENEWALS_AT_ONCE,
             |((session, agent), receipt, names, time)| async move {

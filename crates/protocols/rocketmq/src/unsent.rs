@@ -59,6 +59,7 @@ impl Progress {
             bytes.put_u32(message.len().try_into().unwrap_or(u32::MAX));
             bytes.extend_from_slice(&message);
         }
+
         let rest = Some(
             budget.deliveries().counted(Bytes::from_owner(Written(bytes, (self.clone(), period)))),
         );

@@ -113,6 +113,7 @@ impl<A: Actor, F: Fn(&str) -> A + Send + Sync + 'static> Host<F> {
             },
             _ => {}
         }
+
         let previous = self.slots.remove(key).map(|it| it.gone);
         let (calls, mailbox) = mpsc::unbounded_channel();
         let (lease, revoked) = oneshot::channel();

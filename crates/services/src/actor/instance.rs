@@ -61,6 +61,7 @@ impl Instance {
             _ = self.live(&mut active, create, first) => {}
         }
         self.mailbox.close();
+
         if let Some(actor) = active {
             let ending = async { actor.deactivate(&self.activation).await };
             let ending = chain::within(&[], self.own.as_deref(), Box::pin(ending));
@@ -113,6 +114,7 @@ impl Instance {
             };
             Ok((turn.end()?, payload))
         };
+
         let outcome = guarded(chain::within(&call.headers, self.own.as_deref(), handling)).await;
         let is_sound = outcome.is_ok();
         self.answer(call, began, outcome.flatten(), !is_sound).await;
@@ -136,11 +138,13 @@ impl Instance {
             if active.is_some() && !Box::pin(self.tick(active.as_mut()?)).await {
                 *active = None;
             }
+
             let now = self.activation.now();
             // After this, the host starts another instance. Only a call that is already here can still come.
             if active.is_none() || now >= idle {
                 self.mailbox.close();
             }
+
             let due = self.activation.timers.iter().map(|it| it.due).fold(idle, Ord::min);
             if let Some(call) = timeout(due.saturating_sub(now), self.mailbox.recv()).await {
                 return call;

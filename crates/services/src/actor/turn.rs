@@ -125,6 +125,7 @@ impl<'a, S: Serialize + DeserializeOwned + Default> Turn<'a, S> {
             };
             block = block.with(headers::SET_STATE, text);
         }
+
         for (name, after) in &self.reminders {
             if name.is_empty() || name.contains(|it: char| it == ',' || it.is_whitespace()) {
                 return Err(Error::InvalidName(name.clone()).into());

@@ -40,6 +40,7 @@ impl Client {
             if self.detach() {
                 return;
             }
+
             tracing::warn!(reason = %end, "lost the connection, and reconnects");
             opened = tokio::select! {
                 opened = dialer.dial_again() => opened,
@@ -122,6 +123,7 @@ impl State {
             }
             return refused.into_iter().for_each(|it| drop(it.send(Err(error()))));
         }
+
         // A new subscription has a ping right behind it, so the first unanswered ping tells which one is meant.
         let newest = self.pongs.front().and_then(|it| it.as_ref()?.sid);
         let is_limit = text.starts_with("Maximum Subscriptions") || text == "Invalid Subject";
@@ -133,6 +135,7 @@ impl State {
             self.unsubscribe(sid);
             return drop(pong.done.send(Err(error())));
         }
+
         tracing::warn!(text, "the server reports an error");
         let has_group = text.contains("using queue");
         let refused = self

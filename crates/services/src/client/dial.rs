@@ -90,10 +90,12 @@ impl Dialer {
                 return opened.map_err(|it| cannot_open("the hub", it));
             }
         };
+
         addresses.sort_unstable();
         addresses.dedup();
         let first = self.env.random.next_u64() as usize % addresses.len().max(1);
         addresses.rotate_left(first);
+
         let mut error = Error::Disconnected;
         for address in &addresses {
             let opening = async { self.log_in(self.connect(address).await?, address).await };
@@ -132,6 +134,7 @@ impl Dialer {
         if let Some(path) = address.strip_prefix("unix:") {
             return self.env.net.connect_unix(Path::new(path)).await;
         }
+
         let mut connected = Err(io::ErrorKind::NotFound.into());
         for address in self.env.net.resolve(address).await? {
             connected = self.env.net.connect(address).await;
@@ -153,6 +156,7 @@ impl Dialer {
         let info = serde_json::from_slice::<Info>(&greeting).ok().filter(|it| it.headers);
         let info = info.ok_or_else(|| refused("the server does not speak NATS with headers"))?;
         let has_tls = matches!(self.env.net, Net::Layered(..));
+
         if has_tls {
             if !info.tls_required && !info.tls_available {
                 return Err(refused("the server does not offer TLS"));
@@ -162,6 +166,7 @@ impl Dialer {
         } else if info.tls_required {
             return Err(refused("the server requires TLS; use Options::tls"));
         }
+
         stream.write_all(format!("CONNECT {}\r\nPING\r\n", self.login()).as_bytes()).await?;
         stream.flush().await?;
         let accepted = read_until(&mut stream, &mut unread, 0, |op| match op {

@@ -27,6 +27,7 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: Stream) {
         "proto": 1, "headers": true, "max_payload": PAYLOAD_BYTES_MAX,
     });
     outbox.put_line(&format!("INFO {info}"));
+
     let id = shared.switch.lock().table.join(outbox.clone());
     let connection = Connection { shared, id, outbox, is_verbose: AtomicBool::new(false) };
     match wire::run(stream, BytesMut::new(), &connection.outbox, &connection).await {
@@ -69,6 +70,7 @@ impl Side for Connection {
             Op::Pong | Op::Ok => return Ok(()),
             Op::Deliver(..) | Op::Info(_) | Op::Error(_) => return Err(Fault::Unknown),
         }
+
         if self.is_verbose.load(Ordering::Relaxed) {
             self.outbox.put_line("+OK");
         }

@@ -30,6 +30,7 @@ impl Topics {
             let refusal = headers::error(400, "A Nats-Msg-Id has at most 256 bytes.");
             return table.reply(event.reply, &refusal, &[]);
         }
+
         let topic = self.0.entry(name.clone()).or_default();
         let first = id.and_then(|it| topic.offsets.get(it).copied());
         let offset = first.unwrap_or_else(|| topic.add(id));
@@ -40,6 +41,7 @@ impl Topics {
             // In a queue group, each subject goes to one member.
             table.broadcast(None, &Message { reply: "", headers, ..*event }, hash(event.subject));
         }
+
         if !event.reply.is_empty() {
             let place =
                 json!({ "stream": name, "seq": offset + 1, "partition": 0, "offset": offset });

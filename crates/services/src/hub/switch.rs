@@ -56,6 +56,7 @@ impl Switch {
             let refusal = self.declare(message.payload).err().map(|it| headers::error(400, &it));
             return self.table.reply(reply, &refusal.unwrap_or_default(), &[]);
         }
+
         let message = &Message { headers: &headers::checked(message.headers), ..*message };
         let is_valid = subjects::is_subject(subject)
             && !subject.starts_with(NOTICES)
@@ -119,6 +120,7 @@ impl Switch {
         self.services.check(&pattern, &mode)?;
         let is_new = self.services.get(&pattern).is_none();
         self.services.set(&pattern, Some(mode));
+
         // Subscribers may have come before the declaration.
         for filter in if is_new { self.table.plain_filters(&pattern) } else { Vec::new() } {
             if self.is_timed(&filter) {

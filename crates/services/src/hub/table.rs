@@ -100,6 +100,7 @@ impl Table {
         if !subjects::is_filter(filter) {
             return Err("Invalid Subject");
         }
+
         let owner = self.connections.get_mut(&connection);
         let Some(owner) = owner.filter(|it| !it.sids.contains_key(sid)) else { return Ok(None) };
         let new = Subscription {
@@ -113,6 +114,7 @@ impl Table {
         if self.bytes + new.size() > SUBSCRIPTION_BYTES_MAX {
             return Err("Maximum Subscriptions Exceeded");
         }
+
         self.bytes += new.size();
         self.last_id += 1;
         let route = Route { id: self.last_id, connection };
@@ -210,6 +212,7 @@ impl Table {
         let Some((connection, it)) = connection.zip(self.subscriptions.get_mut(&route.id)) else {
             return;
         };
+
         let headers = if connection.abilities.headers { message.headers } else { &[] };
         let message = Message { headers, ..*message };
         connection.outbox.put(|out| codec::put_message(out, Some(&it.sid), &message));

@@ -55,6 +55,7 @@ impl Timers {
             subscriber.zip(timer.last.as_ref()).inspect(|it| table.deliver(it.0, &it.1.view()));
             return true;
         }
+
         // A timer may have outlived its last subscriber, and its value is then too old.
         self.end(subject);
         let has_room = self.timers.len() < TIMERS_MAX;
@@ -85,6 +86,7 @@ impl Timers {
                 self.end(&subject);
                 continue;
             };
+
             // The period does not drift, and missed ticks are not made up for.
             let next_ms = due_ms.saturating_add_unsigned(every_ms);
             timer.due_ms = if next_ms > now_ms { next_ms } else { now_ms + (next_ms - due_ms) };
@@ -92,6 +94,7 @@ impl Timers {
             if timer.running.is_some() {
                 continue;
             }
+
             let Some(worker) = table.workers(&subject).next() else {
                 timer.push(
                     &subject,
@@ -101,6 +104,7 @@ impl Timers {
                 );
                 continue;
             };
+
             self.last_number += 1;
             timer.running = Some(self.last_number);
             let reply = &format!("{TICKS}{}", self.last_number);

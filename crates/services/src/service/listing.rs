@@ -80,6 +80,7 @@ impl Listing {
         });
         let mut endpoint =
             json!({ "name": self.name, "subject": self.filter, "queue_group": self.bus.group() });
+
         match verb {
             "PING" => return Some(reply),
             "INFO" => {
@@ -98,6 +99,7 @@ impl Listing {
             }
             _ => return None,
         }
+
         reply["endpoints"] = json!([endpoint]);
         Some(reply)
     }

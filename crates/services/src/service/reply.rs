@@ -30,6 +30,7 @@ pub(crate) async fn answer(bus: &Bus, subject: &str, outcome: Outcome, on_failur
     if subject.is_empty() {
         return;
     }
+
     let send = async |block: Block, payload: &[u8]| {
         let message = Message { subject, reply: "", headers: &block.finish(), payload };
         bus.client().publish(message, bus.timeout).await

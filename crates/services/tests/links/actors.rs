@@ -139,6 +139,7 @@ pub async fn a_serial_service_never_overlaps(bus: Bus) {
     for reply in join_all((0..20).map(|it| callers[it % 2].call(&Order::Yield))).await {
         reply.unwrap();
     }
+
     assert_eq!(diary.entries()[1..], ["in", "out"].repeat(20));
     let cycle = Order::Relay(vec!["serial".to_owned()]);
     assert_eq!(code(callers[0].call(&cycle).await), 508, "it calls itself");
@@ -209,9 +210,11 @@ pub async fn an_actor_moves_when_its_worker_is_lost(bus: Bus) {
         doomed.close().await;
     });
     assert!(matches!(lost, Err(Error::Unknown(_))), "{lost:?}");
+
     diary.wait_for("deactivated", 1).await;
     let nobody = ada.call(&Order::Count).await;
     assert!(matches!(nobody, Err(Error::NoResponders(_))), "{nobody:?}");
+
     let _second = host::<Moving>(&bus, &diary).await;
     assert_eq!(ada.call(&Order::Count).await, Ok(1));
 }
@@ -229,9 +232,11 @@ pub async fn declarations_are_checked(bus: Bus) {
     let _host = host::<Undeclared>(&bus, &Diary::default()).await;
     let ada = bus.actor::<Probe<Undeclared>>("ada");
     assert_eq!(code(ada.call(&Order::Count).await), 500, "the pattern is not declared");
+
     let declare = async |pattern| bus.declare(pattern, Mode::Keyed(Keyed::default())).await;
     assert_eq!((declare("undeclared.*").await, declare("undeclared.*").await), (Ok(()), Ok(())));
     assert_eq!(ada.call(&Order::Count).await, Ok(1));
+
     let refused = declare("*.x").await;
     assert!(matches!(refused, Err(Error::Service(_))), "{refused:?}");
     for key in ["", "a.b", "*", "a b"] {

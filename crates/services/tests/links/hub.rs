@@ -47,6 +47,7 @@ async fn a_bus_reconnects_and_subscribes_again() {
     assert!(matches!(lost, Err(Error::Unknown(_))), "{lost:?}");
     assert_eq!(last_words.next().await.unwrap().value.len(), 900_000);
     assert_eq!(bus.with_timeout(ms(10)).publish("echo", &1).await, Err(Error::Disconnected));
+
     let hub = Bus::listen(&path.address()).await.unwrap();
     bus.flush().await.unwrap();
     assert_eq!(hub.request("echo", &7).await, Ok(7));

@@ -73,6 +73,7 @@ async fn run_together(bus: &Bus, scenarios: &[(&str, Scenario)]) {
         let own = bus.connect_again().await.unwrap();
         running.push((name, tokio::spawn(timeout(2 * PATIENCE, scenario(own)))));
     }
+
     let mut failures = Vec::new();
     for (name, task) in running {
         match task.await {

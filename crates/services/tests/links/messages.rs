@@ -10,6 +10,7 @@ pub async fn all_subscribers_get_a_message_in_order(bus: Bus) {
     for number in 0..100 {
         bus.publish("news.sport", &number).await.unwrap();
     }
+
     assert_eq!(wide.next().await.unwrap().subject, "news.weather");
     for number in 0..100 {
         assert_eq!(own.next().await.unwrap().value, number);
@@ -24,6 +25,7 @@ pub async fn one_member_of_a_group_gets_a_message(bus: Bus) {
     for number in 0..200 {
         bus.publish("jobs", &number).await.unwrap();
     }
+
     let mut shares = [Vec::new(), Vec::new()];
     for _ in 0..200 {
         tokio::select! {
@@ -31,6 +33,7 @@ pub async fn one_member_of_a_group_gets_a_message(bus: Bus) {
             job = second.next() => shares[1].push(job.unwrap().value),
         }
     }
+
     assert!(shares.iter().all(|it| !it.is_empty()), "one member got all jobs");
     let mut all = shares.concat();
     all.sort_unstable();

@@ -27,6 +27,7 @@ pub async fn subscribers_share_one_computation(bus: Bus) {
     let worker = bus.connect_again().await.unwrap();
     let (_service, calls) = counting(&worker, "price.*", |it| Ok(Some(it))).await;
     assert_eq!(bus.request("price.gold", &()).await, Ok(1), "no timer runs without a subscriber");
+
     let subscribing = (0..100).map(|_| bus.subscribe::<u32>("price.gold"));
     let mut subscribers = try_join_all(subscribing).await.unwrap();
     for subscriber in &mut subscribers {
@@ -35,6 +36,7 @@ pub async fn subscribers_share_one_computation(bus: Bus) {
             assert_eq!(subscriber.next().await.unwrap().value, later, "each gets every result");
         }
     }
+
     drop(subscribers);
     // The timer ends with the last subscriber, or this scenario never does.
     let mut before = 0;
@@ -48,6 +50,7 @@ pub async fn errors_are_pushed_and_empty_results_muted(bus: Bus) {
     let mut alarms = bus.subscribe::<u32>("alarm.seven").await.unwrap();
     let mut push = alarms.next().await;
     assert!(matches!(push, Err(Error::NoResponders(_))), "without a worker: {push:?}");
+
     let results = |call| match call {
         2 => Err(Failure::new(418, "no clock")),
         _ => Ok((call == 5).then_some(call)),
@@ -56,6 +59,7 @@ pub async fn errors_are_pushed_and_empty_results_muted(bus: Bus) {
     while matches!(push, Err(Error::NoResponders(_))) {
         push = alarms.next().await;
     }
+
     assert_eq!(code(push), 418);
     assert_eq!(alarms.next().await.unwrap().value, 5);
 }
@@ -69,6 +73,7 @@ pub async fn events_reach_all_subscribers_in_order(bus: Bus) {
     for price in 1..50 {
         bus.publish("bids.vase", &price).await.unwrap();
     }
+
     for price in 0..50 {
         let bid = first.next().await.unwrap();
         assert_eq!(bid.value, price);

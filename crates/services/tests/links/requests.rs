@@ -19,12 +19,14 @@ pub async fn ten_thousand_calls_run_at_once(bus: Bus) {
             Ok(2 * number)
         }
     };
+
     let _service = bus.connect_again().await.unwrap().serve("double", double).await.unwrap();
     let mut calls = JoinSet::new();
     for number in 0..CALLS {
         let bus = bus.clone();
         calls.spawn(async move { (number, bus.request("double", &number).await) });
     }
+
     for (number, reply) in calls.join_all().await {
         assert_eq!(reply, Ok(2 * number));
     }
@@ -38,13 +40,16 @@ pub async fn errors_are_typed(bus: Bus) {
         "nested" => Ok(caller.bus().request("nobody", &()).await?),
         _ => Err(Failure::new(503, "it has run")),
     };
+
     let _service = bus.serve("shop", handler).await.unwrap();
     let ask = async |order: Value| bus.request::<String>("shop", &order).await;
     assert_eq!(ask(json!("refuse")).await, Err(Error::Service(Failure::new(409, "sold out"))));
     assert_eq!(code(ask(json!(7)).await), 400, "a payload of another type");
+
     for order in ["panic", "large", "nested", "503"] {
         assert_eq!(code(ask(json!(order)).await), 500, "{order}");
     }
+
     let nobody = bus.request::<()>("nobody", &()).await;
     assert!(matches!(nobody, Err(Error::NoResponders(_))), "{nobody:?}");
 }
@@ -83,6 +88,7 @@ pub async fn a_worker_calls_back_three_times(bus: Bus) {
         }
         Ok(sum)
     };
+
     let _service = bus.connect_again().await.unwrap().serve("sum", sum).await.unwrap();
     let sum = bus.request_with_callback("sum", &(), async |it: u32| Ok(10 * it)).await;
     assert_eq!(sum, Ok(60));

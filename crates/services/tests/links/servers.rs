@@ -74,6 +74,7 @@ async fn a_refused_login_says_why() {
     let address = node.address.clone();
     let options = Options::default().user("ada", "secret").token("bearer");
     assert!(!format!("{options:?}").contains("secret"));
+
     let (opened, ()) = tokio::join!(options.connect(&address), async {
         let mut client = node.greet("").await;
         let login = client.expect("CONNECT").await;
@@ -118,6 +119,7 @@ async fn a_bus_moves_to_a_node_that_it_has_discovered() {
     let (bus, mut client) = first.open_bus(&others).await;
     let subscribing = bus.subscribe_in_group::<u8>("jobs", "pullers");
     let (jobs, ()) = tokio::join!(subscribing, answer_ping(&mut client, ""));
+
     // The listener stays, so that no other test gets its port. It hangs up on everybody.
     tokio::spawn(async move { while first.listener.accept().await.is_ok() {} });
     drop(client);

@@ -195,6 +195,7 @@ fn limit(text: &str) -> Result<Limit, String> {
     if text.eq_ignore_ascii_case("none") {
         return Ok(Limit(None));
     }
+
     let amount = ["/s", "/sec", "%"].iter().find_map(|end| text.strip_suffix(end)).unwrap_or(text);
     let (number, unit) = amount.split_at(amount.find(char::is_alphabetic).unwrap_or(amount.len()));
     let factor = if unit.is_empty() {
@@ -208,6 +209,7 @@ fn limit(text: &str) -> Result<Limit, String> {
         .ok()
         .zip(factor)
         .map(|(number, factor)| number * factor as f64);
+
     let rate = rate
         .filter(|rate| *rate > 0.0)
         .ok_or("write a rate above 0, such as 10MB/s, 1.5MiB/s, 50% or 20, or none")?;
@@ -226,12 +228,14 @@ fn resource(text: &str) -> Result<(ResourceKind, String), &'static str> {
     if let Some(subject) = text.strip_prefix("schema:") {
         return Ok((ResourceKind::Topic, format!("{SCHEMAS}{subject}")));
     }
+
     let (kind, name) = text
         .split_once(':')
         .filter(|_| {
             ![broker::access::AMQP, NAMES, SUBJECTS, "@"].iter().any(|it| text.starts_with(it))
         })
         .unwrap_or(("topic", text));
+
     let kind = ResourceKind::named(kind).ok_or(
         "write a topic, group:NAME, transactional-id:NAME, mqtt:NAME, nats:SUBJECT, notify:APP or schema:SUBJECT",
     )?;

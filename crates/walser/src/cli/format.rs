@@ -54,11 +54,13 @@ impl FromStr for RecordFormat {
                 let known: Vec<_> = FIELDS.iter().map(|(name, _)| *name).collect();
                 return Err(format!("a format has no '%{given}'; use %{}", known.join(" %")));
             };
+
             let piece =
                 if matches!(name, "k" | "v" | "s") { Piece::Readable } else { Piece::Field };
             pieces.extend([Piece::Text(before.to_owned()), piece(field)]);
             rest = after;
         }
+
         pieces.push(Piece::Text(rest.to_owned()));
         Ok(RecordFormat(pieces))
     }

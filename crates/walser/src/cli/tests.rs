@@ -32,6 +32,7 @@ fn create_accepts_all_its_options() {
         (args.name.as_str(), args.partitions, args.replication_factor),
         ("t", Some(3), Some(1))
     );
+
     let config: Vec<(&str, &str)> =
         args.config.iter().map(|c| (c.key.as_str(), c.value.as_str())).collect();
     assert_eq!(config, [("retention.ms", "5"), ("cleanup.policy", "compact")]);
@@ -56,20 +57,24 @@ fn positions_are_parsed() {
     assert_eq!(parse("start"), Ok(Position::Start));
     assert_eq!(parse("end"), Ok(Position::End));
     assert_eq!(parse("42"), Ok(Position::Offset(42)));
+
     let time = parse("2026-01-31T12:00:00Z").unwrap();
     assert_eq!(time.timestamp_ms(0), Some(1_769_860_800_000));
     assert!(matches!(parse("2026-01-31"), Ok(Position::Time(_))));
     assert!(matches!(parse("2026-01-31 12:30"), Ok(Position::Time(_))));
     assert_eq!(parse("15m").unwrap().timestamp_ms(1_000_000), Some(100_000));
     assert_eq!(parse("1h 30m ago").unwrap().timestamp_ms(6_000_000), Some(600_000));
+
     for start in ["earliest", "beginning", "Start"] {
         assert_eq!(parse(start), Ok(Position::Start));
     }
+
     assert_eq!(parse("latest"), Ok(Position::End));
     assert_eq!(parse("7d").unwrap().timestamp_ms(700_000_000), Some(95_200_000));
     for time in ["@1769860800", "@1769860800000"] {
         assert_eq!(parse(time).unwrap().timestamp_ms(0), Some(1_769_860_800_000));
     }
+
     assert!(parse("@12").unwrap_err().contains("not a recent time"));
     for wrong in ["-1", "begin", "", "2026-13-01"] {
         let error = parse(wrong).unwrap_err();
@@ -89,11 +94,13 @@ fn settings_accept_units_and_separators_accept_escapes() {
     );
     assert_eq!(assigned("cleanup.policy=7d"), Ok("7d".to_owned()));
     assert!(assigned("retention.bytes=1G").unwrap_err().contains("1GB or 1GiB"));
+
     for (text, expected) in
         [(":", ":"), ("\\t", "\t"), ("\\\\", "\\"), ("\\", "\\"), (" | ", " | ")]
     {
         assert_eq!(values::separator_in_line(text).as_deref(), Ok(expected));
     }
+
     for wrong in ["\\q", "a\\", "\\n"] {
         assert!(values::separator_in_line(wrong).is_err(), "{wrong}");
     }

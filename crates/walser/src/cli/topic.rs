@@ -312,6 +312,7 @@ impl ConsumeArgs {
             self.format = Some(self.topics.remove(at).parse()?);
             self.follow -= 1;
         }
+
         let is_json = self.remote.output == super::values::OutputFormat::Json;
         if self.format.is_some() && (is_json || self.key_separator.is_some()) {
             return Err("a format cannot be used with --output json or --key-separator".to_owned());

@@ -32,6 +32,7 @@ pub(crate) fn separator(text: &str) -> Result<String, String> {
     if text == "\\" {
         return Ok(text.to_owned());
     }
+
     let mut plain = String::with_capacity(text.len());
     let mut rest = text.chars();
     while let Some(next) = rest.next() {
@@ -130,12 +131,14 @@ impl FromStr for Position {
             "end" | "latest" => return Ok(Position::End),
             _ => {}
         }
+
         if let Some(Ok(number)) = text.strip_prefix('@').map(str::parse) {
             let time = forms::time::of_either_unit(number).map(Timestamp::from_millisecond);
             return time.and_then(Result::ok).map(Position::Time).ok_or_else(|| {
                 format!("{number} is not a recent time in seconds or milliseconds since 1970")
             });
         }
+
         match text.parse::<i64>() {
             Ok(_) if text.starts_with('+') => {
                 return Err(
@@ -146,10 +149,12 @@ impl FromStr for Position {
             Ok(_) => return Err("an offset is 0 or more".to_owned()),
             Err(_) => {}
         }
+
         let text = text.strip_prefix('@').unwrap_or(text);
         if let Ok(time) = text.parse::<Timestamp>() {
             return Ok(Position::Time(time));
         }
+
         let local = text.parse::<civil::DateTime>().ok();
         let midnight = || text.parse::<civil::Date>().ok().map(civil::DateTime::from);
         if let Some(local) = local.or_else(midnight) {
@@ -158,9 +163,11 @@ impl FromStr for Position {
                 .map(|zoned| Position::Time(zoned.timestamp()))
                 .map_err(|error| error.to_string());
         }
+
         if text.starts_with('+') {
             return Err("an age counts back from now; write it without +".to_owned());
         }
+
         match units::duration(text.trim_end_matches("ago")) {
             Some(ago) if !ago.is_negative() => Ok(Position::Ago(ago)),
             _ => Err(

@@ -36,6 +36,7 @@ pub(super) async fn bind(env: &Env, config: &BrokerConfig) -> Result<Bound, Star
             "use letters, digits and / - _ .",
         ));
     }
+
     let is_origin =
         |text: &&String| text.split_once("://").is_some_and(|it| !it.1.contains(['/', '*']));
     if let Some(origin) = http.allowed_origins.iter().find(|it| !is_origin(it)) {
@@ -45,12 +46,14 @@ pub(super) async fn bind(env: &Env, config: &BrokerConfig) -> Result<Bound, Star
             "name each origin, such as https://app.example.com",
         ));
     }
+
     let beside = config.beside_kafka(Protocol::HTTP).map(|(listener, has_tls)| {
         vec![
             Listener { name: if has_tls { "HTTPS" } else { "HTTP" }.to_owned(), ..listener }
                 .to_string(),
         ]
     });
+
     for text in beside.as_ref().unwrap_or(&http.listeners) {
         let mut listener = parse(text, config)?;
         let (socket, address) =
@@ -71,15 +74,18 @@ pub(super) async fn bind(env: &Env, config: &BrokerConfig) -> Result<Bound, Star
                     ));
                 }
             };
+
         listener.port = address.port();
         if listener.is_every_address() {
             "localhost".clone_into(&mut listener.host);
         }
+
         bound.urls.push(format!(
             "{}{}/",
             listener.to_string().to_ascii_lowercase(),
             http.path_prefix
         ));
+
         let socket = listeners::proxy::behind(socket, &config.security);
         bound
             .sockets
@@ -97,10 +103,12 @@ fn parse(text: &str, config: &BrokerConfig) -> Result<Listener, StartError> {
     let Some(listener) = listener.filter(|it| ["HTTP", "HTTPS"].contains(&it.name.as_str())) else {
         return Err(invalid("http.listeners", text, "write HOST:PORT or https://HOST:PORT"));
     };
+
     let is_protected = listener.name == "HTTPS" && config.security.is_enforced;
     if listener.is_loopback() || is_protected || config.security.allows_insecure {
         return Ok(listener);
     }
+
     Err(invalid(
         "http.listeners",
         text,

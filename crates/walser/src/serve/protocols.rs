@@ -75,6 +75,7 @@ pub(super) fn missing(broker: &Broker) -> Option<String> {
             has(ACTORS_TOPIC) || image.services().iter().next().is_some(),
         ),
     ];
+
     image.brokers().nth(1)?;
     let (name, ..) = all.into_iter().find(|(_, is_built, is_used)| *is_used && !is_built)?;
     Some(format!(

@@ -24,6 +24,7 @@ impl Sockets {
         let setting = protocol.setting();
         let is_default = !config.has_listeners_of(protocol);
         let beside = config.beside_kafka(protocol);
+
         // RocketMQ's own listeners take both on loopback. Its classic client for Go has no TLS.
         let is_secure = !config.security.allows_insecure
             && config.security.listeners.iter().all(|it| it.protocol.has_tls());
@@ -32,6 +33,7 @@ impl Sockets {
             |it| it.1,
         );
         let beside = beside.map(|it| vec![it.0.host_and_port()]);
+
         for text in beside.as_deref().unwrap_or(own) {
             if text.contains("://") {
                 return Err(StartError::Settings(format!(

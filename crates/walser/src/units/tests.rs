@@ -37,9 +37,11 @@ fn sizes_count_in_thousands_or_in_1024s() {
     ] {
         assert_eq!(bytes(text), Some(Ok(expected)), "{text}");
     }
+
     for text in ["5", "big", "1.5GB", "5 parsecs", ""] {
         assert_eq!(bytes(text), None, "{text}");
     }
+
     assert!(bytes("1G").unwrap().unwrap_err().contains("write 1GB or 1GiB"));
     assert!(bytes("99999999TB").unwrap().unwrap_err().contains("too large"));
 }

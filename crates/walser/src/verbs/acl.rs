@@ -50,6 +50,7 @@ async fn add(args: &RuleArgs, allows: bool) -> Result<(), Failure> {
                 allows: false,
             });
         }
+
         let applying = actions
             .iter()
             .filter(|action| **action == Action::All || kind.actions().contains(action));
@@ -61,6 +62,7 @@ async fn add(args: &RuleArgs, allows: bool) -> Result<(), Failure> {
                 names.join(", ")
             )));
         }
+
         acls.extend(applying.map(|action| Acl {
             kind,
             name: name.to_owned(),
@@ -71,11 +73,13 @@ async fn add(args: &RuleArgs, allows: bool) -> Result<(), Failure> {
             allows,
         }));
     }
+
     if acls.is_empty() {
         return Err(Failure::usage(
             "name a resource with --topic, --group, --transactional-id, --mqtt, --subject, --notify, --schema, --queue, --exchange or --cluster",
         ));
     }
+
     Admin::new(&connect(&args.of.remote).await?).add_acls(&acls).await.map_err(advise)?;
     print(&acls, &args.of.remote, "added\n")
 }
@@ -160,6 +164,7 @@ async fn test(args: &TestAclArgs) -> Result<(), Failure> {
             let value = |name| {
                 settings.iter().find(|it| it.name == name).and_then(|it| it.value.as_deref())
             };
+
             for (name, value) in
                 ["mqtt.rules", "mqtt.topic"].into_iter().filter_map(|it| Some((it, value(it)?)))
             {
@@ -167,6 +172,7 @@ async fn test(args: &TestAclArgs) -> Result<(), Failure> {
                     .set(name, value, Source::DynamicBroker)
                     .map_err(|error| Failure::settings(&[error]))?;
             }
+
             config = SecurityConfig {
                 is_enforced: true,
                 super_users: value("super.users")
@@ -179,6 +185,7 @@ async fn test(args: &TestAclArgs) -> Result<(), Failure> {
             };
         }
     }
+
     let resource = args
         .resource
         .as_ref()
@@ -191,6 +198,7 @@ async fn test(args: &TestAclArgs) -> Result<(), Failure> {
             sources.iter().for_each(|source| acls.add_copy(source, &target));
         }
     }
+
     let address = args.host.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
     let principal = principal_of(&args.of.name);
     let decision = match resource.names() {
@@ -233,6 +241,7 @@ async fn test(args: &TestAclArgs) -> Result<(), Failure> {
         }
         None => Decision::of(&config, &acls, (&principal, address), args.action, resource),
     };
+
     if decision == Decision::NoRule
         && !resource.name.contains(':')
         && acls.amqp_of(&principal).next().is_some()
@@ -241,6 +250,7 @@ async fn test(args: &TestAclArgs) -> Result<(), Failure> {
             "note: the user's patterns count only for AMQP and STOMP; test them with amqp:VHOST/NAME"
         );
     }
+
     let answer = if decision.is_allowed() { "yes" } else { "no" };
     let value = json!({"allowed": decision.is_allowed(), "reason": decision.to_string()});
     report(&args.of.remote, &value, &format!("{answer}: {decision}\n"))?;
@@ -280,6 +290,7 @@ fn patterns(args: &RuleArgs) -> Result<Vec<(ResourceKind, String, bool)>, Failur
             ))),
         }
     });
+
     let names = args.mqtt.iter().map(|it| match it.ends_with('*') {
         true => Err(Failure::usage(format!("'{it}' has no wildcard: those of MQTT are + and #"))),
         false => Ok((ResourceKind::Topic, format!("{NAMES}{it}"), false)),

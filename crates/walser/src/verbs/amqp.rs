@@ -123,6 +123,7 @@ pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
             } else {
                 "nothing to change\n"
             };
+
             Ok(output::report(
                 host.remote.output,
                 &json!({ "added": is_new, "changed": is_changed }),
@@ -241,6 +242,7 @@ async fn queues(args: &ListQueuesArgs) -> Result<(), Failure> {
             ("auto-delete", it.auto_delete),
             ("on-existing-topic", !owns_topic),
         ]);
+
         rows.push([
             json!(it.vhost),
             json!(it.name),
@@ -342,6 +344,7 @@ async fn policy(verb: PolicyVerb) -> Result<(), Failure> {
                 priority,
                 definition: keys.into_iter().collect(),
             };
+
             if let Ok(policy) = policy.policy() {
                 policy.unserved().for_each(|it| {
                     eprintln!("warning: the key {} has no effect", output::harmless(&it));
@@ -356,6 +359,7 @@ async fn policy(verb: PolicyVerb) -> Result<(), Failure> {
                     }
                 }
             }
+
             warn_of_limits(&of.remote, std::slice::from_ref(&policy)).await;
             if super::waiting::stops(dry_run) {
                 return Ok(());
@@ -374,6 +378,7 @@ async fn policy(verb: PolicyVerb) -> Result<(), Failure> {
                     Readers::all(&of.remote).await.filter(|it| covers(policy, it)).with_messages();
                 readers.warn("without the policy's dead-letter exchange, messages that expire or are rejected from now on are dropped in");
             }
+
             if super::waiting::stops(dry_run) {
                 return Ok(());
             }

@@ -61,6 +61,7 @@ pub(super) async fn follow(
     let bar =
         ProgressBar::with_draw_target(Some(1), ProgressDrawTarget::stderr()).with_style(style);
     let clock = env::Env::system().clock;
+
     let mut patience = Deadline::after(PATIENCE);
     let mut most = 1;
     let mut told = None;
@@ -88,6 +89,7 @@ pub(super) async fn follow(
                 if let Some(text) = obstacle.as_ref().filter(|_| obstacle != told) {
                     bar.suspend(|| eprintln!("warning: {text}"));
                 }
+
                 told.clone_from(&obstacle);
                 obstacle.filter(|_| !is_moving).map(|it| {
                     Failure::failed(format!("{it} The cluster goes on by itself once it can."))
@@ -95,6 +97,7 @@ pub(super) async fn follow(
             }
             Err(failure) => Some(failure),
         };
+
         match obstacle {
             Some(failure) if patience.has_passed() => return Err(failure),
             Some(_) => {}
@@ -109,6 +112,7 @@ pub(super) async fn serve(args: &NodeArgs, service: Service) -> Result<(), Failu
     let node = args.node;
     addresses(&Admin::new(&connect(remote).await?), Some(node)).await?;
     wish(remote, Wish::Serve(NodeId(node), service)).await?;
+
     let nodes = overview(remote, &remote.bootstrap_server, false).await?.nodes;
     let (leaders, is_alive) = nodes
         .iter()
@@ -117,6 +121,7 @@ pub(super) async fn serve(args: &NodeArgs, service: Service) -> Result<(), Failu
     if nodes.iter().all(|it| !it.is_alive || it.service != Service::Serving) {
         eprintln!("warning: no live node serves, so drained ones lead");
     }
+
     let text = match (service, leaders) {
         (Service::Serving, _) if !is_alive => {
             format!("node {node} is not drained, but it is down\n")
@@ -127,6 +132,7 @@ pub(super) async fn serve(args: &NodeArgs, service: Service) -> Result<(), Failu
             "node {node} is drained, but still leads partitions that no serving node has in sync: {leaders}\n"
         ),
     };
+
     Ok(match remote.output {
         OutputFormat::Json => {
             output::print_json(&json!({ "node": node, "service": service, "leaders": leaders }))
@@ -142,6 +148,7 @@ pub(super) async fn rebalance(args: &RebalanceArgs) -> Result<(), Failure> {
     } else if !args.dry_run {
         wish(remote, Wish::Rebalance).await?;
     }
+
     let overview = if args.dry_run || args.pause || args.resume || args.no_wait {
         overview(remote, &remote.bootstrap_server, args.dry_run).await?
     } else {
@@ -184,6 +191,7 @@ fn print(overview: &Overview, format: OutputFormat) -> std::io::Result<()> {
         "disk percent",
         "alive",
     ]);
+
     for it in &overview.nodes {
         nodes.push([
             json!(it.node),
@@ -196,6 +204,7 @@ fn print(overview: &Overview, format: OutputFormat) -> std::io::Result<()> {
             json!(it.is_alive),
         ]);
     }
+
     let mut moves = Rows::new(&["topic", "partition", "from", "to", "bytes", "copied", "reason"]);
     let listed = if format == OutputFormat::Json { usize::MAX } else { LISTED_MAX };
     for MoveView { topic, partition, from, to, bytes, copied, reason } in
@@ -212,6 +221,7 @@ fn print(overview: &Overview, format: OutputFormat) -> std::io::Result<()> {
             reason,
         ]);
     }
+
     let Overview {
         is_enabled,
         is_paused,
@@ -222,6 +232,7 @@ fn print(overview: &Overview, format: OutputFormat) -> std::io::Result<()> {
         bytes_left,
         ..
     } = overview;
+
     if format == OutputFormat::Json {
         return output::print_json(&json!({
             "enabled": is_enabled, "paused": is_paused, "rebalancing": is_evening, "obstacle": obstacle,
@@ -229,6 +240,7 @@ fn print(overview: &Overview, format: OutputFormat) -> std::io::Result<()> {
             "running": running_count, "planned": planned_count, "bytes_left": bytes_left,
         }));
     }
+
     let mut text = nodes.table();
     text += &match moves.is_empty() {
         true => "\nnothing to move\n".to_owned(),

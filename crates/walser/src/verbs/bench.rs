@@ -34,6 +34,7 @@ async fn consume(args: &BenchConsumeArgs) -> Result<(), Failure> {
     let extents = ranges::between(&cluster, options.isolation, &places, whole).await?;
     let mut reader = RangeReader::new(&cluster, options);
     reader.assign(extents).await?;
+
     let total = reader.left().min(args.records.unwrap_or(u64::MAX));
     if total == 0 {
         return Err(Failure::failed(format!(
@@ -41,11 +42,13 @@ async fn consume(args: &BenchConsumeArgs) -> Result<(), Failure> {
             args.topic
         )));
     }
+
     let mut tally = Tally::new()?;
     let mut signals = StopSignals::listen()?;
     let bar = output::progress(Some(total));
     let clock = &cluster.env().clock;
     let began = clock.monotonic();
+
     while tally.records < total {
         let asked = clock.monotonic();
         let records = tokio::select! {
@@ -59,6 +62,7 @@ async fn consume(args: &BenchConsumeArgs) -> Result<(), Failure> {
         }
         bar.set_position(tally.records);
     }
+
     bar.finish_and_clear();
     tally.print("fetch", clock.monotonic().saturating_sub(began), args.remote.output)
 }

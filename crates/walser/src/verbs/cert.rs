@@ -53,6 +53,7 @@ fn issue(env: &Env, args: &IssueCertArgs) -> Result<(), Failure> {
             args.file.display()
         )));
     }
+
     let pem = open(env, &args.local)?.1.issue_for_client(env, &args.name, args.days)?;
     let written = env.disk.replace_secret(&file, pem.expose());
     written.map_err(|error| {

@@ -41,16 +41,19 @@ async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
         Err(failure) if failure.lines.len() > 1 => return node.map(drop),
         Err(_) => None,
     };
+
     let is_json = args.remote.output == OutputFormat::Json;
     let mut report = match &condition {
         Some(condition) if condition.is_waiting => json!({ "waiting": true }),
         _ => describe(args, condition.as_ref()).await?,
     };
+
     let Some(condition) = condition else {
         // Release 4ae1dc5 does not know the question.
         report["upgraded"] = json!(false);
         return Ok(if is_json { output::print_json(&report) } else { Ok(()) }?);
     };
+
     if is_json {
         report["majority"] = json!(condition.has_majority);
         report["upgraded"] = json!(condition.is_upgraded);
@@ -68,6 +71,7 @@ async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
             ))?;
         }
     }
+
     match condition {
         Condition { is_waiting: true, .. } => {
             Err(Failure::failed("the node waits for its cluster"))
@@ -95,6 +99,7 @@ async fn describe(
     let mut quorum = admin.quorum().await?;
     let topics = admin.list_topics().await?;
     let cut_off = condition.filter(|it| !it.has_majority);
+
     // Nodes that only count as alive would keep the command waiting.
     let log_dirs = if cut_off.is_some() { Vec::new() } else { admin.log_dirs().await? };
     quorum.leader = quorum.leader.filter(|_| cut_off.is_none());
@@ -108,6 +113,7 @@ async fn describe(
             dir.broker
         )
     }));
+
     let rows = node_rows(&nodes, condition, &quorum, &topics, &log_dirs, &versions);
     let lacking = lacking(&topics);
     if args.remote.output == OutputFormat::Table {
@@ -124,6 +130,7 @@ async fn describe(
         output::print(&format!("{text}{}\n{partitions}", rows.table()))?;
         warnings.iter().try_for_each(|it| output::print(&format!("warning: {it}\n")))?;
     }
+
     Ok(json!({
         "cluster_id": nodes.cluster_id,
         "controller": quorum.leader,
@@ -176,6 +183,7 @@ fn node_rows(
             *replicas.entry(*replica).or_default() += 1;
         }
     }
+
     let cut_off = condition.filter(|it| !it.has_majority);
     let count = |of: &BTreeMap<i32, u64>, id: i32| json!(of.get(&id).copied().unwrap_or(0));
     let mut rows = Rows::new(&[
@@ -190,6 +198,7 @@ fn node_rows(
         "bytes used",
         "bytes free",
     ]);
+
     for (broker, is_alive) in &nodes.brokers {
         let id = broker.id;
         let dirs = || log_dirs.iter().filter(move |dir| dir.broker == id);

@@ -49,6 +49,7 @@ async fn list(args: &ListKeysArgs) -> Result<(), Failure> {
         }
         return Ok(rows.print(args.remote.output)?);
     };
+
     let cluster = connect(&args.remote).await?;
     let found = ask(&cluster, kind, &[&name], None).await?;
     let mut rows = Rows::new(&["setting", "value", "from"]);
@@ -84,6 +85,7 @@ async fn explain(args: &ExplainArgs) -> Result<(), Failure> {
             Some(entry)
         }
     };
+
     match args.remote.output {
         OutputFormat::Json => {
             let mut documents: Vec<Value> = rows.iter().map(|key| key_json(key)).collect();
@@ -94,6 +96,7 @@ async fn explain(args: &ExplainArgs) -> Result<(), Failure> {
                     document["acknowledged"] = json!(acknowledged);
                 }
             }
+
             if let Some(InForce::Known { values, .. }) = &in_force {
                 for (document, found) in documents.iter_mut().zip(values) {
                     document["value"] = json!(found.value);
@@ -182,18 +185,21 @@ impl Found {
             {
                 return Found::of(of_topics, entries);
             }
+
             let from = entry.map_or("unknown", |entry| source_text(entry.config_source));
             return Found {
                 value: entry.and_then(|entry| entry.value.as_deref().map(str::to_owned)),
                 from: from.to_owned(),
             };
         }
+
         let candidates = || {
             key.synonyms.iter().filter_map(|synonym| {
                 let entry = entry(synonym.name)?;
                 Some((synonym, entry, entry.value.as_deref()?))
             })
         };
+
         let set = candidates().find(|(_, entry, _)| entry.config_source != DEFAULT);
         match set.or_else(|| candidates().next()) {
             Some((synonym, entry, value)) => Found {
@@ -252,6 +258,7 @@ async fn ask(
     if names.is_empty() {
         return Ok(Vec::new());
     }
+
     let resource = |name: &&str| DescribeConfigsResource {
         resource_type: kind,
         resource_name: Str::from(*name),
@@ -262,6 +269,7 @@ async fn ask(
         include_synonyms: true,
         include_documentation: false,
     };
+
     // A broker answers for itself; an unknown number is refused by whoever is asked.
     let connection = match names.first().filter(|_| kind == BROKER).and_then(|id| id.parse().ok()) {
         Some(id) => cluster.node(id).await.map_err(|error| match error {
@@ -272,6 +280,7 @@ async fn ask(
         })?,
         None => cluster.any().await?,
     };
+
     let response = connection.send(&request).await?;
     let mut found = Vec::new();
     for result in response.results {
@@ -352,6 +361,7 @@ fn key_text(key: &ConfigKey) -> String {
         format!("  change       {}", update_text(key)),
         format!("  importance   {}", key.importance.name()),
     ];
+
     lines.extend(key.variable().map(|variable| format!("  environment  {variable}")));
     lines.extend(key.differs.map(|how| format!("  differs      {how}")));
     lines.push(String::new());

@@ -46,11 +46,13 @@ pub(crate) async fn run(args: &ConsumeArgs) -> Result<(), Failure> {
             )));
         }
     };
+
     let isolation = isolation(args)?;
     let decoder = Decoder::new(&args.remote, &args.decode)?;
     let cluster = connect(&args.remote).await?;
     let consumer = ConsumerOptions { reset, isolation, ..ConsumerOptions::default() };
     let topics = select::topics(&cluster, args).await?;
+
     // The shape of the output depends on the command line, and not on what a pattern happens to match.
     let names_topics = !matches!(topics.as_slice(), [only] if args.topics == [&*only.name]);
     let mut printer = Printer::new(args, decoder, names_topics);
@@ -72,6 +74,7 @@ pub(crate) async fn run(args: &ConsumeArgs) -> Result<(), Failure> {
             if args.follow == 0 {
                 return Ok(());
             }
+
             let mut consumer = Consumer::new(&cluster, consumer);
             let ends = extents.into_iter().map(|(place, it)| (place, OffsetSpec::Exact(it.end)));
             consumer.assign(ends).await?;
@@ -79,6 +82,7 @@ pub(crate) async fn run(args: &ConsumeArgs) -> Result<(), Failure> {
         }
         (None, None) => Reader::Alone(assigned(args, &cluster, &topics, consumer).await?),
     };
+
     let printing = print_all(printer, &mut reader).await;
     // Leave even after a failure, so that other members get the partitions at once.
     let left = match reader {
@@ -113,6 +117,7 @@ async fn print_all(mut printer: Printer<'_>, reader: &mut Reader) -> Result<(), 
         };
         let printed = printer.print(&records).await?;
         reader.commit(printed).await?;
+
         if !follow && let Some(places) = reader.held_up() {
             if !places.is_empty()
                 && !patience
@@ -206,6 +211,7 @@ async fn at_offset(
     if offset >= LOOKS_LIKE_TIME && ends.iter().flatten().all(|end| *end < offset) {
         eprintln!("offset {offset} is past the last record; for a time, use --from @{offset}");
     }
+
     let inside = places.iter().zip(starts.into_iter().zip(ends)).map(|(place, (start, end))| {
         let inside = offset.min(end.unwrap_or(i64::MAX)).max(start.unwrap_or(0));
         (place.clone(), OffsetSpec::Exact(Offset(inside)))
@@ -260,12 +266,14 @@ impl<'a> Printer<'a> {
                 }
                 last = Some(record);
             }
+
             let place = |it: &ConsumedRecord| TopicPartition::new(it.topic.clone(), it.partition);
             next.extend(last.map(|it| (place(it), it.offset.next())));
             if let Some(unprinted) = rest.next() {
                 next.entry(place(unprinted)).or_insert(unprinted.offset);
             }
         }
+
         self.out.flush()?;
         // If everything was printed, the reader's own position counts: it may have passed a gap.
         if self.left > 0 {
@@ -286,11 +294,13 @@ impl<'a> Printer<'a> {
                 if self.names_topics {
                     object.insert("topic".to_owned(), json!(*record.topic));
                 }
+
                 object.insert("partition".to_owned(), json!(record.partition));
                 object.insert("offset".to_owned(), json!(record.offset.0));
                 object.insert("timestamp".to_owned(), json!(record.timestamp.0));
                 record_json::put_bytes(&mut object, "key", record.key.as_deref());
                 record_json::put_bytes(&mut object, "value", record.value.as_deref());
+
                 let headers = record.headers.iter();
                 let headers = headers.map(|h| (h.name.as_str(), h.value.as_deref()));
                 object.insert("headers".to_owned(), record_json::headers(headers));

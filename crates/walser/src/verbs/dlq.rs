@@ -44,6 +44,7 @@ async fn list(args: &ListLettersArgs) -> Result<(), Failure> {
         true => dead_letter_topics(&cluster, &node).await?,
         false => args.topics.clone(),
     };
+
     let mut rows = Rows::new(&["topic", "group", "source", "letters", "oldest", "newest"]);
     for topic in topics {
         let target = GroupTarget { topic, partition: None };
@@ -57,10 +58,12 @@ async fn list(args: &ListLettersArgs) -> Result<(), Failure> {
             *oldest = at.min(*oldest);
             *newest = at.max(*newest);
         }
+
         let topic = || json!(target.topic);
         if counts.is_empty() {
             rows.push([topic(), Value::Null, Value::Null, json!(0), Value::Null, Value::Null]);
         }
+
         for ((group, source), (count, oldest, newest)) in counts {
             rows.push([
                 topic(),
@@ -72,6 +75,7 @@ async fn list(args: &ListLettersArgs) -> Result<(), Failure> {
             ]);
         }
     }
+
     if rows.is_empty() && args.remote.output == OutputFormat::Table {
         eprintln!("there are no dead-letter topics: no topic has {ENABLED}=true");
         return Ok(());
@@ -108,6 +112,7 @@ async fn show(args: &ShowLettersArgs) -> Result<(), Failure> {
         "value",
         "reason",
     ]);
+
     for _ in 0..args.max {
         let Some(letter) = letters.next().await? else { break };
         let original = originals.of(&letter).await?;
@@ -115,6 +120,7 @@ async fn show(args: &ShowLettersArgs) -> Result<(), Failure> {
             output::print(&format!("{}\n", document(&letter, original.as_ref())))?;
             continue;
         }
+
         rows.push([
             json!(letter.record.partition),
             json!(letter.record.offset.0),
@@ -127,11 +133,13 @@ async fn show(args: &ShowLettersArgs) -> Result<(), Failure> {
             json!(letter.reason),
         ]);
     }
+
     match args.remote.output {
         OutputFormat::Table if rows.is_empty() => eprintln!("there are no such letters"),
         OutputFormat::Table => output::print(&rows.table())?,
         OutputFormat::Json => {}
     }
+
     if letters.next().await?.is_some() {
         eprintln!("there are more than {} letters; raise --max to see them", args.max);
     }

@@ -26,6 +26,7 @@ pub(crate) fn run(args: &DumpArgs) -> Result<(), Failure> {
     let file = disk.open(&args.file, OpenMode::Read)?;
     let mut buffer = BufWriter::new(std::io::stdout().lock());
     let is_terminal = std::io::IsTerminal::is_terminal(buffer.get_ref());
+
     let mut out = crate::output::Untrusted { out: &mut buffer, is_terminal };
     let mut damaged = 0;
     for entry in entries {
@@ -41,6 +42,7 @@ pub(crate) fn run(args: &DumpArgs) -> Result<(), Failure> {
             print_records(args, &file, batch, &mut out)?;
         }
     }
+
     out.flush()?;
     match damaged {
         0 => Ok(()),
@@ -126,11 +128,13 @@ fn print_records(
             "the records of the batch at offset {offset} cannot be read: {error}"
         ))
     };
+
     let mut bytes = vec![0; entry.header.size_in_bytes()];
     file.read_exact_at(&mut bytes, entry.position)?;
     let batch = Batch::parse(&bytes).map_err(|error| unreadable(&error))?;
     let section =
         batch.uncompressed_records(DECOMPRESSED_BYTES_MAX).map_err(|error| unreadable(&error))?;
+
     for record in batch.records(&section) {
         let record = record.map_err(|error| unreadable(&error))?;
         let offset = batch.header.base_offset.0 + i64::from(record.offset_delta);
@@ -139,6 +143,7 @@ fn print_records(
         object.insert("timestamp".to_owned(), json!(record.timestamp(&batch.header).0));
         record_json::put_bytes(&mut object, "key", record.key);
         record_json::put_bytes(&mut object, "value", record.value);
+
         let headers: Vec<(String, Option<&[u8]>)> = record
             .headers
             .map(|(name, value)| (String::from_utf8_lossy(name).into_owned(), value))

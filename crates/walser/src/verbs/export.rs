@@ -33,17 +33,20 @@ pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
             "--to takes a folder on this machine, or s3://BUCKET/PREFIX with files of at most 512 MiB",
         ));
     }
+
     let bucket = url.map(|it| super::backup::open(it, &args.bucket)).transpose()?;
     if let Some(bucket) = bucket.clone() {
         env::spawn(async move {
             super::backup::warn_of_waits::<()>(&bucket, &backup::Progress::default()).await;
         });
     }
+
     let source = Source::open(&args.remote, &args.registry)?;
     let registry =
         Registry { source, topic: args.topic.clone(), meaning: Cell::new(ExitMeaning::Failed) };
     let cluster = connect(&args.remote).await?;
     existing(&cluster, &args.topic).await?;
+
     let now = cluster.env().clock.wall_ms();
     let options = Options {
         topic: args.topic.clone(),
@@ -73,6 +76,7 @@ pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
         keeps_bytes: args.keep_bytes,
         skips_missing: args.skip_missing,
     };
+
     let mut signals = StopSignals::listen()?;
     let mut bar = None;
     let mut show = |progress: &Progress| {
@@ -89,18 +93,21 @@ pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
         // It has only empty files.
         let _ = cluster.env().disk.remove_dir_all(&options.to);
     }
+
     let text = |error: &ExportError| match url {
         Some(url) => {
             error.to_string().replace(&*options.to.to_string_lossy(), url.trim_end_matches('/'))
         }
         None => error.to_string(),
     };
+
     let done = ended.map_err(|error| match error {
         ExportError::Client(error) => error.into(),
         ExportError::Registry(_) => Failure::new(registry.meaning.get(), error.to_string()),
         ExportError::OtherFormat { .. } => Failure::usage(text(&error)),
         _ => Failure::failed(text(&error)),
     })?;
+
     report(args, &done, registry.source.is_absent())?;
     match done.was_stopped && !args.follow {
         true => Err(Failure::failed("stopped before the end; run the command again to continue")),
@@ -131,6 +138,7 @@ fn report(args: &ExportArgs, done: &Progress, lacks_registry: bool) -> Result<()
             "note: --from counts only for the first run into a folder; this one has continued"
         );
     }
+
     if undecoded > 0 {
         let advice = match lacks_registry {
             true => {
@@ -141,6 +149,7 @@ fn report(args: &ExportArgs, done: &Progress, lacks_registry: bool) -> Result<()
         let records = counted(undecoded, "record");
         eprintln!("warning: {records} could not be decoded; see the column decode_error. {advice}");
     }
+
     let text = format!(
         "exported {} to {} ({}) in {}\n",
         counted(records, "record"),
@@ -148,6 +157,7 @@ fn report(args: &ExportArgs, done: &Progress, lacks_registry: bool) -> Result<()
         output::size(bytes),
         output::harmless(&args.to.to_string_lossy()),
     );
+
     let value = json!({
         "topic": args.topic,
         "records": records,

@@ -46,6 +46,7 @@ async fn list(args: &ListGroupsArgs) -> Result<(), Failure> {
             json!(group.coordinator),
         ]);
     }
+
     if rows.is_empty() && args.remote.output == OutputFormat::Table {
         eprintln!("there are no groups; 'walser topic consume TOPIC --group NAME' creates one");
         return Ok(());
@@ -74,6 +75,7 @@ async fn describe(args: &DescribeGroupsArgs) -> Result<(), Failure> {
             Err(failure) => failures.push(failure),
         }
     }
+
     if args.remote.output == OutputFormat::Json {
         output::print_json(&Value::Array(documents))?;
     }
@@ -96,6 +98,7 @@ fn group_text(group: &GroupDescription, members: &Rows, offsets: &Rows) -> Strin
     if !offsets.is_empty() {
         text.push_str(&format!("\n{}", offsets.table()));
     }
+
     text.push('\n');
     text
 }
@@ -117,6 +120,7 @@ fn member_rows(group: &GroupDescription) -> Rows {
         true => &["member", "instance", "client", "host", "active tasks", "standby tasks"],
         false => &["member", "instance", "client", "host", "partitions"],
     });
+
     for it in &group.members {
         let id = json!(it.id);
         let instance = json!(it.instance_id);
@@ -145,11 +149,13 @@ async fn offset_rows(admin: &Admin, group: &GroupDescription) -> Result<Rows, Fa
     for member in &group.members {
         member.partitions.iter().for_each(|it| readers.entry(it).or_default().push(&member.id));
     }
+
     let is_shared = group.kind == GroupKind::Share;
     let mut rows = Rows::new(match is_shared {
         true => &["topic", "partition", "start", "end", "lag", "members"],
         false => &["topic", "partition", "committed", "end", "lag", "member"],
     });
+
     for (place, readers) in readers {
         // The topic may be deleted while its committed offsets remain.
         let find =
@@ -188,6 +194,7 @@ async fn seek(args: &SeekArgs) -> Result<(), Failure> {
         }
         Err(error) => return Err(unknown(&args.group, error.into())),
     };
+
     let before = standing(&admin, &args.group, kind).await?;
     let places = targets(args, &cluster, &before).await?;
     let to = positions(args.to, &admin, &places, &before).await?;
@@ -197,11 +204,13 @@ async fn seek(args: &SeekArgs) -> Result<(), Failure> {
             args.group
         )));
     }
+
     let mut rows = Rows::new(&["topic", "partition", "from", "to"]);
     for (place, offset) in &to {
         let from = before.get(place).map(|(offset, _)| offset);
         rows.push([json!(*place.topic), json!(place.partition), json!(from), json!(offset.0)]);
     }
+
     if to.iter().any(|(place, offset)| before.get(place).is_some_and(|(from, _)| *from < offset.0))
     {
         crate::verbs::waiting::Readers::named(&args.remote, "group", &args.group)
@@ -209,11 +218,13 @@ async fn seek(args: &SeekArgs) -> Result<(), Failure> {
             .with_messages()
             .warn("this skips messages of");
     }
+
     match kind {
         _ if args.dry_run => {}
         GroupKind::Share => admin.set_share_offsets(&args.group, &to).await?,
         _ => admin.set_group_offsets(&args.group, &to).await?,
     }
+
     rows.print(args.remote.output)?;
     if args.dry_run {
         eprintln!("nothing was changed: --dry-run");
@@ -235,6 +246,7 @@ async fn targets(
         }
         return Ok(before.keys().cloned().collect());
     }
+
     let mut places = BTreeSet::new();
     for target in &args.targets {
         let topic = match cluster.topic(&target.topic).await {
@@ -277,6 +289,7 @@ async fn positions(
         Some(ms) => offsets(admin, places, OffsetSpec::At(Timestamp(ms.max(0)))).await?,
         None => vec![None; places.len()],
     };
+
     let mut moves = Vec::new();
     for (place, ((start, end), at)) in places.iter().zip(starts.into_iter().zip(ends).zip(by_time))
     {
@@ -291,6 +304,7 @@ async fn positions(
             (Move::By(distance), Some((offset, _))) => offset.saturating_add(distance),
             (Move::By(_), None) => continue,
         };
+
         let inside = wanted.min(end).max(start);
         if inside != wanted {
             eprintln!(

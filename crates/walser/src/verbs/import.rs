@@ -31,6 +31,7 @@ pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
     let into =
         NewFolder { data: &args.data_dir, node: args.node_id, work: ("an", "import", "importing") };
     into.check_free(&*env.disk)?;
+
     let from = listed(&*env.disk, &args.from);
     let plan = source::plan(&*env.disk, &from, args.metadata.as_deref())?;
     let room = into.room(&*env.disk)?;
@@ -43,6 +44,7 @@ pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
             thousands(room >> 20),
         );
     }
+
     if room < plan.bytes() {
         return Err(Failure::failed(format!(
             "the copy takes {} MiB, and only {} MiB are free where {} is to be",
@@ -51,6 +53,7 @@ pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
             args.data_dir.display()
         )));
     }
+
     // Each byte is read for the check, copied, and read again in the copy.
     let bar = output::progress_in_bytes(Some(plan.bytes().saturating_mul(3)));
     let mut plan = plan;
@@ -60,6 +63,7 @@ pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
         runtime.block_on(target::write(&env, &into, &mut plan, &|bytes| bar.inc(bytes)))?;
     }
+
     bar.finish_and_clear();
     report(args, &plan)
 }
@@ -100,6 +104,7 @@ fn report(args: &ImportArgs, plan: &Plan) -> Result<(), Failure> {
             "left_out": plan.left_out,
         }))?);
     }
+
     let verb = if args.dry_run { "can be imported" } else { "imported" };
     let mut text = format!(
         "{verb}   {} topics with {} partitions and {} records, of cluster {}\n",
@@ -108,12 +113,14 @@ fn report(args: &ImportArgs, plan: &Plan) -> Result<(), Failure> {
         thousands(records),
         plan.cluster_id
     );
+
     if !plan.left_out.is_empty() {
         text.push_str("not taken over:\n");
         for what in &plan.left_out {
             text.push_str(&format!("  {what}\n"));
         }
     }
+
     if !args.dry_run {
         let program = output::program();
         let data = args.data_dir.display();

@@ -34,6 +34,7 @@ pub(super) fn read(file: &Path, is_lossy: bool) -> Result<String, Failure> {
     } else {
         Box::new(std::fs::File::open(file).map_err(|it| unusable(&it))?)
     };
+
     let mut bytes = Vec::new();
     if source.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|it| unusable(&it))? as u64
         > FILE_BYTES_MAX

@@ -78,6 +78,7 @@ pub(crate) async fn connection(verb: ConnectionVerb) -> Result<(), Failure> {
             return Ok(output::report(args.remote.output, &json!({ "closed": true }), "closed\n")?);
         }
     };
+
     let wanted = connections::Wanted {
         protocol,
         user,
@@ -86,11 +87,13 @@ pub(crate) async fn connection(verb: ConnectionVerb) -> Result<(), Failure> {
         offset: page.skip,
         limit: Some(page.max),
     };
+
     let listing: Listing<connections::OpenConnection> =
         ask(&page.remote, InsightRequest::Connections(wanted)).await?;
     let mut rows = Rows::new(&[
         "id", "protocol", "user", "client", "address", "age", "in/s", "out/s", "reads", "writes",
     ]);
+
     for it in &listing.items {
         let [received, sent] =
             [it.bytes_in_per_second, it.bytes_out_per_second].map(|it| json!(output::size(it)));
@@ -121,6 +124,7 @@ pub(crate) async fn backlog(args: BacklogArgs) -> Result<(), Failure> {
         )
         .await;
     }
+
     let wanted = backlog::Wanted {
         kind,
         topic,
@@ -128,6 +132,7 @@ pub(crate) async fn backlog(args: BacklogArgs) -> Result<(), Failure> {
         offset: page.skip,
         limit: Some(page.max),
     };
+
     let listing: Listing<Backlog> = ask(&page.remote, InsightRequest::Backlog(wanted)).await?;
     let mut rows = Rows::new(&[
         "kind",
@@ -140,6 +145,7 @@ pub(crate) async fn backlog(args: BacklogArgs) -> Result<(), Failure> {
         "consumers",
         "dead letters",
     ]);
+
     for it in &listing.items {
         let waiting = json!(it.waiting.map_or("?".to_owned(), |count| format!(
             "{}{count}",
@@ -159,11 +165,13 @@ pub(crate) async fn backlog(args: BacklogArgs) -> Result<(), Failure> {
             letters,
         ]);
     }
+
     show_page(&page, &listing, &rows)?;
     let warnings = listing.items.iter().filter_map(|it| Some((&it.reader, it.warning.as_ref()?)));
     for (group, how) in BTreeMap::from_iter(warnings) {
         eprintln!("warning: the group '{}' is mixed: {how}", output::harmless(group));
     }
+
     for it in listing.items.iter().filter(|it| it.behind_transaction) {
         let [reader, topic] =
             [&it.reader, it.topic.as_deref().unwrap_or_default()].map(output::harmless);
@@ -185,6 +193,7 @@ async fn unsettled(wanted: peek::Wanted, remote: &Remote) -> Result<(), Failure>
         "key",
         "value",
     ]);
+
     for it in &listing.items {
         let [key, value] =
             [&it.key, &it.value].map(|it| super::dlq::preview(it.clone().map(Into::into).as_ref()));
@@ -231,6 +240,7 @@ pub(super) async fn drops(args: DropsArgs) -> Result<(), Failure> {
     let listing: Listing<drops::Dropped> = ask(&page.remote, InsightRequest::Drops(wanted)).await?;
     let mut rows =
         Rows::new(&["age", "protocol", "reason", "count", "topic", "user", "client", "detail"]);
+
     for it in &listing.items {
         let place = it.partition.zip(it.offsets).map(|(partition, [first, last])| {
             format!("partition {partition}, offsets {first} to {last}")
@@ -265,9 +275,11 @@ pub(super) async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
         failure.lines.push("a partition has no leader, or the time ran out; see 'walser cluster status', or narrow the search with --topic".to_owned());
         return Err(failure);
     }
+
     if !found.complete {
         eprintln!("warning: there may be more matches; --topic narrows the search");
     }
+
     if found.items.is_empty() {
         let mut failure = Failure::not_found("no message with this key or id was found");
         failure.lines.push(
@@ -277,6 +289,7 @@ pub(super) async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
         failure.lines.push("'walser message drops' shows what was refused or dropped".to_owned());
         return Err(failure);
     }
+
     let mut rows = Rows::new(&[
         "topic",
         "partition",
@@ -288,6 +301,7 @@ pub(super) async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
         "client",
         "detail",
     ]);
+
     let mut events = Vec::new();
     for it in &found.items {
         let time = it

@@ -42,6 +42,7 @@ async fn find(args: &FindMessagesArgs) -> Result<(), Failure> {
                 .as_ref()
                 .is_none_or(|wanted| [wanted, without_checksum(wanted)].contains(&&*id(record)))
     };
+
     let mut decoder = Decoder::new(&args.span.remote, &args.decode)?;
     let mut rows = Rows::new(&["partition", "offset", "time", "id", "tag", "keys", "value"]);
     let key = || args.key.clone().map(|key| Term::Key(key.into()));
@@ -53,6 +54,7 @@ async fn find(args: &FindMessagesArgs) -> Result<(), Failure> {
             output::print(&(line.map_err(std::io::Error::from)? + "\n"))?;
             continue;
         }
+
         let record = decoded.readable(&record);
         let key = record.key.as_deref().and_then(|key| str::from_utf8(key).ok());
         let keys: Vec<_> = key.into_iter().chain(texts(&record, KEY_HEADER)).collect();
@@ -66,6 +68,7 @@ async fn find(args: &FindMessagesArgs) -> Result<(), Failure> {
             preview(record.value.as_ref()),
         ]);
     }
+
     if !rows.is_empty() {
         output::print(&rows.table())?;
     }
@@ -76,6 +79,7 @@ async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
     if args.now || args.topic.is_some() {
         return super::insight::trace(args).await;
     }
+
     let target = GroupTarget { topic: TRACE_TOPIC.to_owned(), partition: None };
     let sought = (Some(Term::Key(args.id.clone().into())), EVENTS_MAX);
     let found = search(&target, &args.span, sought, |record| has_key(record, &args.id)).await;
@@ -92,6 +96,7 @@ async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
         }
         found => found?,
     };
+
     const COLUMNS: [&str; 8] =
         ["time", "event", "topic", "partition", "offset", "group", "attempt", "client"];
     let mut rows = Rows::new(&COLUMNS);
@@ -125,6 +130,7 @@ async fn search(
         None => None,
     };
     let is_scanned = looked_up.is_none();
+
     let mut found = looked_up.unwrap_or_default();
     if is_scanned {
         let mut reader = RangeReader::new(&cluster, options);
@@ -135,14 +141,17 @@ async fn search(
             found.extend(records.into_iter().filter(&matches));
         }
     }
+
     if found.is_empty() {
         return Err(Failure::not_found(
             "no message matches; delayed and uncommitted ones are not searched",
         ));
     }
+
     if found.len() > max {
         eprintln!("there are more than {max} matches; the others are left out");
     }
+
     found.sort_by_key(|record| record.timestamp);
     found.truncate(max);
     Ok(found)

@@ -111,6 +111,7 @@ async fn reverse(args: &ReverseArgs) -> Result<(), Failure> {
     let ends = Admin::new(&super::connect(remote).await?)
         .list_offsets(Isolation::ReadUncommitted, &wanted)
         .await?;
+
     let mut rows = Rows::new(&["topic", "partition", "copied_end", "set_aside"]);
     for ((topic, partition, cut), end) in cuts.into_iter().zip(ends) {
         rows.push([
@@ -120,6 +121,7 @@ async fn reverse(args: &ReverseArgs) -> Result<(), Failure> {
             json!(end.offset.map(|it| (it.0 - cut).max(0))),
         ]);
     }
+
     rows.print(remote.output)?;
     if has_consent(&args.consent, "Set those records aside, and make these topics read-only?")? {
         ask::<Vec<(String, i32, i64)>>(remote, request(true)).await?;

@@ -65,6 +65,7 @@ async fn status(remote: &Remote) -> Result<(), Failure> {
     for (prefix, topic) in node.administer::<Vec<(String, String)>>(MqttRequest::Rules).await? {
         rules.push([json!(format!("{prefix}#")), json!(topic)]);
     }
+
     let value = json!({
         "sessions": sessions, "connected": connected, "shared_subscriptions": shares,
         "retained": retained, "retained_bytes": retained_bytes, "rules": rules.json(),
@@ -72,6 +73,7 @@ async fn status(remote: &Remote) -> Result<(), Failure> {
     if node.administer_if_known(MqttRequest::IsServed).await? == Some(false) {
         eprintln!("this node has no listener for MQTT; start it with --protocols mqtt");
     }
+
     let size = output::size(retained_bytes as u64);
     let text = format!(
         "sessions   {sessions}, {connected} connected\nshares     {shares}\nretained   {retained}, {size}\n\n"
@@ -148,6 +150,7 @@ async fn describe(args: &ClientArgs) -> Result<(), Failure> {
             json!(it.id),
         ]);
     }
+
     let session = rows_of(&[summary]);
     let mut value = session.json()[0].take();
     value["subscriptions"] = subscriptions.json();
@@ -172,6 +175,7 @@ async fn retained(args: &RetainedArgs) -> Result<(), Failure> {
         all.extend(page.found);
         resume = page.resume;
     }
+
     let mut rows = Rows::new(&["name", "qos", "time", "payload"]);
     for it in first(&all, args.max) {
         rows.push([json!(it.message.name), json!(it.message.qos), time(it.timestamp), payload(it)]);
@@ -188,6 +192,7 @@ async fn tree(TreeArgs { prefix, remote }: &TreeArgs) -> Result<(), Failure> {
     };
     let (branches, has_more): (Vec<Branch>, bool) =
         Node::reach(remote).await?.administer(MqttRequest::Branches(prefix)).await?;
+
     let mut rows = Rows::new(&["name", "bytes", "payload"]);
     for Branch { path, kept } in branches {
         rows.push([
@@ -196,6 +201,7 @@ async fn tree(TreeArgs { prefix, remote }: &TreeArgs) -> Result<(), Failure> {
             json!(kept.map(|it| payload(&it.0))),
         ]);
     }
+
     if has_more {
         eprintln!("this level has more names; 'walser mqtt retained' lists them all");
     }

@@ -129,6 +129,7 @@ impl NewFolder<'_> {
                 fenced: false,
             },
         ];
+
         for operation in founding.into_iter().chain(operations) {
             let refusal = match quorum.submit(operation).await.map_err(failed)? {
                 Outcome::TopicsAdopted(answers) => answers.into_iter().find_map(Result::err),
@@ -140,6 +141,7 @@ impl NewFolder<'_> {
             };
             refusal.map_or(Ok(()), |it| Err(failed(it)))?;
         }
+
         quorum.shutdown().await;
         dir.close().map_err(failed)?;
         drop(dir);

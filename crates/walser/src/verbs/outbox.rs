@@ -103,6 +103,7 @@ async fn relay(args: RelayArgs) -> Result<(), Failure> {
     if !args.topic_prefix.chars().all(is_allowed) {
         return Err(Failure::usage("--topic-prefix takes letters, digits, '.', '_' and '-'"));
     }
+
     let (broker_env, client) = dial(&args.remote, "walser-outbox")?;
     let options = Options {
         address: address(&args.outbox)?,
@@ -128,6 +129,7 @@ async fn status(args: &StatusArgs) -> Result<(), Failure> {
     {
         rows.push([json!(number), json!(id), json!(topic), json!(key), json!(reason)]);
     }
+
     let mut text = format!(
         "relay    {}\ntrigger  {}\nwaiting  {waiting}, the oldest for {lag_seconds:.1} s\nrefused  {refused}, with {blocked} behind them\n",
         if has_relay { "working" } else { "none" },
@@ -136,6 +138,7 @@ async fn status(args: &StatusArgs) -> Result<(), Failure> {
     if !rows.is_empty() {
         text = format!("{text}\n{}", rows.table());
     }
+
     let value = json!({
         "relay": has_relay, "trigger": has_trigger, "waiting": waiting, "lag_seconds": lag_seconds,
         "refused": refused, "blocked": blocked, "rows": rows.json(),

@@ -41,6 +41,7 @@ pub(crate) async fn run(args: &ProduceArgs) -> Result<(), Failure> {
         let (records, bytes) = Box::pin(follow::run(args, file)).await?;
         return report(args, records, bytes, clock.monotonic().saturating_sub(began));
     }
+
     let mut signals = StopSignals::listen()?;
     let gives_up = async {
         signals.asked().await;
@@ -80,6 +81,7 @@ async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
             () = signals.asked() => None,
         };
         let Some(chunk) = chunk else { break };
+
         let mut sending = Vec::with_capacity(chunk.lines.len());
         for line in chunk.lines {
             bytes += line.len() as u64 + 1;
@@ -90,6 +92,7 @@ async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
             if !is_json {
                 oddities.see(&line);
             }
+
             let record = match record(args, &encoder, line) {
                 Ok(record) => record,
                 Err(what) => {
@@ -98,6 +101,7 @@ async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
                     break;
                 }
             };
+
             match producer.send(record).await {
                 Ok(delivery) => sending.push(delivery),
                 Err(error) => {
@@ -106,9 +110,11 @@ async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
                 }
             }
         }
+
         if !is_json {
             oddities.blank = chunk.blank;
         }
+
         let unread = if chunk.is_unreadable { Problem::Reading } else { Problem::Input };
         problem = problem.or(chunk.failure.map(unread));
         // The counting task ends at the first failure, and so does sending.

@@ -41,6 +41,7 @@ pub(crate) fn run(args: &QuickstartArgs) -> Result<(), Failure> {
     if args.nodes > 1 {
         return super::on_client_runtime(failover::run(args));
     }
+
     let mut dir = args.data_dir.clone().unwrap_or(USUAL_DIR.into());
     let mut port = args.port.unwrap_or(USUAL_PORT);
     // Only what the user has left open may change.
@@ -83,6 +84,7 @@ fn alone(args: &QuickstartArgs, dir: &Path, port: u16) -> Result<Option<Failure>
         }
         Err(error) => return Ok(Some(error.into())),
     };
+
     let shown = runtime.block_on(async {
         let took = env.clock.monotonic().saturating_sub(began);
         output::print(&format!(
@@ -133,6 +135,7 @@ fn configuration(dir: &Path, port: u16) -> Result<BrokerConfig, Failure> {
     set("--data-dir", "log.dirs", &dir.to_string_lossy());
     set("--port", "listeners", &format!("PLAINTEXT://127.0.0.1:{port}"));
     set("quickstart", "protocols", protocols::SETTING);
+
     // The group has one member, which need not wait for others.
     set("quickstart", "group.initial.rebalance.delay.ms", "0");
     if !errors.is_empty() {
@@ -198,6 +201,7 @@ async fn send(cluster: &Cluster, run: u64, count: u64) -> Result<(), Failure> {
         let record = NewRecord::new(TOPIC, Bytes::copy_from_slice(text.as_bytes()))
             .with_key(format!("key-{}", number % 1000));
         let delivery = producer.send(record).await?;
+
         // Check every delivery, so that no failure goes unnoticed.
         last.push(delivery);
         if last.len() == 10_000 {
@@ -206,6 +210,7 @@ async fn send(cluster: &Cluster, run: u64, count: u64) -> Result<(), Failure> {
             }
         }
     }
+
     producer.flush().await?;
     for delivery in last {
         delivery.wait().await?;

@@ -31,6 +31,7 @@ async fn set(args: &SetQuotaArgs) -> Result<(), Failure> {
         (QuotaKind::Mutations, args.mutations),
         (QuotaKind::Connections, args.connections),
     ];
+
     let rates: Vec<_> =
         limits.into_iter().filter_map(|(kind, limit)| Some((kind, limit?.0))).collect();
     let admin = Admin::new(&connect(&args.remote).await?);

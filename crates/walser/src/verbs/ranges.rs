@@ -43,6 +43,7 @@ pub(super) async fn between(
         let wanted: Vec<_> = places.iter().map(|place| (place.clone(), spec)).collect();
         admin.list_offsets(isolation, &wanted).await
     };
+
     let held = find(Position::Start).await?.into_iter().zip(find(Position::End).await?);
     let wanted = find(span.start).await?.into_iter().zip(find(span.end).await?);
     let ranges = held.zip(wanted).filter_map(|((start, end), (from, before))| {
@@ -91,6 +92,7 @@ impl RangeReader {
                     range.start
                 )));
             }
+
             let mut records = self.consumer.poll(WAIT).await?;
             records.retain(|record| {
                 let place = TopicPartition::new(record.topic.clone(), record.partition);

@@ -37,9 +37,11 @@ pub(crate) fn headers<'a>(headers: impl Iterator<Item = (&'a str, Option<&'a [u8
         };
         is_plain &= object.insert((*name).to_owned(), text).is_none();
     }
+
     if is_plain {
         return Value::Object(object);
     }
+
     let entry = |(name, value): &(&str, Option<&[u8]>)| {
         let mut entry = Map::new();
         entry.insert("name".to_owned(), json!(name));
@@ -61,11 +63,13 @@ pub(crate) fn parse(topic: &str, line: &str) -> Result<NewRecord, String> {
             _ => format!("it is not JSON: {what}"),
         }
     })?;
+
     match json.get().chars().next() {
         Some('{') => {}
         Some('[') => return Err(format!("it is an array; {ONE_A_LINE}")),
         _ => return Err(r#"it is not an object such as {"key": "k", "value": "v"}"#.to_owned()),
     }
+
     let draft: Draft = serde_json::from_str(&forms::json::compact(line)).map_err(|error| {
         let place = format!(" at line {} column {}", error.line(), error.column());
         error.to_string().replace(&place, "")
@@ -76,6 +80,7 @@ pub(crate) fn parse(topic: &str, line: &str) -> Result<NewRecord, String> {
     if draft.partition.is_some_and(i32::is_negative) {
         return Err("partition must be a whole number, 0 or more".to_owned());
     }
+
     let timestamp = match draft.timestamp {
         // A copy keeps its time, however odd. -1 stands for none.
         Some(ms @ -1..) if draft.is_copy => Some(ms),
@@ -139,10 +144,12 @@ mod tests {
         let record = parse("t", r#"{"value": null}"#).unwrap();
         assert_eq!((record.key, record.value), (None, None));
         assert!(parse("t", r#"{"key": "k"}"#).unwrap_err().contains("neither value nor value_hex"));
+
         let record =
             parse("t", r#"{"value": {"a": [1.10]}, "partition": 3, "timestamp": 5}"#).unwrap();
         assert_eq!(record.value.as_deref(), Some(&br#"{"a":[1.10]}"#[..]));
         assert_eq!((record.partition, record.timestamp), (Some(3), Some(Timestamp(5))));
+
         let as_text = r#"{"value": "", "partition": "3", "timestamp": "2023-11-14T22:13:20Z"}"#;
         let with_point = r#"{"value": "", "partition": 3.0, "timestamp": 1700000000000.0}"#;
         for line in [as_text, with_point] {

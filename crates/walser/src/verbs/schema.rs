@@ -52,6 +52,7 @@ async fn list(args: &ListArgs) -> Result<(), Failure> {
     let live = subjects(Shown::Live).await?;
     let mut names = if args.deleted { subjects(Shown::All).await? } else { live.clone() };
     names.sort();
+
     // Pages save calls. Not every registry has them, so what they leave out is fetched by itself.
     let summary = |it: &Version| (it.version, it.definition.id, it.definition.schema_type);
     let mut latest = BTreeMap::new();
@@ -62,6 +63,7 @@ async fn list(args: &ListArgs) -> Result<(), Failure> {
         let Ok(page) = server.call::<Vec<Version>>(call).await? else { break };
         latest.extend(page.iter().map(|it| (it.subject.clone(), summary(it))));
     }
+
     let live = std::collections::BTreeSet::from_iter(live);
     let mut rows = Rows::new(&["subject", "version", "id", "type", "state"]);
     for subject in names {
@@ -74,10 +76,12 @@ async fn list(args: &ListArgs) -> Result<(), Failure> {
             let answer = server.call(Call::Version { subject, which, shown: Shown::Live }).await?;
             found = answer.ok().as_ref().map(summary);
         }
+
         let [version, id, format] =
             found.map(|it| [json!(it.0), json!(it.1), json!(it.2)]).unwrap_or_default();
         rows.push([json!(subject), version, id, format, state(!is_live)]);
     }
+
     if rows.is_empty() && args.target.remote.output == OutputFormat::Table {
         eprintln!("there are no such subjects; 'walser schema register SUBJECT FILE' adds one");
         return Ok(());
@@ -102,11 +106,13 @@ async fn show(args: &ShowArgs) -> Result<(), Failure> {
             (json!(found), found)
         }
     };
+
     if args.target.remote.output == OutputFormat::Table {
         for it in &definition.references {
             eprintln!("{}", harmless(&format!("uses {}={}:{}", it.name, it.subject, it.version)));
         }
     }
+
     let text = pretty(definition.schema_type, &definition.schema);
     Ok(output::report(args.target.remote.output, &value, &text)?)
 }
@@ -118,6 +124,7 @@ async fn versions(args: &VersionsArgs) -> Result<(), Failure> {
     if numbers.is_empty() {
         return Err(no_subject(&server, &args.subject).await);
     }
+
     let mut rows = Rows::new(&["version", "id", "type", "registered", "state", "references"]);
     for (number, is_deleted) in numbers {
         let found = version(&server, &args.subject, Some(Which::Number(number))).await?;
@@ -154,12 +161,14 @@ async fn check(args: &CheckArgs) -> Result<(), Failure> {
     let submission = file::submission(&server, &args.file, &args.how).await?;
     let call = Call::Check { subject, submission, normalize: args.how.normalize, against };
     let verdict: Verdict = server.get(call).await?;
+
     // Any schema passes under a mistyped name.
     if verdict.is_compatible
         && server.numbers(&args.place.subject).await.is_ok_and(|it| it.values().all(|it| *it))
     {
         eprintln!("{} has no version to compare with", harmless(&args.place.subject));
     }
+
     let mut text = if verdict.is_compatible { "compatible\n" } else { "incompatible\n" }.to_owned();
     text.extend(verdict.messages.iter().map(|it| format!("  {}\n", harmless(it))));
     let printed = output::report(args.target.remote.output, &json!(verdict), &text);
@@ -176,16 +185,19 @@ async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
     if doomed.is_empty() {
         return Err(no_subject(&server, name).await);
     }
+
     // The person agrees to a number, whatever is the latest by then.
     let only = match args.place.version {
         None => None,
         which => Some(version(&server, name, which).await?.version),
     };
     doomed.retain(|number, _| only.is_none_or(|only| only == *number));
+
     let has_live = doomed.values().any(|is_deleted| !is_deleted);
     if !has_live && !args.permanent {
         return Err(Failure::not_found("that is soft-deleted already; --permanent removes it"));
     }
+
     doomed.retain(|_, is_deleted| args.permanent || !*is_deleted);
     let listed = Vec::from_iter(doomed.keys().map(ToString::to_string)).join(", ");
     let noun = if doomed.len() == 1 { "version" } else { "versions" };
@@ -197,6 +209,7 @@ async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
     if !args.consent.yes && !args.consent.dry_run {
         eprintln!("this deletes {what} {effect}");
     }
+
     let is_agreed = has_consent(&args.consent, "delete?")?;
     // The API removes only what is soft-deleted.
     let steps = [has_live.then_some(false), args.permanent.then_some(true)];
@@ -208,6 +221,7 @@ async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
         };
         server.get::<Value>(call).await?;
     }
+
     let (key, verb) =
         if is_agreed { ("deleted", "deleted") } else { ("would_delete", "would delete") };
     let value =

@@ -187,6 +187,7 @@ async fn state(subject: String, remote: &Remote) -> Result<(), Failure> {
             json!(jiff::Timestamp::from_millisecond(due_ms).ok().map(|it| format!("{it:.3}"))),
         ]);
     }
+
     let mut document = Map::from_iter([("reminders".to_owned(), rows.json())]);
     super::record_json::put_bytes(&mut document, "state", state.as_deref());
     let text =
@@ -203,6 +204,7 @@ async fn call(
     let Reply { headers: block, payload } =
         Node::reach(&remote).await?.administer_within(request, wait).await?;
     let text = String::from_utf8_lossy(&payload);
+
     match remote.output {
         OutputFormat::Json => {
             let lossy = |it| String::from_utf8_lossy(it).into_owned();
@@ -217,6 +219,7 @@ async fn call(
         }
         _ => std::io::stdout().write_all(&[&payload[..], b"\n"].concat())?,
     }
+
     match headers::get(&block, headers::ERROR_CODE) {
         None => Ok(()),
         Some(code) => {

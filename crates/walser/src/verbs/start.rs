@@ -43,6 +43,7 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
             tracing::info!("stopped while waiting for the cluster");
             return Ok(());
         };
+
         let took = env.clock.monotonic().saturating_sub(began);
         output::print(&format!(
             "walser {} is ready after {} ms\n{}",
@@ -53,11 +54,13 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
         for Served { label, address } in served(&running) {
             output::print(&format!("{label:<10} {address}\n"))?;
         }
+
         output::print(BUILD_NOTICE)?;
         output::print(&moved::moved_ports(&config, &running))?;
         for problem in running.problems() {
             output::print(&format!("attention  {problem}\n"))?;
         }
+
         output::print(&listen::how_to_connect(&config, &running))?;
         let program = output::program();
         let bootstrap = bootstrap(&running);
@@ -243,11 +246,13 @@ fn warn_of(config: &BrokerConfig) {
             "these settings have no effect in Walser"
         );
     }
+
     for (listener, security) in config.listeners.iter().zip(&config.security.listeners) {
         if !(listener.is_loopback() || (security.protocol.has_tls() && security.has_login())) {
             tracing::warn!("{listener} is open to other machines, and lacks encryption or a login");
         }
     }
+
     for host in &config.security.node_hosts {
         let is_local = host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback());
         if is_local || host.starts_with('*') {
@@ -256,6 +261,7 @@ fn warn_of(config: &BrokerConfig) {
             );
         }
     }
+
     for listener in &config.listeners_kept_local {
         tracing::warn!(
             "{listener} names no host, and is reachable from this machine alone; start with --insecure to \

@@ -41,11 +41,13 @@ async fn follow(node: &Node, token: String, args: &ReceiveArgs) -> Result<(), Fa
                 timeout(STOP_WAIT, asking).await.ok_or_else(unanswered)??
             }
         };
+
         // A queue gives no more than the command has asked for, so this drops only copies.
         if let Some(count) = left.filter(|it| *it > 0) {
             messages.truncate(count as usize);
             left = Some(count - u32::try_from(messages.len()).unwrap_or(count));
         }
+
         let printed = tokio::select! {
             printed = print_aside(messages, args) => printed,
             () = async { signals.asked().await; left = Some(0); sleep(STOP_WAIT).await } => {

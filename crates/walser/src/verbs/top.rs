@@ -70,6 +70,7 @@ impl Sample {
         topics.retain(|topic| !topic.is_internal && topic.name.starts_with(prefix));
         let mut readings = lag::readings(&admin, &admin.list_groups().await?).await?;
         readings.retain(|reading| reading.topic.starts_with(prefix));
+
         let at = cluster.env().clock.monotonic();
         let bounds = Bounds::of(&admin, topics.iter().flat_map(|topic| places(topic))).await;
         let mut sizes = ByPartition::new();
@@ -94,6 +95,7 @@ impl Update<'_> {
         let all = self.now.bounds.ends.keys().cloned();
         let rate = self.rate(all, &self.before.bounds.ends, &self.now.bounds.ends).unwrap_or(0);
         let brokers = cluster.info().brokers.len();
+
         if self.is_json() {
             let update = json!({
                 "timestamp": cluster.env().clock.wall_ms(),
@@ -104,6 +106,7 @@ impl Update<'_> {
             });
             return format!("{update}\n");
         }
+
         format!(
             "brokers {brokers}, topics {}, records per second {}\n\n{}\n{}\n",
             self.now.topics.len(),
@@ -124,6 +127,7 @@ impl Update<'_> {
                 size,
             ));
         }
+
         figures.sort_by_key(|(_, rate, size): &(_, _, Option<u64>)| Reverse((*rate, *size)));
         let mut rows = Rows::new(&["topic", "partitions", "records per s", "bytes per s", "size"]);
         for (topic, rate, size) in figures.into_iter().take(self.rows_max()) {
@@ -144,6 +148,7 @@ impl Update<'_> {
             before.readings.iter().map(|it| ((&it.group.id, &it.topic), it)).collect();
         let mut lags: Vec<_> = now.readings.iter().map(|it| (it, it.lag(&now.bounds))).collect();
         lags.sort_by_key(|(_, lag)| Reverse(*lag));
+
         let mut rows = Rows::new(&["group", "state", "topic", "records per s", "lag"]);
         for (it, lag) in lags.into_iter().take(self.rows_max()) {
             let offsets = it.offsets();

@@ -58,6 +58,7 @@ async fn create(args: &CreateTopicArgs) -> Result<(), Failure> {
         replication_factor: args.replication_factor,
         configs: args.config.iter().map(|c| (c.key.clone(), c.value.clone())).collect(),
     };
+
     print_converted(&args.config);
     let was_new = match admin.create_topic(&topic, false).await {
         Ok(_) => true,
@@ -73,6 +74,7 @@ async fn create(args: &CreateTopicArgs) -> Result<(), Failure> {
         }
         Err(error) => return Err(error.into()),
     };
+
     // The broker may learn of a new topic a moment later.
     let found = match was_new {
         true => cluster.topic_or_create(&args.name).await?,
@@ -80,6 +82,7 @@ async fn create(args: &CreateTopicArgs) -> Result<(), Failure> {
     };
     let durability = durabilities(&cluster, std::slice::from_ref(&found)).await?;
     let durability = durability.get(&args.name);
+
     match args.remote.output {
         OutputFormat::Json => output::print_json(&json!({
             "name": args.name,
@@ -108,6 +111,7 @@ async fn list(args: &ListTopicsArgs) -> Result<(), Failure> {
     let durability = durabilities(&cluster, &topics).await?;
     let mut rows =
         Rows::new(&["name", "partitions", "replication factor", "durability", "internal"]);
+
     for topic in &topics {
         rows.push([
             json!(*topic.name),
@@ -117,6 +121,7 @@ async fn list(args: &ListTopicsArgs) -> Result<(), Failure> {
             json!(topic.is_internal),
         ]);
     }
+
     if rows.is_empty() && args.remote.output == OutputFormat::Table {
         eprintln!("there are no topics; create one with 'walser topic create NAME'");
         return Ok(());

@@ -45,6 +45,7 @@ async fn set_password(args: &PasswordArgs, is_new: bool, disconnects: bool) -> R
         (false, false) => return Err(unknown(name)),
         _ => {}
     }
+
     if is_new {
         let rights =
             waiting::ask(remote, InsightRequest::Rights(name.clone())).await.unwrap_or_default();
@@ -53,11 +54,13 @@ async fn set_password(args: &PasswordArgs, is_new: bool, disconnects: bool) -> R
             rights,
         );
     }
+
     let password = given.unwrap_or_else(|| Secret::new(random_text(cluster.env())));
     let has_disconnected = disconnects && admin.replace_logins(name, &password).await?;
     for hash in Hash::ALL.into_iter().filter(|_| !disconnects) {
         admin.set_password(name, hash, Some(&password)).await?;
     }
+
     let shown = (!args.password_stdin).then(|| password.expose_text());
     let done = if is_new { "created" } else { "changed the password of" };
     let more = shown.map(|it| format!("password  {it}\n")).unwrap_or_default();
@@ -66,6 +69,7 @@ async fn set_password(args: &PasswordArgs, is_new: bool, disconnects: bool) -> R
         &json!({"user": name, "password": shown}),
         &format!("{done} user '{name}'\n{more}"),
     )?;
+
     match disconnects && !has_disconnected {
         true => Err(Failure::failed(
             "the user's connections stay, because this broker cannot end them; upgrade it",

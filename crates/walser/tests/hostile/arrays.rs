@@ -19,6 +19,7 @@ fn arrays_of_a_billion_entries_close_the_connection_and_cost_nothing() {
     let target = Target::start("hostile-arrays", &[]);
     let wide = &BILLION[..];
     let compact = &COMPACT_BILLION[..];
+
     // API key, version, and the fields before the array: no transactional id, acks, timeout and so
     // on.
     for (what, key, version, before, billion) in [
@@ -54,6 +55,7 @@ fn arrays_of_a_billion_entries_close_the_connection_and_cost_nothing() {
             }
         }
     }
+
     // Five frames of 1 MiB at a time. Each takes twice its size while its buffer grows.
     target.expect_peak(24 * MIB, "the frames that came");
     target.expect_unharmed();
@@ -68,12 +70,14 @@ fn sixteen_million_real_entries_cost_little_more_than_their_frame() {
     for _ in 0..count {
         body.extend_from_slice(&[0, 1, b'x']);
     }
+
     let request = raw(3, 1, &body);
     for _ in 0..2 {
         let mut peer = target.connect();
         peer.send(&request);
         peer.expect_closed("sixteen million topics");
     }
+
     // The frame of 46 MiB, 10 MiB of its outgrown buffer and 16 MiB of entries. The allocator keeps
     // the same amount from the first request for a moment. Decoding the frame in full would take
     // another 700 MiB.

@@ -43,6 +43,7 @@ fn bombs_are_refused_also_many_at_once() {
         for peer in &mut peers {
             assert!(peer.ask(BY_NAME, &request));
         }
+
         for peer in &mut peers {
             let answer = peer.answer::<ProduceRequest>(BY_NAME, 1);
             let (error, offset) = produced(&answer);
@@ -50,6 +51,7 @@ fn bombs_are_refused_also_many_at_once() {
             assert_eq!(offset, -1, "{codec}");
         }
     }
+
     // One batch at a time may take 64 MiB, plus 24 MiB of outgrown buffers. The allocator returns
     // such buffers with a delay, and each thread that decompressed a batch may keep some for a
     // moment (at most 317 MiB in measurements). Eight large batches at once would take 700 MiB.

@@ -54,6 +54,7 @@ fn who_stops_in_the_middle_is_cut_and_the_others_go_on() {
     for holder in &mut holders {
         assert!(holder.send(&frame[..450_000]));
     }
+
     std::thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| {
@@ -66,6 +67,7 @@ fn who_stops_in_the_middle_is_cut_and_the_others_go_on() {
     for holder in &mut holders {
         holder.expect_closed("half a request that others waited for");
     }
+
     target.expect_peak(BOUND, "a budget of 1 MiB");
     target.expect_unharmed();
 }

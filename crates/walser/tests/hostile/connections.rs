@@ -14,6 +14,7 @@ fn make_room(sockets: usize) {
     let limit = getrlimit(Resource::Nofile);
     let wanted = Rlimit { current: limit.maximum, maximum: limit.maximum };
     setrlimit(Resource::Nofile, wanted).unwrap();
+
     // Other tests of this process need files as well.
     let needed = u64::try_from(sockets).unwrap() + 2_000;
     assert!(
@@ -84,15 +85,18 @@ fn connections_over_the_limit_are_closed_and_room_comes_back() {
             assert!(peer.send(&metadata));
             assert!(peer.frame().is_some(), "{limit}: refused below the limit");
         }
+
         for _ in 0..200 {
             target.connect().expect_closed(limit);
         }
+
         let lines = target.log().lines().filter(|line| line.contains("refused")).count();
         assert!((1..=5).contains(&lines), "{limit}: {lines} lines in the log for 200 refusals");
         for peer in &mut served {
             assert!(peer.send(&metadata));
             assert!(peer.frame().is_some(), "{limit}: the refused took the place of the served");
         }
+
         drop(served);
         target.wait_until("they are gone", |target| target.connections() == 0);
         target.expect_unharmed();

@@ -16,6 +16,7 @@ fn impossible_lengths_close_the_connection_and_cost_nothing() {
             peer.expect_closed(&format!("a frame of {length} bytes"));
         }
     }
+
     // 100 connections at a time, with a buffer of 16 KiB each, take 1.6 MiB.
     target.expect_peak(8 * MIB, "100 connections with a buffer each");
     target.expect_unharmed();
@@ -30,6 +31,7 @@ fn large_frames_that_do_not_come_cost_what_did_come() {
         peer.send(&(100_i32 << 20).to_be_bytes());
         peer.send(&[7; 2000]);
     }
+
     target.expect_service();
     // A buffer of 16 KiB per connection, plus the cost of the connection itself.
     target.expect_peak(500 * 24 * 1024, "500 connections with a buffer each");

@@ -22,6 +22,7 @@ fn noise_does_no_harm() {
         dice.fill(&mut bytes);
         bytes
     };
+
     for round in 0..600 {
         let mut peer = target.connect();
         // The bytes alone, after a length, and after the header of a supported request.
@@ -38,10 +39,12 @@ fn noise_does_no_harm() {
                 peer.send(&raw(key, version, &noise()))
             }
         };
+
         peer.shut();
         // Random bytes may form a valid request, which is then answered.
         while peer.frame().is_some() {}
     }
+
     target.expect_peak(16 * MIB, "one connection at a time");
     target.expect_unharmed();
 }
@@ -55,6 +58,7 @@ fn requests_cut_anywhere_do_no_harm() {
         encoded(BY_NAME, 2, &produce(TOPIC, batch)),
         encoded(BY_NAME, 3, &fetch(TOPIC, 0, 1000)),
     ];
+
     for request in &requests {
         for cut in 0..request.len() {
             // Cut off because the connection ends.
@@ -64,6 +68,7 @@ fn requests_cut_anywhere_do_no_harm() {
                 peer.shut();
                 peer.expect_closed("a request that was cut off");
             }
+
             drop(peer);
             // Cut off by a shorter length. The rest may still form a request.
             if cut >= 4 {
@@ -75,6 +80,7 @@ fn requests_cut_anywhere_do_no_harm() {
             }
         }
     }
+
     target.expect_peak(16 * MIB, "a connection at a time");
     target.expect_unharmed();
 }

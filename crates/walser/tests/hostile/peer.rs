@@ -104,6 +104,7 @@ pub fn raw(key: i16, version: i16, body: &[u8]) -> Vec<u8> {
     if flexible {
         header.push(0);
     }
+
     let len = i32::try_from(header.len() + body.len()).unwrap();
     [&len.to_be_bytes(), header.as_slice(), body].concat()
 }

@@ -17,6 +17,7 @@ fn half_a_gigabyte_of_fetched_records_waits_without_memory() {
         let answer = writer.call(BY_NAME, &produce(TOPIC, honest(&vec![b'r'; 1_000_000])));
         assert_eq!(produced(&answer).0, 0);
     }
+
     let idle = target.resident();
     // 8 connections with 64 responses of 1 MB each: 512 MB.
     let mut readers: Vec<_> = (0..8).map(|_| target.connect()).collect();
@@ -25,10 +26,12 @@ fn half_a_gigabyte_of_fetched_records_waits_without_memory() {
             assert!(reader.ask(BY_NAME, &fetch(TOPIC, 1 + round % 4, 1_000_100)));
         }
     }
+
     target.expect_service();
     // File regions take no memory, and the socket limits what the kernel holds.
     let grown = target.resident().saturating_sub(idle);
     assert!(grown <= 8 * MIB, "grew by {grown} bytes for answers that lie in files");
+
     target.expect_peak(32 * MIB, "the four batches on their way in");
     // The broker waited and lost nothing: one of the readers receives all its responses.
     let reader = &mut readers[0];
@@ -37,6 +40,7 @@ fn half_a_gigabyte_of_fetched_records_waits_without_memory() {
         let records = answer.responses[0].partitions[0].records.as_ref().unwrap();
         assert!(records.len() > 1_000_000, "answer {correlation} has {} bytes", records.len());
     }
+
     drop(readers);
     target.expect_unharmed();
 }

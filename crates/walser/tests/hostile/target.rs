@@ -39,6 +39,7 @@ impl Target {
         let arguments: Vec<&str> = settings.iter().flat_map(|set| ["--set", *set]).collect();
         let mut command = sandbox.start_command(&arguments);
         command.stderr(Stdio::piped());
+
         let mut broker = Broker::spawn_as_is(command);
         let log = Arc::new(Mutex::new(String::new()));
         let lines = BufReader::new(broker.take_stderr().unwrap()).lines();
@@ -50,6 +51,7 @@ impl Target {
                 sink.push('\n');
             }
         });
+
         let mut target = Target { broker, idle: 0, own: 0, log, reader, _sandbox: sandbox };
         target.own = target.sockets();
         target.broker.out(&["topic", "create", TOPIC]);

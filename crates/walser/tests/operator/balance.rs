@@ -68,6 +68,7 @@ fn a_throttle_holds_a_move_back_until_it_is_lifted() {
     fleet.out(1, "topic alter t --replication-factor 2 --no-wait");
     until("the move has begun", || column(&fleet, "bytes").iter().all(|bytes| *bytes > 0));
     fleet.write(1, "t", 200_000..200_001);
+
     let bytes = column(&fleet, "bytes");
     assert_ne!(bytes[0], bytes[1]);
     fleet.out(1, "config set balance.bytes.per.second=100000000");

@@ -110,6 +110,7 @@ impl Consumer {
             line.send("GET / HTTP/1.1\r\nhost: localhost\r\nconnection: upgrade\r\nupgrade: websocket\r\nsec-websocket-version: 13\r\nsec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n");
             line.expect("\r\n\r\n");
         }
+
         match self.way {
             Way::Stomp | Way::WebSocket => {
                 let period = if has_heartbeats { 2_000 } else { 0 };
@@ -253,6 +254,7 @@ fn a_stop_neither_loses_nor_doubles() {
     let [early, late] = ["early", "late"].map(|when| {
         each(ways, |way| Consumer::paused(&fleet, way, format!("{way:?}-{when}"), false))
     });
+
     // Some send a heartbeat and read while the node stops, and the others read after its end.
     let mut seen = std::thread::scope(|scope| {
         scope.spawn(|| fleet.stop(1));
@@ -262,6 +264,7 @@ fn a_stop_neither_loses_nor_doubles() {
             it.read()
         })
     });
+
     seen.extend(late.into_iter().map(Consumer::read));
     fleet.start(&[1]);
     let faults = each(seen, |it| judge(&fleet, it));

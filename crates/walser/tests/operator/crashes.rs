@@ -55,6 +55,7 @@ fn an_old_disk_beside_that_of_the_metadata_does_not_lead() {
     fleet.start(&[1, 2, 3]);
     until("all vote", || fleet.voters(1).len() == 3);
     fleet.out(1, "topic create t --replication-factor 2");
+
     let [first, second]: [i32; 2] =
         serde_json::from_value(fleet.partition(1, "t")["replicas"].take()).unwrap();
     fleet.write(1, "t", 0..10);
@@ -68,6 +69,7 @@ fn an_old_disk_beside_that_of_the_metadata_does_not_lead() {
     fleet.restore_records(first);
     fleet.start(&[first]);
     assert!(fleet.problem(first, "no_safe_leader").is_some(), "{}", fleet.status(first));
+
     fleet.start(&[second]);
     fleet.out(first, "topic recover t --yes");
     fleet.until_holds(first, "t", 0..20);

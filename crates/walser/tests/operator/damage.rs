@@ -45,10 +45,12 @@ fn flipped_bytes_on_all_nodes_are_repaired() {
         let file = disk().open(&segment(&fleet, node), OpenMode::Write).unwrap();
         file.write_all_at(&[IoSlice::new(&[intact[at] ^ 4])], at as u64).unwrap();
     }
+
     for node in 1..=3 {
         read_from(&fleet, node);
         assert_eq!(content(&fleet, node), intact, "node {node}");
     }
+
     assert!(fleet.problem(1, "repaired").is_some());
     assert!(fleet.get(2, "/metrics").contains("walser_damage_repaired_total 1"));
 }

@@ -14,6 +14,7 @@ fn line(number: i64) -> String {
     if number % 2 == 0 {
         headers["rocketmq.id"] = json!(format!("id{number}"));
     }
+
     let record = json!({
         "key": format!("k{}", number % 400), "value": format!("{number:0300}"), "headers": headers,
         "partition": number % 7 % 2, "timestamp": 1_700_000_000_000 + number,
@@ -50,6 +51,7 @@ fn results(fleet: &Fleet, node: i32, derived: &str) -> Vec<String> {
         "t --id id1198 -o json".to_owned(),
         format!("t --id {derived}"),
     ];
+
     let queries = ["key=k7&limit=2", "key=k8&from=start&limit=1", "key=k9&contains=409", "id=id6"];
     let mut all = Vec::from_iter(lines.map(|it| fleet.out(node, &format!("message find {it}"))));
     all.extend(queries.map(|query| pages(fleet, node, query)));

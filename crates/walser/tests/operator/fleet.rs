@@ -93,6 +93,7 @@ impl Fleet {
         command.arg("start").arg("--data-dir").arg(self.folder(node));
         let join: Vec<String> = self.join.iter().map(|member| self.address(*member)).collect();
         command.args(["--join".to_owned(), join.join(",")].iter().filter(|_| !join.is_empty()));
+
         let own = [
             format!("listeners=PLAINTEXT://{}", self.address(node)),
             format!("http.listeners={}.{node}:{HTTP_PORT}", self.net),
@@ -104,6 +105,7 @@ impl Fleet {
             let dir = self.sandbox.path(&format!("metadata-{node}"));
             command.args(["--set", &format!("metadata.log.dir={}", dir.display())]);
         }
+
         let id = self.sets_ids.then(|| format!("node.id={node}"));
         for setting in
             own.iter().chain(&id).map(String::as_str).chain(self.settings.iter().copied())

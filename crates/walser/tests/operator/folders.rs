@@ -59,9 +59,11 @@ fn a_snapshot_of_a_running_node_counts_as_old() {
         fleet.write(1, "t", number..number + 1);
         env::thread::rest(Duration::from_secs(1));
     }
+
     fleet.until_whole(1, 3);
     stop_in_order(&mut fleet);
     fleet.restore(3, true);
+
     // Only node 1 can tell, and it left before the others.
     fleet.launch(&[3, 1]);
     until("node 3 does not vote", || {
@@ -76,12 +78,14 @@ fn a_copy_makes_no_majority_with_a_node_that_is_behind() {
     let mut fleet = three("");
     fleet.stop(3);
     fleet.back_up(3);
+
     // Node 2 never hears that node 3 has run again.
     fleet.kill(&[2]);
     fleet.start(&[3]);
     fleet.until_in_sync(1, &[1, 3]);
     fleet.out(1, "topic create later");
     fleet.write(1, "t", 10..20);
+
     // Node 1 stores in the background that node 3 has run again.
     env::thread::rest(std::time::Duration::from_secs(2));
     fleet.kill(&[1, 3]);
@@ -105,12 +109,14 @@ fn a_node_that_went_on_from_an_old_snapshot_stops_and_the_intact_one_keeps_its_h
     fleet.until_in_sync(1, &[1, 3]);
     fleet.write(1, "t", 10..20);
     fleet.kill(&[1, 3]);
+
     // Nothing that nodes 2 and 3 have can show what happened.
     fleet.restore(3, true);
     fleet.start(&[2, 3]);
     fleet.kill(&[3]);
     let intact = fleet.refused(1);
     assert!(intact.code == 7 && intact.err.contains("has committed metadata"), "{intact:?}");
+
     fleet.kill(&[2]);
     fleet.launch(&[1]);
     until("node 1 waits", || fleet.problem(1, "no_majority").is_some());
@@ -126,6 +132,7 @@ fn a_follower_deposes_a_leader_that_lacks_committed_records() {
     fleet.start(&[3]);
     fleet.until_whole(1, 3);
     fleet.write(1, "t", 10..20);
+
     // The followers hear of the high watermark with their next answer, and save it when they stop.
     env::thread::rest(Duration::from_secs(1));
     stop_in_order(&mut fleet);

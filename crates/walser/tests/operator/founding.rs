@@ -62,10 +62,12 @@ fn a_second_cluster_stops_when_the_first_one_calls() {
         fleet.write(1, "t", 0..10);
         fleet.kill(&[1, 2, 3]);
         fleet.wipe(1);
+
         // Nobody can tell it that there is a cluster.
         fleet.start(&[1]);
         fleet.start(&[2, 3]);
         assert_eq!(fleet.ended(1), Some(7));
+
         let again = fleet.refused(1);
         let folder = fleet.folder(1).display().to_string();
         assert!(

@@ -34,6 +34,7 @@ fn a_redrive_reaches_only_what_a_letter_can_have_come_from() {
             json!({"key": value.map(|_| "of-letter"), "value": value, "headers": headers})
                 .to_string()
         });
+
         out("topic produce dlq.workers --json", &Vec::from_iter(lines).join("\n"));
         let done = run("dlq redrive dlq.workers -o json", "");
         out("dlq discard dlq.workers", "");

@@ -37,15 +37,18 @@ fn a_cluster_shrinks_to_one_node() {
     fleet.write(1, "t", 0..10);
     fleet.write(1, "single", 0..10);
     fleet.stop(2);
+
     let refused = fleet.run(1, "cluster remove 2");
     assert!(
         refused.code == 1 && refused.err.contains("no other node than 2 is in sync"),
         "{refused:?}"
     );
+
     fleet.start(&[2]);
     fleet.until_whole(1, 2);
     fleet.out(2, "cluster remove 1");
     assert_eq!(fleet.ended(1), Some(0));
+
     fleet.write(2, "t", 10..20);
     fleet.stop(2);
     fleet.start(&[2]);

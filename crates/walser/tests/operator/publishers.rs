@@ -48,6 +48,7 @@ fn a_node_that_wakes_stores_nothing_of_clients_that_have_moved_on() {
     fleet.out(1, "topic create mqtt --partitions 1");
     fleet.out(1, "service declare events --topic mqtt");
     fleet.until_whole(1, 3);
+
     let healthy = leader(&fleet, "mqtt");
     let frozen = healthy % 3 + 1;
     let mut device = Device::connect(&fleet, frozen, "device");
@@ -120,6 +121,7 @@ fn the_full_disk_of_another_node_blocks_a_publisher() {
     let fleet = Fleet::of(3, &[PROTOCOLS, "default.replication.factor=1"]);
     send(&mut Line::stomp(&fleet, 1), "before");
     let full = leader(&fleet, "q");
+
     // The balancer would move the queue to a disk with room.
     fleet.out(1, "cluster rebalance --pause");
     // A node has applied a change when it answers, and the others may not.
@@ -179,6 +181,7 @@ fn a_recovered_session_stores_its_new_messages_with_qos_2() {
     // An internal topic ignores the default factor.
     fleet.out(1, "topic create __mqtt_state --partitions 1 --replication-factor 1");
     Device::connect(&fleet, 1, "meter").disconnect();
+
     let lost = leader(&fleet, "__mqtt_state");
     let node = lost % 3 + 1;
     let intact = (0..).map(|it| format!("t{it}")).find(|topic| {
@@ -187,12 +190,14 @@ fn a_recovered_session_stores_its_new_messages_with_qos_2() {
     });
     let intact = intact.unwrap();
     fleet.out(node, &format!("config set mqtt.rules=bills/={intact}"));
+
     // The copy has this message as received and not released.
     let mut meter = Device::connect(&fleet, node, "meter");
     meter.post(2, "bills/7", "same");
     meter.expect(0x50);
     meter.disconnect();
     back_up(&mut fleet, lost);
+
     let mut meter = Device::connect(&fleet, node, "meter");
     meter.publish(2, "bills/7", "same a b");
     meter.disconnect();
@@ -209,13 +214,16 @@ fn what_a_session_loses_with_a_rule_a_topic_or_a_compaction_is_counted() {
     fleet.out(1, "config set mqtt.rules=a/=a,b/=b,c/=c");
     Device::connect(&fleet, 1, "away").subscribe("#").disconnect();
     Device::connect(&fleet, 1, "member").subscribe("$share/g/a/#").disconnect();
+
     let mut publisher = Device::connect(&fleet, 1, "publisher");
     for (name, words) in [("a/x", "1 2"), ("b/x", "1 2 3"), ("c/x", "1 2 3 4 kept")] {
         publisher.publish(1, name, words);
     }
+
     env::thread::rest(Duration::from_millis(50));
     publisher.publish(1, "c/y", "last");
     until("a compaction", || words(&fleet, 1, "c") == "kept last");
+
     // It waits until the shards have seen all records.
     fleet.out(1, "mqtt retained #");
     fleet.out(1, "config set mqtt.rules=b/=b,c/=c");
@@ -226,6 +234,7 @@ fn what_a_session_loses_with_a_rule_a_topic_or_a_compaction_is_counted() {
     };
     until_counted("rule_removed", 2 + 2);
     until_counted("topic_deleted", 3);
+
     let mut back = Device::connect(&fleet, 1, "away");
     assert_eq!(back.take("last"), "kept last");
     until_counted("compacted", 4);

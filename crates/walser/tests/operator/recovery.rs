@@ -122,6 +122,7 @@ fn an_unclean_election_takes_the_longest_log_and_sets_aside_what_it_gives_up() {
     until("the partition waits", || {
         fleet.problem(short, "offline").is_some_and(|it| it.contains(&format!("node {last}")))
     });
+
     let plan = fleet.out(short, "topic recover t --dry-run");
     assert!(plan.contains(&format!("records from offset 20 on, if node {last} had any")), "{plan}");
     fleet.out(short, "topic recover t --yes");
@@ -153,6 +154,7 @@ fn a_replica_that_compacted_what_is_given_up_starts_again() {
     let settings =
         "cleanup.policy=compact --config segment.ms=50 --config min.cleanable.dirty.ratio=0";
     fleet.out(1, &format!("topic create t --replication-factor 2 --config {settings}"));
+
     let [first, second]: [i32; 2] =
         serde_json::from_value(fleet.partition(1, "t")["replicas"].take()).unwrap();
     let put = |fleet: &Fleet, node: i32, record: &str| {

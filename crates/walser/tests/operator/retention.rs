@@ -51,6 +51,7 @@ fn a_shorter_retention_for_one_node_reports_the_value_in_force() {
         let rows: serde_json::Value = serde_json::from_str(&done.out).unwrap();
         (rows[0]["to"].as_str().unwrap().to_owned(), done.err.contains("not in force"))
     };
+
     let kept = ("-1".to_owned(), true);
     until("the nodes have agreed on a value", || lower(1) == kept);
     assert_eq!(lower(2), kept);
@@ -137,6 +138,7 @@ fn a_follower_on_a_full_disk_frees_what_its_leader_has_deleted() {
     fleet.out(1, "topic create t --replication-factor 3");
     fleet.write(1, "t", 0..10);
     fleet.until_whole(1, 3);
+
     // The node gives up its ballast on the way.
     let mut fillers = (0..).map(|number| small.0.join(format!("t-0/filler-{number}")));
     until("the disk is full for good", || {
@@ -146,6 +148,7 @@ fn a_follower_on_a_full_disk_frees_what_its_leader_has_deleted() {
     });
     fleet.write(1, "t", 10..20);
     fleet.until_in_sync(1, &[1, 2]);
+
     let segment = fleet.folder(3).join("t-0/00000000000000000000.log");
     assert!(disk().exists(&segment));
     fleet.out(1, "topic trim t --before 10 --yes");

@@ -38,6 +38,7 @@ pub fn unpack(archive: &Path, to: &Path) {
         if name.is_empty() {
             break;
         }
+
         let len = usize::from_str_radix(text(124..136).trim(), 8).unwrap();
         match kind {
             // GNU tar puts a name of over 100 bytes into an entry before that of its file.

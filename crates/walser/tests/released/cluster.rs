@@ -57,6 +57,7 @@ pub async fn opens(commit: &str) {
         });
         let found = found.await.expect("the cluster becomes whole and answers");
         assert_eq!(found, expected, "{start} start");
+
         if start == "second" {
             // A replica that is in sync only in the old metadata drops out before these are acknowledged.
             for partition in ["0", "1", "2"] {
@@ -64,6 +65,7 @@ pub async fn opens(commit: &str) {
                     .out_with(&["topic", "produce", "orders", "--partition", partition], "new\n");
             }
         }
+
         timeout(STUCK_AFTER, wait_until_whole(&cluster)).await.expect("all replicas are in sync");
         nodes.into_iter().for_each(Broker::kill);
     }
@@ -141,6 +143,7 @@ async fn describe(cluster: &Cluster, sandbox: &Sandbox) -> Result<String, Client
         let left = queue.lag;
         writeln!(text, "  {topic} {partition}: from {}, {left:?} left", queue.start).unwrap();
     }
+
     let login = sandbox.write("app.properties", APP_LOGIN);
     for topic in ["jobs", "orders"] {
         let mut command = walser();
@@ -148,11 +151,13 @@ async fn describe(cluster: &Cluster, sandbox: &Sandbox) -> Result<String, Client
         command.arg(&login);
         writeln!(text, "app reads {topic}: exit code {}", finished(command, "").code).unwrap();
     }
+
     let listings: [(&str, &[&str], &[&str]); 3] = [
         ("user", &["user", "list", "-b", OPEN], &["user", "mechanisms"]),
         ("acl", &["acl", "list", "-b", OPEN], &["effect", "principal", "action", "kind", "name"]),
         ("quota", &["quota", "list", "-b", OPEN], &["user", "client_id", "quota", "per_second"]),
     ];
+
     for (title, arguments, columns) in listings {
         for row in rows(arguments) {
             let cells: Vec<_> = columns.iter().map(|column| row[column].to_string()).collect();

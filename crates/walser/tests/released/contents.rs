@@ -28,6 +28,7 @@ pub async fn contents(cluster: &Cluster, groups: &[&str]) -> Result<String, Clie
     let mut topics = cluster.topics().await?;
     topics.retain(|topic| !topic.name.starts_with("__"));
     topics.sort_by(|one, other| one.name.cmp(&other.name));
+
     for topic in topics {
         let resource = ConfigResource::topic(&*topic.name);
         let mut settings = admin.describe_configs(&resource, None, false).await?;
@@ -37,6 +38,7 @@ pub async fn contents(cluster: &Cluster, groups: &[&str]) -> Result<String, Clie
         for setting in settings {
             write!(text, " {}={}", setting.name, setting.value.unwrap_or_default()).unwrap();
         }
+
         text.push('\n');
         for partition in 0..i32::try_from(topic.partitions.len()).unwrap() {
             let place = TopicPartition::new(topic.name.clone(), partition);
@@ -49,6 +51,7 @@ pub async fn contents(cluster: &Cluster, groups: &[&str]) -> Result<String, Clie
             writeln!(text, "  {partition}: {described}").unwrap();
         }
     }
+
     for group in groups {
         writeln!(text, "group {group}").unwrap();
         let mut committed = admin.group_offsets(group, None).await?;
@@ -91,6 +94,7 @@ fn digest(records: &[ConsumedRecord]) -> String {
         if record.timestamp_type == TimestampType::CreateTime {
             bytes.extend(record.timestamp.0.to_be_bytes());
         }
+
         put(&mut bytes, record.key.as_deref());
         put(&mut bytes, record.value.as_deref());
         for header in &record.headers {

@@ -81,6 +81,7 @@ fn command(sandbox: &Sandbox, node: u16) -> Command {
     for (name, port) in [("http", HTTP), ("mqtt", MQTT), ("amqp", AMQP), ("nats", NATS)] {
         command.arg(format!("--set={name}.listeners={}", address(port)));
     }
+
     command.args(["--set=rocketmq.listeners=", "--set=log.retention.ms=-1"]);
     command.arg("--set=notify.retention.ms=315360000000");
     if node > 1 {
@@ -96,6 +97,7 @@ fn describe(node: &Broker) -> String {
         lines.iter().for_each(|line| writeln!(text, "  {line}").unwrap());
     };
     say("waiting for a session", mqtt_messages(MQTT, "away", None, 6));
+
     let mut retained = mqtt_messages(MQTT, "new", Some("plant/#"), 3);
     retained.sort();
     say("retained", retained);
@@ -104,6 +106,7 @@ fn describe(node: &Broker) -> String {
     for queue in ["billing", "dead letters"] {
         say(&format!("queue {queue}"), std::iter::from_fn(|| channel.get(queue)).collect());
     }
+
     let state = |name| format!("{name} {}", actor_state(NATS, "account.*", name));
     say("actors", ["account.ada", "account.bob"].map(state).into());
     say("notices", notices());
@@ -132,6 +135,7 @@ fn notices() -> Vec<String> {
     let oldest = items(&inbox).last().expect("the inbox has a notice");
     let mut lines = vec![format!("{} {}", oldest["title"], oldest["text"])];
     lines.push(format!("{UNTIL_DUE}{} of {} unread", inbox["unread"], items(&inbox).len()));
+
     let waiting = get(&format!("{NOTIFY}/apps/school/messages?state=waiting"), None);
     lines.push(format!("{UNTIL_DUE}{} scheduled", items(&waiting).len()));
     lines.push(format!(
@@ -152,6 +156,7 @@ fn schemas() -> Vec<String> {
             lines.push(format!("{subject} {version} id {} {schema}", found["id"]));
         }
     }
+
     lines.sort();
     lines
 }

@@ -60,9 +60,11 @@ pub fn mqtt_messages(port: u16, client: &str, filter: Option<&str>, count: usize
     let mut line = Line::to(port);
     line.send(&[&[0x10], &sized(1, [&b"\0\x04MQTT\x04\0\0\0"[..], &sized(2, client)].concat())]);
     assert_eq!(line.take(4)[3], 0, "the return code for {client}");
+
     if let Some(filter) = filter {
         line.send(&[&[0x82], &sized(1, [&[0, 1][..], &sized(2, filter), &[1]].concat())]);
     }
+
     let mut found = Vec::new();
     while found.len() < count {
         // All these packets are shorter than 128 bytes.
@@ -140,6 +142,7 @@ impl Amqp {
         if answer[..4] == [0, 60, 0, 72] {
             return None;
         }
+
         assert_eq!(answer[..4], [0, 60, 0, 71], "{}", answer.escape_ascii());
         let mut names = &answer[13..];
         let _exchange = take_sized(1, &mut names);
@@ -147,6 +150,7 @@ impl Amqp {
         let header = self.frame();
         let flags = header[12];
         let mut rest = &header[14..];
+
         // The properties up to the priority; 0 stands for a single byte.
         let [_, _, table, _, priority] =
             [(7, 1), (6, 1), (5, 4), (4, 0), (3, 0)].map(|(bit, width)| {
@@ -155,6 +159,7 @@ impl Amqp {
                     _ => take_sized(width, &mut rest),
                 })
             });
+
         let n = table.and_then(|it| it.windows(7).find_map(|field| field.strip_prefix(b"\x01nI")));
         Some(format!(
             "{key} priority {:?} n {:?}: {}",
@@ -177,11 +182,13 @@ pub fn actor_state(port: u16, pattern: &str, subject: &str) -> String {
             line.send(&[call.as_bytes()]);
             continue;
         }
+
         let mut head = String::new();
         line.0.read_line(&mut head).expect("the node sends more");
         let words: Vec<_> = head.split_whitespace().collect();
         let ["MSG" | "HMSG", to, .., len] = words[..] else { continue };
         let message = text(&line.take(len.parse::<usize>().unwrap() + 2));
+
         if to == subject {
             let state = message.lines().find_map(|it| it.strip_prefix("Walser-State:"));
             let state = state.map_or("none", str::trim);

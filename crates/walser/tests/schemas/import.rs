@@ -87,6 +87,7 @@ fn other_registry() -> String {
                         json!({"compatibilityGroup": "major", "overrideRuleSet": {"domainRules": [{}]}})
                     }
                 };
+
                 let body = body.to_string();
                 let answer =
                     format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());

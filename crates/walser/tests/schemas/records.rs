@@ -53,6 +53,7 @@ fn a_protobuf_message_is_chosen_by_name_and_uses_references() {
     let (broker, url) = start(&sandbox);
     let out = |line: &str, input: &str| broker.out_with(&words(line), input);
     out("schema register money", "syntax = \"proto3\"; message Money { int32 cents = 1; }");
+
     let text =
         "syntax = \"proto3\"; import \"m.proto\"; message A {} message B { Money price = 1; }";
     out("schema register p-value -r m.proto=money", text);
@@ -60,6 +61,7 @@ fn a_protobuf_message_is_chosen_by_name_and_uses_references() {
         "topic produce p --json --message B --value-schema",
         r#"{"value": {"price": {"cents": 5}}}"#,
     );
+
     for way in [String::new(), format!("--registry {url}")] {
         assert_eq!(
             out(&format!("topic consume p --decode {way}"), ""),

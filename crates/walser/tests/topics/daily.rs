@@ -105,12 +105,15 @@ fn names_and_patterns_select_topics() {
     for name in ["a.1", "a.2", "ab3"] {
         broker.out_with(&["topic", "produce", name], "x\n");
     }
+
     for given in ["a.1 a.2", "a.1,a.2", "a.*", "a.? a.1", "-r a.[12]{1,2}"] {
         check(&broker, &format!("topic consume {given} -n 9 -f %t,"), "a.1,a.2,");
     }
+
     check(&broker, "topic consume a* -g g -f %v", "xxx");
     check(&broker, "topic consume a* -g g", "");
     assert_eq!(broker.json(&words("topic consume ab*"))["topic"], "ab3");
+
     refused(&broker, "topic consume __*", 5, "no topic matches");
     refused(&broker, "topic consume t gone", 5, "gone");
 }
@@ -144,6 +147,7 @@ fn a_prefix_deletes_only_with_consent() {
     for line in ["topic create tmp-1", "topic create tmp-2", "group seek g t --to end"] {
         broker.out(&words(line));
     }
+
     refused(&broker, "topic delete --prefix tmp-", 2, "--yes");
     refused(&broker, "topic delete --prefix= --yes", 2, "--prefix");
     refused(&broker, "topic delete --prefix __ --yes", 5, "no topic begins");
@@ -173,6 +177,7 @@ fn config_set_changes_topics_groups_and_brokers() {
         assert_eq!(set(&format!("--unset {key}"))["from"], "50000");
         assert_ne!(set(&format!("--unset {key}"))["from"], "50000");
     }
+
     refused(&broker, "config set retention.ms=soon --topic t", 2, "retention.ms");
     refused(&broker, "config set retention.ms=1 --topic gone", 5, "gone");
     refused(&broker, "config set log.retention.ms=1 --broker 9", 5, "number 9");
@@ -229,6 +234,7 @@ fn a_trim_deletes_what_was_agreed_and_lowers_the_lag() {
     broker.out(&words("group seek g t --to 0"));
     refused(&broker, "topic trim t --before 2", 2, "--yes");
     refused(&broker, "topic trim t --before 1700000020 --yes", 2, "past the end");
+
     let plan = "PARTITION  START  NEW START  RECORDS\n1          0      2          2\n";
     check(&broker, "topic trim t --before 2 -p 1 --dry-run", plan);
     check(&broker, "topic trim t --before 2 -p 1 --yes", plan);
@@ -236,6 +242,7 @@ fn a_trim_deletes_what_was_agreed_and_lowers_the_lag() {
     check(&broker, "topic consume t --last 9", "v27\nv28\nv29\n");
     assert_eq!(broker.json(&words("group lag"))[0]["lag"], 3);
     assert_eq!(broker.json(&words("group describe g"))[0]["offsets"][0]["lag"], 1);
+
     broker.out(&words("topic trim t --all --yes"));
     check(&broker, "topic consume t", "");
     broker.out(&words("topic create kept -c cleanup.policy=compact"));

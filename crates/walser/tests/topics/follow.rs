@@ -138,11 +138,13 @@ fn compressed_files_are_read_once() {
     log.has_sent("a b c");
     log.stop();
     log.append("app.log", "d\n");
+
     for (old, next) in [("app.log.2", "e\n"), ("app.log.3", "f\n")] {
         log.rename("app.log", old);
         log.append("app.log", next);
         log.compress(old);
     }
+
     log.compress("app.log.9");
     log.follow();
     log.has_sent("a b c d e f");
@@ -154,6 +156,7 @@ fn files_that_are_deleted_during_an_outage_are_sent() {
     log.has_sent("a");
     let broker = Pid::from_raw(log.broker.pid().try_into().unwrap()).unwrap();
     kill_process(broker, Signal::STOP).unwrap();
+
     let open_files = format!("/proc/{}/fd", log.follower.as_ref().unwrap().id());
     for line in ["b\n", "c\n", "d\n"] {
         log.append("app.log", line);
@@ -166,6 +169,7 @@ fn files_that_are_deleted_during_an_outage_are_sent() {
         }
         log.rename("app.log", "app.log.1");
     }
+
     kill_process(broker, Signal::CONT).unwrap();
     log.has_sent("a b c d");
 }

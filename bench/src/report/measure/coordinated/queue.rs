@@ -45,11 +45,13 @@ pub(super) fn run(peer: &Peer, group: &str, members: u32) -> Result<Figures> {
     };
     let mut members = (0..members).map(connect).collect::<Result<Vec<_>>>()?;
     let began = now();
+
     while !is_stable(&members) {
         ensure!(began.elapsed() < PATIENCE, "the group is not stable after {PATIENCE:?}");
         at_once(&mut members, Member::heartbeat)?;
         pause(Duration::from_millis(100));
     }
+
     // Each partition also has the records that showed that it is ready.
     let ends = Control::connect(peer.address)?.high_watermarks(TOPIC, PARTITIONS)?;
     let written = u32::try_from(ends.iter().sum::<i64>())?;
@@ -57,6 +59,7 @@ pub(super) fn run(peer: &Peer, group: &str, members: u32) -> Result<Figures> {
     let (_, took) =
         Took::of(peer, || at_once(&mut members, |member| member.drain(&accepted, written)))?;
     let accepted = accepted.into_inner();
+
     // A share group may deliver a record again. Kafka's count is a little too high now and then.
     let repeated_max = if peer.kind == Kind::Kafka { written / 1000 } else { 0 };
     ensure!(
@@ -88,6 +91,7 @@ impl Member {
             rack_id: None,
             subscribed_topic_names: (self.epoch == 0).then(|| vec![TOPIC.into()]),
         };
+
         let answer = patiently("heartbeat", || {
             self.client.ask(VERSION, &request).map(|answer| (answer.error_code, answer))
         })?;
@@ -117,6 +121,7 @@ impl Member {
             topics: self.assigned.iter().map(topic).collect(),
             ..Default::default()
         };
+
         let began = now();
         let mut held = 0;
         while accepted.load(Relaxed) < written && began.elapsed() < PATIENCE {
@@ -125,6 +130,7 @@ impl Member {
             accepted.fetch_add(std::mem::take(&mut held), Relaxed);
             request.share_session_epoch += 1;
             request.topics.clear();
+
             for topic in answer.responses {
                 let mut partitions = Vec::new();
                 for part in topic.partitions {
@@ -133,6 +139,7 @@ impl Member {
                     for range in &part.acquired_records {
                         held += u32::try_from(range.last_offset - range.first_offset + 1)?;
                     }
+
                     if !part.acquired_records.is_empty() {
                         partitions.push(FetchPartition {
                             partition_index: part.partition_index,

@@ -33,6 +33,7 @@ pub(super) fn run(peer: &Peer, group: &str, members: u32) -> Result<Figures> {
         members.pop().context("there is no member")?.leave(client, group)?;
         settle(&mut connections, group, partitions)
     })?;
+
     // Sessions that expire would disturb the next run.
     at_once(&mut connections, |(client, members)| {
         members.drain(..).try_for_each(|member| member.leave(client, group))
@@ -58,6 +59,7 @@ fn settle(connections: &mut [(Client, Vec<Member>)], group: &str, partitions: us
             members().flat_map(Member::partitions).count() == owned.len(),
             "a partition has two owners"
         );
+
         let all_work = members().all(|member| member.partitions().next().is_some());
         if epochs.len() == 1 && owned.len() == partitions && all_work {
             return Ok(());
@@ -88,6 +90,7 @@ impl Member {
             topic_partitions: Some(self.owned.clone()),
             ..Default::default()
         };
+
         let answer = patiently("heartbeat", || {
             client.ask(HEARTBEAT, &request).map(|answer| (answer.error_code, answer))
         })?;

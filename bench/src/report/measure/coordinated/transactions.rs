@@ -79,6 +79,7 @@ impl Producer {
                 ..Default::default()
             }],
         };
+
         patiently("produce", || {
             let answer = self.client.ask(PRODUCE, &request)?;
             let parts = answer.responses.iter().flat_map(|topic| &topic.partition_responses);

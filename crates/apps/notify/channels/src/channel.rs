@@ -66,6 +66,7 @@ impl Channel {
             Some("wechat") => (Kind::WeChat, WeChat::PROFILE),
             _ => return Err("kind must be \"webhook\", \"mail\" or \"wechat\"".to_owned()),
         };
+
         table.allow_only(&[COMMON_KEYS, profile.keys].concat())?;
         let apps = table
             .list("apps")?
@@ -84,6 +85,7 @@ impl Channel {
                 let hours = PAUSE.end().as_secs() / 3_600;
                 format!("retries must list up to {RETRIES_MAX} times such as \"5m\" (ms, s, m or h), each up to {hours}h")
             })?;
+
         let parallel = table.number("parallel", &PARALLEL)?.unwrap_or(profile.parallel);
         let sender = match kind {
             Kind::Webhook => Sender::Webhook(Webhook::read(table, parallel)?),

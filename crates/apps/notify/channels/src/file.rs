@@ -40,11 +40,13 @@ impl Channels {
         if document.get_ref().len() > CHANNELS_MAX {
             return Err(format!("the file has more than {CHANNELS_MAX} channels; remove some"));
         }
+
         // The TLS between nodes is not for the servers of channels.
         let mut env = env.clone();
         while let Net::Layered(below, _) = &env.net {
             env.net = Net::clone(below);
         }
+
         let mut by_name = BTreeMap::new();
         for (name, value) in document.get_ref() {
             let name: &str = name.get_ref();
@@ -53,6 +55,7 @@ impl Channels {
                     "{name} belongs to no channel; put it below a line such as [hook]"
                 ));
             };
+
             let channel = match name {
                 "inbox" => Err("this name is reserved; choose another".to_owned()),
                 _ if !is_name(name) => Err(format!(

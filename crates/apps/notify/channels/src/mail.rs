@@ -61,6 +61,7 @@ impl Mail {
             let code = check("data", smtp.message(&text).await, 2, Verdict::Failed)?;
             Ok(Outcome::new(Verdict::Delivered, format!("SMTP {code}")))
         };
+
         let submitted = submitted.await;
         let (Ok(outcome) | Err(outcome)) = &submitted;
         on_timeout.clone_from(outcome);

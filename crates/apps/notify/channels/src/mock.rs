@@ -133,6 +133,7 @@ pub(crate) async fn http(
                     while !request.head.ends_with("\r\n\r\n") {
                         stream.read_line(&mut request.head).await.ok().filter(|read| *read > 0)?;
                     }
+
                     let len = request.header("content-length").parse().unwrap();
                     (&mut stream).take(len).read_to_string(&mut request.body).await.ok()?;
                     seen.lock().push(request);
@@ -140,6 +141,7 @@ pub(crate) async fn http(
                     if count == script.len() {
                         _ = last.send(());
                     }
+
                     match script.get(count - 1)?.as_str() {
                         CLOSE => return Some(()),
                         HANG => std::future::pending().await,

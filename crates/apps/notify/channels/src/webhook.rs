@@ -88,6 +88,7 @@ impl Webhook {
             ("webhook-timestamp", &timestamp),
             ("webhook-signature", &signatures),
         ];
+
         let body = Bytes::from(body);
         if let Some(mut connection) = self.take_idle()
             && let Ok(response) =
@@ -95,6 +96,7 @@ impl Webhook {
         {
             return Ok((connection, response));
         }
+
         let connection = Connection::open(&self.env, &self.url).await;
         let mut connection = connection
             .map_err(|error| Outcome::retry(format!("cannot connect: {}", cause(&*error))))?;

@@ -97,6 +97,7 @@ impl WeChat {
             "miniprogram_state": self.state,
             "lang": self.lang,
         });
+
         // WeChat opens only the mini program's own pages, whose names begin without a slash.
         let page = notice.page.as_deref().filter(|page| !is_url(page)).unwrap_or_default();
         let page = page.trim_start_matches('/');
@@ -136,6 +137,7 @@ impl WeChat {
         if let Some(token) = &*cached {
             return Ok(token.text.clone());
         }
+
         let token = self
             .fetch_token(now)
             .await

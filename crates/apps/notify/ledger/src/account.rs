@@ -101,6 +101,7 @@ impl Slot {
             }
             State::Unsent(time, _) => (time, Stage::Unsent),
         };
+
         let count = |test: fn(Progress) -> bool| {
             message.deliveries.iter().filter(|it| test(it.progress)).count() as u8
         };
@@ -177,6 +178,7 @@ impl Account {
         if self.is_empty() {
             return Figures::default();
         }
+
         let allocated = |bytes: usize| bytes.next_multiple_of(16);
         let own = [key.len(), self.head.len(), self.history.len()].map(allocated);
         let bytes =

@@ -33,6 +33,7 @@ impl<'b> Visit<'_, 'b> {
             .collect::<Result<Vec<_>, _>>()?;
         let earlier =
             Vec::from_iter(self.account.history().into_iter().filter(|it| it.request == number));
+
         if !earlier.is_empty() {
             let was_accepted = |name| {
                 earlier
@@ -45,12 +46,14 @@ impl<'b> Visit<'_, 'b> {
                     && accepted.iter().zip(&answers.templates).all(|(was, now)| !was || now.1);
             return if is_same { Ok(Reply::Accepted(accepted)) } else { Err(Refusal::KeyUsed) };
         }
+
         let is_barred = |id| !answers.are_kept && self.head.choices.contains(&(id, false));
         let accepted = Vec::from_iter(
             answers.templates.iter().map(|(id, accepts)| *accepts && !is_barred(*id)),
         );
         let all = || templates.iter().copied().zip(accepted.iter().copied());
         let pace = if answers.origin == Origin::User { self.require_pace() } else { Ok(()) };
+
         match pace.and_then(|()| {
             self.require_consents(
                 all().filter(|it| it.1).map(|it| it.0.id),
@@ -93,6 +96,7 @@ impl<'b> Visit<'_, 'b> {
             (false, ConsentKind::LongTerm) => drop(self.withdraw(id, item.or(Some("")), number)),
             (false, ConsentKind::OneTime) => {}
         }
+
         // Any rejection ends a kept acceptance, or a page would subscribe again without asking.
         self.head
             .choices
@@ -100,6 +104,7 @@ impl<'b> Visit<'_, 'b> {
         if answers.are_kept && !self.head.choices.contains(&(id, accepts)) {
             self.head.choices.push((id, accepts));
         }
+
         let entry = self.entry(if accepts { Deed::Accept } else { Deed::Reject }, Some(id), number);
         Entry {
             item: answers.item.clone(),
@@ -130,6 +135,7 @@ impl<'b> Visit<'_, 'b> {
         if self.head.is_off && !known.is_empty() {
             return Err(Refusal::SwitchedOff);
         }
+
         self.require_room(!known.is_empty())?;
         let new = known.iter().filter(|it| it.is_none()).count();
         let has_many = known.iter().flatten().any(|it| it.credits >= Some(CREDITS_MAX));
@@ -226,11 +232,13 @@ impl<'b> Visit<'_, 'b> {
             it.template != template
                 || item.is_some_and(|item| it.item.as_deref().unwrap_or_default() != item)
         });
+
         let unfinished = self.select(|it| {
             it.template == template
                 && it.stage != Stage::Unsent
                 && it.open_count + it.given_up_count > 0
         });
+
         for (id, mut message) in unfinished.into_iter().filter(|it| which.covers(&it.1)) {
             if let State::Sent { is_withdrawn, .. } = &mut message.state {
                 *is_withdrawn = true;

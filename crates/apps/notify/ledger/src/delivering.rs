@@ -87,11 +87,13 @@ impl Visit<'_, '_> {
                 is_once: terms.is_once,
             },
         };
+
         let begins = delivery.progress.next().is_some();
         if begins {
             delivery.attempts += 1;
             delivery.ticket = terms.ticket;
         }
+
         self.put(id, &message);
         let contact = (self.head.email.clone(), self.head.openid.clone());
         begins.then(|| Parcel { app: self.app(), key: self.key.to_string(), contact, id, message })
@@ -115,6 +117,7 @@ impl Visit<'_, '_> {
         let Some(delivery) = message.deliveries.iter_mut().find(is_awaited) else {
             return Reply::Done;
         };
+
         delivery.ticket = 0;
         delivery.failures -=
             u32::from(delivery.progress == Progress::Unknown).min(delivery.failures);
@@ -124,6 +127,7 @@ impl Visit<'_, '_> {
             delivery.note(now, result);
             delivery.failures += u32::from(verdict != Verdict::Delivered);
         }
+
         delivery.progress = match verdict {
             Verdict::Delivered => Progress::Delivered,
             Verdict::Retry(_) | Verdict::Untried if is_withdrawn => Progress::Cancelled,
@@ -148,6 +152,7 @@ impl Visit<'_, '_> {
             Some(_) => return Err(Refusal::NoConsent),
             None => {}
         }
+
         let delivery = message
             .deliveries
             .iter_mut()

@@ -107,6 +107,7 @@ impl Ledger {
         else {
             return false;
         };
+
         let account = match self.users.get_mut(user) {
             Some(account) => account,
             None => self.users.entry(user.into()).or_default(),
@@ -126,6 +127,7 @@ impl Ledger {
             }
             _ => return false,
         }
+
         if account.is_empty() {
             self.users.remove(user);
         }
@@ -270,6 +272,7 @@ impl Ledger {
         if before == after {
             return;
         }
+
         let app = app_of(key);
         let of_app = match self.by_app.get_mut(app) {
             Some(figures) => figures,
@@ -279,6 +282,7 @@ impl Ledger {
             *figures += after;
             *figures -= before;
         }
+
         if of_app.users == 0 {
             self.by_app.remove(app);
         }

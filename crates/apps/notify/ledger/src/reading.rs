@@ -57,6 +57,7 @@ impl Ledger {
             Reading::Before(position, _) => it.is_in_inbox() && it.time < position,
             Reading::After(position, _) => it.is_in_inbox() && it.time > position,
         }));
+
         slots.sort_by_key(|it| it.time);
         let count = slots.len();
         let (head, history) = match reading {
@@ -81,6 +82,7 @@ impl Ledger {
                 (None, Vec::new())
             }
         };
+
         let shown = |slot: &Slot| match reading {
             Reading::Standing => Message { values: Vec::new(), page: None, ..slot.message() },
             _ => slot.message(),
@@ -122,11 +124,13 @@ impl Ledger {
             Some(Filter::Retrying) => figures.open_deliveries,
             Some(_) => figures.ended,
         };
+
         for (key, account) in self.users_of(range).take_while(|_| count > 0) {
             let skip = if **key == *range.1 { skip } else { 0 };
             if seen >= STEP_MESSAGES_MAX {
                 return Reply::Messages(found, Some((key.to_string(), skip)));
             }
+
             seen += 1 + account.slots.len();
             for (at, slot) in account
                 .slots

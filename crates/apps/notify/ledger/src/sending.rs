@@ -32,6 +32,7 @@ impl Ledger {
         let mut counts = Counts::default();
         let users =
             self.audiences.range((audience, Arc::from(from))..).take_while(|it| it.0 == audience);
+
         for key in Vec::from_iter(users.take(STEP_MAX + 1).map(|it| it.1.clone())) {
             if turn.is_spent() {
                 return Ok(Reply::Counts(counts, Some(key.to_string())));
@@ -73,6 +74,7 @@ impl Ledger {
         let users = self.users_of(range).take(STEP_MAX + 1).map(|(key, account)| {
             (key.clone(), account.slots.iter().filter(|it| it.template == which.template).count())
         });
+
         for (at, (key, count)) in Vec::from_iter(users).into_iter().enumerate() {
             if at == STEP_MAX || seen >= STEP_MESSAGES_MAX || turn.is_spent() {
                 return Reply::Counts(counts, Some(key.to_string()));
@@ -98,22 +100,26 @@ impl Visit<'_, '_> {
                 Err(Refusal::KeyUsed)
             };
         }
+
         if self.template(draft.message.template)?.is_banned() {
             return Err(Refusal::Banned);
         }
         if self.head.is_off {
             return Err(Refusal::SwitchedOff);
         }
+
         let payer = self.payer(&draft.message)?;
         self.require_room(true)?;
         self.make_room()?;
         let mut message = draft.message.clone();
         message.expires = message.expires.saturating_add(self.turn.doubt_ms);
         self.pay(payer, &mut message);
+
         // The clock of the node that took the request may be ahead.
         if message.due <= self.turn.now.max(message.created) {
             self.send(&mut message);
         }
+
         self.put(id, &message);
         Ok((id, message, true))
     }
@@ -158,6 +164,7 @@ impl Visit<'_, '_> {
         {
             return self.end(message, ending);
         }
+
         let last = self.account.slots.iter().filter(|it| it.is_in_inbox()).map(|it| it.time).max();
         let latest = now + self.turn.doubt_ms;
         message.state = State::Sent {
@@ -180,6 +187,7 @@ impl Visit<'_, '_> {
         if self.account.next_wake(retention_ms).is_none_or(|it| it > now) {
             return;
         }
+
         let mut due = self.select(|it| {
             (it.stage == Stage::Waiting || it.open_count > 0) && it.wake(retention_ms) <= now
         });
@@ -191,6 +199,7 @@ impl Visit<'_, '_> {
             }
             self.put(id, &message);
         }
+
         self.remove(|it| {
             it.stage != Stage::Waiting && it.open_count == 0 && it.wake(retention_ms) <= now
         });

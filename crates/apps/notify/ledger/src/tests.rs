@@ -192,13 +192,16 @@ fn two_consents_pay_for_two_messages_and_a_cancelled_one_returns_its_credit() {
     let mut bench = Bench::new();
     assert_eq!(bench.send(draft(ONCE, None, "0", 9)), Err(Refusal::NoConsent));
     assert!(bench.log.is_empty(), "a refusal must not create its user");
+
     (0..2).for_each(|_| bench.accept("u", ONCE, None));
     let [first, second] = ["1", "2"].map(|key| bench.send(draft(ONCE, Some(key), key, 9)).unwrap());
     assert_eq!(bench.send(draft(ONCE, None, "3", 9)), Err(Refusal::NoConsent));
     assert_eq!(bench.send(draft(ONCE, Some("1"), "1", 9)), Ok(first));
+
     let mut other = draft(ONCE, None, "1", 9);
     other.message.fingerprint = [1; 8];
     assert_eq!(bench.send(other), Err(Refusal::KeyUsed));
+
     let cancel = |item: &str| Ask::Cancel(Cancellation { template: ONCE, item: Some(item.into()) });
     bench.ask("u", cancel("1")).unwrap();
     bench.pass(10);
@@ -215,6 +218,7 @@ fn a_consent_to_an_item_pays_only_for_that_item_and_a_withdrawal_refunds_no_cred
     let mut bench = Bench::new();
     bench.accept("u", ONCE, Some("x"));
     assert_eq!(bench.send(draft(ONCE, Some("y"), "0", 9)), Err(Refusal::NoConsent));
+
     bench.accept("u", ONCE, None);
     let ids = ["1", "2"].map(|key| bench.send(draft(ONCE, Some("x"), key, 9)).unwrap());
     bench.ask("u", Ask::Withdraw(ONCE, Some("x".into()), Origin::User)).unwrap();
@@ -278,10 +282,12 @@ fn a_lost_attempt_is_repeated_unless_that_could_do_harm() {
         bench.accept("u", LONG, None);
         let id = bench.send(draft(LONG, None, "1", 0)).unwrap();
         assert_eq!(bench.attempts(is_once).len(), 1);
+
         bench.restart();
         assert!(bench.attempts(is_once).is_empty(), "the attempt may still run");
         bench.pass(100);
         assert_eq!(bench.attempts(is_once).len(), usize::from(!is_once));
+
         let late = bench.report(id, 1, Verdict::Delivered);
         assert_eq!(
             late,
@@ -301,11 +307,13 @@ fn an_attempt_that_was_not_made_begins_again_and_only_its_own_report_says_so() {
             bench.pass(100);
             assert!(bench.attempts(true).is_empty());
         }
+
         assert!(
             !matches!(bench.report(id, 7, Verdict::Untried), Progress::Waiting(_)),
             "another leader's attempt"
         );
         assert_eq!(bench.report(id, 1, Verdict::Untried), Progress::Waiting(bench.now));
+
         bench.pass(1);
         let delivery = bench.attempts(true).remove(0).message.deliveries.remove(0);
         assert_eq!((delivery.attempts, delivery.failures), (1, 0));
@@ -323,6 +331,7 @@ fn a_user_gets_one_attempt_at_a_time_where_the_channel_asks_for_that() {
     assert_eq!(bench.report(parcels[0].id, 1, Verdict::NoConsent), Progress::Failed);
     assert!(bench.export("u").0.consents.is_empty());
     assert_eq!(bench.attempts(true).len(), 1, "the other message is paid for");
+
     bench.ask("u", Ask::Withdraw(LONG, None, Origin::Mail)).unwrap();
     assert_eq!(
         bench.ask("u", Ask::Resend(parcels[0].id, "c".into())).unwrap_err(),
@@ -341,11 +350,13 @@ fn retries_end_with_the_message_and_a_person_can_resend_it() {
         [Progress::Waiting(2 * DAY_MS + 1); 2]
     );
     assert_eq!(bench.ask("u", Ask::Resend(id, "c".into())).unwrap_err(), Refusal::NotGivenUp);
+
     bench.pass(DAY_MS);
     assert_eq!(
         (bench.message(id).deliveries[0].progress, bench.ledger.total().failed_deliveries),
         (Progress::Expired, 1)
     );
+
     bench.ask("u", Ask::Resend(id, "c".into())).unwrap();
     assert_eq!(bench.attempts(false)[0].message.deliveries[0].attempts, 2);
 }
@@ -356,6 +367,7 @@ fn a_broadcast_takes_several_steps_and_its_repetition_reaches_only_newcomers() {
     let count = 2 * STEP_MAX as u64 + 1;
     (0..count).for_each(|it| bench.accept(&it.to_string(), LONG, Some("x")));
     bench.accept("other", LONG, None);
+
     let broadcast = Scan::Broadcast(draft(LONG, Some("x"), "1", 9));
     assert_eq!(bench.scan(&broadcast), (Counts { done: count, ..Counts::default() }, 3));
     bench.accept("new", LONG, Some("x"));
@@ -377,13 +389,16 @@ fn limits_refuse_what_grows_and_nothing_that_protects_a_user() {
             key: key.to_string().into(),
         })
     };
+
     (0..MESSAGES_MAX).for_each(|key| _ = send(&mut bench, key).unwrap());
     assert_eq!(send(&mut bench, MESSAGES_MAX), Err(Refusal::TooManyMessages));
     bench.pass(DAY_MS);
     assert!(send(&mut bench, MESSAGES_MAX).is_ok());
+
     bench.bytes_max = 1;
     assert_eq!(send(&mut bench, MESSAGES_MAX + 1), Err(Refusal::Full));
     assert_eq!(bench.ask("v", answer(LONG, None, (false, false))).unwrap_err(), Refusal::Full);
+
     for ask in [answer(LONG, None, (false, true)), Ask::Switch(false), Ask::Erase] {
         bench.ask("u", ask).unwrap();
     }
@@ -415,10 +430,12 @@ fn a_deleted_application_leaves_nothing_to_its_successor_or_in_the_log() {
         bench.accept(user, LONG, None);
         bench.ask(user, Ask::Contact(Some("u@a.test".into()), None)).unwrap();
     }
+
     bench.send(draft(LONG, None, "1", 0)).unwrap();
     bench.wish(&Wish::DeleteApp("a".into()));
     bench.put("once", Definition::default());
     assert_eq!(bench.ask("u", Ask::Erase).unwrap_err(), Refusal::Deleted);
+
     let mut read = |app| {
         bench.take(Request::User {
             app,
@@ -427,11 +444,13 @@ fn a_deleted_application_leaves_nothing_to_its_successor_or_in_the_log() {
             ask: Ask::Read(Reading::All),
         })
     };
+
     assert!(
         matches!(read(4), Ok(Reply::Account { head: None, messages, .. }) if messages.is_empty())
     );
     assert_eq!(read(6).unwrap_err(), Refusal::Behind);
     assert!(bench.attempts(false).is_empty());
+
     bench.pass(1);
     assert_eq!((bench.compacted(), bench.ledger.total()), (Vec::new(), Figures::default()));
 }
@@ -443,6 +462,7 @@ fn a_hasty_user_writes_nothing_more_but_can_still_say_no() {
     (1..CHANGES_PER_MINUTE_MAX).for_each(|_| bench.accept("u", ONCE, None));
     let written = bench.log.len();
     assert_eq!(bench.ask("u", answer(ONCE, None, (true, false))).unwrap_err(), Refusal::TooFast);
+
     bench.ask("u", answer(ONCE, None, (false, false))).unwrap();
     assert_eq!(bench.log.len(), written);
     let mixed = Answers {
@@ -451,6 +471,7 @@ fn a_hasty_user_writes_nothing_more_but_can_still_say_no() {
         are_kept: true,
         origin: Origin::User,
     };
+
     assert_eq!(bench.ask("u", Ask::Answer(mixed)).unwrap_err(), Refusal::TooFast);
     assert_eq!(bench.credits("u"), 0);
     bench.ask("u", Ask::Switch(false)).unwrap();
@@ -483,6 +504,7 @@ fn the_consent_without_an_item_can_end_alone() {
             ids.map(|it| bench.message(it).state),
             [State::Waiting, State::Unsent(..)]
         ));
+
         let head = bench.export("u").0;
         assert_eq!((head.consents.len(), head.choices), (1, Vec::new()));
     }
@@ -501,10 +523,12 @@ fn a_used_key_with_other_content_is_refused_in_answers_and_broadcasts() {
             })
             .err()
     };
+
     assert_eq!(
         [(true, false), (true, false), (true, true), (false, false)].map(&mut ask),
         [None, None, Some(Refusal::KeyUsed), Some(Refusal::KeyUsed)]
     );
+
     let mut other = draft(LONG, None, "1", 9);
     bench.scan(&Scan::Broadcast(other.clone()));
     other.message.fingerprint = [1; 8];
@@ -524,6 +548,7 @@ fn messages_outlast_the_end_of_a_dispute_about_the_time() {
         let request = Request::User { app: APP, key: key_of("a", "u"), number, ask };
         bench.ledger.take(&mut turn, request).unwrap();
     }
+
     bench.pass(doubt_ms);
     let states = Vec::from_iter(bench.export("u").2.into_values().map(|it| it.state));
     assert!(matches!(states[..], [State::Sent { .. }, State::Sent { .. }]), "{states:?}");
@@ -541,6 +566,7 @@ fn the_encoding_is_pinned() {
             .iter()
             .map(|(key, value)| format!("{} {}", hex(key), hex(value.as_ref().unwrap()))),
     );
+
     assert_eq!(
         records,
         [

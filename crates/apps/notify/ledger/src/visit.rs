@@ -31,12 +31,14 @@ impl Ledger {
         let head = account.head();
         turn.visits += 1;
         turn.slots += account.slots.len();
+
         let mut visit =
             Visit { ledger: self, turn, key, account, head: head.clone(), has_new_inbox: false };
         visit.clear_deleted();
         let outcome = change(&mut visit);
         visit.do_due();
         visit.save_head(&head);
+
         let Visit { key, mut account, has_new_inbox, .. } = visit;
         let wake = account.next_wake(self.retention_ms);
         if wake != account.wake {
@@ -47,6 +49,7 @@ impl Ledger {
             self.note_change(&key);
             turn.has_news = true;
         }
+
         self.count(&key, figures, account.figures(&key));
         if !account.is_empty() {
             self.users.insert(key, account);
@@ -128,6 +131,7 @@ impl Visit<'_, '_> {
         if old.is_some_and(|it| *it.bytes == *bytes) {
             return;
         }
+
         self.has_new_inbox |= slot.is_in_inbox() && old.is_none_or(|it| it.stage != slot.stage);
         self.turn.has_news |= slot.open_count > old.map_or(0, |it| it.open_count);
         old.inspect(|it| self.ledger.enqueue(&self.key, it, false));
@@ -181,15 +185,18 @@ impl Visit<'_, '_> {
         if self.head == *before {
             return;
         }
+
         let lacks = |all: &[Consent], one: &Consent| {
             !all.iter().any(|it| it.is_about(one.template, one.item.as_deref()))
         };
         for consent in before.consents.iter().filter(|it| lacks(&self.head.consents, it)) {
             self.ledger.audiences.remove(&(consent.audience(), self.key.clone()));
         }
+
         for consent in self.head.consents.iter().filter(|it| lacks(&before.consents, it)) {
             self.ledger.audiences.insert((consent.audience(), self.key.clone()));
         }
+
         let bytes = (!is_gone).then(|| encode(&self.head));
         self.account.head = bytes.as_deref().unwrap_or_default().into();
         self.account.consent_count = self.head.consents.len() as u32;

@@ -158,6 +158,7 @@ async fn follow(call: Call, Query(Following { after, .. }): Query<Following>) ->
     let after =
         last.map_err(|_| invalid("Last-Event-ID must be the position of a notice."))?.or(after);
     let inbox = subscriber(&call)?.clone().follow(after).await?;
+
     // An application can make tokens for any number of users, so the share is its own.
     let owner = (!call.gateway().guard().is_open()).then_some(subscriber(&call)?.app().into());
     if !call
@@ -170,6 +171,7 @@ async fn follow(call: Call, Query(Following { after, .. }): Query<Following>) ->
             "This node or this application has too many inbox streams: notify.max.streams. Try another node, or later.",
         ));
     }
+
     let events = stream::unfold(Some(inbox), |inbox| async move {
         let mut inbox = inbox?;
         let text = match inbox.next().await {
@@ -190,6 +192,7 @@ async fn follow(call: Call, Query(Following { after, .. }): Query<Following>) ->
         };
         Some((Ok::<_, Infallible>(text), Some(inbox)))
     });
+
     let mut response = event_stream(Body::from_stream(events));
     // The connection no longer counts as one for requests.
     set(&mut response, "connection", "close");
@@ -232,6 +235,7 @@ fn page(content: Result<String>) -> Response {
             (error.code.status(), "<p>That has not worked. Please try again later.</p>".to_owned())
         }
     };
+
     let head = r#"<!doctype html><html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width"><title>Unsubscribe</title>"#;
     let mut response = typed(HTML, format!("{head}{content}</html>\n").into());
     *response.status_mut() = status;

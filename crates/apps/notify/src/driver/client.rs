@@ -135,6 +135,7 @@ impl LedgerClient {
             !self.remote.node().is_cut_off(),
             "The node cannot reach a majority of the cluster.",
         )?;
+
         let router = &self.remote.router;
         let task = AskLedger(partition, request);
         let mut patience = router.within(CALL_TIME_MAX);
@@ -186,6 +187,7 @@ impl LedgerClient {
             }
             Ok(all)
         };
+
         let mut all = Counts::default();
         for counts in futures_util::future::join_all(self.partitions().map(through)).await {
             all += counts?;

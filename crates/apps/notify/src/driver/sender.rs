@@ -59,6 +59,7 @@ pub(crate) async fn patrol(client: Arc<LedgerClient>) {
         });
         crate::metrics::STRANDED.store(stranded.values().sum(), Relaxed);
         quiet = usize::saturating_sub(quiet, 1);
+
         if quiet == 0 && (full > 0 || !stranded.is_empty()) {
             quiet = PATROL.1;
             for (channel, count) in stranded {
@@ -93,6 +94,7 @@ pub(crate) async fn run(client: Arc<LedgerClient>, channel: Arc<Channel>) {
             if **open {
                 return;
             }
+
             let terms = Terms {
                 channel: channel.name.clone(),
                 count: channel.parallel - running.len(),
@@ -104,17 +106,20 @@ pub(crate) async fn run(client: Arc<LedgerClient>, channel: Arc<Channel>) {
             if terms.count == 0 {
                 break;
             }
+
             let (parcels, is_recorded) = match ledgers.ask(*partition, Request::Take(terms)).await {
                 Ok(Ok(Reply::Parcels(parcels))) => (parcels, true),
                 Ok(Ok(Reply::Unconfirmed(parcels))) => (parcels, false),
                 _ => continue,
             };
+
             for parcel in parcels {
                 let attempt = deliver(client.clone(), channel.clone(), parcel, is_recorded);
                 let open = open.clone();
                 running.spawn(attempt.map(|()| drop(open)));
             }
         }
+
         let wait = next.first().map_or(i64::MAX, |it| it.1 - now).clamp(WAIT_MS.0, WAIT_MS.1);
         let is_full = running.len() == channel.parallel;
         tokio::select! {
@@ -134,6 +139,7 @@ async fn deliver(
     else {
         return;
     };
+
     let retry = |not_before: Option<Duration>| match channel.retries.get(delivery.failures as usize)
     {
         // Up to a tenth more, so that the deliveries that failed together do not return together.
@@ -142,6 +148,7 @@ async fn deliver(
             .max(*pause + *pause / 1000 * (client.random() % 100) as u32))),
         None => Verdict::Failed,
     };
+
     let (verdict, result) = match notice_of(&client, &parcel) {
         _ if !is_recorded => (Verdict::Untried, String::new()),
         None => (retry(None), "This node does not know the template.".to_owned()),
@@ -160,6 +167,7 @@ async fn deliver(
             (verdict, outcome.result)
         }
     };
+
     let report = Report {
         id: parcel.id,
         channel: channel.name.clone(),
@@ -167,6 +175,7 @@ async fn deliver(
         verdict,
         result,
     };
+
     let number = client.random();
     // The partition may have another leader by now. Without the report, that would repeat the attempt or call it unknown.
     while let Err(failure) =
@@ -192,6 +201,7 @@ fn notice_of(
     else {
         return None;
     };
+
     // So an operator can correct a wrong id for messages that exist.
     let latest = &*catalog.by_id(message.template)?.latest;
     let has_same_fields =

@@ -119,14 +119,17 @@ impl Hosted {
         let mut turn = Turn::new(wall, image.catalog(), self.bytes_max());
         turn.doubt_ms = self.node.quorum.time_doubt_ms();
         turn.has_logins = self.node.config().security.is_enforced;
+
         let replies = Vec::from_iter(change(&mut self.ledger, &mut turn));
         let due =
             self.ledger.next_tick(&turn).map(|ms| now + Duration::from_millis(ms.unsigned_abs()));
+
         // A stream of requests must not push the next tick away.
         self.due = if replies.is_empty() { due } else { due.into_iter().chain(self.due).min() };
         if turn.has_news {
             self.news.send_replace(());
         }
+
         let records =
             turn.records.into_iter().map(|(key, value)| CoordinatorRecord { key, value }).collect();
         Step { records, transaction: None, replies, barrier: true, tasks: Vec::new() }

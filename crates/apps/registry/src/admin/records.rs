@@ -59,12 +59,14 @@ impl Schemas {
                 None => {}
             }
         }
+
         let (sender, answer) = tokio::sync::oneshot::channel();
         let agent = self.agent.clone();
         self.runtime.spawn(async move { drop(sender.send(agent.schema_of(mark).await)) });
         let answer = answer.blocking_recv().ok()?;
         let mut known = self.known.lock();
         known.is_away = answer.as_ref().is_err_and(|it| it.error_code.status() >= 500);
+
         let found = answer.ok().flatten().map(Arc::new);
         known.bytes += 64 + found.as_ref().map_or(0, |it| it.bytes);
         known.schemas.insert(mark, found.clone());
@@ -120,6 +122,7 @@ pub(super) async fn encode(
                     Ok(json) => encode(json),
                     Err(_) => as_text(),
                 };
+
                 let payload = payload.map_err(|misfit| {
                     invalid(format!(
                         "The {} of record {number} does not fit schema {}: {misfit}.",
@@ -127,6 +130,7 @@ pub(super) async fn encode(
                         parsed.id
                     ))
                 })?;
+
                 // Defaults can make a payload far larger than its JSON.
                 bytes += payload.len();
                 if bytes > RECORDS_BYTES_MAX {
@@ -134,6 +138,7 @@ pub(super) async fn encode(
                         "The encoded records have more than {RECORDS_BYTES_MAX} bytes."
                     )));
                 }
+
                 *part = Some(Mark::Id(parsed.id).before(&payload));
                 // Readers would prefer an old mark in a header to the new one.
                 let old = std::mem::take(&mut draft.headers);

@@ -135,6 +135,7 @@ fn set_config(request: &Request<'_>) -> Result<Step> {
             }
         }
     }
+
     Code::BAD_LEVEL
         .unless(config != Config::default(), "The body has neither compatibility nor normalize.")?;
     Ok(Step::Ask(Asked::SetConfig { subject: request.owner(), config }, |_, config| {
@@ -249,6 +250,7 @@ impl Request<'_> {
             Step::Ask(asked, finish) => (asked, finish),
         };
         let agent = RegistryAgent::new(self.call.agent.clone());
+
         let mut answer = agent.call_registry(asked).await?;
         if self.parameter("format") == "serialized"
             && answer["schemaType"] == Format::Protobuf.name()

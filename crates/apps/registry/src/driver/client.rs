@@ -99,12 +99,14 @@ pub(crate) async fn ask(
         // Another node may just have created it.
         env::clock::timeout(within, Box::pin(node.catch_up())).await;
     }
+
     if !exists(client) {
         let (reply, records) = Registry::default().take(0, request.clone());
         Code::NO_LEADER
             .unless(records.is_empty(), "The topic of the registry does not exist yet.")?;
         return reply;
     }
+
     let json = serde_json::to_string(request).map_err(|it| Code::FAILED.because(it))?;
     let task = Ask { json, may_write: request.may_write() };
     let router = &client.remote.router;

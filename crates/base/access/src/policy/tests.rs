@@ -27,6 +27,7 @@ fn quotas_apply_in_kafkas_order() {
         ("user=u client-id", both),
         (both, both),
     ];
+
     let mut policy = Policy::default();
     for (rate, (set, sharing)) in (1..).map(f64::from).zip(weakest_first) {
         policy.apply(&quota(set, rate));
@@ -55,6 +56,7 @@ fn a_snapshot_keeps_everything_and_tokens_go_with_their_user() {
         expires_ms: 2,
         expires_ms_max: 3,
     };
+
     let mut policy = Policy::default();
     let mut copy = Policy::default();
     let changes = Change::password("u", "secret", b"salt");
@@ -64,6 +66,7 @@ fn a_snapshot_keeps_everything_and_tokens_go_with_their_user() {
         .for_each(|it| policy.apply(it));
     policy.to_changes().for_each(|change| copy.apply(&change));
     assert_eq!(copy, policy);
+
     for hash in Hash::ALL {
         assert_eq!(policy.tokens().len(), 1);
         policy.apply(&Change::SetCredential { user: "u".to_owned(), hash, credential: None });
@@ -78,9 +81,11 @@ fn an_incarnation_outlasts_a_snapshot_and_a_new_password() {
         .into_iter()
         .chain(Change::password("u", "old", b"salt"));
     first.for_each(|it| policy.apply(&it));
+
     let before = policy.clone();
     Change::password("u", "new", b"pepper").iter().for_each(|it| policy.apply(it));
     assert!(!policy.ends_logins_of(&before));
+
     policy.apply(&Change::EndLogins("u".to_owned(), 8));
     assert!(policy.ends_logins_of(&before));
     let mut copy = Policy::default();

@@ -62,6 +62,7 @@ fn a_correct_proof_does_not_excuse_another_nonce_or_header() {
         let answer = format!("{signed},p={}", STANDARD.encode([&proof, extra].concat()));
         hello.verify(HASH, &credential, OWN_NONCE, &answer).is_some()
     };
+
     let right = format!("c=biws,r={NONCE}{OWN_NONCE}");
     assert!(is_accepted(right.clone(), b"pencil", b""));
     assert!(is_accepted(format!("c=biws,r={NONCE}{NONCE}{OWN_NONCE}"), b"pencil", b""));

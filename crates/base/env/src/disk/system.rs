@@ -66,6 +66,7 @@ impl Disk for SystemDisk {
             OpenMode::CreateNew => options.write(true).create_new(true),
             OpenMode::CreateSecret => options.write(true).create_new(true).mode(OWNER_ONLY),
         };
+
         let file = options.open(path)?;
         // A file system without support for this fails here or at the first write.
         let direct = mode == OpenMode::Direct && os::set_direct(&file, true).is_ok();
@@ -214,12 +215,14 @@ impl File for SystemFile {
         {
             return Ok(read);
         }
+
         // Take what is in the page cache from there, and leave it for other readers.
         match os::read_cached(&self.file, bytes, position) {
             Ok(read) if read > 0 => return Ok(read),
             // Not in memory, at the end of the file, or unsupported by the file system.
             Ok(_) | Err(_) => {}
         }
+
         // Pages that were read ahead would be left in the page cache.
         self.read_nothing_ahead();
         let read = self.read_at(bytes, position)?;

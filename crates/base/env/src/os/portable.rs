@@ -129,6 +129,7 @@ mod tests {
         for name in ["a/b/deep", "gone", "top"] {
             std::fs::write(root.join(name), name).unwrap();
         }
+
         std::os::unix::fs::symlink(&root, root.join("circle")).unwrap();
         let mut visit = |it: &Path| {
             seen.push(it.strip_prefix(&root).unwrap().display().to_string());
@@ -137,6 +138,7 @@ mod tests {
         each_below(&root, &mut visit).unwrap();
         seen.sort();
         assert_eq!(seen, ["a", "a/b", "a/b/deep", "gone", "top"]);
+
         let failed = each_below(&root, &mut |_| Err(Errno::IO.into()));
         assert_eq!(failed.unwrap_err().raw_os_error(), Some(Errno::IO.raw_os_error()));
         sync_tree(&File::open(&root).unwrap(), &root).unwrap();
@@ -154,6 +156,7 @@ mod tests {
         near.writable().await.unwrap();
         assert_eq!(send_more(&near, &[IoSlice::new(b"head ")]).unwrap(), 5);
         assert_eq!(send_file(&near, file.as_fd(), 3, 4).unwrap(), 4);
+
         drop(near);
         listener.accept().await.unwrap().0.read_to_string(&mut text).await.unwrap();
         assert_eq!(text, "head 3456");

@@ -130,6 +130,7 @@ impl SimDisk {
         state.locks.clear();
         state.watched.clear();
         state.faults = Faults::default();
+
         let mut dice = match loss {
             CrashLoss::Nothing => return,
             CrashLoss::Everything => None,
@@ -138,6 +139,7 @@ impl SimDisk {
         for file in state.files.values_mut() {
             file.crash(dice.as_mut());
         }
+
         state.names.crash(dice.as_mut());
         let named = state.names.inodes();
         state.files.retain(|inode, _| named.contains(inode));
@@ -195,6 +197,7 @@ impl Disk for SimDisk {
                 return Err(io::ErrorKind::AlreadyExists.into());
             }
         };
+
         Ok(Arc::new(SimFile {
             state: self.state.clone(),
             stall: self.stall.clone(),
@@ -218,6 +221,7 @@ impl Disk for SimDisk {
                 None => missing.push(dir.to_owned()),
             }
         }
+
         for dir in missing.into_iter().rev() {
             state.atomic_change_to(&dir)?;
             state.names.apply(NameChange::Create(dir, Entry::Dir));
@@ -231,6 +235,7 @@ impl Disk for SimDisk {
         let changes = state.names.changes();
         drop(state);
         self.stall.wait(path);
+
         let mut state = self.alive()?;
         state.names.check_dir(path)?;
         if state.sync(path)? == Outcome::Fails {
@@ -257,16 +262,19 @@ impl Disk for SimDisk {
             let files = state.files.iter().map(|(inode, content)| (*inode, content.changes()));
             (state.names.changes(), files.collect::<BTreeMap<Inode, u64>>())
         };
+
         self.stall.wait(path);
         let mut state = self.alive()?;
         if state.faults.is_broken(path) {
             return Err(io_error());
         }
+
         let fails = state.sync(path)? == Outcome::Fails;
         for (inode, content) in &mut state.files {
             let changes = files.get(inode).copied().unwrap_or(0);
             if fails { content.forget_unsynced(changes) } else { content.sync(changes) }
         }
+
         if fails {
             return Err(io_error());
         }
@@ -329,6 +337,7 @@ impl Disk for SimDisk {
         if !state.locks.insert(path.to_owned()) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
+
         Ok(Box::new(SimLock {
             state: self.state.clone(),
             generation: state.generation,

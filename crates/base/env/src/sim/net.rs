@@ -37,9 +37,11 @@ impl SimNet {
                 address.set_port(address.port() + 1);
             }
         }
+
         if listeners.get(&address).is_some_and(|listener| !listener.is_closed()) {
             return Err(io::ErrorKind::AddrInUse.into());
         }
+
         let (sender, arrivals) = mpsc::unbounded_channel();
         listeners.insert(address, sender);
         Ok(SimListener { address, arrivals })

@@ -31,6 +31,7 @@ pub(super) fn set_bytes(
         "base64" => STANDARD.decode(text).map_err(|error| format!("{name} is invalid: {error}"))?,
         _ => text.into_bytes(),
     };
+
     match bytes.replace(decoded) {
         Some(_) => Err(format!("give only one of {field}, {field}_base64 and {field}_hex")),
         None => Ok(()),

@@ -85,6 +85,7 @@ fn a_log_below_the_dirty_ratio_is_compacted_after_the_maximum_lag() {
         ..config()
     });
     assert_eq!(round(&cleaner, &[candidate("t", &bench.log)]), None);
+
     bench.sim.clock.advance(std::time::Duration::from_secs(61));
     assert_eq!(round(&cleaner, &[candidate("t", &bench.log)]).as_deref(), Some("t"));
 }
@@ -96,6 +97,7 @@ fn a_damaged_log_is_skipped_and_the_others_are_compacted() {
     let cleaner = Cleaner::open(&bench.sim.env(), &bench.dir);
     fill(&bench, &bench.log, 10);
     fill(&bench, &other, 4);
+
     let path = bench.log.segments.load()[2].path();
     bench.sim.env().disk.remove_file(&path).unwrap();
     let both = [candidate("t", &bench.log), candidate("u", &other)];
@@ -113,6 +115,7 @@ fn damaged_records_are_quarantined_and_skipped_by_the_next_run() {
     fill(&bench, &bench.log, 10);
     let path = bench.log.segments.load()[2].path();
     assert!(bench.sim.disk.flip_bit(&path, 65, 1));
+
     let one = [candidate("t", &bench.log)];
     let failed = round(&cleaner, &one).unwrap();
     assert!(failed.starts_with("t: ") && failed.contains("is damaged"), "{failed}");

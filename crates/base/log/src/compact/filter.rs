@@ -181,9 +181,11 @@ impl Filter<'_> {
                 });
                 at = end;
             }
+
             if self.together.is_empty() {
                 return Ok(());
             }
+
             self.map.fetch(self.together.iter().filter_map(|record| record.key));
             for record in &self.together {
                 let is_latest = |key| self.map.get(key).is_none_or(|last| record.offset >= last);
@@ -239,6 +241,7 @@ impl Filter<'_> {
         if header.attributes.timestamp_type() == TimestampType::LogAppendTime {
             builder = builder.append_time(header.max_timestamp);
         }
+
         builder = builder.attributes(header.attributes.with_delete_horizon(true));
         for (part, count) in &self.kept.parts {
             let part = section.get(part.clone()).unwrap_or_default();

@@ -31,20 +31,24 @@ fn sip128<const C: usize, const D: usize>(secret: Secret, key: &[u8]) -> (u64, u
         v2: secret.0 ^ 0x6c79_6765_6e65_7261,
         v3: secret.1 ^ 0x7465_6462_7974_6573,
     };
+
     let (words, rest) = key.as_chunks::<8>();
     for word in words {
         state.absorb::<C>(u64::from_le_bytes(*word));
     }
+
     let mut last = [0; 8];
     for (to, from) in last.iter_mut().zip(rest) {
         *to = *from;
     }
+
     // The highest byte of the last word is the key's length modulo 256.
     let [len, ..] = key.len().to_le_bytes();
     last[7] = len;
     state.absorb::<C>(u64::from_le_bytes(last));
     state.v2 ^= 0xee;
     state.rounds::<D>();
+
     let first = state.fold();
     state.v1 ^= 0xdd;
     state.rounds::<D>();
@@ -102,6 +106,7 @@ mod tests {
             (1, 0xda87_c1d8_6b99_af44_3476_5911_9b22_fc45),
             (15, 0x5493_e999_33b0_a811_7e08_ec0f_97cf_c3d9),
         ];
+
         for (len, expected) in cases {
             let (first, second) = sip128::<2, 4>(secret, &input[..len]);
             let mut bytes = first.to_le_bytes().to_vec();

@@ -81,6 +81,7 @@ impl KeyMap {
         if self.used > 0 {
             return false;
         }
+
         let slots = slots_for(keys, 0.5);
         let end = self.end;
         *self = KeyMap { end, ..KeyMap::with_slots(slots, keys, self.secret, self.from) };
@@ -195,6 +196,7 @@ mod tests {
             map.put(map.hashed(key.as_bytes()), offset);
             model.insert(key, offset);
         }
+
         assert_eq!(map.len(), model.len());
         for (key, offset) in &model {
             assert_eq!(map.get(map.hashed(key.as_bytes())), Some(*offset), "{key}");
@@ -211,6 +213,7 @@ mod tests {
             map.put(map.hashed(&entered.to_be_bytes()), Offset(entered));
             entered += 1;
         }
+
         assert_eq!(entered, 90);
         for n in 0..entered {
             assert_eq!(map.get(map.hashed(&n.to_be_bytes())), Some(Offset(n)));

@@ -78,11 +78,13 @@ impl Log {
                 plan.clean_bytes += size;
                 continue;
             }
+
             if extent.next > bound
                 || self.is_too_young(segment, config.min_compaction_lag_ms, now)?
             {
                 break;
             }
+
             plan.first_uncleanable = extent.next;
             plan.dirty_bytes += size;
             if !plan.is_overdue && config.max_compaction_lag_ms < i64::MAX.unsigned_abs() {
@@ -137,6 +139,7 @@ pub(crate) fn groups<'a>(
                 && index_bytes <= u64::from(config.segment_index_bytes)
                 && extent.next - first.base <= i64::from(i32::MAX)
         };
+
         let len = rest.iter().take_while(fits).count().max(1);
         let (group, after) = rest.split_at(len);
         groups.push(group);

@@ -57,12 +57,14 @@ impl Log {
         let Some((first, last)) = group.first().zip(group.last()) else {
             return Err(CompactionError::Changed);
         };
+
         let disk = &*self.env.disk;
         let path = cleaned_path(&self.dir, first.base, names::LOG);
         let next = last.extent().next;
         let is_here = |entry: &&Entry| (first.base..next).contains(&entry.transaction.last);
         let mut aborted: Vec<Entry> = aborted.iter().filter(is_here).copied().collect();
         aborted.sort_by_key(|entry| entry.transaction.last);
+
         let result = self
             .rewrite_to(&path, group, filter, config, meter)
             .and_then(|built| Ok(finish(disk, &self.dir, &path, built, next, aborted)?));
@@ -92,6 +94,7 @@ impl Log {
             let old = segment.path();
             let file = segment.file(disk, &warm)?;
             output.modified_ms = output.modified_ms.max(file.modified_ms().unwrap_or(0));
+
             let is_last_segment = at + 1 == group.len();
             let mut walk = segment.batches(&*file, 0, extent.size);
             let mut offset = segment.base;
@@ -103,6 +106,7 @@ impl Log {
                 offset = header.next_offset();
                 let size = header.size_in_bytes();
                 meter.read(size)?;
+
                 let end = u64::from(position) + size as u64;
                 let is_last = is_last_segment && end == u64::from(extent.size);
                 let outcome = filter.next(&batch, is_last).map_err(|what| LogError::Damaged {
@@ -111,6 +115,7 @@ impl Log {
                     offset: header.base_offset,
                     what,
                 })?;
+
                 let written = match &outcome {
                     Outcome::Verbatim => output.push(batch.bytes)?,
                     Outcome::Rewritten(bytes) => output.push(bytes)?,
@@ -168,18 +173,22 @@ impl Output {
             offset: extent.next,
             what,
         };
+
         let header = BatchHeader::parse(batch).map_err(|error| damaged(error.to_string()))?;
         if header.base_offset < extent.next {
             return Err(damaged(format!("the next batch has offset {}", header.base_offset)));
         }
+
         let size = u64::from(extent.size) + batch.len() as u64;
         if size > u64::from(i32::MAX.unsigned_abs()) {
             return Err(damaged("a segment holds at most 2 GiB".to_owned()));
         }
+
         self.segment.publish(&[Written::of(&header)], self.interval);
         if self.buffer.len() + batch.len() > WRITE_BYTES {
             self.flush()?;
         }
+
         self.buffer.extend_from_slice(batch);
         Ok(batch.len())
     }
@@ -216,11 +225,13 @@ fn finish(
         u64::from(extent.size) == output.written,
         "the segment's size differs from the bytes written"
     );
+
     let index = Arc::new(output.segment.finished_index());
     let (offsets, times) = index.encode();
     let listed = IndexFile::encode(&aborted, extent.size);
     let contents =
         [(names::INDEX, offsets), (names::TIME_INDEX, times), (names::TXN_INDEX, listed)];
+
     let mut beside = Vec::new();
     for (kind, content) in contents {
         let cleaned = cleaned_path(dir, base, kind);
@@ -228,6 +239,7 @@ fn finish(
         file.sync_data().map_err(|error| LogError::io(&cleaned, "sync", error))?;
         beside.push((cleaned, dir.join(names::segment_file(base, kind))));
     }
+
     files::sync_dir(disk, dir)?;
     let extent = Extent { size: extent.size, next };
     let log = path.to_owned();

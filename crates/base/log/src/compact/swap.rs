@@ -53,11 +53,13 @@ impl Log {
         let same = there
             .is_some_and(|there| there.iter().zip(old).all(|(there, old)| Arc::ptr_eq(there, old)));
         let usable = self.check_open();
+
         let (Some(at), true, true) = (at, same, usable.is_ok()) else {
             self.remove_cleaned(cleaned);
             usable?;
             return Err(CompactionError::Changed);
         };
+
         if let Err(error) = self.sync_and_forget(cleaned) {
             // The disk may be full, and the next run may start with another segment, so it would
             // not overwrite these files.
@@ -170,6 +172,7 @@ impl SwapFile {
         let file = disk.open(&path, OpenMode::Read).map_err(failed)?;
         let size = u32::try_from(file.len().map_err(failed)?).unwrap_or(u32::MAX);
         let segment = Segment::active(path.clone(), base, file.clone());
+
         let mut walk = HeaderWalk::new(&*file, 0, size);
         while let Some((_, header)) =
             walk.next().map_err(|error| error.in_file(&path, segment.extent().next))?
@@ -199,6 +202,7 @@ impl SwapFile {
             let file = files::write(disk, &path, &content)?;
             file.sync_data().map_err(|error| LogError::io(&path, "sync", error))?;
         }
+
         files::sync_dir(disk, dir)?;
         rename(disk, &self.path, &dir.join(names::segment_file(self.base, names::LOG)))?;
         files::sync_dir(disk, dir)?;

@@ -87,9 +87,11 @@ fn the_last_record_of_each_key_keeps_its_offset() {
     put(&bench, &[("a", Some("2")), ("b", Some("2"))]);
     seal(&bench);
     put(&bench, &[("c", Some("active"))]);
+
     let done = compact(&bench).unwrap();
     assert_eq!((done.from, done.end, done.keys), (Offset(0), Offset(5), 3));
     assert_eq!(shown(&bench), ["2 c=1", "3 a=2", "4 b=2", "5 c=active"]);
+
     // The batch keeps its offset range.
     let first = headers(&bench)[0];
     assert_eq!(
@@ -259,6 +261,7 @@ fn a_transaction_is_not_compacted_while_its_marker_may_be_truncated() {
         seal(&bench);
         transactional(&bench, 1, 0, &[("a", Some("2")), ("b", Some("3"))]);
         seal(&bench);
+
         let limit = bench.log.log_end();
         end_transaction(&bench, 1, committed);
         seal(&bench);
@@ -269,6 +272,7 @@ fn a_transaction_is_not_compacted_while_its_marker_may_be_truncated() {
             all,
             "a new leader may lack the marker and end the transaction the other way"
         );
+
         compact(&bench).unwrap();
         let left: &[&str] = if committed { &all[1..] } else { &["0 a=1", "3 marker"] };
         assert_eq!(shown(&bench), left);
@@ -283,12 +287,14 @@ fn a_small_key_map_needs_several_runs() {
             put(&bench, &[(&format!("key-{n}"), Some(&format!("{round}")))]);
         }
     }
+
     seal(&bench);
     let small = CompactionConfig { map_bytes_max: 16 * 20, load_factor: 0.9 };
     let mut runs = 0;
     while bench.log.compact(bench.log.durable_end(), &small, &FullSpeed).unwrap().is_some() {
         runs += 1;
     }
+
     assert_eq!(bench.log.cleaned_end(), Some(Offset(120)));
     assert!(runs >= 6, "{runs} runs for 120 records, 18 keys at a time");
     let left = shown(&bench);
@@ -302,13 +308,16 @@ fn small_segments_are_merged() {
     for n in 0..20 {
         put(&bench, &[("a", Some(&n.to_string()))]);
     }
+
     bench.log.set_config(LogConfig { segment_bytes: 10_000, ..config() });
     seal(&bench);
     assert_eq!(bench.log.segment_count(), 21);
+
     let done = compact(&bench).unwrap();
     assert_eq!((done.segments_before, done.segments_after), (20, 1));
     assert_eq!(bench.log.segment_count(), 2);
     assert_eq!(shown(&bench), ["19 a=19"]);
+
     // A reader whose offset was removed continues with the next record.
     let slice = bench.log.read(Offset(3), Offset::MAX, 1000, true).unwrap();
     assert_eq!((slice.start, slice.next), (Offset(19), Offset(20)));
@@ -334,9 +343,11 @@ fn damage_ends_the_run_without_any_change() {
     for n in 0..20 {
         put(&bench, &[("a", Some(&n.to_string()))]);
     }
+
     seal(&bench);
     let count = bench.log.segment_count();
     let path = bench.log.segments.load()[1].path();
+
     // Damage a record, the length, and the base offset, which no checksum covers. The base offset
     // is made too high once, and once lower than that of the batch before.
     for (position, bit) in [(65, 0), (10, 0), (7, 7), (7, 2)] {
@@ -367,6 +378,7 @@ fn a_stopped_run_leaves_no_files() {
     for n in 0..12 {
         put(&bench, &[(if n % 2 == 0 { "a" } else { "b" }, Some(&value))]);
     }
+
     seal(&bench);
     for steps in 1..6 {
         let pace = StopAfter(steps.into());
@@ -375,6 +387,7 @@ fn a_stopped_run_leaves_no_files() {
         let names = bench.sim.env().disk.read_dir(bench.log.dir()).unwrap();
         assert!(!names.iter().any(|entry| entry.name.contains("cleaned")), "{names:?}");
     }
+
     compact(&bench).unwrap();
     assert_eq!(shown(&bench).len(), 2);
 }
@@ -385,11 +398,13 @@ fn a_full_disk_does_not_fence_the_log() {
     for n in 0..20 {
         put(&bench, &[("a", Some(&n.to_string())), ("b", Some("x"))]);
     }
+
     seal(&bench);
     bench.sim.disk.limit_space(0);
     let result = bench.log.compact(Offset::MAX, &CompactionConfig::default(), &FullSpeed);
     assert!(matches!(result, Err(CompactionError::Storage(LogError::Io { .. }))), "{result:?}");
     assert!(bench.log.fenced().is_none());
+
     bench.sim.disk.limit_space(1 << 20);
     compact(&bench).unwrap();
     assert_eq!(shown(&bench).len(), 2);
@@ -405,9 +420,11 @@ fn truncating_to_a_removed_offset_ends_after_the_remaining_records() {
     seal(&bench);
     compact(&bench).unwrap();
     assert_eq!(shown(&bench), ["0 a=1", "2 b=2", "3 c=1"]);
+
     bench.log.truncate_to(Offset(1)).unwrap();
     assert_eq!(bench.log.log_end(), Offset(1));
     assert_eq!(bench.log.cleaned_end(), Some(Offset(1)));
+
     bench.dir.close().unwrap();
     let Bench { sim, dir, log } = bench;
     drop((dir, log));
@@ -426,6 +443,7 @@ fn empty_batches_do_not_hold_up_retention() {
     seal(&bench);
     compact(&bench).unwrap();
     assert_eq!(headers(&bench)[0].record_count, 0);
+
     bench.sim.clock.advance(Duration::from_secs(120));
     bench.log.apply_retention().unwrap();
     assert_eq!(bench.log.log_start(), Offset(2));
@@ -437,11 +455,13 @@ fn recovery_removes_unfinished_files_and_finishes_swaps() {
     for n in 0..6 {
         put(&bench, &[("a", Some(&n.to_string()))]);
     }
+
     seal(&bench);
     bench.dir.checkpoint().unwrap();
     let path = bench.log.segments.load()[0].path();
     let disk: std::sync::Arc<dyn env::Disk> = bench.sim.disk.clone();
     let old = disk.read(&path, 1 << 20).unwrap();
+
     for (name, content) in [
         ("00000000000000000000.log.cleaned", &b"half"[..]),
         ("00000000000000000000.index.cleaned", b""),
@@ -451,13 +471,16 @@ fn recovery_removes_unfinished_files_and_finishes_swaps() {
         file.write_all_at(&[std::io::IoSlice::new(content)], 0).unwrap();
         file.sync_data().unwrap();
     }
+
     disk.sync_dir(bench.log.dir()).unwrap();
     let Bench { sim, dir, log } = bench;
     drop((dir, log));
     sim.disk.crash(env::sim::CrashLoss::Everything);
+
     let bench = Bench::on(sim, config());
     assert_eq!(bench.log.topic_id(), TOPIC);
     assert_eq!(shown(&bench).len(), 6);
+
     let names = disk.read_dir(bench.log.dir()).unwrap();
     let left = names.iter().any(|e| e.name.ends_with(".swap") || e.name.ends_with(".cleaned"));
     assert!(!left, "{names:?}");
@@ -484,6 +507,7 @@ fn retention_during_a_run_is_not_a_storage_error() {
         retention_ms: Some(60_000),
         ..config()
     };
+
     let delay = Duration::from_millis(config.file_delete_delay_ms);
     let bench = Bench::new(config);
     let value = "v".repeat(390_000);
@@ -491,12 +515,14 @@ fn retention_during_a_run_is_not_a_storage_error() {
         put(&bench, &[(&n.to_string(), Some(&value)), ("all", Some("1"))]);
         seal(&bench);
     }
+
     let retention = || {
         bench.sim.clock.advance(Duration::from_secs(61));
         assert!(bench.log.apply_retention().unwrap().segments_deleted > 0);
         bench.sim.clock.advance(delay);
         assert!(bench.log.apply_retention().unwrap().files_removed > 0);
     };
+
     let limit = bench.log.durable_end();
     let pace = AtFirst(retention, std::sync::atomic::AtomicBool::new(false));
     let result = bench.log.compact(limit, &CompactionConfig::default(), &pace);
@@ -512,11 +538,13 @@ fn running_out_of_descriptors_does_not_fence_the_log() {
         for n in 0..8 {
             put(&bench, &[("a", Some(&n.to_string())), ("b", Some("x"))]);
         }
+
         seal(&bench);
         // The journal must open its file before descriptors run out.
         bench.log.persist_marks().unwrap();
         let sim = bench.sim.clone();
         let first = bench.log.segments.load()[0].clone();
+
         match nth {
             0 => sim.disk.limit_handles(0),
             nth => {
@@ -525,6 +553,7 @@ fn running_out_of_descriptors_does_not_fence_the_log() {
                 sim.disk.stall_sync(nth, Box::new(limit));
             }
         }
+
         let done = bench.log.compact(Offset::MAX, &CompactionConfig::default(), &FullSpeed);
         assert!(bench.log.fenced().is_none(), "at sync {nth}: {done:?}");
         sim.disk.stall_sync(u64::MAX, Box::new(|_| {}));
@@ -533,6 +562,7 @@ fn running_out_of_descriptors_does_not_fence_the_log() {
         if done.is_err() {
             compact(&bench).unwrap();
         }
+
         assert_eq!(shown(&bench).len(), 2, "at sync {nth}");
         drop(bench);
         sim.disk.crash(CrashLoss::Everything);
@@ -560,13 +590,16 @@ fn what_is_appended_during_a_run_stays() {
     let value = "x".repeat(50_000);
     (0..15).for_each(|_| put(&bench, &[("old", Some(&value))]));
     seal(&bench);
+
     let limit = bench.log.durable_end();
     bench.log.compact(limit, &CompactionConfig::default(), &Appending(&bench)).unwrap().unwrap();
     assert!(bench.log.log_end() > limit, "nothing was appended meanwhile");
+
     put(&bench, &[("new", Some("after"))]);
     let end = bench.log.sync().unwrap();
     let expected = shown(&bench);
     assert_eq!(expected.len(), 1 + usize::try_from(end - limit).unwrap());
+
     let Bench { sim, dir, log } = bench;
     drop((log, dir));
     sim.disk.crash(CrashLoss::Everything);

@@ -46,6 +46,7 @@ impl Scanned {
         each_header(disk, &scan.warm(), segments, from, |segment, header, position| {
             scan.observe(disk, segment, header, position, true)
         })?;
+
         let end = segments.last().map_or(from, |last| last.extent().next);
         *free_below = scan.first_seen.unwrap_or(end).max(from);
         if !scan.open.is_empty() {
@@ -55,6 +56,7 @@ impl Scanned {
                 scan.observe(disk, segment, header, position, false)
             })?;
         }
+
         scan.aborted.sort_by_key(|aborted| aborted.transaction.first);
         Ok(Scanned { aborted: scan.aborted, settled: scan.settled })
     }
@@ -90,6 +92,7 @@ impl Scan {
         if !header.attributes.is_transactional() && !is_control {
             return Ok(());
         }
+
         self.first_seen.get_or_insert(header.base_offset);
         if !is_control {
             if begins {
@@ -97,17 +100,20 @@ impl Scan {
             }
             return Ok(());
         }
+
         let Some(first) = self.open.get(&producer).copied() else { return Ok(()) };
         if header.base_offset >= self.limit {
             self.settled = self.settled.min(first);
             self.open.remove(&producer);
             return Ok(());
         }
+
         let mut bytes = vec![0; header.size_in_bytes()];
         segment
             .file(disk, &self.warm)?
             .read_exact_at(&mut bytes, u64::from(position))
             .map_err(|error| LogError::io(&segment.path(), "read", error))?;
+
         match Batch::parse(&bytes).ok().and_then(|batch| kind(&batch)) {
             Some(ControlKind::Abort) => {
                 self.open.remove(&producer);
@@ -160,6 +166,7 @@ impl Transactions {
             *seen = true;
             return true;
         }
+
         self.committed.insert(producer);
         false
     }

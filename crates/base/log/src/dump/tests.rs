@@ -16,6 +16,7 @@ fn closed_log_dir() -> Sim {
     let dir = LogDir::open(&env, Path::new("/d"), 1).unwrap();
     let config = LogConfig { segment_bytes: 400, index_interval_bytes: 1, ..LogConfig::default() };
     let log = dir.open_log("t", 0, Uuid::from_u128(5), config).unwrap();
+
     for n in 0..6_i32 {
         let mut builder =
             BatchBuilder::new(Codec::None).producer(ProducerId(7), ProducerEpoch(1), n);
@@ -23,6 +24,7 @@ fn closed_log_dir() -> Sim {
         let bytes = builder.build().unwrap();
         log.append_as_leader(&bytes, LeaderEpoch(3), Origin::Client).unwrap();
     }
+
     dir.close().unwrap();
     // Only logs with many epochs have this file.
     let epochs = Path::new("/d/t-0/leader-epoch-checkpoint");
@@ -55,12 +57,15 @@ fn all_kinds_of_files_can_be_dumped() {
             "offset: 4 position: 292"
         ]
     );
+
     let times = dump(&sim, "t-0/00000000000000000000.timeindex");
     assert_eq!(times.len(), 4, "{times:?}");
     assert!(times[3].ends_with(" offset: 4"), "{times:?}");
+
     let producers = dump(&sim, "t-0/00000000000000000006.snapshot");
     assert!(producers[0].ends_with("batches: 1-1@1 2-2@2 3-3@3 4-4@4 5-5@5"), "{producers:?}");
     assert_eq!(dump(&sim, "t-0/leader-epoch-checkpoint"), ["epoch: 3 startOffset: 0"]);
+
     let known = dump(&sim, "catalogue");
     assert_eq!(known[0], "journal: from entry 1 on");
     assert_eq!(
@@ -89,13 +94,16 @@ fn damage_is_reported_with_its_position() {
     let sim = closed_log_dir();
     let log = Path::new("/d/t-0/00000000000000000000.log");
     assert!(sim.disk.flip_bit(log, 73 + 70, 2));
+
     let batches: Vec<Entry> = open(&*sim.disk, log).unwrap().collect();
     let damaged: Vec<bool> = batches.iter().map(Entry::is_damage).collect();
     assert_eq!(damaged, [false, true, false, false, false]);
     assert!(sim.disk.flip_bit(log, 146 + 16, 5));
+
     let batches: Vec<String> = dump(&sim, "t-0/00000000000000000000.log");
     assert_eq!(batches.len(), 3, "{batches:?}");
     assert!(batches[2].starts_with("DAMAGED at position 146: "), "{batches:?}");
+
     for (file, byte) in [
         ("t-0/00000000000000000000.index", 10),
         ("t-0/00000000000000000006.snapshot", 20),

@@ -21,6 +21,7 @@ fn an_epoch_ends_where_the_next_one_starts() {
         let expected = expected.map(|(e, o)| (LeaderEpoch(e), Offset(o)));
         assert_eq!(known.end_of(LeaderEpoch(epoch), Offset(80)), expected, "epoch {epoch}");
     }
+
     assert_eq!(Epochs::default().end_of(LeaderEpoch(0), Offset(5)), None);
     for (offset, epoch) in [(9, None), (10, Some(2)), (29, Some(2)), (30, Some(4)), (99, Some(7))] {
         assert_eq!(known.of(Offset(offset)), epoch.map(LeaderEpoch), "offset {offset}");
@@ -65,11 +66,13 @@ fn the_newest_epoch_follows_every_change() {
     let open = OpenEpochs::new(Epochs::default());
     assert_eq!(open.newest(), None);
     assert!(!open.assign(LeaderEpoch(-1), Offset(0)));
+
     for (epoch, is_news) in [(2, true), (2, false), (5, true), (3, false)] {
         let start = Offset(i64::from(epoch) * 10);
         assert_eq!(open.assign(LeaderEpoch(epoch), start), is_news, "epoch {epoch}");
         assert_eq!(open.newest(), open.read().latest(), "epoch {epoch}");
     }
+
     // After a truncation, an epoch that was removed can start again.
     assert!(open.change(|epochs| epochs.truncate_from_end(Offset(50))));
     assert_eq!(open.newest(), Some(LeaderEpoch(2)));

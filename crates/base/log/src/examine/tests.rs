@@ -35,6 +35,7 @@ impl TestSegment {
             bytes.extend(batch);
             places.push(bytes.len());
         }
+
         let base = Offset(batches.first().map_or(0, |(base, _)| *base));
         let end = batches.last().map_or(base, |(base, count)| Offset(base + i64::from(*count)));
         TestSegment { bytes, places, base, end }
@@ -49,6 +50,7 @@ impl TestSegment {
         let disk = sim.disk as Arc<dyn env::Disk>;
         let file = disk.open(Path::new("/segment"), OpenMode::Create).unwrap();
         file.write_all_at(&[IoSlice::new(&self.bytes)], 0).unwrap();
+
         let plot = Plot {
             file: &*file,
             base: self.base,
@@ -127,6 +129,7 @@ fn in_compacted_segments_only_a_wrong_offset_can_go_undetected() {
                             && position < to_usize(flaw.end_position)
                     })
                 };
+
                 assert!(byte < 8 || is_out(ends[0]), "batch {batch}, byte {byte}, bit {bit}");
                 if byte >= 8 {
                     assert_eq!(found.len(), 1);
@@ -144,10 +147,12 @@ fn batches_between_damaged_ones_are_kept() {
     segment.flip(2, 70, 1);
     segment.flip(4, 70, 1);
     segment.check(&[(0, 1, 10, 12), (2, 3, 15, 16), (4, 5, 20, 22)]);
+
     let mut segment = without_gaps();
     segment.flip(1, 70, 1);
     segment.flip(2, 70, 1);
     segment.check(&[(1, 3, 12, 16)]);
+
     // Without a valid length, the next batch has to be searched for. It counts only if another
     // follows it.
     let mut segment = without_gaps();
@@ -167,6 +172,7 @@ fn missing_and_zeroed_bytes_are_damage() {
     segment.bytes.truncate(segment.places[3] - 1);
     assert_eq!(segment.flaws(true).len(), 1);
     assert_eq!((segment.flaws(true)[0].first.0, segment.flaws(true)[0].end.0), (15, 22));
+
     let mut segment = without_gaps();
     let from = segment.places[1];
     let to = segment.places[4];
@@ -187,10 +193,12 @@ fn a_batch_inside_a_record_is_not_part_of_the_log() {
     let mut outer = builder.build().unwrap().to_vec();
     outer[..8].copy_from_slice(&12_i64.to_be_bytes());
     outer[12..16].copy_from_slice(&7_i32.to_be_bytes());
+
     let first = TestSegment::of(&[(10, 2)]);
     let last = TestSegment::of(&[(13, 2), (15, 1)]);
     let mut segment = TestSegment::of(&[(10, 2), (12, 1), (13, 2), (15, 1)]);
     segment.bytes = [&first.bytes[..], &outer, &last.bytes].concat();
+
     let ends = first.bytes.len() + outer.len();
     segment.places = vec![0, first.bytes.len(), ends, ends + last.places[1], segment.bytes.len()];
     for byte in [9, 16, 20, 70] {
@@ -207,12 +215,14 @@ fn a_list_of_epochs_that_contradicts_the_batches_is_ignored() {
     for batch in 0..5 {
         segment.flip(batch, 15, 2);
     }
+
     segment.check(&[]);
     // The list contradicts all batches from the third one on.
     let mut segment = without_gaps();
     for batch in 2..5 {
         segment.flip(batch, 15, 2);
     }
+
     segment.check(&[]);
     let mut segment = TestSegment::of(&[(10, 2)]);
     segment.flip(0, 15, 2);
@@ -226,6 +236,7 @@ fn the_caller_can_stop_an_examination() {
     let disk = sim.disk as Arc<dyn env::Disk>;
     let file = disk.open(Path::new("/segment"), OpenMode::Create).unwrap();
     file.write_all_at(&[IoSlice::new(&segment.bytes)], 0).unwrap();
+
     let plot = Plot {
         file: &*file,
         base: segment.base,

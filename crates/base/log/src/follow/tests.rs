@@ -40,12 +40,14 @@ fn leader() -> Bench {
         if id == 3 {
             batch = batch.transactional();
         }
+
         for record in 0..3 {
             let key = format!("{}", (n * n + record) % 11);
             bench.sim.clock.advance(std::time::Duration::from_millis(10));
             let value = format!("value {n} {record}");
             batch.push(bench.now(), Some(key.as_bytes()), Some(value.as_bytes()), &[]);
         }
+
         let log = &bench.log;
         produce(log, &batch.build().unwrap(), epoch).unwrap();
         if id == 3 {
@@ -55,10 +57,12 @@ fn leader() -> Bench {
             let marker = BatchBuilder::end_txn(marker, producer, ProducerEpoch(0), now).unwrap();
             log.append_as_leader(&marker, epoch, Origin::Coordinator).unwrap();
         }
+
         if n % 50 == 49 {
             compact(&bench, log.log_end());
         }
     }
+
     bench.log.sync().unwrap();
     bench
 }
@@ -78,12 +82,14 @@ fn check_same(leader: &Bench, follower: &Bench, story: &str) {
     let one = &leader.log;
     let other = &follower.log;
     assert_eq!(one.log_end(), other.log_end(), "{story}");
+
     let producers = |log: &Log| {
         let entries = log.active_producers().into_iter();
         entries
             .map(|entry| (entry.producer_id, entry.epoch, entry.last_sequence, entry.txn_start))
             .collect::<Vec<_>>()
     };
+
     assert_eq!(producers(one), producers(other), "{story}");
     for offset in 0..one.log_end().0 {
         let offset = Offset(offset);
@@ -91,11 +97,13 @@ fn check_same(leader: &Bench, follower: &Bench, story: &str) {
         assert_eq!(start(one), start(other), "{story}: {offset}");
         assert_eq!(one.epoch_of(start(one)), other.epoch_of(start(one)), "{story}: {offset}");
     }
+
     let last = leader.now().0;
     for time in (last - 4000..=last).step_by(35).map(Timestamp) {
         let find = |log: &Log| log.offset_for_time(time, Offset::MAX).unwrap();
         assert_eq!(find(one), find(other), "{story}: {time}");
     }
+
     assert_eq!(other.scrub(&FullSpeed).unwrap().found, 0, "{story}");
     assert!(other.damages().is_empty(), "{story}");
 }
@@ -141,6 +149,7 @@ fn batches_that_do_not_continue_the_log_are_refused() {
     let at = |base, epoch| bench.copied(base, epoch, &["x", "y"]);
     let mut torn = at(7, 3);
     torn.pop();
+
     let mut flipped = at(7, 3);
     flipped[70] ^= 1;
     let far = i64::from(i32::MAX) + 7;
@@ -156,6 +165,7 @@ fn batches_that_do_not_continue_the_log_are_refused() {
         (at(-4, 3), "the batch at offset -4"),
         (Vec::new(), "there is no record batch"),
     ];
+
     for (bytes, expected) in cases {
         let refusal = refusal(&bytes);
         assert!(refusal.contains(expected), "{refusal}, expected {expected}");
@@ -179,6 +189,7 @@ fn a_full_disk_refuses_batches_until_there_is_room() {
         bench.dir.measure_space();
         bench.log.truncate_to(Offset(1)).unwrap();
     }
+
     bench.sim.disk.limit_space(1 << 30);
     bench.dir.measure_space();
     bench.copy(12, 0, &["d"]).unwrap();
@@ -191,10 +202,12 @@ fn the_first_batch_may_begin_before_an_empty_log() {
     let bench = Bench::new(config());
     bench.log.restart_at(Offset(52)).unwrap();
     assert!(matches!(bench.copy(50, 3, &["a", "b"]), Err(AppendError::OutOfOrder { .. })));
+
     let info = bench.copy(50, 3, &["a", "b", "c"]).unwrap();
     assert_eq!((info.first, info.log_start, info.log_end), (Offset(50), Offset(52), Offset(53)));
     assert_eq!((bench.log.log_start(), bench.log.log_end()), (Offset(52), Offset(53)));
     assert!(matches!(bench.copy(50, 3, &["a", "b", "c"]), Err(AppendError::OutOfOrder { .. })));
+
     bench.log.commit().unwrap();
     let sim = bench.sim.clone();
     drop(bench);

@@ -18,10 +18,12 @@ fn lookups_return_a_place_at_or_before_the_target() {
         let found = index.entry_at(relative).map_or(0, |entry| entry.position);
         assert_eq!(found, position, "offset {relative}");
     }
+
     for (timestamp, relative) in [(0, 0), (100, 0), (101, 9), (149, 9), (400, 25), (401, 30)] {
         let found = index.time_before(Timestamp(timestamp)).map_or(0, |entry| entry.relative);
         assert_eq!(found, relative, "time {timestamp}");
     }
+
     assert_eq!(index.last_within(25, u32::MAX).map(|entry| entry.position), Some(4200));
     assert_eq!(index.last_within(u32::MAX, 8400).map(|entry| entry.position), Some(8400));
     assert_eq!(index.last_within(5, u32::MAX), None);
@@ -43,9 +45,11 @@ fn files_round_trip_and_torn_ones_are_refused() {
     assert_eq!(Index::decode(&offsets, &times, 20_000), Some(sample()));
     assert_eq!(Index::decode(&offsets, &times, 13_000), None, "beyond the segment");
     assert_eq!(Index::decode(&offsets[..23], &times, 20_000), None, "half an entry");
+
     let mut zeroed = offsets.clone();
     zeroed[8..16].fill(0);
     assert_eq!(Index::decode(&zeroed, &times, 20_000), None, "a lost sector");
+
     let mut zeroed = times;
     zeroed[24..].fill(0);
     assert_eq!(Index::decode(&offsets, &zeroed, 20_000), None, "a lost sector");

@@ -66,6 +66,7 @@ impl Buffer {
         let len = front.len() + self.len();
         let filled = entry::footprint(u64::try_from(len).unwrap_or(u64::MAX));
         let filled = usize::try_from(filled).unwrap_or(usize::MAX);
+
         // The buffer may have been moved while it grew, and may be moved here, so that its pages
         // begin elsewhere.
         let bytes = self.records();
@@ -75,6 +76,7 @@ impl Buffer {
         if let Some(place) = self.bytes.get_mut(start..self.body) {
             place.copy_from_slice(&front);
         }
+
         self.filler = filled - len;
         self.bytes.resize(start + filled, 0);
         self.bytes.get(start..).unwrap_or_default()
@@ -128,12 +130,14 @@ mod tests {
             for piece in body.chunks(777) {
                 buffer.records().extend_from_slice(piece);
             }
+
             for definitions in [0, 500, 5000, 1, 0] {
                 let front = [&header[..], &vec![9; definitions]];
                 let pages = buffer.pages(&front);
                 assert_eq!(taken(pages, &front.concat(), body.len()), body);
                 assert_eq!(buffer.bytes(), body);
             }
+
             buffer.clear();
             assert!(buffer.is_empty());
         }
@@ -150,6 +154,7 @@ mod tests {
             places.push((before, buffer.bytes().as_ptr()));
             buffer.clear();
         }
+
         let there = places[2].1;
         assert_eq!(places[1..], [(there, there), (there, there)]);
     }

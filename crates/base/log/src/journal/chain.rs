@@ -184,10 +184,12 @@ impl Chain {
                 files.push(file);
             }
         }
+
         files.sort_by_key(|file| file.first.sequence);
         let skip = files.partition_point(|file| file.first.sequence <= start).saturating_sub(1);
         files.drain(..skip);
         files.iter().for_each(|file| file.prefetch(0));
+
         let mut chain = Chain { files, start, next: start.max(1), ..Chain::default() };
         match journal_dir.parent() {
             Some(dir) if disk.threads_max() > 1 => {
@@ -195,6 +197,7 @@ impl Chain {
             }
             _ => chain.walk(directory, |_, _| {})?,
         }
+
         chain.damage.retain(|damage| damage.entries.1 >= start);
         Ok(chain)
     }
@@ -216,6 +219,7 @@ impl Chain {
             let find_owners = move || Owners::find(disk, dir, mentioned);
             let finder =
                 std::thread::Builder::new().name("replay".into()).spawn_scoped(scope, find_owners);
+
             // If the thread could not be started, this goes nowhere, and all owners are looked up
             // later.
             let walked = self.walk(directory, |key, topic| {
@@ -259,12 +263,14 @@ impl Chain {
                 }
             }
         };
+
         for (number, file) in self.files.iter().enumerate() {
             let next_file_begins = self.files.get(number + 1).map(|file| file.first.sequence);
             let first = file.first.sequence;
             // The file with the first entry that is needed is missing, and with it everything
             // before `first`.
             let lost = (first > self.start).then_some(self.start.max(1));
+
             if let Some(expected) = expected.or(lost)
                 && expected != first
             {
@@ -276,6 +282,7 @@ impl Chain {
                     entries: (expected, first - 1),
                 });
             }
+
             let mut position = 0;
             let mut next = first;
             let mut life = file.first.life;
@@ -291,6 +298,7 @@ impl Chain {
                     true => file.entry_into(&mut bytes, position, directory, is_next)?,
                     false => file.header(position, directory, is_next)?,
                 };
+
                 match found {
                     Some(header) => {
                         if is_needed {
@@ -325,6 +333,7 @@ impl Chain {
             }
             expected = Some(next);
         }
+
         self.next = self.next.max(expected.unwrap_or(0));
         Ok(())
     }
@@ -348,12 +357,14 @@ impl Chain {
             // Somebody may want to examine the damage.
             return Ok(());
         }
+
         let mut ends: BTreeMap<&Path, u64> = BTreeMap::new();
         for found in &self.entries {
             if let Some(file) = self.files.get(found.file) {
                 ends.insert(&file.path, found.position + found.header.footprint());
             }
         }
+
         for path in ring::paths(disk, journal_dir)? {
             let failed = |error| LogError::io(&path, "shorten", error);
             let end = ends.get(&*path).copied().unwrap_or(0);
@@ -422,6 +433,7 @@ pub(crate) fn describe(
     let Some(first) = first else { return Ok(Vec::new()) };
     let prefetched = AtomicU64::new(0);
     let file = JournalFile { path: path.to_owned(), file, len, first, prefetched };
+
     let mut described = Vec::new();
     let mut position = 0;
     let mut next = first.sequence;
@@ -466,6 +478,7 @@ fn check_owner(file: &JournalFile, directory: Uuid) -> Result<(), LogError> {
     if file.file.read_exact_at(&mut head, 0).is_err() {
         return Ok(());
     }
+
     let Some(header) = Header::parse(&head) else { return Ok(()) };
     let foreign = header.directory != directory && u64::from(header.len) <= file.len;
     if foreign && header.is_whole(&file.load(&header, 0)?) {

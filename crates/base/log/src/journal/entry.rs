@@ -156,6 +156,7 @@ impl Header {
             }
             at += part.len();
         };
+
         put(&MAGIC.to_be_bytes());
         put(&[0; 4]);
         put(&self.sequence.to_be_bytes());
@@ -163,6 +164,7 @@ impl Header {
         put(&self.len.to_be_bytes());
         put(&self.behind.to_be_bytes());
         put(self.directory.as_bytes());
+
         let covered = bytes.get(COVERED_FROM..).unwrap_or_default();
         let parts: Vec<&[u8]> = std::iter::once(covered).chain(body.iter().copied()).collect();
         let crc = records::crc::crc32c_parts(&parts);
@@ -178,6 +180,7 @@ impl Header {
         if from.u32()? != MAGIC {
             return None;
         }
+
         from.u32()?;
         let sequence = from.u64()?;
         let life = from.u64()?;

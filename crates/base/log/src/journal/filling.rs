@@ -26,6 +26,7 @@ impl Journal {
         {
             return Ok(None);
         }
+
         match writer.ring.gap(&*self.env.disk) {
             Ok(gap) => {
                 writer.is_filling = gap.is_some();

@@ -204,17 +204,20 @@ impl<'a> Replay<'a> {
         if self.window.filled + len > WINDOW_BYTES {
             self.write()?;
         }
+
         let place = self.window.grow(len);
         // Taken out of `self`, which `apply` changes.
         let mut bytes = std::mem::take(&mut self.window.bytes);
         let entry = bytes.get_mut(place.clone()).unwrap_or_default();
         self.chain.load(found, entry)?;
+
         let body = entry.get(HEADER_LEN..).unwrap_or_default();
         for (nth, (record, end)) in records_with_ends(body).enumerate() {
             let Some(record) = record else { break };
             let end = place.start + HEADER_LEN + end;
             self.apply(&record, end, found.header.life, (found.header.sequence, nth));
         }
+
         self.window.bytes = bytes;
         Ok(())
     }
@@ -296,6 +299,7 @@ impl<'a> Replay<'a> {
         self.window.filled = 0;
         self.done.bytes += done.bytes;
         self.done.skipped |= done.skipped;
+
         for partition in &mut self.partitions {
             if let Some(end) = partition.take_end() {
                 let listed = self.catalogue.entry(partition.key, &partition.topic);

@@ -172,10 +172,12 @@ pub(super) fn write_due(
     let mut due: Vec<_> = partitions.iter_mut().filter(|it| !it.due.is_empty()).collect();
     // If two topics claim the same directory, the first one to write gets it.
     due.sort_by_key(|partition| partition.due.first().map(|write| write.batches.start));
+
     let threads = threads.min(due.len() / PARTITIONS_PER_THREAD_MIN).max(1);
     if threads == 1 {
         return work.write(due);
     }
+
     let mut pieces: Vec<Vec<&mut PartitionReplay>> = Vec::new();
     pieces.resize_with(threads * PIECES_PER_THREAD, Vec::new);
     for partition in due {
@@ -185,6 +187,7 @@ pub(super) fn write_due(
             piece.push(partition);
         }
     }
+
     let pieces = Mutex::new(pieces);
     let next = || pieces.lock().pop();
     let share = || {
@@ -194,6 +197,7 @@ pub(super) fn write_due(
         }
         Ok(done)
     };
+
     std::thread::scope(|scope| {
         let spawn =
             |_| std::thread::Builder::new().name("replay".into()).spawn_scoped(scope, share);
@@ -236,16 +240,19 @@ impl Work<'_> {
                 made?;
             }
         }
+
         if partition.state == DirState::Foreign {
             done.skipped = true;
             return Ok(());
         }
+
         let batches = |write: &Write| self.bytes.get(write.batches.clone()).unwrap_or_default();
         let end = due.iter().filter_map(|write| end_of(batches(write))).max();
         partition.end = partition.end.max(end);
         if partition.lacks_room {
             return Ok(());
         }
+
         let mut left = due;
         let mut segment = None;
         while !left.is_empty() {
@@ -278,6 +285,7 @@ impl PartitionReplay {
             Some(owner) => DirState::of(*owner, key),
             None => DirState::Unknown,
         };
+
         PartitionReplay {
             key,
             topic: topic.to_owned(),
@@ -315,6 +323,7 @@ impl PartitionReplay {
             None => self.open(work.disk, first.base)?,
         };
         let OpenSegment { path, file, len, modified_ms, .. } = segment.insert(target);
+
         let mut written = 0;
         if position > *len {
             // What belongs there was synced, or was in a journal entry that is damaged.
@@ -376,16 +385,19 @@ pub(super) fn sync(
         touched.push(partition.path.join(names::PARTITION_METADATA));
         touched.extend(partition.touched.iter().map(|base| partition.path.join(name(base))));
     }
+
     touched.sort();
     touched.dedup();
     if touched.len() > SYNCED_ONE_BY_ONE_MAX {
         return disk.sync_all(dir).map_err(|error| LogError::io(dir, "sync", error));
     }
+
     for path in &touched {
         let file = disk.open(path, OpenMode::Write);
         file.and_then(|file| file.sync_data())
             .map_err(|error| LogError::io(path, "sync", error))?;
     }
+
     for partition in ready() {
         files::sync_dir(disk, &partition.path)?;
     }

@@ -249,6 +249,7 @@ impl Ring {
         else {
             return Ok(None);
         };
+
         let number = match slot {
             Some(number) => number,
             None => self.add_file(disk)?,
@@ -293,6 +294,7 @@ impl Ring {
         let taken = |path: &Path| self.slots.iter().any(|slot| *slot.path == *path);
         let names = (0..).map(|n: u32| self.dir.join(format!("{n:04}{JOURNAL}")));
         let path = names.into_iter().find(|path| !taken(path)).unwrap_or_default();
+
         // The file may already exist. It is empty then: last time, its directory could not be
         // synced for lack of a file descriptor, and nothing is written to a file before that is
         // done.
@@ -314,6 +316,7 @@ impl Place {
         self.file
             .write_all_at(&[IoSlice::new(entry)], self.position)
             .map_err(|error| LogError::of_write(&self.path, "write", error))?;
+
         let mut filled = self.filled;
         if end > filled {
             let more = filled.clamp(AHEAD_MIN, FILL_BYTES);
@@ -325,6 +328,7 @@ impl Place {
                 Err(error) => return Err(failed("write")(error)),
             };
         }
+
         self.file.sync_data().map_err(failed("sync"))?;
         Ok(filled - self.filled)
     }

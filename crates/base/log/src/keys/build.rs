@@ -50,6 +50,7 @@ impl Log {
         if (headers.is_none() && !had_files) || self.check_open().is_err() {
             return Ok(false);
         }
+
         let mut progress = self.keys.progress.lock();
         let seen = (self.log_end(), Arc::downgrade(&self.segments.load()));
         let now = self.env.clock.monotonic();
@@ -64,10 +65,12 @@ impl Log {
                 Ok(false)
             }
         };
+
         let outcome = self.remove_void_runs().and(outcome);
         if outcome.is_err() {
             progress.retry_at = now + RETRY_AFTER;
         }
+
         self.keys.has_files.store(headers.is_some(), Ordering::Release);
         *self.keys.seen.lock() = headers.filter(|_| !matches!(outcome, Ok(true))).map(|_| seen);
         outcome.or_else(|error| if self.is_closed() { Ok(false) } else { Err(error) })
@@ -88,16 +91,19 @@ impl Log {
         let log_end = self.log_end();
         let damages = self.damages();
         let (runs, segments) = self.current_runs(headers);
+
         // A new run may get the name of a void one.
         self.remove_void_runs()?;
         let mut state = Some((log_end, runs.len(), damages.len()));
         if progress.settled == state || self.is_short_of_room() {
             return Ok(false);
         }
+
         progress.settled = None;
         let mut covered: Vec<_> = runs.iter().map(|run| run.head.offsets.clone()).collect();
         covered.extend(damages.iter().map(|damage| damage.first..damage.end));
         covered.sort_by_key(|offsets| offsets.start);
+
         // The newest records are those that people look for.
         for (age, segment) in segments.iter().rev().enumerate() {
             let whole = segment.base..segment.extent().next;
@@ -112,6 +118,7 @@ impl Log {
                     // Its file may have been cut and written again meanwhile.
                     return Ok(true);
                 }
+
                 if let Some(draft) = draft? {
                     let is_whole_tail = is_tail && draft.head.offsets.end == gap.end;
                     self.add_run(draft, segment, &runs)?;
@@ -123,6 +130,7 @@ impl Log {
                 }
             }
         }
+
         progress.settled = state;
         Ok(false)
     }
@@ -144,6 +152,7 @@ impl Log {
         let Some((from, _)) = found.filter(|(from, _)| extent.size - from >= bytes_min) else {
             return Ok(None);
         };
+
         let offsets = gap.start..gap.start;
         let times = std::ops::RangeInclusive::new(i64::MAX, i64::MIN);
         let head = Head { offsets, times, last_position: 0, fingerprint: 0, entries: 0 };
@@ -167,6 +176,7 @@ impl Log {
                 // No checksum covers the offset of a batch.
                 break;
             }
+
             unpaced += batch.bytes.len().max(self.add_batch(headers, &batch, &mut draft));
             draft.head.offsets.end = batch.header.next_offset();
             draft.head.last_position = position;
@@ -175,6 +185,7 @@ impl Log {
                 return Ok(None);
             }
         }
+
         draft.head.fingerprint = self.fingerprint(headers, &last);
         Ok(Some(draft).filter(|draft| !draft.head.offsets.is_empty()))
     }
@@ -187,6 +198,7 @@ impl Log {
         let Some(section) = section.ok().filter(|_| !header.attributes.is_control()) else {
             return 0;
         };
+
         for record in batch.records(&section).map_while(Result::ok) {
             let offset = header.base_offset.plus(record.offset_delta.into());
             let at = relative(head.offsets.start, offset);
@@ -214,6 +226,7 @@ impl Log {
             {
                 break;
             }
+
             let read = self.open_run(&older.offsets);
             let mut merged = match read.and_then(|(file, table)| table.entries(&*file)) {
                 Ok(merged) => merged,
@@ -222,6 +235,7 @@ impl Log {
                     break;
                 }
             };
+
             let shift = u64::from(relative(older.offsets.start, older.offsets.end));
             merged.reserve_exact(entries.len());
             merged.extend(entries.iter().map(|entry| entry + shift));
@@ -231,9 +245,11 @@ impl Log {
             let its = &older.times;
             head.times = *own.start().min(its.start())..=*own.end().max(its.end());
         }
+
         entries.sort_unstable();
         entries.dedup();
         head.entries = u32::try_from(entries.len()).unwrap_or(u32::MAX);
+
         // The directory of a deleted log may belong to a new topic by now.
         self.check_open()?;
         let path = self.dir.join(names::keys_file(&head.offsets));
@@ -248,6 +264,7 @@ impl Log {
             void.push(head.offsets);
             return written;
         }
+
         let is_absorbed = |run: &mut Run| head.offsets.contains(&run.head.offsets.start);
         void.extend(checked.extract_if(.., is_absorbed).map(|run| run.head.offsets));
         let at = checked.partition_point(|run| run.head.offsets.start < head.offsets.start);

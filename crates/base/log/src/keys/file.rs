@@ -90,6 +90,7 @@ impl Head {
         let times = &self.times;
         let longs = [offsets.start.0, offsets.end.0, *times.start(), *times.end()];
         table.extend(longs.into_iter().flat_map(i64::to_be_bytes));
+
         let ints = [self.last_position, self.fingerprint, self.entries];
         table.extend(ints.into_iter().flat_map(u32::to_be_bytes));
         for (number, block) in entries.chunks(BLOCK_ENTRIES).enumerate() {
@@ -99,6 +100,7 @@ impl Head {
             table.extend(bytes.first().into_iter().flatten());
             table.extend(crc::crc32c(bytes.as_flattened()).to_be_bytes());
         }
+
         // The head comes last, so that a killed process leaves no file that looks whole.
         let checksum = crc::crc32c(&table).to_be_bytes();
         file.write_all_at(&[IoSlice::new(&checksum), IoSlice::new(&table)], 0)
@@ -115,11 +117,13 @@ impl Table {
         if file.len()? != head.position_of(to_usize(head.entries)) {
             return Err(damaged("its length is wrong"));
         }
+
         bytes.resize(head.table_len(), 0);
         file.read_exact_at(&mut bytes, 0)?;
         if crc::crc32c(bytes.get(size_of::<u32>()..).unwrap_or_default()) != checksum {
             return Err(damaged("the checksum of its table is wrong"));
         }
+
         let mut rest = Cursor(bytes.get(HEAD_LEN..).unwrap_or_default());
         let row = || Some((rest.u64()?, rest.u32()?));
         Ok(Table { head, rows: std::iter::from_fn(row).collect() })

@@ -81,6 +81,7 @@ impl Log {
             let bases = segments.iter().skip(after).map(|segment| segment.base..segment.base);
             parts.extend(gaps(gap, bases).into_iter().map(|part| (part, None)));
         }
+
         parts.extend(runs.into_iter().filter_map(|run| {
             let its = &run.head.offsets;
             let of_run = &run.head.times;
@@ -127,6 +128,7 @@ impl Reading {
                 }
                 return Ok(Some(offset));
             }
+
             let Some(number) = direction.next_of(&mut self.blocks) else { return Ok(None) };
             let mut block = self.table.block(&*self.file, number)?;
             block.retain(|entry| self.wanted.contains(entry));

@@ -76,6 +76,7 @@ fn check(bench: &Bench) {
             }
         }
     }
+
     for (term, offsets) in places {
         let mut backward = candidates(bench, &term, Direction::Backward);
         backward.reverse();
@@ -106,14 +107,17 @@ fn a_lookup_reads_one_record_and_the_tail() {
     assert_eq!(cost(&bench, "k7"), 200);
     index(&bench);
     check(&bench);
+
     let tail = cost(&bench, "absent");
     assert!(tail < 4, "{tail}");
     for term in ["k0", "k7", "i7", "k150"] {
         assert_eq!(cost(&bench, term), tail + 1, "{term}");
     }
+
     let later = bench.now().0 + 1..=i64::MAX;
     let all = Offset::ZERO..bench.log.log_end();
     assert_eq!(bench.log.look_up(b"k7", &all, later, Direction::Forward).count(), 0);
+
     let before = bench.sim.disk.changes();
     index(&bench);
     assert_eq!(bench.sim.disk.changes(), before, "nothing is written twice");
@@ -139,19 +143,23 @@ fn no_flipped_bit_hides_a_record_and_the_run_is_built_again() {
     let file = path(&bench, &before[0]);
     let disk = &*bench.log.env.disk;
     let intact = disk.read(&file, 1 << 20).unwrap();
+
     for position in 0..intact.len() as u64 {
         assert!(bench.sim.disk.flip_bit(&file, position, 3));
         let mut dumped = dump::open(disk, &file).unwrap();
         assert!(matches!(dumped.next(), Some(dump::Entry::Damage { .. })), "{position}");
+
         for number in 0..before[0].end.0 {
             for term in [format!("k{number}"), format!("i{}", number + 1)] {
                 let found = candidates(&bench, &term, Direction::Backward);
                 assert!(found.iter().any(|it| it.contains(&Offset(number))), "{position}");
             }
         }
+
         index(&bench);
         assert_eq!(disk.read(&file, 1 << 20).unwrap(), intact, "{position}");
     }
+
     disk.remove_file(&file).unwrap();
     check(&bench);
     index(&bench);
@@ -175,6 +183,7 @@ fn repaired_records_are_indexed() {
     let intact = bench.bytes();
     let segment = bench.log.dir().join(names::segment_file(Offset::ZERO, names::LOG));
     assert!(bench.sim.disk.flip_bit(&segment, 1000, 0));
+
     bench.log.scrub(&FullSpeed).unwrap();
     index(&bench);
     let damage = bench.log.damages().remove(0);
@@ -182,6 +191,7 @@ fn repaired_records_are_indexed() {
     let tail = cost(&bench, "absent") - 1;
     let bytes = &intact[damage.position as usize..damage.end_position as usize];
     assert_eq!(bench.log.repair(&mut Repair::of(damage), bytes).unwrap(), Repaired::Wholly);
+
     check(&bench);
     index(&bench);
     assert!(tail < 4, "the records after the damage were indexed");
@@ -196,9 +206,11 @@ fn a_log_at_rest_is_opened_only_to_build_or_remove_its_index() {
         [true, false].map(|is_indexed| bench.dir.are_keys_due("t", (TOPIC, 0), is_indexed))
     };
     assert_eq!(due(&bench), [true, false]);
+
     bench.log = bench.dir.open_log("t", 0, TOPIC, config()).unwrap();
     index(&bench);
     assert_eq!(due(&bench), [false, true]);
+
     bench.log = bench.dir.open_log("t", 0, TOPIC, LogConfig::default()).unwrap();
     index(&bench);
     assert_eq!(runs(&bench), []);
@@ -212,12 +224,15 @@ fn an_idle_log_stays_open_until_its_index_has_caught_up() {
         bench.log.is_closed()
     };
     assert!(!rests(), "it has no index yet");
+
     index(&bench);
     put(&bench, &[7; 50]);
     assert!(!rests(), "it has new records");
+
     index(&bench);
     bench.log.set_config(LogConfig::default());
     assert!(!rests(), "it still has the files");
+
     bench.log.set_config(config());
     assert!(rests());
 }
@@ -279,6 +294,7 @@ fn apply(bench: Bench, event: Event) -> Bench {
             }
         }
     }
+
     // Two batches of a log differ at least in their times.
     bench.sim.clock.advance(std::time::Duration::from_millis(1));
     bench

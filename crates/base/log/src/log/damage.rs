@@ -97,11 +97,13 @@ impl Log {
             let _writer = self.writer.lock();
             (segment.extent(), self.epochs.read().clone())
         };
+
         if extent.next <= self.log_start() {
             // Nobody can read this segment, and it will be deleted. After a crash, it may be there
             // although the next one is already deleted.
             return Ok(());
         }
+
         let examined = self.flaws(segment, extent, &epochs, pace);
         let flaws = match examined {
             Ok(Some(flaws)) => flaws,
@@ -110,6 +112,7 @@ impl Log {
             Err(_) if !self.has_segment(segment) => return Ok(()),
             Err(error) => return Err(error.into()),
         };
+
         done.segments += 1;
         done.bytes += u64::from(extent.size);
         if !flaws.is_empty() {
@@ -141,6 +144,7 @@ impl Log {
             }
             file => file.map_err(failed)?,
         };
+
         let len = file.len().map_err(failed)?;
         let size = u32::try_from(len).unwrap_or(u32::MAX).min(extent.size);
         let plot = Plot {
@@ -152,11 +156,13 @@ impl Log {
             contiguous_from: Offset::MAX,
             epoch_of: &|offset| epochs.of(offset),
         };
+
         let spent = &mut |bytes: usize| {
             // Do not let the log be closed as idle in the meantime.
             self.touch();
             pace.spent(u64::try_from(bytes).unwrap_or(u64::MAX))
         };
+
         match examine(&plot, spent) {
             Ok(mut flaws) => {
                 if let Some(last) = flaws.last_mut().filter(|last| last.end_position == size) {
@@ -179,21 +185,26 @@ impl Log {
         if self.is_closed() {
             return Err(LogError::Closed);
         }
+
         let known = self.quarantine.load_full();
         let mut quarantine = known.map_or(Quarantine::default(), |known| (*known).clone());
         let now = self.env.clock.wall_ms();
         let durable_end = self.durable_end();
         let mut new = Vec::new();
+
         // Ignore records that are not durable: recovery would truncate them.
         for flaw in flaws.into_iter().filter(|flaw| flaw.end <= durable_end) {
             new.extend(quarantine.add(&Damage::of(flaw, segment.base, now)).cloned());
         }
+
         if new.is_empty() {
             return Ok(0);
         }
+
         segment.set_holes(quarantine.holes(segment.base));
         let quarantine = Arc::new(quarantine);
         self.quarantine.store(Some(quarantine.clone()));
+
         // The range is quarantined from now on, even while the list is still being written.
         new.iter().for_each(|added| added.report(&self.dir));
         self.check_open()?;

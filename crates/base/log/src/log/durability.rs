@@ -99,6 +99,7 @@ impl Log {
             unjournaled.is_steady = unjournaled.end > end;
             Ok::<_, LogError>(end)
         });
+
         let end = end?;
         if let Some(joined) = &self.journal {
             joined.journal.budget.note_synced(bytes, took, ended_at);
@@ -243,12 +244,15 @@ impl Log {
             // failed write.
             return disk.sync_all(self.dir.parent().unwrap_or(&self.dir)).map_err(failed);
         }
+
         for file in &taken.files {
             file.sync_data().map_err(failed)?;
         }
+
         if taken.names {
             files::sync_dir(disk, &self.dir)?;
         }
+
         match self.dir.parent() {
             Some(parent) if taken.directory => files::sync_dir(disk, parent),
             _ => Ok(()),
@@ -280,11 +284,13 @@ impl Log {
                 unsynced.small.push(self.fenced_unless_passing(file)?);
                 unsynced.metadata = false;
             }
+
             let bytes = std::mem::take(&mut unsynced.unjournaled.bytes);
             unsynced.unjournaled.is_busy =
                 self.journal.as_ref().is_some_and(|joined| joined.is_much(bytes));
             (unsynced.take(file), active.base, self.log_end())
         };
+
         let mut index = None;
         while let Some(pending) = taken.pending.first() {
             match self.fenced_unless_passing(self.write_pending(pending, &mut taken.files)) {
@@ -389,6 +395,7 @@ impl Log {
         if self.closed.load(Ordering::Acquire) {
             return Ok(false);
         }
+
         self.check_fence()?;
         if self.log_end() > Offset::ZERO
             && writer.settled != Some(self.log_end())
@@ -396,6 +403,7 @@ impl Log {
         {
             writer.schedule_files(self.log_end());
         }
+
         if std::mem::take(&mut writer.reserved) > 0 {
             // Frees reserved blocks that were not used.
             let size = u64::from(writer.active.extent().size);
@@ -404,6 +412,7 @@ impl Log {
                 trimmed.map_err(|error| LogError::io(&writer.active.path(), "trim", error)),
             )?;
         }
+
         self.closed.store(true, Ordering::Release);
         Ok(true)
     }

@@ -61,6 +61,7 @@ impl Log {
         if !self.damages().contains(damage) {
             return Ok(Repaired::Gone);
         }
+
         let mut next = repair.next;
         let mut has_gap = false;
         for batch in batches(bytes) {
@@ -68,15 +69,18 @@ impl Log {
             else {
                 return Ok(Repaired::Misfit);
             };
+
             if header.base_offset < next
                 || self.epoch_of(header.base_offset) != Some(header.leader_epoch)
                 || (self.has_missed(damage) && header.attributes.is_transactional())
             {
                 return Ok(Repaired::Misfit);
             }
+
             has_gap |= header.base_offset > next;
             next = header.next_offset();
         }
+
         let end = u64::from(repair.position) + bytes.len() as u64;
         let is_whole = end == u64::from(damage.end_position);
         let fits = match is_whole {
@@ -84,11 +88,13 @@ impl Log {
             false => end < u64::from(damage.end_position) && next < damage.end && !has_gap,
         };
         let segment = segments.iter().find(|segment| segment.base == damage.segment);
+
         let Some(segment) =
             segment.filter(|it| fits && !bytes.is_empty() && self.env.disk.exists(&it.path()))
         else {
             return Ok(Repaired::Misfit);
         };
+
         let path = segment.path();
         let write = || {
             let file = self.env.disk.open(&path, OpenMode::Write)?;
@@ -98,6 +104,7 @@ impl Log {
             file.set_modified_ms(modified)?;
             file.sync_data()
         };
+
         self.fenced_unless_passing(
             write().map_err(|error| LogError::of_write(&path, "repair", error)),
         )?;
@@ -106,6 +113,7 @@ impl Log {
             repair.next = next;
             return Ok(Repaired::Partly);
         }
+
         // The holes first: a reader that is let into the range must not skip it.
         let others = self
             .holes(segment.base)

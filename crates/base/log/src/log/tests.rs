@@ -57,14 +57,17 @@ fn records_are_readable_and_survive_restarts() {
         let dir = LogDir::open(&temp.0, &temp.1, 1).unwrap();
         let log = dir.open_log("t", 0, id, LogConfig::default()).unwrap();
         assert_eq!(log.log_end(), Offset(round * 3), "round {round}");
+
         let info =
             log.append_as_leader(&batch(&["a", "b"]), LeaderEpoch(0), Origin::Client).unwrap();
         assert_eq!((info.first, info.last), (Offset(round * 3), Offset(round * 3 + 1)));
+
         log.append_as_leader(&batch(&["c"]), LeaderEpoch(0), Origin::Client).unwrap();
         assert_eq!(log.sync().unwrap(), Offset(round * 3 + 3));
         let expected: Vec<&str> = (0..=round).flat_map(|_| ["a", "b", "c"]).collect();
         assert_eq!(values(&log, Offset(0)).unwrap(), expected);
         assert_eq!(log.config().durability, Durability::Fsync);
+
         // One of the restarts is unclean.
         if round != 1 {
             dir.close().unwrap();
@@ -133,11 +136,13 @@ mod faults {
         for value in ["a", "b", "c", "d", "e", "f", "g"] {
             bench.append(&[value]);
         }
+
         bench.dir.checkpoint().unwrap();
         bench.append(&["h"]);
         bench.log.commit().unwrap();
         bench.sim.disk.shorten_reads(7);
         assert_eq!(bench.values().concat(), "abcdefgh");
+
         let sim = bench.sim.clone();
         drop(bench);
         sim.disk.crash(CrashLoss::Nothing);
@@ -156,11 +161,13 @@ mod faults {
         bench.dir.checkpoint().unwrap();
         bench.append(&["after"]);
         bench.log.commit().unwrap();
+
         let tenth = bench.log.read(Offset(10), Offset(11), 1, true).unwrap();
         let tenth = tenth.regions[0].position;
         let sim = bench.sim.clone();
         drop(bench);
         sim.disk.crash(CrashLoss::Nothing);
+
         // A scan from the start would fail here. Only a read of this very record may.
         assert!(sim.disk.flip_bit(Path::new(SEGMENT), tenth + 16, 3));
         let bench = Bench::on(sim, config);
@@ -175,11 +182,13 @@ mod faults {
         let other = Uuid::from_u128(1);
         let error = bench.dir.open_log("t", 0, other, LogConfig::default()).unwrap_err();
         assert!(matches!(error, LogError::TopicIdMismatch { .. }), "{error}");
+
         bench.append(&["kept"]);
         bench.dir.close().unwrap();
         let dir = LogDir::open(&bench.sim.env(), Path::new("/data"), 1).unwrap();
         let log = dir.open_log("t", 0, other, LogConfig::default()).unwrap();
         assert_eq!(log.log_end(), Offset(0));
+
         let entries = bench.sim.env().disk.read_dir(Path::new("/data")).unwrap();
         let aside = entries.iter().find(|entry| entry.name.ends_with("-stray")).unwrap();
         let segment = Path::new("/data").join(&aside.name).join("00000000000000000000.log");
@@ -267,6 +276,7 @@ mod rolling {
             file_delete_delay_ms: 0,
             ..LogConfig::default()
         };
+
         let bench = Bench::new(config);
         bench.append_times(4, "0123456789");
         bench.log.sync().unwrap();
@@ -284,12 +294,14 @@ mod rolling {
             bench.append(&["a"]);
             bench.sim.clock.advance(Duration::from_millis(10));
         }
+
         for (after, offset) in
             [(0, Some(0)), (1, Some(1)), (95, Some(10)), (190, Some(19)), (191, None)]
         {
             let found = bench.log.offset_for_time(start.plus_ms(after), Offset(20)).unwrap();
             assert_eq!(found.map(|found| found.offset.0), offset, "{after} ms after the start");
         }
+
         let latest = bench.log.max_timestamp(Offset(15)).unwrap().unwrap();
         assert_eq!(latest.offset, Offset(14), "records above the limit do not count");
         assert_eq!(latest.leader_epoch, Some(LeaderEpoch(0)));
@@ -367,6 +379,7 @@ mod at_once {
         syncer.stop();
         assert_eq!(listener.0.load(Ordering::Acquire), EACH * WRITERS);
         assert_eq!(log.durable_end(), Offset(EACH * WRITERS));
+
         let values = values(&log, Offset(0)).unwrap();
         for writer in 0..WRITERS {
             let prefix = format!("{writer}-");
@@ -400,12 +413,14 @@ mod at_once {
                 self.0.store(true, Ordering::Release);
             }
         }
+
         let bench = crate::testing::Bench::new(LogConfig::default());
         let failed = Arc::new(Failed::default());
         let weak: Weak<dyn DurableListener> = Arc::downgrade(&failed) as Weak<_>;
         bench.log.set_listener(weak);
         bench.append(&["a"]);
         bench.sim.disk.fail_sync(1);
+
         let syncer = Syncer::start(bench.dir.clone(), AtOnce).unwrap();
         syncer.request(&bench.log);
         syncer.stop();
@@ -427,15 +442,18 @@ fn a_durable_snapshot_survives_the_next_close() {
         let log = open();
         log.append_as_leader(&batch(&["a"]), LeaderEpoch(0), Origin::Client).unwrap();
         log.close().unwrap();
+
         let log = open();
         let before = sim.disk.changes();
         if let Some(stop) = stop {
             sim.disk.stop_at(stop);
         }
+
         let closed = log.close();
         assert_eq!(closed.is_ok(), stop.is_none());
         let changes = sim.disk.changes() - before;
         sim.disk.crash(CrashLoss::Random(stop.unwrap_or(0)));
+
         let path = Path::new("/t-0").join(names::segment_file(Offset(1), names::SNAPSHOT));
         let snapshot = (&*sim.disk as &dyn env::Disk).read(&path, 1000).unwrap();
         assert!(Producers::decode(&snapshot, 0).is_ok(), "stopped at {stop:?}: {snapshot:?}");
@@ -460,11 +478,13 @@ fn a_read_does_not_skip_the_lost_end_of_a_segment() {
         let batch = batch(&[&n.to_string()]);
         log.append_as_leader(&batch, LeaderEpoch(0), Origin::Client).unwrap();
     }
+
     assert_eq!(log.segment_count(), 2);
     log.close().unwrap();
     let path = Path::new("/t-0").join(names::segment_file(Offset(0), names::LOG));
     let file = (&*sim.disk as &dyn env::Disk).open(&path, OpenMode::Write).unwrap();
     let half = file.len().unwrap() / 2;
+
     for (left, readable) in [(half, 1), (0, 0)] {
         file.set_len(left).unwrap();
         let log = open(true);

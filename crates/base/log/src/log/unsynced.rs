@@ -91,6 +91,7 @@ impl Unsynced {
         if std::mem::take(&mut self.active) {
             files.push(active.clone());
         }
+
         self.journaled_bytes = 0;
         let pending = std::mem::take(&mut self.pending);
         Taken {

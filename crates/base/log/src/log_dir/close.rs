@@ -52,12 +52,14 @@ impl LogDir {
         self.sync_replayed()?;
         let mut unsynced = self.open_logs();
         unsynced.retain(|log| log.is_unsynced());
+
         if (SYNCED_ONE_BY_ONE + 1..=WRITTEN_BACK_LOGS_MAX).contains(&unsynced.len()) {
             // Commits would wait for all of it if the disk got it at once.
             let large =
                 unsynced.iter().filter(|log| log.journaled_bytes() >= WRITTEN_BACK_BYTES_MIN);
             large.for_each(|log| self.write_back(log));
         }
+
         let mut is_closing = false;
         let failed = if unsynced.len() > SYNCED_ONE_BY_ONE {
             let replaced = RefCell::new(Vec::new());
@@ -86,6 +88,7 @@ impl LogDir {
         if let Err(fenced) = self.check_fence() {
             return Err(failed.unwrap_or(fenced));
         }
+
         // The journal is still needed if anything could not be synced, or is not synced yet.
         self.write_catalogue(start, failed.is_none() && !is_closing && is_all_written)?;
         failed.map_or(Ok(()), Err)
@@ -155,10 +158,12 @@ impl LogDir {
             }
             logs.closing += 1;
         }
+
         let closing: Vec<Arc<Log>> = chosen.iter().map(|(_, log)| log.clone()).collect();
         if let Some(error) = self.close_together(&closing) {
             tracing::error!(%error, "could not close all idle partitions");
         }
+
         let keys: Vec<Key> = chosen.iter().map(|(key, _)| *key).collect();
         chosen.retain(|(_, log)| log.is_closed());
         self.retire(&chosen);
@@ -169,6 +174,7 @@ impl LogDir {
             });
             logs.closing -= 1;
         }
+
         self.busy_changed.notify_all();
         for log in closing.iter().filter(|log| log.is_closed()) {
             log.notify_rested();
@@ -187,6 +193,7 @@ impl LogDir {
                 self.busy_changed.wait(&mut logs);
             }
         }
+
         self.wait_for_removal();
         let closed =
             self.close_logs().and_then(|()| super::in_use::unmark(self.disk(), &self.path));
@@ -219,6 +226,7 @@ impl LogDir {
         let left = self.write_left();
         self.sync_replayed()?;
         let failed = self.close_together(&self.open_logs());
+
         // A journal entry that failed on a full disk may be complete on disk without counting.
         // Commit it now. Otherwise the next start reads it again.
         let settled = self.journal.commit_stuck();
@@ -273,6 +281,7 @@ impl LogDir {
                 }
             }
         }
+
         if written.iter().any(|(_, _, out)| !out.is_empty())
             && let Err(error) = self.sync_all()
         {
@@ -282,6 +291,7 @@ impl LogDir {
             }
             return Some(error);
         }
+
         for (log, _one_at_a_time, out) in &written {
             log.synced(out);
         }

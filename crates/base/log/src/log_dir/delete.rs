@@ -54,11 +54,13 @@ impl LogDir {
             let named = all.filter(|(key, name, _)| key.1 == partition && *name == topic);
             named.map(|(key, ..)| key.0).chain(found).collect()
         };
+
         // The first call removes the directory. The other topic ids had the same directory name
         // before.
         for topic_id in listed {
             self.delete_all(topic, topic_id, &[partition])?;
         }
+
         self.delete_all(topic, Uuid::nil(), &[partition])?;
         self.remove_deleted()
     }
@@ -74,6 +76,7 @@ impl LogDir {
             let dir = |name, number| self.path.join(names::partition_dir(name, number));
             unknown.map(|(key, name, _)| (key, dir(name, key.1))).collect()
         };
+
         let mut left = Vec::new();
         for (key, dir) in unknown {
             if self.env.disk.exists(&dir) {
@@ -82,6 +85,7 @@ impl LogDir {
                 self.logs.lock().catalogue.remove(key);
             }
         }
+
         left.extend(self.unlisted_dirs().filter(|(id, _)| !is_known(*id)).map(|(_, path)| path));
         left
     }
@@ -95,6 +99,7 @@ impl LogDir {
         dirs.extend(
             self.logs.lock().catalogue.iter().filter(|(key, ..)| is_deleted(key.0)).map(path),
         );
+
         let mut topics: BTreeMap<(String, Uuid), Vec<i32>> = BTreeMap::new();
         for dir in dirs {
             // The directory says whose it is. A later topic of the same name may have taken it over.
@@ -170,6 +175,7 @@ impl LogDir {
                 log.close_for_deletion();
             }
         }
+
         match self.journal.forget(&keys, Offset::MAX) {
             // On a full disk, delete the files first, because that may free the space that the
             // journal needs, and record the deletion later. After a crash in between, the journal
@@ -180,6 +186,7 @@ impl LogDir {
             }
             forgotten => forgotten?,
         }
+
         self.forget_unwritten(&keys);
         let mut doomed = Vec::new();
         for key in &keys {
@@ -193,9 +200,11 @@ impl LogDir {
                 doomed.push((moved, *key));
             }
         }
+
         if !doomed.is_empty() {
             files::sync_dir(&*self.env.disk, &self.path)?;
         }
+
         let mut logs = self.logs.lock();
         let mut open = |key| logs.open.remove(&key).map(|(_, log)| log);
         let gone: Vec<_> = doomed.into_iter().map(|(dir, key)| (dir, open(key))).collect();
@@ -203,6 +212,7 @@ impl LogDir {
             logs.open.remove(key);
             logs.catalogue.remove(*key);
         }
+
         drop(logs);
         self.deleted.waiting.lock().extend(gone);
         Ok(())
@@ -214,6 +224,7 @@ impl LogDir {
         let next = || self.deleted.waiting.lock().pop_front();
         let is_done = || self.deleted.waiting.lock().is_empty() || !self.may_remove();
         let mut failed = None;
+
         // If another thread is already removing files, leave the rest to it. It checks for new work
         // before it ends. Otherwise, deleting many topics would block a thread for each.
         while !is_done()
@@ -227,6 +238,7 @@ impl LogDir {
                 }
             }
         }
+
         if self.deleted.is_unrecorded.swap(false, Ordering::AcqRel)
             && let Err(error) = self.journal.commit()
         {
@@ -276,6 +288,7 @@ fn files_in_use(log: Arc<Log>) -> BTreeSet<OsString> {
     let doomed = doomed.into_iter().flat_map(|doomed| doomed.segments).map(|(segment, _)| segment);
     let segments: Vec<Arc<Segment>> = log.segments.load().iter().cloned().chain(doomed).collect();
     drop(log);
+
     let is_read = |segment: Arc<Segment>| {
         let name = segment.path().file_name()?.to_owned();
         let file = segment.open_file().map(|file| Arc::downgrade(&file))?;

@@ -127,11 +127,13 @@ impl Claim {
             io::ErrorKind::WouldBlock => LogDirError::Locked { path: path.to_owned() },
             _ => unwritable(path, source),
         })?;
+
         if known.is_some() {
             let identity = read_identity(disk, path)?;
             identity.check(path, node_id, cluster_id)?;
             return Ok(Claim { identity, is_new: false, lock });
         }
+
         let random = || Uuid::from_bytes(env.random.id());
         let identity = Identity {
             cluster_id: cluster_id.map_or_else(|| names::id_text(random()), str::to_owned),
@@ -201,6 +203,7 @@ fn check_ours(disk: &dyn Disk, path: &Path) -> Result<Option<()>, LogDirError> {
     if !disk.exists(path) {
         return Ok(None);
     }
+
     let meta = path.join(META);
     if disk.exists(&meta) {
         let bytes =
@@ -211,6 +214,7 @@ fn check_ours(disk: &dyn Disk, path: &Path) -> Result<Option<()>, LogDirError> {
         }
         return Err(LogDirError::ForeignKafka { path: path.to_owned() });
     }
+
     let entries = disk.read_dir(path).map_err(|source| unwritable(path, source))?;
     // Files left by an interrupted first start of ours or by `rm *`, and files that file systems create.
     let harmless = [
@@ -222,6 +226,7 @@ fn check_ours(disk: &dyn Disk, path: &Path) -> Result<Option<()>, LogDirError> {
         "meta.properties.tmp",
         "lost+found",
     ];
+
     let found: Vec<String> = entries
         .into_iter()
         .map(|entry| entry.name)
@@ -254,6 +259,7 @@ fn read_identity(disk: &dyn Disk, path: &Path) -> Result<Identity, LogDirError> 
             what: format!("{key} is missing"),
         })
     };
+
     let malformed = |what: &str| LogDirError::Damaged { path: meta.clone(), what: what.to_owned() };
     Ok(Identity {
         cluster_id: value("cluster.id")?.to_owned(),

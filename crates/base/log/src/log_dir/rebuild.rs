@@ -35,15 +35,18 @@ pub(super) fn rebuild(
         if !disk.exists(&metadata) {
             continue;
         }
+
         let bytes = disk.read(&metadata, METADATA_MAX);
         let bytes = bytes.map_err(|error| LogError::io(&metadata, "read", error))?;
         let Some((topic_id, found)) = parse_metadata(&bytes).zip(marks_of(disk, &dir)?) else {
             continue;
         };
+
         let marks = &mut catalogue.entry((topic_id, partition), topic).marks;
         *marks = marks.highest(found);
         partitions += 1;
     }
+
     if partitions > 0 {
         disk.sync_all(path).map_err(|error| LogError::io(path, "sync", error))?;
         tracing::warn!(

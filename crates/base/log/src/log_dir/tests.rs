@@ -21,9 +21,11 @@ fn an_empty_directory_is_initialized_once() {
     let again = open(&sim).unwrap();
     assert_eq!(*again.identity(), first);
     assert_eq!(again.cluster_id().len(), 22);
+
     drop(again);
     let other = LogDir::open(&sim.env(), Path::new(DATA), 2).unwrap_err();
     assert!(matches!(other, LogDirError::WrongNode { found: 1, expected: 2, .. }), "{other}");
+
     let other = LogDir::open_in_cluster(&sim.env(), Path::new(DATA), 1, Some("x")).unwrap_err();
     assert!(matches!(other, LogDirError::WrongCluster { .. }), "{other}");
 }
@@ -48,6 +50,7 @@ fn a_foreign_directory_is_refused_and_not_changed() {
         let path = Path::new(DATA).join(file);
         let written = sim.disk.open(&path, OpenMode::Create).unwrap();
         written.write_all_at(&[IoSlice::new(content.as_bytes())], 0).unwrap();
+
         let before = sim.disk.changes();
         let error = open(&sim).unwrap_err();
         match file {
@@ -56,6 +59,7 @@ fn a_foreign_directory_is_refused_and_not_changed() {
             }
             _ => assert!(matches!(error, LogDirError::ForeignKafka { .. }), "{error}"),
         }
+
         assert_eq!(sim.disk.changes(), before, "{file}");
         assert_eq!(sim.disk.read_dir(Path::new(DATA)).unwrap().len(), 1, "{file}");
     }
@@ -92,6 +96,7 @@ fn a_deleted_partition_leaves_nothing_behind() {
     assert!(dir.log(id, 2).is_none());
     assert!(matches!(log.sync(), Err(LogError::Closed)));
     assert!(!sim.disk.exists(&Path::new(DATA).join("a-b-2")));
+
     let again = dir.open_log("a-b", 2, Uuid::from_u128(10), LogConfig::default()).unwrap();
     assert_eq!(again.log_end(), Offset(0));
     // One partition at rest, and one that never existed.
@@ -100,6 +105,7 @@ fn a_deleted_partition_leaves_nothing_behind() {
     dir.rest_unused();
     dir.rest_unused();
     assert!(dir.resting(Uuid::from_u128(10), 2).is_some());
+
     dir.delete_all("a-b", Uuid::from_u128(10), &[2, 3]).unwrap();
     assert!(dir.resting(Uuid::from_u128(10), 2).is_none());
     assert!(!sim.disk.exists(&Path::new(DATA).join("a-b-2")));
@@ -161,10 +167,12 @@ fn a_log_that_was_used_after_it_was_at_rest_is_recovered() {
         dir.rest_unused();
         dir.rest_unused();
         dir.checkpoint().unwrap();
+
         let log = dir.open_log("t", 0, id, config.clone()).unwrap();
         append(&sim, &log);
         log.commit().unwrap();
         drop((log, dir));
+
         // The process is killed. What it wrote is still in the page cache.
         sim.disk.crash(CrashLoss::Nothing);
         let dir = open(&sim).unwrap();
@@ -179,6 +187,7 @@ fn the_number_of_open_logs_is_limited() {
     sim.disk.limit_handles(200);
     let dir = open(&sim).unwrap();
     dir.share_handles(2);
+
     let id = Uuid::from_u128(9);
     for round in 1..=3 {
         for partition in 0..300 {
@@ -230,9 +239,11 @@ fn logs_that_roll_faster_than_they_are_synced_do_not_run_out_of_handles() {
     for _ in 0..5 {
         logs.iter().for_each(|log| append(&sim, log));
     }
+
     assert_eq!(logs[49].segments.load().len(), 5);
     // Sync one log alone, and all together.
     assert_eq!(logs[49].sync().unwrap(), Offset(5));
+
     dir.checkpoint().unwrap();
     drop((logs, dir));
     sim.disk.crash(CrashLoss::Everything);
@@ -257,6 +268,7 @@ fn retention_does_not_keep_old_segments_open() {
         cleanup: crate::Cleanup { delete: true, compact: true },
         ..LogConfig::default()
     };
+
     let open = |n| dir.open_log("t", n, Uuid::from_u128(9), config.clone()).unwrap();
     for partition in 0..100 {
         let log = open(partition);
@@ -267,6 +279,7 @@ fn retention_does_not_keep_old_segments_open() {
             log.append_as_leader(&bytes, records::LeaderEpoch(0), crate::Origin::Client).unwrap();
         }
     }
+
     // After they were closed and opened again, the logs know nothing about their segments.
     dir.rest_unused();
     dir.rest_unused();
@@ -291,6 +304,7 @@ fn the_directory_of_an_interrupted_deletion_is_reported() {
         append(&sim, &dir.open_log("kept", 0, Uuid::from_u128(7), LogConfig::default()).unwrap());
         dir.commit().unwrap();
         sim.disk.stop_at(changes);
+
         let done = dir.delete_all("gone", id, &[0]).is_ok();
         drop(dir);
         sim.disk.crash(CrashLoss::Nothing);
@@ -300,6 +314,7 @@ fn the_directory_of_an_interrupted_deletion_is_reported() {
         let expected: &[PathBuf] =
             if sim.disk.exists(&partition) { std::slice::from_ref(&partition) } else { &[] };
         assert_eq!(left, expected, "stopped at {changes}");
+
         reported += expected.len();
         if done {
             assert!(reported > 0);
@@ -361,6 +376,7 @@ fn damaged_files_do_not_cause_panics() {
     let id = Uuid::from_u128(9);
     let config = LogConfig { segment_bytes: 600, index_interval_bytes: 64, ..LogConfig::default() };
     let log = dir.open_log("t", 0, id, config.clone()).unwrap();
+
     for n in 0..20 {
         let mut builder = records::BatchBuilder::new(records::Codec::None).producer(
             records::ProducerId(1),
@@ -371,11 +387,13 @@ fn damaged_files_do_not_cause_panics() {
         let bytes = builder.build().unwrap();
         log.append_as_leader(&bytes, records::LeaderEpoch(n / 7), crate::Origin::Client).unwrap();
     }
+
     dir.checkpoint().unwrap();
     let unclean = sim.disk.duplicate();
     dir.close().unwrap();
     let clean = sim.disk.duplicate();
     let partition = Path::new(DATA).join("t-0");
+
     let mut opened = 0;
     let mut refused = 0;
     for round in 0..3_000_u64 {
@@ -393,6 +411,7 @@ fn damaged_files_do_not_cause_panics() {
                 assert!(dump.count() < 1_000);
             }
         }
+
         let Ok(dir) = open(&sim) else { continue };
         match dir.open_log("t", 0, id, config.clone()) {
             Ok(log) => {
@@ -426,11 +445,13 @@ fn closing_writes_indexes_only_for_logs_with_records() {
             log.append_as_leader(&bytes, records::LeaderEpoch(0), crate::Origin::Client).unwrap();
         }
     }
+
     dir.close().unwrap();
     drop(dir);
     sim.disk.crash(CrashLoss::Everything);
     let dir = open(&sim).unwrap();
     assert!(dir.was_clean());
+
     for partition in 0..count {
         let files = sim.disk.read_dir(&Path::new(DATA).join(format!("t-{partition}"))).unwrap();
         let indexed = files.iter().any(|entry| entry.name.ends_with(".index"));
@@ -450,6 +471,7 @@ fn a_failed_write_behind_fences_the_log_directory() {
     append(&sim, &log);
     sim.disk.fail_sync(1);
     dir.write_behind().unwrap_err();
+
     // The kernel reports lost writes only once, so nothing may be acknowledged from here on.
     assert!(dir.fenced().is_some());
     log.commit().unwrap_err();
@@ -465,15 +487,18 @@ fn opening_a_log_in_a_fenced_directory_changes_nothing() {
     for partition in 0..2 {
         append(&sim, &log(&dir, partition).unwrap());
     }
+
     dir.commit().unwrap();
     drop(dir);
     sim.disk.crash(CrashLoss::Nothing);
     let dir = open(&sim).unwrap();
+
     // After the kill, one partition is not opened. The other one is opened and closed again.
     drop(log(&dir, 1).unwrap());
     dir.rest_unused();
     dir.rest_unused();
     assert!(dir.is_unrecovered(id, 0) && dir.resting(id, 1).is_some());
+
     let segment = "00000000000000000000";
     let left: Vec<PathBuf> = [0, 1]
         .iter()
@@ -482,15 +507,18 @@ fn opening_a_log_in_a_fenced_directory_changes_nothing() {
         })
         .map(|(partition, end)| Path::new(DATA).join(format!("t-{partition}/{segment}.{end}")))
         .collect();
+
     for path in &left {
         sim.disk.open(path, OpenMode::Create).unwrap();
     }
+
     dir.fence.set(LogError::NotInMemory).unwrap();
     let before = sim.disk.changes();
     for partition in [0, 2] {
         let refused = log(&dir, partition);
         assert!(matches!(refused, Err(LogError::Fenced { .. })), "{partition}: {refused:?}");
     }
+
     let read = log(&dir, 1).unwrap();
     assert_eq!(read.log_end(), Offset(1));
     read.read(Offset(0), Offset(1), 100, true).unwrap().load().unwrap();
@@ -498,6 +526,7 @@ fn opening_a_log_in_a_fenced_directory_changes_nothing() {
     assert!(dir.close().is_err());
     assert_eq!(sim.disk.changes(), before);
     assert!(left.iter().all(|path| sim.disk.exists(path)));
+
     drop((read, dir));
     let dir = open(&sim).unwrap();
     for partition in [0, 1] {

@@ -90,6 +90,7 @@ impl<'a> Transfer<'a> {
                 copied => copied?,
             }
         }
+
         self.remove_outdated(log)?;
         let missing = |segment: &Arc<Segment>| {
             let copied = self.len_of(&names::segment_file(segment.base, names::LOG));
@@ -112,6 +113,7 @@ impl<'a> Transfer<'a> {
         let from = self.len_of(&name);
         let to = u64::from(extent.size);
         progress.bytes.fetch_add(from, Ordering::Relaxed);
+
         if from < to {
             self.copied.insert(name.clone(), (Arc::downgrade(segment), from));
             self.copy(&*segment.file(disk, &log.warm)?, &name, from, to, |bytes| {
@@ -122,6 +124,7 @@ impl<'a> Transfer<'a> {
             })?;
             self.copied.insert(name, (Arc::downgrade(segment), to));
         }
+
         progress.end.store(extent.next.0, Ordering::Relaxed);
         // The indexes are final once a later record is synced.
         for kind in
@@ -147,6 +150,7 @@ impl<'a> Transfer<'a> {
         let disk = &*source.env.disk;
         let entries =
             disk.read_dir(&log.dir).map_err(|error| LogError::io(&log.dir, "list", error))?;
+
         for entry in entries {
             // The target builds its own index of keys. Copying it would keep the partition closed for longer.
             if entry.is_dir
@@ -156,17 +160,20 @@ impl<'a> Transfer<'a> {
             {
                 continue;
             }
+
             let path = log.dir.join(&entry.name);
             let failed = |error| LogError::io(&path, "read", error);
             let file = disk.open(&path, OpenMode::Read).map_err(failed)?;
             let copied = self.len_of(&entry.name);
             let len = file.len().map_err(failed)?;
+
             if copied != len || len == 0 {
                 let has_grown = copied < len && entry.name.ends_with(names::LOG);
                 let from = if has_grown { copied } else { 0 };
                 self.copy(&*file, &entry.name, from, len, |_| true)?;
             }
         }
+
         files::sync_dir(disk, &self.staging)?;
         self.install(listed)
     }
@@ -182,6 +189,7 @@ impl<'a> Transfer<'a> {
                 "a directory was in the way of a partition; delete it unless you need it"
             );
         }
+
         // The partition may have been here before. Nothing that the journal has of that time counts.
         target.journal.forget(&[self.key], Offset::MAX)?;
         target.forget_unwritten(&[self.key]);
@@ -191,6 +199,7 @@ impl<'a> Transfer<'a> {
             logs.catalogue.marks_from = logs.catalogue.marks_from.max(next);
             *logs.catalogue.entry(self.key, self.topic) = listed;
         }
+
         let installed = target.write_catalogue(next, false).and_then(|()| {
             disk.rename(&self.staging, &dir)
                 .map_err(|error| LogError::io(&dir, "rename", error))?;
@@ -232,12 +241,14 @@ impl<'a> Transfer<'a> {
         let failed = |error: io::Error| LogError::of_write(&path, "copy to", error);
         let file = self.target.env.disk.open(&path, OpenMode::Create).map_err(failed)?;
         file.set_len(at).map_err(failed)?;
+
         let mut buffer = Vec::new();
         while at < end {
             self.target.check_fence()?;
             if self.target.is_full() {
                 return Err(LogError::Full { path, doing: "copy to" });
             }
+
             let len = STEP_BYTES.min(end - at);
             buffer.resize(usize::try_from(len).unwrap_or_default(), 0);
             source.read_exact_at(&mut buffer, at).map_err(failed)?;
@@ -250,6 +261,7 @@ impl<'a> Transfer<'a> {
                 return Err(LogError::Closed);
             }
         }
+
         // The age of a segment without timestamps counts from this time.
         source.modified_ms().and_then(|ms| file.set_modified_ms(ms)).map_err(failed)?;
         file.sync_data().map_err(failed)

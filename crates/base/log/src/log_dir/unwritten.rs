@@ -16,6 +16,7 @@ impl LogDir {
         if !unwritten.partitions.contains(&key) {
             return Ok(());
         }
+
         self.copy_from_journal(&mut unwritten)?;
         match unwritten.partitions.contains(&key) {
             true => Err(LogError::Full {
@@ -46,6 +47,7 @@ impl LogDir {
         if before == 0 || available() <= unwritten.space_before {
             return Ok(());
         }
+
         self.check_fence()?;
         let catalogue = self.logs.lock().catalogue.clone();
         let left = self.journal.write_left(&self.path, catalogue, &unwritten.partitions);
@@ -54,6 +56,7 @@ impl LogDir {
             left => self.journal.fencing(left)?,
         };
         unwritten.space_before = if unwritten.partitions.is_empty() { 0 } else { available() };
+
         if unwritten.partitions.len() < before {
             tracing::info!(
                 dir = %self.path.display(), left = unwritten.partitions.len(),

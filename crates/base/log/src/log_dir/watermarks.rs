@@ -65,6 +65,7 @@ impl Watermarks {
         let (run, entries) = covered.strip_prefix(&MAGIC)?.split_first_chunk()?;
         let (entries, rest) = entries.as_chunks::<ENTRY_BYTES>();
         (crc32c(covered).to_be_bytes() == *crc && rest.is_empty()).then_some(())?;
+
         let entry = |entry: &[u8; ENTRY_BYTES]| {
             let (topic, rest) = entry.split_first_chunk()?;
             let (partition, offset) = rest.split_first_chunk()?;

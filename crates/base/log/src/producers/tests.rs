@@ -22,6 +22,7 @@ fn duplicates_of_the_last_five_batches_are_recognized() {
         assert_eq!(producers.admit(&header, Origin::Client).unwrap(), Admission::New, "batch {n}");
         producers.enter(&header, None, 0);
     }
+
     for n in 2..7_i32 {
         let again = header(1, 0, n * 2, 2, 0);
         match producers.admit(&again, Origin::Client).unwrap() {
@@ -31,6 +32,7 @@ fn duplicates_of_the_last_five_batches_are_recognized() {
             other => panic!("batch {n} was not recognized as a duplicate: {other:?}"),
         }
     }
+
     for sequence in [2, 16, 13] {
         let error = producers.admit(&header(1, 0, sequence, 2, 0), Origin::Client).unwrap_err();
         assert!(
@@ -79,9 +81,11 @@ fn snapshots_round_trip_and_damaged_ones_are_refused() {
     for n in 0..7_i32 {
         producers.enter(&header(9, 1, n * 3, 3, i64::from(n) * 3), None, 50);
     }
+
     producers.enter(&header(10, 0, 0, 1, 21), None, 50);
     let file = producers.encode();
     assert_eq!(Producers::decode(&file, 50), Ok(producers));
+
     for at in 0..file.len() {
         let mut bad = file.clone();
         bad[at] ^= 0x10;
@@ -98,6 +102,7 @@ fn earlier_batches_need_a_last_one_and_valid_sequences() {
     for n in 0..2 {
         producers.enter(&header(9, 1, n, 1, i64::from(n)), None, 50);
     }
+
     let file = producers.encode();
     let sealed = |mut file: Vec<u8>| {
         let sum = crc::crc32c(&file[6..]).to_be_bytes();
@@ -107,6 +112,7 @@ fn earlier_batches_need_a_last_one_and_valid_sequences() {
     let last_sequence = 6 + 4 + 8 + 2;
     let mut without_last = file.clone();
     without_last[last_sequence..last_sequence + 4].copy_from_slice(&(-1_i32).to_be_bytes());
+
     let earlier_sequence = 6 + 4 + ENTRY_LEN + 4 + 8 + 4;
     let mut negative = file;
     negative[earlier_sequence..earlier_sequence + 4].copy_from_slice(&(-5_i32).to_be_bytes());
@@ -127,6 +133,7 @@ fn the_newest_idempotency_keys_are_remembered_also_after_a_snapshot() {
             producers = Producers::decode(&producers.encode(), 0).unwrap();
         }
     }
+
     let is_new = |id, sequence| {
         producers.admit(&header(id, 0, sequence, 1, 0), Origin::Client).unwrap() == Admission::New
     };
@@ -141,9 +148,11 @@ fn a_new_era_forgets_the_producers_of_another_cluster() {
     let is_new = |it: &Producers| it.admit(&copied, Origin::Client).unwrap() == Admission::New;
     producers.enter_era(LeaderEpoch(5_000));
     assert!(!is_new(&producers), "an election alone would lose a new producer's first batch");
+
     let promoted = LeaderEpoch(5_000).of_next_era().unwrap();
     producers.enter_era(promoted);
     assert!(is_new(&producers));
+
     producers.enter(&BatchHeader { leader_epoch: promoted, ..copied }, None, 0);
     let mut loaded = Producers::decode(&producers.encode(), 0).unwrap();
     loaded.enter_era(promoted);

@@ -82,6 +82,7 @@ impl Producers {
         if open.is_none() && !header.attributes.is_transactional() {
             return Ok(());
         }
+
         let epoch = header.producer_epoch;
         let producer_id = header.producer_id.unwrap_or_default();
         let invalid = AppendError::InvalidTransactionState { producer_id, epoch };
@@ -133,6 +134,7 @@ impl Producers {
         let epoch = header.producer_epoch;
         let current = producer.epoch;
         producer.check_epoch(producer_id, epoch)?;
+
         if version >= EPOCH_RISES_SINCE && epoch == current {
             // The marker of the transaction before the one that is open, if any, has this epoch.
             return match producer.txn_start {
@@ -140,6 +142,7 @@ impl Producers {
                 Some(_) => Err(AppendError::ProducerFenced { producer_id, epoch, current }),
             };
         }
+
         match producer.coordinator_epoch {
             Some(current) if marker.coordinator_epoch < current => {
                 let epoch = marker.coordinator_epoch;

@@ -21,11 +21,13 @@ fn the_file_round_trips_and_any_damage_to_it_is_detected() {
     known.add(&range(10, (0, 0), (12, 20)));
     let file = known.encode().into_bytes();
     assert_eq!(Quarantine::decode(&file), Some(known));
+
     for bit in 0..file.len() * 8 {
         let mut flipped = file.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
         assert_eq!(Quarantine::decode(&flipped), None, "bit {bit}");
     }
+
     for len in 0..file.len() {
         assert_eq!(Quarantine::decode(&file[..len]), None, "{len} bytes");
     }
@@ -41,10 +43,12 @@ fn ranges_stay_sorted_and_overlapping_ones_are_merged() {
     assert_eq!(known.ranges().len(), 2);
     assert!(known.add(&range(0, (150, 300), (4, 7))).is_some());
     assert!(known.add(&range(0, (300, 300), (9, 10))).is_some(), "missing records");
+
     let offsets = |known: &Quarantine| -> Vec<(i64, i64)> {
         known.ranges().iter().map(|range| (range.first.0, range.end.0)).collect()
     };
     assert_eq!(offsets(&known), [(3, 7), (9, 10), (10, 12)]);
+
     for (offset, range, next) in [
         (2, None, Some(3)),
         (3, Some(7), None),

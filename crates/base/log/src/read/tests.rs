@@ -53,6 +53,7 @@ fn reads_from_memory_and_from_disk_return_the_same_batches() {
             if let Some(cold) = cold {
                 assert_eq!(places(&cold), places(&waited), "from {from}, {bytes_max} bytes");
             }
+
             // A read across several segments may fail, because only the index of the last one is
             // kept.
             if let Some(warm) = warm {
@@ -71,6 +72,7 @@ fn a_read_from_memory_never_waits() {
     bench.log.sync().unwrap();
     bench.sim.disk.forget_pages();
     bench.sim.disk.stall_reads(true);
+
     let read = |from| bench.log.read_in_memory(from, Offset::MAX, 1 << 20, true).unwrap();
     std::thread::scope(|scope| {
         let waiting = scope.spawn(|| bench.log.read(Offset(0), Offset::MAX, 1 << 20, true));

@@ -72,6 +72,7 @@ impl Opening<'_> {
             }
             read => read?,
         };
+
         let extent = read.0.extent();
         let end = next_base.map_or(self.durable, |next| next.min(self.durable));
         if extent.next < end {
@@ -100,11 +101,13 @@ impl Opening<'_> {
         if self.journal.is_none() || self.quarantine.of(log_start).is_some() {
             return Ok(());
         }
+
         if self.clean || self.durable > log_start {
             let end = first.base;
             self.add_missing(log_start, 0, log_start, end, "segments are missing".to_owned());
             return Ok(());
         }
+
         self.cut = true;
         for gone in std::mem::take(found) {
             self.remove_segment(gone.base)?;
@@ -157,20 +160,24 @@ impl Opening<'_> {
             contiguous_from: if self.clean { Offset::MAX } else { self.durable },
             epoch_of: &|_| None,
         };
+
         let flaws = match examine(&plot, &mut |_| true) {
             Ok(flaws) => flaws,
             Err(Unexamined::Io(error)) => return Err(failed(error)),
             Err(Unexamined::Stopped) => return Ok(()),
         };
+
         for mut flaw in flaws {
             if flaw.first >= self.durable {
                 break;
             }
+
             let passes_durable_end = flaw.end > self.durable;
             if passes_durable_end {
                 flaw.end = self.durable;
                 flaw.end_position = found.size;
             }
+
             self.add_flaw(found.base, flaw);
             if passes_durable_end {
                 break;
@@ -231,6 +238,7 @@ impl Opening<'_> {
         for damage in &self.found {
             damage.report(self.dir);
         }
+
         if (forgotten || !self.found.is_empty()) && !self.is_fenced() {
             self.quarantine.write(self.env, self.dir)?;
         }

@@ -96,6 +96,7 @@ impl Opening<'_> {
                 return Ok(list.followed_by(&seen));
             }
         }
+
         let sure = point.min(listed_to);
         self.epochs_from(segments, sure.max(log_start), list.cut(sure))
     }
@@ -112,6 +113,7 @@ impl Opening<'_> {
         let Some(file) = file else {
             return self.epochs_from(segments, log_start, Epochs::default());
         };
+
         let sure = self.recovery_point.min(self.epochs_to);
         let mut read = file.clone().cut(sure);
         let mut agrees = true;

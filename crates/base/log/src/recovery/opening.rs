@@ -118,6 +118,7 @@ impl Opening<'_> {
                 }
             }
         }
+
         self.check_fence()?;
         let text = metadata_text(topic_id);
         files::write(self.disk(), &path, text.as_bytes()).map(|_| true)
@@ -156,6 +157,7 @@ impl Opening<'_> {
             };
             self.names_changed = true;
         }
+
         let wrong: Vec<_> = wrong.into_iter().map(path).collect();
         wrong.iter().try_for_each(|path| self.remove(path))?;
         Ok(log_start > first || right.len() + wrong.len() > 0)

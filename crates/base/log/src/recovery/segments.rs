@@ -70,12 +70,14 @@ impl Opening<'_> {
         {
             keep = 0;
         }
+
         if keep > 0
             && !self.is_fenced()
             && let (Some(joined), Some(first)) = (self.journal, found.get(keep))
         {
             joined.forget(first.base)?;
         }
+
         for gone in found.drain(..keep) {
             self.remove_segment(gone.base)?;
         }
@@ -116,6 +118,7 @@ impl Opening<'_> {
                 self.remove_segment(segment.base)?;
                 continue;
             }
+
             let next_base = bases.get(at + 1).copied();
             if let Some(next) = next_base
                 && (self.clean || next < self.recovery_point)
@@ -129,6 +132,7 @@ impl Opening<'_> {
                 open = None;
                 continue;
             }
+
             let expected = segments.last().map(|before| before.extent().next);
             if let Some(expected) = expected
                 && expected != segment.base
@@ -138,17 +142,21 @@ impl Opening<'_> {
                 self.remove_segment(segment.base)?;
                 continue;
             }
+
             if open.is_some() {
                 self.seal_last(&segments);
             }
+
             let (checked, file) = self.check_segment(&segment, next_base)?;
             segments.push(checked);
             open = Some(file);
         }
+
         if segments.last().is_some_and(|last| last.ends_in_hole()) && open.take().is_some() {
             // A damaged end must stay unchanged, so the log continues in a new segment.
             self.seal_last(&segments);
         }
+
         match open {
             Some(file) => Ok((segments, file)),
             None => self.add_segment(segments, log_start),
@@ -173,6 +181,7 @@ impl Opening<'_> {
         self.check_end(base)?;
         self.check_fence()?;
         self.remove_indexes(base)?;
+
         let path = self.dir.join(names::segment_file(base, names::LOG));
         let file = self
             .disk()

@@ -38,6 +38,7 @@ impl Opening<'_> {
             .map_err(|error| LogError::io(self.dir, "list", error))?;
         let mut snapshots: Vec<Offset> = names::offsets_of(&entries, names::SNAPSHOT).collect();
         let compacted_to = self.is_compacted.then_some(self.durable);
+
         let mut from = segments.first().map_or(Offset::ZERO, |segment| segment.base);
         let mut producers = Producers::default();
         let mut chosen = None;
@@ -61,6 +62,7 @@ impl Opening<'_> {
                 self.remove(&path)?;
             }
         }
+
         self.snapshot_at = chosen;
         let mut state = Replayed::from(from, producers, log_start);
         self.replay(segments, from, &mut state, now)?;
@@ -91,6 +93,7 @@ impl Opening<'_> {
                 segment.aborted.set_unread();
                 continue;
             }
+
             let path = segment.sibling(names::TXN_INDEX);
             let relies_on_file = has_file && base < from;
             // If the segment was larger, it was truncated since, perhaps by a version that does not know
@@ -104,6 +107,7 @@ impl Opening<'_> {
                 }
                 file => file.clone().unwrap_or_default(),
             };
+
             // Later entries may be about markers that were lost.
             list.retain(|entry| (base..from).contains(&entry.transaction.last));
             let is_here = |entry: &&Entry| (base..next).contains(&entry.transaction.last);
@@ -113,10 +117,12 @@ impl Opening<'_> {
                 // The markers that the file is about were lost or truncated.
                 self.remove(&path)?;
             }
+
             let unlisted = Some(from.min(next)).filter(|end| !has_file && *end > base);
             may_have_any |= !list.is_empty() || unlisted.is_some();
             let list = Arc::new(list);
             segment.aborted.set(list.clone(), unlisted);
+
             let is_due = !is_active || (relies_on_file && (is_void || file.is_none()));
             if is_due && unlisted.is_none() && size > 0 {
                 if !is_active {

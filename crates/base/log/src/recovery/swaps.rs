@@ -23,6 +23,7 @@ impl Opening<'_> {
         let Some(start) = restart::find_unfinished(entries) else { return Ok(None) };
         self.check_fence()?;
         restart::finish(self.disk(), self.dir, self.journal, start)?;
+
         // What is known about the log is about records that are gone.
         self.clean = false;
         self.recovery_point = start;
@@ -46,6 +47,7 @@ impl Opening<'_> {
                 None => self.remove(&self.dir.join(&entry.name))?,
             }
         }
+
         for swap in swaps {
             self.check_fence()?;
             for entry in entries {

@@ -55,6 +55,7 @@ impl Opening<'_> {
             if segment.extent().next >= trusted {
                 break;
             }
+
             // A wrong base offset must not be mistaken for the end of the durable records.
             let end = next_base.unwrap_or(Offset::MAX).min(self.known_end());
             let step = walk.next().and_then(|step| match step {
@@ -66,6 +67,7 @@ impl Opening<'_> {
                 }
                 step => Ok(step),
             });
+
             match step.map_err(|error| error.in_file(path, segment.extent().next))? {
                 Some((_, header)) => segment.publish(&[Written::of(&header)], interval),
                 None => break,
@@ -81,6 +83,7 @@ impl Opening<'_> {
             if extent.next <= self.durable {
                 durable_size = extent.size;
             }
+
             let mut is_durable = extent.next < self.durable;
             let step = walk.next().and_then(|step| match step {
                 Some((position, batch)) if !self.may_follow(&segment, &batch.header) => {
@@ -92,6 +95,7 @@ impl Opening<'_> {
                 }
                 step => Ok(step),
             });
+
             match step {
                 Ok(Some((_, batch))) => {
                     segment.publish(&[Written::of(&batch.header)], interval);
@@ -159,6 +163,7 @@ impl Opening<'_> {
         let Some((offsets, times)) = read_index_files(self.disk(), &found.path, found.base) else {
             return;
         };
+
         let checksum = index::checksum(found.base, &offsets, &times);
         let is_known = self.index == Some(checksum);
         // An older version wrote no checksum. Trust its index files only if the log was closed
@@ -166,6 +171,7 @@ impl Opening<'_> {
         if !is_known && (self.index.is_some() || !self.clean) {
             return;
         }
+
         self.indexed = self.index.filter(|_| self.clean);
         if let Some(index) = Index::decode(&offsets, &times, found.size) {
             self.covered = index.offsets.last().map_or(0, |last| last.position);

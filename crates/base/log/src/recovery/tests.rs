@@ -89,6 +89,7 @@ fn seen_after(folder: &Sim, paths: &[PathBuf], harm: Harm) -> Vec<String> {
             }
         }
     }
+
     let dir = match LogDir::open(&env, Path::new(DATA), 1) {
         Err(LogDirError::Damaged { path, what }) if what.contains("remove the file") => {
             env.disk.remove_file(&path).unwrap();
@@ -96,6 +97,7 @@ fn seen_after(folder: &Sim, paths: &[PathBuf], harm: Harm) -> Vec<String> {
         }
         opened => opened,
     };
+
     // What the start has rebuilt must survive a kill.
     drop(dir.unwrap());
     sim.disk.crash(CrashLoss::Nothing);

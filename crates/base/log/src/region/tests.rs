@@ -23,9 +23,11 @@ fn a_region_is_in_memory_after_reading_it() {
     let disk = SimDisk::new();
     let region = region(&disk);
     assert!(region.is_in_memory(LEN));
+
     disk.forget_pages();
     assert!(!region.is_in_memory(1));
     assert_eq!(region.load_in_memory().unwrap(), None);
+
     region.load().unwrap();
     assert!(region.is_in_memory(usize::MAX));
     let loaded = region.load_in_memory().unwrap().unwrap();

@@ -22,6 +22,7 @@ fn bench() -> Bench {
     for n in 100..110 {
         bench.copy(n, 3, &[&n.to_string()]).unwrap();
     }
+
     bench.log.commit().unwrap();
     assert_eq!(bench.log.segment_count(), 5);
     bench
@@ -54,12 +55,14 @@ fn a_restarted_log_is_empty_and_continues_at_its_start() {
         check_empty(&bench, Offset(start), &story);
         bench = crash(bench, CrashLoss::Everything);
         check_empty(&bench, Offset(start), &story);
+
         for round in 0..3 {
             // A lower epoch than before is fine, because the old records are gone.
             bench.copy(start + round * 4, 1, &[&"v".repeat(90)]).unwrap();
             bench.log.commit().unwrap();
             bench = crash(bench, CrashLoss::Everything);
         }
+
         assert_eq!(bench.values(), vec!["v".repeat(90); 3], "{story}");
         assert_eq!(bench.log.log_start(), Offset(start), "{story}");
         bench.dir.close().unwrap();
@@ -80,6 +83,7 @@ fn a_crash_leaves_the_old_log_or_the_empty_one() {
                 let done = bench.log.restart_at(Offset(start)).is_ok();
                 let mut bench = crash(bench, loss);
                 let story = format!("restart at {start}, stopped at {nth}, {loss:?}");
+
                 for _ in 0..2 {
                     if !done && bench.log.log_start() < bench.log.log_end() {
                         assert_eq!(bench.values(), old, "{story}");
@@ -90,6 +94,7 @@ fn a_crash_leaves_the_old_log_or_the_empty_one() {
                     }
                     bench = crash(bench, loss);
                 }
+
                 if done {
                     break;
                 }
@@ -107,17 +112,20 @@ fn lack_at(nth: u64, is_shifted: bool, crashes: bool, limit: fn(&Sim)) -> &'stat
         // Now another one of the commits needs the next file of the journal.
         bench.log.persist_marks().unwrap();
     }
+
     let sim = bench.sim.clone();
     match nth {
         0 => limit(&sim),
         nth => sim.clone().disk.stall_sync(nth, Box::new(move |_| limit(&sim))),
     }
+
     let restarted = bench.log.restart_at(Offset(50));
     bench.sim.disk.stall_sync(u64::MAX, Box::new(|_| {}));
     bench.sim.disk.limit_handles(1000);
     bench.sim.disk.limit_space(1 << 30);
     bench.dir.measure_space();
     assert!(bench.log.fenced().is_none(), "{nth}: {restarted:?}");
+
     let story = format!("{nth}");
     if bench.log.is_closed() {
         assert!(restarted.is_err());
@@ -125,6 +133,7 @@ fn lack_at(nth: u64, is_shifted: bool, crashes: bool, limit: fn(&Sim)) -> &'stat
             check_empty(&crash(bench, CrashLoss::Everything), Offset(50), &story);
             return "closed";
         }
+
         let Bench { sim, dir, log } = bench;
         drop(log);
         let log = dir.open_log("t", 0, TOPIC, config()).unwrap();

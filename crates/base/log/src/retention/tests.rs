@@ -46,6 +46,7 @@ fn restarted(bench: Bench, end: End) -> Bench {
         End::Stop => bench.dir.close().unwrap(),
         End::Kill | End::LossOfPower => {}
     }
+
     let sim = bench.sim.clone();
     drop(bench);
     sim.disk.crash(match end {
@@ -97,11 +98,13 @@ fn they_are_compacted_when_the_lag_is_over() {
         let bench = Bench::new(config.clone());
         append(&bench.log, timestamp);
         append(&bench.log, timestamp);
+
         let mut writer = bench.log.writer.lock();
         bench.log.roll(&mut writer, Offset(2)).unwrap();
         drop(writer);
         let dirty = || bench.log.cleanable(Offset(2)).unwrap().dirty_bytes;
         assert_eq!(dirty(), 0, "{timestamp}");
+
         bench.sim.clock.advance(2 * HOUR);
         assert!(dirty() > 0, "{timestamp}");
         bench.log.set_config(LogConfig { max_compaction_lag_ms: 3_600_000, ..config });

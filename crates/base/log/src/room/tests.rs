@@ -33,12 +33,14 @@ fn a_burst_between_two_measurements_stops_at_the_reserve() {
     sim.disk.limit_space(100_000);
     let room = Room::new(&sim.env(), "/".into());
     room.set_reserve(Some(40_000));
+
     let file = sim.env().disk.open(Path::new("/file"), env::disk::OpenMode::Create).unwrap();
     let mut written = 0;
     while room.admit(1000).is_ok() {
         file.write_all_at(&[std::io::IoSlice::new(&[1; 1000])], written).unwrap();
         written += 1000;
     }
+
     assert_eq!(written, 60_000);
     assert!(room.is_full());
     // Nothing changes until space is freed. A little is not enough, or the state would flap.
@@ -47,6 +49,7 @@ fn a_burst_between_two_measurements_stops_at_the_reserve() {
         room.measure();
         assert!(room.admit(1).is_err(), "with {len} used");
     }
+
     file.set_len(10_000).unwrap();
     assert!(room.admit(1).is_err(), "the space was not measured yet");
     room.measure();
@@ -60,17 +63,20 @@ fn the_brokers_own_records_leave_room_to_free_space() {
     sim.disk.limit_space(1_000_000);
     let room = Room::new(&sim.env(), "/".into());
     room.set_reserve(Some(80_000));
+
     let file = sim.env().disk.open(Path::new("/file"), env::disk::OpenMode::Create).unwrap();
     let mut written = 0;
     while room.admit_own(1000).is_ok() {
         file.write_all_at(&[std::io::IoSlice::new(&[1; 1000])], written).unwrap();
         written += 1000;
     }
+
     assert_eq!(written, 960_000);
     assert!(room.admit_own(1).is_err() && room.admit(1).is_err());
     file.set_len(950_000).unwrap();
     room.admit_own(10_000).unwrap();
     assert!(room.admit(1).is_err(), "the reserve is not for clients");
+
     room.set_reserve(Some(0));
     room.admit_own(50_000).unwrap();
 }
@@ -107,13 +113,16 @@ fn the_reserve_is_closed_to_clients_and_open_to_the_broker() {
     bench.dir.set_reserve(Some(1 << 20));
     bench.sim.disk.limit_space(1 << 19);
     bench.dir.measure_space();
+
     let batch = bench.builder(&["b"]).build().unwrap().to_vec();
     let refused = bench.produce(&batch);
     assert!(matches!(refused, Err(AppendError::Storage(LogError::Full { .. }))), "{refused:?}");
+
     let own =
         bench.log.append_as_leader(&batch, records::LeaderEpoch(0), crate::Origin::Coordinator);
     assert!(own.is_ok(), "{own:?}");
     assert_eq!(bench.log.commit().unwrap(), Offset(2));
+
     bench.log.advance_log_start(Offset(1)).unwrap();
     bench.dir.delete_partition("t", 0).unwrap();
     bench.dir.set_reserve(Some(0));
@@ -135,6 +144,7 @@ fn a_journal_without_room_continues_when_there_is_room() {
     let topic = uuid::Uuid::from_u128(7);
     let dir = open();
     dir.set_reserve(Some(0));
+
     let log = dir.open_log("t", 0, topic, LogConfig::default()).unwrap();
     let batch = |n: usize| {
         let mut batch = records::BatchBuilder::new(records::Codec::None);
@@ -146,6 +156,7 @@ fn a_journal_without_room_continues_when_there_is_room() {
     };
     append(0).unwrap();
     log.commit().unwrap();
+
     let mut acknowledged = Offset(1);
     let mut refused = 0;
     // Enough for the records, but not for a second journal file.
@@ -160,6 +171,7 @@ fn a_journal_without_room_continues_when_there_is_room() {
         }
         assert!(log.fenced().is_none(), "at {n}");
     }
+
     assert!(refused > 0, "the disk was never full");
     let before = acknowledged;
     sim.disk.limit_space(1 << 20);
@@ -168,6 +180,7 @@ fn a_journal_without_room_continues_when_there_is_room() {
         append(n).unwrap();
         acknowledged = log.commit().unwrap();
     }
+
     assert_eq!(acknowledged, before.plus(60));
     drop((log, dir));
     sim.disk.crash(env::sim::CrashLoss::Everything);
@@ -193,17 +206,21 @@ fn a_group_that_a_full_disk_postponed_is_written_by_the_next_commit() {
         let batch = batch.build().unwrap().to_vec();
         log.append_as_leader(&batch, records::LeaderEpoch(0), crate::Origin::Coordinator).unwrap();
     };
+
     append(&waits);
     append(&commits);
     // Enough for the small files of a sync, but not for a journal entry.
     sim.disk.limit_space(4000);
     assert_eq!(commits.commit().unwrap(), Offset(1), "synced instead");
+
     waits.take_committed();
     assert_eq!(waits.durable_end(), Offset(0));
     assert!(waits.fenced().is_none());
+
     sim.disk.limit_space(1 << 20);
     append(&commits);
     assert_eq!(commits.commit().unwrap(), Offset(2));
+
     waits.take_committed();
     assert_eq!(waits.durable_end(), Offset(1), "the next commit carried it");
     drop((waits, commits));

@@ -44,6 +44,7 @@ fn a_log_with_few_keys_stays_small() {
         runs += usize::from(clean(&cleaner, &bench.log, true));
         largest = largest.max(bench.log.size_bytes());
     }
+
     assert!(largest < 2 * SEALED_BYTES_MIN, "{largest} bytes");
     assert!(runs > 10, "{runs} runs");
     let kept = bench.log.read(Offset(0), Offset::MAX, usize::MAX, true).unwrap().load().unwrap();
@@ -52,6 +53,7 @@ fn a_log_with_few_keys_stays_small() {
             records::batches(&kept).any(|batch| batch.unwrap().header.base_offset == Offset(key))
         );
     }
+
     while clean(&cleaner, &bench.log, true) {}
     let before = bench.sim.disk.changes();
     assert!(!clean(&cleaner, &bench.log, true));
@@ -69,10 +71,12 @@ fn a_log_with_many_keys_is_sealed_when_half_of_it_is_new() {
             clean(&cleaner, &bench.log, true)
         })
     };
+
     let first = run_after(1000).unwrap();
     assert!(run_after(first / 2 + 1).is_none());
     (0..200).for_each(|n| put(&bench, n));
     assert!(clean(&cleaner, &bench.log, true));
+
     let kept = bench.log.size_bytes();
     let next = run_after(1000).unwrap();
     let new = u64::try_from(next).unwrap() * kept / 200;
@@ -86,6 +90,7 @@ fn other_logs_are_sealed_early_only_on_a_full_disk() {
     (0..100).for_each(|n| put(&bench, n % 5));
     assert!(bench.log.size_bytes() > 2 * SEALED_BYTES_MIN);
     assert!(!clean(&cleaner, &bench.log, false));
+
     bench.dir.set_reserve(Some(1 << 20));
     bench.sim.disk.limit_space(1 << 19);
     bench.dir.measure_space();

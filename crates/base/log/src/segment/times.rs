@@ -56,6 +56,7 @@ impl Segment {
         if let Some(max) = self.state.read().max {
             return Ok(max);
         }
+
         let newest = self.with_index(disk, warm, Newest::of)?;
         let claimed = newest.entry.map(|entry| MaxTimestamp {
             timestamp: entry.timestamp,

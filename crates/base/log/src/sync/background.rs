@@ -91,11 +91,13 @@ impl Piece {
         if level.written - self.from < PIECE_BYTES && level.held <= least {
             return tasks;
         }
+
         let logs = dir.open_count() as u64;
         let catalogue = dir.catalogue_len() as u64;
         let worthwhile = (logs * PIECE_BYTES).max(catalogue * CHECKPOINT_AT_CATALOGUES);
         tasks.checkpoint =
             level.held > worthwhile.clamp(least, limit(CHECKPOINT_AT_BYTES_MAX, least));
+
         if level.written - self.from >= PIECE_BYTES {
             let bytes = level.written - std::mem::replace(&mut self.from, level.written);
             let (fullest, log) = std::mem::take(&mut self.fullest);
@@ -108,9 +110,11 @@ impl Piece {
             } else {
                 self.spread += bytes;
             }
+
             tasks.write_behind =
                 self.spread > WRITE_BEHIND_BYTES.max(logs * WRITE_BEHIND_BYTES_PER_LOG);
         }
+
         if tasks.checkpoint || tasks.write_behind {
             self.spread = 0;
         }
@@ -131,6 +135,7 @@ impl Background {
         if level.held > JOURNAL_BYTES_MAX {
             return self.make_checkpoint(dir);
         }
+
         let Tasks { fill, write_back, write_behind, checkpoint } = piece.complete(dir, level);
         let mut due = self.due.lock();
         let Due { tasks, is_checkpointing, .. } = &mut *due;
@@ -151,9 +156,11 @@ impl Background {
             while due.tasks.is_empty() && !due.stopping {
                 self.changed.wait(&mut due);
             }
+
             if due.stopping {
                 return;
             }
+
             let tasks = std::mem::take(&mut due.tasks);
             due.is_checkpointing = tasks.checkpoint;
             drop(due);
@@ -164,6 +171,7 @@ impl Background {
             if let Some(log) = tasks.write_back.as_ref().and_then(Weak::upgrade) {
                 dir.write_back(&log);
             }
+
             if tasks.checkpoint {
                 self.make_checkpoint(dir);
             } else if tasks.write_behind
@@ -215,6 +223,7 @@ mod tests {
             |partition| bench.dir.open_log("t", partition, TOPIC, LogConfig::default()).unwrap();
         let logs = Vec::from_iter((0..logs).map(open));
         let batch = bench.builder(&["a".repeat(size).as_str()]).build().unwrap();
+
         let mut piece = Piece::default();
         let mut pieces = Vec::new();
         let mut whole = 0;
@@ -264,6 +273,7 @@ mod tests {
             [CHECKPOINT_AT_BYTES_MIN, CHECKPOINT_AT_BYTES_MIN + 1].map(is_due),
             [false, true]
         );
+
         (1..256).for_each(|partition| {
             drop(bench.dir.open_log("t", partition, TOPIC, LogConfig::default()).unwrap());
         });

@@ -61,6 +61,7 @@ fn starved(limit: impl Fn(&SimDisk)) -> (Bench, Arc<Recorder>, Syncer) {
     bench.append(&["a"]);
     seal(&bench.log);
     limit(&bench.sim.disk);
+
     let syncer = syncer(&bench);
     syncer.request(&bench.log);
     while syncer.shared.starved.lock().is_empty() {
@@ -141,17 +142,20 @@ fn a_log_that_is_already_durable_learns_so_on_a_full_disk() {
     bench.append(&["a"]);
     bench.dir.commit().unwrap();
     assert_eq!(bench.log.durable_end(), Offset(0), "the log does not know yet");
+
     let other = bench.dir.open_log("t", 1, TOPIC, LogConfig::default()).unwrap();
     let batch = bench.builder(&["b"]).build().unwrap();
     other.append_as_leader(&batch, records::LeaderEpoch(0), crate::Origin::Client).unwrap();
     seal(&other);
     bench.sim.disk.limit_space(0);
+
     let syncer = syncer(&bench);
     syncer.request(&other);
     syncer.request(&bench.log);
     syncer.stop();
     assert_eq!(recorder.durable.load(Ordering::Acquire), 1);
     assert!(!recorder.failed());
+
     let starved = syncer.shared.starved.lock();
     let waiting: Vec<&Path> = starved.values().map(|starved| starved.log.dir()).collect();
     assert_eq!(waiting, [other.dir()], "only the other log has to wait for room");
@@ -190,6 +194,7 @@ fn many_segments_are_synced_at_the_same_time() {
     let large = bench.builder(&["a".repeat(PARTITION_BYTES_MAX + 1).as_str()]).build().unwrap();
     let syncer = syncer(&bench);
     bench.sim.disk.stall_syncs(true);
+
     let recorders: Vec<Arc<Recorder>> = (1..=i32::try_from(2 * SYNCS_AT_ONCE).unwrap())
         .map(|partition| {
             let log = bench.dir.open_log("t", partition, TOPIC, LogConfig::default()).unwrap();
@@ -200,6 +205,7 @@ fn many_segments_are_synced_at_the_same_time() {
             recorder
         })
         .collect();
+
     let helpers = syncer.shared.helpers.lock().len();
     bench.sim.disk.stall_syncs(false);
     syncer.stop();
@@ -219,11 +225,13 @@ fn repeated_checkpoint_failures_are_reported_once() {
         for _ in 0..3 {
             syncer.shared.background.make_checkpoint(&bench.dir);
         }
+
         let said = errors::take();
         assert!(
             matches!(said.as_slice(), [one] if one.contains("a checkpoint failed")),
             "{said:?}"
         );
+
         bench.sim.disk.limit_handles(100);
         syncer.shared.background.make_checkpoint(&bench.dir);
         assert!(errors::take().is_empty());

@@ -59,6 +59,7 @@ impl IndexFile {
                 file.extend_from_slice(&number.to_be_bytes());
             }
         }
+
         file.extend_from_slice(&segment_size.to_be_bytes());
         let checksum = crc::crc32c(&file);
         file.extend_from_slice(&checksum.to_be_bytes());
@@ -71,6 +72,7 @@ impl IndexFile {
         if file.is_empty() {
             return Err("it is empty");
         }
+
         let segment_size = match *trailer {
             [] => None,
             [a, b, c, d, ref checksum @ ..] if checksum.len() == 4 => {
@@ -82,6 +84,7 @@ impl IndexFile {
             }
             _ => return Err("it ends inside an entry"),
         };
+
         let mut entries: Vec<Entry> = Vec::with_capacity(chunks.len());
         for chunk in chunks {
             let entry = parse(chunk).ok_or("an entry has an unknown version")?;

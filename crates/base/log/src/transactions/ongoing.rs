@@ -51,10 +51,12 @@ impl Ongoing {
             }
             Change::Ended(ended) => ended,
         };
+
         self.open.remove(&first);
         if self.ended.len() >= ENDED_MAX {
             self.merge_ended();
         }
+
         self.ended.push_back(Span { first, marker: last });
         let stable = self.first_open().unwrap_or(last.next());
         let transaction = AbortedTransaction { producer_id, first, last };

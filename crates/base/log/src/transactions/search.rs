@@ -46,6 +46,7 @@ impl Log {
             let log_end = self.log_end();
             return Err(LogError::OutOfRange { offset: from, log_start, log_end });
         };
+
         let mut found = Vec::new();
         let mut used = Vec::new();
         let mut is_loaded = false;
@@ -60,12 +61,14 @@ impl Log {
                     self.load_aborted(segment, segments.get(..=at).unwrap_or_default(), from, to)?
                 }
             };
+
             let is_over = collect(&list, from, to, &mut found);
             used.push(list);
             if is_over {
                 break;
             }
         }
+
         if is_loaded {
             // The next read probably needs the same lists.
             self.warm.lock().keep_aborted(used);
@@ -136,6 +139,7 @@ impl Log {
             segment.aborted.set(List::default(), Some(extent.next));
             return None;
         };
+
         let list = Arc::new(entries);
         segment.aborted.set_filed(&list);
         Some(list)
@@ -153,9 +157,11 @@ impl Log {
         if unlisted != Some(end) {
             return None;
         }
+
         list.extend(later.iter());
         let list = Arc::new(list);
         segment.aborted.set(list.clone(), None);
+
         // A quarantined marker is not in the list, and a repair may bring it back.
         if self.check_open().is_ok() && !self.is_short_of_room() && !segment.has_holes() {
             if !Arc::ptr_eq(segment, &writer.active) {

@@ -72,16 +72,19 @@ fn only_a_verified_batch_begins_a_transaction() {
     let epoch = ProducerEpoch(0);
     assert_eq!(append(&log, &batch(1, 0, 0, true), Origin::Client), "invalid");
     assert_eq!(append(&log, &batch(1, 0, 0, true), Origin::Coordinator), "invalid");
+
     let verified = Origin::Transaction(log.verification(id, epoch).unwrap().unwrap());
     assert_eq!(append(&log, &batch(1, 0, 0, true), verified), "appended");
     // Its later batches need nothing.
     assert_eq!(log.verification(id, epoch).unwrap(), None);
     assert_eq!(append(&log, &batch(1, 0, 1, true), Origin::Client), "appended");
     assert_eq!(append(&log, &batch(1, 0, 2, false), Origin::Client), "invalid");
+
     end(&log, 1, true);
     assert_eq!(append(&log, &batch(1, 0, 2, true), Origin::Client), "invalid");
     assert_eq!(append(&log, &batch(1, 0, 1, true), Origin::Client), "duplicate");
     assert_eq!(append(&log, &batch(1, 0, 2, false), Origin::Client), "appended");
+
     // Offsets that are committed with a transaction all have the same sequence number.
     let verified = log.verification(ProducerId(2), epoch).unwrap().unwrap();
     let offsets = batch(2, 0, 0, true);
@@ -113,13 +116,16 @@ fn a_verification_does_not_outlive_a_truncation_or_the_open_log() {
     };
     bench.append(&["a"]);
     bench.append(&["b"]);
+
     // Another leader may have written a marker that was truncated or has not been copied yet.
     let before = verify(&bench.log);
     bench.log.truncate_to(Offset(1)).unwrap();
     assert_eq!(append(&bench.log, &batch(1, 0, 0, true), before), "concurrent");
+
     let before = verify(&bench.log);
     bench.log.restart_at(Offset(9)).unwrap();
     assert_eq!(append(&bench.log, &batch(1, 0, 0, true), before), "concurrent");
+
     let before = verify(&bench.log);
     bench.dir.rest_again(&bench.log);
     let log = bench.dir.open_log("t", 0, TOPIC, LogConfig::default()).unwrap();
@@ -149,14 +155,17 @@ fn markers_are_checked() {
         if !is_open {
             log.append_marker(&marker(1, 3, true, 1), LeaderEpoch(0)).unwrap();
         }
+
         let marker = Marker { coordinator_epoch, ..marker(1, epoch, true, version) };
         let end = log.log_end();
         let appended = told(log.append_marker(&marker, LeaderEpoch(0)));
         assert_eq!(appended, expected, "{is_open} {marker:?}");
         assert_eq!(log.log_end() > end, expected == "appended", "{marker:?}");
+
         let ends = appended == "appended" || !is_open;
         assert_eq!(log.first_open_transaction().is_none(), ends, "{marker:?}");
     };
+
     for version in [0, 1] {
         check(true, 2, version, 5, "fenced");
         check(true, 3, version, 5, "appended");
@@ -165,6 +174,7 @@ fn markers_are_checked() {
         check(false, 3, version, 4, "coordinator fenced");
         check(false, 3, version, 6, "appended");
     }
+
     check(true, 2, 2, 5, "fenced");
     check(true, 3, 2, 5, "fenced");
     check(true, 4, 2, 5, "appended");
@@ -189,13 +199,16 @@ fn readers_stop_before_open_transactions_and_uncommitted_markers() {
     let stable = |high_watermark| log.last_stable(Offset(high_watermark)).0;
     produce(&log, &batch(9, 0, 0, false), LeaderEpoch(0)).unwrap();
     assert_eq!(stable(1), 1);
+
     write(&log, 1, 0); // 1
     write(&log, 2, 0); // 2
     assert_eq!([stable(1), stable(2), stable(3)], [1, 1, 1]);
+
     end(&log, 1, true); // 3
     assert_eq!([stable(3), stable(4)], [1, 2]);
     end(&log, 2, false); // 4
     assert_eq!([stable(4), stable(5)], [2, 5]);
+
     write(&log, 1, 1); // 5
     // A transaction that began before the log start.
     write(&log, 1, 2); // 6
@@ -221,6 +234,7 @@ fn fill(log: &Log) -> Vec<(i64, i64, i64)> {
             expected.push((n % 3, first, first + 2));
         }
     }
+
     end(log, 7, false);
     expected.push((7, 0, log.log_end().0 - 1));
     write(log, 8, 0);
@@ -263,6 +277,7 @@ fn aborted_transactions_survive_restarts_and_crashes() {
         let mut bench = Bench::new(config());
         let mut expected = fill(&bench.log);
         assert!(bench.log.segment_count() > 5);
+
         check(&bench.log, &expected, "as written");
         let open = bench.log.first_open_transaction();
         bench.log.sync().unwrap();
@@ -272,6 +287,7 @@ fn aborted_transactions_survive_restarts_and_crashes() {
             check(&bench.log, &expected, &story);
             assert_eq!(bench.log.first_open_transaction(), open, "{story}");
             assert_eq!(bench.log.last_stable(bench.log.log_end()), open.unwrap(), "{story}");
+
             // Continue in the same segment.
             let first = bench.log.log_end().0;
             produce(&bench.log, &batch(first, 0, 0, true), LeaderEpoch(0)).unwrap();
@@ -297,13 +313,16 @@ fn truncation_takes_markers_back() {
         bench.log.truncate_to(Offset(to)).unwrap();
         expected.retain(|(_, _, marker)| *marker < to);
         check(&bench.log, &expected, &format!("{to}"));
+
         let open = bench.log.first_open_transaction();
         // All but the last record are part of a transaction that begins at 0.
         assert_eq!(open, (to > 0 && to < last - 1).then_some(Offset(0)), "{to}");
+
         // The same offsets now hold something else.
         for n in 0..6 {
             produce(&bench.log, &batch(50, 0, n, false), LeaderEpoch(0)).unwrap();
         }
+
         bench.log.sync().unwrap();
         let mut bench = bench;
         for crash in [Some(CrashLoss::Everything), None] {
@@ -332,6 +351,7 @@ fn retention_deletes_the_list_with_its_segment() {
     let expected = fill(&bench.log);
     let files = |bench: &Bench| index_files(&*bench.sim.disk).len();
     bench.log.sync().unwrap();
+
     let before = files(&bench);
     bench.log.set_config(LogConfig {
         retention_bytes: Some(400),
@@ -341,9 +361,11 @@ fn retention_deletes_the_list_with_its_segment() {
     bench.log.apply_retention().unwrap();
     assert!(bench.log.segment_count() < 4);
     assert!(files(&bench) < before, "{before} files before");
+
     check(&bench.log, &expected, "after retention");
     // A reader has just found the records, but the list is gone.
     assert!(matches!(bench.log.aborted(Offset(0), Offset(5)), Err(LogError::OutOfRange { .. })));
+
     let bench = reopen(bench, None, small());
     check(&bench.log, &expected, "after a restart");
 }
@@ -372,12 +394,15 @@ fn missing_lists_are_rebuilt_once_and_only_for_readers_of_transactions() {
     for name in index_files(&*bench.sim.disk) {
         bench.sim.disk.remove_file(&Path::new("/data/t-0").join(name)).unwrap();
     }
+
     let bench = Bench::on(bench.sim, small());
     assert_eq!(aborted(&bench.log, 0, 20), []);
     assert!(!bench.log.is_unsynced(), "a list was rebuilt");
+
     let end = bench.log.log_end().0;
     let all = aborted(&bench.log, 20, end);
     assert_eq!(all.len(), expected.len());
+
     let bench = reopen(bench, None, small());
     assert_eq!(aborted(&bench.log, 20, end), all);
     assert!(!bench.log.is_unsynced(), "a list was rebuilt again");
@@ -400,6 +425,7 @@ fn a_file_that_does_not_match_its_segment_is_not_used() {
         let expected = fill(&bench.log);
         let sim = bench.sim.clone();
         bench.dir.close().unwrap();
+
         let disk = sim.env().disk;
         for name in index_files(&*disk) {
             let path = Path::new("/data/t-0").join(name);
@@ -435,9 +461,11 @@ fn a_closed_log_tells_of_its_open_transaction() {
         bench.dir.rest_again(&bench.log);
         let resting = |bench: &Bench| bench.dir.resting(TOPIC, 0).unwrap().has_open_transaction;
         assert_eq!(resting(&bench), is_open);
+
         bench.dir.close().unwrap();
         let dir = LogDir::open(&bench.sim.env(), Path::new("/data"), 1).unwrap();
         assert_eq!(dir.resting(TOPIC, 0).unwrap().has_open_transaction, is_open);
+
         dir.close().unwrap();
         bench = Bench::on(bench.sim.clone(), LogConfig::default());
         if is_open {
@@ -470,12 +498,14 @@ fn compaction_keeps_the_list_for_records_that_it_did_not_reach() {
         builder.push(bench.now(), Some(&[n]), Some(b"value"), &[]);
         bench.produce(&builder.build().unwrap()).unwrap();
     }
+
     write(&bench.log, 1, 0);
     end(&bench.log, 1, false);
     {
         let mut writer = bench.log.writer.lock();
         bench.log.roll(&mut writer, bench.log.log_end()).unwrap();
     }
+
     bench.log.sync().unwrap();
     let few = CompactionConfig { map_bytes_max: 16 * 6, load_factor: 0.9 };
     let mut bench = bench;

@@ -60,16 +60,19 @@ fn lack_at(nth: u64, limit: impl Fn(&Sim) + Send + Clone + 'static) -> bool {
             0 => limit(&sim),
             nth => sim.clone().disk.stall_sync(nth, Box::new(move |_| limit(&sim))),
         }
+
         let cut = bench.log.truncate_to(Offset(3));
         bench.sim.disk.stall_sync(u64::MAX, Box::new(|_| {}));
         bench.sim.disk.limit_handles(1000);
         bench.sim.disk.limit_space(1 << 30);
         bench.dir.measure_space();
+
         if cut.is_ok() {
             check(&bench, 3, &story);
             check(&restart(bench), 3, &story);
             return true;
         }
+
         let error = cut.unwrap_err();
         assert!(error.is_passing(), "{story}: {error}");
         check(&bench, 10, &story);
@@ -79,10 +82,12 @@ fn lack_at(nth: u64, limit: impl Fn(&Sim) + Send + Clone + 'static) -> bool {
         } else {
             bench.dir.checkpoint().unwrap();
         }
+
         append(&bench, 10);
         bench.log.commit().unwrap();
         bench = restart(bench);
         assert_eq!(bench.values(), values(11), "{story}");
+
         bench.log.truncate_to(Offset(3)).unwrap();
         check(&bench, 3, &story);
         check(&restart(bench), 3, &story);
@@ -122,12 +127,14 @@ fn a_log_with_gaps_ends_with_the_last_batch_that_stays() {
         let left: Vec<i64> = bases.iter().copied().filter(|base| base + 2 <= to).collect();
         let end = Offset(left.last().map_or(0, |base| base + 2));
         assert_eq!((bench.log.log_end(), bench.log.durable_end() <= end), (end, true), "{to}");
+
         // Other records follow at the same offsets.
         bench.copy(to, 4, &["new"]).unwrap();
         let mut expected: Vec<String> =
             left.iter().flat_map(|base| [base.to_string(), "b".to_owned()]).collect();
         expected.push("new".to_owned());
         assert_eq!(bench.values(), expected, "{to}");
+
         bench.log.commit().unwrap();
         let bench = restart(bench);
         assert_eq!(bench.values(), expected, "{to}");
@@ -145,10 +152,12 @@ fn a_truncation_never_ends_before_the_log_start() {
         let ends = |log: &Log| (log.log_start(), log.log_end(), log.durable_end());
         let empty = (Offset(log_start), Offset(log_start), Offset(log_start));
         assert_eq!(ends(&bench.log), empty, "{to}");
+
         let bench = restart(bench);
         assert_eq!(ends(&bench.log), empty, "{to}");
         bench.copy(log_start, 9, &["new"]).unwrap();
         assert_eq!(bench.values(), ["new"]);
+
         let before = bench.log.truncate_to(Offset(log_start - 1));
         assert!(matches!(before, Err(LogError::OutOfRange { .. })), "{before:?}");
     }

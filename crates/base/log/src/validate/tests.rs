@@ -38,6 +38,7 @@ fn each_kind_of_invalid_batch_has_its_own_error() {
     let good = bench.builder(&["one", "two"]).build().unwrap().to_vec();
     let mut torn = good.clone();
     torn.pop();
+
     let mut flipped = good.clone();
     flipped[70] ^= 1;
     let two = [good.clone(), good.clone()].concat();
@@ -78,9 +79,11 @@ fn each_kind_of_invalid_batch_has_its_own_error() {
             "invalid ",
         ),
     ];
+
     for (name, bytes, expected) in cases {
         assert_eq!(refusal(&bench, &bytes), expected, "{name}");
     }
+
     assert_eq!(bench.log.log_end(), Offset(0), "no invalid batch should be appended");
     assert_eq!(refusal(&bench, &good), "accepted at 0");
 }
@@ -96,6 +99,7 @@ fn the_records_of_compressed_batches_are_checked() {
         let lying = builder.last_offset_delta(1).build().unwrap();
         assert_eq!(refusal(&bench, &lying), "invalid ", "{codec}");
     }
+
     let bench = Bench::new(LogConfig { decompressed_bytes_max: 1 << 16, ..LogConfig::default() });
     let mut bomb = BatchBuilder::new(Codec::Zstd);
     bomb.push(bench.now(), None, Some(&vec![0; 1 << 20]), &[]);

@@ -42,6 +42,7 @@ pub fn committed(
             // A follower's log can have a gap right before the last stable offset.
             break;
         }
+
         let mut response = Vec::new();
         let next = read(log, at, to, bytes_max, |batch, section| {
             let header = batch.header;
@@ -54,9 +55,11 @@ pub fn committed(
                     && ControlKind::parse_key(record.key) == Ok(ControlKind::Abort);
                 offsets.push(offset(record.offset_delta));
             }
+
             response.push(Fetched { header, is_abort: batch_has_abort, offsets });
             Ok(())
         })?;
+
         let mut aborted = log.aborted(at, next).map_err(|error| error.to_string())?;
         aborted.sort_by_key(|aborted| aborted.first);
         let mut coming = aborted.into_iter().peekable();
@@ -65,10 +68,12 @@ pub fn committed(
             while let Some(begun) = coming.next_if(|next| next.first <= header.last_offset()) {
                 skipped.insert(begun.producer_id);
             }
+
             let producer = header.producer_id.unwrap_or_default();
             if is_abort {
                 skipped.remove(&producer);
             }
+
             let is_skipped = header.attributes.is_transactional() && skipped.contains(&producer);
             if !header.attributes.is_control() && !is_skipped {
                 found.extend(offsets.into_iter().filter(|offset| *offset >= from));

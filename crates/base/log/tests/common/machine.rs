@@ -56,6 +56,7 @@ impl Machine {
         if let Some(lie) = lie {
             sim.disk.lie(lie);
         }
+
         Machine {
             sim,
             env,

@@ -19,6 +19,7 @@ pub fn read(
     if bytes.is_empty() {
         return Err(format!("nothing to read at {at} before the end {end}"));
     }
+
     for batch in batches(&bytes) {
         let batch = batch.map_err(|error| format!("a batch after {at}: {error}"))?;
         batch.check_crc().map_err(|error| format!("a batch after {at}: {error}"))?;

@@ -36,6 +36,7 @@ pub fn trials(
         }
         return;
     }
+
     let trials = number(of, "TRIALS").unwrap_or(ordinary);
     let from = number(of, "FROM").unwrap_or(0);
     match all(from, trials, |seed| trial(seed, false)) {
@@ -90,6 +91,7 @@ fn all(
             if seed >= from + count {
                 break;
             }
+
             let done = one(|| trial(seed));
             let mut outcome = outcome.lock().unwrap();
             match done {
@@ -102,6 +104,7 @@ fn all(
                     }
                 }
             }
+
             if clock.monotonic() - outcome.2 > TOLD_EVERY {
                 outcome.2 = clock.monotonic();
                 let seconds = (outcome.2 - began).as_secs();
@@ -109,11 +112,13 @@ fn all(
             }
         }
     };
+
     std::thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(run);
         }
     });
+
     let (work, failure, _) = outcome.into_inner().unwrap();
     let seconds = (clock.monotonic() - began).as_secs_f64();
     let json = work.json();

@@ -47,6 +47,7 @@ pub fn during<T: Send>(
         if let Some(path) = held_up {
             meanwhile(&path);
         }
+
         drop(resume);
         match worker.join() {
             Ok((done, lines)) => {

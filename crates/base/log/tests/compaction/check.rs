@@ -39,6 +39,7 @@ pub fn contents_to(
                     header.base_offset
                 ));
             }
+
             batch_end = header.next_offset();
             let mut count = 0;
             let mut latest = Timestamp::NONE;
@@ -49,12 +50,14 @@ pub fn contents_to(
                 if offset > header.last_offset() {
                     return Err(format!("the record at {offset} is after the end of its batch"));
                 }
+
                 let timestamp = record.timestamp(&header);
                 latest = latest.max(timestamp);
                 let value = record.value.map(<[u8]>::to_vec);
                 let key = record.key.unwrap_or_default().to_vec();
                 found.push((Rec { offset, key, value, timestamp }, header.attributes.is_control()));
             }
+
             if count > 0 && latest != header.max_timestamp {
                 return Err(format!(
                     "the max timestamp of the batch at {} is not {latest}",
@@ -63,6 +66,7 @@ pub fn contents_to(
             }
             Ok(())
         })?;
+
         if goes_on < batch_end {
             return Err(format!(
                 "the slice continues at {goes_on}, but its last batch ends at {batch_end}"
@@ -128,6 +132,7 @@ fn committed_readers(log: &Log, model: &Model, found: &[Read]) -> Result<(), Str
     if end != open {
         return Err(format!("the last stable offset is {end}, expected {open}"));
     }
+
     let counting = model.counting();
     let counts: BTreeSet<Offset> = counting.iter().map(|(record, _)| record.offset).collect();
     let there = found.iter().map(|(read, _)| read.offset);
@@ -154,6 +159,7 @@ fn readers(
         if there.contains(&last.offset) {
             continue;
         }
+
         // The tombstone is past its delete horizon. No older record of the key may be left, because
         // nothing would delete it for the consumer.
         let left = of_key().find(|r| r.offset < last.offset && there.contains(&r.offset));
@@ -163,6 +169,7 @@ fn readers(
             ));
         }
     }
+
     let strange = found.iter().filter(|(_, is_control)| !is_control);
     let aborted = strange.filter(|(read, _)| !counts.contains(&read.offset));
     // Aborted records may still be there, but only if their marker follows them.
@@ -188,6 +195,7 @@ pub fn is_compact(model: &Model, found: &[Read], end: Offset) -> Result<(), Stri
     for (record, _) in counting.iter().filter(|(record, _)| record.offset < end) {
         last.insert(&record.key, record.offset);
     }
+
     for (read, is_control) in found.iter().filter(|(read, _)| read.offset < end) {
         if !is_control && last.get(read.key.as_slice()) != Some(&read.offset) {
             return Err(format!("{read:?} is left, although the log was compacted up to {end}"));
@@ -224,6 +232,7 @@ pub fn lookups(log: &Log, found: &[Read], time: Timestamp, from: Offset) -> Resu
     if result != expected {
         return Err(format!("a lookup of time {time} found {result:?}, expected {expected:?}"));
     }
+
     let greatest = found.iter().map(|(read, _)| read.timestamp).max();
     let expected = found.iter().map(at).find(|(_, timestamp)| Some(*timestamp) == greatest);
     let result = log.max_timestamp(end).map_err(|error| error.to_string())?;
@@ -231,6 +240,7 @@ pub fn lookups(log: &Log, found: &[Read], time: Timestamp, from: Offset) -> Resu
     if result != expected {
         return Err(format!("the latest record is {result:?}, expected {expected:?}"));
     }
+
     let read = contents(log, from, 300)?;
     let read: Vec<&Read> = read.iter().filter(|(read, _)| read.offset >= from).collect();
     let expected: Vec<&Read> = found.iter().filter(|(read, _)| read.offset >= from).collect();

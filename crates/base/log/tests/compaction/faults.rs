@@ -40,6 +40,7 @@ impl Trial {
             self.give_room(dir);
             return Ok(());
         }
+
         let is_compacted = self.parts[n].is_compacted;
         let done = match self.dice(9) {
             0..=3 => self.append(n),
@@ -56,6 +57,7 @@ impl Trial {
         if !matches!(done, Err(Stop::Full)) {
             return done;
         }
+
         self.note(|| format!("{n}: refused"));
         self.work.count("refusals", 1);
         if std::mem::take(&mut self.compacting) {
@@ -69,6 +71,7 @@ impl Trial {
                 )));
             }
         }
+
         for n in 0..self.parts.len() {
             let durable = self.log(n).durable_end();
             self.promise(n, durable);

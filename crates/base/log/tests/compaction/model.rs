@@ -49,6 +49,7 @@ impl Appended {
                 BatchBuilder::end_txn(marker, ProducerId(by.id), ProducerEpoch(0), at).unwrap();
             return batch.to_vec();
         }
+
         let mut builder = BatchBuilder::new(self.codec);
         if let Some(by) = self.by {
             builder = builder.producer(ProducerId(by.id), ProducerEpoch(0), by.sequence);
@@ -56,6 +57,7 @@ impl Appended {
         if self.transactional {
             builder = builder.transactional();
         }
+
         for record in &self.records {
             builder.push(
                 record.timestamp,

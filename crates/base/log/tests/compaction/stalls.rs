@@ -36,6 +36,7 @@ impl Trial {
         let disk = self.sim.disk.clone();
         let nth = 1 + self.dice(SYNCS);
         self.note(|| format!("{n}: compact, stalling at sync {nth}"));
+
         let planned = self.begin_compaction(n);
         let mut others = Ok(());
         let result = during(
@@ -69,6 +70,7 @@ impl Trial {
                 _ => self.holds(other).map(drop)?,
             }
         }
+
         self.perhaps_stop();
         Ok(())
     }
@@ -81,11 +83,13 @@ impl Trial {
         let within = |read: &Read| read.0.offset >= from && read.0.offset < end;
         let mut before = self.holds(n)?;
         before.retain(within);
+
         let disk = self.sim.disk.clone();
         disk.forget_pages();
         let nth = 1 + self.dice(4);
         let bytes_max = usize::try_from(1 + self.dice(1500)).unwrap();
         self.note(|| format!("{n}: a reader from {from} to {end} stalls at its cold read {nth}"));
+
         let mut others = Ok(());
         let read = during(
             |meanwhile| disk.stall_read(nth, meanwhile),
@@ -98,6 +102,7 @@ impl Trial {
         if self.mutant == Mutant::SkipForReader {
             read.pop();
         }
+
         if matches!(others, Ok(()) | Err(Stop::Machine)) {
             let mut after = check::contents(&log, log.log_start(), 5000).map_err(Stop::Wrong)?;
             after.retain(within);
@@ -125,6 +130,7 @@ impl Trial {
                 _ => self.commit(n)?,
             }
         }
+
         self.perhaps_stop();
         Ok(())
     }

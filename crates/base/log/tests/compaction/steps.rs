@@ -39,6 +39,7 @@ impl Trial {
             },
             at_ms: now,
         };
+
         match self.dice(10) {
             // Producers 0 to 3 are idempotent. Producers 4 and 5 write transactions.
             id @ 0..=3 => {
@@ -57,6 +58,7 @@ impl Trial {
             }
             _ => {}
         }
+
         let count = if batch.control.is_some() { 1 } else { 1 + self.dice(5) };
         for delta in 0..count {
             self.counter += 1;
@@ -70,6 +72,7 @@ impl Trial {
                 timestamp: Timestamp(now + jitter),
             });
         }
+
         self.note(|| format!("{n}: append {base} x{count} {:?} {:?}", batch.by, batch.control));
         self.parts[n].model.uncertain = Some(batch.clone());
         let log = self.log(n);
@@ -83,6 +86,7 @@ impl Trial {
         if info.duplicate || info.first != base {
             return Err(Stop::Wrong(format!("appending {batch:?} returned {info:?}")));
         }
+
         self.parts[n].model.history.push(batch);
         self.work.count("appends", 1);
         Ok(())
@@ -125,6 +129,7 @@ impl Trial {
         let time = Timestamp(self.env.clock.wall_ms() - ago);
         let from = self.pick(log.log_start(), log.log_end());
         check::lookups(&log, &found, time, from).map_err(Stop::Wrong)?;
+
         // On a full disk, a duplicate may be refused before it is recognized.
         if self.squeezed {
             return Ok(());
@@ -140,6 +145,7 @@ impl Trial {
         let limit = if self.dice(3) == 0 { self.pick(log.log_start(), durable) } else { durable };
         let model = &mut self.parts[n].model;
         model.limit = model.limit.max(limit);
+
         let config = CompactionConfig {
             map_bytes_max: if self.dice(3) == 0 { 16 * 6 } else { 1 << 16 },
             load_factor: 0.9,
@@ -172,6 +178,7 @@ impl Trial {
             }
             result => self.ok(result),
         };
+
         if matches!(done, Err(Stop::Fault)) && log.fenced().is_none() {
             // The compaction failed before it changed the log, so the life continues.
             self.compacting = false;
@@ -179,6 +186,7 @@ impl Trial {
             self.work.count("compactions given up", 1);
             return self.holds(n).map(drop);
         }
+
         let done = done?;
         self.compacting = false;
         self.promise(n, log.durable_end());
@@ -186,6 +194,7 @@ impl Trial {
         self.work.count("compactions", 1);
         self.work.count("records removed", u64::from(done.bytes_after < done.bytes_before));
         self.work.count("merges", u64::from(log.segment_count() < planned.segments));
+
         let is_part = done.segments_after > 0 && done.end < limit;
         self.work.count("compactions in part", u64::from(is_part));
         if self.mutant == Mutant::LoseLastRecord {
@@ -195,6 +204,7 @@ impl Trial {
                 record.key = b"a unique key".to_vec();
             }
         }
+
         let found = self.holds(n)?;
         check::is_compact(&self.parts[n].model, &found, done.end).map_err(Stop::Wrong)
     }
@@ -208,6 +218,7 @@ impl Trial {
         if floor > log.log_end() {
             return Ok(());
         }
+
         let to = self.pick(floor, log.log_end());
         let model = &self.parts[n].model;
         let batch = model.history.iter().find(|batch| batch.next() > to);

@@ -37,6 +37,7 @@ fn filled(sim: &Sim) -> (LogDir, std::sync::Arc<log::Log>) {
         builder.push(now, Some(key.as_bytes()), Some(value.as_bytes()), &[]);
         log.append_as_leader(&builder.build().unwrap(), LeaderEpoch(0), Origin::Client).unwrap();
     }
+
     log.commit().unwrap();
     assert!(log.segment_count() > 5);
     (dir, log)
@@ -75,6 +76,7 @@ fn a_crash_during_a_swap_leaves_either_the_old_or_the_new_segments() {
             let left = contents(&log, Offset::ZERO, 5000).unwrap().len();
             assert!(left < 30, "step {step}, {loss:?}: {left} records are left");
         }
+
         if done {
             break;
         }

@@ -33,6 +33,7 @@ pub fn run(seed: u64, mutant: Mutant, verbose: bool) -> Result<Work, String> {
         counter: 0,
         compacting: false,
     };
+
     for n in 0..=trial.dice(PARTITIONS_MAX) {
         let is_compacted = n == 0 || trial.dice(2) == 0;
         trial.parts.push(Part {
@@ -43,6 +44,7 @@ pub fn run(seed: u64, mutant: Mutant, verbose: bool) -> Result<Work, String> {
             log: None,
         });
     }
+
     trial.machine.work.count("partitions", trial.parts.len() as u64);
     for life in 0..LIVES {
         trial.note(|| format!("--- life {life}"));
@@ -118,12 +120,14 @@ impl Trial {
         for part in &mut self.parts {
             part.log = None;
         }
+
         let journal = self.journal_config();
         // If opening fails, nothing is running yet that could continue.
         let dir = self.ok(LogDir::open_with(&self.env, Path::new(LOG_DIR), 1, None, journal))?;
         if self.dice(2) == 0 {
             dir.set_reserve(Some(0));
         }
+
         for n in 0..self.parts.len() {
             let config = LogConfig {
                 segment_bytes: 600 + u32::try_from(self.dice(2500)).unwrap(),
@@ -158,6 +162,7 @@ impl Trial {
         if self.squeezed {
             self.give_room(&dir);
         }
+
         self.recovered()?;
         for _ in 0..STEPS + STEPS_MORE * (self.parts.len() as u64 - 1) {
             let n = usize::try_from(self.dice(self.parts.len() as u64)).unwrap();
@@ -190,6 +195,7 @@ impl Trial {
         self.ok(dir.close())?;
         self.all_acknowledged();
         drop(dir);
+
         let dir = self.open()?;
         if !dir.was_clean() {
             return Err(Stop::Wrong(
@@ -197,6 +203,7 @@ impl Trial {
                     .to_owned(),
             ));
         }
+
         self.recovered()?;
         self.work.count("restarts", 1);
         Ok(dir)
@@ -215,6 +222,7 @@ impl Trial {
                     "acknowledged up to {promised}, but the log ends at {end}"
                 )));
             }
+
             model.truncate(end);
             model.acknowledged = end;
             self.holds(n)?;
@@ -229,10 +237,12 @@ impl Trial {
         if is_sound && errors::any() {
             return Err(format!("there are ERROR lines, but nothing failed: {:?}", errors::take()));
         }
+
         errors::take();
         let loss = self.loss(4);
         self.note(|| format!("crash, {loss:?}"));
         self.work.count("crashes", 1);
+
         let in_compaction = u64::from(std::mem::take(&mut self.compacting));
         self.work.count("crashes in compaction", in_compaction);
         let mut half_cut = Vec::new();
@@ -245,6 +255,7 @@ impl Trial {
             }
             half_cut.extend(cut.map(|_| n));
         }
+
         self.die(loss);
         self.change_files().map_err(|error| error.to_string())?;
         for again in [false, true] {
@@ -253,6 +264,7 @@ impl Trial {
             // Recovery itself must leave a state that survives another crash.
             self.die(if again { CrashLoss::Nothing } else { CrashLoss::Everything });
         }
+
         if errors::any() {
             return Err(format!(
                 "there are ERROR lines, but nothing is damaged: {:?}",

@@ -23,9 +23,11 @@ pub fn encode(batch: &Appended, codec: Codec) -> Vec<u8> {
         }
         builder = builder.producer(id, epoch, by.sequence);
     }
+
     if batch.kind == Kind::Transactional {
         builder = builder.transactional();
     }
+
     for (value, timestamp) in batch.values.iter().zip(&batch.timestamps) {
         builder.push(*timestamp, Some(b"key"), Some(value.as_bytes()), &[]);
     }
@@ -42,6 +44,7 @@ pub fn encode_copy(batch: &Appended, codec: Codec) -> Vec<u8> {
         let header = BatchHeader { record_count: 0, ..header };
         return recompress_section(&Batch { header, bytes: &[] }, Codec::None, None, &[]).unwrap();
     }
+
     let codec = if batch.is_marker() { Codec::None } else { codec };
     let mut copy = BatchBuilder::new(codec)
         .base_offset(batch.base)
@@ -56,6 +59,7 @@ pub fn encode_copy(batch: &Appended, codec: Codec) -> Vec<u8> {
     if let Some(id) = header.producer_id {
         copy = copy.producer(id, header.producer_epoch, header.base_sequence);
     }
+
     for record in whole.records(whole.record_section()).flatten() {
         if batch.deltas.contains(&record.offset_delta) {
             copy.push_record(record.timestamp(&header), &record);
@@ -88,6 +92,7 @@ pub fn undamaged(log: &Log) -> Result<Vec<Appended>, String> {
         }
         at = at.max(damage.end);
     }
+
     found.extend(contents_to(log, at, end, usize::MAX)?);
     Ok(found)
 }
@@ -121,6 +126,7 @@ pub fn contents_to(
                     false => Kind::Plain,
                 },
             };
+
             for record in batch.records(section) {
                 let record = record.map_err(|error| error.to_string())?;
                 if header.attributes.is_control() {
@@ -131,9 +137,11 @@ pub fn contents_to(
                     let value = String::from_utf8_lossy(record.value.unwrap_or_default());
                     read.values.push(value.into_owned());
                 }
+
                 read.timestamps.push(record.timestamp(&header));
                 read.deltas.push(record.offset_delta);
             }
+
             if let Some(before) = found.last()
                 && before.next() > read.base
             {
@@ -143,9 +151,11 @@ pub fn contents_to(
                     before.next()
                 ));
             }
+
             found.push(read);
             Ok(())
         })?;
+
         let next = found.last().map_or(at, Appended::next);
         if goes_on < next || goes_on > end {
             return Err(format!("the slice continues at {goes_on}, expected {next}"));
@@ -163,18 +173,21 @@ pub fn recovered(log: &Log, model: &mut Model) -> Result<(), String> {
         let promised = model.acknowledged;
         return Err(format!("acknowledged up to {promised}, but the log ends at {end}"));
     }
+
     if start < model.log_start_min || start > model.log_start_max {
         return Err(format!(
             "the log starts at {start}, expected between {} and {}",
             model.log_start_min, model.log_start_max
         ));
     }
+
     if log.durable_end() != end {
         return Err(format!(
             "the log was recovered up to {end}, but is durable only up to {}",
             log.durable_end()
         ));
     }
+
     model.history.append(&mut model.uncertain);
     if end > model.end() {
         return Err(format!(
@@ -182,15 +195,18 @@ pub fn recovered(log: &Log, model: &mut Model) -> Result<(), String> {
             model.end()
         ));
     }
+
     model.truncate(end);
     if model.end() != end {
         return Err(format!("the log ends at {end}, which is inside a batch"));
     }
+
     model.acknowledged = end;
     model.log_start_min = start;
     model.log_start_max = start;
     model.log_start_refused = start;
     matches(log, model, usize::MAX)?;
+
     match log.scrub(&FullSpeed) {
         Ok(done) if done.found == 0 && log.damages().is_empty() => {}
         other => {
@@ -200,6 +216,7 @@ pub fn recovered(log: &Log, model: &mut Model) -> Result<(), String> {
             ));
         }
     }
+
     epochs(log, model)?;
     let middle = model.end_before(start.plus((end - start) / 2)).max(start);
     transactions(log, model, start, middle, false)?;
@@ -224,6 +241,7 @@ pub fn transactions(
             "the last stable offset is {stable}, expected {expected} at {high_watermark}"
         ));
     }
+
     let found = log.aborted(from, stable).map_err(|error| error.to_string())?;
     let found: Vec<_> = found.iter().map(|it| (it.producer_id.0, it.first, it.last)).collect();
     let aborted = model.transactions().into_iter().filter_map(|it| match it.end {
@@ -234,11 +252,13 @@ pub fn transactions(
         from < stable && *first < stable && *marker >= from
     };
     let expected: Vec<_> = aborted.filter(is_here).collect();
+
     if found != expected {
         return Err(format!(
             "the aborted transactions in {from}..{stable} are {found:?}, expected {expected:?}"
         ));
     }
+
     let is_aborted = |batch: &Appended| {
         let is_of = |(producer, first, marker): &(i64, Offset, Offset)| {
             batch.producer.is_some_and(|by| by.id == *producer)
@@ -246,6 +266,7 @@ pub fn transactions(
         };
         batch.kind != Kind::Plain && (batch.is_marker() || expected.iter().any(is_of))
     };
+
     let offsets = |batch: &Appended| {
         let base = batch.base;
         batch.deltas.iter().map(move |delta| base.plus(i64::from(*delta))).collect::<Vec<_>>()
@@ -257,6 +278,7 @@ pub fn transactions(
         .flat_map(offsets)
         .filter(|offset| (from..stable).contains(offset))
         .collect();
+
     let found = committed(log, from, stable, 900)?;
     if found != expected {
         return Err(format!("committed records are at {found:?}, expected {expected:?}"));
@@ -291,6 +313,7 @@ pub fn durable(log: &Log, model: &Model) -> Result<(), String> {
     if found.iter().eq(expected) {
         return Ok(());
     }
+
     Err(format!(
         "the {} batches from {start} to {end} differ from those that were written",
         found.len()
@@ -322,6 +345,7 @@ pub fn producers(log: &Log, model: &Model) -> Result<(), String> {
             .take_while(|batch| batch.producer.map(|by| by.epoch) == last_epoch)
             .take(5)
             .take_while(|batch| batch.base >= log.log_start());
+
         for batch in known {
             let again = log.append_as_leader(
                 &encode(&batch.whole(), Codec::None),
@@ -338,13 +362,16 @@ pub fn producers(log: &Log, model: &Model) -> Result<(), String> {
                 }
             }
         }
+
         if last.base < log.log_start() {
             continue;
         }
+
         let mut gap = last.whole();
         if let Some(by) = &mut gap.producer {
             by.sequence = sequence::add(by.sequence, last.span + 1);
         }
+
         match log.append_as_leader(&encode(&gap, Codec::None), model.epoch, Origin::Client) {
             Err(AppendError::OutOfOrderSequence { .. }) => {}
             other => {
@@ -368,12 +395,14 @@ pub fn times(log: &Log, model: &Model, at: Timestamp) -> Result<(), String> {
             })
             .filter(|(offset, _)| *offset >= log.log_start())
     };
+
     let expected = records().find(|(_, timestamp)| *timestamp >= at);
     let found = log.offset_for_time(at, end).map_err(|error| error.to_string())?;
     let found = found.map(|found| (found.offset, found.timestamp));
     if found != expected {
         return Err(format!("a lookup of time {at} found {found:?}, expected {expected:?}"));
     }
+
     let greatest = records().map(|(_, timestamp)| timestamp).max();
     let expected = records().find(|(_, timestamp)| Some(*timestamp) == greatest);
     let found = log.max_timestamp(end).map_err(|error| error.to_string())?;

@@ -47,6 +47,7 @@ fn unproven_position(disk: &dyn env::Disk) -> Option<(PathBuf, u64)> {
             }
         }
     }
+
     let (last, (behind, ..)) = entries.last_key_value()?;
     let (_, path, position) = entries.range(last.saturating_sub(*behind)..).next()?.1;
     Some((path.clone(), *position))
@@ -80,6 +81,7 @@ impl Trial {
         let Some(FileDamage { what, is_like_a_crash, is_flip }) = self.damage_file(&disk) else {
             return Ok(());
         };
+
         self.note(|| format!("damage: {what}"));
         self.work.count("damages", 1);
         errors::take();
@@ -102,6 +104,7 @@ impl Trial {
         let env = Env { disk: disk.clone(), ..self.env.clone() };
         let dir = LogDir::open_with(&env, Path::new(LOG_DIR), 1, None, self.journal_config());
         let dir = dir.map_err(|error| error.to_string())?;
+
         for n in 0..self.parts.len() {
             let config = self.config(n);
             let part = &self.parts[n];
@@ -122,6 +125,7 @@ impl Trial {
         let path = paths.get(at)?;
         let file = (disk as &dyn env::Disk).open(path, OpenMode::Write).ok()?;
         let len = file.len().ok().filter(|len| *len > 0)?;
+
         if self.dice(3) == 0 {
             let left = self.dice(len);
             let unproven = unproven_position(disk);
@@ -130,11 +134,13 @@ impl Trial {
             let is_like_a_crash = unproven.is_some_and(|(of, _)| of == *path);
             return Some(FileDamage { what, is_like_a_crash, is_flip: false });
         }
+
         // Prefer the start, because most of a journal file is zeros that are never read.
         let position = self.dice(if self.dice(2) == 0 { len } else { len.min(300) });
         let bit = u32::try_from(self.dice(8)).unwrap();
         let unproven = unproven_position(disk);
         disk.flip_bit(path, position, bit);
+
         let what =
             format!("flipped bit {bit} of byte {position} in {} ({len} bytes)", path.display());
         let is_like_a_crash = unproven.is_some_and(|(of, from)| of == *path && from <= position);
@@ -158,6 +164,7 @@ impl Trial {
             } else {
                 dir.open_log(&part.topic, part.number, Uuid::from_u128(part.topic_id), config)
             };
+
             told |= match opened {
                 Ok(log) => {
                     let told = check_log(&log, part, silent)?;
@@ -200,11 +207,13 @@ fn check_log(log: &Log, part: &Part, silent: bool) -> Result<bool, String> {
     model.history.append(&mut model.uncertain);
     let name = format!("{}-{}", part.topic, part.number);
     log.scrub(&FullSpeed).map_err(|error| format!("{name} cannot be examined: {error}"))?;
+
     let found = check::undamaged(log).map_err(|error| format!("{name}: {error}"))?;
     let damages = log.damages();
     if !damages.is_empty() && !errors::any() {
         return Err(format!("{name} is damaged, and nobody was told: {damages:?}"));
     }
+
     let mut told = !damages.is_empty();
     // The checksum does not cover the base offset, and a wrong one may fit into a gap.
     let is_moved = |written: &Appended, found: &Appended| {
@@ -212,6 +221,7 @@ fn check_log(log: &Log, part: &Part, silent: bool) -> Result<bool, String> {
         let epoch = found.epoch;
         part.is_compacted && Appended { base, epoch, ..written.clone() } == *found
     };
+
     for batch in &found {
         // The checksum does not cover the leader epoch, and recovery trusts it.
         let same = |written: &&Appended| {
@@ -227,6 +237,7 @@ fn check_log(log: &Log, part: &Part, silent: bool) -> Result<bool, String> {
         if !model.gone.iter().any(|written| same(&written)) {
             return Err(format!("{name} contains a batch that nobody wrote: {batch:?}"));
         }
+
         if !silent && !errors::any() {
             return Err(format!(
                 "{name} contains a truncated batch, and nobody was told: {batch:?}"
@@ -234,6 +245,7 @@ fn check_log(log: &Log, part: &Part, silent: bool) -> Result<bool, String> {
         }
         told = true;
     }
+
     let start = log.log_start();
     let end = log.log_end();
     let missing = end < part.marked || start > model.log_start_max;
@@ -243,6 +255,7 @@ fn check_log(log: &Log, part: &Part, silent: bool) -> Result<bool, String> {
             model.log_start_max, part.marked
         ));
     }
+
     for written in &model.history {
         let is_due = written.base >= start && written.next() <= end.min(part.marked);
         let is_damaged = |base: Offset| {

@@ -140,6 +140,7 @@ impl Model {
                 }
             }
         }
+
         let left = open.into_iter();
         all.extend(left.map(|(producer, first)| Transaction { producer, first, end: None }));
         all

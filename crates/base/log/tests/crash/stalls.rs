@@ -51,6 +51,7 @@ impl Trial {
         let disk = self.sim.disk.clone();
         let nth = 1 + self.dice(SYNCS);
         self.note(|| format!("{n}: {stalled:?}, stalling at sync {nth}"));
+
         let work = || match stalled {
             Stalled::Sync => log.sync().map(Some),
             Stalled::Commit => log.commit().map(Some),
@@ -63,6 +64,7 @@ impl Trial {
             |path| others = self.run_others(dir, n, stalled, path),
         );
         others?;
+
         match self.ok(done)? {
             Some(end) => {
                 let promised = match self.mutant {
@@ -79,6 +81,7 @@ impl Trial {
                 }
             }
         }
+
         if self.dice(3) == 0 && !self.sim.disk.stopped() {
             // Crash soon afterwards, before much else is synced.
             self.sim.disk.stop_at(1 + self.dice(3));
@@ -92,6 +95,7 @@ impl Trial {
         let disk = self.sim.disk.clone();
         let nth = 1 + self.dice(SYNCS);
         self.note(|| format!("{n}: come to rest, stalling at sync {nth}"));
+
         let mut others = Ok(());
         during(
             |meanwhile| disk.stall_sync(nth, meanwhile),
@@ -112,6 +116,7 @@ impl Trial {
             self.parts[n].model.history.iter().filter(there).cloned().collect();
         let disk = self.sim.disk.clone();
         disk.forget_pages();
+
         let nth = 1 + self.dice(3);
         let bytes_max = usize::try_from(1 + self.dice(1500)).unwrap();
         self.note(|| format!("{n}: a reader from {start} to {end} stalls at its cold read {nth}"));
@@ -122,6 +127,7 @@ impl Trial {
             |path| others = self.run_others(dir, n, Stalled::Read, path),
         );
         others?;
+
         let read = read.map_err(|what| Stop::Wrong(format!("a stalled reader failed: {what}")))?;
         if read != expected {
             let read = read.len();
@@ -155,6 +161,7 @@ impl Trial {
                     path != Path::new(LOG_DIR) && !path.starts_with(Path::new(LOG_DIR).join(name))
                 }
             };
+
             self.work.count("steps during a stall", 1);
             match self.dice(8) {
                 // The log that comes to rest takes no more appends.
@@ -183,6 +190,7 @@ impl Trial {
                 _ => self.look(other)?,
             }
         }
+
         self.perhaps_stop();
         Ok(())
     }

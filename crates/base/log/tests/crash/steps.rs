@@ -35,6 +35,7 @@ impl Trial {
         let timestamps = Vec::new();
         let deltas = (0..span).collect();
         let kind = Kind::Plain;
+
         let mut batch = Appended { base, span, deltas, values, timestamps, epoch, producer, kind };
         for _ in 0..span {
             self.counter += 1;
@@ -55,6 +56,7 @@ impl Trial {
         let Model { epoch, .. } = self.parts[n].model;
         let batch = self.batch(self.parts[n].model.end(), epoch, producer);
         self.note(|| format!("{n}: append {} x{} by {producer:?}", batch.base, batch.span));
+
         let bytes = check::encode(&batch, self.codec());
         self.parts[n].model.uncertain = vec![batch.clone()];
         let log = self.log(n);
@@ -62,6 +64,7 @@ impl Trial {
         if info.duplicate || info.first != batch.base || info.last.next() != batch.next() {
             return Err(Stop::Wrong(format!("appended {batch:?} and got {info:?}")));
         }
+
         self.appended(n, bytes.len(), info.is_journaled);
         self.work.count("appends", 1);
         Ok(())
@@ -81,6 +84,7 @@ impl Trial {
                 Sequenced { sequence: sequence::add(by.sequence, span), ..by }
             }
         };
+
         if is_open && self.dice(3) == 0 {
             let kind = if self.dice(2) == 0 { Kind::Commit } else { Kind::Abort };
             self.work.count("transactions aborted", u64::from(kind == Kind::Abort));
@@ -100,6 +104,7 @@ impl Trial {
         self.note(|| format!("{n}: {:?} {} by {:?}", batch.kind, batch.base, batch.producer));
         let bytes = check::encode(&batch, self.codec());
         self.parts[n].model.uncertain = vec![batch.clone()];
+
         let log = self.log(n);
         let info = self.ok(match batch.producer.filter(|_| batch.is_marker()) {
             None => produce(&log, &bytes, epoch),
@@ -117,6 +122,7 @@ impl Trial {
         if info.duplicate || info.first != batch.base || info.last.next() != batch.next() {
             return Err(Stop::Wrong(format!("appended {batch:?} and got {info:?}")));
         }
+
         self.appended(n, bytes.len(), info.is_journaled);
         self.work.count("transactional batches", 1);
         Ok(())
@@ -148,6 +154,7 @@ impl Trial {
             if self.dice(12) == 0 {
                 self.parts[n].model.epoch.0 += 1;
             }
+
             let epoch = self.parts[n].model.epoch;
             let base = end.plus(i64::try_from(skipped).unwrap());
             let mut batch = match nth {
@@ -158,6 +165,7 @@ impl Trial {
                 }
                 _ => self.batch(base, epoch, None),
             };
+
             while is_compacted
                 && !batch.is_marker()
                 && !batch.deltas.is_empty()
@@ -168,14 +176,17 @@ impl Trial {
                 batch.values.remove(gone);
                 batch.timestamps.remove(gone);
             }
+
             bytes.extend(check::encode_copy(&batch, self.codec()));
             batches.push(batch);
         }
+
         let places: Vec<_> = batches.iter().map(|batch| (batch.base.0, batch.next().0)).collect();
         self.note(|| format!("{n}: copy {places:?}"));
         self.parts[n].model.uncertain = batches;
         let log = self.log(n);
         let copied = self.ok(log.append_as_follower(&bytes));
+
         if matches!(copied, Err(Stop::Full)) {
             // There may have been room for the first batches.
             let model = &mut self.parts[n].model;
@@ -183,12 +194,14 @@ impl Trial {
             let there = model.uncertain.extract_if(.., |batch| batch.next() <= end);
             model.history.extend(there);
         }
+
         let info = copied?;
         self.appended(n, bytes.len(), info.is_journaled);
         let end = self.parts[n].model.end();
         if info.log_end != end || log.log_end() != end {
             return Err(Stop::Wrong(format!("copied up to {end} and got {info:?}")));
         }
+
         self.work.count("copies", 1);
         Ok(())
     }
@@ -274,6 +287,7 @@ impl Trial {
         if self.dice(3) == 0 {
             self.sim.disk.stop_at(1 + self.dice(4));
         }
+
         let is_first = self.dice(2) == 0;
         let Some(gap) = begun else { return Ok(()) };
         let committed = match is_first {
@@ -306,13 +320,16 @@ impl Trial {
         for _ in 0..4 {
             self.ok(dir.prove())?;
         }
+
         if dir.is_proof_missing() {
             return Err(Stop::Wrong("the last journal entry is not proven".to_owned()));
         }
+
         self.note(|| "the journal is proven".to_owned());
         for part in self.parts.iter_mut().filter(|part| part.provable) {
             part.proven = part.marked;
         }
+
         self.work.count("proofs", 1);
         Ok(())
     }
@@ -331,6 +348,7 @@ impl Trial {
         // Retention deletes only durable records, whichever they are.
         let model = &mut self.parts[n].model;
         model.log_start_max = model.log_start_max.max(model.end());
+
         let before = log.log_start();
         let limit = (self.dice(2) == 0).then(|| self.pick(before, log.log_end()));
         let report = self.ok(match limit {
@@ -341,6 +359,7 @@ impl Trial {
         if limit.is_some_and(|limit| log.log_start() > limit.max(before)) {
             return Err(Stop::Wrong(format!("retention passed its limit {limit:?}: {report:?}")));
         }
+
         self.promise(n, log.durable_end());
         let model = &mut self.parts[n].model;
         model.log_start_min = log.log_start();
@@ -355,6 +374,7 @@ impl Trial {
         self.note(|| format!("{n}: log start to {to}"));
         let model = &mut self.parts[n].model;
         model.log_start_max = model.log_start_max.max(to);
+
         let before = model.log_start_refused;
         // If the disk is full, the new log start may be recorded although the call fails.
         model.log_start_refused = before.max(to);
@@ -377,12 +397,14 @@ impl Trial {
             self.ok(log.truncate_to(to))?;
             return self.moved(n);
         }
+
         let part = &mut self.parts[n];
         part.model.acknowledged = part.model.acknowledged.min(end);
         part.cutting = Some(end);
         part.marked = part.marked.min(end);
         part.proven = part.proven.min(end);
         self.ok(log.truncate_to(to))?;
+
         let part = &mut self.parts[n];
         part.cutting = None;
         part.model.truncate(end);
@@ -427,6 +449,7 @@ impl Trial {
         if self.sim.disk.faults_delivered() > 0 {
             return Err(Stop::Fault);
         }
+
         for n in 0..self.parts.len() {
             let log = self.log(n);
             // A log stays open while it has deleted files that are still to be removed.
@@ -452,6 +475,7 @@ impl Trial {
         let part = &mut self.parts[n];
         let high_watermark = part.model.end_before(picked).max(before);
         part.high_watermark = high_watermark;
+
         let from = self.pick(start, high_watermark);
         let part = &self.parts[n];
         let is_known = high_watermark >= part.opened_at;
@@ -463,10 +487,12 @@ impl Trial {
         let most = usize::try_from(1 + self.dice(1500)).unwrap();
         check::matches(&log, &self.parts[n].model, most).map_err(Stop::Wrong)?;
         self.look_at_transactions(n)?;
+
         let model = &self.parts[n].model;
         if model.history.is_empty() {
             return Ok(());
         }
+
         let any = usize::try_from(self.dice(1 << 30)).unwrap() % model.history.len();
         let Some(at) = model.history[any].timestamps.first() else { return Ok(()) };
         let at = Timestamp(at.0 + i64::try_from(self.dice(3)).unwrap() - 1);

@@ -34,6 +34,7 @@ pub fn run(seed: u64, mutant: Mutant, verbose: bool) -> Result<Work, String> {
         counter: 0,
         pending_bytes: 0,
     };
+
     for n in 0..=trial.dice(PARTITIONS_MAX) {
         trial.topics += 1;
         // Two partitions of the same topic, and one of another.
@@ -43,6 +44,7 @@ pub fn run(seed: u64, mutant: Mutant, verbose: bool) -> Result<Work, String> {
         let is_compacted = trial.dice(2) == 0;
         trial.parts.push(Part::new(topic, number, trial.topics, is_compacted));
     }
+
     trial.machine.work.count("partitions", trial.parts.len() as u64);
     for life in 0..LIVES {
         trial.note(|| format!("--- life {life}"));
@@ -192,6 +194,7 @@ impl Trial {
         for part in &mut self.parts {
             part.log = None;
         }
+
         let journal = self.journal_config();
         self.pending_bytes = 0;
         let dir = LogDir::open_with(&self.env, Path::new(LOG_DIR), 1, None, journal);
@@ -202,10 +205,12 @@ impl Trial {
             // The start fails with this error, and nothing is running yet that could continue.
             return Err(Stop::Full);
         }
+
         let dir = self.ok(dir)?;
         if self.dice(2) == 0 {
             dir.set_reserve(Some(0));
         }
+
         for n in 0..self.parts.len() {
             if self.parts[n].deleting {
                 let part = &self.parts[n];
@@ -266,6 +271,7 @@ impl Trial {
         if self.squeezed {
             self.give_room(&dir);
         }
+
         self.recovered().map_err(Stop::Wrong)?;
         let mut dir = Some(dir);
         let done = self.steps(&mut dir);
@@ -288,6 +294,7 @@ impl Trial {
                 self.step_without_room(dir, n)?;
                 continue;
             }
+
             match self.dice(32) {
                 30..=31 => self.commit_several(dir, n)?,
                 26..=29 => self.transact(n)?,
@@ -327,6 +334,7 @@ impl Trial {
                 },
                 _ => self.look(n)?,
             }
+
             if self.log(n).segment_count() > before {
                 self.work.count("rolls", 1);
             }
@@ -340,6 +348,7 @@ impl Trial {
             self.give_room(dir);
             return Ok(());
         }
+
         let done = match self.dice(10) {
             9 => {
                 // Logs that cannot be closed stay open. Those that were closed are opened again
@@ -364,6 +373,7 @@ impl Trial {
         if !matches!(done, Err(Stop::Full)) {
             return done;
         }
+
         self.note(|| format!("{n}: refused"));
         self.work.count("refusals", 1);
         for n in 0..self.parts.len() {
@@ -397,6 +407,7 @@ impl Trial {
         self.ok(dir.close())?;
         self.all_acknowledged();
         drop(dir);
+
         let dir = self.open()?;
         if !dir.was_clean() {
             return Err(Stop::Wrong(
@@ -404,6 +415,7 @@ impl Trial {
                     .to_owned(),
             ));
         }
+
         self.recovered().map_err(Stop::Wrong)?;
         self.work.count("restarts", 1);
         Ok(dir)
@@ -431,6 +443,7 @@ impl Trial {
         {
             return Err(format!("there is an ERROR line, but nothing failed: {line}"));
         }
+
         let loss = self.loss(5);
         self.note(|| format!("crash, {loss:?}"));
         self.work.count("crashes", 1);
@@ -445,18 +458,22 @@ impl Trial {
             }
             half_cut.extend(part.cutting.take().map(|_| n));
         }
+
         self.die(loss);
         if self.mutant == Mutant::TrustUnclean && self.env.disk.exists(Path::new(LOG_DIR)) {
             self.claim_rest().map_err(|error| error.to_string())?;
         }
+
         let damaged = matches!(self.mutant, Mutant::None | Mutant::CutAtDamage);
         if damaged && life + 1 == LIVES && self.dice(2) == 0 && !self.is_changing() {
             self.damage()?;
         }
+
         self.note(|| self.files());
         let ends: Vec<Offset> = self.parts.iter().map(|part| part.model.end()).collect();
         let dir = self.open().map_err(|stop| stop.describe("recovery"))?;
         self.recovered().map_err(|what| format!("{what} ({})", self.files()))?;
+
         let cut = self.parts.iter().zip(ends).any(|(part, before)| part.model.end() < before);
         self.work.count("cuts", u64::from(cut));
         // Crash again, because recovery itself must leave a state that survives.
@@ -467,10 +484,12 @@ impl Trial {
             let end = written.map_err(|stop| stop.describe("an append after a truncation"))?;
             self.promise(n, end);
         }
+
         drop(dir);
         self.note(|| self.files());
         self.die(CrashLoss::Everything);
         self.note(|| self.files());
+
         let dir = self.open().map_err(|stop| stop.describe("second recovery"))?;
         self.recovered().map_err(|what| format!("second crash: {what} ({})", self.files()))?;
         drop(dir);

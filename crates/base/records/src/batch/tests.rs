@@ -36,6 +36,7 @@ fn encoding_matches_the_java_client() {
     let batch = Batch::parse(&java).unwrap();
     batch.check_crc().unwrap();
     assert_eq!(&java, &three_records());
+
     let header = batch.header;
     assert_eq!(header.to_bytes()[..], java[..HEADER_LEN]);
     assert_eq!((header.base_offset, header.last_offset()), (Offset(5), Offset(7)));
@@ -74,6 +75,7 @@ fn header_errors_are_specific() {
     };
     check(BATCH_LENGTH, &48_i32.to_be_bytes(), BatchError::BadLength { length: 48 });
     check(BATCH_LENGTH, &(-1_i32).to_be_bytes(), BatchError::BadLength { length: -1 });
+
     let needed = usize::try_from(i32::MAX).unwrap() + LOG_OVERHEAD;
     let available = good.len();
     check(BATCH_LENGTH, &i32::MAX.to_be_bytes(), BatchError::Truncated { needed, available });
@@ -112,6 +114,7 @@ fn iterates_over_batches_and_reports_a_partial_tail() {
         let bytes = &two[..one.len() + cut];
         let mut strict = batches(bytes);
         assert!(strict.next().unwrap().is_ok());
+
         let needed = if cut < HEADER_LEN { HEADER_LEN } else { one.len() };
         assert_eq!(
             strict.next(),
@@ -120,6 +123,7 @@ fn iterates_over_batches_and_reports_a_partial_tail() {
         );
         assert_eq!(strict.next(), None, "nothing after an error");
         assert_eq!(strict.position(), one.len());
+
         let mut tolerant = batches(bytes).tolerating_partial_tail();
         assert_eq!(tolerant.by_ref().filter(Result::is_ok).count(), 1, "cut {cut}");
         assert_eq!(tolerant.position(), one.len());

@@ -35,15 +35,18 @@ pub(super) fn decompress(bytes: &[u8], cap: usize) -> Result<Vec<u8>, CodecError
         decompress_block(bytes, &mut out, cap)?;
         return Ok(out);
     };
+
     while !rest.is_empty() {
         // The Java library repeats the header where streams were concatenated.
         if let Some(after) = after_framing(rest) {
             rest = after;
             continue;
         }
+
         let Some((len, after)) = rest.split_first_chunk::<4>() else {
             return Err(malformed(Codec::Snappy, "a block length is truncated"));
         };
+
         let len = u32::from_be_bytes(*len);
         let block = usize::try_from(len).ok().and_then(|len| after.split_at_checked(len));
         let Some((block, after)) = block else {
@@ -52,6 +55,7 @@ pub(super) fn decompress(bytes: &[u8], cap: usize) -> Result<Vec<u8>, CodecError
                 format_args!("a block of {len} bytes is truncated"),
             ));
         };
+
         decompress_block(block, &mut out, cap)?;
         rest = after;
     }
@@ -70,12 +74,14 @@ fn decompress_block(block: &[u8], out: &mut Vec<u8>, cap: usize) -> Result<(), C
     if len > cap.saturating_sub(start) {
         return Err(CodecError::TooLarge { cap });
     }
+
     if len > block.len().saturating_mul(EXPANSION_MAX) {
         return Err(malformed(
             Codec::Snappy,
             format_args!("{} bytes cannot decompress to the declared {len} bytes", block.len()),
         ));
     }
+
     out.resize(start + len, 0);
     snap::raw::Decoder::new()
         .decompress(block, out.get_mut(start..).unwrap_or_default())

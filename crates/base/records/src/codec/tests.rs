@@ -83,14 +83,17 @@ fn declared_sizes_are_not_trusted() {
     assert!(matches!(huge, Err(CodecError::TooLarge { .. })), "{huge:?}");
     let lie = decompress(Codec::Snappy, &[0x80, 0x80, 0x40, 0, 0], CAP);
     assert!(matches!(lie, Err(CodecError::Malformed { .. })), "{lie:?}");
+
     // A framed block that is longer than the input.
     let mut framed = compress(Codec::Snappy, None, b"abc").unwrap();
     framed[16..20].copy_from_slice(&[0xff; 4]);
     assert!(matches!(decompress(Codec::Snappy, &framed, CAP), Err(CodecError::Malformed { .. })));
+
     // A zstd frame header with a window of 2^31 and no content size.
     let window = [0x28, 0xb5, 0x2f, 0xfd, 0x00, (31 - 10) << 3, 0x01, 0x00, 0x00];
     let refused = decompress(Codec::Zstd, &window, CAP);
     assert!(matches!(refused, Err(CodecError::Malformed { .. })), "{refused:?}");
+
     // A zstd frame that declares 2^60 bytes of content and has none.
     let mut content = vec![0x28, 0xb5, 0x2f, 0xfd, 0xc0, 0x00];
     content.extend_from_slice(&(1_u64 << 60).to_le_bytes());

@@ -38,6 +38,7 @@ fn append_time_header_has_a_valid_checksum() {
     assert_eq!(after.header.max_timestamp, Timestamp(99));
     assert_eq!(after.header.base_timestamp, Timestamp(10));
     assert_eq!(after.header.base_offset, Offset(8));
+
     let records = after.uncompressed_records(1000).unwrap();
     for record in after.records(&records) {
         assert_eq!(record.unwrap().timestamp(&after.header), Timestamp(99));

@@ -58,6 +58,7 @@ fn header_must_match_the_records() {
         |header| (header.record_count, header.last_offset_delta) = (4, 3),
         RecordError::TooFew { declared: 4, found: 3 },
     );
+
     let last = bytes.len() - Records::new(&bytes, 2).last().map_or(0, |_| offset_of(&bytes, 2));
     check(
         |header| (header.record_count, header.last_offset_delta) = (2, 1),
@@ -111,6 +112,7 @@ fn errors_name_the_malformed_field() {
     check(&[0x08, 0, 0, 0, 1], bad(Field::Value));
     check(&[0x0a, 0, 0, 0, 1, 1], bad(Field::HeaderCount));
     check(&[0x0c, 0, 0, 0, 1, 1, 1], bad(Field::HeaderCount));
+
     // 2^30 headers, but no bytes left.
     check(&[0x14, 0, 0, 0, 1, 1, 0x80, 0x80, 0x80, 0x80, 0x08], bad(Field::HeaderCount));
     check(&[0x10, 0, 0, 0, 1, 1, 2, 1, 1], bad(Field::HeaderKey));

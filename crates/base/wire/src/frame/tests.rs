@@ -51,6 +51,7 @@ fn header_versions_follow_the_api() {
     assert_eq!(versions(ApiKey::SaslHandshake, 1), (1, 0));
     assert_eq!(versions(ApiKey::OffsetDelete, 0), (1, 0));
     assert_eq!(versions(ApiKey::DescribeCluster, 0), (2, 1));
+
     // Unknown versions must still have a readable header.
     assert_eq!(versions(ApiKey::ApiVersions, 99), (2, 0));
     assert_eq!(versions(ApiKey::Metadata, -1), (1, 0));
@@ -95,6 +96,7 @@ fn frame_length_includes_external_pieces() {
         FetchableTopicResponse { partitions: vec![partition], ..FetchableTopicResponse::default() };
     let response = FetchResponse { responses: vec![topic], ..FetchResponse::default() };
     let encoded = encode_response(18, 1, &response).expect("encodes");
+
     match encoded.pieces() {
         [
             Piece::Bytes(head),

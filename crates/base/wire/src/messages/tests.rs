@@ -270,6 +270,7 @@ fn decoded_text_and_payload_share_the_frame() {
     let decoded = FetchResponse::decode_exact(bytes.clone(), 4).expect("decodes");
     let topics: Vec<_> = decoded.responses.iter().filter(|topic| !topic.topic.is_empty()).collect();
     assert!(!topics.is_empty(), "this seed must give a topic");
+
     for topic in topics {
         assert!(within(topic.topic.as_bytes()), "{:?}", topic.topic);
         for partition in &topic.partitions {

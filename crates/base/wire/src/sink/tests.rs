@@ -19,6 +19,7 @@ fn large_bytes_are_shared_and_small_ones_copied() {
     encoder.put_shared(&small);
     encoder.put_external(7, 1 << 20);
     encoder.put(b"tail");
+
     let encoded = encoder.finish();
     assert_eq!(encoded.len(), 4 + SHARE_MIN + SHARE_MIN - 1 + (1 << 20) + 4);
     assert_eq!(
@@ -31,6 +32,7 @@ fn large_bytes_are_shared_and_small_ones_copied() {
             Piece::Bytes(Bytes::from_static(b"tail")),
         ]
     );
+
     match encoded.pieces() {
         [_, Piece::Bytes(passed_on), ..] => assert_eq!(passed_on.as_ptr(), large.as_ptr()),
         pieces => panic!("{pieces:?}"),
@@ -48,6 +50,7 @@ fn counter_matches_encoder() {
             sink.put_uvarint(value);
         }
     }
+
     let mut counter = Counter::default();
     put(&mut counter);
     let mut encoder = Encoder::with_capacity(counter.copied());

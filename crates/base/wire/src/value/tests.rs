@@ -68,6 +68,7 @@ fn fields_depend_on_the_version() {
         parts: vec![Part { id: 9, inner: Some(Inner { flag: true }) }, Part::default()],
         ..Sample::default()
     };
+
     let one = Sample {
         name: Some(Str::EMPTY),
         parts: vec![Part { id: 9, inner: None }, Part::default()],
@@ -75,6 +76,7 @@ fn fields_depend_on_the_version() {
     };
     check(&one, 1, b"\0\0\0\x01\0\0\0\x02\0\0\0\x02\x09\0");
     check(&sample, 2, b"\0\x03n\xc3\xa9\0\0\0\x01\0\0\0\x02\0\0\0\x02\x09\x01\x01\0\xff");
+
     let three = Sample { strict: -1, lax: -1, ..sample };
     // Compact lengths, and tagged fields at the end of each struct.
     check(&three, 3, b"\x04n\xc3\xa9\x03\x09\x01\x01\0\0\0\xff\0\0");
@@ -152,6 +154,7 @@ fn decode_errors_have_field_position_and_reason() {
         fails(b"\0\xff\xff\xff\xff\x0f\0\0\0", 3),
         (parts, 6, ArrayLength { declared: 0xffff_fffe, left: 3 }),
     );
+
     // Three parts take at least nine bytes.
     assert_eq!(
         fails(b"\0\x04\0\0\0\0\0\0\0\0", 3),
@@ -161,6 +164,7 @@ fn decode_errors_have_field_position_and_reason() {
         fails(b"\0\x01\x01\x00\x09\0\0\0\0\0\0\0\x01\0", 3),
         ("Sample.early", 14, TaggedSize { tag: 0, declared: 9 }),
     );
+
     // A field ends at its declared size, even if more bytes follow.
     assert_eq!(
         fails(b"\0\x01\x01\x00\x04\0\0\0\0\0\0\0\x01", 3),
@@ -190,6 +194,7 @@ fn encoding_of_plain_types() {
         records: Some(Records::empty()),
         numbers: Some(vec![-2]),
     };
+
     let id = b"\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\x02";
     let check = |plain: &Plain, version, rest: &[u8]| {
         let bytes = plain.encode(version).expect("encodes").to_bytes().expect("in memory");
@@ -198,6 +203,7 @@ fn encoding_of_plain_types() {
         assert_eq!(bytes, expected, "version {version}");
         assert_eq!(Plain::decode_exact(bytes, version).as_ref(), Ok(plain));
     };
+
     check(&plain, 0, b"\xff\xfe\0\0\0\x03\0\0\0\x01b\0\0\0\0\0\0\0\x01\xff\xfe");
     check(&plain, 1, b"\xff\xfe\0\0\0\x03\x02b\x01\x02\xff\xfe\0");
     let nulls = Plain { records: None, numbers: None, ..plain };

@@ -128,6 +128,7 @@ impl Admin {
             let Some(result) = response.results.into_iter().next() else {
                 return Err(missing::<DescribeConfigsRequest>(resource.subject()));
             };
+
             let message = result.error_message.as_deref();
             check::<DescribeConfigsRequest>(result.error_code, message, || resource.subject())?;
             let entries = result.configs.into_iter().map(|config| ConfigEntry {

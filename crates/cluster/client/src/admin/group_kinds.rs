@@ -44,6 +44,7 @@ impl Admin {
             check::<DescribeConsumers>(group.error_code, group.error_message.as_deref(), || {
                 subject(id)
             })?;
+
             let members = group.members.iter().map(|it| {
                 let topics = it.assignment.topic_partitions.iter();
                 let assigned = topics.map(|topic| (&topic.topic_name, &topic.partitions));
@@ -53,6 +54,7 @@ impl Admin {
                     assigned,
                 )
             });
+
             Ok(GroupKind::Consumer.group(
                 id,
                 &group.group_state,
@@ -73,11 +75,13 @@ impl Admin {
             check::<DescribeShare>(group.error_code, group.error_message.as_deref(), || {
                 subject(id)
             })?;
+
             let members = group.members.iter().map(|it| {
                 let topics = it.assignment.topic_partitions.iter();
                 let assigned = topics.map(|topic| (&topic.topic_name, &topic.partitions));
                 member([&it.member_id, &it.client_id, &it.client_host], None, assigned)
             });
+
             // The state stays empty while only RocketMQ 5 clients read, so that Kafka's tools still reset the group.
             let (state, assignor) = match (&*group.group_state, group.members.is_empty()) {
                 ("Empty", false) => ("Stable", GUESTS),
@@ -139,6 +143,7 @@ impl Admin {
             check::<DescribeOffsets>(group.error_code, group.error_message.as_deref(), || {
                 subject(id)
             })?;
+
             let mut offsets = Vec::new();
             for topic in &group.topics {
                 for it in &topic.partitions {
@@ -170,6 +175,7 @@ impl Admin {
                 start_offset: offset.0,
             });
         }
+
         let topics = topics.into_iter().map(|(name, partitions)| {
             AlterShareGroupOffsetsRequestTopic { topic_name: name.into(), partitions }
         });
@@ -219,6 +225,7 @@ fn streams_member(it: &streams::Member, topology: &[streams::Subtopology]) -> Gr
         });
         topics.map(|topic| (topic, &tasks.partitions))
     });
+
     let names = |tasks: &streams::TaskIds| -> Vec<String> {
         tasks.partitions.iter().map(|id| format!("{}_{id}", tasks.subtopology_id)).collect()
     };

@@ -122,6 +122,7 @@ async fn fetch_once(
             });
             topics.collect()
         });
+
         let group_id = group.into();
         let asked =
             OffsetFetchRequestGroup { group_id, topics, ..OffsetFetchRequestGroup::default() };
@@ -136,6 +137,7 @@ async fn fetch_once(
         });
         OffsetFetchRequest { group_id: group.into(), topics, ..OffsetFetchRequest::default() }
     };
+
     let request =
         OffsetFetchRequest { require_stable: is_stable && version >= FETCH_STABLE, ..request };
     let within = cluster.options().request_timeout;
@@ -155,6 +157,7 @@ fn read_fetched(
     };
     let of_group = || format!("group '{group}'");
     check(response.error_code, &of_group)?;
+
     let mut found = Vec::new();
     let mut take = |topic: &Arc<str>, partition, offset, epoch, metadata: Option<Str>, code| {
         let place = TopicPartition { topic: topic.clone(), partition };
@@ -169,6 +172,7 @@ fn read_fetched(
         }
         Ok(())
     };
+
     for topic in response.topics {
         let name = Arc::from(&*topic.name);
         for p in topic.partitions {
@@ -177,6 +181,7 @@ fn read_fetched(
             take(&name, p.partition_index, offset, epoch, p.metadata, p.error_code)?;
         }
     }
+
     for fetched in response.groups {
         check(fetched.error_code, &of_group)?;
         for topic in fetched.topics {
@@ -188,6 +193,7 @@ fn read_fetched(
             }
         }
     }
+
     found.sort_by(|a, b| a.place.cmp(&b.place));
     Ok(found)
 }
@@ -235,6 +241,7 @@ async fn commit_once(
             }),
         }
     }
+
     let request = OffsetCommitRequest {
         group_id: group.into(),
         generation_id_or_member_epoch: committer.generation,
@@ -243,6 +250,7 @@ async fn commit_once(
         topics,
         ..OffsetCommitRequest::default()
     };
+
     let coordinator = cluster.coordinator(CoordinatorKind::Group, group).await?;
     let version = coordinator.version::<OffsetCommitRequest>()?.min(BY_NAME);
     let within = cluster.options().request_timeout;

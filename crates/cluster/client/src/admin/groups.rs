@@ -51,6 +51,7 @@ impl Admin {
             true => Vec::from_iter(self.cluster.info().brokers.iter().map(|it| it.id)),
             false => Vec::from_iter(self.cluster.all().await?.into_iter().map(|it| it.0)),
         };
+
         let mut groups = Vec::new();
         for node in nodes {
             let listed = self.ask(
@@ -71,6 +72,7 @@ impl Admin {
                 coordinator: node,
             }));
         }
+
         groups.sort_by(|a, b| a.id.cmp(&b.id));
         Ok(groups)
     }
@@ -86,15 +88,18 @@ impl Admin {
                 Some(ErrorCode::GroupIdNotFound | ErrorCode::UnsupportedVersion)
             ),
         };
+
         // This comes first, because Walser's DescribeGroups also describes a consumer group.
         let consumer = self.describe_consumer_group(id).await;
         if !is_unknown(&consumer) {
             return consumer;
         }
+
         let classic = self.describe_classic_group(id).await;
         if !is_unknown(&classic) {
             return classic;
         }
+
         let mut found = self.describe_share_group(id).await;
         if is_unknown(&found) {
             found = self.describe_streams_group(id).await;
@@ -111,6 +116,7 @@ impl Admin {
             let Some(group) = response.groups.into_iter().next() else {
                 return Err(missing::<DescribeGroupsRequest>(id));
             };
+
             let message = group.error_message.as_deref();
             check::<DescribeGroupsRequest>(group.error_code, message, || subject(id))?;
             if *group.group_state == *"Dead" {
@@ -119,6 +125,7 @@ impl Admin {
                 let api = DescribeGroupsRequest::KEY.name();
                 return Err(ClientError::broker(api, subject(id), code, None));
             }
+
             Ok(GroupDescription {
                 id: group.group_id.to_string(),
                 kind: GroupKind::Classic,

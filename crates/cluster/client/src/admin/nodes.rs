@@ -89,6 +89,7 @@ impl Admin {
             let code = response.error_code;
             let message = response.error_message.as_deref();
             check::<DescribeQuorumRequest>(code, message, subject)?;
+
             let partition = response.topics.first().and_then(|topic| topic.partitions.first());
             let partition =
                 partition.ok_or_else(|| missing::<DescribeQuorumRequest>(METADATA_TOPIC))?;

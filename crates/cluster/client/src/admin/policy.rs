@@ -114,6 +114,7 @@ impl Admin {
             permission_type: ANY,
             ..Default::default()
         };
+
         let response = self.control(request, "the ACLs", |it| it.error_message.clone()).await?;
         let pairs = response
             .resources

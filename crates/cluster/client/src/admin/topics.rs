@@ -70,11 +70,13 @@ impl Admin {
             timeout_ms: CHANGE_TIMEOUT_MS,
             validate_only,
         };
+
         let created = self
             .ask(Answerer::Controller, make, |response| {
                 let Some(result) = response.topics.into_iter().next() else {
                     return Err(missing::<CreateTopicsRequest>(&topic.name));
                 };
+
                 let message = result.error_message.as_deref();
                 check::<CreateTopicsRequest>(result.error_code, message, || subject(&topic.name))?;
                 Ok(CreatedTopic {
@@ -105,6 +107,7 @@ impl Admin {
             }
             request
         };
+
         let deleted = self
             .ask(Answerer::Controller, make, |response| {
                 let Some(result) = response.responses.into_iter().next() else {
@@ -132,6 +135,7 @@ impl Admin {
             timeout_ms: CHANGE_TIMEOUT_MS,
             validate_only: false,
         };
+
         let created = self
             .ask(Answerer::Controller, make, |response| {
                 let Some(result) = response.results.into_iter().next() else {

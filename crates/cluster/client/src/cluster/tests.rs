@@ -36,6 +36,7 @@ async fn a_topic_is_remembered_until_forgotten() {
     for _ in 0..3 {
         assert_eq!(cluster.topic("t").await.unwrap().partitions.len(), 3);
     }
+
     assert_eq!(broker.count(ApiKey::Metadata), asked + 1);
     cluster.forget_topic("t");
     cluster.topic("t").await.unwrap();

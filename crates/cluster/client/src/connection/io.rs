@@ -67,6 +67,7 @@ pub(super) async fn write(
         if queued == 0 {
             break;
         }
+
         let mut pieces = Vec::with_capacity(frames.len());
         for Outgoing { frame, waiter } in frames.drain(..) {
             if let Some(waiter) = waiter
@@ -81,6 +82,7 @@ pub(super) async fn write(
                 Piece::External { .. } => None,
             }));
         }
+
         if let Err(error) = write_all(&mut socket, pieces).await {
             let _ = lost.set(error.to_string());
             return;
@@ -98,6 +100,7 @@ async fn write_all(socket: &mut WriteHalf<Stream>, pieces: Vec<Bytes>) -> io::Re
         if written == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }
+
         while let Some(first) = pieces.front_mut() {
             if written < first.len() {
                 first.advance(written);
@@ -133,12 +136,14 @@ async fn read_answers(
         if let Err(reason) = deliver_all(&mut buffer, expected, frame_len_max) {
             return reason;
         }
+
         let missing = match frame::peek_frame_len(&buffer, frame_len_max) {
             Ok(Some(len)) => (len + frame::LEN_SIZE).saturating_sub(buffer.len()),
             Ok(None) => READ_MIN,
             Err(error) => return error.to_string(),
         };
         buffer.reserve(missing.clamp(READ_MIN, READ_STEP));
+
         match socket.read_buf(&mut buffer).await {
             Ok(0) if buffer.is_empty() => return "the node closed it".to_owned(),
             Ok(0) => return "the node closed it in the middle of a response".to_owned(),

@@ -94,6 +94,7 @@ impl Link {
         if let Some(result) = env::clock::timeout(within, exchange).await {
             return result;
         }
+
         let api = R::KEY.name();
         let _ = self.lost.set(format!("{api} was not answered within {} ms", within.as_millis()));
         self.end();

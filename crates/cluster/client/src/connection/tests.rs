@@ -68,6 +68,7 @@ async fn a_deadline_ends_the_connection_and_what_waits_behind() {
     let Err(ClientError::Timeout { api: "Heartbeat", address, after: SOON }) = late else {
         panic!("{late:?}");
     };
+
     assert_eq!(address, broker.address);
     let text = behind.unwrap_err().to_string();
     assert!(text.contains("Heartbeat was not answered within 50 ms"), "{text}");
@@ -124,6 +125,7 @@ async fn check_refused(answer: &'static [u8], expected: &str) {
         assert!(stream.read(&mut request).await.unwrap() > 0);
         stream.write_all(answer).await.unwrap();
     });
+
     let error =
         Connection::connect(&broker.env, &address, &ClientOptions::default()).await.unwrap_err();
     let text = error.to_string();

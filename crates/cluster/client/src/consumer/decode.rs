@@ -37,6 +37,7 @@ pub(super) fn take_batches(
             offset: state.position.0,
             reason,
         };
+
         let batch = batch.map_err(|error| damaged(error.to_string()))?;
         if batch.header.last_offset() < state.position {
             continue;
@@ -44,11 +45,13 @@ pub(super) fn take_batches(
         if options.check_crcs {
             batch.check_crc().map_err(|error| damaged(error.to_string()))?;
         }
+
         let first = records.len();
         if filter.passes(&batch) {
             let taken = take_batch(options, place, state.position, bytes, &batch, records);
             decoded += taken.inspect_err(|_| records.truncate(first)).map_err(damaged)?;
         }
+
         state.position = batch.header.next_offset();
         state.leader_epoch = Some(batch.header.leader_epoch).filter(|epoch| epoch.0 >= 0);
         // Compressed batches can grow a thousandfold. The next fetch gets the rest.
@@ -75,12 +78,14 @@ fn take_batch(
         Cow::Owned(section) => Bytes::from(section),
     };
     let share = |slice: Option<&[u8]>| slice.map(|slice| section.slice_ref(slice));
+
     for record in batch.records(&section) {
         let record = record.map_err(|error| error.to_string())?;
         let offset = batch.header.base_offset.plus(i64::from(record.offset_delta));
         if offset < position {
             continue;
         }
+
         let headers = record.headers.map(|(name, value)| RecordHeader {
             name: String::from_utf8_lossy(name).into_owned(),
             value: share(value),
@@ -96,6 +101,7 @@ fn take_batch(
             headers: headers.collect(),
         });
     }
+
     Ok(section.len()
         + batch.header.record_count.unsigned_abs() as usize * size_of::<ConsumedRecord>())
 }
@@ -128,6 +134,7 @@ impl<'a> AbortFilter<'a> {
         while let Some(begun) = self.ahead.pop_if(|begun| begun.first_offset <= last) {
             self.producers.insert(begun.producer_id);
         }
+
         let producer = batch.header.producer_id.map_or(-1, |id| id.0);
         if batch.header.attributes.is_control() {
             let marker = batch.records(batch.record_section()).next();

@@ -60,6 +60,7 @@ async fn every_codec_is_read_from_the_start() {
         fill(&broker, 0, 12, codec);
         let mut consumer = Consumer::new(&cluster(&broker).await, ConsumerOptions::default());
         consumer.assign_topic("t", OffsetSpec::Earliest).await.unwrap();
+
         let records = read_all(&mut consumer, 12).await;
         let expected: Vec<_> = (0..12).map(|i| format!("0:{i}=v{i}")).collect();
         assert_eq!(texts(&records), expected, "{codec}, versions to {cap}");
@@ -86,6 +87,7 @@ async fn reading_begins_where_it_is_told() {
         let records = read_all(&mut consumer, count).await;
         assert_eq!((texts(&records)[0].as_str(), records.len()), (first, count), "{from:?}");
     }
+
     for from in [OffsetSpec::Latest, OffsetSpec::At(Timestamp(99))] {
         let mut consumer = Consumer::new(&cluster, ConsumerOptions::default());
         consumer.assign_topic("t", from).await.unwrap();
@@ -107,6 +109,7 @@ async fn a_partition_may_be_asked_about_twice() {
         ask(1, OffsetSpec::At(Timestamp(99))),
         ask(1, OffsetSpec::Exact(Offset(4))),
     ];
+
     let cluster = cluster(&broker).await;
     let found = offsets::list_offsets(&cluster, Isolation::default(), &wanted).await.unwrap();
     let found: Vec<_> = found.iter().map(|listed| listed.offset.map(|offset| offset.0)).collect();
@@ -124,6 +127,7 @@ async fn what_cannot_be_asked_now_has_its_error_and_is_not_asked_again() {
     for answer in ask().await {
         assert_eq!(answer.unwrap_err().code(), Some(ErrorCode::KafkaStorageError));
     }
+
     assert_eq!(broker.count(ApiKey::ListOffsets), 1);
     assert!(ask().await.iter().all(Result::is_ok));
 }
@@ -134,6 +138,7 @@ async fn batches_cut_off_by_a_limit_come_whole_later() {
     broker.create_topic("t", 2);
     fill(&broker, 0, 40, Codec::None);
     fill(&broker, 1, 40, Codec::None);
+
     let options = ConsumerOptions { partition_max_bytes: 350, ..Default::default() };
     let mut consumer = Consumer::new(&cluster(&broker).await, options);
     consumer.assign_topic("t", OffsetSpec::Earliest).await.unwrap();
@@ -151,6 +156,7 @@ async fn faults_that_pass_lose_and_repeat_nothing() {
     for code in [ErrorCode::NotLeaderOrFollower, ErrorCode::FencedLeaderEpoch] {
         broker.fail_next(ApiKey::Fetch, Fault::Refuse(code));
     }
+
     broker.fail_next(ApiKey::Fetch, Fault::LoseAnswer);
     let options = ConsumerOptions { partition_max_bytes: 200, ..Default::default() };
     let mut consumer = Consumer::new(&cluster(&broker).await, options);
@@ -178,6 +184,7 @@ async fn a_position_that_is_gone_follows_the_setting() {
     broker.create_topic("t", 1);
     fill(&broker, 0, 10, Codec::None);
     broker.state.lock().topics.get_mut("t").unwrap().partitions[0].start = Offset(5);
+
     let cluster = cluster(&broker).await;
     for (reset, count) in [(OffsetReset::Earliest, 5), (OffsetReset::Latest, 0)] {
         let mut consumer = Consumer::new(&cluster, ConsumerOptions { reset, ..Default::default() });
@@ -189,6 +196,7 @@ async fn a_position_that_is_gone_follows_the_setting() {
         records.extend(consumer.poll(SOON).await.unwrap());
         assert_eq!(records.len(), count, "{reset:?}");
     }
+
     let options = ConsumerOptions { reset: OffsetReset::Fail, ..Default::default() };
     let mut consumer = Consumer::new(&cluster, options);
     consumer.assign([(TopicPartition::new("t", 0), OffsetSpec::Exact(Offset(99)))]).await.unwrap();
@@ -207,10 +215,12 @@ async fn damage_is_reported_after_what_is_sound() {
         *log.last_mut().unwrap() ^= 1;
         log.len()
     };
+
     assert!(len > 0);
     let mut consumer = Consumer::new(&cluster(&broker).await, ConsumerOptions::default());
     consumer.assign_topic("t", OffsetSpec::Earliest).await.unwrap();
     assert_eq!(consumer.poll(SOON).await.unwrap().len(), 5, "the first batch is sound");
+
     let error = consumer.poll(SOON).await.unwrap_err();
     assert!(matches!(error, ClientError::DamagedRecords { offset: 5, .. }), "{error}");
 }
@@ -226,6 +236,7 @@ async fn aborted_transactions_are_left_out_if_asked() {
         batch.push(Timestamp(0), None, Some(value.as_bytes()), &[]);
         batch.build().unwrap()
     };
+
     let end = |id: i64, committed: bool| {
         let marker = EndTxnMarker { committed, coordinator_epoch: 0 };
         BatchBuilder::end_txn(marker, ProducerId(id), ProducerEpoch(0), Timestamp(0)).unwrap()
@@ -240,6 +251,7 @@ async fn aborted_transactions_are_left_out_if_asked() {
     ] {
         broker.append("t", 0, &bytes);
     }
+
     broker.state.lock().topics.get_mut("t").unwrap().partitions[0].aborted =
         vec![AbortedTransaction { producer_id: 1, first_offset: 0 }];
     let cluster = cluster(&broker).await;
@@ -262,10 +274,12 @@ async fn a_paused_partition_is_left_out() {
     broker.create_topic("t", 2);
     fill(&broker, 0, 5, Codec::None);
     fill(&broker, 1, 5, Codec::None);
+
     let mut consumer = Consumer::new(&cluster(&broker).await, ConsumerOptions::default());
     consumer.assign_topic("t", OffsetSpec::Earliest).await.unwrap();
     let place = TopicPartition::new("t", 0);
     assert!(consumer.pause(&place, true));
+
     let records = read_all(&mut consumer, 5).await;
     assert!(records.iter().all(|record| record.partition == 1));
     consumer.pause(&place, false);

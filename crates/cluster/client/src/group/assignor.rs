@@ -26,6 +26,7 @@ pub fn range_assignment(
     let mut assignment: BTreeMap<String, Vec<TopicPartition>> =
         subscribers.iter().map(|member| (member.member_id.clone(), Vec::new())).collect();
     let mut ordered: Vec<_> = subscribers.iter().collect();
+
     // Static members come first, sorted by instance id, then the others by member id.
     ordered.sort_by_key(|member| {
         (member.instance_id.is_none(), member.instance_id.as_deref(), member.member_id.as_str())
@@ -38,6 +39,7 @@ pub fn range_assignment(
         else {
             continue;
         };
+
         let mut partitions = 0_i32..;
         for (index, member) in takers.iter().enumerate() {
             let len = each + usize::from(index < extra);

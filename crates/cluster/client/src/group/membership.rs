@@ -188,11 +188,13 @@ impl Membership {
             }],
             ..JoinGroupRequest::default()
         };
+
         let within = self.options.rebalance_timeout + JOIN_GRACE;
         let response = self.identity.ask(&request, within).await?;
         if !response.member_id.is_empty() {
             self.identity.member_id = response.member_id.detach();
         }
+
         self.identity.check::<JoinGroupRequest>(response.error_code)?;
         self.identity.generation = response.generation_id;
         let leads = response.leader == response.member_id && !response.skip_assignment;
@@ -216,6 +218,7 @@ impl Membership {
                 topics: subscription.topics.iter().map(|topic| Arc::from(&**topic)).collect(),
             });
         }
+
         let mut counts = BTreeMap::new();
         for topic in subscribers.iter().flat_map(|member| &member.topics) {
             if counts.contains_key(topic) {
@@ -230,6 +233,7 @@ impl Membership {
                 Err(error) => return Err(error),
             };
         }
+
         let mut assignments = Vec::with_capacity(subscribers.len());
         for (member_id, places) in range_assignment(&subscribers, &counts) {
             let mut assigned: Vec<WirePlaces> = Vec::new();
@@ -244,6 +248,7 @@ impl Membership {
                     }),
                 }
             }
+
             let assignment = ConsumerProtocolAssignment {
                 assigned_partitions: assigned,
                 ..ConsumerProtocolAssignment::default()
@@ -271,12 +276,14 @@ impl Membership {
             protocol_name: Some(Str::from_static(PROTOCOL)),
             assignments,
         };
+
         let within = self.options.rebalance_timeout + JOIN_GRACE;
         let response = self.identity.ask(&request, within).await?;
         self.identity.check::<SyncGroupRequest>(response.error_code)?;
         if response.assignment.is_empty() {
             return Ok(Vec::new());
         }
+
         let assignment =
             ConsumerProtocolAssignment::from_payload(response.assignment).map_err(|error| {
                 ClientError::Decode {
@@ -285,6 +292,7 @@ impl Membership {
                     error,
                 }
             })?;
+
         let mut places = Vec::new();
         for assigned in &assignment.assigned_partitions {
             let topic: Arc<str> = Arc::from(&*assigned.topic);
@@ -318,6 +326,7 @@ impl Membership {
                 metadata: None,
             })
             .collect();
+
         let identity = &self.identity;
         let member = group_offsets::Committer {
             generation: identity.generation,
@@ -339,12 +348,14 @@ impl Membership {
         if !was_member || self.identity.instance_id.is_some() {
             return Ok(());
         }
+
         let coordinator =
             self.identity.cluster.coordinator(CoordinatorKind::Group, &self.identity.group).await?;
         let mut request = LeaveGroupRequest {
             group_id: self.identity.group.as_str().into(),
             ..LeaveGroupRequest::default()
         };
+
         if coordinator.version::<LeaveGroupRequest>()? >= LEAVE_BY_LIST {
             request.members = vec![MemberIdentity {
                 member_id: self.identity.member_id.clone(),
@@ -353,6 +364,7 @@ impl Membership {
         } else {
             request.member_id = self.identity.member_id.clone();
         }
+
         let response = coordinator.send(&request).await?;
         self.identity.check::<LeaveGroupRequest>(response.error_code)
     }
@@ -371,6 +383,7 @@ impl Membership {
                     tracing::debug!(group = %identity.group, %error, "heartbeat failed");
                     continue;
                 };
+
                 let is_member = matches!(reason, Lost::Rebalance);
                 *lost.lock() = Some(reason);
                 if !is_member {

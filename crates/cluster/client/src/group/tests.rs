@@ -19,6 +19,7 @@ async fn started() -> (FakeBroker, GroupConsumer) {
         }
         broker.append("t", partition, &batch.build().unwrap());
     }
+
     let member = member(&broker).await;
     (broker, member)
 }
@@ -108,6 +109,7 @@ async fn a_member_that_is_refused_for_good_reads_no_further() {
             if !matches!(api, ApiKey::JoinGroup | ApiKey::SyncGroup) {
                 member.poll(SOON).await.unwrap();
             }
+
             broker.fail_next(api, Fault::Refuse(code));
             let first = env::clock::timeout(SOON * 100, async {
                 loop {
@@ -116,12 +118,14 @@ async fn a_member_that_is_refused_for_good_reads_no_further() {
                     }
                 }
             });
+
             let Some(first) = first.await else { panic!("{api:?} {code:?} is not heard of") };
             assert_eq!(first.code(), Some(code), "{api:?}");
             let fetches = broker.count(ApiKey::Fetch);
             let joins = broker.count(ApiKey::JoinGroup);
             assert_eq!(member.poll(SOON).await.unwrap_err().code(), Some(code), "{api:?}");
             assert_eq!(member.commit().await.unwrap_err().code(), Some(code), "{api:?}");
+
             let after = (broker.count(ApiKey::Fetch), broker.count(ApiKey::JoinGroup));
             assert_eq!(after, (fetches, joins), "{api:?} {code:?}: it went on");
         }

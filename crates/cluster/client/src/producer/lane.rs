@@ -84,6 +84,7 @@ impl Lane {
             waiting.full.push_back(batch);
             self.changed.notify_one();
         }
+
         let batch = match &mut waiting.open {
             Some(batch) => {
                 batch.room.merge(room);
@@ -97,6 +98,7 @@ impl Lane {
                 none.insert(Batch { builder, outcome, room })
             }
         };
+
         let index = i64::from(batch.builder.record_count());
         let timestamp = record.timestamp.unwrap_or(now);
         batch.builder.push(timestamp, record.key.as_deref(), record.value.as_deref(), &headers);
@@ -137,6 +139,7 @@ impl Lane {
                 self.changed.notified().await;
                 continue;
             }
+
             let lingered = linger.is_zero()
                 || env::clock::timeout(linger, self.changed.notified()).await.is_none();
             // A batch that was opened meanwhile may leave before its linger is over, which does no
@@ -218,6 +221,7 @@ impl Sender {
                 *identity = Some(Identity { id, epoch, next_sequence: 0 });
                 built = None;
             }
+
             let bytes = match &built {
                 Some(bytes) => bytes.clone(),
                 None => {
@@ -232,6 +236,7 @@ impl Sender {
                     built.insert(bytes).clone()
                 }
             };
+
             let error = match self.cluster.append((place, None), bytes, self.options.acks).await {
                 Ok(outcome) => {
                     if let Some(known) = identity {
@@ -241,6 +246,7 @@ impl Sender {
                 }
                 Err(failure) => failure.error,
             };
+
             may_be_written |= is_ambiguous(&error);
             if error.is_identity_lost() && idempotent && !renewed {
                 // The broker does not have this batch, or it would know its sequence number.
@@ -249,12 +255,14 @@ impl Sender {
                 renewed = true;
                 continue;
             }
+
             if error.is_retriable() {
                 self.cluster.forget_topic(&place.topic);
                 if backoff.wait().await {
                     continue;
                 }
             }
+
             if may_be_written {
                 *identity = None;
                 *fresh = true;

@@ -37,6 +37,7 @@ impl Partitioner {
         if let Some(key) = &record.key {
             return partition_for_key(key, count);
         }
+
         let mut sticky = self.sticky.lock();
         if let Some(current) = sticky.get_mut(&record.topic) {
             current.bytes += bytes;
@@ -45,6 +46,7 @@ impl Partitioner {
                 return current.partition;
             }
         }
+
         let count = u64::try_from(count).unwrap_or(1).max(1);
         let partition = i32::try_from(env.random.next_u64() % count).unwrap_or(0);
         sticky.insert(record.topic.clone(), Sticky { partition, bytes });

@@ -61,11 +61,13 @@ async fn offsets_run_and_order_is_kept() {
         for value in numbered(300) {
             deliveries.push(producer.send(NewRecord::new("t", value)).await.unwrap());
         }
+
         producer.flush().await.unwrap();
         for (offset, delivery) in (0..).zip(deliveries) {
             let delivered = delivery.wait().await.unwrap();
             assert_eq!(delivered.offset, Some(Offset(offset)));
         }
+
         assert_eq!(values(&broker, 0), numbered(300));
         assert!(broker.count(ApiKey::Produce) > 1, "more than one batch");
         assert_eq!(broker.count(ApiKey::InitProducerId), 1);
@@ -80,10 +82,12 @@ async fn check_fault(faults: &[Fault], times: usize, ok: bool) {
     for fault in faults {
         broker.fail_next(ApiKey::Produce, *fault);
     }
+
     let result = producer.send(NewRecord::new("t", "x")).await.unwrap().wait().await;
     assert_eq!(result.is_ok(), ok, "{faults:?}: {result:?}");
     let found = values(&broker, 0).iter().filter(|value| *value == "x").count();
     assert_eq!(found, times, "{faults:?}");
+
     // The next record goes through in any case.
     producer.send(NewRecord::new("t", "after")).await.unwrap().wait().await.unwrap();
     assert_eq!(values(&broker, 0).last().unwrap(), "after", "{faults:?}");
@@ -124,10 +128,12 @@ async fn keys_choose_the_partition_and_records_without_spread() {
         let delivery = producer.send(record).await.unwrap();
         assert_eq!(delivery.partition(), crate::partition_for_key(key.as_bytes(), 4), "{key}");
     }
+
     let mut used = BTreeSet::new();
     for value in numbered(400) {
         used.insert(producer.send(NewRecord::new("t", value)).await.unwrap().partition());
     }
+
     assert_eq!(used.len(), 4, "records without a key reach all partitions");
     let record = NewRecord::new("t", "x").to_partition(9);
     let error = producer.send(record).await.unwrap_err();
@@ -146,6 +152,7 @@ async fn everything_of_a_record_arrives() {
         headers,
         ..NewRecord::new("t", "")
     };
+
     producer.send(record).await.unwrap().wait().await.unwrap();
     let log = broker.state.lock().topics["t"].partitions[0].log.clone();
     let batch = Batch::parse(&log).unwrap();
@@ -165,14 +172,17 @@ async fn memory_is_bounded_and_large_records_refused() {
         linger: Duration::from_secs(3600),
         ..Default::default()
     };
+
     let producer = producer(&broker, options).await;
     let error = producer.send(NewRecord::new("t", vec![0; 3000])).await.unwrap_err();
     assert!(matches!(error, ClientError::RecordTooLarge { limit: 3000, .. }), "{error}");
+
     let _first = producer.send(NewRecord::new("t", vec![b'a'; 2500])).await.unwrap();
     let waiting = producer.send(NewRecord::new("t", vec![b'b'; 2500]));
     tokio::pin!(waiting);
     let soon = Duration::from_millis(30);
     assert!(env::clock::timeout(soon, &mut waiting).await.is_none(), "no room, must wait");
+
     producer.flush().await.unwrap();
     waiting.await.unwrap();
 }
@@ -187,6 +197,7 @@ async fn weaker_acknowledgements_need_no_producer_id() {
             let delivery = producer.send(NewRecord::new("t", "v")).await.unwrap();
             assert_eq!(delivery.wait().await.unwrap().offset, expected, "{acks:?}");
         }
+
         assert_eq!(broker.count(ApiKey::InitProducerId), 0, "{acks:?}");
         // The next response on the connection must not be taken for one to the records.
         producer.sender.cluster().topics().await.unwrap();

@@ -72,6 +72,7 @@ fn a_stock_file_starts_a_broker_for_this_machine() {
         assert_eq!(shown(&config.listeners_kept_local), ["PLAINTEXT://:9092"]);
         assert_eq!(config.log_dirs, [Path::new("/tmp/kraft-combined-logs")]);
         assert_eq!((config.node_id, config.num_network_threads), (1, Some(3)));
+
         let without_effect: Vec<&str> = config.settings().without_effect().collect();
         assert_eq!(
             without_effect,
@@ -85,6 +86,7 @@ fn a_stock_file_starts_a_broker_for_this_machine() {
             ]
         );
     }
+
     let open = read(&format!("{KRAFT}allow.insecure.listeners=true\n"));
     assert!(open.listeners[0].is_every_address() && open.listeners_kept_local.is_empty());
 }
@@ -198,6 +200,7 @@ fn files_are_read_however_they_were_saved() {
             "{how}"
         );
     };
+
     let properties = [
         (text.as_bytes().to_vec(), "UTF-8"),
         (format!("\u{feff}{text}").into_bytes(), "with a byte-order mark"),
@@ -210,9 +213,11 @@ fn files_are_read_however_they_were_saved() {
         (text.replace('=', ": ").into_bytes(), "colons"),
         (text.replace("=7", "=\\\r\n   7").into_bytes(), "a continued line"),
     ];
+
     for (content, how) in properties {
         check(Format::Properties, content, how);
     }
+
     let toml = "node.id = 7 \r\nbroker.rack = 'k\u{f6}ln'\t\r\n\r\n";
     check(Format::Toml, toml.as_bytes().to_vec(), "TOML with CRLF");
     check(Format::Toml, format!("\u{feff}{toml}").into_bytes(), "TOML with a byte-order mark");
@@ -237,6 +242,7 @@ fn files_are_read_however_they_were_saved() {
         complaint(Format::Properties, b"\xff\xfen\0o"),
         "f:1: the file begins as UTF-16 and is damaged; save it as UTF-8"
     );
+
     let mut settings = Settings::new();
     assert_eq!(settings.add_file("f", Format::Properties, "broker.rack=\\uD83D\\uDE00"), []);
     assert_eq!(settings.explicit("broker.rack")[0].value, "\u{1f600}");
@@ -252,6 +258,7 @@ fn the_port_alone_can_be_changed() {
         let shown = |listener: &Listener| listener.to_string();
         Ok((shown(&config.listeners[0]), shown(&config.advertised_listeners[0])))
     };
+
     let both = |listener: &str, advertised: &str| Ok((listener.to_owned(), advertised.to_owned()));
     assert_eq!(with_port(""), both("PLAINTEXT://127.0.0.1:5", "PLAINTEXT://127.0.0.1:5"));
     assert_eq!(with_port(KRAFT), both("PLAINTEXT://127.0.0.1:5", "PLAINTEXT://localhost:5"));
@@ -262,6 +269,7 @@ fn the_port_alone_can_be_changed() {
         both("PLAINTEXT://:5", "PLAINTEXT://a:2"),
         "another port leads here from outside"
     );
+
     let several = "listeners=A://localhost:1,B://localhost:2\nlistener.security.protocol.map=A:PLAINTEXT,B:PLAINTEXT";
     assert_eq!(
         with_port(several),

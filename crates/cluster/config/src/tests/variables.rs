@@ -76,6 +76,7 @@ fn what_kubernetes_says_of_a_service_is_no_setting() {
         ]
         .map(|(name, value)| (format!("{service}_{name}"), value))
         .into();
+
         let variables: Vec<(&str, &str)> =
             variables.iter().map(|(name, value)| (name.as_str(), *value)).collect();
         let config = read(&variables).unwrap();
@@ -92,6 +93,7 @@ fn variables_of_scripts_and_programs_are_no_settings() {
         ("KAFKA_LOG4J_ROOT_LOGLEVEL", "INFO"),
         ("KAFKA_PORT", "9092"),
     ]);
+
     assert_eq!(config.unwrap(), BrokerConfig::default());
     let config = read(&[("KAFKA_BOOTSTRAP_SERVERS", "a:1"), ("KAFKA_TOPIC", "t")]).unwrap();
     let named: Vec<&str> = config.settings().without_effect().collect();

@@ -50,10 +50,12 @@ pub fn hold(
     if has_hidden(&batch.header) {
         return Err((0, HoldRefusal::Reserved));
     }
+
     let Ok(section) = batch.uncompressed_records(section_bytes_max) else { return Ok(None) };
     if check_records(&section, &batch.header).is_err() {
         return Ok(None);
     }
+
     // `stored` stands for the section up to `copied`.
     let mut stored = Vec::new();
     let mut copied = 0;
@@ -67,6 +69,7 @@ pub fn hold(
             if stored.is_empty() {
                 stored.reserve(section.len());
             }
+
             stored.extend_from_slice(section.get(copied..position).unwrap_or_default());
             let deltas = (record.timestamp_delta, index);
             let label = label(WAITING, &[due.0]);
@@ -80,9 +83,11 @@ pub fn hold(
         }
         position += bytes.len();
     }
+
     if stored.is_empty() {
         return Ok(None);
     }
+
     stored.extend_from_slice(section.get(copied..).unwrap_or_default());
     let built = assemble(batch.header, &stored, true);
     built.map(Some).map_err(|error| (0, HoldRefusal::Unwritable(error.to_string())))
@@ -100,6 +105,7 @@ fn delay(record: &Record<'_>, now: Timestamp) -> Result<Option<Timestamp>, HoldR
             Ok(HIDDEN) => return Err(HoldRefusal::Reserved),
             _ => continue,
         };
+
         let number = value.and_then(|value| std::str::from_utf8(value).ok()?.parse::<i64>().ok());
         let due = since.plus_ms(number.filter(|ms| *ms >= 0).ok_or(HoldRefusal::NoNumber(header))?);
         if due.ms_since(now) > DELAY_MS_MAX {

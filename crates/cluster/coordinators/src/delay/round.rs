@@ -101,10 +101,12 @@ impl<'a, T> Round<'a, T> {
         if self.timers.is_done(timer) {
             return;
         }
+
         let rank = self.purpose.rank(timer.key, timer.offset);
         if rank >= self.bound {
             return self.leave(timer, self.visiting);
         }
+
         let (content, bytes) = load();
         let cost = bytes + size_of::<(Key, Candidate<T>)>();
         self.cost += cost;
@@ -138,6 +140,7 @@ impl<'a, T> Round<'a, T> {
             };
             Taken { timer, content, mark }
         };
+
         let taken: Vec<Taken<T>> = candidates.into_values().map(take).collect();
         if let Some(last) = taken.last() {
             timers.mark(last.mark);

@@ -89,6 +89,7 @@ impl Content {
         let mut bytes = Vec::with_capacity(size + LENGTHS);
         put_bytes(&mut bytes, record.key);
         put_bytes(&mut bytes, record.value);
+
         let headers =
             record.headers.filter(|(name, _)| names.iter().all(|it| it.as_bytes() != *name));
         put_len(&mut bytes, headers.clone().count() + 1);
@@ -233,6 +234,7 @@ pub fn note_batch(
         Note::Ended(origin, end) => label(ENDED, &[origin.0, end as i64]),
         Note::Recalled(key) => label(RECALLED, &[key.due.0, key.origin.0]),
     };
+
     let mut section = Vec::new();
     let mut last = 0;
     match (what, record.map(|record| Content::without(record, &[HIDDEN]))) {
@@ -266,6 +268,7 @@ pub fn reveal(batch: &Batch<'_>, from: Offset) -> Result<(Vec<u8>, usize), Unrea
             record_count += 1;
         }
     }
+
     if record_count > 0 {
         visible = assemble(BatchHeader { record_count, ..batch.header }, &visible, false)?;
     }
@@ -303,6 +306,7 @@ pub fn next_batch(
         size <= BATCH_BYTES
     });
     let records = taken.split_off(..fitting.count().max(1))?;
+
     // The mark comes first, so that a consumer that has seen every record has no lag.
     let mut section = note(&label(MARK, &records.last()?.mark.numbers()), None);
     section.reserve(records.iter().map(|it| it.content.bytes.len() + OVERHEAD).sum());
@@ -316,6 +320,7 @@ pub fn next_batch(
         last += 1;
         content.write(&mut section, (0, last), name, &value);
     }
+
     let codec = records.iter().map(|it| it.content.codec).find(|codec| *codec != Codec::None);
     Some(assemble(own_header(codec.unwrap_or(Codec::None), last, now), &section, true))
 }

@@ -56,16 +56,19 @@ impl World {
         stored.iter().for_each(|timer| self.timers.add(*timer, timer.offset));
         self.timers.scanned_to(self.end());
         assert!(self.timers.spans.len() <= SPANS_MAX);
+
         let mut round = Round::new(&mut self.timers, purpose, budget);
         while let Some(range) = round.next_range() {
             for timer in stored.iter().filter(|timer| range.contains(&timer.offset)) {
                 round.offer(*timer, || ((), 10));
             }
         }
+
         let taken = round.finish();
         if let Purpose::Fire(now) = purpose {
             assert_eq!(taken.is_empty(), self.waiting.first().is_none_or(|key| key.due > now));
         }
+
         for Taken { timer, mark, .. } in taken.iter().take(appends) {
             self.log.push(Entry::Mark(*mark));
             match purpose {
@@ -76,6 +79,7 @@ impl World {
                 Purpose::Move(_) => self.log.push(Entry::Timer(timer.key)),
             }
         }
+
         if taken.len() > appends {
             self.reload();
         }
@@ -127,6 +131,7 @@ fn seen(stored: &[u8]) -> Vec<String> {
     if bytes.is_empty() {
         return Vec::new();
     }
+
     let batch = Batch::parse(&bytes).unwrap();
     assert!(batch.check_crc().is_ok() && !has_hidden(&batch.header));
     let section = batch.uncompressed_records(1 << 20).unwrap();
@@ -174,6 +179,7 @@ fn headers_are_checked() {
         assert!(held.iter().flatten().all(|stored| stored.len() <= sent.len()), "the batch grew");
         assert_eq!(held.map(|it| it.is_some()), expected.map_err(|it| (1, it)), "{headers:?}");
     };
+
     check(&[], Ok(false));
     check(&[(DELIVER_AFTER, "0")], Ok(false));
     check(&[(DELIVER_AFTER, "1")], Ok(true));
@@ -184,6 +190,7 @@ fn headers_are_checked() {
     for bad in ["", "-1", "1.5", "5s", "\0\0\0\0\0\0\0\x05"] {
         check(&[(DELIVER_AT, bad)], Err(HoldRefusal::NoNumber(DELIVER_AT)));
     }
+
     check(&[(DELIVER_AFTER, "1"), (DELIVER_AT, "2000000")], Err(HoldRefusal::Ambiguous));
     check(&[("walser-held", "x")], Err(HoldRefusal::Reserved));
 }
@@ -205,6 +212,7 @@ fn half_records_and_recalls_survive_in_notes_and_snapshots() {
     let record = records::Record { value: Some(b"paid"), ..records::Record::default() };
     let mut timers = Timers::default();
     timers.add(Timer { key: key(70, 0), offset: Offset(0), bytes: 1 }, Offset(0));
+
     let notes = [
         (Note::Half(Timestamp(6)), Some(&record), vec![]),
         (Note::Half(Timestamp(7)), Some(&record), vec![]),
@@ -217,6 +225,7 @@ fn half_records_and_recalls_survive_in_notes_and_snapshots() {
         ),
         (Note::Checked(key(9, 1)), None, vec![]),
     ];
+
     for (offset, (note, record, visible)) in (1..).zip(notes) {
         let stored = note_batch(note, record, NOW).unwrap();
         assert_eq!(seen(&stored), visible);
@@ -226,11 +235,13 @@ fn half_records_and_recalls_survive_in_notes_and_snapshots() {
         })
         .unwrap();
     }
+
     let mut timers = Timers::restore(&timers.snapshot(), Offset(9)).unwrap();
     timers.forget_recalls();
     let pending = &timers.pending;
     assert_eq!((pending.floor(), pending.next_check()), (Some(Offset(2)), Some(key(37, 2))));
     assert_eq!((pending.checks_of(Offset(2)), pending.is_recalled(key(70, 0))), (Some(1), true));
+
     timers.mark(Mark::all_below(Offset(1)));
     timers.forget_recalls();
     assert!(!timers.pending.is_recalled(key(70, 0)));

@@ -123,6 +123,7 @@ impl Timers {
         if timer.offset < self.scanned || self.is_done(timer) {
             return;
         }
+
         self.scanned = timer.offset.next();
         if self.spans.last().is_none_or(|last| last.end <= batch) {
             if self.spans.len() >= SPANS_MAX {
@@ -130,6 +131,7 @@ impl Timers {
             }
             self.spans.push(Span::EMPTY);
         }
+
         if let Some(last) = self.spans.last_mut() {
             last.add(timer);
         }
@@ -145,6 +147,7 @@ impl Timers {
         if self.marks.iter().any(|known| known.covers(mark)) {
             return;
         }
+
         self.marks.retain(|known| !mark.covers(*known));
         self.marks.push(mark);
         if mark.through == Key::MAX {
@@ -266,11 +269,13 @@ impl Timers {
         for _ in 0..marks {
             timers.marks.push(Mark::decode(&mut reader).ok().filter(|mark| mark.below <= offset)?);
         }
+
         for _ in 0..spans {
             let from = timers.spans.last().map_or(Offset::ZERO, |last| last.end);
             let fits = |it: &Span| from <= it.start && it.start < it.end && it.end <= scanned;
             timers.spans.push(Span::decode(&mut reader).ok().filter(fits)?);
         }
+
         timers.pending = Pending::decode(&mut reader, offset)?;
         Some(timers)
     }

@@ -23,6 +23,7 @@ impl Group {
             metadata: if stable { m.metadata(protocol) } else { Arc::clone(&empty) },
             assignment: Arc::clone(&m.assignment),
         });
+
         GroupDescription {
             group_id: self.id.to_string(),
             error: None,
@@ -47,11 +48,13 @@ impl Group {
                 interests: Interests::default(),
             };
         }
+
         if let Some(managed) = &self.managed {
             let listed = managed.list();
             let guests = if managed.kind == Kind::Share { present } else { 0 };
             return ListedGroup { members: listed.members + guests, ..listed };
         }
+
         ListedGroup {
             group_id: Arc::clone(&self.id),
             protocol_type: self.protocol_type.clone(),
@@ -76,6 +79,7 @@ impl Group {
                 topics.map(BTreeSet::from_iter).collect()
             }
         };
+
         let topics = BTreeSet::from_iter(each.iter().flatten());
         let is_share = self.managed.as_ref().is_some_and(|it| it.kind == Kind::Share);
         let list = self.member_list.as_deref();
@@ -92,6 +96,7 @@ impl Group {
             () if self.attended().is_some() => Some(Mixture::UnassignedTopics),
             () => Some(Mixture::Topics),
         };
+
         let filters =
             filters.into_iter().map(|it| (Arc::from(&*it.0), it.1.text.to_string())).collect();
         Interests {

@@ -23,17 +23,20 @@ impl Group {
         if !self.has_room_for_metadata(&request) {
             return refuse(turn, token, GroupError::GroupMaxSizeReached, &request.member_id);
         }
+
         if !self.accepts(turn, &request.member_id) {
             self.remove_member(turn, &request.member_id, GroupError::GroupMaxSizeReached);
             refuse(turn, token, GroupError::GroupMaxSizeReached, "");
             return self.complete_if_all_joined(turn);
         }
+
         if request.protocols.len() > limits::PROTOCOLS_PER_MEMBER_MAX
             || !self.supports(&request.protocol_type, &request.protocols)
         {
             let error = GroupError::InconsistentGroupProtocol;
             return refuse(turn, token, error, &request.member_id);
         }
+
         if request.member_id.is_empty() {
             self.join_new(turn, token, request);
         } else {
@@ -75,6 +78,7 @@ impl Group {
             // The random bits were used before. The client retries and gets others.
             return refuse(turn, token, GroupError::UnknownServerError, "");
         }
+
         if let Some(instance_id) = request.instance_id.as_deref() {
             match self.statics.get(instance_id).cloned() {
                 Some(old) => self.replace_static(turn, token, request, &old, &member_id),
@@ -97,6 +101,7 @@ impl Group {
         if self.pending.len() >= limits::PENDING_MEMBERS_MAX {
             return refuse(turn, token, GroupError::GroupMaxSizeReached, "");
         }
+
         let mut timer = Timer::default();
         let due = turn.at(crate::group::member::duration_ms(request.session_timeout_ms));
         turn.timers.arm(&mut timer, due, || TimerKey::Session {
@@ -116,15 +121,18 @@ impl Group {
             let member_id = Arc::clone(member_id);
             return self.add_member(turn, token, request, member_id);
         }
+
         if let Err(error) = self.validate_member(&request.member_id, request.instance_id.as_deref())
         {
             return refuse(turn, token, error, &request.member_id);
         }
+
         let same = self
             .members
             .get(request.member_id.as_str())
             .is_some_and(|m| m.protocols == request.protocols);
         let member_id = request.member_id.as_str();
+
         match self.state {
             // The reply to its join may have been lost: send it again.
             GroupState::CompletingRebalance if same => {
@@ -162,6 +170,7 @@ impl Group {
         if self.state == GroupState::PreparingRebalance && self.previous == GroupState::Empty {
             self.new_member_added = true;
         }
+
         let mut member = Member {
             id: member_id,
             instance_id: request.instance_id.map(Arc::from),
@@ -225,12 +234,14 @@ impl Group {
         if let Some(instance_id) = &member.instance_id {
             self.statics.insert(Arc::clone(instance_id), Arc::clone(new_id));
         }
+
         member.id = Arc::clone(new_id);
         member.is_new = false;
         self.members.insert(Arc::clone(new_id), member);
         let skip = request.supports_skip_assignment;
         self.rejoin(turn, token, JoinRequest { member_id: new_id.to_string(), ..request });
         self.touch(turn, new_id);
+
         match self.state {
             GroupState::Stable if self.select_protocol() == self.protocol_name => {
                 // The other members are not affected. Record the new id, without a rebalance.
@@ -265,6 +276,7 @@ impl Group {
         let Some(token) = self.members.get_mut(member_id).and_then(|m| m.join.take()) else {
             return;
         };
+
         self.awaiting_join -= 1;
         let skip_assignment = supports_skip && self.is_leader(member_id);
         let members = if skip_assignment { self.joined_members() } else { Vec::new() };

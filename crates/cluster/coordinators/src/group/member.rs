@@ -59,6 +59,7 @@ pub(crate) fn new_member_id(prefix: &str, random: u128) -> String {
     let hex = format!("{bits:032x}");
     let mut id = String::with_capacity(prefix.len() + 37);
     id.push_str(prefix);
+
     for (place, digit) in hex.chars().enumerate() {
         if matches!(place, 0 | 8 | 12 | 16 | 20) {
             id.push('-');

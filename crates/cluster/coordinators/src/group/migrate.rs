@@ -29,6 +29,7 @@ impl Group {
                 |id: &str| self.members.get(id).map(|m| m.protocols.clone()).unwrap_or_default();
             managed.adopt_classic(turn, view, &self.metadata(), protocols)?;
         }
+
         turn.effects.records.extend(managed.to_records());
         turn.record(self.to_tombstone());
         self.release(GroupError::RebalanceInProgress, &mut turn.effects.replies);
@@ -53,6 +54,7 @@ impl Group {
         let Some(metadata) = self.managed.as_ref().and_then(|m| m.to_classic(turn, view)) else {
             return;
         };
+
         let record =
             [CoordinatorRecord { key: group_key(&self.id), value: Some(metadata.encode()) }];
         let fits = u32::try_from(metadata.members.len())

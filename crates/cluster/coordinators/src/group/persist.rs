@@ -72,6 +72,7 @@ impl Group {
         self.generation = metadata.generation;
         self.protocol_type = Some(metadata.protocol_type).filter(|t| !t.is_empty()).map(Arc::from);
         self.protocol_name = metadata.protocol.map(Arc::from);
+
         let protocol = self.protocol_name.clone().unwrap_or_else(|| "".into());
         for member in metadata.members {
             self.remove_duplicate(&member);
@@ -93,6 +94,7 @@ impl Group {
                 session: Timer::default(),
             });
         }
+
         self.is_leaderless = metadata.leader.is_none() && self.has_members();
         let leader = metadata.leader.as_deref().and_then(|id| self.members.get_key_value(id));
         if let Some((leader, _)) = leader {

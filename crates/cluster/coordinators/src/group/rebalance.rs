@@ -36,6 +36,7 @@ impl Group {
         if self.state == GroupState::CompletingRebalance {
             self.drop_assignment(turn, GroupError::RebalanceInProgress);
         }
+
         self.pending_sync.clear();
         turn.timers.cancel(&mut self.sync_timer);
         let initial = self.state == GroupState::Empty;
@@ -82,9 +83,11 @@ impl Group {
             .filter(|m| m.join.is_none() && m.instance_id.is_none())
             .map(|m| Arc::clone(&m.id))
             .collect();
+
         for member_id in missing {
             self.remove_member(turn, &member_id, GroupError::UnknownMemberId);
         }
+
         if self.members.is_empty() {
             self.become_empty(turn);
         } else if self.elect_joined_leader() {
@@ -128,6 +131,7 @@ impl Group {
         self.subscribed = self.compute_subscribed();
         self.transition(GroupState::CompletingRebalance, turn.wall);
         self.pending_sync = self.members.keys().cloned().collect();
+
         let ids: Vec<Arc<str>> = self.members.keys().cloned().collect();
         for id in ids {
             let Some(member) = self.members.get_mut(&id) else { continue };
@@ -140,6 +144,7 @@ impl Group {
                 turn.reply(token, GroupReply::Join(Ok(self.joined(id, members))));
             }
         }
+
         let due = turn.at(self.rebalance_timeout());
         let group = &self.id;
         turn.timers.arm(&mut self.sync_timer, due, || TimerKey::Sync { group: Arc::clone(group) });
@@ -168,6 +173,7 @@ impl Group {
                 answered.push(Arc::clone(&member.id));
             }
         }
+
         // Their sessions were suspended while the syncs were parked.
         for member_id in answered {
             self.touch(turn, &member_id);

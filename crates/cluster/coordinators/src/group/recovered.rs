@@ -16,6 +16,7 @@ impl Group {
         if self.recoveries.version.replace(topics.version()) == Some(topics.version()) {
             return;
         }
+
         let mut epochs = 0;
         let mut is_outdated = false;
         for (topic, partition, offset) in self.offsets.iter() {
@@ -24,6 +25,7 @@ impl Group {
             is_outdated |=
                 offset.committed_in.max(LeaderEpoch::ZERO) < recovery && self.is_subscribed(topic);
         }
+
         if std::mem::replace(&mut self.recoveries.epochs, epochs) != epochs && is_outdated {
             let ids = self.members.keys().map(ToString::to_string);
             let all = ids.map(|member_id| LeavingMember { member_id, instance_id: None });

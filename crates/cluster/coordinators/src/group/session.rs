@@ -19,6 +19,7 @@ impl Group {
         if request.generation != self.generation {
             return Err(GroupError::IllegalGeneration);
         }
+
         self.touch(turn, &request.member_id);
         match self.state {
             GroupState::PreparingRebalance => Err(GroupError::RebalanceInProgress),
@@ -46,6 +47,7 @@ impl Group {
             // Old transactional producers do not say which member they commit for.
             return if is_transactional { Ok(()) } else { Err(GroupError::UnknownMemberId) };
         }
+
         self.validate_member(member_id, instance_id)?;
         if generation != self.generation {
             return Err(GroupError::IllegalGeneration);
@@ -53,6 +55,7 @@ impl Group {
         if self.state == GroupState::CompletingRebalance && !is_transactional {
             return Err(GroupError::RebalanceInProgress);
         }
+
         self.touch(turn, member_id);
         Ok(())
     }
@@ -85,6 +88,7 @@ impl Group {
         if let Some(managed) = &mut self.managed {
             return managed.classic_leave(turn, leaving);
         }
+
         let instance_id = leaving.instance_id.as_deref();
         let member_id: Arc<str> = if leaving.member_id.is_empty() {
             // An administrator removes a static member.
@@ -108,12 +112,14 @@ impl Group {
             }
             return;
         }
+
         let Some(member) = self.members.get(member_id) else { return };
         let waits_for_us = member.join.is_some() || member.sync.is_some();
         if waits_for_us && !member.is_new {
             // A member sends no heartbeats while its request is parked. The reply restarts its session.
             return;
         }
+
         self.remove_member(turn, member_id, GroupError::UnknownMemberId);
         match self.state {
             GroupState::Stable | GroupState::CompletingRebalance => self.prepare_rebalance(turn),

@@ -16,11 +16,13 @@ impl Group {
         if let Err(error) = self.validate_sync(&request) {
             return turn.reply(token, GroupReply::Sync(Err(error)));
         }
+
         let member_id = request.member_id.as_str();
         self.pending_sync.remove(member_id);
         if self.pending_sync.is_empty() {
             turn.timers.cancel(&mut self.sync_timer);
         }
+
         let leads = self.is_leader(member_id);
         let Some(member) = self.members.get_mut(member_id) else { return };
         if self.state == GroupState::Stable {
@@ -28,6 +30,7 @@ impl Group {
             turn.effects.barrier = true;
             return turn.reply(token, GroupReply::Sync(Ok(self.synced(assignment))));
         }
+
         if let Some(old) = member.sync.replace(token) {
             // The earlier sync came over a connection that the member has closed.
             turn.reply(old, GroupReply::Sync(Err(GroupError::RebalanceInProgress)));
@@ -41,16 +44,19 @@ impl Group {
         if self.state == GroupState::Empty {
             return Err(GroupError::UnknownMemberId);
         }
+
         self.validate_member(&request.member_id, request.instance_id.as_deref())?;
         if request.generation != self.generation {
             return Err(GroupError::IllegalGeneration);
         }
+
         let differs = |sent: &Option<String>, ours: &Option<Arc<str>>| matches!((sent, ours), (Some(sent), Some(ours)) if **sent != **ours);
         if differs(&request.protocol_type, &self.protocol_type)
             || differs(&request.protocol_name, &self.protocol_name)
         {
             return Err(GroupError::InconsistentGroupProtocol);
         }
+
         match self.state {
             GroupState::CompletingRebalance | GroupState::Stable => Ok(()),
             GroupState::PreparingRebalance => Err(GroupError::RebalanceInProgress),
@@ -66,18 +72,21 @@ impl Group {
         for member in self.members.values_mut() {
             member.assignment = shares.remove(&*member.id).unwrap_or_else(|| Arc::clone(&empty));
         }
+
         self.transition(GroupState::Stable, turn.wall);
         let Some(record) = self.to_record(turn.config.records_bytes_max) else {
             // The record is too large for the log. As in Kafka the members rejoin, perhaps with less.
             self.drop_assignment(turn, GroupError::UnknownServerError);
             return self.prepare_rebalance(turn);
         };
+
         turn.record(record);
         let waiting: Vec<_> = self
             .members
             .values_mut()
             .filter_map(|m| Some((m.sync.take()?, Arc::clone(&m.id), Arc::clone(&m.assignment))))
             .collect();
+
         for (token, member_id, assignment) in waiting {
             turn.reply(token, GroupReply::Sync(Ok(self.synced(assignment))));
             // The session was suspended while the sync was parked.

@@ -26,6 +26,7 @@ pub(super) fn uniform(members: &[&Member], pools: &[Pool]) -> Vec<Units> {
         add_loads(&mut loads, &owners);
         plans.push((pool, units, owners));
     }
+
     // A move in one pool can unbalance another.
     for _ in 0..limits::BALANCE_PASSES_MAX {
         let mut has_moved = false;
@@ -36,6 +37,7 @@ pub(super) fn uniform(members: &[&Member], pools: &[Pool]) -> Vec<Units> {
             break;
         }
     }
+
     let mut targets = vec![Units::new(); members.len()];
     plans.iter().for_each(|(_, units, owners)| hand_out(&mut targets, units, owners));
     targets
@@ -71,11 +73,13 @@ pub(super) fn simple(members: &[&Member], pools: &[Pool]) -> Vec<Units> {
             hand_out(&mut targets, &units, &owners);
             continue;
         }
+
         // With more members than partitions, the members are spread over the partitions.
         let mut read = BTreeMap::new();
         for (place, unit) in units.iter().enumerate() {
             read.extend(pool.holders(unit, &previous).map(|slot| (slot, place)));
         }
+
         let mut places: Vec<_> = pool.slots.iter().map(|slot| read.get(slot).copied()).collect();
         let mut readers = vec![0; units.len()];
         add_loads(&mut readers, &places);

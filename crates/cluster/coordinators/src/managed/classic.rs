@@ -90,6 +90,7 @@ impl ManagedGroup {
         {
             return Err(refuse(GroupError::InconsistentGroupProtocol));
         }
+
         let instance_id = request.instance_id.as_deref();
         let id = match sent_id.is_empty() {
             true => new_member_id(instance_id.unwrap_or(&request.client_id), request.random).into(),
@@ -104,6 +105,7 @@ impl ManagedGroup {
             (false, None) => self.roster.get(&id),
             (false, Some(_)) => Some(self.roster.find(&id, instance_id).map_err(refuse)?),
         };
+
         let said = MemberMetadata {
             member_id: Arc::clone(&id),
             instance_id: instance_id.map(Arc::from),
@@ -114,6 +116,7 @@ impl ManagedGroup {
             subscription: Arc::default(),
             assignment: Arc::default(),
         };
+
         let (profile, owned) = read_member(view, &said, request.protocols)
             .ok_or_else(|| refuse(GroupError::InconsistentGroupProtocol))?;
         let known_epoch = known.map_or(0, |member| member.progress.epoch);
@@ -122,9 +125,11 @@ impl ManagedGroup {
             let known_id = known.map(|member| Arc::clone(&member.id));
             self.enroll(turn, view, known_id.as_deref(), &id, profile);
         }
+
         self.touch(turn, &view.rules, &id);
         self.update_target(turn, view).map_err(|refused| refuse(refused.error))?;
         self.reconcile(turn, &id, known_epoch, Some(&owned), true);
+
         // It has joined in time. Now it has to sync.
         self.await_member(turn, &id, false);
         self.await_member(turn, &id, true);
@@ -175,6 +180,7 @@ impl ManagedGroup {
         if protocol.is_none() || request.protocol_type.as_deref().is_some_and(|t| t != CONSUMER) {
             return Err(GroupError::InconsistentGroupProtocol);
         }
+
         let is_revoking = !member.progress.revoking.is_empty();
         let is_behind = member.progress.epoch < self.target_epoch && !is_revoking;
         let synced = Synced {
@@ -198,6 +204,7 @@ impl ManagedGroup {
         self.classic_member(id, request.instance_id.as_deref(), request.generation)?;
         self.touch(turn, &view.rules, id);
         self.update_target(turn, view).map_err(|refused| refused.error)?;
+
         let member = self.roster.find(id, None)?;
         let Progress { epoch, assigned, revoking, is_waiting, .. } = &member.progress;
         // A join may stop all of its work, so it waits until it can get the whole rest.
@@ -244,10 +251,12 @@ impl ManagedGroup {
         if !view.rules.upgrades {
             return Err(refuse("group.consumer.migration.policy allows no upgrade"));
         }
+
         let epoch = classic.generation;
         // One more than the target's, so that the assignor runs even if no member is new.
         self.epoch = epoch.max(1).saturating_add(1);
         self.target_epoch = epoch.max(1);
+
         let is_plain = classic.protocol.as_deref().is_some_and(|p| PLAIN_ASSIGNORS.contains(&p));
         for said in &classic.members {
             let (profile, owned) =
@@ -257,10 +266,12 @@ impl ManagedGroup {
             if has_user_data && !is_plain {
                 return Err(foreign());
             }
+
             self.check_room(turn, &view.rules, None, &profile)?;
             let target = units(view, named);
             let bytes = super::schema::size_bound(&(&target | &owned));
             super::schema::check_size(turn.config, "a member's assignment", bytes)?;
+
             let held =
                 |units: &Units| units.iter().map(|unit| (unit.clone(), epoch)).collect::<Held>();
             // A cooperative member may still work on partitions that its last assignment took away.
@@ -291,6 +302,7 @@ impl ManagedGroup {
         {
             return None;
         }
+
         let protocol = first.and_then(|member| self.common_protocol(member.protocols()));
         let members = self.roster.iter().map(|member| {
             let profile = &member.profile;
@@ -306,6 +318,7 @@ impl ManagedGroup {
                 assignment: member.classic_assignment(view),
             })
         });
+
         Some(GroupMetadata {
             protocol_type: CONSUMER.to_owned(),
             generation,

@@ -19,6 +19,7 @@ impl ManagedGroup {
                 topic.partitions = sizes.get(&topic.name).copied().unwrap_or(topic.partitions);
             }
         }
+
         let members = self.roster.iter().map(|member| MemberDescription {
             id: Arc::clone(&member.id),
             epoch: member.progress.epoch,
@@ -28,6 +29,7 @@ impl ManagedGroup {
             task_offsets: member.task_offsets.clone(),
             task_end_offsets: member.task_end_offsets.clone(),
         });
+
         Description {
             state: self.state(),
             epoch: self.epoch,

@@ -82,6 +82,7 @@ impl ManagedGroup {
                 Some(_) => Err(GroupError::UnreleasedInstanceId.into()),
             };
         }
+
         let member = self.roster.find(id, instance_id)?;
         let Progress { epoch, previous_epoch, assigned, .. } = &member.progress;
         let owns_no_more = || match &request.owned {
@@ -91,6 +92,7 @@ impl ManagedGroup {
         if request.epoch == *epoch || (request.epoch == *previous_epoch && owns_no_more()) {
             return Ok(Some(member));
         }
+
         let message = format!("the member's epoch is {epoch}, not {}; join again", request.epoch);
         Err(GroupError::FencedMemberEpoch.because(message))
     }
@@ -107,6 +109,7 @@ impl ManagedGroup {
         let bytes = size(profile);
         let replaced = known.map_or(0, |member| size(&member.profile));
         schema::check_size(turn.config, "the member's subscription", bytes)?;
+
         let index = &self.roster.index;
         let size_max = rules.size_max.min(limits::MANAGED_SIZE_MAX);
         let regex = profile.subscription.regex.as_ref();
@@ -137,6 +140,7 @@ impl ManagedGroup {
         if self.is_empty() {
             self.assign_after = turn.at(view.rules.initial_delay);
         }
+
         let known = known_id.and_then(|known_id| self.roster.remove(known_id));
         let needs_target = known.as_ref().map(|member| &member.profile).is_none_or(|old| {
             old.subscription != profile.subscription
@@ -146,6 +150,7 @@ impl ManagedGroup {
         if needs_target {
             self.raise_epoch(turn);
         }
+
         let mut member = known.unwrap_or_else(|| Box::new(Member::new(Arc::clone(id))));
         let is_replaced = member.id != *id;
         if is_replaced {
@@ -153,11 +158,13 @@ impl ManagedGroup {
             turn.effects.records.extend(self.member_tombstones(&member.id));
             member.id = Arc::clone(id);
         }
+
         let has_moved = member.profile.process.id != profile.process.id;
         self.streams.outdate_endpoints(&member.profile);
         self.streams.outdate_endpoints(&profile);
         member.profile = profile;
         self.compile(member.profile.subscription.regex.as_ref());
+
         // The assignor may not run at once. Until then the member gets nothing that it cannot use.
         let before = member.target.len();
         let Member { target, profile, .. } = &mut *member;
@@ -172,6 +179,7 @@ impl ManagedGroup {
         if is_replaced {
             turn.record(self.member_record(Part::Progress, &member));
         }
+
         self.roster.insert(member);
         self.drop_unused_patterns();
     }
@@ -206,6 +214,7 @@ impl ManagedGroup {
         let assigned: Held =
             member.progress.assigned.keys().map(|unit| (unit.clone(), 0)).collect();
         self.note_streams(request);
+
         if request.epoch == AWAY {
             self.advance(turn, id, Progress { epoch: AWAY, assigned, ..Progress::default() });
             self.touch(turn, rules, id);
@@ -223,6 +232,7 @@ impl ManagedGroup {
         turn.effects.records.extend(self.member_tombstones(id));
         self.streams.outdate_endpoints(&member.profile);
         self.drop_unused_patterns();
+
         if self.is_empty() {
             self.streams.shutdown_by = None;
             self.inputs = None;

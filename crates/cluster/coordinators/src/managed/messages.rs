@@ -88,12 +88,14 @@ impl Heartbeat {
         if let Some(fault) = self.fault() {
             return Err(GroupError::InvalidRequest.because(fault));
         }
+
         let offered = || rules.assignors.iter().map(|assignor| assignor.name());
         if let Some(name) = self.assignor.as_deref().filter(|name| !offered().any(|o| o == *name)) {
             let offered = offered().collect::<Vec<_>>().join(", ");
             let message = format!("there is no assignor {name:.100}; use one of: {offered}");
             return Err(GroupError::UnsupportedAssignor.because(message));
         }
+
         if let Some(regex) = self.regex.as_deref().filter(|regex| !regex.is_empty()) {
             Pattern::new(regex)?;
         }
@@ -146,10 +148,12 @@ impl Heartbeat {
         if let Some(topics) = &self.topics {
             subscription.names = sorted_names(topics.iter().cloned());
         }
+
         subscription.regex = self.regex.clone().or(subscription.regex).filter(|r| !r.is_empty());
         if let Some(topology) = &self.streams.topology {
             process.topology_epoch = topology.epoch;
         }
+
         process.id = self.streams.process_id.clone().unwrap_or(process.id);
         process.endpoint = self.streams.endpoint.clone().or(process.endpoint);
         process.tags = self.streams.tags.clone().unwrap_or(process.tags);

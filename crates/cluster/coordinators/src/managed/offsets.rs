@@ -22,17 +22,20 @@ impl ManagedGroup {
         if self.kind == Kind::Share {
             return Err(GroupError::GroupIdNotFound);
         }
+
         let epoch = request.generation;
         let is_transactional = request.transaction.is_some();
         let is_anonymous = request.member_id.is_empty() && request.instance_id.is_none();
         if epoch < 0 && (self.is_empty() || (is_transactional && is_anonymous)) {
             return Ok(());
         }
+
         let member = self.roster.find(&request.member_id, None)?;
         let is_classic = member.profile.classic.is_some();
         if !is_classic && !is_transactional && !request.knows_member_epochs {
             return Err(GroupError::UnsupportedVersion);
         }
+
         let has_held = || request.topics.iter().all(|topic| self.has_held(member, topic, epoch));
         let current = member.progress.epoch;
         if (0..=current).contains(&epoch) && (epoch == current || has_held()) {

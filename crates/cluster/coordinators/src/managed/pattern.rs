@@ -28,11 +28,13 @@ impl Pattern {
         if text.len() > limits::REGEX_BYTES_MAX {
             return Err(invalid(format!("it is longer than {} bytes", limits::REGEX_BYTES_MAX)));
         }
+
         let compile = |text: &str| {
             let built = RegexBuilder::new(text).size_limit(limits::REGEX_PROGRAM_BYTES_MAX).build();
             built.map_err(|error| invalid(error.to_string()))
         };
         let plain = unquote(text);
+
         // Compiled alone first, or `a)(b` would become valid between the anchors.
         compile(&plain)?;
         let regex = compile(&format!(r"\A(?:{plain})\z"))?;

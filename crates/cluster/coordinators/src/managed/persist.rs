@@ -148,6 +148,7 @@ impl ManagedGroup {
         for regex in self.roster.index.regexes.clone().keys() {
             self.compile(Some(regex));
         }
+
         let members =
             self.roster.iter().map(|m| (Arc::clone(&m.id), !m.progress.revoking.is_empty()));
         for (id, is_revoking) in members.collect::<Vec<_>>() {

@@ -27,10 +27,12 @@ impl ManagedGroup {
         {
             return false;
         }
+
         let next = self.next_progress(member, owned);
         if next == member.progress {
             return false;
         }
+
         let is_reassigned = !next.assigned.keys().eq(member.progress.assigned.keys());
         self.advance(turn, id, Progress { previous_epoch: known_epoch, ..next });
         is_reassigned
@@ -50,6 +52,7 @@ impl ManagedGroup {
         if self.may_own(owned, &revoking) {
             return Progress { epoch, previous_epoch, assigned, revoking, is_waiting: false };
         }
+
         let epoch = self.target_epoch;
         for unit in &member.target {
             if !assigned.contains_key(unit) && self.roster.is_free(member, unit) {
@@ -57,6 +60,7 @@ impl ManagedGroup {
                     .insert(unit.clone(), if self.kind.commits(&unit.source) { epoch } else { 0 });
             }
         }
+
         let is_waiting = assigned.len() < member.target.len();
         Progress { epoch, previous_epoch, assigned, revoking: Held::new(), is_waiting }
     }

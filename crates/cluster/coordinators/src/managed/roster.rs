@@ -110,12 +110,14 @@ impl Index {
                 false => self.statics.remove(instance_id),
             };
         }
+
         count(&mut self.names, profile.subscription.names.iter().cloned(), step);
         count(&mut self.regexes, profile.subscription.regex.clone(), step);
         if let Some(classic) = &profile.classic {
             self.classic_members = self.classic_members.saturating_add_signed(step);
             count(&mut self.protocols, classic.protocols.iter().map(|p| Arc::clone(&p.name)), step);
         }
+
         let bytes = schema::encode_profile(self.kind, profile).len().cast_signed();
         self.profile_bytes = self.profile_bytes.saturating_add_signed(step * bytes);
         self.count_claims(profile, &member.progress, step);

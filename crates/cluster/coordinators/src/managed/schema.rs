@@ -69,6 +69,7 @@ impl<'a> RecordKey<'a> {
         let Some((kind, part)) = all.find(|(kind, part)| part.number(*kind) == number) else {
             return Ok(None);
         };
+
         let group = reader.string()?;
         let member = if Part::OF_MEMBER.contains(&part) { reader.string()? } else { "" };
         Ok(Some(Self { kind, part, group, member }))
@@ -151,6 +152,7 @@ pub(super) fn decode_profile(kind: Kind, reader: &mut Reader<'_>) -> Result<Prof
     } else {
         profile.subscription.names = sorted_names(get::<Vec<_>>(reader)?);
     }
+
     if kind == Kind::Consumer {
         profile.subscription.regex = get::<Option<Arc<str>>>(reader)?.filter(|r| !r.is_empty());
         (profile.rebalance_timeout_ms, profile.assignor) = get(reader)?;
@@ -182,6 +184,7 @@ fn put_units<'a>(
             Source::Standby(id) => standby.push((id, partitions, epochs)),
         }
     }
+
     match kind {
         Kind::Consumer | Kind::Share => topics.put(out),
         Kind::Streams => put!(out; active, standby, Lists::<Arc<str>>::new()),
@@ -195,6 +198,7 @@ fn get_units(reader: &mut Reader<'_>, kind: Kind, epoch: i32) -> Result<Held, Ma
         let otherwise = std::iter::repeat(if kind.commits(&source) { epoch.max(0) } else { 0 });
         held.extend(source.units(partitions).zip(epochs.0.into_iter().flatten().chain(otherwise)));
     };
+
     if kind == Kind::Streams {
         for role in [Source::Active, Source::Standby, Source::Standby] {
             for (id, partitions, epochs) in get::<Lists<_>>(reader)? {

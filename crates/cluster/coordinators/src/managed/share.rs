@@ -33,6 +33,7 @@ impl ManagedGroup {
                 turn.record(self.group_record(Part::Topics));
             }
         }
+
         let topics = self.used.values().filter(|topic| view.topics.name(topic.id).is_some());
         let topics = topics.cloned().collect();
         Ok(ShareTopics { epoch: self.epoch, is_empty: self.is_empty(), topics })
@@ -64,6 +65,7 @@ impl ManagedGroup {
             let known = used.entry(topic.id).or_insert(ShareTopic { state_recovery, ..topic });
             known.partitions = known.partitions.max(partitions);
         }
+
         if used != self.used {
             let value = schema::encode_used(used.values());
             schema::check_size(turn.config, "the list of the group's partitions", value.len())?;

@@ -29,6 +29,7 @@ impl ManagedGroup {
             let message = "the group runs another topology; stop all its members to change that";
             return Err(GroupError::InvalidRequest.because(message));
         }
+
         let value = schema::encode_topology(&topology);
         schema::check_size(turn.config, "the topology", value.len())?;
         turn.record(self.record(Part::Topics, "", Some(value)));
@@ -43,6 +44,7 @@ impl ManagedGroup {
         if self.kind != Kind::Streams || streams.layout_version.replace(version) == Some(version) {
             return;
         }
+
         let layout = streams.topology.layout(&*view.topics);
         if layout != streams.layout {
             streams.layout = layout;
@@ -74,6 +76,7 @@ impl ManagedGroup {
         if self.kind != Kind::Streams {
             return reply;
         }
+
         let Some(member) = self.roster.members.get_mut(&request.member_id) else { return reply };
         let was_told = std::mem::replace(&mut member.knows_endpoints, true) && !request.is_join();
         let streams = &mut self.streams;
@@ -85,17 +88,20 @@ impl ManagedGroup {
                 format!("the group has topology epoch {}", streams.topology.epoch),
             );
         }
+
         if self.epoch > self.target_epoch {
             tell(Status::AssignmentDelayed, "the assignor waits for more members".to_owned());
         }
         if let Some(id) = &streams.shutdown_by {
             tell(Status::ShutdownApplication, format!("member {id} asked the application to stop"));
         }
+
         reply.statuses.extend(streams.layout.obstacle.clone());
         if !streams.layout.missing.is_empty() && turn.now >= streams.create_after {
             streams.create_after = turn.at(limits::TOPIC_CREATION_INTERVAL);
             reply.topics_to_create.clone_from(&streams.layout.missing);
         }
+
         reply.endpoints_epoch = streams.endpoints_epoch;
         if !was_told || request.streams.endpoints_epoch != streams.endpoints_epoch {
             if streams.endpoints.is_none() {

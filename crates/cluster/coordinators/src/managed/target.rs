@@ -34,6 +34,7 @@ impl ManagedGroup {
         if (is_current && is_seen) || turn.now < self.assign_after {
             return Ok(());
         }
+
         let shapes = self.shapes(view);
         if !is_current || self.inputs.as_ref().is_none_or(|inputs| inputs.shapes != shapes) {
             let hundreds = u32::try_from(self.roster.members.len() / 100).unwrap_or(u32::MAX);
@@ -41,6 +42,7 @@ impl ManagedGroup {
             self.assign_after = turn.at(view.rules.assignment_interval.max(pause));
             self.assign(turn, view, &shapes)?;
         }
+
         self.inputs = Some(Inputs { version, shapes, rules: view.rules.clone() });
         Ok(())
     }
@@ -64,20 +66,24 @@ impl ManagedGroup {
             (Kind::Share, _) => assignors::simple(&members, &pools),
             (Kind::Streams, _) => assignors::sticky(&members, &self.streams.tasks(), &view.rules),
         };
+
         let changed = members.iter().zip(targets).filter(|(member, new)| member.target != *new);
         let changed: Vec<(Arc<str>, Units)> = changed.map(|(m, new)| (m.id.clone(), new)).collect();
         for (_, target) in &changed {
             schema::check_size(turn.config, "a member's assignment", schema::size_bound(target))?;
         }
+
         if self.kind == Kind::Share {
             self.use_shapes(turn, view, shapes)?;
         }
+
         if self.epoch == self.target_epoch {
             if changed.is_empty() {
                 return Ok(());
             }
             self.raise_epoch(turn);
         }
+
         for (id, target) in changed {
             turn.record(self.record(
                 Part::Target,
@@ -88,6 +94,7 @@ impl ManagedGroup {
                 member.target = target;
             }
         }
+
         self.complete_target(turn);
         Ok(())
     }
@@ -114,6 +121,7 @@ impl ManagedGroup {
         for (slot, member) in members.iter().enumerate() {
             classes.entry(&member.profile.subscription).or_default().push(slot);
         }
+
         let mut readers: BTreeMap<&Arc<str>, BTreeSet<usize>> = BTreeMap::new();
         for (class, subscription) in classes.keys().enumerate() {
             let pattern = subscription.regex.iter().filter_map(|text| self.patterns.get(text));
@@ -121,6 +129,7 @@ impl ManagedGroup {
                 readers.entry(name).or_default().insert(class);
             }
         }
+
         let mut topics: BTreeMap<BTreeSet<usize>, Vec<(Source, i32)>> = BTreeMap::new();
         for (name, classes) in readers {
             if let Some(shape) = shapes.get(name) {
@@ -130,6 +139,7 @@ impl ManagedGroup {
                     .push((Source::Topic(shape.id), shape.partitions));
             }
         }
+
         let slots: Vec<&Vec<usize>> = classes.values().collect();
         let pool = |(classes, sources): (BTreeSet<usize>, _)| {
             let mut slots: Vec<usize> = classes.iter().flat_map(|&c| slots[c]).copied().collect();
@@ -137,6 +147,7 @@ impl ManagedGroup {
             Pool { slots, sources }
         };
         let mut pools: Vec<Pool> = topics.into_iter().map(pool).collect();
+
         // Topics with few subscribers go first, so that the others can even out the load.
         pools.sort_by_key(|pool| pool.slots.len());
         pools

@@ -126,12 +126,14 @@ impl Topology {
                 "a streams group cannot read topics by pattern; use group.protocol=classic";
             return Err(GroupError::InvalidRequest.because(message));
         }
+
         if self.topic_names().count() > limits::TOPOLOGY_TOPICS_MAX {
             return invalid(format!(
                 "the topology has over {} topics",
                 limits::TOPOLOGY_TOPICS_MAX
             ));
         }
+
         let sizes = self.propagate(self.sources().map(|name| (Arc::clone(name), 1)).collect());
         let mut ids = BTreeSet::new();
         for sub in &self.subtopologies {
@@ -175,6 +177,7 @@ impl Topology {
         let mut open: BTreeSet<_> =
             sizes.iter().map(|(name, &size)| (size, name.clone())).collect();
         let readers = self.readers();
+
         let mut visited = BTreeSet::new();
         while let Some((size, name)) = open.pop_last() {
             let reached = readers.get(&name).into_iter().flatten().filter(|&&s| visited.insert(s));
@@ -207,6 +210,7 @@ impl Topology {
         for sub in &self.subtopologies {
             sub.copartitions.iter().try_for_each(|join| sub.align(join, &mut sizes))?;
         }
+
         let mut tasks = 0;
         for sub in &self.subtopologies {
             let count = sub.task_count(&sizes);
@@ -216,12 +220,14 @@ impl Topology {
                 *size = count.max(*size);
             }
         }
+
         if tasks > limits::TASKS_MAX {
             return Err(format!(
                 "the topology has {tasks} tasks; the limit is {}",
                 limits::TASKS_MAX
             ));
         }
+
         let mut missing = BTreeMap::new();
         for topic in self.internal() {
             let name = &topic.name;
@@ -236,6 +242,7 @@ impl Topology {
                 None => missing.extend([(name, InternalTopic { partitions, ..topic.clone() })]),
             }
         }
+
         let obstacle = (!missing.is_empty()).then(|| {
             let detail =
                 format!("these internal topics do not exist yet: {}", listed(missing.keys()));

@@ -97,6 +97,7 @@ fn members_and_their_filters_outlive_a_failover_until_nobody_vouches_for_them() 
         coordinator.call(Call::Filters).filters,
         [attendance("a", 1).filters, attendance("b", 2).filters].concat()
     );
+
     let written = coordinator.log.len();
     assert!(
         !coordinator
@@ -104,6 +105,7 @@ fn members_and_their_filters_outlive_a_failover_until_nobody_vouches_for_them() 
             .is_changed
     );
     assert_eq!(coordinator.log.len(), written, "a renewal writes nothing");
+
     coordinator.wait(12);
     assert_eq!(coordinator.members(), ["a"]);
     coordinator.wait(30);
@@ -130,10 +132,12 @@ fn a_lock_has_one_holder_through_a_failover() {
     coordinator.fail_over();
     coordinator.wait(59);
     assert!(!coordinator.locks("b"));
+
     coordinator.wait(1);
     assert!(coordinator.locks("b"));
     coordinator.fail_over();
     assert!(!coordinator.locks("a"));
+
     coordinator.call(Call::Unlock("b".into(), vec![queue()]));
     assert!(coordinator.locks("a"));
 }
@@ -147,6 +151,7 @@ fn a_group_with_members_is_not_deleted_and_a_deleted_one_leaves_no_lock() {
     assert!(coordinator.locks("a"));
     assert_eq!(coordinator.shard.offset_count(), 1);
     assert_eq!(coordinator.ask(delete()), GroupReply::Delete(Err(GroupError::NonEmptyGroup)));
+
     coordinator.call(Call::Leave("a".into(), 1));
     assert_eq!(coordinator.ask(delete()), GroupReply::Delete(Ok(())));
     coordinator.fail_over();
@@ -158,6 +163,7 @@ fn a_guest_creates_no_group_and_gets_no_partition_of_the_members() {
     let mut coordinator = Coordinator::new();
     let guest = Attendance { is_guest: true, ..attendance("a", 1) };
     assert_eq!(coordinator.try_call(Call::Attend(guest.clone())), Err(GroupError::GroupIdNotFound));
+
     let joined = coordinator.call(Call::Attend(attendance("b", 2)));
     let filters = coordinator.call(Call::Filters);
     let stored = coordinator.log.len();
@@ -165,6 +171,7 @@ fn a_guest_creates_no_group_and_gets_no_partition_of_the_members() {
     assert_eq!(coordinator.members(), ["b"]);
     assert_eq!((coordinator.call(Call::Filters), coordinator.log.len()), (filters, stored));
     assert_eq!(&*coordinator.call(Call::Guests).members[0].id, "a");
+
     let same_id = Call::Attend(Attendance { is_guest: true, ..attendance("b", 3) });
     assert_eq!(coordinator.try_call(same_id), Err(GroupError::InconsistentGroupProtocol));
 }
@@ -201,6 +208,7 @@ fn fresh_offsets_stay_in_a_group_that_kafka_consumers_have_left_long_ago() {
         state_since: Timestamp(1),
         members: vec![],
     };
+
     coordinator.log.push(CoordinatorRecord { key: group_key("g"), value: Some(left.encode()) });
     coordinator.fail_over();
     coordinator.wall = Timestamp(i64::try_from(retention.as_millis()).unwrap() + 2);

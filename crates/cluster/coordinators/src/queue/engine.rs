@@ -70,6 +70,7 @@ impl Queue {
             };
             open.put(Run { offsets, deliveries, phase });
         }
+
         let changes = Ledger::default();
         let direct_max = OPEN_RECORDS_MAX;
         Queue { end, open, lines, changes, version: 0, exhausted: 0, direct_max }
@@ -144,6 +145,7 @@ impl Queue {
         if allowance.is_strict {
             len = len.min(allowance.left);
         }
+
         let len = len.min(rules.held_max - self.open.held());
         (len > 0).then(|| Delivery { offsets: first..first + len, count })
     }
@@ -170,12 +172,14 @@ impl Queue {
             self.end = self.end.max(offsets.end);
             allowance.left = (allowance.left - (offsets.end - offsets.start)).max(0);
             allowance.is_untouched = false;
+
             match deliveries.last_mut() {
                 Some(last) if last.offsets.end == offsets.start && last.count == count => {
                     last.offsets.end = offsets.end;
                 }
                 _ => deliveries.push(Delivery { offsets, count }),
             }
+
             if goes_alone(count, rules) {
                 allowance.left = 0;
                 break;
@@ -199,6 +203,7 @@ impl Queue {
             skipped += gone.end - gone.start;
             self.record(gone, Progress::Done);
         }
+
         if offsets.contains(&self.end) {
             skipped += offsets.end - self.end;
             self.record(self.end..offsets.end, Progress::Done);
@@ -227,6 +232,7 @@ impl Queue {
             }
             checked = offsets.end;
         }
+
         for (offsets, verdict) in settlements {
             for run in self.open.take(offsets) {
                 match verdict {

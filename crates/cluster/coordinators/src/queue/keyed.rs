@@ -87,11 +87,13 @@ impl KeyIndex {
         if self.count <= spans_max {
             return;
         }
+
         let recent = self.covered.end - i64::try_from(spans_max / 4).unwrap_or(0);
         let mut ends: Vec<_> = self.spans.values().filter_map(|it| Some(it.last()?.end)).collect();
         if let Some(last_forgotten) = ends.len().checked_sub(spans_max / 2 + 1) {
             self.covered.start = *ends.select_nth_unstable(last_forgotten).1;
         }
+
         self.spans.retain(|_, spans| {
             spans.dedup_by(|span, before| {
                 let is_old = span.end <= recent;

@@ -94,11 +94,13 @@ impl Ledger {
         if progress == Progress::Done {
             self.done += offsets.end - offsets.start;
         }
+
         if let Some(&(end, _)) = self.ranges.get(&offsets.end).filter(|next| next.1 == progress) {
             self.ranges.remove(&offsets.end);
             self.holds -= holds(progress);
             offsets.end = end;
         }
+
         match self.ranges.range_mut(..offsets.start).next_back() {
             Some((_, before)) if *before == (offsets.start, progress) => before.0 = offsets.end,
             _ => {

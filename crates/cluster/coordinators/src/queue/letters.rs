@@ -85,6 +85,7 @@ impl Letters {
         let unpacked = batch.uncompressed_records(UNPACKED_BYTES_MAX).unwrap_or_default();
         let offset_of =
             |record: &Record<'_>| batch.header.base_offset + i64::from(record.offset_delta);
+
         let mut records = batch.records(&unpacked).map_while(Result::ok).peekable();
         let mut next = self.wanted();
         while let Some(wanted) = next {
@@ -120,6 +121,7 @@ impl Letters {
         let Some(dead) = self.left.front().cloned() else { return };
         let offset = dead.offsets.start;
         let (group, topic, partition) = &self.origin;
+
         // Applications compare these texts with Kafka's.
         let message = match dead.cause {
             Cause::Rejected => "Offset rejected by client.",
@@ -134,6 +136,7 @@ impl Letters {
             ("__dlq.errors.delivery.count", dead.deliveries.to_string()),
             ("__dlq.errors.message", message.to_owned()),
         ];
+
         let copied = original.into_iter().flat_map(|record| record.headers);
         let copied: Vec<_> = copied
             .filter(|(name, _)| !name.starts_with(PREFIX) && *name != HIDDEN.as_bytes())
@@ -142,6 +145,7 @@ impl Letters {
         let mut headers: Vec<_> = copied.iter().map(|(name, value)| (&**name, *value)).collect();
         headers.extend(id.map(|it| (FIRST_ID, Some(it.as_bytes()))));
         headers.extend(own.iter().map(|(name, value)| (*name, Some(value.as_bytes()))));
+
         let topic_id = self.topic_id.as_ref().filter(|_| original.is_none());
         headers.extend(topic_id.map(|it| ("__dlq.errors.topic.id", Some(it.as_bytes()))));
         let (key, value) = original.map_or((None, None), |record| (record.key, record.value));
@@ -152,11 +156,13 @@ impl Letters {
         if original.is_some() && HEADER_LEN + bytes > self.bytes_max {
             return self.add(None);
         }
+
         if !self.batch.is_empty()
             && self.batch.size_estimate() + bytes > self.bytes_max.min(BATCH_BYTES)
         {
             return self.left.clear();
         }
+
         self.batch.push(self.now, key, value, &headers);
         self.left.pop_front();
         if offset.next() < dead.offsets.end {

@@ -80,12 +80,14 @@ impl OpenRecords {
         if run.offsets.is_empty() {
             return;
         }
+
         let is_alike = |it: &Run| it.deliveries == run.deliveries && it.phase == run.phase;
         if self.runs.get(&run.offsets.start).is_some_and(is_alike)
             && let Some(before) = self.remove(run.offsets.start)
         {
             run.offsets.start = before.offsets.start;
         }
+
         let end = run.offsets.end;
         let len = run.offsets.end - run.offsets.start;
         self.count += len;

@@ -61,12 +61,14 @@ impl Value {
         if kind == Kind::Snapshot {
             out.extend(state.state_epoch.to_be_bytes());
         }
+
         out.extend(state.leader_epoch.0.to_be_bytes());
         out.extend(state.start_field().to_be_bytes());
         if kind == Kind::Snapshot {
             // When it was created, and when it was written.
             out.extend(self.written.0.to_be_bytes().repeat(2));
         }
+
         put_varint(&mut out, u32::try_from(state.ranges.len() + 1).unwrap_or(u32::MAX));
         for (first, last, delivery_state, deliveries, (token, until)) in
             state.ranges.iter().map(StateRange::fields)
@@ -81,6 +83,7 @@ impl Value {
                 out.extend([token, until].map(i64::to_be_bytes).as_flattened());
             }
         }
+
         // One tagged field, with the tag 0 and four bytes.
         out.extend([1, 0, 4]);
         out.extend(state.done.to_be_bytes());
@@ -93,18 +96,21 @@ impl Value {
             0 => {}
             other => return Err(Malformed::UnknownVersion(other)),
         }
+
         let snapshot_epoch = reader.i32()?;
         let mut written = Timestamp::NONE;
         let mut state = QueueState::of(id);
         if kind == Kind::Snapshot {
             state.state_epoch = reader.i32()?;
         }
+
         state.leader_epoch = LeaderEpoch(reader.i32()?);
         state = state.starting_at(reader.i64()?);
         if kind == Kind::Snapshot {
             reader.i64()?;
             written = Timestamp(reader.i64()?);
         }
+
         for _ in 0..reader.compact_len()?.ok_or(Malformed::InvalidLength)? {
             let mut fields = (reader.i64()?, reader.i64()?, reader.i8()?, reader.i16()?, (0, 0));
             reader.tagged(|tag, bytes| {
@@ -116,6 +122,7 @@ impl Value {
             })?;
             state.ranges.push(StateRange::from_fields(fields).ok_or(Malformed::OutOfRange)?);
         }
+
         // The number of done records follows from the ranges.
         reader.tagged(|_, _| Ok(()))?;
         Ok(Value { snapshot_epoch, written, state })

@@ -100,6 +100,7 @@ impl StateShard {
         let Ok(value) = value.map(|bytes| Value::decode(kind, id, bytes)).transpose() else {
             return;
         };
+
         let key = (group.into(), id);
         let before = self.remove(&key);
         let Some(Value { snapshot_epoch, state, .. }) = value else { return };
@@ -146,6 +147,7 @@ impl StateShard {
                 }),
             });
         }
+
         effects.has_met_limit = std::mem::take(&mut self.has_met_limit);
         self.written += weight(&effects.records);
         if !effects.records.is_empty() && self.has_written(self.checkpoint_bytes_min) {
@@ -223,6 +225,7 @@ impl StateShard {
         {
             self.delete_keyed(&key, log_start, out);
         }
+
         self.create(&key, asked, partitions, wall, out)?;
         let before = self.queues.get(&key).ok_or(StateError::Invalid)?;
         let state_epoch = match asked.state_epoch {
@@ -268,10 +271,12 @@ impl StateShard {
         if asked.state_epoch >= 0 && asked.state_epoch != stored.state_epoch {
             return Err(StateError::FencedState);
         }
+
         let is_anchored = anchored::start_of(&key.0).is_some();
         if !stored.has_room_for(asked, if is_anchored { DIRECT_RANGES_MAX } else { RANGES_MAX }) {
             return Err(StateError::Invalid);
         }
+
         let id = asked.id;
         if !asked.ranges.is_empty()
             || asked.start > stored.ledger.start()
@@ -299,12 +304,14 @@ impl StateShard {
         if self.queues.contains_key(key) {
             return Ok(());
         }
+
         let sibling = |partition| (key.0.clone(), QueueId { partition, ..key.1 });
         let is_keyed = keyed::key_of(&key.0).is_some();
         let (numbers, start) = match self.queues.range(sibling(0)..sibling(i32::MAX)).next() {
             None if !is_keyed => (0..partitions, None),
             _ => (key.1.partition..key.1.partition + 1, Some(Offset::ZERO)),
         };
+
         // The epoch differs from those of a deleted queue of this name, which a leader may still run.
         self.sequence += 1;
         let unused = wall.0.wrapping_add(self.sequence).wrapping_mul(1_021).rem_euclid(1 << 30);
@@ -314,6 +321,7 @@ impl StateShard {
         };
         let mut blank = Stored { state_epoch, ..Stored::default() };
         blank.ledger.merge(start, &[]);
+
         // A mark is how a group makes room.
         let has_key = keyed::key_of(&key.0).is_some_and(|key| !key.is_empty());
         let bytes_max = if has_key { KEYED_BYTES_MAX } else { SHARD_BYTES_MAX };
@@ -321,6 +329,7 @@ impl StateShard {
             self.has_met_limit = true;
             return Err(StateError::Invalid);
         }
+
         for key in numbers.map(sibling) {
             let mut stored = blank.clone();
             out.extend(stored.snapshot(&key, wall));
@@ -333,12 +342,14 @@ impl StateShard {
         if share::admits((self.bytes, bytes_max), more, || self.bytes) {
             return true;
         }
+
         let policy = self.accounts.as_ref().map(|it| it.policy());
         let group = keyed::group_of(name);
         let resource = Resource::group(group);
         let Some(acls) = policy.as_ref().map(|it| it.acls()).filter(|it| it.cover(resource)) else {
             return self.bytes + more <= bytes_max;
         };
+
         // A group that a rule names alone can still have very many keyed queues.
         let scope = acls.scope(resource);
         let prefix = scope.unwrap_or(group);
@@ -394,10 +405,12 @@ impl Stored {
         {
             return false;
         }
+
         // Every range of the result begins at one of the ends of these ranges, and may have a hold.
         if 4 * (self.ledger.len() + ranges.len()) <= most {
             return true;
         }
+
         let mut merged = self.ledger.clone();
         merged.merge(change.start, ranges);
         merged.len() <= most

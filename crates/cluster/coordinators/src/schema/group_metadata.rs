@@ -66,6 +66,7 @@ impl GroupMetadata {
         put_nullable_string(&mut out, self.leader.as_deref());
         out.extend_from_slice(&self.state_since.0.to_be_bytes());
         put_len(&mut out, self.members.len());
+
         for member in &self.members {
             put_string(&mut out, &member.member_id);
             put_nullable_string(&mut out, member.instance_id.as_deref());
@@ -89,6 +90,7 @@ impl GroupMetadata {
         if !(0..=4).contains(&version) {
             return Err(Malformed::UnknownVersion(version));
         }
+
         let flexible = version >= 4;
         let protocol_type = string(&mut reader, flexible)?.to_owned();
         let generation = reader.i32()?;
@@ -100,6 +102,7 @@ impl GroupMetadata {
         } else {
             reader.len()?
         };
+
         // The count is not used for an allocation. If it is wrong, decoding reaches the end of the bytes.
         let members = (0..count)
             .map(|_| decode_member(&mut reader, version))
@@ -125,6 +128,7 @@ fn decode_member(reader: &mut Reader<'_>, version: i16) -> Result<MemberMetadata
     if flexible {
         reader.tagged(|_, _| Ok(()))?;
     }
+
     Ok(MemberMetadata {
         member_id,
         instance_id,

@@ -46,6 +46,7 @@ pub fn encode_offset(offset: &CommittedOffset) -> Vec<u8> {
     let version: i16 = if offset.expire_timestamp.is_some() { 1 } else { 4 };
     out.extend_from_slice(&version.to_be_bytes());
     out.extend_from_slice(&offset.offset.0.to_be_bytes());
+
     let is_dated = offset.committed_in != LeaderEpoch::NONE;
     if let Some(expire) = offset.expire_timestamp {
         put_string(&mut out, &offset.metadata);
@@ -56,6 +57,7 @@ pub fn encode_offset(offset: &CommittedOffset) -> Vec<u8> {
         }
         return out;
     }
+
     out.extend_from_slice(&offset.leader_epoch.0.to_be_bytes());
     put_compact_string(&mut out, &offset.metadata);
     out.extend_from_slice(&offset.commit_timestamp.0.to_be_bytes());
@@ -65,6 +67,7 @@ pub fn encode_offset(offset: &CommittedOffset) -> Vec<u8> {
         out.extend([0, 16]);
         out.extend_from_slice(&id);
     }
+
     if is_dated {
         out.extend([COMMITTED_IN_TAG, 4]);
         out.extend(offset.committed_in.0.to_be_bytes());
@@ -82,11 +85,13 @@ pub fn decode_offset(bytes: &[u8]) -> Result<CommittedOffset, Malformed> {
     if !(0..=4).contains(&version) {
         return Err(Malformed::UnknownVersion(version));
     }
+
     let offset = Offset(reader.i64()?);
     let leader_epoch = if version >= 3 { LeaderEpoch(reader.i32()?) } else { LeaderEpoch::NONE };
     let metadata = if version >= 4 { reader.compact_string()? } else { reader.string()? };
     let commit_timestamp = Timestamp(reader.i64()?);
     let expire = if version == 1 { Timestamp(reader.i64()?) } else { Timestamp::NONE };
+
     let mut topic_id = None;
     let mut committed_in = LeaderEpoch::NONE;
     if version == 1 {
@@ -101,6 +106,7 @@ pub fn decode_offset(bytes: &[u8]) -> Result<CommittedOffset, Malformed> {
             Ok(())
         })?;
     }
+
     Ok(CommittedOffset {
         offset,
         leader_epoch,

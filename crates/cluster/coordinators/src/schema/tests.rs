@@ -116,10 +116,12 @@ fn offset_values_are_kafkas() {
     for (version, hex) in OFFSET_VALUES.iter().enumerate() {
         assert_eq!(decode_offset(&bytes(hex)), Ok(offset(version)), "version {version}");
     }
+
     for version in [1, 4] {
         let hex = OFFSET_VALUES[version];
         assert_eq!(encode_offset(&offset(version)), bytes(hex), "version {version}");
     }
+
     let plain = CommittedOffset {
         offset: Offset(1),
         leader_epoch: LeaderEpoch::NONE,
@@ -138,6 +140,7 @@ fn group_values_are_kafkas() {
     for (version, hex) in GROUP_VALUES.iter().enumerate() {
         assert_eq!(GroupMetadata::decode(&bytes(hex)), Ok(group(version)), "version {version}");
     }
+
     assert_eq!(group(3).encode(), bytes(GROUP_VALUES[3]));
     let empty = GroupMetadata {
         protocol_type: String::new(),

@@ -40,6 +40,7 @@ impl GroupShard {
         if let Some(error) = error {
             return refuse_join(turn, token, error, &request.member_id);
         }
+
         if let Some(group) = self.groups.get_mut(request.group_id.as_str()) {
             if let Some(managed) = &mut group.managed {
                 let view = View::of(&*self.cluster, &group.id, managed.kind);
@@ -54,12 +55,14 @@ impl GroupShard {
             }
             return group.join(turn, token, request);
         }
+
         if !request.member_id.is_empty() {
             return refuse_join(turn, token, GroupError::UnknownMemberId, &request.member_id);
         }
         if !has_room {
             return refuse_join(turn, token, GroupError::GroupMaxSizeReached, "");
         }
+
         let mut group = Group::new(request.group_id.as_str().into(), wall);
         let new_record = group.to_new_record();
         group.join(turn, token, request);
@@ -86,6 +89,7 @@ impl GroupShard {
         if request.group_id.is_empty() {
             return turn.reply(token, GroupReply::Sync(Err(GroupError::InvalidGroupId)));
         }
+
         match self.groups.get_mut(request.group_id.as_str()) {
             Some(Group { id, managed: Some(managed), .. }) => {
                 let view = View::of(&*self.cluster, id, managed.kind);
@@ -107,6 +111,7 @@ impl GroupShard {
         if request.group_id.is_empty() {
             return Err(GroupError::InvalidGroupId);
         }
+
         let config = &self.config;
         let timers = &mut self.timers;
         let turn = &mut Turn { config, timers, now, wall, effects };
@@ -130,6 +135,7 @@ impl GroupShard {
         if request.group_id.is_empty() {
             return Err(GroupError::InvalidGroupId);
         }
+
         let config = &self.config;
         let timers = &mut self.timers;
         let turn = &mut Turn { config, timers, now, wall, effects };

@@ -40,6 +40,7 @@ impl GroupShard {
             return Err(GroupError::InvalidGroupId
                 .because("the id of a share group cannot have the byte 0x1F"));
         }
+
         if request.epoch > 0
             && self.groups.get(wanted.id).is_none_or(|group| group.managed.is_none())
         {
@@ -47,6 +48,7 @@ impl GroupShard {
             // again, whereas clients give up after `GroupIdNotFound`.
             return Err(GroupError::UnknownMemberId.into());
         }
+
         self.change_managed(time, &view, &wanted, effects, |group, turn| {
             group.heartbeat(turn, &view, request)
         })
@@ -75,6 +77,7 @@ impl GroupShard {
         if id.is_empty() {
             return Err(GroupError::InvalidGroupId.into());
         }
+
         let group = self.groups.get(id).ok_or_else(|| not_found(id))?;
         let managed =
             group.managed.as_ref().filter(|it| it.kind == kind && group.attended().is_none());
@@ -99,6 +102,7 @@ impl GroupShard {
         let config = &self.config;
         let timers = &mut self.timers;
         let turn = &mut Turn { config, timers, now, wall, effects };
+
         if let Some(group) = self.groups.get_mut(id) {
             if group.managed.is_none() && creates && kind != Kind::Share {
                 group.upgrade(turn, view, kind)?;
@@ -108,12 +112,14 @@ impl GroupShard {
             group.downgrade_if_all_classic(turn, &*self.cluster);
             return outcome;
         }
+
         if !creates {
             return Err(not_found(id));
         }
         if !has_room {
             return Err(GroupError::GroupMaxSizeReached.because("there are too many groups"));
         }
+
         let mut group = Group::new(id.into(), wall);
         let mut managed = ManagedGroup::new(Arc::clone(&group.id), kind);
         let before = turn.effects.records.len();

@@ -47,11 +47,13 @@ impl GroupShard {
         if id.is_empty() || id.len() > limits::ID_BYTES_MAX {
             return Err(GroupError::InvalidGroupId);
         }
+
         if let Call::Commit(commits) = call {
             let outcomes = self.commit(now, wall, &commit_request(id, commits), effects);
             let error = outcomes.iter().flat_map(|it| &it.partitions).find_map(|it| it.error);
             return error.map_or(Ok(Answer::default()), Err);
         }
+
         self.admit(id, &call, now, wall)?;
         let Some(group) = self.groups.get_mut(id) else { return Ok(Answer::default()) };
         if matches!(&call, Call::Attend(it) if !it.is_guest) && group.protocol_type.is_some() {
@@ -60,6 +62,7 @@ impl GroupShard {
             effects.records.push(group.to_tombstone());
             group.reset(&mut self.timers, wall);
         }
+
         let outcome = perform(group.member_list.get_or_insert_default(), (id, now), call, effects);
         self.tend_member_list(id, now);
         outcome
@@ -146,6 +149,7 @@ fn perform(
         Call::Unlock(client, queues) => member_list.unlock(at.0, &client, queues, records),
         Call::Commit(_) => {}
     }
+
     if is_about_members {
         answer.fingerprint = member_list.fingerprint();
         answer.is_changed = member_list.of_kind(false).count() != before;
@@ -214,6 +218,7 @@ impl GroupShard {
                         .collect::<Vec<_>>(),
                 )
             };
+
             let client_id = member.id.clone();
             let client_host = member.host.clone();
             let mut profile = Profile { client_id, client_host, ..Profile::default() };

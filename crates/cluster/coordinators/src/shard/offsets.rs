@@ -37,11 +37,13 @@ impl GroupShard {
         if let Err(error) = self.accept_commit(now, wall, request, effects) {
             return commit_refused(request, error);
         }
+
         let group_id = request.group_id.as_str();
         let existing = self.groups.get(group_id);
         let expire_timestamp = request.retention_ms.map(|ms| wall.plus_ms(ms));
         let mut commits = Vec::new();
         let topics = self.cluster.topics();
+
         let mut results = Vec::with_capacity(request.topics.len());
         let mut bytes = 0;
         let mut added = 0;
@@ -54,6 +56,7 @@ impl GroupShard {
                     partitions.push(PartitionResult { partition, error });
                     continue;
                 }
+
                 let mut offset = committed(p, topic.topic_id, wall, expire_timestamp);
                 // A consumer that repeats its commit has read nothing since, and may have missed a recovery.
                 let before = existing.and_then(|it| it.offsets.get(&topic.topic, partition));
@@ -62,6 +65,7 @@ impl GroupShard {
                     .map(|it| it.committed_in)
                     .or_else(|| topics.leader_epoch(&topic.topic, partition))
                     .unwrap_or(LeaderEpoch::NONE);
+
                 let record = record(group_id, &topic.topic, partition, &offset);
                 bytes += weight(std::slice::from_ref(&record));
                 let is_new = request.transaction.is_some()
@@ -71,10 +75,12 @@ impl GroupShard {
                 effects.records.push(record);
                 partitions.push(PartitionResult { partition, error: None });
             }
+
             let topic_id = topic.topic_id;
             let topic = topic.topic.clone();
             results.push(TopicResult { topic, topic_id, partitions });
         }
+
         if bytes > self.config.records_bytes_max
             || !self.has_room_for_offsets(group_id, added)
             || (existing.is_none() && !self.has_room_for_group(group_id))
@@ -82,6 +88,7 @@ impl GroupShard {
             effects.records.clear();
             return commit_refused(request, GroupError::InvalidCommitOffsetSize);
         }
+
         if commits.is_empty() {
             return results;
         }
@@ -89,6 +96,7 @@ impl GroupShard {
             // A simple consumer: its group consists of offsets only.
             self.add_group(now, Group::new(group_id.into(), wall));
         }
+
         effects.transaction = request.transaction;
         let producer = request.transaction.map(|(producer, _)| producer);
         for (topic, partition, offset) in commits {
@@ -181,6 +189,7 @@ impl GroupShard {
         {
             managed.accept_fetch(member_id, *epoch)?;
         }
+
         let group_id = request.group_id.clone();
         let is_open = request.require_stable && self.unsettled.has_group(&group_id);
         let mut topics = self.fetch_settled(request);
@@ -226,12 +235,14 @@ impl GroupShard {
         if request.group_id.is_empty() {
             return Err(GroupError::InvalidGroupId);
         }
+
         let group_id = request.group_id.as_str();
         let group = self.groups.get_mut(group_id).ok_or(GroupError::GroupIdNotFound)?;
         if group.state != GroupState::Empty && !group.uses_consumer_protocol() {
             // Only the members know what such a group reads.
             return Err(GroupError::NonEmptyGroup);
         }
+
         let mut results = Vec::with_capacity(request.topics.len());
         for topic in request.topics {
             let error =
@@ -244,6 +255,7 @@ impl GroupShard {
                     effects.records.push(tombstone(group_id, &topic.topic, partition));
                 }
             }
+
             let partitions = topic.partitions.iter();
             results.push(TopicResult {
                 partitions: partitions
@@ -301,15 +313,18 @@ impl GroupShard {
             self.offsets -= removed;
             unfinished = stopped;
         }
+
         let is_unused = group.offsets.is_empty()
             && group.pending.is_empty()
             && !group.has_member_list()
             && !has_transaction;
+
         // A share group has its positions elsewhere, and stays until it is deleted.
         let is_share = group.managed.as_ref().is_some_and(|managed| managed.kind == Kind::Share);
         if group.is_empty() && is_unused && !is_share {
             return self.delete_empty(group_id, effects);
         }
+
         let interval = self.config.offsets_check_interval.max(limits::OFFSETS_CHECK_INTERVAL_MIN);
         let due = if unfinished { now } else { now.saturating_add(interval) };
         self.timers.arm(&mut group.offsets_timer, due, || TimerKey::Offsets {

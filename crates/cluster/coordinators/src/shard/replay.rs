@@ -85,6 +85,7 @@ impl GroupShard {
                     self.drop_if_unused(id);
                     return outcome.map(|()| true);
                 }
+
                 let Some(key) = RecordKey::decode(key)? else { return Ok(false) };
                 let group = self
                     .groups
@@ -121,11 +122,13 @@ impl GroupShard {
         // members join or their sessions end.
         let mut effects = Effects::default();
         let wall = Timestamp::NONE; // Only used when a group becomes empty, which does not happen here.
+
         for (id, group) in &mut self.groups {
             let config = &self.config;
             let timers = &mut self.timers;
             let turn = &mut Turn { config, timers, now, wall, effects: &mut effects };
             group.begin_sessions(turn);
+
             // A conversion was cut short. The classic record decides.
             if let Some(managed) = group.managed.take_if(|_| group.protocol_type.is_some()) {
                 self.leftovers.extend(managed.dissolve(turn.timers));
@@ -133,18 +136,21 @@ impl GroupShard {
             if let Some(managed) = &mut group.managed {
                 managed.begin(turn, &self.cluster.rules(id, managed.kind));
             }
+
             if let Some(member_list) = &mut group.member_list {
                 member_list.begin(now);
                 self.timers.arm(&mut member_list.timer, now + SWEEP_PERIOD, || {
                     TimerKey::MemberList { group: Arc::clone(id) }
                 });
             }
+
             // Spread over the interval, else one tick would check all groups.
             let after = Duration::from_millis(hash::partition_for(id, spread_ms).into());
             self.timers.arm(&mut group.offsets_timer, now.saturating_add(after), || {
                 TimerKey::Offsets { group: Arc::clone(id) }
             });
         }
+
         debug_assert!(effects.is_empty());
         self.phase = Phase::Loaded;
     }

@@ -106,6 +106,7 @@ impl Unsettled {
                     settled.push((place.clone(), offset));
                 }
             }
+
             if entries.is_empty() {
                 places.remove(&key);
             }

@@ -18,12 +18,15 @@ fn moving_a_deadline_back_keeps_one_entry_and_fires_once() {
     for due in 10..20 {
         timers.arm(&mut timer, at(due), key);
     }
+
     assert_eq!(timers.len(), 1);
     assert_eq!(timers.next(), Some(at(10)), "the entry stays where it was");
     assert_eq!(timers.pop(at(9)), None);
+
     let popped = timers.pop(at(10)).unwrap();
     assert!(!timers.fires(&mut timer, at(10), popped), "it was moved back");
     assert_eq!(timers.next(), Some(at(19)));
+
     let popped = timers.pop(at(25)).unwrap();
     assert!(timers.fires(&mut timer, at(25), popped));
     assert_eq!((timers.next(), timers.len()), (None, 0));

@@ -16,6 +16,7 @@ impl TransactionShard {
         if transactional_id.is_empty() {
             return Err(TransactionError::InvalidRequest);
         }
+
         let entry =
             self.entries.get(transactional_id).ok_or(TransactionError::TransactionalIdNotFound)?;
         let state = &entry.state;
@@ -43,6 +44,7 @@ impl TransactionShard {
                 None => unknown_states.push(name),
             }
         }
+
         let matches = |id: &str, entry: &Entry| {
             let state = &entry.state;
             (all || states.contains(&state.phase.name()))
@@ -52,6 +54,7 @@ impl TransactionShard {
                     || state.phase.is_open() && wall.ms_since(state.started) > request.duration_ms)
                 && request.pattern.as_ref().is_none_or(|pattern| (pattern.0)(id))
         };
+
         let transactions = self
             .entries
             .iter()

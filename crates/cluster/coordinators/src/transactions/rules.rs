@@ -65,12 +65,14 @@ impl State {
         if !repeated && known.is_some_and(|known| known != self.producer) {
             return Err(TransactionError::ProducerFenced.into());
         }
+
         match self.phase {
             Phase::Ending { .. } => return Err(TransactionError::ConcurrentTransactions.into()),
             // Without `known`, the producer of the transaction is fenced for good.
             Phase::Ongoing { .. } => return Ok(Decision::Retry(self.aborted(known, wall))),
             Phase::Empty | Phase::Ended { .. } => {}
         }
+
         let producer = if repeated { self.held(fresh)? } else { self.successor(fresh)? };
         let state = self.with(Phase::Empty, wall);
         let started = Timestamp::NONE;
@@ -96,6 +98,7 @@ impl State {
         if all.len() == before {
             return Ok(None);
         }
+
         let state = self.with(Phase::Ongoing { partitions: all }, wall);
         Ok(Some(Self { previous: None, started, version, ..state }))
     }
@@ -128,6 +131,7 @@ impl State {
         if raises && Some(sender) == self.previous {
             return self.end_again(commit, fresh, wall);
         }
+
         self.check_sender(sender)?;
         match &self.phase {
             Phase::Ongoing { .. } if raises => {

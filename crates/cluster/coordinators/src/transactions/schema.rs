@@ -81,6 +81,7 @@ pub fn encode(state: &State) -> Vec<u8> {
         Phase::Empty => put_varint(&mut out, 0), // null, as Kafka writes it
         _ => put_partitions(&mut out, partitions),
     }
+
     out.extend_from_slice(&state.updated.0.to_be_bytes());
     out.extend_from_slice(&state.started.0.to_be_bytes());
     let next = (producer.id != state.producer.id).then_some(state.producer.id.0);
@@ -126,6 +127,7 @@ fn put_partitions(out: &mut Vec<u8>, partitions: &BTreeSet<TopicPartition>) {
             _ => topics.push((topic, vec![*partition])),
         }
     }
+
     put_count(out, topics.len());
     for (topic, numbers) in topics {
         put_compact_string(out, topic);
@@ -174,6 +176,7 @@ pub fn decode(bytes: &[u8]) -> Result<State, Malformed> {
     if !(0..=1).contains(&version) {
         return Err(Malformed::UnknownVersion(version));
     }
+
     let flexible = version >= 1;
     let id = reader.i64()?;
     let epoch = reader.i16()?;
@@ -187,6 +190,7 @@ pub fn decode(bytes: &[u8]) -> Result<State, Malformed> {
     if flexible {
         reader.tagged(|tag, bytes| read_tagged(&mut tagged, tag, bytes))?;
     }
+
     let recorded = producer(id, epoch)?;
     let phase = phase(status, recorded, partitions, &tagged.starts);
     let producer = match phase {

@@ -78,6 +78,7 @@ impl Entry {
         let Phase::Ending { committed, marker, partitions, starts } = &self.state.phase else {
             return None;
         };
+
         *endings += 1;
         self.ending = *endings;
         self.unmarked.clone_from(partitions);
@@ -138,10 +139,12 @@ impl TransactionShard {
             effects.replies.push((token, request.refuse(error)));
             return effects;
         }
+
         let turn = &mut Turn { now, wall, effects: &mut effects };
         self.resume(turn);
         // Even an error may depend on a record that is not committed yet.
         turn.effects.barrier = true;
+
         let reply = match request {
             TransactionRequest::Init(request) => {
                 reply(self.init(turn, &request), TransactionReply::Init)
@@ -176,6 +179,7 @@ impl TransactionShard {
         if !timeout.is_ok_and(|t| !t.is_zero() && t <= self.config.timeout_max) {
             return Err(TransactionError::InvalidTransactionTimeout.into());
         }
+
         let InitRequest { timeout_ms, known, fresh, .. } = *request;
         match self.entries.get_key_value(id) {
             Some((id, entry)) => {
@@ -203,9 +207,11 @@ impl TransactionShard {
         if request.verify_only {
             return entry.state.missing(producer, partitions);
         }
+
         let Some(mut state) = entry.state.add(producer, partitions, version, turn.wall)? else {
             return Ok(Vec::new());
         };
+
         let is_new = |it: &TopicPartition| !matches!(&entry.state.phase, Phase::Ongoing { partitions } if partitions.contains(it));
         let added: BTreeMap<_, _> = losses.into_iter().filter(|it| is_new(&it.0)).collect();
         state.losses = entry.state.losses + added.values().map(|it| i64::from(*it)).sum::<i64>();
@@ -214,6 +220,7 @@ impl TransactionShard {
         if weight(std::slice::from_ref(&record)) > bytes_max {
             return Err(TransactionError::UnknownServerError);
         }
+
         turn.effects.records.push(record);
         self.set(turn, &id, state);
         Ok(Vec::new())
@@ -227,6 +234,7 @@ impl TransactionShard {
         {
             return Err(TransactionError::ConcurrentTransactions.into());
         }
+
         let mut decision = entry.state.end(producer, commit, version, fresh, turn.wall)?;
         if let Decision::Change(state) = &mut decision
             && !starts.is_empty()
@@ -245,9 +253,11 @@ impl TransactionShard {
         if entry.ending != report.ending || !matches!(entry.state.phase, Phase::Ending { .. }) {
             return;
         }
+
         for partition in &report.partitions {
             entry.unmarked.remove(partition);
         }
+
         if entry.unmarked.is_empty() {
             let state = entry.state.complete(turn.wall);
             self.store(turn, &report.transactional_id, state);
@@ -299,6 +309,7 @@ impl TransactionShard {
             }
             btree_map::Entry::Vacant(entry) => entry.insert(Entry::new(state)),
         };
+
         let after = match entry.state.phase {
             Phase::Ongoing { .. } if begins => timeout(&entry.state),
             Phase::Ending { .. } if begins => {

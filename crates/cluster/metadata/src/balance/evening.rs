@@ -48,6 +48,7 @@ fn spread_over_racks(model: &mut Model<'_>, members: &[usize]) {
             {
                 continue;
             }
+
             let is_better = |to: &usize| {
                 model.beside(at, *to, Some(from)) < beside && has_room(model, at, from, *to)
             };
@@ -79,6 +80,7 @@ fn level(model: &mut Model<'_>, mut members: Vec<usize>, reason: Reason, percent
                 .take_while(move |(_, high)| *high > low + gap_max)
                 .map(move |&(from, _)| (from, to))
         });
+
         let found = pairs.find_map(|pair| {
             if fruitless.contains(&pair) {
                 return None;
@@ -111,6 +113,7 @@ fn choose(
             && has_room(model, *at, from, to)
             && model.beside(*at, to, Some(from)) <= model.beside(*at, from, Some(from))
     };
+
     let looks =
         (0..list.len().min(LOOKS_MAX)).map(|look| list[(start + look) * STRIDE % list.len()]);
     let choices = Vec::from_iter(looks.filter(may_move).take(CHOICES_MAX));

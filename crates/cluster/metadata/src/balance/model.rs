@@ -94,6 +94,7 @@ fn parts<'a>(image: &'a Image, situation: &Situation<'_>) -> Vec<Part<'a>> {
             bytes: 0,
         }));
     }
+
     for (topic, sizes) in situation.usage.values().flat_map(|usage| &usage.sizes) {
         let Some(of_topic) = first.get(topic).and_then(|range| parts.get_mut(range.clone())) else {
             continue;
@@ -123,6 +124,7 @@ impl<'a> Model<'a> {
                 movable: Vec::new(),
             }
         });
+
         let hosts: Vec<Host<'a>> = hosts.collect();
         let parts = parts(image, situation);
         let mean = parts.iter().map(|part| part.bytes).sum::<u64>() / parts.len().max(1) as u64;
@@ -154,6 +156,7 @@ impl<'a> Model<'a> {
                 .iter()
                 .all(|node| self.image.is_alive(*node) && self.image.ailing(*node).is_empty());
         }
+
         for node in destined(topic, number) {
             let Some(host) = self.find(*node).map(|host| &mut self.hosts[host]) else { continue };
             host.count += 1;
@@ -161,6 +164,7 @@ impl<'a> Model<'a> {
             host.movable.extend(is_movable.then_some(at));
             host.heavy.extend((is_movable && weight > 0).then_some(at));
         }
+
         if let Some(moving) = topic.reassignments.get(&number) {
             let added = Vec::from_iter(
                 moving.target.iter().copied().filter(|node| !moving.origin.contains(node)),
@@ -234,6 +238,7 @@ impl<'a> Model<'a> {
         {
             return None;
         }
+
         let disks = host.disks.iter().filter(|disk| !self.image.ailing(host.id).contains(&disk.id));
         let fitting = disks.filter(|disk| {
             disk.percent_with(part.bytes) < self.situation.full_percent
@@ -285,12 +290,14 @@ impl<'a> Model<'a> {
             .iter()
             .filter_map(|node| if Some(*node) == old { new } else { Some(*node) });
         let target: NodeList = kept.chain(new.filter(|_| old.is_none())).collect();
+
         if let Some(from) = from {
             self.spread_of(part.topic)[from] -= 1;
             let host = &mut self.hosts[from];
             host.count -= 1;
             host.weight -= weight;
         }
+
         if let Some(to) = to {
             self.spread_of(part.topic)[to] += 1;
             let host = &mut self.hosts[to];
@@ -298,6 +305,7 @@ impl<'a> Model<'a> {
             host.weight += weight;
             self.occupy(part, self.hosts[to].id, directory);
         }
+
         let wish = self.wish(at, part.image.replicas.clone(), reason);
         wish.target = target;
         wish.directories.extend(new.zip(directory));

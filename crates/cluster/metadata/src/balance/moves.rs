@@ -54,6 +54,7 @@ impl Plan {
                 .iter()
                 .for_each(|node| *busy.entry(*node).or_default() += cost(running.bytes));
         }
+
         let fits = |wish: &&Move| {
             let fits =
                 wish.added().all(|node| busy.get(&node).is_none_or(|busy| *busy < SMALL_AT_ONCE));

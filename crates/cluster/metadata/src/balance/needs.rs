@@ -24,6 +24,7 @@ pub(super) fn cancel_hopeless(model: &mut Model<'_>) {
                 && !partition.isr.contains(node)
                 && (is_gone(node) || is_ailing || is_leaving(node))
         };
+
         let is_ours = topic.placing != Placing::Pinned || moving.origin.iter().any(is_leaving);
         let has_factor = |nodes: &[NodeId]| matches!(topic.placing, Placing::Factor(factor) if usize::from(factor) == nodes.len());
         let is_taken_back = has_factor(&moving.origin) && !has_factor(&moving.target);
@@ -87,6 +88,7 @@ pub(super) fn replace_and_resize(model: &mut Model<'_>) {
         if part.is_moving() || (factor == part.image.replicas.len() && !evicts) {
             continue;
         }
+
         let is_done = match model.is_steady(at) {
             true => resize(model, at, factor) & replace(model, at),
             false => {
@@ -155,10 +157,12 @@ pub(super) fn shed(model: &mut Model<'_>) {
         if !model.hosts[from].disks.iter().any(|disk| is_full(model, disk)) {
             continue;
         }
+
         let is_here = |at: &usize| {
             model.parts[*at].bytes > 0 && model.parts[*at].image.replicas.contains(&node)
         };
         let mut largest = Vec::from_iter((0..model.parts.len()).filter(is_here));
+
         // Replicas that are on their way out count first, or each plan would shed as many again.
         largest.sort_by_key(|at| (!model.parts[*at].is_moving(), Reverse(model.parts[*at].bytes)));
         for at in largest {
@@ -169,6 +173,7 @@ pub(super) fn shed(model: &mut Model<'_>) {
             else {
                 continue;
             };
+
             let Part { topic, number, bytes, .. } = model.parts[at];
             let leaves = match topic.reassignments.get(&number) {
                 Some(moving) => !moving.target.contains(&node),

@@ -41,6 +41,7 @@ fn records(
         let reason = format!("Topic '{name}' collides with existing topic: {other}");
         return Err(Refusal::InvalidTopicName { name: name.clone(), reason });
     }
+
     if !(1..=PARTITIONS_PER_OPERATION_MAX).contains(&topic.leader_epochs.len()) {
         let count = topic.leader_epochs.len();
         let reason = format!(
@@ -49,6 +50,7 @@ fn records(
         );
         return Err(Refusal::InvalidPartitions { reason });
     }
+
     check_config_values(&topic.configs)?;
     let id = topic.id;
     let mut records =
@@ -66,6 +68,7 @@ fn records(
         };
         records.push(MetadataRecord::partition(id, number, &image));
     }
+
     records.extend(settings(name, topic.internal, &topic.configs));
     Ok(records)
 }

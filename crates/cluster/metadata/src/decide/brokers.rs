@@ -50,6 +50,7 @@ pub(super) fn register(
         if same && unchanged {
             return Ok((Vec::new(), known.epoch));
         }
+
         check_previous(new, known)?;
         if !same && !known.fenced && new.fenced && !is_successor(before, new.directories) {
             return Err(Refusal::DuplicateBroker { node });
@@ -57,6 +58,7 @@ pub(super) fn register(
     } else if new.previous.is_some() {
         return Err(Refusal::UnknownBroker { node });
     }
+
     let next = i64::try_from(image.version()).unwrap_or(i64::MAX - 1) + 1;
     let epoch = known.map_or(next, |known| next.max(known.epoch + 1));
     let mut records = vec![MetadataRecord::RegisterBroker {
@@ -73,6 +75,7 @@ pub(super) fn register(
     if known.is_none() && image.brokers().next().is_some() {
         records.extend(crate::decide::balancing::begin(view, Round::Due));
     }
+
     let is_listed = |id: Uuid| after.iter().any(|directory| directory.id == id);
     let home = before.first().map(|home| home.id);
     let harm = |topic: &TopicImage, partition: i32| match topic.directory(partition, node).or(home)
@@ -81,6 +84,7 @@ pub(super) fn register(
         Some(_) | None => Harm::None,
     };
     records.extend(follow(view, &Turn { node, alive: !new.fenced, harm: &harm }));
+
     if let Some(home) = after.first() {
         // A replica whose directory is gone starts again in the home directory.
         for topic in image.topics_by_id() {
@@ -163,6 +167,7 @@ pub(super) fn report_loss(
         let current = current.unwrap_or(-1);
         return Err(Refusal::StaleBrokerEpoch { node, given, current });
     }
+
     let home = image.directories(node).first().map(|home| home.id);
     let harm = |topic: &TopicImage, partition: i32| match loss {
         _ if is_planted(Mutant::LossIsIgnored) => Harm::None,
@@ -178,6 +183,7 @@ pub(super) fn report_loss(
         }
         Loss::Everything => Harm::Lost,
     };
+
     let mut records =
         Vec::from_iter(image.is_alive(node).then_some(MetadataRecord::FenceBroker { node }));
     records.extend(follow(view, &Turn { node, alive: false, harm: &harm }));

@@ -38,6 +38,7 @@ impl View<'_> {
         if let Some(successor) = self.successor((topic, number), before, &next) {
             lead(&mut next, Some(successor));
         }
+
         next.safety.eligible = self.eligible(topic, number, before, &next, lost);
         next.safety.awaits_longest &= next.leader.is_none() || !next.safety.eligible.is_empty();
         if !self.image.knows(crate::level::Level::CONTRACT) {
@@ -45,9 +46,11 @@ impl View<'_> {
         } else if next.safety.forced_epoch != before.safety.forced_epoch {
             next.safety.losses = next.safety.losses.and(next.safety.forced_epoch);
         }
+
         if next == *before {
             return Vec::new();
         }
+
         next.partition_epoch = before.partition_epoch + 1;
         let safety = next.safety.records(&before.safety, topic.id, number);
         [MetadataRecord::partition_change(topic.id, number, next)]
@@ -116,6 +119,7 @@ impl View<'_> {
         if !self.image.is_upgraded() || (is_forced && !is_compared) {
             return NodeList::default();
         }
+
         let lost = lost.filter(|_| !is_planted(Mutant::LostReplicaStaysEligible));
         let is_left = |node: &NodeId| {
             next.replicas.contains(node) && !next.isr.contains(node) && Some(*node) != lost

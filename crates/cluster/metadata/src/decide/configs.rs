@@ -36,12 +36,14 @@ pub(super) fn alter(
     {
         return Err(Refusal::UnknownTopic { name: name.clone() });
     }
+
     let before: Overrides = image.config(resource).map(|all| (**all).clone()).unwrap_or_default();
     let mut after = match &alteration.change {
         ConfigChange::Replace(all) => all.clone(),
         ConfigChange::Incremental(edits) => edit_all(&before, edits)?,
     };
     check_config_values(&after)?;
+
     if let ConfigResource::Topic(name) = resource {
         if let Some(row) = image.topic(name).and_then(|topic| InternalTopic::of(topic)) {
             row.check((&before, &after), matches!(alteration.change, ConfigChange::Replace(_)))?;
@@ -51,6 +53,7 @@ pub(super) fn alter(
         check_delay(is_internal, &before, &after)?;
         super::tier_settings::check(image, is_internal, &before, &after)?;
     }
+
     if let ConfigResource::Group(id) = resource
         && before.is_empty()
         && !after.is_empty()
@@ -63,6 +66,7 @@ pub(super) fn alter(
             ),
         });
     }
+
     let removed = before
         .keys()
         .filter(|key| !after.contains_key(*key))
@@ -75,6 +79,7 @@ pub(super) fn alter(
                 value: value.clone(),
             }
         });
+
     Ok((
         removed
             .chain(set)

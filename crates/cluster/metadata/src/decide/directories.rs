@@ -25,6 +25,7 @@ pub(super) fn place(
         else {
             continue;
         };
+
         let topic = *topic;
         let partition = *partition;
         let before = image.topic_by_id(topic).and_then(|it| it.partition(partition));
@@ -34,6 +35,7 @@ pub(super) fn place(
             let Some((directory, load)) = loads.iter_mut().min_by_key(|(_, load)| *load) else {
                 continue;
             };
+
             *load += 1;
             let directory = *directory;
             if image.directories(node).first().is_none_or(|home| home.id != directory) {
@@ -55,6 +57,7 @@ fn count(image: &Image, node: NodeId) -> Vec<(Uuid, u64)> {
     if all.len() < 2 {
         return Vec::new();
     }
+
     let working = all.iter().filter(|it| !image.ailing(node).contains(&it.id));
     let mut loads: Vec<(Uuid, u64)> = working.map(|it| (it.id, 0)).collect();
     for topic in image.topics_by_id() {

@@ -36,6 +36,7 @@ pub(super) fn on_request(
             &all
         }
     };
+
     let results = draft.each_in_view(asked, |view, (topic, partition)| {
         Ok((one(view, *topic, *partition, unclean)?, ()))
     });
@@ -95,6 +96,7 @@ fn force_one(
     if find(image, choice.of.topic, number)?.1.leader.is_some() {
         return Err(Refusal::ElectionNotNeeded);
     }
+
     let (topic, partition) = in_epoch(view, choice.of)?;
     let mut next = partition.clone();
     let mut records = Vec::new();
@@ -116,6 +118,7 @@ fn force_one(
         }
         Some(_) | None => return Err(Refusal::EligibleLeadersNotAvailable),
     };
+
     next.leader_epoch = next.leader_epoch.max(LeaderEpoch(choice.last_epoch));
     lead(&mut next, Some(leader));
     next.isr = [leader].into();
@@ -138,6 +141,7 @@ fn force_one(
             }
         }
     }
+
     records.extend(view.change(topic, number, next, None));
     Ok(records)
 }

@@ -70,6 +70,7 @@ pub(super) fn take(view: View<'_>, led: Led, step: &Step) -> Result<Vec<Metadata
     let Some((mirror, known)) = mirror.zip(partition.mirror.as_deref()) else {
         return Ok(Vec::new());
     };
+
     let copying = MirroredPartition { phase: Phase::Copying, ..*known };
     let is_copying = matches!(known.phase, Phase::Copying | Phase::Skipping);
     let (next, epoch) = match (step, &known.phase) {
@@ -130,6 +131,7 @@ pub(super) fn reverse(
         settings: Default::default(),
         waiting: Default::default(),
     };
+
     let mut records =
         vec![MetadataRecord::MirroredTopic { topic: topic.id, mirror: Some(Box::new(mirror)) }];
     for ((number, own), (theirs, epoch)) in (0..).zip(&topic.partitions).zip(&it.partitions) {
@@ -138,6 +140,7 @@ pub(super) fn reverse(
         let safety = own.safety.forced(leader_epoch, Offset(seal.end.max(0)));
         let next = PartitionImage { leader_epoch, isr: [leader].into(), safety, ..own.clone() };
         records.extend(view.change(topic, number, next, None));
+
         let mirror = MirroredPartition {
             phase: Phase::Cutting(seal.end.max(0)),
             start: 0,
@@ -145,6 +148,7 @@ pub(super) fn reverse(
             source_end: 0,
             ..*theirs
         };
+
         records.push(changed(
             Led { topic: topic.id, partition: number, leader_epoch: 0 },
             Some(mirror),

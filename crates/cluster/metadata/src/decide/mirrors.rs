@@ -138,9 +138,11 @@ fn create(
             "There is a mirror '{name}' already. Change it with 'walser mirror set', or delete it first."
         )));
     }
+
     if view.image.mirrors().count() >= MIRRORS_MAX {
         return Err(invalid(format!("A cluster has at most {MIRRORS_MAX} mirrors.")));
     }
+
     check_alone(view.image, name, mirror)?;
     let mut records = vec![record(name, mirror.clone())];
     let mut seen = BTreeSet::new();
@@ -174,6 +176,7 @@ fn delete(image: &Image, name: &str) -> Result<Vec<MetadataRecord>, Refusal> {
             "The mirror '{name}' has read-only topics. Promote it, or delete those topics while it is paused."
         )));
     }
+
     let partitions = image.mirrored(name).map(|(led, _)| changed(led, None));
     let topics = image
         .topics_of_mirror(name)
@@ -198,16 +201,19 @@ fn rules(
             .cloned()
             .map(Change::RemoveAcl),
     );
+
     for acl in wanted.iter().filter(|it| !policy.acls().contains(it)) {
         changes.push(Change::AddAcl(acl.clone()));
         own.insert(acl.clone());
     }
+
     // All or none, because a rule that denies may be among them.
     let mut next = (**policy).clone();
     for change in &changes {
         next.check(change).map_err(|error| invalid(format!("Cannot {change}: {error}")))?;
         next.apply(change);
     }
+
     let noted = (own != mirror.acls).then(|| record(name, Mirror { acls: own, ..mirror.clone() }));
     Ok(changes.into_iter().map(Box::new).map(MetadataRecord::Policy).chain(noted).collect())
 }
@@ -245,6 +251,7 @@ fn adopt(draft: &mut Draft, name: &str, it: &Adoption, random: &dyn Random) -> R
         }
         Some(_) => return Err(Refusal::TopicExists { name: topic.clone() }),
     };
+
     let view = draft.view();
     let added = (0..).zip(&it.partitions).skip(known);
     let records =

@@ -43,9 +43,11 @@ pub(super) fn reassign(
             target.as_slice().into()
         }
     };
+
     let moving = Reassignment { origin, target };
     let mut records =
         redirect(view, topic, wish.partition, partition, moving, wish.replicas.is_none())?;
+
     // Otherwise the controller would undo what the operator chose.
     if !topic.fixed_factor && (wish.replicas.is_some() || !image.is_upgraded()) {
         records.push(MetadataRecord::FixedFactor { topic: topic.id });
@@ -93,6 +95,7 @@ pub(super) fn finish(image: &Image, partition: &mut PartitionImage, moving: &Rea
         // Any replica may turn out to have the longest log.
         return false;
     }
+
     let is_in_sync = |node: &NodeId| partition.isr.contains(node);
     let kept: NodeList = target.iter().copied().filter(is_in_sync).collect();
     let of_origin = origin.iter().copied().filter(is_in_sync).count();
@@ -100,6 +103,7 @@ pub(super) fn finish(image: &Image, partition: &mut PartitionImage, moving: &Rea
     if kept.len() < needed || !target.iter().all(|node| origin.contains(node) || is_in_sync(node)) {
         return false;
     }
+
     let stays = partition.leader.filter(|leader| kept.contains(leader));
     // A new epoch even for the same leader: a dropped replica deletes its records. If it is added again, what it
     // has fetched before must not count.
@@ -121,15 +125,18 @@ pub(super) fn change_directory(
     if given != next.partition_epoch {
         return Err(Refusal::InvalidUpdateVersion { given, current: next.partition_epoch });
     }
+
     if !next.replicas.contains(&node)
         || image.directories(node).iter().all(|known| known.id != directory)
     {
         let reason = format!("Broker {node} does not have this replica or this log directory.");
         return Err(Refusal::InvalidRequest { reason });
     }
+
     if next.leader == Some(node) {
         lead(&mut next, Some(node));
     }
+
     next.partition_epoch += 1;
     Ok(vec![
         MetadataRecord::partition_change(topic, partition, next),

@@ -36,17 +36,20 @@ pub(super) fn alter(
     if partition.leader != Some(node) {
         return Err(Refusal::NotLeader { node, leader: partition.leader });
     }
+
     if change.partition_epoch != partition.partition_epoch {
         return Err(Refusal::InvalidUpdateVersion {
             given: change.partition_epoch,
             current: partition.partition_epoch,
         });
     }
+
     if change.isr.iter().all(|(member, _)| *member != node) {
         return Err(Refusal::InvalidRequest {
             reason: format!("The leader {node} is missing from its own in-sync replicas."),
         });
     }
+
     for (place, (member, epoch)) in change.isr.iter().enumerate() {
         if !partition.replicas.contains(member)
             || change.isr.iter().skip(place + 1).any(|(other, _)| other == member)
@@ -59,9 +62,11 @@ pub(super) fn alter(
             return Err(Refusal::IneligibleReplica { node: *member });
         }
     }
+
     if partition.isr.iter().eq(change.isr.iter().map(|(member, _)| member)) {
         return Ok((Vec::new(), partition.clone()));
     }
+
     let mut next = partition.clone();
     next.isr = change.isr.iter().map(|(member, _)| *member).collect();
     next.partition_epoch += 1;
@@ -142,15 +147,18 @@ pub(super) fn follow_in(
         Harm::Doubt | Harm::Replaced => is_replicated,
         Harm::Lost => true,
     };
+
     let mut next = partition.clone();
     if lost || (!turn.alive && partition.isr.len() > 1) {
         next.isr = next.isr.iter().copied().filter(|member| *member != node).collect();
     }
+
     if lost && next.isr.is_empty() && !view.image.is_upgraded() {
         // An unclean election takes the first live replica then. This one has the least to offer.
         let others = next.replicas.iter().copied().filter(|member| *member != node);
         next.replicas = others.chain([node]).collect();
     }
+
     if partition.leader.is_none_or(|leader| leader == node && (lost || !turn.alive)) {
         if lost {
             next.safety.eligible =
@@ -160,12 +168,14 @@ pub(super) fn follow_in(
             |member| if member == node { turn.alive } else { view.image.is_alive(member) };
         elect(&mut next, may_lead, || takes_any(view, topic));
     }
+
     if !is_replicated && matches!(harm, Harm::Doubt | Harm::Replaced) && view.image.is_upgraded() {
         // The only replica goes on with what it has. Readers with a stored position have to learn of that.
         let leader = next.leader;
         lead(&mut next, leader);
         next.safety = next.safety.forced(next.leader_epoch, Offset::ZERO);
     }
+
     if is_last && matches!(harm, Harm::Unsynced) {
         // The epoch of its next leader.
         let is_elected = next.leader.is_some() && next.leader_epoch > partition.leader_epoch;
@@ -174,6 +184,7 @@ pub(super) fn follow_in(
             lead(&mut next, leader);
         }
     }
+
     next.safety.awaits_longest = match harm {
         // `View::change` takes that back if the replica does not stay complete.
         Harm::Crashed | Harm::Unsynced => is_replicated,

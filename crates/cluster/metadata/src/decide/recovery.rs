@@ -30,6 +30,7 @@ pub(crate) fn recover(image: &Image, survivors: &NodeList, id: Uuid) -> Vec<Meta
             next: image.next_producer_id.saturating_add(PRODUCER_IDS_SKIPPED),
         },
     ];
+
     let view = View { image, defaults: &Defaults::default() };
     let survives = |node: &NodeId| survivors.contains(node);
     for topic in image.topics_by_id() {
@@ -52,6 +53,7 @@ pub(crate) fn recover(image: &Image, survivors: &NodeList, id: Uuid) -> Vec<Meta
             moving: None,
         }));
     }
+
     records.extend(crate::shared_settings::outlast(image, survives));
     let gone = image.brokers().map(|broker| broker.id).filter(|node| !survives(node));
     records.extend(gone.map(|node| MetadataRecord::UnregisterBroker { node }));

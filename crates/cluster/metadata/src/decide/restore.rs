@@ -33,6 +33,7 @@ pub fn restoring(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Operation
         bytes += records_len(&group);
         part.extend(group);
     }
+
     parts.push(Operation::Restore(part));
     Ok(parts)
 }
@@ -66,12 +67,14 @@ fn restored(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Vec<MetadataRe
             name: topic.name.to_string(),
             internal: topic.internal,
         }];
+
         for (number, partition) in (0..).zip(&topic.partitions) {
             // The first cluster may have been recovered since the backup, and have skipped as many.
             let leader_epoch =
                 LeaderEpoch(partition.leader_epoch.0.saturating_add(10 * EPOCHS_SKIPPED));
             let mut safety = partition.safety.forced(leader_epoch, Offset::ZERO);
             safety.losses = safety.losses.and(leader_epoch.0);
+
             let leader = Some(node);
             let replicas = [node].into();
             let isr = [node].into();
@@ -88,9 +91,11 @@ fn restored(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Vec<MetadataRe
             records.push(MetadataRecord::partition(topic.id, number, &restored));
             records.extend(restored.safety.records(&Safety::default(), topic.id, number));
         }
+
         records.extend(topic.mirror_records());
         groups.push(records);
     }
+
     let others = old.to_records().into_iter().filter(|record| match record {
         MetadataRecord::SetConfig { resource, .. } => {
             !matches!(resource, ConfigResource::Broker(_))
@@ -108,6 +113,7 @@ fn restored(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Vec<MetadataRe
     if was_secured(&old) {
         groups.push(vec![MetadataRecord::Policy(Box::new(access::Change::MarkSecured))]);
     }
+
     let next = old.next_producer_id.saturating_add(PRODUCER_IDS_SKIPPED);
     let last = crate::shared_settings::outlast(&old, |_| false)
         .into_iter()

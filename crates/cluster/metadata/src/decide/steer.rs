@@ -23,6 +23,7 @@ pub(super) fn steer(draft: &mut Draft, steer: &Steer) -> Result<(), Refusal> {
     if !image.is_upgraded() {
         return Err(invalid("A node runs an older release, or has not answered.".to_owned()));
     }
+
     let balancing = image.balancing();
     let records = match steer {
         Steer::Serve(node, service) => {
@@ -107,11 +108,13 @@ fn serve(
     if before == Service::Leaving && service == Service::Drained {
         return Err(invalid(format!("Node {node} is being removed. Undrain it to end that.")));
     }
+
     if service == Service::Leaving {
         let others = staying(image).filter(|other| *other != node).count();
         if others == 0 {
             return Err(invalid(format!("Node {node} is the last node that stays.")));
         }
+
         let is_short = |&(topic, number, _): &(&TopicImage, i32, _)| {
             topic.factor(number) > others && needed(view, topic, number, others) > others
         };
@@ -122,6 +125,7 @@ fn serve(
             )));
         }
     }
+
     let mut records = vec![MetadataRecord::Service { node, service }];
     if before == Service::Leaving {
         records.extend(begin(view, Round::Asked));
@@ -186,6 +190,7 @@ fn begin_move(
         }
         None => !is_cancel && partition.replicas == origin && !image.balancing().is_paused,
     };
+
     let is_allowed = topic.placing != Placing::Pinned
         || origin.iter().any(|node| image.service(*node) == Service::Leaving);
     if !is_current
@@ -195,6 +200,7 @@ fn begin_move(
     {
         return Ok(Vec::new());
     }
+
     let mut records = moves::redirect(
         view,
         topic,
@@ -203,6 +209,7 @@ fn begin_move(
         Reassignment { origin, target },
         is_cancel,
     )?;
+
     for &(node, directory) in &wish.directories {
         let is_beside_home =
             image.directories(node).iter().skip(1).any(|known| known.id == directory);

@@ -31,11 +31,13 @@ pub(super) fn tend(view @ View { image, .. }: View<'_>) -> Vec<MetadataRecord> {
         if evens_leaders {
             topic.partitions.iter().for_each(|partition| within.add(&partition.replicas));
         }
+
         for (number, partition) in (0..).zip(&topic.partitions) {
             let mut next = partition.clone();
             if next.leader.is_none() {
                 elect(&mut next, |node| image.is_alive(node), || takes_any(view, topic));
             }
+
             // Without a leader, there is nothing to copy from.
             let may_change = next.leader.is_some() && !topic.reassignments.contains_key(&number);
             if may_change && topic.fixed_factor {
@@ -43,6 +45,7 @@ pub(super) fn tend(view @ View { image, .. }: View<'_>) -> Vec<MetadataRecord> {
             } else if may_change {
                 add_replicas(image, &mut next, &everywhere);
             }
+
             if may_change
                 && evens_leaders
                 && let Some(first) =
@@ -51,6 +54,7 @@ pub(super) fn tend(view @ View { image, .. }: View<'_>) -> Vec<MetadataRecord> {
                 let others = next.replicas.iter().copied().filter(|node| *node != first);
                 next.replicas = std::iter::once(first).chain(others).collect();
             }
+
             if next.replicas != partition.replicas {
                 for loads in
                     std::iter::once(&mut everywhere).chain(evens_leaders.then_some(&mut within))
@@ -59,6 +63,7 @@ pub(super) fn tend(view @ View { image, .. }: View<'_>) -> Vec<MetadataRecord> {
                     loads.add(&next.replicas);
                 }
             }
+
             let moving = topic.reassignments.get(&number).filter(|_| partition.leader.is_some());
             if moving.is_some_and(|moving| super::moves::finish(image, &mut next, moving)) {
                 records.push(MetadataRecord::Reassignment {
@@ -67,6 +72,7 @@ pub(super) fn tend(view @ View { image, .. }: View<'_>) -> Vec<MetadataRecord> {
                     moving: None,
                 });
             }
+
             let preferred = next.replicas.first().copied();
             if next.leader.is_some()
                 && next.leader != preferred
@@ -77,6 +83,7 @@ pub(super) fn tend(view @ View { image, .. }: View<'_>) -> Vec<MetadataRecord> {
             {
                 lead(&mut next, preferred);
             }
+
             records.extend(view.change(topic, number, next, None));
             if records.len() >= TENDED_PARTITIONS_MAX {
                 return records;
@@ -113,6 +120,7 @@ fn add_replicas(image: &Image, partition: &mut PartitionImage, loads: &Loads) {
         let stays = |node: &NodeId| image.broker(*node).is_some() || isr.contains(node);
         partition.replicas = partition.replicas.iter().copied().filter(stays).collect();
     }
+
     if is_growing
         && let Some(leader) = partition.leader
         && partition.safety.eligible.is_empty()
@@ -123,6 +131,7 @@ fn add_replicas(image: &Image, partition: &mut PartitionImage, loads: &Loads) {
         partition.replicas = [leader, new].into();
         lead(partition, Some(leader));
     }
+
     while partition.replicas.len() < wanted
         && let Some(new) = another(image, &partition.replicas, loads)
     {
@@ -157,10 +166,12 @@ fn better_first(
     if !is_fit(first) {
         return None;
     }
+
     let others = others.iter().copied().filter(is_fit);
     let best = others.min_by_key(|node| (within.leads(*node), everywhere.leads(*node)))?;
     let of_topic = within.leads(*first).checked_sub(within.leads(best))?;
     let of_all = everywhere.leads(*first).saturating_sub(everywhere.leads(best));
+
     // Moving a leader interrupts its clients for a moment, which a small difference is not worth.
     let slack = everywhere.leads(best) / 10;
     (of_topic > 1 || (of_topic == 1 && of_all > 1 + slack)).then_some(best)

@@ -140,6 +140,7 @@ fn creating_a_topic_creates_partitions_and_configs() {
     let topic = NewTopic { configs: strings(&[("a", "1")]), ..spread("t", 5, 2) };
     let created = cluster.create(topic).unwrap();
     assert_eq!((created.partitions, created.replication_factor), (5, 2));
+
     let topic = cluster.topic("t");
     assert_eq!(topic.id, created.id);
     for partition in &topic.partitions {
@@ -147,6 +148,7 @@ fn creating_a_topic_creates_partitions_and_configs() {
         assert_eq!(partition.isr, partition.replicas);
         assert_eq!((partition.leader_epoch, partition.partition_epoch), (LeaderEpoch(0), 0));
     }
+
     let resource = ConfigResource::Topic("t".to_owned());
     assert_eq!(**cluster.image.config(&resource).unwrap(), strings(&[("a", "1")]));
 }
@@ -171,6 +173,7 @@ fn names_differing_only_in_dots_and_underscores_collide() {
         assert!(matches!(refused, Refusal::InvalidTopicName { .. }), "{refused:?}");
         assert!(refused.to_string().contains("collides with existing topic: a.b_c"), "{refused}");
     }
+
     cluster.create(spread("a.b_cd", 1, 1)).unwrap();
     cluster.create(spread("a-b-c", 1, 1)).unwrap();
     assert_eq!(
@@ -186,14 +189,17 @@ fn invalid_partition_and_replica_counts_are_refused() {
         let refused = cluster.create(spread("t", partitions, 1));
         assert!(matches!(refused, Err(Refusal::InvalidPartitions { .. })), "{refused:?}");
     }
+
     for factor in [0, -1, 3, i16::MAX] {
         let refused = cluster.create(spread("t", 1, factor));
         assert!(matches!(refused, Err(Refusal::InvalidReplicationFactor { .. })), "{refused:?}");
     }
+
     for partitions in [10_001, i32::MAX] {
         let refused = cluster.create(spread("t", partitions, 1));
         assert!(matches!(refused, Err(Refusal::PolicyViolation { .. })), "{refused:?}");
     }
+
     assert_eq!(cluster.image.topic_count(), 0);
     cluster.create(spread("t", 10_000, 1)).unwrap();
 }
@@ -227,11 +233,13 @@ fn invalid_assignments_are_refused() {
         (&[(0, &[1, 2]), (1, &[1])], "not consistent"),
         (&[(0, &[4])], "fenced"),
     ];
+
     for (lists, part) in cases {
         let refused = cluster.create(manual("t", lists)).unwrap_err();
         assert!(matches!(refused, Refusal::InvalidReplicaAssignment { .. }), "{refused:?}");
         assert!(refused.to_string().contains(part), "{lists:?} gave {refused}");
     }
+
     cluster.create(manual("t", &[(0, &[3, 1]), (1, &[4, 2])])).unwrap();
     let topic = cluster.topic("t");
     let [first, second] = [0, 1].map(|number| topic.partition(number).unwrap());
@@ -285,6 +293,7 @@ fn deleting_a_topic_deletes_its_configuration() {
         ])
     );
     assert_eq!(cluster.image.config(&ConfigResource::Topic("t".to_owned())), None);
+
     let again = cluster.create(NewTopic { configs: BTreeMap::new(), ..topic }).unwrap().id;
     assert_ne!(again, id);
     assert_eq!(cluster.image.config(&ConfigResource::Topic("t".to_owned())), None);
@@ -301,20 +310,24 @@ fn adding_partitions() {
             lists.iter().map(|list| list.iter().map(|node| NodeId(*node)).collect()).collect()
         }),
     };
+
     for total in [2, 1, 0, -1] {
         let refused = cluster.grow(to(total, None));
         assert!(matches!(refused, Err(Refusal::InvalidPartitions { .. })), "{refused:?}");
     }
+
     let refused = cluster.grow(to(4, Some(&[&[1, 2]]))).unwrap_err().to_string();
     assert!(refused.contains("add 2 additional partition(s), but only 1"), "{refused}");
     let refused = cluster.grow(to(3, Some(&[&[1]]))).unwrap_err().to_string();
     assert!(refused.contains("not consistent"), "{refused}");
+
     cluster.grow(to(4, Some(&[&[3, 1], &[2, 3]]))).unwrap();
     cluster.grow(to(7, None)).unwrap();
     let topic = cluster.topic("t");
     assert_eq!(topic.partitions.len(), 7);
     assert_eq!(*topic.partition(2).unwrap().replicas, [NodeId(3), NodeId(1)]);
     assert!(topic.partitions.iter().all(|partition| partition.replicas.len() == 2));
+
     let unknown = NewPartitions { name: "u".to_owned(), ..to(3, None) };
     assert_eq!(cluster.grow(unknown), Err(Refusal::UnknownTopic { name: "u".to_owned() }));
 }
@@ -367,9 +380,11 @@ fn invalid_configuration_changes_are_refused() {
     let unknown =
         cluster.alter(ConfigResource::Topic("u".to_owned()), ConfigChange::Incremental(set("1")));
     assert_eq!(unknown, Err(Refusal::UnknownTopic { name: "u".to_owned() }));
+
     let twice = [set("1"), set("2")].concat();
     let twice = cluster.alter(ConfigResource::ClusterDefault, ConfigChange::Incremental(twice));
     assert!(matches!(twice, Err(Refusal::InvalidRequest { .. })), "{twice:?}");
+
     let long = set(&"x".repeat(40_000));
     let long = cluster.alter(ConfigResource::ClusterDefault, ConfigChange::Incremental(long));
     assert!(matches!(long, Err(Refusal::InvalidConfig { .. })), "{long:?}");
@@ -384,13 +399,16 @@ fn producer_id_blocks_never_overlap() {
         Outcome::ProducerIds(result) => result.map(|block| (block.first, block.count)),
         other => panic!("{other:?}"),
     };
+
     assert_eq!(ask(1, 1_000), Ok((0, 1_000)));
     assert_eq!(ask(1, 5), Ok((1_000, 5)));
     assert_eq!(ask(1, 1), Ok((1_005, 1)));
     assert_eq!(ask(2, 1), Err(Refusal::UnknownBroker { node: NodeId(2) }));
+
     for count in [0, -1, 10_001] {
         assert!(matches!(ask(1, count), Err(Refusal::InvalidRequest { .. })));
     }
+
     cluster.image.next_producer_id = i64::MAX;
     let last = Operation::AllocateProducerIds { node: NodeId(1), count: 1 };
     assert_eq!(cluster.run(&last), Outcome::ProducerIds(Err(Refusal::ProducerIdsExhausted)));
@@ -401,6 +419,7 @@ fn registering_a_broker_again() {
     let mut cluster = Cluster::new(1);
     let first = cluster.image.broker(NodeId(1)).unwrap().epoch;
     assert_eq!(cluster.register(1, 1, false), Ok(first), "the same process");
+
     cluster.create(spread("t", 1, 1)).unwrap();
     let before = cluster.topic("t").clone();
     let second = cluster.register(1, 2, false).unwrap();
@@ -411,6 +430,7 @@ fn registering_a_broker_again() {
         Err(Refusal::DuplicateBroker { node: NodeId(1) }),
         "two processes under one id"
     );
+
     let stale = Operation::FenceBroker { node: NodeId(1), epoch: first };
     assert_eq!(
         cluster.run(&stale),
@@ -453,6 +473,7 @@ fn leadership_moves_to_live_replicas() {
         assert_eq!(state(cluster.topic("t").partition(0).unwrap()), expected);
         assert_eq!(state(cluster.topic("t").partition(1).unwrap()), expected);
     };
+
     check(&cluster, (1, 0, 0, &[1, 2, 3]));
     fence(&mut cluster, 3);
     check(&cluster, (1, 0, 1, &[1, 2]));
@@ -464,6 +485,7 @@ fn leadership_moves_to_live_replicas() {
     check(&cluster, (-1, 2, 3, &[2]));
     unfence(&mut cluster, 2);
     check(&cluster, (2, 3, 4, &[2]));
+
     // Node 2 restarts as a new process before the old one is fenced: the registration is refused.
     let duplicate = cluster.register(2, 99, true);
     assert_eq!(duplicate, Err(Refusal::DuplicateBroker { node: NodeId(2) }));
@@ -494,6 +516,7 @@ fn leader_changes_the_isr() {
         partition_epoch: 0,
         isr: isr.iter().map(|node| (NodeId(*node), epoch(NodeId(*node)))).collect(),
     };
+
     let mut ask = |node: i32, broker_epoch: i64, change: IsrChange| {
         let changes = vec![change];
         let node = NodeId(node);
@@ -502,29 +525,35 @@ fn leader_changes_the_isr() {
             other => panic!("{other:?}"),
         }
     };
+
     let ok = broker_epoch;
     assert!(matches!(ask(1, ok + 7, report(&[1])), Err(Refusal::StaleBrokerEpoch { .. })));
     assert_eq!(
         ask(2, ok + 1, report(&[2])).unwrap_err().to_string(),
         "Broker 2 does not lead the partition; broker 1 does."
     );
+
     let change = IsrChange { leader_epoch: 1, ..report(&[1]) };
     assert!(matches!(ask(1, ok, change), Err(Refusal::UnknownLeaderEpoch { .. })));
     let change = IsrChange { leader_epoch: -1, ..report(&[1]) };
     assert!(matches!(ask(1, ok, change), Err(Refusal::FencedLeaderEpoch { .. })));
+
     let change = IsrChange { partition_epoch: 1, ..report(&[1]) };
     assert!(matches!(ask(1, ok, change), Err(Refusal::InvalidUpdateVersion { .. })));
     let change = IsrChange { partition: 1, ..report(&[1]) };
     assert!(matches!(ask(1, ok, change), Err(Refusal::UnknownPartition { .. })));
+
     for isr in [&[2, 3][..], &[], &[1, 2, 2], &[1, 9]] {
         let refused = ask(1, ok, report(isr));
         assert!(matches!(refused, Err(Refusal::InvalidRequest { .. })), "{isr:?}: {refused:?}");
     }
+
     let mut restarted = report(&[1, 2]);
     restarted.isr[1].1 -= 1;
     assert_eq!(ask(1, ok, restarted), Err(Refusal::IneligibleReplica { node: NodeId(2) }));
     assert_eq!(ask(1, ok, report(&[1, 2, 3])), Ok((1, 0, 0, vec![1, 2, 3])));
     assert_eq!(ask(1, ok, report(&[1, 3])), Ok((1, 0, 1, vec![1, 3])));
+
     // The refusal of a fenced member also voids delayed copies of the request.
     let fenced = IsrChange { partition_epoch: 1, ..report(&[1, 4]) };
     assert_eq!(ask(1, ok, fenced.clone()), Err(Refusal::IneligibleReplica { node: NodeId(4) }));
@@ -543,6 +572,7 @@ fn updating_feature_levels() {
     });
     cluster.run(&Operation::Bootstrap { cluster_id: "d".to_owned(), features: levels(&[]) });
     assert_eq!(cluster.image.cluster_id(), "c", "a cluster keeps its id");
+
     let outcome = cluster.run(&Operation::UpdateFeatures {
         levels: levels(&[("a", 3), ("b", 0), ("c", -1)]),
         validate_only: false,
@@ -561,6 +591,7 @@ fn new_partitions_are_spread_over_directories() {
     let ids: Vec<Uuid> = (10..13).map(Uuid::from_u128).collect();
     cluster.register_with(1, 1, false, &[10, 11, 12], &[]).unwrap();
     assert!(cluster.image.directories(node).iter().map(|directory| &directory.id).eq(&ids));
+
     let directories = |loads: &[u64]| {
         let loads = ids.iter().copied().zip(loads.iter().copied()).collect();
         Some(DirectoryLoads { node, loads })
@@ -577,6 +608,7 @@ fn new_partitions_are_spread_over_directories() {
         validate_only: false,
     });
     assert_eq!(places(&cluster), [Some(ids[1]), None, Some(ids[1]), None]);
+
     // A partition without a replica on this node gets no directory here.
     let topics = vec![NewPartitions {
         name: "t".to_owned(),
@@ -589,6 +621,7 @@ fn new_partitions_are_spread_over_directories() {
         validate_only: false,
     });
     assert_eq!(places(&cluster)[4..], [None, Some(ids[2])]);
+
     // A leadership change does not move a replica. Deleting a topic deletes its recorded
     // directories.
     cluster.register(1, 77, false).unwrap();
@@ -610,6 +643,7 @@ fn the_groups_of_one_rule_leave_room_for_the_settings_of_others() {
         action: access::Action::All,
         allows: true,
     })));
+
     let settings = (0..17_999).map(|number| MetadataRecord::SetConfig {
         resource: ConfigResource::Group(format!("a-{number}")),
         key: "k".to_owned(),
@@ -617,6 +651,7 @@ fn the_groups_of_one_rule_leave_room_for_the_settings_of_others() {
     });
     let mut cluster = Cluster::new(1);
     cluster.image = cluster.image.apply(&Vec::from_iter(settings.chain([rule]))).0;
+
     let are_set = ["a-last", "a-more", "b"].map(|group| {
         let change = ConfigChange::Replace([("k".to_owned(), "v".to_owned())].into());
         cluster.alter(ConfigResource::Group(group.to_owned()), change).is_ok()

@@ -39,6 +39,7 @@ pub(super) fn create(
         if image.topic(&topic.name).is_some() {
             return Err(Refusal::TopicExists { name: topic.name.clone() });
         }
+
         // Groups may differ only in `.` and `_`, and each needs a topic for its dead letters. So may queues.
         let takes_letters =
             topic.configs.get("errors.deadletterqueue.group.enable").is_some_and(|it| it == "true");
@@ -51,6 +52,7 @@ pub(super) fn create(
                 reason: format!("Topic '{}' collides with existing topic: {other}", topic.name),
             });
         }
+
         check_config_values(&topic.configs)?;
         super::configs::check_delay(topic.internal, &BTreeMap::new(), &topic.configs)?;
         super::tier_settings::check(image, topic.internal, &BTreeMap::new(), &topic.configs)?;
@@ -68,6 +70,7 @@ pub(super) fn create(
                 lists.into_iter().map(NodeList::from).collect()
             }
         };
+
         let id = TopicId::random(random);
         let created = CreatedTopic {
             id,
@@ -78,6 +81,7 @@ pub(super) fn create(
                 .and_then(|list| i16::try_from(list.len()).ok())
                 .unwrap_or(i16::MAX),
         };
+
         let mut records = Vec::with_capacity(1 + replicas.len() + topic.configs.len());
         records.push(MetadataRecord::Topic {
             id,
@@ -90,6 +94,7 @@ pub(super) fn create(
         if matches!(topic.placement, Placement::Manual(_)) && image.is_upgraded() {
             records.push(MetadataRecord::Placing { topic: id, placing: Placing::Pinned });
         }
+
         add_partitions(&mut records, image, id, 0, replicas);
         records.extend(settings(&topic.name, topic.internal, &topic.configs));
         Ok((records, created))
@@ -144,6 +149,7 @@ pub(super) fn grow(
                 ),
             });
         }
+
         if topic.is_read_only() && !is_for_mirror {
             let reason = format!(
                 "The topic {} is a mirror, and gets its partitions from its source.",
@@ -151,6 +157,7 @@ pub(super) fn grow(
             );
             return Err(Refusal::InvalidPartitions { reason });
         }
+
         let now = topic.partitions.len();
         let total = usize::try_from(wanted.total).unwrap_or(0);
         if total <= now {
@@ -164,6 +171,7 @@ pub(super) fn grow(
             };
             return Err(Refusal::InvalidPartitions { reason });
         }
+
         let more = total - now;
         take(&mut left, more)?;
         let factor = match topic.placing {
@@ -186,11 +194,13 @@ pub(super) fn grow(
                         ),
                     });
                 }
+
                 let slices: Vec<&[NodeId]> = lists.iter().map(Vec::as_slice).collect();
                 check_assignments(image, &slices, Some(factor))?;
                 slices.into_iter().map(NodeList::from).collect()
             }
         };
+
         let first = i32::try_from(now).unwrap_or(i32::MAX);
         let mut records = Vec::with_capacity(replicas.len());
         add_partitions(&mut records, image, topic.id, first, replicas);
@@ -286,6 +296,7 @@ pub(super) fn check_assignments(
                 "The manual partition assignment includes an empty replica list.".into(),
             );
         }
+
         if list.len() > REPLICAS_PER_PARTITION_MAX {
             return refuse(format!(
                 "The manual partition assignment includes a partition with {} replica(s), more \
@@ -293,6 +304,7 @@ pub(super) fn check_assignments(
                 list.len()
             ));
         }
+
         let mut seen = BTreeSet::new();
         for node in *list {
             if image.broker(*node).is_none() {
@@ -307,11 +319,13 @@ pub(super) fn check_assignments(
                 ));
             }
         }
+
         if !list.iter().any(|node| image.is_alive(*node)) {
             return refuse(
                 "All brokers specified in the manual partition assignment are fenced.".into(),
             );
         }
+
         let expected = *factor.get_or_insert(list.len());
         if list.len() != expected {
             return refuse(format!(

@@ -22,6 +22,7 @@ pub(crate) fn decide(
     if !topology.is_changed_by(wish)? {
         return Ok(None);
     }
+
     let change = match wish.clone() {
         Wish::AddHost(host) => Change::AddHost(host),
         Wish::DeleteHost(host) => Change::RemoveHost(host),

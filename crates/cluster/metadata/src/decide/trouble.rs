@@ -70,6 +70,7 @@ fn copy_anew(
     let mut next = partition.clone();
     next.replicas = without(&partition.replicas, node);
     next.isr = without(&partition.isr, node);
+
     let needed = view.defaults.min_in_sync(view.image, topic, number).min(next.replicas.len());
     let has_enough = next.isr.len() >= needed || !partition.isr.contains(&node);
     let is_steady = partition.leader.is_some() && !topic.reassignments.contains_key(&number);
@@ -83,6 +84,7 @@ fn copy_anew(
             "The partition is moving, or too few of its other replicas are in sync.".to_owned(),
         ));
     }
+
     // A new epoch, so that what the replica has fetched before does not count.
     lead(&mut next, Some(intact));
     let moving =

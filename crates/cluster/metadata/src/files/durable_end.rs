@@ -85,17 +85,20 @@ mod tests {
         let disk: &dyn Disk = &disk;
         let dir = Path::new("/");
         DurableEndFile::default().put(disk, dir, end);
+
         let bytes = disk.read(&path(dir), 100).unwrap();
         let pinned = b"WALSDEND\x00\x01\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\x01\x02";
         assert_eq!(bytes.split_at(LEN - 4).0, pinned);
         assert_eq!(bytes[LEN - 4..], crc32c(pinned).to_be_bytes());
         assert_eq!(read(disk, dir).unwrap(), Some(end));
+
         for bit in 0..LEN * 8 {
             let mut flipped = bytes.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
             disk.replace(&path(dir), &flipped).unwrap();
             assert_eq!(read(disk, dir).unwrap(), None, "bit {bit}");
         }
+
         for len in 0..LEN {
             disk.replace(&path(dir), &bytes[..len]).unwrap();
             assert_eq!(read(disk, dir).unwrap(), None, "{len} bytes");

@@ -84,6 +84,7 @@ impl IncarnationFile {
         if !opened.disk.exists(&path) {
             return Ok((opened, None));
         }
+
         let file = opened.disk.open(&path, OpenMode::Write).map_err(FileError::io(&path))?;
         let mut bytes = vec![0; 2 * SLOT_BYTES];
         match file.read_exact_at(&mut bytes, 0) {
@@ -92,6 +93,7 @@ impl IncarnationFile {
             }
             read => read.map_err(FileError::io(&path))?,
         }
+
         // A killed process may have left the newer slot in the page cache only.
         file.sync_data().map_err(FileError::io(&path))?;
         let newest =
@@ -118,17 +120,20 @@ impl IncarnationFile {
         if bytes.len() > SLOT_BYTES {
             return Err(io::Error::other("too many nodes for the file"));
         }
+
         let mut position = (sequence % 2) * SLOT_BYTES as u64;
         if self.file.is_none() {
             bytes.resize(SLOT_BYTES, 0);
             bytes = bytes.repeat(2);
             position = 0;
         }
+
         file.write_all_at(&[IoSlice::new(&bytes)], position)?;
         file.sync_data()?;
         if self.file.is_none() {
             self.disk.sync_dir(&self.dir)?;
         }
+
         self.file = Some(file);
         self.sequence = sequence;
         Ok(())

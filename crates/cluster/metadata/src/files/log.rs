@@ -188,6 +188,7 @@ impl RaftLogStorage<Types> for LogStore {
             callback.log_io_completed(Ok(()));
             return Ok(());
         };
+
         let bytes = segment::encode_frame(&entries);
         for entry in &entries {
             match &entry.payload {
@@ -198,6 +199,7 @@ impl RaftLogStorage<Types> for LogStore {
                 EntryPayload::Membership(_) | EntryPayload::Blank => {}
             }
         }
+
         let is_renewed = self.alone.load(Ordering::Acquire) && entries.iter().all(is_renewed);
         self.grown.fetch_add(u64::try_from(bytes.len()).unwrap_or(u64::MAX), Ordering::Relaxed);
         let previous = {

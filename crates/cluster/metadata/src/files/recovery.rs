@@ -46,12 +46,14 @@ pub(crate) fn recover(disk: &dyn Disk, dir: &Path) -> Result<Recovered, FileErro
         .iter()
         .filter_map(|entry| segment::sequence(&entry.name))
         .collect();
+
     sequences.sort_unstable();
     let durable = durable_end::read(disk, dir)?;
     if let Some(end) = durable.filter(|end| sequences.last() < Some(&end.sequence)) {
         let path = segment::path(dir, end.sequence);
         return Err(FileError::damaged(&path, 0, "the segment is missing"));
     }
+
     let mut log = Recovered::default();
     for (place, sequence) in sequences.iter().enumerate() {
         let path = segment::path(dir, *sequence);
@@ -96,6 +98,7 @@ pub(crate) fn sync_recovered(
             tracing::warn!(path = %path.display(), %error, "cannot keep other users from reading the metadata");
         }
     }
+
     disk.sync_dir(dir).map_err(FileError::io(dir))?;
     // Sync the directory's own name too. Once the log has an entry, that has been done.
     if log.last().is_none()
@@ -103,6 +106,7 @@ pub(crate) fn sync_recovered(
     {
         disk.sync_dir(parent).map_err(FileError::io(parent))?;
     }
+
     // Recorded last, because it also vouches for the file names synced above.
     if let Some(Segment { sequence, len, .. }) = log.segments.back() {
         let end = DurableEnd { sequence: *sequence, len: *len };
@@ -153,10 +157,12 @@ impl Recovered {
             }
             return Err(FileError::damaged(&path, 0, "the header's checksum does not match"));
         };
+
         if header.sequence != sequence {
             let reason = format!("the header says segment {}", header.sequence);
             return Err(FileError::damaged(&path, 0, reason));
         }
+
         self.apply_header(&header, &path)?;
         let mut position = HEADER_LEN;
         let mut last_index = None;
@@ -169,6 +175,7 @@ impl Recovered {
                         "a frame's checksum does not match, and acknowledged frames follow it";
                     return Err(FileError::damaged(&path, position, reason));
                 }
+
                 tracing::info!(
                     file = %path.display(),
                     position,
@@ -178,6 +185,7 @@ impl Recovered {
                 cut(disk, &path, position)?;
                 break;
             };
+
             let entries = segment::entries(body)
                 .map_err(|reason| FileError::damaged(&path, position, reason))?;
             for entry in entries {
@@ -191,6 +199,7 @@ impl Recovered {
             }
             position += len;
         }
+
         check_reaches(durable, &path, position)?;
         self.segments.push_back(Segment {
             sequence,
@@ -209,6 +218,7 @@ impl Recovered {
             self.purged = theirs;
             return Ok(());
         }
+
         let fits = match header.origin {
             Origin::Full | Origin::Snapshot => ours == theirs,
             Origin::Truncated => theirs.map(|id| id.index) < ours.map(|id| id.index),
@@ -217,10 +227,12 @@ impl Recovered {
             let reason = format!("the segment follows {theirs:?}, the log ends at {ours:?}");
             return Err(FileError::damaged(path, 0, reason));
         }
+
         let keep = theirs.map(|id| id.index);
         while self.entries.back().is_some_and(|entry| Some(entry.log_id.index) > keep) {
             self.entries.pop_back();
         }
+
         if self.last() != theirs {
             if self.entries.is_empty() {
                 // None of the entries left by older segments is still valid.

@@ -81,18 +81,22 @@ impl Header {
         else {
             return Ok(None);
         };
+
         if crc32c(covered).to_be_bytes() != crc {
             return Ok(None);
         }
+
         let mut cursor = Cursor(covered);
         if cursor.take(MAGIC.len()) != Some(&MAGIC) {
             return Err(FileError::damaged(path, 0, "not a segment of a metadata log"));
         }
+
         let version = cursor.u16();
         if version != Some(VERSION) {
             let reason = format!("format version {version:?}, this broker reads {VERSION}");
             return Err(FileError::damaged(path, MAGIC.len(), reason));
         }
+
         let fields = (|| {
             let origin = match cursor.u8()? {
                 0 => Origin::Full,
@@ -103,6 +107,7 @@ impl Header {
             let sequence = cursor.u64()?;
             Some(Header { sequence, origin, previous: take_log_id(&mut cursor)? })
         })();
+
         match fields {
             Some(header) => Ok(Some(header)),
             None => Err(FileError::damaged(path, 0, "invalid fields in the header")),
@@ -119,6 +124,7 @@ pub(crate) fn encode_frame(entries: &[Entry]) -> Vec<u8> {
     for entry in entries {
         put_sized(&mut bytes, |bytes| entry::encode(entry, bytes));
     }
+
     if let Some((header, body)) = bytes.split_at_mut_checked(FRAME_HEADER_LEN) {
         let len = u32::try_from(body.len()).unwrap_or(u32::MAX).to_be_bytes();
         let crc = crc32c_parts(&[&len, body]).to_be_bytes();
@@ -133,12 +139,14 @@ pub(crate) fn frame(bytes: &[u8]) -> Option<(&[u8], usize)> {
     if cursor.take(4)? != FRAME_MAGIC {
         return None;
     }
+
     let len = cursor.take(4)?;
     let crc = cursor.u32()?;
     let count = usize::try_from(Cursor(len).u32()?).ok()?;
     if count > FRAME_BYTES_MAX {
         return None;
     }
+
     let body = cursor.take(count)?;
     (crc32c_parts(&[len, body]) == crc).then_some((body, FRAME_HEADER_LEN + count))
 }

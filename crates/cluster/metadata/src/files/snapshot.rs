@@ -75,14 +75,17 @@ fn head(bytes: &[u8]) -> Result<(Option<LogId>, StoredMembership, Cursor<'_>), S
     if crc32c(covered).to_be_bytes() != crc {
         return Err("the snapshot's checksum does not match".to_owned());
     }
+
     let mut cursor = Cursor(covered);
     if cursor.take(MAGIC.len()) != Some(&MAGIC) {
         return Err("not a snapshot of a metadata log".to_owned());
     }
+
     let version = cursor.u16();
     if version != Some(VERSION) {
         return Err(format!("format version {version:?}, this broker reads {VERSION}"));
     }
+
     let last = take_log_id(&mut cursor).ok_or("snapshot is truncated")?;
     let voters = take_membership(&mut cursor)?;
     Ok((last, voters, cursor))

@@ -310,6 +310,7 @@ impl Work {
             .segments
             .back()
             .is_none_or(|newest| newest.len.saturating_add(added) > self.files.segment_bytes);
+
         if full {
             match self.begin(Origin::Full, frame.previous) {
                 // The current segment may still have allocated space.
@@ -317,10 +318,12 @@ impl Work {
                 begun => begun?,
             }
         }
+
         let file = self.newest()?;
         let Some(newest) = self.files.segments.back_mut() else {
             return Err(io::Error::other("no segment to append to"));
         };
+
         file.write_all_at(&[IoSlice::new(&frame.bytes)], newest.len)?;
         file.sync_data().map_err(io::Error::other)?;
         newest.len += added;
@@ -353,22 +356,26 @@ impl Work {
         let header = Header { sequence, origin, previous }.encode();
         let path = segment::path(&self.files.dir, sequence);
         let file = self.files.disk.open(&path, OpenMode::CreateSecret)?;
+
         // The previous segment keeps its allocated space until this one has as much.
         let set_aside = match origin {
             Origin::Full if !self.files.segments.is_empty() => file.allocate(0, AHEAD_BYTES),
             Origin::Full | Origin::Truncated | Origin::Snapshot => Ok(()),
         };
         let written = set_aside.and_then(|()| file.write_all_at(&[IoSlice::new(&header)], 0));
+
         if let Err(error) = written {
             if is_full(&error) {
                 self.files.disk.remove_file(&path).map_err(io::Error::other)?;
             }
             return Err(error);
         }
+
         file.sync_data().map_err(io::Error::other)?;
         self.files.disk.sync_dir(&self.files.dir).map_err(io::Error::other)?;
         self.give_back();
         self.open = Some(file);
+
         let len = u64::try_from(header.len()).unwrap_or(u64::MAX);
         self.files.segments.push_back(Segment { sequence, last_index: None, len });
         self.record_durable_end();
@@ -393,6 +400,7 @@ impl Work {
             index => index + 1,
         };
         let keep_from = keep_from.min(upto.index.saturating_add(1));
+
         while self.files.segments.len() > 1 {
             let needed = |oldest: &Segment| oldest.last_index.is_some_and(|last| last >= keep_from);
             match self.files.segments.front() {

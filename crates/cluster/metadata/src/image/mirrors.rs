@@ -58,12 +58,14 @@ impl Image {
                 queue.declared.name
             ));
         }
+
         if topic.internal || topic.is_read_only() {
             return refuse("it belongs to the broker or to a mirror");
         }
         if topic.partitions.len() != copy.partitions.len() {
             return refuse("it has other partitions than were copied; delete it to copy it anew");
         }
+
         for (own, (theirs, _)) in topic.partitions.iter().zip(&copy.partitions) {
             let (Phase::Open(seal), Some(_)) = (&theirs.phase, own.leader) else {
                 return refuse("a partition has no leader here, or is not promoted there");

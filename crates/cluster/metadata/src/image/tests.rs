@@ -36,6 +36,7 @@ fn any_operation(image: &Image, random: &dyn Random, step: u64) -> Operation {
     let name = format!("t{}", below(8));
     let id = image.topic(&name).map_or_else(TopicId::default, |topic| topic.id);
     let epoch = image.broker(node).map_or(0, |broker| broker.epoch);
+
     match below(15) {
         0 => Operation::Bootstrap {
             cluster_id: "c".to_owned(),
@@ -136,6 +137,7 @@ fn check(image: &Image) {
     for (name, id) in image.names.iter() {
         assert_eq!(image.topics.get(id).map(|topic| &topic.name), Some(name));
     }
+
     for topic in image.topics() {
         assert!(!topic.partitions.is_empty(), "{topic:?}");
         for partition in &topic.partitions {
@@ -151,6 +153,7 @@ fn check(image: &Image) {
             }
         }
     }
+
     for (resource, overrides) in image.configs() {
         assert!(!overrides.is_empty(), "{resource:?}");
         if let ConfigResource::Topic(name) = resource {
@@ -173,6 +176,7 @@ fn every_path_through_a_history_gives_the_same_image() {
             assert_eq!(delta, Delta::between(before, &after), "seed {seed}");
             images.push(after);
         }
+
         let last = images.last().unwrap();
         assert!(Delta::between(last, last).is_empty());
         for (place, image) in images.iter().enumerate() {
@@ -209,6 +213,7 @@ fn unchanged_topics_are_shared() {
             internal: false,
         })
         .collect();
+
     let before = Image::default().apply(&topics).0;
     let after = before
         .apply(&[MetadataRecord::Partition {
@@ -257,6 +262,7 @@ fn records_that_do_not_fit_are_refused() {
         };
         MetadataRecord::partition(id, number, &image)
     };
+
     let image = Image::default()
         .apply(&[
             topic.clone(),
@@ -264,6 +270,7 @@ fn records_that_do_not_fit_are_refused() {
             MetadataRecord::ClusterId { id: "c".to_owned() },
         ])
         .0;
+
     let other = TopicId(Uuid::from_u128(6));
     let misfits = [
         topic,
@@ -277,6 +284,7 @@ fn records_that_do_not_fit_are_refused() {
         MetadataRecord::ProducerIds { next: 4 },
         MetadataRecord::ClusterId { id: "d".to_owned() },
     ];
+
     for misfit in misfits {
         let result = image.try_apply(std::slice::from_ref(&misfit));
         let error = result.expect_err(&format!("{misfit:?} was taken")).to_string();

@@ -49,6 +49,7 @@ fn too_many_replicas_are_refused() {
         1,
         "Unable to replicate the partition 1 time(s): All brokers are currently fenced.",
     );
+
     for factor in [0, -2] {
         check_error(
             &one,
@@ -70,6 +71,7 @@ fn replicas_are_spread_evenly_without_duplicates() {
                     spread(&image, count, factor, &mut Loads::default(), &SimRandom::new(seed))
                         .unwrap();
                 assert_eq!(lists.len(), count);
+
                 let mut leaders = BTreeMap::new();
                 for list in &lists {
                     let distinct: BTreeSet<_> = list.iter().collect();
@@ -124,6 +126,7 @@ fn brokers_that_are_down_get_replicas_only_if_live_ones_are_too_few() {
         for list in lists(2) {
             assert!(list.iter().all(|node| image.is_alive(*node)), "{list:?}");
         }
+
         let mut down = BTreeSet::new();
         for list in lists(3) {
             assert_eq!(list.iter().copied().collect::<BTreeSet<_>>().len(), 3, "{list:?}");

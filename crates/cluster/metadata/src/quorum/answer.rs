@@ -30,6 +30,7 @@ pub(super) async fn answer(node: Arc<Node>, bytes: bytes::Bytes) -> Result<Vec<u
     if let Some(reason) = misdirected(&node, &envelope) {
         return Reply::Refused { reason }.encode(None);
     }
+
     let reply = match meet(&node, &envelope, stamp.as_ref()) {
         _ if node.has_left.load(Ordering::Acquire) || node.folder.is_halted() => {
             return Reply::Stopping.encode(None);
@@ -66,15 +67,18 @@ fn misdirected(node: &Node, envelope: &Envelope) -> Option<String> {
             "this node takes no other nodes, because it has no listener for them".to_owned(),
         );
     }
+
     if !own.is_empty() && !theirs.is_empty() && own != *theirs {
         return Some(format!(
             "this node belongs to cluster {own}, not to {theirs}; {}",
             stranger(node, envelope)
         ));
     }
+
     if envelope.from == Some(node.id) {
         return Some(format!("this node has the id {} too: give each node its own", node.id));
     }
+
     if let Some(from) = envelope.from
         && node.standing().leads
         && node.sessions.get(from).is_some_and(|session| session.answers(node.contact.now()))
@@ -82,6 +86,7 @@ fn misdirected(node: &Node, envelope: &Envelope) -> Option<String> {
     {
         return Some(format!("node {from} is running already at {address}"));
     }
+
     let to = envelope.to.filter(|to| *to != node.id)?;
     Some(format!("this is node {}, not node {to}", node.id))
 }
@@ -94,6 +99,7 @@ fn stranger(node: &Node, envelope: &Envelope) -> String {
         "the node at {caller} takes this one for a member of its cluster, but {dir} belongs to another cluster. If this \
          node has lost its disk, stop it, move that folder away, and start it with --join {caller}"
     );
+
     if envelope.to.is_some() && node.expects_others && node.alone.load(Ordering::Acquire) {
         node.folder.doubt();
         node.folder.halt(advice);
@@ -165,6 +171,7 @@ async fn act(node: &Arc<Node>, envelope: &Envelope, body: &[u8]) -> Result<Reply
                 entries,
                 leader_commit: committed.map(LogId::from),
             };
+
             node.contact.appended();
             let response =
                 node.raft.append_entries(request).await.map_err(|error| failed(&error))?;
@@ -199,6 +206,7 @@ pub(super) fn check_history(
     else {
         return Ok(());
     };
+
     let reason = format!(
         "{} has committed metadata (entry {}) that the leader, node {}, lacks. So this node or the others went on from an \
          old copy; only you know which folders were restored. Nothing was changed here. To keep this folder's history, \
@@ -235,6 +243,7 @@ async fn pong(
     let is_timed = timing.is_some();
     let vote = Ballot::from(&node.raft.server_metrics().borrow().vote);
     let version = node.published.image().version();
+
     if let Some(from) = from.filter(|from| (ping.term, *from) >= (vote.term, vote.node)) {
         // Before the contact begins, so that a starting node serves nobody with a wrong time.
         if let Some(timing) = timing {
@@ -245,6 +254,7 @@ async fn pong(
         node.told.lock().clone_from(&ping.members);
         node.snapshot_if_due().await;
     }
+
     let pong = Pong { vote, clock_ms: node.contact.now_ms(), version };
     Ok(if is_timed { Reply::TimedPong(pong, node.clock.read()) } else { Reply::Pong(pong) })
 }
@@ -259,6 +269,7 @@ fn would_elect(node: &Node, from: Option<NodeId>, last: Option<Place>) -> bool {
             && standing.leader != from
             && !node.contact.leader_lost(VOTER_SILENCE)
     };
+
     let own = node.last_entry();
     // Of two that ask each other, one must give way.
     let gives_way = !node.stands.now() || (last, from) > (own, Some(node.id));
@@ -274,10 +285,12 @@ async fn submit(node: &Node, operations: &[Operation]) -> Reply {
     if !node.leads() {
         return Reply::Refused { reason: format!("node {} does not lead the quorum", node.id) };
     }
+
     let mut waiting = Vec::with_capacity(operations.len());
     for operation in operations {
         waiting.push(node.enqueue(operation.clone(), true).await);
     }
+
     let mut results = Vec::with_capacity(waiting.len());
     for (operation, outcome) in operations.iter().zip(waiting) {
         let result = match outcome {

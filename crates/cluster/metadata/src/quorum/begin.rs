@@ -36,6 +36,7 @@ impl Quorum {
                 Beginning::Return => self.up_to_date().await,
             }
         };
+
         let ready = tokio::select! {
             ready = begin => ready,
             halted = self.halted() => Err(halted),
@@ -56,6 +57,7 @@ impl Quorum {
         self.inner.node.folder.serve();
         self.inner.node.contact.needs_nobody();
         self.inner.node.clock.stand_alone();
+
         if raft
             .with_raft_state(|state| state.membership_state.effective().voter_ids().count())
             .await?
@@ -69,6 +71,7 @@ impl Quorum {
         } else if !led_before {
             raft.trigger().elect().await?;
         }
+
         raft.wait(Some(START_WAIT))
             .metrics(|now| now.current_leader == Some(node), "this node leads")
             .await
@@ -87,9 +90,11 @@ impl Quorum {
         while node.folder.trust() == Trust::Copied && !until.has_passed() {
             env::clock::sleep(LOOK_LATER_EVERY).await;
         }
+
         if node.folder.trust() != Trust::Lost {
             return self.lead(false, false).await;
         }
+
         node.alone.store(false, Ordering::Release);
         node.has_company.notify_one();
         self.up_to_date().await
@@ -120,6 +125,7 @@ impl Quorum {
         if self.inner.node.last_entry().is_some() {
             return self.up_to_date().await;
         }
+
         let members = self.inner.config.join.join(", ");
         Err(QuorumError::Join {
             reason: format!(
@@ -146,6 +152,7 @@ impl Quorum {
                     return Ok(());
                 }
             }
+
             env::clock::sleep(if now < begun + SETTLE_WITHIN {
                 LOOK_EVERY
             } else {

@@ -203,11 +203,13 @@ impl ClusterClock {
         if state.answers.is_empty() {
             return;
         }
+
         let machine = self.machine.wall_ms().saturating_sub(now_ms);
         let before = self.origin().unwrap_or(machine);
         let others = state.answers.values().map(|it| it.origin(it.reading.wall_ms, before));
         let mut origins = Vec::from_iter(others.chain([machine]));
         origins.sort_unstable();
+
         let median = origins[(origins.len() - 1) / 2];
         let agreeing = origins.iter().filter(|it| it.abs_diff(median) <= AGREE_MS).count();
         let told = |answer: &Answer| Some(answer.origin(answer.reading.agreed_ms?, before));
@@ -218,6 +220,7 @@ impl ClusterClock {
         let origin = agreed.unwrap_or(origins[0]);
         state.is_agreed = agreed.is_some();
         self.origin.store(origin, Ordering::Relaxed);
+
         let latest = agreed.unwrap_or(origins[origins.len() - 1]);
         self.doubt_ms.store(latest.saturating_sub(origin), Ordering::Relaxed);
         let ahead = state.answers.iter().map(|(node, answer)| (*node, answer.ahead_ms(origin)));

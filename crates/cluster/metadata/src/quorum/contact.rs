@@ -154,6 +154,7 @@ impl Contact {
         let missed = seen.missed.or(Some(version)).filter(|_| was_cut_off && end >= self.now_ms());
         *seen = Seen { heard: self.now(), gone: false, version: Some(version), missed };
         drop(seen);
+
         // A node that starts has applied nothing, and has no role to lose.
         let applied = self.applied.get().map(|it| *it.borrow()).filter(|it| *it > 0);
         if missed.is_none_or(|missed| applied.unwrap_or(own_version) >= missed) {
@@ -262,6 +263,7 @@ mod tests {
         let contact = Contact::new(sim.clock.clone(), false);
         let applied = watch::Sender::new(1);
         contact.applied.set(applied.subscribe()).unwrap();
+
         let fresh = || Some(Echo { clock_ms: contact.now_ms(), lag_ms: 0 });
         let before = fresh();
         contact.heard(before, 1, 1);
@@ -269,6 +271,7 @@ mod tests {
         contact.heard(before, 1, 1);
         contact.heard(fresh(), 7, 1);
         assert!(contact.is_lost(), "it believes the version of a ping that waited in its socket");
+
         contact.heard(fresh(), 7, 7);
         assert!(contact.is_lost(), "its partitions still have their old roles");
         applied.send_replace(7);
@@ -287,21 +290,25 @@ mod tests {
         sim.clock.advance(Duration::from_secs(10));
         contact.heard(None, 1, 1);
         check(0, true);
+
         // The node answered at 10 s, and the leader had its majority then.
         let answer = Echo { clock_ms: 10_000, lag_ms: 0 };
         check(200, true);
         contact.heard(Some(answer), 1, 1);
         check(1_200, false);
         check(1, true);
+
         // The process was frozen, and reads an old ping now.
         sim.clock.advance(Duration::from_secs(5));
         contact.heard(Some(Echo { clock_ms: 11_000, lag_ms: 0 }), 1, 1);
         check(0, true);
+
         // The leader itself lost its majority a second before the answer.
         let now = contact.now_ms();
         contact.heard(Some(Echo { clock_ms: now, lag_ms: 1_000 }), 1, 1);
         check(400, false);
         check(1, true);
+
         // The leader repeats an answer of this node's last process, whose clock was further.
         contact.heard(Some(Echo { clock_ms: 3_600_000, lag_ms: 0 }), 1, 1);
         check(0, true);
@@ -309,6 +316,7 @@ mod tests {
         contact.heard(Some(Echo { clock_ms: contact.now_ms(), lag_ms: 0 }), 1, 1);
         contact.heard(None, 1, 1);
         check(0, false);
+
         // The node was cut off, and has yet to learn that it was fenced.
         check(5_000, true);
         contact.heard(Some(Echo { clock_ms: contact.now_ms(), lag_ms: 0 }), 7, 1);

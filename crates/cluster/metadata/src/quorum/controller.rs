@@ -122,6 +122,7 @@ impl Controller {
         let is_over = |submission: &mut Submission| {
             is_stopping || submission.is_forwarded || submission.deadline <= now
         };
+
         for submission in waiting.extract_if(.., is_over) {
             let error = if is_stopping {
                 QuorumError::Stopped
@@ -141,6 +142,7 @@ impl Controller {
             (batch, outcomes) = self.decide(first);
             has_room = self.has_room(&batch).await;
         }
+
         if !has_room {
             let refused = waiting.drain(..outcomes.len());
             refused.for_each(|refused| {
@@ -148,11 +150,13 @@ impl Controller {
             });
             return Ok(());
         }
+
         let applied = if batch.records.is_empty() {
             self.confirm(batch.base).await
         } else {
             self.commit(batch).await
         };
+
         match applied {
             // The operations are decided again against the newer image.
             Ok(Applied::Outdated) => Ok(()),
@@ -182,6 +186,7 @@ impl Controller {
         if batch.records.is_empty() || (is_alone && is_renewed) {
             return true;
         }
+
         // Other nodes must be able to take over from a lost one on a full disk too.
         let frees_space = is_renewed || batch.records.iter().any(MetadataRecord::may_free_space);
         let len = u64::try_from(entry::records_len(&batch.records)).unwrap_or(u64::MAX);
@@ -210,12 +215,14 @@ impl Controller {
                 outcomes.push(Err(error));
                 continue;
             }
+
             bytes += added;
             if bytes > ENTRY_BYTES_MAX || records.len() > RECORDS_PER_ENTRY_SOFT_MAX {
                 // This operation is decided again for the next entry. The first operation never
                 // gets here.
                 break;
             }
+
             outcomes.push(Ok(outcome));
             if !more.is_empty() {
                 // All records end up in one entry, so the version stays the same.
@@ -274,6 +281,7 @@ impl Controller {
                 return Err(unconfirmed("the leader lost the majority of the voters meanwhile"));
             }
         };
+
         match written {
             Ok(response) => Ok(response.data),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) if proposed.is_set() => {

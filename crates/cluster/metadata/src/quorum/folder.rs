@@ -132,11 +132,13 @@ impl Folder {
                 }
             }
         }
+
         let is_unwritten = stored.trust != Trust::Whole || found.as_ref() != Some(&stored);
         if stored.trust == Trust::Lost && found.as_ref() != Some(&stored) {
             // Entries must not arrive before this is durable. Everything else can be found out again.
             file.write(&stored).map_err(FileError::io(dir))?;
         }
+
         Ok(Folder {
             node,
             path,
@@ -208,6 +210,7 @@ impl Folder {
         } else if ours.zip(theirs).is_some_and(|(ours, theirs)| ours.id != theirs.id) {
             return Kinship::Strangers;
         }
+
         let mut is_news = state.adopt(theirs);
         for (&node, &incarnation) in stamp.iter().flat_map(|stamp| &stamp.incarnations) {
             if node == self.node {
@@ -217,6 +220,7 @@ impl Folder {
                 is_news = true;
             }
         }
+
         is_news |= self.judge(&mut state);
         state.heard.extend(from);
         state.review_copy();
@@ -233,6 +237,7 @@ impl Folder {
         if own >= known || matches!(state.stored.trust, Trust::Lost | Trust::Forked) {
             return false;
         }
+
         if state.has_served {
             state.stored.trust = Trust::Forked;
             self.halt(forked(&self.path, self.node));

@@ -46,10 +46,12 @@ pub(super) async fn follow(node: Arc<Node>, standing: Standing) {
             }
             None => {}
         }
+
         if node.is_unfit_to_lead() {
             // It still stands if nobody else wins, because it may have the longest log.
             env::clock::sleep(ELECTION_WAIT).await;
         }
+
         let mut pause = RETRY;
         while standing.leader.is_none() || node.contact.leader_lost(LEADER_SILENCE) {
             if standing.is_voter && node.folder.may_vote() && stand(&node, standing).await {
@@ -137,6 +139,7 @@ async fn majority(
         let message = message.clone();
         asked.spawn(async move { (voter, node.peers.ask(voter, lane, message, within).await) });
     }
+
     let mut agreed = vec![node.id];
     loop {
         let is_majority = |set: &BTreeSet<NodeId>| {
@@ -160,6 +163,7 @@ pub(super) async fn search(node: &Arc<Node>) {
         let node = node.clone();
         asked.spawn(async move { node.peers.ask(other, Lane::Pulse, Message::Hello, QUICK).await });
     }
+
     let mut is_reached = false;
     while let Some(answer) = asked.join_next().await {
         if let Ok(Ok(reply)) = answer {
@@ -167,6 +171,7 @@ pub(super) async fn search(node: &Arc<Node>) {
             introduce(node, reply).await;
         }
     }
+
     if !is_reached {
         for address in &node.join {
             if let Ok(reply) = node.peers.ask_at(address, Message::Hello, QUICK).await {

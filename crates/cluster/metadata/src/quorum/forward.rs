@@ -34,6 +34,7 @@ impl Node {
         if waiting.iter().any(|submission| submission.is_forwarded) {
             return Err(Failure::NotTaken(format!("node {} does not lead the quorum", self.id)));
         }
+
         let operations = waiting.iter().map(|submission| submission.operation.clone()).collect();
         let message = Message::Submit { operations };
         let asked = tokio::select! {
@@ -43,6 +44,7 @@ impl Node {
                 Err(AskError::Unanswered(format!("node {leader} was lost before it answered")))
             }
         };
+
         let results = match asked {
             Ok(Reply::Submitted(results)) if results.len() == waiting.len() => results,
             Ok(_) => vec![Err(Fault::Unconfirmed("unexpected answer".to_owned())); waiting.len()],
@@ -55,6 +57,7 @@ impl Node {
                 vec![Err(Fault::Unconfirmed(reason)); waiting.len()]
             }
         };
+
         let newest = results.iter().flatten().map(|(_, version)| *version).max().unwrap_or(0);
         let is_replayed =
             env::clock::timeout(REPLAY_WITHIN, self.published.replayed(newest)).await.is_some();

@@ -28,6 +28,7 @@ pub(super) fn enrol(node: &Node, wanted: Option<NodeId>, address: &str, levels: 
         );
         return Reply::Refused { reason };
     }
+
     let was_there =
         |other: &NodeId| node.peers.address(*other).is_some_and(|known| known == address);
     match choose_id(node, wanted.or_else(|| node.others().into_iter().rfind(was_there))) {
@@ -58,6 +59,7 @@ fn choose_id(node: &Node, wanted: Option<NodeId>) -> Reply {
     if !node.leads() || !is_current || node.published.image().cluster_id().is_empty() {
         return Reply::Leader(node.known_leader());
     }
+
     let image = node.published.image();
     let now = node.contact.now();
     if let Some(wanted) = wanted {
@@ -69,6 +71,7 @@ fn choose_id(node: &Node, wanted: Option<NodeId>) -> Reply {
             return Reply::Refused { reason };
         }
     }
+
     let mut used: BTreeSet<NodeId> = node.others();
     used.insert(node.id);
     // A node that was removed may still be a replica somewhere.
@@ -84,6 +87,7 @@ pub(super) fn welcome(node: &Arc<Node>, from: Option<NodeId>, address: &str) -> 
     if !node.standing().leads {
         return Reply::Leader(node.known_leader());
     }
+
     let members = node.raft.server_metrics().borrow().membership_config.clone();
     if let Some(from) = from
         && members.membership().get_node(&from).is_none()

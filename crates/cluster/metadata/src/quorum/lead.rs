@@ -34,10 +34,12 @@ pub(super) async fn lead(node: Arc<Node>, standing: Standing, old_leader: Option
     let begun = node.contact.now();
     let heard = begun.saturating_sub(VOTER_SILENCE);
     node.sessions.restart(old_leader.map(|old| (old, heard)));
+
     let own = Ballot { term: standing.term, node: node.id, committed: true };
     let mut pings = JoinSet::supervised(&node.env.supervisor);
     pings.spawn(demote::demote_outliers(node.clone()));
     pings.spawn(demote::make_way_if_unfit(node.clone()));
+
     let mut pinged = BTreeMap::new();
     let mut work = JoinSet::supervised(&node.env.supervisor);
     let mut fencing = BTreeSet::new();
@@ -50,10 +52,12 @@ pub(super) async fn lead(node: Arc<Node>, standing: Standing, old_leader: Option
         } else {
             node.contact.led_at(majority_at(&node));
         }
+
         let others = node.others();
         if others.is_empty() {
             node.clock.stand_alone();
         }
+
         pinged.retain(|peer, ping: &mut tokio::task::AbortHandle| {
             let stays = others.contains(peer);
             if !stays {
@@ -64,6 +68,7 @@ pub(super) async fn lead(node: Arc<Node>, standing: Standing, old_leader: Option
         for peer in others {
             pinged.entry(peer).or_insert_with(|| pings.spawn(pings::keep(node.clone(), peer, own)));
         }
+
         for (lost, epoch) in lost_brokers(&node) {
             if fencing.insert(lost) {
                 let node = node.clone();
@@ -73,6 +78,7 @@ pub(super) async fn lead(node: Arc<Node>, standing: Standing, old_leader: Option
                 });
             }
         }
+
         if !changing && let Some(change) = wanted_change(&node) {
             changing = true;
             // From now on this node may need others.
@@ -83,6 +89,7 @@ pub(super) async fn lead(node: Arc<Node>, standing: Standing, old_leader: Option
                 Done::Changed
             });
         }
+
         if node.contact.is_lost() && !searching {
             // The others may be elsewhere since a restart of all, and follow another leader.
             searching = true;
@@ -93,6 +100,7 @@ pub(super) async fn lead(node: Arc<Node>, standing: Standing, old_leader: Option
                 Done::Searched
             });
         }
+
         if tended.is_due(&node) {
             tended.now = true;
             let node = node.clone();
@@ -105,6 +113,7 @@ pub(super) async fn lead(node: Arc<Node>, standing: Standing, old_leader: Option
                 }
             });
         }
+
         tokio::select! {
             () = env::clock::sleep(PING_EVERY) => {}
             () = node.sessions.changed.notified() => {}
@@ -154,6 +163,7 @@ fn next_level(node: &Node) -> Option<Level> {
     if current >= Level::NEWEST {
         return None;
     }
+
     let mut levels = node.others().into_iter().map(|peer| {
         node.sessions.get(peer).filter(|it| it.answers(now)).map(|_| node.peers.level(peer))
     });
@@ -195,6 +205,7 @@ fn wanted_change(node: &Node) -> Option<Change> {
         // A leader died in the middle of a change.
         return Some(ChangeMembers::ReplaceAllVoters(newest.clone()));
     }
+
     let now = node.contact.now();
     let image = node.published.image();
     let silence =
@@ -210,6 +221,7 @@ fn wanted_change(node: &Node) -> Option<Change> {
         let patience = if was_registered { SESSION_SILENCE } else { FORGOTTEN_AFTER };
         image.broker(id).is_none() && (removed.contains(&id) || silence(id) > patience)
     };
+
     let end = metrics.last_log_index.unwrap_or(0);
     let progress = metrics.replication.as_ref()?;
     let is_ready = |id: NodeId| {
@@ -221,6 +233,7 @@ fn wanted_change(node: &Node) -> Option<Change> {
         let is_close = stored > 0 && stored + ENTRIES_BEHIND_MAX >= end;
         id == node.id || (answers && is_close && image.broker(id).is_some())
     };
+
     let staying = members.nodes().map(|(id, _)| *id).filter(|id| !has_left(*id));
     let rack = |id: NodeId| image.broker(id).and_then(|broker| broker.rack.as_deref());
     let staying: Vec<Member<'_>> = staying
@@ -230,6 +243,7 @@ fn wanted_change(node: &Node) -> Option<Change> {
     if let Some(wanted) = wanted_voters(node.id, &voters, &staying) {
         return Some(ChangeMembers::ReplaceAllVoters(wanted));
     }
+
     let left: BTreeSet<NodeId> =
         members.learner_ids().filter(|id| *id != node.id && has_left(*id)).collect();
     (!left.is_empty()).then_some(ChangeMembers::RemoveNodes(left))

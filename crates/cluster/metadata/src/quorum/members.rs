@@ -37,6 +37,7 @@ pub(super) fn wanted_voters(
     let mut left: Vec<&Member<'_>> = members.iter().filter(|it| it.is_ready || votes(it)).collect();
     let count = (left.len().checked_sub(1)? / 2 * 2 + 1).min(VOTERS_MAX);
     let shrinks = count < voters.len();
+
     let mut chosen: Vec<&Member<'_>> = Vec::new();
     while chosen.len() < count {
         let (best, _) = left.iter().enumerate().min_by_key(|(_, it)| {
@@ -46,6 +47,7 @@ pub(super) fn wanted_voters(
         })?;
         chosen.push(left.swap_remove(best));
     }
+
     let wanted: BTreeSet<NodeId> = chosen.iter().map(|member| member.node).collect();
     let can_commit = 2 * chosen.iter().filter(|member| member.is_ready).count() > count;
     (can_commit && wanted != *voters).then_some(wanted)
@@ -108,12 +110,14 @@ mod tests {
         let ready = |nodes: &[i32]| nodes.iter().map(|node| (*node, true, 0)).collect::<Vec<_>>();
         check(&[1, 2, 3], &ready(&[1, 2, 3, 4, 5]), Some(&[1, 2, 3, 4, 5]));
         check(&[1, 2, 3, 5, 6], &ready(&[1, 2, 3, 4, 5, 6, 7]), None);
+
         // Node 5 has left, and node 2 is down.
         check(
             &[1, 2, 3, 4, 5],
             &[(1, true, 0), (2, false, 5), (3, true, 0), (4, true, 0)],
             Some(&[1, 3, 4]),
         );
+
         // The leader has left.
         check(&[1, 2, 3], &ready(&[2, 3, 4]), Some(&[2, 3, 4]));
         check(&[1], &ready(&[2]), Some(&[2]));

@@ -101,6 +101,7 @@ impl RaftNetwork<Types> for Link {
         } else {
             segment::encode_frame(&request.entries)
         };
+
         match self.ask(message, &body, STORE_WITHIN).await? {
             Reply::Appended(appended) => Ok(match appended {
                 Appended::All => AppendEntriesResponse::Success,
@@ -146,6 +147,7 @@ impl RaftNetwork<Types> for Link {
                 else {
                     return Err(unexpected());
                 };
+
                 newest = theirs;
                 if theirs > Ballot::from(&vote) {
                     break;
@@ -154,6 +156,7 @@ impl RaftNetwork<Types> for Link {
             }
             Ok(SnapshotResponse::new(answered_vote(Ballot::from(&vote), newest)))
         };
+
         tokio::select! {
             sent = send => sent.map_err(StreamingError::Unreachable),
             closed = cancel => Err(StreamingError::Closed(closed)),

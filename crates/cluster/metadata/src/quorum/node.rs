@@ -181,6 +181,7 @@ impl Node {
         {
             return;
         }
+
         self.removed.lock().insert(removed);
         self.sessions.changed.notify_one();
         let mut metrics = self.raft.server_metrics();
@@ -268,6 +269,7 @@ impl Node {
             reach: self.peers.reach(node),
             level: self.peers.level(node),
         };
+
         let stranger = self
             .stranger
             .lock()

@@ -116,6 +116,7 @@ fn check_consistent(
         );
         return Err(FileError::damaged(dir, 0, reason));
     }
+
     // A new log stores its first entry before its first vote.
     let last_term = log.last().map_or(0, |last| last.leader_id.term);
     if vote.map_or(0, |vote| vote.leader_id.term) < last_term {

@@ -289,6 +289,7 @@ impl Peers {
             connection.ask_node(bytes, within).await.map_err(|error| not_answered(&error))?;
         let unanswered = |error: QuorumError| AskError::Unanswered(error.to_string());
         let (reply, stamp, levels) = Reply::decode(&answer).map_err(unanswered)?;
+
         // A node of another cluster refuses without a stamp.
         let is_member =
             stamp.is_some() || !matches!(reply, Reply::Refused { .. } | Reply::Stopping);
@@ -300,6 +301,7 @@ impl Peers {
                 connection.address()
             )));
         }
+
         if let Some(node) = node {
             let reach = match &reply {
                 Reply::Stopping => Reach::Silent,
@@ -309,6 +311,7 @@ impl Peers {
             self.note(node, reach);
             self.known.lock().entry(node).or_default().level = Some(levels.newest);
         }
+
         match reply {
             Reply::Refused { reason } => Err(AskError::Refused(reason)),
             Reply::Stopping => {
@@ -364,6 +367,7 @@ impl Peers {
         if let Some(open) = place.as_ref().filter(usable) {
             return Ok(open.clone());
         }
+
         *place = None;
         let opened = Connection::connect(&self.env, &address, &options())
             .await

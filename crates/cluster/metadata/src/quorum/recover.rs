@@ -52,6 +52,7 @@ pub(super) async fn survivors(node: &Arc<Node>) -> Result<Survivors, QuorumError
             (other, node.peers.ask(other, Lane::Pulse, Message::Probe, ANSWER_WITHIN).await)
         });
     }
+
     let replies = asked.join_all().await;
     let mut found = BTreeMap::from([(node.id, (node.last_entry(), node.folder.may_vote()))]);
     let mut is_led = node.has_leader();
@@ -61,6 +62,7 @@ pub(super) async fn survivors(node: &Arc<Node>) -> Result<Survivors, QuorumError
             is_led |= has_leader;
         }
     }
+
     let members = node.raft.server_metrics().borrow().membership_config.clone();
     let is_majority = |voters: &BTreeSet<NodeId>| {
         2 * voters
@@ -69,6 +71,7 @@ pub(super) async fn survivors(node: &Arc<Node>) -> Result<Survivors, QuorumError
             .count()
             > voters.len()
     };
+
     let sets = members.membership().get_joint_config();
     if is_led || (!sets.is_empty() && sets.iter().all(is_majority)) {
         return refuse(
@@ -76,6 +79,7 @@ pub(super) async fn survivors(node: &Arc<Node>) -> Result<Survivors, QuorumError
              is gone",
         );
     }
+
     match found.iter().max_by_key(|(id, rank)| (**rank, **id)) {
         Some((&newest, (Some(_), _))) => Ok(Survivors {
             gone: others.into_iter().filter(|other| !found.contains_key(other)).collect(),
@@ -94,6 +98,7 @@ pub(super) async fn recover(node: &Arc<Node>, confirmed: &[NodeId]) -> Result<()
     if now.nodes != confirmed || now.newest != node.id {
         return refuse("other nodes answer now than before; run the command again");
     }
+
     let term = node.standing().term.max(node.last_entry().map_or(0, |last| last.term)) + 1;
     append(node, term, vec![EntryPayload::Blank]).await?;
     let image = node.published.image();
@@ -103,6 +108,7 @@ pub(super) async fn recover(node: &Arc<Node>, confirmed: &[NodeId]) -> Result<()
     if bytes > ENTRY_BYTES_MAX {
         return Err(QuorumError::TooLarge { bytes, bytes_max: ENTRY_BYTES_MAX });
     }
+
     let address = |id: &NodeId| (*id, voter(&node.peers.address(*id).unwrap_or_default()));
     let members: BTreeMap<_, _> = confirmed.iter().map(address).collect();
     let entries = vec![
@@ -132,11 +138,13 @@ async fn append(
     let vote = Vote::new_committed(term, NOBODY);
     let request =
         AppendEntriesRequest { vote, prev_log_id: previous, entries, leader_commit: last };
+
     match node.raft.append_entries(request).await {
         Ok(AppendEntriesResponse::Success) => {}
         Ok(_) => return refuse("a leader has called meanwhile; look at 'walser cluster status'"),
         Err(error) => return Err(QuorumError::Storage { reason: error.to_string() }),
     }
+
     let is_replayed = |now: &openraft::RaftMetrics<NodeId, _>| now.last_applied >= last;
     let replayed = node.raft.wait(None).metrics(is_replayed, "the recovery is replayed").await;
     replayed.map(drop).map_err(|error| QuorumError::Storage { reason: error.to_string() })

@@ -163,6 +163,7 @@ impl Seeker {
             if self.founds(&seen, now - begun) {
                 return Ok(Found::Nothing);
             }
+
             let refusal = seen.iter().find(|(_, seen)| matches!(seen, Seen::Refusal(_)));
             let is_silent = seen.values().all(|seen| matches!(seen, Seen::Silence(_)));
             match refusal
@@ -188,6 +189,7 @@ impl Seeker {
         let others = || seen.iter().filter(|(_, seen)| !matches!(seen, Seen::Itself));
         state.obstacles =
             others().map(|(address, seen)| (address.clone(), seen.obstacle())).collect();
+
         let empty = others().map(|(_, seen)| match seen {
             Seen::Empty { address, founder } => Some((address, founder)),
             _ => None,
@@ -197,6 +199,7 @@ impl Seeker {
             state.founder = None;
             return false;
         };
+
         let addresses = empty.iter().map(|(address, _)| *address);
         state.founder = addresses.chain(state.is_listed.then_some(own)).min().cloned();
         let is_named = |founder: &Option<String>| founder.as_ref() == Some(own);
@@ -212,6 +215,7 @@ impl Seeker {
             let state = self.state.lock();
             addresses.extend(state.callers.iter().filter(|_| state.is_listed).cloned());
         }
+
         addresses.reverse();
         let mut all = BTreeMap::new();
         while let Some(address) = addresses.pop() {

@@ -130,6 +130,7 @@ impl Sessions {
         session.heard = now;
         session.is_gone = false;
         session.answer = Some((pong.clock_ms, now));
+
         match own {
             Some(own) if (pong.vote.term, pong.vote.node) <= (own.term, own.node) => {
                 session.followed = Some(sent);
@@ -137,6 +138,7 @@ impl Sessions {
             Some(_) => {}
             None => session.followed = None,
         }
+
         drop(all);
         if is_first && own.is_some() {
             self.changed.notify_one();

@@ -25,24 +25,28 @@ impl Incoming {
         if own > vote {
             return Ok(own);
         }
+
         let refuse = |reason: String| QuorumError::Message { reason };
         let content = {
             let mut content = self.0.lock();
             if position == 0 {
                 content.clear();
             }
+
             let len = u64::try_from(content.len()).unwrap_or(u64::MAX);
             if len != position || len > SNAPSHOT_BYTES_MAX {
                 return Err(refuse(format!(
                     "a piece of a snapshot begins at {position}, not at {len}"
                 )));
             }
+
             content.extend_from_slice(piece);
             if !is_last {
                 return Ok(vote);
             }
             std::mem::take(&mut *content)
         };
+
         let meta = snapshot::meta(&content).map_err(refuse)?;
         check_history(node, vote, meta.last_log_id.map(Place::from).into_iter())?;
         // openraft drops the log while it still installs the snapshot, so the file has to be there first. On a full

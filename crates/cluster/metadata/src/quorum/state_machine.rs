@@ -132,6 +132,7 @@ impl StateMachine {
                 None
             }
         };
+
         let applied = match (&next, &entry.payload) {
             (Some(_), _) => Applied::Replayed,
             (None, EntryPayload::Normal(_)) => Applied::Outdated,
@@ -191,6 +192,7 @@ impl RaftStateMachine<Types> for StateMachine {
             snapshots.offer(snapshot.meta(), None);
             Ok(snapshot)
         };
+
         let snapshot = self.snapshots.run(write).await.map_err(|error| failed(&error))?;
         let delta = Arc::new(Delta::between(&self.state.image, &snapshot.image));
         self.published.publish(&Change { image: snapshot.image.clone(), delta });
@@ -204,6 +206,7 @@ impl RaftStateMachine<Types> for StateMachine {
         let Some((meta, unwritten)) = self.snapshots.newest.lock().clone() else {
             return Ok(None);
         };
+
         let last = meta.last_log_id;
         // The receiver checks the content, so it is sent as it is.
         let read = move |snapshots: &Snapshots| match unwritten {
@@ -247,6 +250,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
             snapshots.offer(state.meta(), unwritten);
             Ok(content)
         };
+
         let content = self
             .snapshots
             .run(write)

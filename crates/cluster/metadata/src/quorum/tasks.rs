@@ -81,6 +81,7 @@ async fn keep_folder(node: &Node) {
             }
             continue;
         };
+
         match written {
             Ok(()) => {
                 saved = before;
@@ -101,6 +102,7 @@ async fn do_duty(node: Arc<Node>) {
         // The others may know that this folder is old. A node that needs no vote of theirs would not hear it in time.
         search(&node).await;
     }
+
     let mut metrics = node.raft.server_metrics();
     let mut old_leader: Option<NodeId> = None;
     loop {
@@ -117,6 +119,7 @@ async fn do_duty(node: Arc<Node>) {
                 }
             }
         };
+
         let work = async {
             match duty {
                 Duty::Nothing => std::future::pending().await,
@@ -124,6 +127,7 @@ async fn do_duty(node: Arc<Node>) {
                 Duty::Follow(standing) => follow(node.clone(), standing).await,
             }
         };
+
         let is_running = tokio::select! {
             is_running = changes => is_running,
             () = work => true,

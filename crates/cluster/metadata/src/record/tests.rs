@@ -16,6 +16,7 @@ fn samples() -> Vec<(MetadataRecord, &'static str)> {
         compared_epoch: 3,
         losses: Losses::default(),
     };
+
     let topic = TopicId(Uuid::from_u128(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10));
     let text = |text: &str| text.to_owned();
     vec![

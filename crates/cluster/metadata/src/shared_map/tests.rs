@@ -36,11 +36,13 @@ fn behaves_like_a_btree_map() {
                 }
                 _ => assert_eq!(map.insert(key, step), model.insert(key, step)),
             }
+
             assert_eq!(map.get(&key), model.get(&key));
             if step % 500 == 0 {
                 copies.push((map.clone(), model.clone()));
             }
         }
+
         check(&map, &model);
         for (copy, model) in &copies {
             check(copy, model);
@@ -56,12 +58,14 @@ fn equality_ignores_chunk_boundaries() {
         up.insert(key, key);
         down.insert(999 - key, 999 - key);
     }
+
     assert_ne!(
         up.chunks.len(),
         down.chunks.len(),
         "the two insertion orders should give different chunks"
     );
     assert_eq!(up, down);
+
     down.insert(3, 4);
     assert_ne!(up, down);
 }
@@ -72,6 +76,7 @@ fn change_copies_one_chunk() {
     for key in 0..10_000_u64 {
         map.insert(key, key);
     }
+
     let before = map.clone();
     map.insert(5_000, 0);
     let fresh = map

@@ -351,6 +351,7 @@ impl Declaration {
         if self.owner != current.owner {
             return Err(Objection::locked(&self.name));
         }
+
         let compare = Comparison("queue", &self.name);
         // RabbitMQ makes every exclusive queue transient.
         compare.property(
@@ -359,11 +360,13 @@ impl Declaration {
             current.is_durable || self.owner.is_some(),
         )?;
         compare.property("auto_delete", self.is_auto_delete, current.is_auto_delete)?;
+
         let received = table(&self.arguments);
         let current = table(&current.arguments);
         let [one, other] = [received, current]
             .map(|it| it.get("x-queue-type").and_then(Value::as_text).unwrap_or("classic"));
         compare.property("x-queue-type", one, other)?;
+
         let of_streams = COMPARED_IN_STREAMS.iter().filter(|_| self.is_stream());
         COMPARED
             .iter()

@@ -35,6 +35,7 @@ pub fn topic_of(host: &str, queue: &str) -> String {
     if host == DEFAULT_HOST && !is_reserved && check_topic_name(queue).is_ok() {
         return queue.to_owned();
     }
+
     let mut topic = format!("{ESCAPED}{}--{}", escaped_host(host), escaped(queue));
     if topic.len() > CHARS_MAX {
         let digest = Hash::Sha256.sign(&Secret::new(ESCAPED), topic.as_bytes());
@@ -67,6 +68,7 @@ mod tests {
         ] {
             assert_eq!(topic_of(host, queue), expected);
         }
+
         assert!(check_topic_name(&topic_of(&long, "a")).is_ok());
         assert_ne!(topic_of(&long, "a"), topic_of(&long, "b"));
     }

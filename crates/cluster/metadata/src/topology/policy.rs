@@ -132,6 +132,7 @@ impl Policy {
         };
         self.pattern.check().map_err(|it| refuse(&it))?;
         self.keys().next().ok_or_else(|| refuse(&"its definition is empty"))?;
+
         for (key, value) in
             self.keys().filter(|it| !is_among(it.0, &NEEDLESS) && !is_among(it.0, &UNSERVED))
         {
@@ -147,6 +148,7 @@ impl Policy {
                 arguments
                     .put(format!("x-{key}"), value)
                     .put("x-dead-letter-exchange", Value::text(""));
+
                 let name = self.name.clone();
                 let arguments = arguments.table().encoded().to_vec();
                 Rules::read(&Declaration {
@@ -160,6 +162,7 @@ impl Policy {
             } else {
                 return Err(refuse(&format_args!("the key '{key}' is unknown")));
             };
+
             let wanted = match &*key {
                 "overflow" => "drop-head, reject-publish or reject-publish-dlx",
                 "max-age" => "a number with one of the units Y, M, D, h, m and s",

@@ -56,6 +56,7 @@ impl Topology {
                 let keys = message.keys.iter().filter(|key| admits(Hop::Named(key)));
                 queues.extend(keys.filter_map(|key| self.queue(host, key)));
             }
+
             self.matching(exchange, message, &mut |binding| {
                 has_matched = true;
                 match &binding.target {
@@ -64,6 +65,7 @@ impl Topology {
                     Target::Exchange(name) => visit(name),
                 }
             });
+
             if let Some(alternate) = exchange.alternate()
                 && !has_matched
                 && admits(Hop::Alternate(exchange))
@@ -72,6 +74,7 @@ impl Topology {
             }
             next = waiting.pop().map(|it| &**it);
         }
+
         queues.sort_unstable_by_key(|it| it.topic);
         queues.dedup_by_key(|it| it.topic);
         queues
@@ -147,6 +150,7 @@ impl Topology {
         if words.is_empty() {
             self.with_key(source, "", found);
         }
+
         // The beginnings of patterns that go on, each with the numbers of words that it can stand for, in order.
         let mut open = vec![(String::new(), vec![0])];
         while let Some((mut pattern, counts)) = open.pop() {
@@ -154,12 +158,14 @@ impl Topology {
                 counts.iter().filter_map(|it| words.get(*it).copied()).chain(["*", "#"]).collect();
             nexts.sort_unstable();
             nexts.dedup();
+
             let len = pattern.len();
             for next in nexts {
                 pattern.replace_range(len.., next);
                 if !self.has_key_with(source, &pattern) {
                     continue;
                 }
+
                 let fits = |count: &&usize| {
                     words.get(**count).is_some_and(|it| next == "*" || next == *it)
                 };
@@ -170,6 +176,7 @@ impl Topology {
                 if counts.last() == Some(&words.len()) {
                     self.with_key(source, &pattern, found);
                 }
+
                 pattern.push('.');
                 if !counts.is_empty() && self.has_key_with(source, &pattern) {
                     open.push((pattern.clone(), counts));

@@ -308,16 +308,19 @@ impl Topology {
                     .map(|it| it.name.clone())
                     .collect();
                 self.remove_exchanges(names);
+
                 for policy in
                     Vec::from_iter(self.policies().filter(|it| it.name.host == *host).cloned())
                 {
                     self.policies.remove(&policy.name);
                     self.authors.remove(&Route::Policy(policy.name.clone()));
                 }
+
                 let imposed = self.operator_policies().filter(|it| it.name.host == *host);
                 for policy in Vec::from_iter(imposed.cloned()) {
                     self.operator_policies.remove(&policy.name);
                 }
+
                 self.quorum_hosts.remove(host);
                 self.parameters.remove_host(host);
             }
@@ -401,6 +404,7 @@ impl Topology {
             had_it(&it.policy) || new.is_some_and(|new| new.is_for_exchange(&it.name))
         });
         let queues = queues.map(|it| Change::SetQueue((**it).clone()));
+
         for change in
             Vec::from_iter(queues.chain(exchanges.map(|it| Change::AddExchange((**it).clone()))))
         {

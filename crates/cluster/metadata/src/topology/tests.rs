@@ -16,6 +16,7 @@ fn add_queue(topology: &mut Topology, name: &str) -> TopicId {
         owner: None,
         arguments: Vec::new(),
     };
+
     topology.apply(&Change::SetQueue(Queue {
         declared,
         id: 0,
@@ -89,12 +90,14 @@ fn the_search_of_patterns_finds_what_trying_each_finds() {
     fn words(text: &str) -> Vec<&str> {
         text.split('.').filter(|_| !text.is_empty()).collect()
     }
+
     let mut topology = Topology::default();
     let patterns = sequences(&["a", "a-", "", "*", "#"]);
     for pattern in &patterns {
         add_queue(&mut topology, pattern);
         bind(&mut topology, "amq.topic", pattern, Target::Queue(pattern.as_str().into()));
     }
+
     for key in sequences(&["a", "a-", "", "#"]) {
         let expected: Vec<_> =
             patterns.iter().filter(|it| matches(&words(it), &words(&key))).cloned().collect();
@@ -112,6 +115,7 @@ fn circles_of_exchanges_end_and_alternates_get_the_rest() {
         bind(&mut topology, name, "both", Target::Queue(name.into()));
         bind(&mut topology, name, name, Target::Queue(name.into()));
     }
+
     assert_eq!(routed(&topology, "one", "both"), ["one", "two"]);
     assert_eq!(routed(&topology, "one", "two"), ["two"]);
     assert_eq!(routed(&topology, "one", "none"), [""; 0]);
@@ -146,6 +150,7 @@ fn the_best_policy_applies_to_old_and_new_queues_until_it_is_removed() {
     };
     add_queue(&mut topology, "orders");
     add_queue(&mut topology, "amq.gen");
+
     let limit = |count| ("max-length", Value::long(count));
     for policy in [
         policy("all", r"^(?!amq\.)", 0, &[limit(10), ("alternate-exchange", Value::text("rest"))]),
@@ -155,11 +160,13 @@ fn the_best_policy_applies_to_old_and_new_queues_until_it_is_removed() {
         assert_eq!(topology.is_changed_by(&Wish::SetPolicy(policy.clone())), Ok(true));
         topology.apply(&Change::SetPolicy(policy));
     }
+
     add_queue(&mut topology, "later");
     assert_eq!(limits(&topology), [Some(5), Some(10), None]);
     let mut restored = Topology::default();
     topology.to_changes().for_each(|it| restored.apply(&it));
     assert_eq!(restored, topology);
+
     topology.apply(&Change::RemovePolicy(Name::new("/", "some")));
     assert_eq!(limits(&topology), [Some(10), Some(10), None]);
     topology.apply(&Change::SetPolicy(policy("all", "^later$", 0, &[limit(7)])));
@@ -189,6 +196,7 @@ fn a_hash_follows_the_weights_and_a_new_queue_takes_only_its_share() {
         kind: Kind::ConsistentHash,
         ..direct
     }));
+
     let mut add = |queue: &str, weight| {
         add_queue(&mut topology, queue);
         bind(&mut topology, "hash", weight, Target::Queue(queue.into()));
@@ -196,6 +204,7 @@ fn a_hash_follows_the_weights_and_a_new_queue_takes_only_its_share() {
             (0..4_000).map(|key| routed(&topology, "hash", &format!("user-{key}")).concat()),
         )
     };
+
     let (_, before, after) = (add("q1", "1"), add("q2", "1"), add("q3", "2"));
     let share = |queue| (after.iter().filter(|it| *it == queue).count() + 125) / 250;
     assert_eq!(["q1", "q2", "q3"].map(share), [4, 4, 8]);

@@ -147,6 +147,7 @@ impl Topology {
                         "deletion of system exchange {name} not allowed"
                     )));
                 }
+
                 require(
                     !if_unused || self.bindings_from(name, "").next().is_none(),
                     format_args!("exchange {name} in use"),
@@ -252,6 +253,7 @@ impl Topology {
         {
             return declared;
         }
+
         let arguments: TableBuilder =
             given.chain([(&b"x-queue-type"[..], Value::text("quorum"))]).collect();
         Declaration { arguments: arguments.table().encoded().to_vec(), ..declared }
@@ -288,12 +290,14 @@ impl Topology {
         if let Some(current) = self.exchanges.get(name) {
             return exchange.agree_with(current).map(|()| false);
         }
+
         if name.local.starts_with("amq.") {
             return Err(Objection::Forbidden(format!(
                 "exchange name '{}' contains reserved prefix 'amq.*'",
                 name.local
             )));
         }
+
         self.check_new(name, arguments)?;
         let has_alternate = table(arguments).get("alternate-exchange").is_some();
         require(
@@ -304,6 +308,7 @@ impl Topology {
             exchange.routing() != Kind::Delayed,
             format_args!("Invalid argument, 'x-delayed-type' must be an existing exchange type"),
         )?;
+
         let [header, property] =
             ["hash-header", "hash-property"].map(|it| table(arguments).get(it));
         let is_known = |it| {
@@ -337,12 +342,14 @@ impl Topology {
         if self.bindings.get(binding).is_some() {
             return Ok(false);
         }
+
         self.check_new(source, arguments)?;
         require(key.len() <= 255, format_args!("a routing key has at most 255 bytes"))?;
         require(
             kind != Kind::ConsistentHash || weight_of(key).is_some(),
             format_args!("The binding key must be an integer greater than 0"),
         )?;
+
         let mode = table(arguments).get("x-match").filter(|_| kind == Kind::Headers);
         require(
             mode.is_none_or(|it| {

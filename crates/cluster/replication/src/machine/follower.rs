@@ -92,6 +92,7 @@ impl Follower {
         if asked != (log.log_end(), log.last_epoch()) {
             return Step::Ignore;
         }
+
         if let Some((epoch, end)) = leader.diverging {
             if is_planted(Mutant::NoTruncation) {
                 return Step::Append;
@@ -99,6 +100,7 @@ impl Follower {
             if leader.log_start == log.log_end() {
                 return Step::Restart(leader.log_start);
             }
+
             let to = common_end(log, epoch, end);
             let is_forced = self.forced_epoch > log.last_epoch().max(LeaderEpoch(0));
             let is_committed = to < high_watermark && !is_planted(Mutant::CommittedRecordsAreCut);
@@ -110,14 +112,17 @@ impl Follower {
                 to => Step::Truncate(to),
             };
         }
+
         if leader.log_start > log.log_end() {
             return Step::Restart(leader.log_start);
         }
+
         // Compaction may have removed what ends this log's records: it is an old copy, or it began with another leader.
         let has_records = log.log_start() < log.log_end();
         if has_records && log.log_end() < self.settled && !is_planted(Mutant::UnsettledLogIsKept) {
             return Step::Restart(leader.log_start);
         }
+
         self.settled = Offset::ZERO;
         self.told = self.told.max(leader.high_watermark);
         Step::Append

@@ -74,6 +74,7 @@ pub fn stand(
         let end = log.log_end();
         return if offset <= end { Standing::Matches } else { Standing::Diverges(last_epoch, end) };
     }
+
     match log.end_of_epoch(last_epoch) {
         // Deleting records forgets their epochs, so the leader cannot vouch for the follower's last record.
         Some((epoch, end)) if last_epoch < own_epoch && end <= log.log_start() => {

@@ -131,6 +131,7 @@ impl Leader {
                 self.remotes.push(Remote::new(node));
             }
         }
+
         for remote in &mut self.remotes {
             let was_in_sync = remote.in_sync;
             remote.in_sync = image.isr.contains(&remote.node);
@@ -157,6 +158,7 @@ impl Leader {
             // Sent by a process that has ended. What it held may be lost.
             return;
         }
+
         if fetched.node_epoch > remote.node_epoch {
             *remote = Remote {
                 node_epoch: fetched.node_epoch,
@@ -166,6 +168,7 @@ impl Leader {
                 ..Remote::new(remote.node)
             };
         }
+
         remote.held = remote.held.max(Some(fetched.offset));
         remote.start =
             if fetched.starts_later { remote.start.max(Start::Later) } else { Start::Whole };
@@ -173,6 +176,7 @@ impl Leader {
             remote.goal = None;
             remote.lagging = false;
         }
+
         // With a steady load, the high watermark has always moved on when a follower returns. So a
         // follower that has everything it was offered last time holds the high watermark, and has
         // reached it with its next fetch.
@@ -228,6 +232,7 @@ impl Leader {
             // The same again, as the controller may have made the change.
             return std::mem::take(&mut asked.unanswered).then(|| asked.members.clone());
         }
+
         // Each replica is judged once, because a node can die at any moment. If the controller were asked
         // for the set that it has, it would change nothing, and nothing would end the wait for its decision.
         let judge = |remote: &Remote| remote.belongs(self.start, high_watermark, &is_eligible);
@@ -235,6 +240,7 @@ impl Leader {
         if self.remotes.iter().map(|remote| remote.in_sync).eq(belongs.iter().copied()) {
             return None;
         }
+
         let mut members = Members::new();
         for (remote, belongs) in self.remotes.iter_mut().zip(belongs) {
             if belongs {
@@ -242,6 +248,7 @@ impl Leader {
                 members.push((remote.node, remote.node_epoch));
             }
         }
+
         self.asked = Some(Asked { members: members.clone(), unanswered: false });
         Some(members)
     }
@@ -280,6 +287,7 @@ impl Leader {
         if self.has_eligible || self.in_sync() < min_in_sync.min(self.remotes.len() + 1) {
             return None;
         }
+
         let counted = self.remotes.iter().filter(|remote| remote.counts());
         let others = counted.map(|remote| remote.held.unwrap_or(Offset::ZERO)).min();
         let committed = others.map_or(self.held, |others| others.min(self.held));

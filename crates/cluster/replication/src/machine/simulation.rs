@@ -41,6 +41,7 @@ fn schedules_keep_every_promise() {
         run(seed, true).unwrap();
         return;
     }
+
     let mut total = Summary::default();
     for seed in 0..number("REPLICATION_SCHEDULES").unwrap_or(SCHEDULES) {
         let summary = run(seed, false).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
@@ -50,6 +51,7 @@ fn schedules_keep_every_promise() {
         total.restarts += summary.restarts;
         total.disputes += summary.disputes;
     }
+
     // Otherwise the schedules do not test what they should.
     assert!(
         total.acknowledged > 1000

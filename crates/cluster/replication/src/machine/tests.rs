@@ -59,6 +59,7 @@ fn a_replica_that_lacks_the_oldest_records_is_not_in_sync() {
     replica.fetched(later, Offset(10));
     replica.set_starts_late(NodeId(2), true);
     assert_eq!(replica.ask(|_, _| true), Some(Vec::new()));
+
     replica.assign(&image(1, 0, 1, &[1]), None);
     replica.fetched(later, Offset(10));
     assert_eq!(
@@ -66,6 +67,7 @@ fn a_replica_that_lacks_the_oldest_records_is_not_in_sync() {
         None,
         "it is back, although it has caught up only at the end"
     );
+
     replica.set_starts_late(NodeId(2), false);
     assert_eq!(replica.ask(|_, _| true), Some(vec![(NodeId(2), 5)]));
 }
@@ -133,9 +135,11 @@ fn a_replica_joins_under_a_steady_load() {
     replica.fetched(fetched(2, 8), Offset(10));
     replica.held(Offset(20));
     assert_eq!(replica.high_watermark(), Offset(20));
+
     replica.fetched(fetched(2, 10), Offset(20));
     assert_eq!(replica.held(Offset(30)), None, "it waits for the replica that is about to join");
     assert_eq!(replica.ask(|_, _| true), None, "it does not have all committed records");
+
     replica.fetched(fetched(2, 20), Offset(30));
     assert_eq!(
         replica.ask(|_, epoch| epoch == 4),
@@ -144,6 +148,7 @@ fn a_replica_joins_under_a_steady_load() {
     );
     assert_eq!(replica.ask(|_, epoch| epoch == 5), Some(vec![(NodeId(2), 5)]));
     assert_eq!(replica.held(Offset(40)), None, "it may be in the set already");
+
     replica.refused();
     replica.tick(Duration::ZERO, LAG_MAX, Offset(40));
     assert_eq!(replica.tick(Duration::ZERO, LAG_MAX, Offset(40)), Some(Offset(40)));
@@ -165,10 +170,12 @@ fn an_unanswered_change_counts_until_the_metadata_says_more() {
     replica.fetched(fetched(2, 10), Offset(10));
     let asked = replica.ask(|_, _| true);
     assert_eq!(asked, Some(vec![(NodeId(2), 5)]));
+
     replica.unanswered();
     for _ in 0..5 {
         replica.tick(Duration::ZERO, LAG_MAX, Offset(10));
     }
+
     assert_eq!(replica.held(Offset(20)), None);
     assert_eq!(replica.ask(|_, _| false), asked, "the same again");
     assert_eq!(replica.assign(&image(1, 0, 1, &[1]), None), Some(Offset(20)));
@@ -209,6 +216,7 @@ fn a_follower_truncates_but_not_what_is_committed() {
     let epoch = LeaderEpoch(2);
     let standing = stand(&leader, epoch, Offset(9), LeaderEpoch(1));
     assert_eq!(standing, Standing::Diverges(LeaderEpoch(0), Offset(5)));
+
     let state = LeaderState {
         high_watermark: Offset(5),
         log_start: Offset::ZERO,
@@ -222,6 +230,7 @@ fn a_follower_truncates_but_not_what_is_committed() {
     assert_eq!(answered(5, &follower, false), Step::Truncate(Offset(5)));
     assert_eq!(answered(6, &follower, false), Step::KeepCommitted(Offset(5)));
     assert_eq!(answered(6, &follower, true), Step::GiveUp(Offset(5)));
+
     follower.end = 10;
     assert_eq!(answered(5, &follower, false), Step::Ignore, "the log has changed since");
     // Nobody but the leader of epoch 2 writes records of epoch 2.

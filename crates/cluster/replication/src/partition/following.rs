@@ -105,6 +105,7 @@ impl Partition {
         if !self.follows(leader) {
             return Naming::Gone;
         }
+
         let tail = match (self.open_log(), self.tail()) {
             (Some(log), _) => {
                 let ends = ends_of(&log);
@@ -116,6 +117,7 @@ impl Partition {
                     self.report_stuck();
                     return Naming::Later;
                 }
+
                 // Another sync, such as a checkpoint, may have included the records. It notifies nobody.
                 self.hold(|| ends_of(&log).held);
                 tail_of(&log)
@@ -130,6 +132,7 @@ impl Partition {
                 }
             },
         };
+
         Naming::At(ReplicaPlace {
             topic_id: self.id.topic_id.0,
             partition: self.id.index,
@@ -180,11 +183,13 @@ impl Partition {
             log_start: answer.log_start,
             diverging: answer.diverging,
         };
+
         // The role cannot change until the batches are in the log.
         let leading = self.leading.read();
         if self.leader_epoch() != place.leader_epoch {
             return Ok(Copied::Stopped);
         }
+
         let step = match (&log, tail) {
             (Some(log), _) => self.answered(&**log, place, &leader),
             (None, Some(tail)) if !has_batches && leader.diverging.is_none() => {
@@ -192,6 +197,7 @@ impl Partition {
             }
             (None, _) => return Err(LogError::Closed),
         };
+
         let log_start = answer.log_start.min(self.high_watermark());
         let needs_disk = match step {
             Step::Ignore => return Ok(Copied::Moved),
@@ -220,11 +226,13 @@ impl Partition {
         if needs_disk && wait == Wait::Never {
             return Ok(Copied::NeedsDisk);
         }
+
         let log = match log {
             Some(log) => log,
             None if needs_disk => return Err(LogError::Closed),
             None => return Ok(Copied::Same),
         };
+
         // Also if this fails, the log start follows the leader's: that is how a full disk gets room.
         let copied = match step {
             Step::Append if has_batches => {
@@ -232,11 +240,13 @@ impl Partition {
             }
             _ => Ok(Copied::Same),
         };
+
         drop(leading);
         let is_cut = matches!(step, Step::Truncate(_) | Step::Restart(_) | Step::GiveUp(_));
         if !is_cut && log_start <= log.log_start() {
             return copied;
         }
+
         let was_away = self.compared_epoch.load(Ordering::Acquire) > place.last_epoch.0.max(0);
         match step {
             Step::GiveUp(from) => self.set_aside(&log, from)?,
@@ -247,10 +257,12 @@ impl Partition {
             }
             _ => {}
         }
+
         let _cutting = self.cutting.lock();
         if self.leader_epoch() != place.leader_epoch {
             return Ok(Copied::Stopped);
         }
+
         match step {
             // Compaction may have removed earlier records in favour of those that go now.
             Step::GiveUp(at) if at < log.log_start() || self.may_be_compacted(&log, at) => {
@@ -270,6 +282,7 @@ impl Partition {
                 return copied;
             }
         }
+
         let what = match log.log_end() < place.offset {
             true => "removed records that the leader does not have",
             false => "this replica begins again at the leader's log start",
@@ -292,6 +305,7 @@ impl Partition {
         let before = state.replica.high_watermark();
         let high_watermark = state.replica.cut(log.log_start(), log.log_end());
         self.high_watermark.store(high_watermark.0, Ordering::Release);
+
         let woken = self.waiters.reset(high_watermark);
         drop(state);
         woken.wake();
@@ -315,6 +329,7 @@ impl Partition {
                 self.id
             );
         }
+
         let woken = self.publish(&mut state, moved);
         drop(state);
         woken.wake();
@@ -331,16 +346,19 @@ impl Partition {
         if log.log_start() == log.log_end() {
             log.inherit_producers(batches)?;
         }
+
         let batches = missing(batches, log.log_end());
         if batches.is_empty() {
             return Ok(Copied::Moved);
         }
+
         // A deposed leader may have replaced the end of its file while it sent it. Its own records, followed by
         // those of its successor, would hide from the successor that this log diverges.
         if records::batches(batches).map_while(Result::ok).any(|it| it.header.leader_epoch > epoch)
         {
             return Ok(Copied::Later);
         }
+
         match log.append_as_follower(batches) {
             Ok(info) => {
                 self.trace("copied", info.log_end);

@@ -101,6 +101,7 @@ impl Partition {
         if session.is_over() {
             return;
         }
+
         let node = session.node();
         let before = state.attached.iter().position(|it| it.session.node() == node);
         let attached = Attached {
@@ -114,6 +115,7 @@ impl Partition {
             told: (Offset(-1), Offset(-1)),
             partition: Arc::downgrade(self),
         };
+
         match before.and_then(|at| state.attached.get_mut(at)) {
             // Two fetches of a session can overtake each other.
             Some(known)
@@ -134,6 +136,7 @@ impl Partition {
             Some(known) => *known = attached,
             None => state.attached.push(attached),
         }
+
         drop(state);
         session.add_due(self);
     }
@@ -247,6 +250,7 @@ impl Partition {
         if throttled.is_some() && !throttle.wait(now()).is_zero() {
             return Ok(Reply::Throttled);
         }
+
         let log = match self.open_log() {
             Some(log) => Some(log),
             None if self.tail().is_some_and(|tail| {
@@ -258,6 +262,7 @@ impl Partition {
             None if wait == Wait::Never => return Ok(Reply::NeedsDisk),
             None => Some(self.log().map_err(|_| AnswerFault::Storage)?),
         };
+
         // The role cannot change while the follower is judged by this log.
         let leading = self.leading.read();
         let current = self.leader_epoch();
@@ -268,6 +273,7 @@ impl Partition {
         if place.leader_epoch < current {
             return Err(AnswerFault::FencedEpoch);
         }
+
         let epoch = leading.ok_or(AnswerFault::NotLeader)?.epoch;
         let standing = match &log {
             None => Standing::Matches,
@@ -278,6 +284,7 @@ impl Partition {
                 stand(&**log, epoch, place.offset, place.last_epoch)
             }
         };
+
         let log_start = log.as_ref().map_or_else(|| self.local_start(), |log| log.log_start());
         let empty = |high_watermark, diverging| {
             let mut slice = Slice::empty(place.offset);
@@ -288,10 +295,12 @@ impl Partition {
             if slice.len() > share.bytes_max && !share.at_least_one {
                 return Ok(Reply::NoRoom);
             }
+
             let records =
                 AnswerRecords { slice, high_watermark, log_start, diverging, continues: false };
             Ok(Reply::Part(AnswerPart { place, outcome: Ok(records) }))
         };
+
         let has_more = || self.start_for(&place, log_start) < log_start;
         let told =
             || if has_more() { super::following::KEEP_A_COPY } else { self.high_watermark() };
@@ -311,11 +320,13 @@ impl Partition {
                 return Err(AnswerFault::Storage);
             }
         }
+
         let Some((log_end, high_watermark)) = self.count(session, &place, log.as_ref()) else {
             // The log was closed or opened meanwhile, or the follower has moved on.
             session.add_due(self);
             return Ok(Reply::Nothing);
         };
+
         drop(leading);
         let Some(log) = log.filter(|_| place.offset < log_end) else { return Ok(Reply::Nothing) };
         log.touch();
@@ -324,6 +335,7 @@ impl Partition {
             Some(_) => (limit.min(usize::try_from(throttle.piece()).unwrap_or(limit)), true),
             None => (limit, share.at_least_one),
         };
+
         match log.try_read(place.offset..log_end, size, wait, self.is_read_checked(place.offset)) {
             Ok(Some(slice)) if slice.is_empty() => Ok(Reply::NoRoom),
             Ok(Some(mut slice)) => {
@@ -334,6 +346,7 @@ impl Partition {
                 {
                     slice.regions.insert(0, Region::of(producers));
                 }
+
                 if let Some(known) = throttled {
                     throttle.charge(
                         cost(slice.len(), slice.next - place.offset, high_watermark - known),
@@ -341,6 +354,7 @@ impl Partition {
                         now(),
                     );
                 }
+
                 let continues =
                     throttled.is_none() && self.send_ahead(session, &place, &slice, &log);
                 let log_start = self.start_for(&place, log_start);
@@ -456,6 +470,7 @@ impl Partition {
         let high_watermark = state.replica.high_watermark();
         let attached = state.attached.iter_mut().find(|it| Arc::ptr_eq(&it.session, session))?;
         attached.is_quiet_news = false;
+
         let is_news = attached.is_waiting && attached.told != (high_watermark, log_start);
         is_news.then(|| {
             attached.told = (high_watermark, log_start);
@@ -503,17 +518,20 @@ impl Partition {
         if !matches!(state.replica.role(), Role::Leader(_)) || self.is_retired() {
             return false;
         }
+
         let Some(log_end) = log_end else {
             // The log is being opened or closed. One that was never open is watched once a follower asks
             // for it.
             state.is_watched = self.known.load(Ordering::Acquire);
             return state.is_watched;
         };
+
         let moved = state.replica.tick(now, lag_max, log_end);
         // Not the high watermark, which would never pass a batch that the followers refuse as damaged.
         self.fresh_from.store(log_end.0, Ordering::Relaxed);
         let woken = self.publish(&mut state, moved);
         self.want_change_if_due(&mut state);
+
         let Role::Leader(leader) = state.replica.role() else { return false };
         state.is_watched = !leader.is_settled(log_end)
             || (leader.is_replicated() && state.replica.high_watermark() < log_end);
@@ -552,6 +570,7 @@ impl Partition {
         if (change.leader_epoch, change.partition_epoch) != current {
             return true;
         }
+
         let moved = match refusal {
             None => {
                 state.replica.unanswered();
@@ -568,6 +587,7 @@ impl Partition {
             ) => return false,
             Some(_) => state.replica.refused(),
         };
+
         let woken = self.publish(&mut state, moved);
         drop(state);
         woken.wake();

@@ -62,12 +62,14 @@ impl Partition {
         if !matches!(before, Opening::Deleted) {
             self.storage.partitions.fetch_sub(1, Ordering::Relaxed);
         }
+
         // Set before tasks are woken: a task that registers afterwards checks the flag.
         self.retired.store(true, Ordering::Release);
         let attached = std::mem::take(&mut self.state.lock().attached);
         for follower in attached {
             follower.session.refuse(follower.place);
         }
+
         self.follow_leader();
         self.waiters.wake_all();
         self.own_waiters.wake_all();

@@ -106,11 +106,13 @@ impl Partition {
             partition_epoch: i32::MAX,
             ..image.clone()
         };
+
         let mut leading = self.leading.write();
         let ends = self.ends();
         self.change(|replica| replica.assign(&between, ends));
         *leading = None;
         drop(leading);
+
         let fitted = self.open_log().ok_or(LogError::Closed).and_then(|log| {
             match mirror.phase {
                 Phase::Cutting(at) => self.cut_at(&log, Offset(at))?,

@@ -36,6 +36,7 @@ impl Partition {
         if let Some(log) = self.log_at_hand() {
             return Ok(log);
         }
+
         let mut opening = self.opening.lock();
         match &*opening {
             Opening::Allowed | Opening::Retriable => {}
@@ -45,14 +46,17 @@ impl Partition {
             }
             Opening::Deleted => return Err(LogError::Closed),
         }
+
         if let Some(log) = self.open_log() {
             return Ok(log);
         }
+
         let opened = self.open();
         if let Err(LogError::Closed) = opened {
             // The broker is stopping.
             return opened;
         }
+
         let failed_before = matches!(&*opening, Opening::Retriable);
         let topic = &self.id.topic;
         let partition = self.id.index;
@@ -105,12 +109,14 @@ impl Partition {
                 Err(error) => return Err(error),
             }
         };
+
         let listener: Weak<dyn DurableListener> = Arc::downgrade(self) as Weak<_>;
         log.set_listener(listener);
         // Sets the high watermark before other threads can find the log.
         self.change(|replica| replica.opened(ends_of(&log)));
         self.keep_marks(&log);
         self.log.store(Some(log.clone()));
+
         // The settings and the role may have changed since they were read above.
         log.set_config(self.config.load_full());
         self.keep_marks(&log);
@@ -120,6 +126,7 @@ impl Partition {
             let _ = self.begin_epoch(leading.epoch);
             self.change(|replica| replica.opened(ends_of(&log)));
         }
+
         self.known.store(true, Ordering::Release);
         if !log.damages().is_empty() {
             self.report_damage();
@@ -186,11 +193,13 @@ impl Partition {
         if self.log.load().is_some() {
             return None;
         }
+
         let last_epoch = self.last_epoch.load(Ordering::Acquire);
         let resting = match last_epoch {
             NO_LOG => None,
             _ => self.storage.dir.resting(self.id.topic_id.0, self.id.index),
         };
+
         let Some(resting) = resting else {
             if last_epoch != NO_LOG {
                 if !self.is_unused() {
@@ -208,6 +217,7 @@ impl Partition {
                 last_epoch: LeaderEpoch::NONE,
             });
         };
+
         let last_epoch = match last_epoch {
             // The last process may have reopened the log, and crashed before it listed that in the catalogue.
             UNKNOWN_EPOCH => return None,

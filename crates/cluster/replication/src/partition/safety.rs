@@ -37,10 +37,12 @@ impl Partition {
             _ if image.is_whole() => image.safety.settled(),
             _ => Offset::ZERO,
         };
+
         self.marks_kept_from.store(kept_from.0, Ordering::SeqCst);
         if let Some(log) = self.open_log() {
             self.keep_marks(&log);
         }
+
         self.compared_epoch.store(image.safety.compared_epoch().0, Ordering::Release);
         if image.isr.contains(&self.storage.node) {
             self.is_doubted.store(false, Ordering::Release);

@@ -314,9 +314,11 @@ impl Session {
                 }
             }
         }
+
         if from_disk.is_empty() {
             return answer.parts;
         }
+
         let session = self.clone();
         let read = env::blocking(move || {
             // These have a share of their own, or they would starve beside a busy partition.

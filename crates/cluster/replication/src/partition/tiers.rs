@@ -63,6 +63,7 @@ impl Partition {
             *self.owed_comparison.lock() = None;
             return false;
         };
+
         let is_doubted =
             remote.last_epoch.is_some_and(|it| image.safety.may_be_cut_after(LeaderEpoch(it)));
         if (image.leader_epoch <= self.leader_epoch() && self.is_leader())
@@ -72,6 +73,7 @@ impl Partition {
         {
             return false;
         }
+
         // A mirror gets the markers from its source.
         let is_mirror = image.mirror.as_ref().is_some_and(|it| it.is_read_only());
         let own_epoch = (!is_mirror).then_some(image.leader_epoch);
@@ -134,14 +136,17 @@ impl Partition {
         if log.log_end() >= end && !has_others {
             return end_crossing(log, remote, epoch, is_doubted);
         }
+
         tracing::warn!(
             topic = %self.id.topic, partition = self.id.index, own_end = %log.log_end(), %end,
             "the new leader lacks records that the bucket has, and continues after them"
         );
+
         // The last leader may have moved a waiting record to the end that is lost now.
         if log.log_end() >= end || self.delays_delivery() {
             self.set_aside(log, log.log_start())?;
         }
+
         log.restart_at(end)?;
         log.advance_log_start(end)?;
         end_crossing(log, remote, epoch, is_doubted)?;
@@ -174,6 +179,7 @@ fn end_crossing(
             it.producer_id == producer_id
                 && it.txn_start.is_some_and(|start| start < end || goes_on(start))
         });
+
         // A new replica may have begun after the transaction's last batch.
         if is_bare || open.is_some() || (is_doubted && !log.knows_producer(producer_id)) {
             let marker = Marker {
@@ -217,12 +223,14 @@ mod tests {
             log.append_as_follower(&batch.push(Timestamp(1), None, None, &[]).build().unwrap())
                 .unwrap();
         };
+
         let crossing = vec![Crossing { producer: 7, epoch: 0, is_committed: true }];
         let remote = Remote { end: 100, last_epoch: Some(epoch.0), crossing, ..Remote::default() };
         log.restart_at(Offset(100)).unwrap();
         copy(1);
         end_crossing(&log, &remote, Some(epoch), true).unwrap();
         assert_eq!(log.last_stable(log.log_end()), Offset(102), "the marker is missing");
+
         copy(2);
         end_crossing(&log, &remote, Some(epoch), true).unwrap();
         assert_eq!(log.last_stable(log.log_end()), Offset(102), "the next transaction has ended");

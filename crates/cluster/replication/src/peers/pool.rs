@@ -117,6 +117,7 @@ impl Pool {
             slot.requests.push(needs.clone());
             return Ok(slot.link.clone());
         }
+
         let mut in_flight = slots.iter().flat_map(|slot| &slot.requests);
         if permits.overlapping.is_none() && in_flight.any(|other| !other.is_disjoint(needs)) {
             return Err(Lack::Overlapping);
@@ -124,6 +125,7 @@ impl Pool {
         if permits.busy.is_none() {
             return Err(Lack::Busy);
         }
+
         let idle = slots.iter().position(Slot::is_idle);
         let mut slot = idle.map(|index| slots.swap_remove(index)).unwrap_or_default();
         slot.permits = std::mem::take(permits);

@@ -174,6 +174,7 @@ impl Copies {
             if !wait.is_zero() {
                 return Some(wait);
             }
+
             self.throttled.pop_front();
             if let Some(copy) = self.all.get_mut(&key) {
                 // In advance, or all would go on at once.
@@ -191,10 +192,12 @@ impl Copies {
         let Some(copy @ &mut Copy { place: Some(place), .. }) = self.all.get_mut(&key) else {
             return false;
         };
+
         copy.is_new |= place.offset == place.log_start;
         if !copy.is_new && copy.paid == 0 && !copy.partition.receives_throttled(false) {
             return false;
         }
+
         let end = copy.partition.open_log().map_or(place.offset, |log| log.log_end());
         let is_throttled = copy.partition.receives_throttled(copy.is_new);
         let grown = copy.behind.map_or(0, |known| high_watermark - known);
@@ -224,6 +227,7 @@ impl Copies {
                 naming => self.note_naming(key, naming, &mut places),
             }
         }
+
         if !from_disk.is_empty() {
             let leader = self.leader;
             let read = env::blocking(move || {

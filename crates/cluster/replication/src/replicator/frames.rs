@@ -214,6 +214,7 @@ pub(super) fn decode_answer(frame: &Bytes) -> io::Result<Vec<(ReplicaPart, Optio
                 | AnswerFault::UnknownEpoch,
             ) => Err(ReplicaFault::NotLeader),
         };
+
         let streamed = Streamed { serial: head.serial, from: Offset(head.from), continues };
         Ok((
             ReplicaPart { topic_id: head.topic, partition: head.partition, outcome },

@@ -86,6 +86,7 @@ impl Replicator {
                     changes.push(change);
                 }
             }
+
             if !changes.is_empty() {
                 return changes;
             }

@@ -56,10 +56,12 @@ impl Fetcher {
             session_id: 0,
             session_epoch: 0,
         };
+
         copies.name_all();
         let mut waiting: Option<Waiting> = None;
         let mut sync_until: Option<Deadline> = None;
         let mut gather_until: Option<Deadline> = None;
+
         // Replicas that were deleted while a fetch waited. Its answer does not fit a replica that begins again.
         let mut deleted = std::collections::HashSet::new();
         loop {
@@ -68,12 +70,14 @@ impl Fetcher {
             if waiting.is_none() {
                 deleted.clear();
             }
+
             let is_back = changed.iter().any(|it| !it.is_retired() && deleted.contains(it.id()));
             copies.notice(changed);
             copies.release_postponed();
             if copies.is_empty() || !self.is_current(route) || is_back {
                 return Ok(());
             }
+
             let throttled_for = copies.release_throttled();
             let (mut places, forgotten) = copies.take_places().await;
             let is_gathering = waiting.is_none()
@@ -85,6 +89,7 @@ impl Fetcher {
             if is_gathering {
                 copies.put_back(std::mem::take(&mut places));
             }
+
             let has_names = !places.is_empty() || !forgotten.is_empty();
             let fetch = ReplicaFetch {
                 node: self.context.node.0,
@@ -96,6 +101,7 @@ impl Fetcher {
                 places,
                 forgotten,
             };
+
             if dialog.session_id == 0 || (waiting.is_some() && has_names) {
                 if waiting.is_some() {
                     copies.name_meanwhile(&fetch.places);
@@ -105,6 +111,7 @@ impl Fetcher {
                 copies.apply(answer).await;
                 continue;
             }
+
             // The next fetch leaves with the positions of the whole round.
             let is_syncing = is_gathering
                 || (copies.is_syncing()
@@ -116,12 +123,14 @@ impl Fetcher {
                 sync_until = None;
                 gather_until = None;
             }
+
             let answer = async {
                 match &mut waiting {
                     Some(waiting) => waiting.await,
                     None => std::future::pending().await,
                 }
             };
+
             tokio::select! {
                 answer = answer => {
                     waiting = None;
@@ -151,6 +160,7 @@ impl Dialog {
             self.session_id = answer.session_id;
             return Ok(answer);
         }
+
         let link = match &self.second {
             Some(link) => link.clone(),
             None => {

@@ -111,6 +111,7 @@ impl Wire {
             node.places.fetch_add(1, Ordering::Relaxed);
             node.partitions.lock().get(&index).cloned()
         };
+
         let mut reports = follower.reports();
         loop {
             let parts = tokio::select! {
@@ -148,11 +149,13 @@ impl Link for Wire {
             let find = |topic, index| partitions.get(&index).filter(|_| topic == TOPIC).cloned();
             let answer = node.replicator.serve(fetch, &find).await;
             wire.ends().ok_or_else(broken)?;
+
             let answer = answer.map_err(|_| ReplicaFetchError::SessionLost)?;
             let was_overtaken = node.places.load(Ordering::Relaxed) > named;
             if let Some(late) = node.late_answer.lock().take_if(|_| was_overtaken) {
                 return Ok(ReplicaFetched { session_id: answer.session_id, parts: vec![late] });
             }
+
             let parts = answer.parts.into_iter().map(|part| ReplicaPart {
                 topic_id: part.place.topic_id,
                 partition: part.place.partition,
@@ -202,6 +205,7 @@ impl Cluster {
                 )
             })
             .collect();
+
         let all = [NodeId(0), NodeId(1), NodeId(2)];
         let image = PartitionImage {
             safety: Default::default(),
@@ -213,6 +217,7 @@ impl Cluster {
             replicas: all.into(),
             isr: all.into(),
         };
+
         for node in &nodes {
             for index in 0..i32::try_from(partitions).unwrap() {
                 node.create(index, &image, durability);
@@ -335,6 +340,7 @@ async fn records_count_once_all_have_them_and_are_the_same_everywhere() {
             assert!(log.durable_end() >= appended.acknowledged_at, "record {value}");
         }
     }
+
     assert_eq!(leader.bytes(0), second.bytes(0));
     assert_eq!(leader.bytes(0), third.bytes(0));
     // The last high watermark arrives without another record, and so does the log start.
@@ -397,10 +403,12 @@ async fn a_replica_that_does_not_answer_leaves_the_in_sync_set() {
             assert_eq!(leader.outcome(appended.acknowledged_at, appended.epoch), None);
         }
     };
+
     let wanted = env::clock::timeout(Duration::from_secs(20), wanted).await.unwrap();
     assert_eq!(wanted[0].isr.len(), 2, "{wanted:?}");
     // Asked for is not decided.
     assert_eq!(leader.outcome(appended.acknowledged_at, appended.epoch), None);
+
     cluster.change(0, |image| image.isr = [NodeId(0), NodeId(1)].into());
     assert_eq!(outcome(&leader, &appended).await, Ok(()));
     cluster.stop().await;
@@ -426,11 +434,13 @@ async fn idle_partitions_are_named_once() {
     let named = || leader.places.load(Ordering::Relaxed);
     until("all positions", || named() >= 400).await;
     env::clock::sleep(Duration::from_millis(50)).await;
+
     let before = named();
     for value in 0..20 {
         let appended = leader.append(3, &value.to_string()).unwrap();
         assert_eq!(outcome(&leader.partition(3), &appended).await, Ok(()));
     }
+
     let more = named() - before;
     assert!(more <= 2 * 21, "{more} positions for 20 records of one partition");
     // A log is opened for its first record, and not for its position.
@@ -454,6 +464,7 @@ async fn a_new_leader_is_followed_at_once() {
         assert_eq!(outcome(&nodes[leader].partition(0), &appended).await, Ok(()));
         fastest = fastest.min(env::Clock::monotonic(&clock));
     }
+
     assert!(fastest < super::frames::HEARTBEAT / 2, "{fastest:?}");
     cluster.stop().await;
 }
@@ -524,6 +535,7 @@ async fn a_failed_change_comes_again_after_an_update_that_has_not_decided_it() {
     let leader = &cluster.nodes[0];
     let wanted =
         || env::clock::timeout(Duration::from_secs(10), leader.replicator.wanted_changes());
+
     let mut changes = wanted().await.expect("the leader asks for the third replica");
     for refusal in [None, Some(metadata::Refusal::IneligibleReplica { node: NodeId(2) })] {
         leader.partition(0).update(&cluster.images[0]).unwrap();
@@ -531,6 +543,7 @@ async fn a_failed_change_comes_again_after_an_update_that_has_not_decided_it() {
         changes = wanted().await.unwrap_or_else(|| panic!("no change comes after {refusal:?}"));
         assert_eq!(changes[0].isr.len(), 3, "{changes:?}");
     }
+
     // An earlier attempt may have added the replica before the leader was removed, so the replica still has to count.
     let removed = metadata::Refusal::UnknownBroker { node: NodeId(0) };
     assert!(!leader.partition(0).note_failed_change(&changes[0], Some(&removed)));
@@ -544,6 +557,7 @@ async fn a_follower_takes_no_batches_of_an_epoch_that_it_does_not_know() {
     let Naming::At(place) = follower.name_place(NodeId(0), Wait::ForDisk) else {
         panic!("no place")
     };
+
     let mut batch = BatchBuilder::new(Codec::None).leader_epoch(LeaderEpoch(1));
     let answer = ReplicaRecords {
         high_watermark: Offset::ZERO,

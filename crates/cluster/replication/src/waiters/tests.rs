@@ -49,6 +49,7 @@ fn each_is_told_at_its_own_offset_in_whatever_order_they_came() {
     for (offset, (_, waker)) in offsets.iter().zip(&tasks) {
         waiters.register(None, Offset(*offset), waker).expect("nothing is reached");
     }
+
     for reached in 1..=9 {
         waiters.reached(Offset(reached));
         for (offset, (task, _)) in offsets.iter().zip(&tasks) {
@@ -96,9 +97,11 @@ fn who_was_called_and_still_waits_gets_a_new_place() {
     waiters.wake_all();
     assert_eq!(task.woken(), 1);
     assert!(waiters.is_empty());
+
     waiters.deregister(place.expect("nothing is reached"));
     let again = waiters.register(place, Offset(5), &waker);
     assert!(again.is_some() && again != place);
+
     waiters.reached(Offset(5));
     assert_eq!(task.woken(), 2);
 }

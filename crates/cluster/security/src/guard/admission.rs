@@ -33,6 +33,7 @@ impl Guard {
         let Some(gate) = self.gate(listener) else {
             return self.is_open().then_some(Admitted { stream, caller, needs_login: false });
         };
+
         if let Some(keyring) = &gate.keyring {
             let admitted = Box::pin(self.admit_with_tls(gate, keyring, stream, address)).await;
             // A probe that only opens the port is not worth a line.
@@ -44,6 +45,7 @@ impl Guard {
             }
             return admitted.ok()?;
         }
+
         if self.trusts_everybody(gate) {
             caller.proof = Proof::Node;
         } else if !self.wait_for_turn(gate.settings.has_login(), address).await {
@@ -66,10 +68,12 @@ impl Guard {
             .for_nodes
             .as_ref()
             .filter(|_| gate.is_for_nodes && incoming.has_purpose(tls::NODE));
+
         // Quotas must not keep nodes from each other.
         if for_nodes.is_none() && !self.wait_for_turn(gate.settings.has_login(), address).await {
             return Ok(None);
         }
+
         if let Some(authority) =
             self.authority.as_ref().filter(|_| gate.is_for_nodes && incoming.has_purpose(tls::JOIN))
         {
@@ -80,12 +84,14 @@ impl Guard {
             self.changed(&self.anonymous(address), "Join", "the cluster's authority", "handed out");
             return Ok(None);
         }
+
         let (stream, shown) =
             incoming.accept(for_nodes.map_or(&keys.for_clients, |it| &it.0).clone()).await?;
         let needs_login = gate.settings.protocol.has_sasl() && for_nodes.is_none();
         let Some(shown) = shown.filter(|_| !needs_login) else {
             return Ok(Some(Admitted { stream, caller: self.anonymous(address), needs_login }));
         };
+
         let subject = &shown.subject;
         let user = keyring.mapping.user(&shown.subject);
         let mut caller = Caller::new(user.as_ref().unwrap_or(subject), address, Proof::External);
@@ -97,6 +103,7 @@ impl Guard {
                 "no rule in ssl.principal.mapping.rules matches '{subject}'"
             )));
         }
+
         self.record(Event::Login, &caller, ["TLS", &gate.settings.name, "accepted"]);
         Ok(Some(Admitted { stream, caller, needs_login }))
     }

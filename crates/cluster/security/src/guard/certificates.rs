@@ -42,6 +42,7 @@ impl Guard {
         {
             tracing::error!(%error, "cannot renew the certificate");
         }
+
         let mut is_reloaded = false;
         for keyring in self.keyrings() {
             match keyring.reload(&self.env) {
@@ -51,11 +52,13 @@ impl Guard {
                 }
             }
         }
+
         if is_reloaded {
             tracing::info!("loaded new certificates");
         } else if !is_new_day {
             return;
         }
+
         for Certificate { subject, expires_ms, .. } in self.certificates() {
             match expires_ms - self.env.clock.wall_ms() {
                 ..=0 => tracing::error!(subject, "a certificate has expired; replace it"),

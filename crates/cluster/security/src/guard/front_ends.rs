@@ -94,6 +94,7 @@ impl Guard {
                 .clone()
                 .map_err(io::Error::other)?,
         };
+
         let mut config = Arc::unwrap_or_clone(config);
         config.alpn_protocols = alpn.iter().map(|it| it.to_vec()).collect();
         let handshake = async { Incoming::read(stream).await?.accept(Arc::new(config)).await };

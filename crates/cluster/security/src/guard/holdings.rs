@@ -36,6 +36,7 @@ impl Guard {
         if !is_revocable(caller) {
             return;
         }
+
         // A token that has expired is removed later, when its client may have logged in with another.
         let left_ms = self.end_ms(caller).map(|it| it.saturating_sub(self.env.clock.wall_ms()));
         let left = left_ms.map_or(lasts, |ms| Duration::from_millis(ms.try_into().unwrap_or(0)));
@@ -46,16 +47,19 @@ impl Guard {
             runtime: Handle::current(),
             release: Box::pin(release()),
         };
+
         let Table { all, swept_at } = &mut *self.holdings.0.lock();
         // The revocation may have come during the request.
         if self.is_revoked(caller) {
             return drop(holding.runtime.spawn(holding.release));
         }
+
         if now >= *swept_at + SWEEP_PERIOD {
             *swept_at = now;
             all.values_mut().for_each(|own| own.retain(|_, it| it.ends_at > now));
             all.retain(|_, own| !own.is_empty());
         }
+
         let key = all.hasher().hash_one(what);
         let has_room = match all.get(caller.principal()) {
             Some(own) if own.contains_key(&key) => true,

@@ -98,6 +98,7 @@ impl Guard {
             credential.signing_key().as_bytes(),
         );
         let checked = judge(user, caller, hmac::verify(&key, message, signature).is_ok());
+
         // Such clients sign every request, so only failures go to the audit log.
         if let Ok(caller) = checked {
             return Ok(caller);
@@ -144,6 +145,7 @@ impl Guard {
         if in_settings.is_some_and(|known| known.matches(password.as_bytes())) {
             return Ok(Caller::new(user, address, Proof::External));
         }
+
         let strongest =
             self.policy.load().users().get(user).and_then(|all| all.keys().max().copied());
         let hash = strongest.unwrap_or(Hash::Sha512);
@@ -172,6 +174,7 @@ impl Guard {
                     &Caller::new(&user, address, Proof::None),
                     [how, listener, &reason],
                 );
+
                 let earlier =
                     self.failures.lock().count(address.to_canonical(), self.env.clock.monotonic());
                 let delay =

@@ -127,6 +127,7 @@ impl Watched {
                 (count.load(Ordering::SeqCst), Box::pin(raised.clone().notified_owned()))
             };
             *checked = next.as_mut().poll(context).is_pending().then_some((seen, next));
+
             let ends = callers.iter().filter_map(|it| Some((guard.end_ms(it)?, it)));
             *expiry = None;
             if let Some((end_ms, caller)) = ends.min_by_key(|it| it.0) {

@@ -35,6 +35,7 @@ impl Guard {
         if self.is_node(gate, keyring, shown) {
             return Ok(());
         }
+
         let subject = shown.subject.escape_debug();
         let hosts = shown.hosts.join(",");
         let refusal = match gate.settings.is_managed() {
@@ -75,6 +76,7 @@ impl Guard {
         if !self.config.node_hosts.is_empty() {
             return is_listed(shown, &self.config.node_hosts);
         }
+
         let user = keyring.mapping.user(&shown.subject).unwrap_or_else(|| shown.subject.clone());
         let is_login = !gate.settings.protocol.has_sasl() || shown.subject != own.subject;
         (is_login && shown.is_for_clients && self.is_super_user(&principal_of(&user)))

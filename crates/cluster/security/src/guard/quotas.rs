@@ -68,6 +68,7 @@ impl Guard {
             .or(is_exposed.then_some((entity, CONNECTIONS_PER_SECOND)));
         let shared =
             self.config.connections_per_second.map(|rate| (Entity::default(), f64::from(rate)));
+
         for (entity, rate) in own.into_iter().chain(shared) {
             let now = self.env.clock.monotonic();
             let pause =

@@ -81,6 +81,7 @@ impl Login {
                 judge(&hello.user, caller, answer.is_some())
             }
         };
+
         let Login { guard, gate, mechanism, address, .. } = *self;
         let mut caller =
             guard.conclude(mechanism.name(), &gate.settings.name, address, checked).await?;
@@ -111,6 +112,7 @@ impl Login {
         let (_, token) =
             given.filter(|it| it.0.eq_ignore_ascii_case("Bearer")).ok_or_else(malformed)?;
         let caller = check_bearer(Some(&self.gate), token.trim(), self.address).await?;
+
         match acts_as {
             Some(other) if other != caller.name() => {
                 Err(Refused::new(caller.name(), "it wants to act as another user"))

@@ -18,6 +18,7 @@ async fn has_keys(answers: &'static [&'static str]) -> bool {
             stream.write_all(format!("HTTP/1.1 {answer}").as_bytes()).await.unwrap();
         }
     });
+
     let settings = OauthSettings { keys_url, ..OauthSettings::default() };
     let issuer = Issuer::open(&env, &settings, false).await.unwrap();
     assert_eq!(issuer.check("e30.e30.").await, Err(Rejected::Signature));

@@ -96,6 +96,7 @@ fn verify(key: &Value, header: &Value, signed: &[u8], signature: &[u8]) -> Optio
     if !agree("kid") || !agree("alg") || !(key["use"].is_null() || key["use"] == "sig") {
         return None;
     }
+
     let field = |name: &str| decode(key[name].as_str()?);
     let rsa = |algorithm| {
         let number =
@@ -104,6 +105,7 @@ fn verify(key: &Value, header: &Value, signed: &[u8], signature: &[u8]) -> Optio
             .verify(algorithm, signed, signature)
             .ok()
     };
+
     let curve = |algorithm: &'static dyn VerificationAlgorithm, key: Vec<u8>| {
         UnparsedPublicKey::new(algorithm, key).verify(signed, signature).ok()
     };

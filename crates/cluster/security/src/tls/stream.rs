@@ -156,6 +156,7 @@ impl AsyncRead for ReadAhead {
             buffer.reserve(READ_BYTES);
             ready!(pin!(self.below.read_buf(&mut buffer)).poll(context))?;
         }
+
         let len = buffer.len().min(into.remaining());
         into.put_slice(&buffer[..len]);
         buffer.advance(len);

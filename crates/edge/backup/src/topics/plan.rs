@@ -434,15 +434,18 @@ impl<'a> Plan<'a> {
             else {
                 continue;
             };
+
             let mut markers = Markers {
                 bytes: std::mem::take(&mut cut.tail),
                 next: Offset(cut.end),
                 epoch: LeaderEpoch(last.epoch),
                 time: Timestamp(saved.newest_ms.unwrap_or(-1)),
             };
+
             for producer in coordinated.commits.get(&saved.key()).into_iter().flatten() {
                 markers.push(producer.id, producer.epoch, true)?;
             }
+
             cut.tail = markers.bytes;
             cut.end = markers.next.0;
         }

@@ -73,9 +73,11 @@ impl Page {
         if column.max_def_level() > 0 {
             self.definitions.write(&mut levels);
         }
+
         let Some(start) = self.head.checked_sub(levels.len()) else {
             return [&levels, &self.values[self.head..]].concat().into();
         };
+
         self.values[start..self.head].copy_from_slice(&levels);
         Bytes::from(self.values).slice(start..)
     }
@@ -180,6 +182,7 @@ impl Group {
             + key.bytes(at, row.key)
             + value.bytes(at, row.value)
             + error.bytes(at, row.error.map(str::as_bytes));
+
         for (index, (name, value)) in row.headers.enumerate() {
             for leaf in [&mut *names, &mut *values] {
                 if index == 0 {
@@ -190,6 +193,7 @@ impl Group {
             self.bytes += names.entry(1, Some(String::from_utf8_lossy(name).as_bytes()))
                 + values.entry(1 + u8::from(value.is_some()), value);
         }
+
         for (index, kind, cell) in row.cells {
             let Some(leaf) = self.typed.get_mut(*index) else { continue };
             self.bytes += match cell {

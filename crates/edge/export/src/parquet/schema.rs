@@ -27,9 +27,11 @@ pub(super) fn of(layout: &Layout) -> Result<SchemaDescPtr> {
         group("headers", Repetition::REQUIRED, Some(LogicalType::List), vec![list])?,
         optional("decode_error", ColumnType::Text)?,
     ];
+
     for column in &layout.columns {
         fields.push(optional(&column.name, column.kind)?);
     }
+
     let root = Type::group_type_builder("record").with_fields(fields).build()?;
     Ok(Arc::new(SchemaDescriptor::new(Arc::new(root))))
 }
@@ -57,6 +59,7 @@ pub(super) fn typed_columns(schema: &SchemaDescriptor) -> Vec<Column> {
                 TimestampMillis,
                 TimestampMicros,
             ];
+
             let mut kinds = digits
                 .map(|(precision, scale)| Decimal { precision, scale })
                 .into_iter()
@@ -95,6 +98,7 @@ fn leaf(name: &str, kind: ColumnType, repetition: Repetition) -> Result<TypePtr>
             (Physical::BYTE_ARRAY, Some(LogicalType::decimal(fraction, digits)))
         }
     };
+
     let leaf = Type::primitive_type_builder(name, physical).with_repetition(repetition);
     leaf.with_logical_type(logical)
         .with_precision(digits)
@@ -123,6 +127,7 @@ mod tests {
             TimestampMillis,
             TimestampMicros,
         ];
+
         let kinds = kinds.into_iter().chain([Decimal { precision: 38, scale: 18 }]);
         let columns = Vec::from_iter(kinds.map(|kind| Column { name: format!("{kind:?}"), kind }));
         let schema = of(&Layout { generation: 1, columns: columns.clone() }).unwrap();

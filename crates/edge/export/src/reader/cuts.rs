@@ -47,6 +47,7 @@ impl Reader {
         if let Some(offset) = cut {
             return Err(self.cut(partition, offset).await);
         }
+
         self.states[partition].is_compared = true;
         Ok(())
     }
@@ -77,6 +78,7 @@ impl Reader {
             let partition = place.partition;
             return Err(ClientError::NoLeader { topic, partition }.into());
         };
+
         let connection = self.cluster.node(leader).await?;
         let wanted = vec![FetchPartition {
             partition: place.partition,
@@ -84,6 +86,7 @@ impl Reader {
             partition_max_bytes: 1,
             ..FetchPartition::default()
         }];
+
         let answer = requests::fetch(
             &self.cluster,
             &connection,
@@ -93,6 +96,7 @@ impl Reader {
             Duration::ZERO,
         )
         .await?;
+
         let Answer::Records(all, _) = answer else { return Ok(false) };
         let Some(data) = all.first() else { return Ok(false) };
         requests::check("Fetch", &place, data.error_code)?;
@@ -106,12 +110,14 @@ impl Reader {
         if let Err(error @ ExportError::OtherTopic(_)) = self.read_metadata().await {
             return error;
         }
+
         let offset = match self.first_unseen(partition).await {
             Ok(unseen) => unseen.map_or(offset, |it| it.min(offset)),
             Err(error) => return error,
         };
         let place = self.place(partition);
         let next = self.sink.parts[partition].cursor.next;
+
         match self.sink.mark_cut(partition, offset) {
             Ok(names) => {
                 ExportError::Cut { place, next, offset, dir: self.sink.folder.of(partition), names }

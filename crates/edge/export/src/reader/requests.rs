@@ -69,6 +69,7 @@ pub(super) async fn fetch(
         topics: vec![FetchTopic { topic: (&*topic.name).into(), topic_id, partitions }],
         ..FetchRequest::default()
     };
+
     let within = WAIT + cluster.options().request_timeout;
     let response = connection.send_version(&request, version, within).await?;
     check("Fetch", &topic.name, response.error_code)?;

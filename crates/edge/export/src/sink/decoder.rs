@@ -107,6 +107,7 @@ impl Decoder {
         if self.misses.len() >= MISSES_MAX {
             self.misses = self.misses.drain().take(MISSES_TRUSTED).collect();
         }
+
         for &(mark, _) in marks.iter().flatten() {
             if self.known.contains_key(&mark) {
                 continue;
@@ -165,6 +166,7 @@ impl Decoder {
                 Some(_) => format!("no schema {mark} was found"),
             });
         };
+
         let unfit = |misfit| format!("the value does not fit schema {mark}: {misfit}");
         let number = schema.table_of(payload).map_err(unfit)?;
         let row = schema.row(payload).map_err(unfit)?;
@@ -178,11 +180,13 @@ impl Decoder {
             (ColumnType::TimestampMillis, Cell::Long(ms)) => ms.unsigned_abs() > MILLIS_MAX,
             _ => false,
         };
+
         if table.kinds.iter().skip(1).zip(&row).any(is_beyond) {
             return Err(
                 "a time in the value is too far from 1970 for readers of these files".to_owned()
             );
         }
+
         decoded.add(table, [Cell::Text(mark.to_string())].into_iter().chain(row));
         decoded.replaces_value = *is_meant && schema.row_is_whole(payload);
         Ok(())

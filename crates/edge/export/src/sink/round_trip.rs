@@ -87,6 +87,7 @@ impl Nest {
                     Nest::Map => format!("map<string, {it}> f = 1;"),
                     Nest::Record => format!("message Inner {{ {it} g = 1; }} Inner f = 1;"),
                 };
+
                 let file = match it.trim_start_matches("google.protobuf.") {
                     "Any" => "any",
                     "Duration" => "duration",
@@ -128,6 +129,7 @@ fn meaning(json: &str) -> String {
     if let Ok(items) = serde_json::from_str::<Vec<&RawValue>>(json) {
         return format!("{:?}", Vec::from_iter(items.iter().map(|it| meaning(it.get()))));
     }
+
     // Decimals and 64-bit integers are strings in some places.
     let text = serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
     exact(&text).unwrap_or_else(|| match text.split_once('.') {
@@ -213,10 +215,12 @@ async fn export(format: Format, registry: &Registry, records: &[Vec<u8>]) -> Vec
     for record in records {
         batch.push(Timestamp(5), Some(record), Some(record), &[]);
     }
+
     let mut sink = open(&sim, format, TOPIC).unwrap();
     sink.options.file_bytes = u64::MAX;
     sink.take(0, &batch.build().unwrap(), &[], registry).await.unwrap();
     sink.finish().await.unwrap();
+
     let disk = sim.env().disk;
     for entry in disk.read_dir(Path::new(DIR)).unwrap() {
         let bytes = disk.read(&Path::new(DIR).join(&entry.name), 1 << 20).unwrap();
@@ -231,6 +235,7 @@ async fn export(format: Format, registry: &Registry, records: &[Vec<u8>]) -> Vec
             rows.extend(str::from_utf8(&bytes).unwrap().lines().map(members).map(Exported));
         }
     }
+
     assert_eq!(rows.len(), records.len());
     rows
 }
@@ -297,6 +302,7 @@ async fn check(language: Language) {
                     Err(fault) => faults.push(format!("{name}: {} {fault}", case.written)),
                 }
             }
+
             taken += records.len();
             for format in [PARQUET, Format::Ndjson].into_iter().filter(|_| !records.is_empty()) {
                 let rows = export(format, &registry, &records).await;
@@ -313,6 +319,7 @@ async fn check(language: Language) {
                 }
             }
         }
+
         assert!(taken >= 5, "{name} takes only {taken} values: {faults:?}");
         faults.truncate(before + 3);
     }
@@ -374,6 +381,7 @@ fn a_writer_refuses_two_values_under_one_name() {
         assert!(write(&schema, &document(r#"{"g":1,"\":":2}"#)).is_ok(), "{language}");
         assert!(write(&schema, &document(field)).is_err(), "{language}");
     }
+
     let text = r#"syntax = "proto3"; message M { map<int32, bool> f = 1; }"#;
     let schema = Schema::parse(Language::Protobuf, text, &[]).unwrap();
     assert!(write(&schema, r#"{"f":{"1":true,"01":false}}"#).is_err());

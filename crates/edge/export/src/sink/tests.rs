@@ -56,10 +56,12 @@ pub(super) fn open(sim: &Sim, format: Format, topic: Uuid) -> Result<Sink, Expor
         bucket: None,
         skips_missing: false,
     };
+
     let mut sink = Sink::open(&sim.env(), &options)?;
     if sink.folder.is_new()? {
         sink.folder.begin(&[Cursor::at(0, 0, topic)])?;
     }
+
     sink.grow(1, topic)?;
     Ok(sink)
 }
@@ -121,6 +123,7 @@ async fn survives_crashes(format: Format, lie: Option<Lie>) -> bool {
                     return false;
                 }
             }
+
             let done = export(&sim, format).await;
             sim.disk.crash(CrashLoss::Everything);
             if done.is_err() || offsets(&sim) != Some((0..30).collect()) {
@@ -195,12 +198,14 @@ async fn without_the_files_beyond_a_cut_the_export_continues_at_or_before_it() {
         export(&sim, format).await.unwrap();
         let names = open(&sim, format, TOPIC).unwrap().mark_cut(0, cut).unwrap();
         names.iter().for_each(|it| disk.remove_file(&dir.join(it)).unwrap());
+
         let kept = i64::try_from(offsets(&sim).unwrap().len()).unwrap();
         assert!(kept <= cut && kept + 12 > cut.min(30), "{kept} records stay after a cut at {cut}");
         // The user has moved the older files away.
         for entry in disk.read_dir(dir).unwrap().iter().filter(|it| !it.name.starts_with('_')) {
             disk.remove_file(&dir.join(&entry.name)).unwrap();
         }
+
         let next = open(&sim, format, TOPIC).unwrap().parts[0].cursor.next;
         assert_eq!(next, if cut > 30 { cut } else { kept }, "{format:?}, cut at {cut}");
     }
@@ -231,6 +236,7 @@ fn columns_get_distinct_names_and_only_widen() {
         ["ID", "id", "Key", "value_key", "partition"].map(|it| column(it, ColumnType::Int));
     let names: Vec<_> = columns::renamed(fields.into()).into_iter().map(|it| it.name).collect();
     assert_eq!(names, ["ID_2", "id", "value_Key", "value_value_key", "value_partition"]);
+
     let mut union = columns::Union::default();
     let kinds =
         [ColumnType::Int, ColumnType::Long, ColumnType::Int, ColumnType::Date, ColumnType::Long];

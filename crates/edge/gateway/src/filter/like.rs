@@ -17,6 +17,7 @@ impl Like {
                 _ => piece.push(Some(next)),
             }
         }
+
         pieces.push(piece);
         Like(pieces)
     }
@@ -31,6 +32,7 @@ impl Like {
         let [first, middle @ .., last] = &self.0[..] else {
             return self.0.iter().all(|it| fits(it, &text));
         };
+
         let Some((head, mut rest)) = text.split_at_checked(first.len()) else { return false };
         for piece in middle.iter().filter(|it| !it.is_empty()) {
             let Some(place) = rest.windows(piece.len()).position(|it| fits(piece, it)) else {

@@ -59,6 +59,7 @@ fn order(left: &Filter, order: Ordering, right: Filter) -> Result<Filter> {
                 | Filter::Constant(Value::Whole(_) | Value::Fraction(_))
         )
     };
+
     // A number in quotes may stand on the left.
     let is_left_valid = may_be_number(left) || matches!(left, Filter::Constant(Value::Text(_)));
     Kind::BadFilter

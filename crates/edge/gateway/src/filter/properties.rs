@@ -26,6 +26,7 @@ impl<'a> Properties<'a> {
         if name == "TAGS" {
             return last(TAG_HEADER);
         }
+
         last(name).or_else(|| match name {
             "KEYS" => {
                 let of_kafka =

@@ -18,6 +18,7 @@ fn check(kind: i32, expressions: &[&str], expected: Option<bool>) {
         ("vip", "True"),
         ("id", "9007199254740993"),
     ];
+
     let headers = headers.map(|(name, value)| (name, Some(value.as_bytes())));
     let bytes =
         BatchBuilder::new(Codec::None).push(Timestamp(0), None, None, &headers).build().unwrap();
@@ -34,6 +35,7 @@ fn check(kind: i32, expressions: &[&str], expected: Option<bool>) {
                 .matches(&Properties { place: ("t", 0), entry: &entry }),
         )
     };
+
     for expression in expressions {
         assert_eq!(run(expression), expected, "{expression}");
         // No beginning of a filter panics.

@@ -64,6 +64,7 @@ fn of_jms(text: &str) -> Option<(Token<'_>, &str)> {
     if let Some(quoted) = text.strip_prefix('"') {
         return quoted.split_once('"').map(|(name, rest)| (Token::Name(name), rest));
     }
+
     let rest = text.trim_start_matches(|it: char| it.is_alphanumeric() || "_$.".contains(it));
     let word = text
         .strip_suffix(rest)
@@ -113,6 +114,7 @@ fn word(text: &str) -> (Token<'_>, &str) {
     {
         return (Token::Fixed(keyword), after);
     }
+
     let end = text.len() - after.trim_start_matches(|it| is_plain(it) || ".-+".contains(it)).len();
     let (name, after) =
         text.split_at(text.get(..end).and_then(|name| name.find("--")).unwrap_or(end));

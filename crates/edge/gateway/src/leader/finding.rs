@@ -35,6 +35,7 @@ impl Leader {
                 Search { term, also, matches: &matches, times, count, direction, isolation };
             search.step(&downloads, &partition, Offset(offsets.start)..Offset(offsets.end))
         });
+
         let step = searching.await?;
         let offset = match (direction, step.rest.is_empty()) {
             (Direction::Forward, false) => step.rest.start.0,
@@ -42,6 +43,7 @@ impl Leader {
             (Direction::Backward, false) => step.rest.end.0,
             (Direction::Backward, true) => offsets.start,
         };
+
         let messages = step.entries.into_iter().map(|it| Stored::new(number, 1, it)).collect();
         Ok(Response {
             offset,

@@ -45,6 +45,7 @@ impl Leader {
             if from < partition.log_start() {
                 return Ok(Response { is_early: true, ..partition.log_start().into() });
             }
+
             let seen = [(partition.clone(), partition.high_watermark())];
             let window =
                 match self.replicas.read_entries(&partition, from, Isolation::Committed).await {
@@ -62,6 +63,7 @@ impl Leader {
                     }
                     Err(refusal) => return Err(refusal.into()),
                 };
+
             let left = until.saturating_sub(self.now());
             if !window.offsets.is_empty() || left.is_zero() {
                 let messages =

@@ -19,6 +19,7 @@ impl Leader {
         let id = topic.id.0.into_bytes();
         let partitions = topic.partitions.len().try_into().unwrap_or(i32::MAX);
         let known = groups.share_topics(&group, ShareChange::None).await;
+
         if !known.is_ok_and(|known| known.topics.iter().any(|it| it.id == id)) {
             groups
                 .share_topics(&group, ShareChange::Add(vec![ShareTopic::new(id, name, partitions)]))
@@ -41,6 +42,7 @@ impl Leader {
             leader_epoch: LeaderEpoch::NONE,
             metadata: String::new(),
         }];
+
         let request = CommitOffsets {
             group_id: group.to_string(),
             member_id: String::new(),
@@ -51,11 +53,13 @@ impl Leader {
             transaction: None,
             topics: vec![CommitTopic { topic: topic.to_string(), topic_id, partitions }],
         };
+
         let GroupReply::CommitOffsets(topics) =
             self.drivers.groups.request(GroupRequest::CommitOffsets(request)).await
         else {
             unreachable!("a commit got the reply of another request");
         };
+
         let error = topics.into_iter().flat_map(|topic| topic.partitions).find_map(|it| it.error);
         error.map_or(Ok(offset.into()), |error| Err(error.into()))
     }
@@ -77,11 +81,13 @@ impl Leader {
             require_stable: false,
             member: None,
         };
+
         let GroupReply::FetchOffsets(topics) =
             self.drivers.groups.request(GroupRequest::FetchOffsets(request)).await
         else {
             unreachable!("a request for offsets got the reply of another request");
         };
+
         let committed =
             topics?.into_iter().flat_map(|topic| topic.partitions).find_map(|it| it.offset);
         Ok(committed

@@ -56,6 +56,7 @@ impl Leader {
             if leased.len() >= count || bytes >= ANSWER_BYTES || self.now() >= until {
                 break;
             }
+
             let partitions = &source.partitions;
             let left = count - leased.len();
             let leasing = async {
@@ -65,6 +66,7 @@ impl Leader {
                         .await?,
                 )
             };
+
             match leasing.await {
                 Ok(more) => leased
                     .extend(more.into_iter().flatten().inspect(|it| bytes += it.entry.bytes.len())),
@@ -81,6 +83,7 @@ impl Leader {
                 let partition = self.led(&(source.topic.clone(), number))?;
                 seen.push((partition.clone(), partition.high_watermark()));
             }
+
             let mut waits: FuturesUnordered<_> =
                 self.unfinished(&source).await?.into_iter().map(|it| self.wait(it)).collect();
             let appended = async { tokio::join!(wait_for_more(&seen), env::clock::sleep(PAUSE)) };

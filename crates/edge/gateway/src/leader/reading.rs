@@ -64,6 +64,7 @@ impl Leader {
         if source.lite_topics.is_some() {
             return Box::pin(self.lease_lite(&source, &lease, count, &selection)).await;
         }
+
         let is_strict = order == ConsumeOrder::Priority;
         let leased = self
             .subscription(&source)?
@@ -137,6 +138,7 @@ impl Leader {
         let mut next = Offset(*offset);
         let matches =
             |entry: &Entry| filter.matches(&Properties { place: (&place.0, place.1), entry });
+
         loop {
             let partition = self.led(place)?;
             let seen = [(partition.clone(), partition.high_watermark())];
@@ -146,6 +148,7 @@ impl Leader {
                 start: partition.log_start().0,
                 end: partition.last_stable().0,
             };
+
             let window =
                 match self.replicas.read_entries(&partition, next, Isolation::Committed).await {
                     Err(ReadRefusal::OutOfRange { .. }) if next > partition.high_watermark() => {
@@ -157,6 +160,7 @@ impl Leader {
                     }
                     window => window?,
                 };
+
             let mut messages = Vec::new();
             let mut taken = 0;
             next = window.offsets.end;
@@ -168,10 +172,12 @@ impl Leader {
                 }
                 messages.push(Stored::new(place.1, 1, entry));
             }
+
             let left = until.saturating_sub(self.now());
             if !messages.is_empty() || left.is_zero() {
                 return Ok(pulled(messages, next));
             }
+
             match window.offsets.is_empty() {
                 true => drop(env::clock::timeout(left, wait_for_more(&seen)).await),
                 false => tokio::task::yield_now().await,

@@ -27,16 +27,19 @@ impl Leader {
         let partition = self.led(&place)?;
         Kind::Unavailable
             .unless(!self.node.is_cut_off(), "the leader has lost contact to its cluster")?;
+
         let is_meant = topic.is_none_or(|it| it == partition.id().topic_id);
         Kind::Unavailable.unless(is_meant, "this node has another topic of that name")?;
         Kind::Unavailable.unless(
             !is_delayed || partition.delays_delivery(),
             "delivery.delay is not in force yet",
         )?;
+
         let admission = if is_transactional { admission(&partition, &batch)? } else { None };
         let Appended { info, acknowledged_at, epoch, .. } =
             append(&partition, &batch, Acks::All, admission)?;
         acknowledged(&partition, acknowledged_at, epoch).await.map_err(unavailable)?;
+
         let mut time = info.append_time;
         // The caller's own repetition has a later time than what is stored.
         if info.duplicate

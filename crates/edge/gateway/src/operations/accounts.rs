@@ -100,6 +100,7 @@ impl Agent {
                 done.kept.push(user);
                 continue;
             }
+
             count += 1;
             if known != Some(Some(&new)) {
                 done.changed.extend(known.map(|_| user.clone()));
@@ -110,11 +111,13 @@ impl Agent {
                 });
             }
         }
+
         let strangers = BTreeSet::from_iter(done.kept.iter().map(|it| principal_of(it)));
         rules.retain(|it| !strangers.contains(&it.principal));
         rules.sort_unstable_by(|one, other| (one.allows, one).cmp(&(other.allows, other)));
         rules.dedup();
         count += rules.len();
+
         let wanted = BTreeSet::from_iter(&rules);
         replaced.retain(|it| {
             policy.acls().contains(it) && !wanted.contains(it) && !strangers.contains(&it.principal)
@@ -126,6 +129,7 @@ impl Agent {
             credentials.is_empty() || self.gateway.image().knows(broker::Level::FRAMES),
             "Hashes can be imported once all nodes of the cluster are upgraded.",
         )?;
+
         let mut changes = Vec::from_iter(rules.into_iter().map(Change::AddAcl).chain(credentials));
         done.is_idle = count > 0 && self.gateway.guard().is_open();
         done.added = changes.len();
@@ -135,6 +139,7 @@ impl Agent {
             let refuse = |why| Kind::Invalid.because(format_args!("Cannot {change}: {why}"));
             policy.check(change).map_err(refuse)?;
         }
+
         for some in changes.chunks(CHANGES_MAX).filter(|_| !is_dry_run) {
             self.change_policy(some.to_vec()).await?;
         }

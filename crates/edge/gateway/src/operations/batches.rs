@@ -95,16 +95,19 @@ impl Agent {
                 .map_err(|it| unavailable(it.message))?
                 .offset
                 > 0;
+
             // One that finds nothing in spite of that must not spin.
             max_wait_ms = if has_records { 10 } else { 0 };
             turn = self.gateway.peers.fetch_turn(leader).await;
         }
+
         let wanted = |&(partition, fetch_offset): &(i32, i64)| FetchPartition {
             partition,
             fetch_offset,
             partition_max_bytes: max_bytes,
             ..Default::default()
         };
+
         let partitions = from.iter().map(wanted).collect();
         let request = FetchRequest {
             max_wait_ms,
@@ -118,6 +121,7 @@ impl Agent {
             }],
             ..Default::default()
         };
+
         let response = self.gateway.peers.ask(leader, &request).await?;
         drop(turn);
         check(response.error_code, None)?;
@@ -167,6 +171,7 @@ fn fetched(data: PartitionData, from: &Offsets, isolation: Isolation) -> Result<
         }
         _ => check(data.error_code, None)?,
     }
+
     let end = match isolation {
         Isolation::ReadCommitted => data.last_stable_offset,
         Isolation::ReadUncommitted => data.high_watermark,

@@ -58,6 +58,7 @@ impl Agent {
             is_backward: true,
             is_uncommitted: false,
         };
+
         let partitions = (0..).take(topic.partitions.len());
         if !self.has_key_index(topic) {
             // A derived id names its place, which spares the scan.
@@ -70,6 +71,7 @@ impl Agent {
                 return Ok(found);
             }
         }
+
         let all = Vec::from_iter(partitions.map(|partition| stretch(partition, 0..i64::MAX)));
         if let Term::Any(text) = &sought.term
             && self.has_key_index(topic)
@@ -108,6 +110,7 @@ impl Agent {
                 running
                     .push(async move { (self.step(topic, sought, stretch, until).await, count) });
             }
+
             let left = until.saturating_sub(self.gateway.router.now());
             let next = timeout(left, running.next()).await;
             let Some((outcome, count)) = next.flatten() else { break };
@@ -122,10 +125,12 @@ impl Agent {
                 Err(error) if error.is(Kind::TimedOut) => is_complete = false,
                 Err(error) => failure = Some(error),
             }
+
             if left.is_zero() {
                 break;
             }
         }
+
         is_complete &= waiting.is_empty() && running.is_empty() && failure.is_none();
         is_complete &= sought.count == most || messages.len() < most;
         failure.filter(|_| messages.is_empty()).map_or(Ok(Found { messages, is_complete }), Err)
@@ -143,6 +148,7 @@ impl Agent {
         let is_known = |it: &Stretch| topic.partition(it.partition).is_some();
         let are_known = stretches.len() <= topic.partitions.len() && stretches.iter().all(is_known);
         Kind::Invalid.unless(are_known, "the topic has no such partition")?;
+
         let until = self.gateway.router.now() + CALL_TIME_MAX;
         let steps = stream::iter(stretches.clone());
         let mut steps =
@@ -160,6 +166,7 @@ impl Agent {
             all.messages.extend(page.messages);
             all.rest.extend(page.rest);
         }
+
         all.rest.extend(stretches.into_iter().skip(done));
         Ok(all)
     }
@@ -183,6 +190,7 @@ impl Agent {
         let place = (topic.name.clone(), stretch.partition);
         // The pause for earlier steps comes first, so that no match waits for it.
         self.pay(QuotaKind::Fetch, 0).await;
+
         let ask = Ask { topic: (topic.name.clone(), topic.id), stretch: stretch.clone(), sought };
         let patience = router.within(until.saturating_sub(router.now()));
         let done = router.at_leader(&place, &ask, patience).await?;
@@ -192,6 +200,7 @@ impl Agent {
             true => stretch.offsets.end = done.offset,
             false => stretch.offsets.start = done.offset,
         }
+
         let rest = Some(stretch).filter(|it| !it.offsets.is_empty());
         Ok(Page { messages: done.messages, rest: rest.into_iter().collect() })
     }

@@ -84,6 +84,7 @@ impl Agent {
             }
             described => described?,
         };
+
         let mut committed: Committed = if group.kind == GroupKind::Share {
             let starts = admin.share_offsets(name).await?.into_iter();
             starts.map(|it| (it.place, (Some(it.start.0), it.lag))).collect()
@@ -91,6 +92,7 @@ impl Agent {
             let offsets = admin.group_offsets(name, None).await?.into_iter();
             offsets.map(|it| (it.place, (Some(it.offset.0), None))).collect()
         };
+
         let mut is_all = true;
         let mut sees = |place: &TopicPartition| {
             let sees = self.may(Action::Describe, Resource::topic(&place.topic));
@@ -114,6 +116,7 @@ impl Agent {
         offsets
             .iter()
             .try_for_each(|(place, _)| self.require(Action::Read, Resource::topic(&place.topic)))?;
+
         let admin = self.admin().await?;
         let outcome = match kind {
             GroupKind::Share => admin.set_share_offsets(name, offsets).await,

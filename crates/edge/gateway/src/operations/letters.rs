@@ -92,6 +92,7 @@ impl Gateway {
                         };
                         (topic.id, consumed)
                     });
+
                 stream::iter(Vec::from_iter(topics))
                     .buffer_unordered(COUNTS_AT_ONCE)
                     .collect()
@@ -154,6 +155,7 @@ impl<'a> OpenLetters<'a> {
             }
             self.agent.require_change(Action::Write, to.unwrap_or(&letter.source.topic))?;
         }
+
         if let Some(claim) = settlement.question(&letter).await? {
             let trust = Box::pin(self.agent.trust(&claim)).await?;
             settlement.learn(claim, trust);
@@ -173,6 +175,7 @@ impl<'a> OpenLetters<'a> {
         if dry_run {
             return outcome;
         }
+
         self.agent.gateway.surveyor().note_change(true);
         let subject = format!("{}: {} {}", self.topic.name, settlement.settled, action.outcome());
         self.agent.audit("SettleLetters", &subject, outcome)

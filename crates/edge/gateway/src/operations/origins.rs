@@ -24,11 +24,13 @@ impl Agent {
         if self.gateway.guard().is_open() {
             return Ok(Trust::Open);
         }
+
         self.require(Action::Read, Resource::topic(&claim.topic))?;
         self.require_change(Action::Write, &claim.source)?;
         if !self.is_related(claim).await? {
             return Ok(Trust::Unrelated);
         }
+
         Ok(Trust::Related {
             is_forgeable: self.is_forgeable(claim),
             may_compare: self.may(Action::Read, Resource::topic(&claim.source)),
@@ -43,9 +45,11 @@ impl Agent {
             let ends = queue_of(&image, source).zip(queue_of(&image, topic));
             return Ok(ends.is_some_and(|(from, to)| sends_letters(image.topology(), from, to)));
         };
+
         if **topic == config.dead_letter_topic_of(&format!("{UNRESOLVED}{source}")) {
             return Ok(true);
         }
+
         let settings = self.gateway.group_settings(group);
         let is_chosen = [&settings.queue, &settings.leases]
             .iter()
@@ -60,6 +64,7 @@ impl Agent {
         if self.gateway.topic(OFFSETS_TOPIC).is_err() {
             return Ok(false);
         }
+
         let admin = Admin::new(&self.gateway.peers.cluster().await?);
         let asking = async {
             Ok(admin.share_topics(group).await?.iter().any(|it| it == topic)
@@ -69,6 +74,7 @@ impl Agent {
                     .iter()
                     .any(|it| *it.place.topic == *topic))
         };
+
         asking.await.or_else(|error: client::ClientError| match error.code() {
             Some(ErrorCode::GroupIdNotFound | ErrorCode::InvalidGroupId) => Ok(false),
             _ => Err(error.into()),
@@ -82,6 +88,7 @@ impl Agent {
         // Rules about names and subjects let further users write to these.
         let is_mapped = config.maps_names_to(topic)
             || image.services().iter().any(|it| matches!(it.1, Mode::Bound(it) if it == topic));
+
         // A message of the retry topic names its source itself.
         let retries = group.as_deref().map(|it| [RETRY_PREFIX, it].concat());
         let ways = [
@@ -113,11 +120,13 @@ fn sends_letters(topology: &Topology, from: &Queue, to: &Queue) -> bool {
         let Some(exchange) = topology.exchange(host, next).filter(|_| seen.insert(next)) else {
             continue;
         };
+
         if next.is_empty()
             && from.rules.dead_letter_key.as_deref().is_none_or(|it| *it == *name.local)
         {
             return true;
         }
+
         waiting.extend(exchange.alternate());
         for binding in topology.bindings_from(&exchange.name, "") {
             match &binding.target {

@@ -79,10 +79,12 @@ impl Agent {
         let topic = source.topic.clone();
         let is_lite = source.lite_topics.is_some();
         let task = Request::Lease { source, token, time, is_sequential, count, filter };
+
         // Each lite topic has a queue of its own. Their messages count once they are in an answer.
         if is_lite {
             self.gateway.budget().deliveries().until_room().await;
         }
+
         let mut done = router.at_node(node, &task).await?;
         if is_lite || done.messages.is_empty() || keep(room, &mut done.messages) {
             for it in done.messages.iter().filter(|_| !is_lite && time > SHORT_LEASE) {
@@ -96,6 +98,7 @@ impl Agent {
             }
             return Ok(self.delivered(done));
         }
+
         let returns = done.messages.into_iter().map(|it| {
             let place = (topic.clone(), it.partition);
             let group = group.clone();
@@ -137,6 +140,7 @@ impl Agent {
         if matches!(disposition, Disposition::Reject) {
             self.require_dead_lettering(&queue)?;
         }
+
         let task = Request::Settle {
             place: place.clone(),
             group: queue.clone(),
@@ -144,6 +148,7 @@ impl Agent {
             token,
             disposition,
         };
+
         self.at_leader(&place, task, within).await?;
         match disposition {
             Disposition::Renew(time) if time > SHORT_LEASE => {
@@ -270,6 +275,7 @@ impl Agent {
                 Request::End { place: place.clone(), offset, message_id, commits }
             }
         };
+
         // Nodes of release 4ae1dc5 know no owners.
         let task = match self.sender().filter(|_| self.gateway.image().is_upgraded()) {
             Some(caller) => Request::Owned { owner: owner_of(caller), task: Box::new(task) },

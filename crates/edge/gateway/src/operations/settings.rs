@@ -104,6 +104,7 @@ impl Agent {
         if let Some(topic) = letters.map(str::trim).filter(|it| !it.is_empty()) {
             self.require(Action::Write, Resource::topic(topic))?;
         }
+
         let (resource_type, name, node) = match of {
             SettingsOf::Topic(name) => (TOPIC, name.to_owned(), self.gateway.node()),
             SettingsOf::Group(name) => (GROUP, name.to_owned(), self.gateway.node()),
@@ -115,6 +116,7 @@ impl Agent {
             config_operation: value.is_none().into(),
             value: value.as_ref().map(Into::into),
         });
+
         let resource = AlterConfigsResource {
             resource_type,
             resource_name: name.as_str().into(),
@@ -129,6 +131,7 @@ impl Agent {
         if dry_run {
             return outcome;
         }
+
         self.audit(
             "IncrementalAlterConfigs",
             &format!("{} {name} {:?}", of.scope().name(), changes.keys()),

@@ -103,11 +103,13 @@ impl Agent {
                 refused => outcome = outcome.and(refused),
             }
         }
+
         if let Err(error) = &mut outcome
             && !trimmed.is_empty()
         {
             error.message += &format!(" These partitions are trimmed: {}.", trimmed.join(", "));
         }
+
         self.gateway.surveyor().note_change(true);
         self.audit("DeleteRecords", &topic.name, outcome)
     }
@@ -122,6 +124,7 @@ impl Agent {
         let response = peers.ask(peers.leader(topic.id, number)?, &request).await?;
         let answer =
             response.topics.first().and_then(|it| it.partitions.first()).ok_or_else(incomplete)?;
+
         match ErrorCode::from_wire(answer.error_code) {
             ErrorCode::PolicyViolation => Err(Kind::Conflict.because(format_args!(
                 "Partition {number} keeps its records: one of them still waits for its delivery."

@@ -202,6 +202,7 @@ impl Agent {
             batch: key.stamp(&batch, number)?,
             is_delayed: false,
         };
+
         router.at_leader(&place, &task, patience).await.map_err(|error| match error.kind {
             Kind::OutOfSequence => {
                 Kind::Conflict.because("The idempotency key was used for another request.")
@@ -219,11 +220,13 @@ impl Agent {
         };
         self.require_change(Action::AlterConfigs, &topic.name)
             .map_err(|it| it.kind.because(need(&it.message)))?;
+
         let config = self.gateway.wait_for_config(topic.id).await?;
         Kind::Conflict.unless(!config.log.cleanup.compact, need("it is compacted"))?;
         let edit = ("delivery.delay".to_owned(), RequestedEdit::Set("true".to_owned()));
         let resource = ConfigResource::Topic(topic.name.to_string());
         let request = AlterRequest { resource, change: RequestedChange::Incremental(vec![edit]) };
+
         match self.gateway.broker.settings().alter_configs(vec![request], false).await.pop() {
             Some(Err(AlterRefusal::Unavailable(error))) => Err(error.into()),
             Some(Err(refusal)) => Err(Kind::Conflict.because(need(&refusal.to_string()))),

@@ -53,6 +53,7 @@ fn parse_block(bytes: &[u8]) -> Option<Header> {
     if rest.len() < len {
         return Some(Header::Lacks(len - rest.len()));
     }
+
     let port = |at: usize| Some(u16::from_be_bytes(*rest.get(at..)?.first_chunk()?));
     Some(Header::Whole(match (command, family) {
         (0x21, 0x11) => Some((*rest.first_chunk::<4>()?, port(8)?).into()),

@@ -53,6 +53,7 @@ impl Tail {
             {
                 return Ok(Tail { start, end, last: None, stable: end });
             }
+
             let log = partition.log()?;
             let start = log.log_start();
             let end = log.log_end();
@@ -133,6 +134,7 @@ pub(super) async fn route(
             if answer.high_watermark < end.0 {
                 return Err(diverged(end));
             }
+
             if BatchHeader::parse(&bytes).is_ok_and(is_later) {
                 return Err(Obstacle::Misfit(format!(
                     "the source's record before offset {end} is newer than the one that was deleted here, as after a restore; if you have only raised the retention, resume with --skip-missing"

@@ -42,12 +42,14 @@ impl News {
                 ),
                 error => format!("the source's batch at offset {next} cannot be copied: {error}"),
             })?;
+
             let header = batch.header;
             to += batch.bytes.len();
             if header.next_offset() <= next && news.last.is_none() {
                 from = to;
                 continue;
             }
+
             news.has_gap |=
                 header.base_offset > next || header.record_count <= header.last_offset_delta;
             news.has_hidden |= has_hidden(&header);
@@ -141,6 +143,7 @@ async fn take(lane: &mut Lane, answer: PartitionData, asked_ms: i64) -> Result<D
     lane.progress.has_open_transaction = has_open_transaction;
     lane.source_start = start;
     lane.deletions.has_turn = true;
+
     let outcome =
         match News::of(&answer.records.and_then(|it| it.to_bytes()).unwrap_or_default(), next) {
             Ok(News { last: None, .. }) => {
@@ -151,6 +154,7 @@ async fn take(lane: &mut Lane, answer: PartitionData, asked_ms: i64) -> Result<D
             Ok(news) => append(lane, news, end).await?,
             Err(reason) => Err(reason),
         };
+
     match outcome {
         Ok(_) if lane.route.is_none() => {}
         Ok(_) => {
@@ -188,6 +192,7 @@ async fn append(
     let epoch = lane.epoch;
     let behind_ms = mirrors.remote.now_ms().saturating_sub(lane.synced_ms());
     let is_empty = lane.route.as_ref().is_some_and(|it| it.end == partition.log_start());
+
     if is_empty {
         lane.empty_ms = mirrors.remote.now_ms();
     } else if news.has_gap
@@ -197,10 +202,12 @@ async fn append(
     {
         return Ok(Err(reason));
     }
+
     if let Some(theirs) = news.highest_epoch.filter(|it| *it >= epoch && !is_off("epochs")) {
         mirrors.take(vec![(lane.led(), Step::Pass(theirs.0))]).await.map_err(|it| it.message)?;
         return Err("the source has a new leader epoch".to_owned());
     }
+
     if news.has_hidden && !partition.delays_delivery() {
         mirrors
             .remote
@@ -215,6 +222,7 @@ async fn append(
             ));
         }
     }
+
     let began = lane.now();
     let batches = news.batches;
     let appending =
@@ -228,16 +236,19 @@ async fn append(
         }
         Err(refusal) => return Err(refusal.to_string()),
     };
+
     let now = lane.now();
     lane.partition.count_in(&info);
     lane.still_since = None;
     lane.served_at = now;
     lane.progress.newest_ms = news.last.map(|it| it.max_timestamp.0).filter(|it| *it > 0);
+
     if let Some(route) = &mut lane.route {
         route.awaited = route.end;
         route.end = info.log_end;
         route.next = info.log_end;
     }
+
     let budget = lane.partition.storage().dir.budget();
     Ok(Ok(match info.log_end < source_end {
         true => budget.pause_after(info.bytes, now.saturating_sub(began), now),

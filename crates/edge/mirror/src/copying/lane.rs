@@ -250,12 +250,14 @@ impl Lane {
             .filter(|it| it.leader_epoch == self.epoch);
         let known =
             topic.and_then(|it| it.mirror.clone()).zip(own.and_then(|it| it.mirror.clone()));
+
         if known.as_ref().map(|it| &it.1.phase) != self.known.as_ref().map(|it| &it.1.phase) {
             // A person may have resumed the partition before this lane has seen it stopped.
             self.doubted_since = None;
             self.verdict = None;
             self.deletions = DeletionCheck::default();
         }
+
         self.known = known;
         let noted = own.and_then(|own| {
             own.mirror
@@ -263,12 +265,14 @@ impl Lane {
                 .filter(|it| !own.safety.may_be_cut_after(LeaderEpoch(it.synced_epoch)))
         });
         self.noted_ms = noted.map_or(0, |it| it.synced_ms);
+
         let end = self.partition.high_watermark();
         // After a gap at the end, the copy has all although its log is shorter.
         let has_all = |mark: &Mark| {
             end >= mark.end
                 || self.route.as_ref().is_some_and(|it| it.next >= mark.end && end >= it.end)
         };
+
         if let Some(mark) = self.mark.filter(has_all) {
             self.mark = None;
             self.progress.synced_ms = Some(mark.time_ms);
@@ -284,6 +288,7 @@ impl Lane {
         if let Some(step) = &self.step {
             return Need::Step(step.clone());
         }
+
         let end = self.partition.high_watermark();
         match (&known.phase, stage) {
             (Phase::Open(_), _) => return Need::Nothing,
@@ -310,12 +315,14 @@ impl Lane {
             }
             (Phase::Copying | Phase::Skipping, Stage::Copying | Stage::Promoting) => {}
         }
+
         if let Some(reason) = &self.verdict {
             return Need::Step(Step::Stop(reason.clone()));
         }
         let Some(route) = self.route.as_ref().filter(|it| !it.connection.is_lost()) else {
             return Need::Comparison;
         };
+
         let is_overdue = |kept: i64, synced: i64| {
             synced - self.noted_ms >= (kept / 4).clamp(*NOTE_MS.start(), *NOTE_MS.end())
         };
@@ -326,11 +333,13 @@ impl Lane {
         let marks = if known.phase == Phase::Copying { self.marks() } else { Marks::default() };
         let is_new =
             known.phase == Phase::Copying && known.synced_ms == 0 && route.end.0 <= known.start;
+
         // The first time ends the first copy. From then on, the partition skips nothing by itself.
         let is_due = match marks.is_first_copy || is_new {
             true => has_caught_up,
             false => self.tombstones_ms().is_some_and(|kept| is_overdue(kept, synced)),
         };
+
         // An empty log has no batch to compare, so the next comparison needs the time of the last sync.
         let is_emptied = end.0 > known.start
             && self.partition.log_start() == end

@@ -36,6 +36,7 @@ pub(super) async fn fetch(
     if newest < FETCH_WITH_EPOCH {
         return Err("a mirror needs a source with Kafka 2.2 or later".to_owned());
     }
+
     let version =
         if wanted.iter().any(|it| id_of(it.0).is_nil()) { newest.min(BY_NAME) } else { newest };
     let topics =
@@ -50,6 +51,7 @@ pub(super) async fn fetch(
                 ..FetchPartition::default()
             })),
         });
+
     let request = FetchRequest {
         max_wait_ms: i32::try_from(wait.as_millis()).unwrap_or(0),
         min_bytes: 1,
@@ -58,11 +60,13 @@ pub(super) async fn fetch(
         topics: topics.collect(),
         ..FetchRequest::default()
     };
+
     let response = connection
         .send_version(&request, version, ANSWER_WITHIN)
         .await
         .map_err(|it| it.to_string())?;
     ErrorCode::from_wire(response.error_code).ok().map_err(refused)?;
+
     let mut answers = std::collections::HashMap::new();
     for topic in response.responses {
         let name = (topic.topic.to_string(), topic.topic_id);
@@ -70,6 +74,7 @@ pub(super) async fn fetch(
             topic.partitions.into_iter().map(|it| ((name.clone(), it.partition_index), it)),
         );
     }
+
     let answers = wanted.iter().map(|(lane, ..)| {
         let name = match version > BY_NAME {
             true => (String::new(), id_of(lane)),
@@ -77,6 +82,7 @@ pub(super) async fn fetch(
         };
         answers.remove(&(name, lane.key().1))
     });
+
     Ok((
         answers.collect(),
         Duration::from_millis(response.throttle_time_ms.clamp(0, 60_000).unsigned_abs().into()),

@@ -46,6 +46,7 @@ pub(super) async fn prepare(
             if routed.is_err() {
                 link.source.cluster.forget_topic(&lane.partition.id().topic);
             }
+
             match routed {
                 Ok(route) => lane.route = Some(route),
                 Err(Obstacle::Passing(problem)) => lane.fail_since(began_ms, problem),
@@ -69,6 +70,7 @@ pub(super) async fn take(mirrors: &Mirrors, wanted: Vec<(Lane, Step)>) -> Vec<La
         steps.push((lane.led(), step));
         lanes.push(lane);
     }
+
     let outcome = mirrors.take(steps).await;
     for lane in &mut lanes {
         lane.step = None;
@@ -104,6 +106,7 @@ async fn end(lane: &Lane) -> Result<Step, String> {
             (end, Step::Seal(end.0, lane.progress.source_end.unwrap_or(0).max(end.0), epoch.0))
         }
     };
+
     match timeout(SOURCE_WAIT, acknowledged(&lane.partition, end, epoch)).await {
         Some(outcome) => outcome.map(|()| step).map_err(|it| it.to_string()),
         None => Err("too few replicas are in sync".to_owned()),

@@ -47,12 +47,14 @@ pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) ->
         sent.groups = BTreeMap::new();
         sent.until = Some(Deadline::after(RENEWAL));
     }
+
     let listed = match round.theirs().list_groups_of(is_last).await {
         Ok(listed) => listed,
         Err(error) => return Followed { problems: vec![error.to_string()], is_whole: false },
     };
     let chosen = listed.into_iter().filter(|it| patterns::has_group(&round.mirror.choice, &it.id));
     let mut groups = BTreeSet::from_iter(chosen.map(|it| (it.id.clone(), it.is_share())));
+
     // A list lacks the groups of a coordinator that has just died.
     sent.seen.retain(|it, _| patterns::has_group(&round.mirror.choice, &it.0));
     groups.extend(sent.seen.keys().cloned());
@@ -64,6 +66,7 @@ pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) ->
             Err(_) => {}
         }
     }
+
     let image = round.image();
     // Until its leader has compared the logs, the offsets of a partition may be those of other records.
     let compared = round.mirrors.compared(&image, round.name).await;
@@ -77,6 +80,7 @@ pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) ->
                 || known.is_some_and(|it| matches!(it.phase, Phase::Sealed(_)))
         })
     };
+
     let places = BTreeSet::from_iter(
         read.iter().flatten().flatten().map(|it| it.place.clone()).filter(is_copied),
     );
@@ -86,6 +90,7 @@ pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) ->
         (OffsetSpec::Latest, Isolation::ReadUncommitted),
     )
     .await;
+
     let mut followed = Followed { problems: Vec::new(), is_whole: ends.len() == places.len() };
     let copying = groups.iter().zip(read).map(|(group, theirs)| {
         let own = Admin::new(&round.own);
@@ -93,6 +98,7 @@ pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) ->
         let before = sent.groups.get(group).filter(|_| !is_last);
         async move { copy(own, group, theirs?, ends, before).await }
     });
+
     for (group, copied) in groups.iter().zip(all(Vec::from_iter(copying)).await) {
         match copied {
             Ok((now, ours)) => {
@@ -221,6 +227,7 @@ async fn copy(
         Some((it.place.clone(), CommittedOffset { offset: it.offset.min(end), ..it }))
     });
     let now = Offsets::from_iter(capped);
+
     // A trial here may have moved the group, and its real members would then skip records.
     let ours = read(own.clone(), group, false).await?;
     let ours = HashMap::<_, _>::from_iter(ours.into_iter().map(|it| (it.place, it.offset)));

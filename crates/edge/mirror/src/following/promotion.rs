@@ -43,6 +43,7 @@ pub(super) async fn release(round: &Round<'_>, sent: &mut groups::Sent) -> Vec<S
     if !followed.is_whole {
         return followed.problems;
     }
+
     let releasing = async {
         settings::follow(round).await.into_iter().try_for_each(Err)?;
         rules::follow(round).await?;
@@ -126,11 +127,13 @@ pub(super) async fn late_records(round: &Round<'_>) -> Vec<String> {
         topic.partitions.iter().map(|it| ((&*topic.name, it.id), it.leader_epoch))
     }));
     let mut sealed = sealed(&round.image(), round.name);
+
     // Only a reversal gives the source such an epoch, and its new records then come from here.
     sealed.retain(|(place, _, seal)| {
         let epoch = epochs.get(&(&*place.topic, place.partition)).copied().flatten();
         epoch.is_none_or(|it| it.0 < seal.epoch)
     });
+
     let ends = source_ends(round, &sealed).await;
     let returned = returned_ends(round).await;
     let late = sealed.iter().filter_map(|(place, _, seal)| {

@@ -41,6 +41,7 @@ pub(super) async fn follow(round: &Round<'_>) -> Result<Vec<String>, String> {
             BTreeSet::from_iter(round.theirs().acls().await.text()?.into_iter().filter(is_copied));
         let connection = round.source.cluster.any().await.text()?;
         copy_sources::follow(round.mirrors, round.mirror, &connection).await?;
+
         let image = round.image();
         let guard = &round.mirrors.remote.guard;
         let own = &image.mirror(round.name).unwrap_or(round.mirror).acls;
@@ -54,6 +55,7 @@ pub(super) async fn follow(round: &Round<'_>) -> Result<Vec<String>, String> {
         if !changes.is_empty() {
             round.change(MirrorChange::Rules(wanted)).await?;
         }
+
         for change in changes {
             guard.changed(
                 &guard.own_node(),
@@ -62,6 +64,7 @@ pub(super) async fn follow(round: &Round<'_>) -> Result<Vec<String>, String> {
                 &format!("done by the mirror {}", round.name),
             );
         }
+
         match refused.iter().find(|it| !it.allows) {
             Some(it) => Err(format!(
                 "none that allows is added, because this cluster refuses the rule: {it}"

@@ -21,6 +21,7 @@ pub(super) async fn follow(round: &Round<'_>) -> Result<(), String> {
     if !round.mirror.choice.schemas {
         return Ok(());
     }
+
     let source = round.source.registry().await?;
     let own = registry_of(round.own.clone());
     let copying = async {
@@ -41,6 +42,7 @@ pub(super) async fn follow(round: &Round<'_>) -> Result<(), String> {
             own.get::<IgnoredAny>(Call::Reserve { id: last_id.saturating_add(IDS_SKIPPED) })
                 .await?;
         }
+
         let mut locked = plan.unfinished.clone();
         import::carry_out(&plan, &own, &mut locked).await?;
         for subject in contents.configs.keys().filter(|it| !locked.contains(*it)) {
@@ -53,6 +55,7 @@ pub(super) async fn follow(round: &Round<'_>) -> Result<(), String> {
         }
         problems.first().map_or(Ok(()), |it| Err(Failure::new(Meaning::Failed, it)))
     };
+
     copying.await.map_err(|error| match source.is_absent() && !round.source.names_registry() {
         true => format!("the schemas are not copied: {NO_REGISTRY}"),
         false => format!("not all schemas are copied: {error}"),

@@ -51,11 +51,13 @@ pub(super) async fn read(round: &Round<'_>, topic: &str) -> Result<(Settings, Se
         let Some(value) = value.filter(|value| !is_without_effect(&it.name, value)) else {
             continue;
         };
+
         if (it.source == DEFAULT && !KEEPING.contains(&&*it.name))
             || OWN.iter().any(|own| it.name.starts_with(own))
         {
             continue;
         }
+
         let is_usual =
             defaults.iter().any(|ours| ours.name == it.name && ours.value.as_ref() == Some(&value));
         if it.source == OF_TOPIC || !is_usual {
@@ -104,11 +106,13 @@ async fn follow_one(round: &Round<'_>, topic: &TopicImage) -> Result<(), String>
         Ok(theirs) if known.is_of(theirs.id.unwrap_or_default()) => {}
         _ => return Ok(()),
     }
+
     let failed = |error| format!("the settings of {name} are not copied: {error}");
     let (theirs, _) = read(round, name).await.map_err(failed)?;
     if theirs == known.settings && known.waiting.is_empty() {
         return Ok(());
     }
+
     let own = Admin::new(&round.own);
     let resource = ConfigResource::topic(name);
     let ours =
@@ -134,6 +138,7 @@ async fn follow_one(round: &Round<'_>, topic: &TopicImage) -> Result<(), String>
             changes.push((key.as_str(), ConfigChange::Set(value.clone())));
         }
     }
+
     let removed = known
         .settings
         .keys()

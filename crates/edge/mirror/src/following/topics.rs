@@ -19,6 +19,7 @@ pub(super) async fn follow(round: &Round<'_>) -> Vec<String> {
         Ok(topics) => (topics, round.image()),
         Err(error) => return vec![error.to_string()],
     };
+
     // After the list, so that it has no queue's topic that is missing here.
     let of_queues = match queue_topics(round).await {
         Ok(of_queues) => of_queues,
@@ -49,6 +50,7 @@ pub(super) async fn follow(round: &Round<'_>) -> Vec<String> {
             },
         }
     }
+
     problems.extend(all(adopting).await.into_iter().filter_map(Result::err));
     problems
 }
@@ -101,6 +103,7 @@ async fn adopt(round: &Round<'_>, theirs: &Topic) -> Result<(), String> {
             (OffsetSpec::Earliest, Isolation::ReadUncommitted),
         )
         .await;
+
         // The leader makes up for what is unknown now.
         let partitions = Vec::from_iter(theirs.partitions.iter().map(|it| {
             (starts.get(&place(it)).map_or(0, |it| it.0), it.leader_epoch.map_or(0, |it| it.0))
@@ -111,6 +114,7 @@ async fn adopt(round: &Round<'_>, theirs: &Topic) -> Result<(), String> {
             configs,
             ..CreateTopic::default()
         };
+
         let topic = round.mirrors.remote.replicas.new_topic(wish).text()?;
         let adoption =
             Adoption { topic, source_id: theirs.id.unwrap_or_default(), settings, partitions };

@@ -72,6 +72,7 @@ fn several_hosts_are_read_in_each_form() {
     ] {
         check(url, "a:1,b:2 shop");
     }
+
     check("postgres://a:1,b/shop", "a:1,b:5432 shop");
     check("postgres:///shop?host=::1,b&port=7", "[::1]:7,b:7 shop");
     check("postgres://a,b,c/shop?port=1,2", "the URL has 3 hosts and 2 ports");

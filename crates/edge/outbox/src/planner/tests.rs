@@ -51,6 +51,7 @@ fn a_refused_row_holds_up_only_its_key_and_every_key_keeps_its_order() {
                 };
                 planner.learn(batch, (outcome, false), &mut verdicts);
             }
+
             held.extend(verdicts.held);
             queue.retain(|it| {
                 !verdicts.stored.contains(&it.number) && held.iter().all(|held| held.0 != it.number)
@@ -61,11 +62,13 @@ fn a_refused_row_holds_up_only_its_key_and_every_key_keeps_its_order() {
             }
             rounds += 1;
         }
+
         let mut refused: Vec<i64> =
             held.iter().filter(|it| it.1.is_some()).map(|it| it.0).collect();
         refused.sort_unstable();
         assert_eq!(refused, [333, 1_201]);
         assert!(logs.values().all(|it| it.is_sorted()) && rounds < 70, "{rounds} rounds");
+
         let mut stored: Vec<i64> = logs.into_values().flatten().collect();
         stored.sort_unstable();
         let is_free = |it: &i64| refused.iter().all(|bad| it < bad || it % 50 != bad % 50);

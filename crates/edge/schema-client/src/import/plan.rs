@@ -76,6 +76,7 @@ impl<'a> Plan<'a> {
                 mode => plan.modes.extend(mode.map(|it| (subject.clone(), it))),
             }
         }
+
         for (whose, name) in &source.uncopied {
             if name.ends_with("RuleSet") && !drops_rules {
                 plan.problems
@@ -84,6 +85,7 @@ impl<'a> Plan<'a> {
                 plan.notes.push(format!("{whose} loses its setting {name}"));
             }
         }
+
         let references = source.versions.values().flat_map(|it| &it.definition.references);
         let used = BTreeSet::from_iter(references.map(|it| (it.subject.as_str(), it.version)));
         let mut last = Vec::new();
@@ -97,6 +99,7 @@ impl<'a> Plan<'a> {
                 plan.steps.push(Step::Register(it));
                 plan.see_rules(it, drops_rules);
             }
+
             match (it.deleted, is_deleted == Some(true)) {
                 // A version has to be live while others begin to refer to it.
                 (true, false) if used.contains(&(&it.subject, it.version)) => last.push(it),
@@ -107,6 +110,7 @@ impl<'a> Plan<'a> {
                 _ => {}
             }
         }
+
         plan.steps.extend(last.into_iter().rev().map(Step::Delete));
         plan.configure(source, target).await?;
         // A kill would lose that mode.
@@ -183,6 +187,7 @@ impl<'a> Plan<'a> {
         {
             self.steps.push(Step::Configure(None, std::mem::take(&mut inherited)));
         }
+
         for (subject, own) in &source.configs {
             let wanted = Config {
                 compatibility_level: own.compatibility_level.or(inherited.compatibility_level),
@@ -191,6 +196,7 @@ impl<'a> Plan<'a> {
             if wanted == Config::default() {
                 continue;
             }
+
             // A deletion can take the subject's settings with it.
             let deletes = |it: &Step<'_>| matches!(it, Step::Delete(it) if it.subject == *subject);
             let change = match self.steps.iter().any(deletes) {
@@ -228,6 +234,7 @@ async fn conflict(
             return Ok(Some(format!("it has id {}, and in the target id {id}", ours.id)));
         }
     }
+
     let parsed = parse(source, ours);
     if let Some(Bundle { definition: theirs, imports }) = target.bundle(Mark::Id(ours.id)).await? {
         let is_same = || {
@@ -243,6 +250,7 @@ async fn conflict(
             (!is_same).then(|| format!("the target has given id {} to another schema", ours.id))
         );
     }
+
     if let Some(guid) = ours.guid.filter(|_| target.is_own())
         && let Some(theirs) =
             target.find::<Definition>(Call::Schema { mark: Mark::Guid(guid) }).await?

@@ -28,6 +28,7 @@ impl Request {
             let body = Some(set(json!(submission)));
             Request { method: Method::POST, target, body }.flag("normalize", *normalize)
         };
+
         match call {
             Call::Register { subject, submission, normalize } => {
                 post(versions(subject), submission, normalize)

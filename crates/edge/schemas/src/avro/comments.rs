@@ -12,6 +12,7 @@ pub(super) fn blanked(text: &str) -> Vec<u8> {
             rest = after;
             continue;
         }
+
         let len = if is_quoted && rest.starts_with(b"\\") { 2 } else { 1 };
         let Some((taken, after)) = rest.split_at_checked(len) else { break };
         out.extend(taken);
@@ -25,10 +26,12 @@ pub(super) fn blanked(text: &str) -> Vec<u8> {
             b"/" => break,
             _ => continue,
         }
+
         if depth == 0 && !is_quoted {
             break;
         }
     }
+
     out.extend(rest);
     out
 }

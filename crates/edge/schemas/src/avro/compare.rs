@@ -69,6 +69,7 @@ impl<'a> Comparison<'a> {
         if let Some(faults) = self.seen.get(&pair) {
             return Ok(faults.is_empty());
         }
+
         self.seen.insert(pair, Vec::new());
         let mut faults = self.faults(pair, depth + 1)?;
         faults.truncate(BREAKS_MAX);
@@ -86,6 +87,7 @@ impl<'a> Comparison<'a> {
         if reader.kind.word() == writer.kind.word() && !self.answers_to(reader, writer)? {
             faults.push(Fault::Name);
         }
+
         match (&reader.kind, &writer.kind) {
             (Kind::Union(own), Kind::Union(branches)) => {
                 for &branch in branches {

@@ -66,11 +66,13 @@ impl<'a> Decoder<'a> {
         let is_optional =
             branches.len() == 2 && branches.iter().any(|it| matches!(types.kind(*it), Kind::Null));
         let own = || branches.iter().find(|id| std::ptr::eq(types.get(**id), it));
+
         if is_optional
             || !own().is_some_and(|own| self.encoder.needs_wrapper(branches, *own, &value, depth))
         {
             return Ok(value);
         }
+
         self.count(it.full_name())?;
         Ok(Value::Object(Map::from_iter([(it.full_name().to_owned(), value)])))
     }
@@ -90,9 +92,11 @@ impl<'a> Decoder<'a> {
                 format!("it decodes to more than {} values", self.values_max),
             ));
         }
+
         if depth >= DEPTH_MAX && it.kind.has_parts() {
             return Err(Misfit::at("", too_deep()));
         }
+
         match &it.kind {
             Kind::Array(items) => self.array(*items, depth + 1),
             Kind::Map(values) => self.map(*values, depth + 1),

@@ -30,6 +30,7 @@ pub(super) fn check(
     if (Check { types, owner, budget }).field(field, default, 0)? {
         return Ok(());
     }
+
     let default = shown(default);
     let it = types.get(field.id);
     Err(match it.kind {

@@ -65,6 +65,7 @@ impl<'a> Encoder<'a> {
         let Some(first) = place(own).filter(|_| self.spend(branches.len()).is_ok()) else {
             return true;
         };
+
         // Of two named types that look alike, both get their names.
         let is_named = |id: Id| types.get(id).named.is_some();
         let is_rival = |id: Id| {
@@ -146,6 +147,7 @@ impl<'a> Encoder<'a> {
             return Err(Misfit::at("", format!("there is no such field; the fields are {known}"))
                 .in_field(key));
         }
+
         for field in &record.fields {
             self.spend(field.name.len() / 64)?;
             let written = match (object.get(&field.name), &field.default) {
@@ -174,6 +176,7 @@ impl<'a> Encoder<'a> {
             let has_choice = tries.len() > 1;
             tries.sort_by_key(|it| (has_choice && self.rounds(it.1.1, value), it.0));
         }
+
         let wrapped = only_entry(value).filter(|_| !self.is_default).and_then(|(key, inner)| {
             let full = numbered().find(|it| types.get(it.1).full_name() == key);
             Some((
@@ -185,6 +188,7 @@ impl<'a> Encoder<'a> {
         if wrapped.is_some() && !tries.is_empty() && self.is_wrapper(branches, value, depth) {
             tries.clear();
         }
+
         tries.extend(wrapped);
         let start = self.out.len();
         let mut misfit = None;
@@ -197,6 +201,7 @@ impl<'a> Encoder<'a> {
                 misfit = Some(error);
             }
         }
+
         let names = || listed(branches.iter().map(|&it| types.get(it).full_name()));
         Err(misfit.unwrap_or_else(|| expected(format!("one of {}", names()), value)))
     }

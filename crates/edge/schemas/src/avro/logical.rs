@@ -47,6 +47,7 @@ impl Logical {
         let since =
             SignedDuration::new(seconds, i32::try_from(nanos.rem_euclid(1_000_000_000)).ok()?);
         let civil = epoch().checked_add(since).ok()?;
+
         match self {
             Logical::Date => Some(civil.date().to_string()),
             Logical::Time(_) => (civil.date() == epoch().date()).then(|| civil.time().to_string()),
@@ -77,6 +78,7 @@ impl Logical {
             };
             (pieces.date().to_datetime(pieces.time().unwrap_or(Time::midnight())), offset)
         };
+
         let since = civil.duration_since(epoch()) - SignedDuration::from_secs(offset.into());
         let nanos = since.as_nanos();
         let unit = i128::from(self.unit());
@@ -133,6 +135,7 @@ impl Decimal {
         if is_negative {
             negate(&mut rest);
         }
+
         let mut digits = String::new();
         while rest.iter().any(|it| *it != 0) {
             let mut carry = 0_u64;
@@ -143,6 +146,7 @@ impl Decimal {
             }
             digits.insert_str(0, &format!("{carry:016}"));
         }
+
         let mut text = format!("{:0>1$}", digits.trim_start_matches('0'), self.scale + 1);
         if self.scale > 0 {
             text.insert(text.len() - self.scale, '.');
@@ -159,6 +163,7 @@ impl Decimal {
         if all.is_empty() || !all.bytes().all(|it| it.is_ascii_digit()) {
             return None;
         }
+
         let digits = all.trim_matches('0');
         let ending = all.len() - all.trim_end_matches('0').len();
         let shift = (self.scale + ending).checked_add_signed(exponent.parse::<i16>().ok()?.into());
@@ -166,6 +171,7 @@ impl Decimal {
         if digits.len() + zeros > self.precision {
             return None;
         }
+
         let mut bytes = vec![0; self.precision / 2 + 2];
         for digit in digits.bytes().chain(std::iter::repeat_n(b'0', zeros)) {
             let mut carry = digit - b'0';
@@ -173,6 +179,7 @@ impl Decimal {
                 [carry, *byte] = (u16::from(*byte) * 10 + u16::from(carry)).to_be_bytes();
             }
         }
+
         if number.starts_with('-') {
             negate(&mut bytes);
         }

@@ -44,6 +44,7 @@ impl Parser {
                 targets.insert(id, *self.known.get(name).ok_or_else(unknown)?);
             }
         }
+
         self.types.redirect(first, &targets);
         for id in own {
             match self.types.kind(id) {
@@ -136,15 +137,18 @@ impl Parser {
                 None => return self.find(word, space),
             },
         };
+
         let mut properties = others(object, &TYPE_KEYS);
         if word == "enum" {
             properties.shift_remove("default");
         }
+
         // Java cannot copy such a number, so no Java client could read the schema.
         let too_large = properties.iter().find(|it| it.1.is_u64() && !it.1.is_i64());
         if let Some((key, _)) = too_large.filter(|_| kind.has_parts()) {
             return Err(in_type(format!("the property {} does not fit a long", short(key))));
         }
+
         let logical = Logical::of(&kind, &properties);
         let id = self.types.push(Type { kind, named, properties, logical });
         if is_named { self.define(id) } else { Ok(id) }
@@ -183,6 +187,7 @@ impl Parser {
             let field = self.field(object, word, name.space());
             fields.push(field.map_err(|it| in_field(name.short(), word, &it))?);
         }
+
         let positions = positions(fields.iter().map(|it| &it.name))
             .map_err(|it| format!("the record {} has the field {it} twice", short(&name.0)))?;
         Ok(Kind::Record(Box::new(Record { is_error, first_inner, fields, positions })))
@@ -198,6 +203,7 @@ impl Parser {
             Some("ignore") => Some("ignore"),
             _ => return Err("\"order\" must be ascending, descending or ignore".to_owned()),
         };
+
         let field = Field {
             name: name.to_owned(),
             id,
@@ -227,6 +233,7 @@ fn symbols(object: &Object) -> Result<Kind, String> {
         check_word(symbol)?;
         symbols.push(symbol.to_owned());
     }
+
     let positions =
         positions(symbols.iter()).map_err(|it| format!("it has the symbol {it} twice"))?;
     let default = text(object, "default");

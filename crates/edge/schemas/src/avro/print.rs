@@ -26,11 +26,13 @@ impl Printer<'_> {
         if depth > DEPTH_MAX {
             return Err(too_deep());
         }
+
         let it = self.types.get(id);
         let mut out = Map::new();
         let mut put = |key: &str, value: Value| _ = out.insert(key.to_owned(), value);
         let is_error = matches!(&it.kind, Kind::Record(record) if record.is_error);
         put("type", if is_error { "error" } else { it.kind.word() }.into());
+
         let own_space = it.named.as_ref().map_or(space, |it| it.name.space());
         if let Some(named) = &it.named {
             if id.0 < self.first_own || !self.defined.insert(id) {
@@ -42,6 +44,7 @@ impl Printer<'_> {
             }
             named.doc.iter().for_each(|doc| put("doc", doc.as_str().into()));
         }
+
         match &it.kind {
             Kind::Union(branches) => {
                 return branches.iter().map(|&it| self.schema(it, space, depth + 1)).collect();
@@ -60,6 +63,7 @@ impl Printer<'_> {
             _ if it.properties.is_empty() => return Ok(it.kind.word().into()),
             _ => {}
         }
+
         it.properties.iter().for_each(|(key, value)| put(key, value.clone()));
         if let Some(named) = it.named.as_ref().filter(|it| !it.aliases.is_empty()) {
             // Java drops the dot of an alias without a namespace, which then parses to another name.

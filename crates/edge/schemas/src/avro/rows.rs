@@ -35,6 +35,7 @@ impl Table {
         if let Kind::Null = decoder.branch(root)?.kind {
             return Ok(vec![Cell::Null; self.columns.len()]);
         }
+
         let mut cells = Vec::with_capacity(self.columns.len());
         for (column, &id) in self.columns.iter().zip(&self.fields) {
             cells.push(cell(decoder, id, column.kind, 1).map_err(|it| it.in_field(&column.name))?);

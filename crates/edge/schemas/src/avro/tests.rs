@@ -38,6 +38,7 @@ fn what_java_cannot_parse_is_refused() {
         refusal(&format!(r#"{{"type":"record","name":"O","fields":[{field}]}}"#)),
         "field I.o: the default holds a value of a record around the field"
     );
+
     parsed(&format!(r#"[{inner},{{"type":"record","name":"O","fields":[]}}]"#));
     assert_eq!(
         refusal(r#"{"type":"map","values":"int","max":9223372036854775808}"#),
@@ -68,10 +69,12 @@ fn payloads_go_both_ways() {
     let value = json!({"price": "-1.50", "at": "1969-12-31T23:59:59.999Z", "note": "x"});
     assert_eq!(schema.decode(&payload).unwrap(), value);
     assert_eq!(encoded(&schema, &value).unwrap(), payload);
+
     let raw = json!({"price": -1.5, "at": -1, "note": {"string": "x"}});
     assert_eq!(encoded(&schema, &raw).unwrap(), payload);
     assert_eq!(encoded(&schema, &json!({"price": 0, "at": 0})).unwrap(), [2, 0, 0, 0]);
     assert_eq!(encoded(&schema, &json!({"prize": 0})).unwrap_err().path, "prize");
+
     let cells = [Cell::Bytes(vec![0xff, 0x6a]), Cell::Long(-1), Cell::Text("x".into())];
     assert_eq!(schema.row(&payload).unwrap(), cells);
     assert_eq!(encoded(&parsed(r#""bytes""#), &json!("AQI=")).unwrap(), [1, 2]);

@@ -19,15 +19,18 @@ pub(super) fn resolve(base: &str, address: &str) -> String {
     if !origin_and_path(address).0.is_empty() {
         return address.to_owned();
     }
+
     let (origin, path) = origin_and_path(base);
     if let (true, Some((scheme, _))) = (address.starts_with("//"), origin.split_once(':')) {
         return format!("{scheme}:{address}");
     }
+
     let mut steps = Vec::new();
     if !address.starts_with('/') {
         steps.extend(if path.is_empty() && origin.contains("//") { "/" } else { path }.split('/'));
         steps.pop();
     }
+
     for step in address.split('/') {
         match (step, steps.last()) {
             (".", _) | ("..", Some(&"")) => {}

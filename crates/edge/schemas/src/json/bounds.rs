@@ -27,6 +27,7 @@ pub(super) fn checks(written: Types, reader: &Checks, writer: &Checks, found: &m
             "List the writer's type among the reader's types",
         );
     }
+
     for (bound, limits) in BOUNDS.iter().zip(reader.bounds.iter().zip(&writer.bounds)) {
         let keyword = bound.keyword;
         match limits {
@@ -48,6 +49,7 @@ pub(super) fn checks(written: Types, reader: &Checks, writer: &Checks, found: &m
             _ => {}
         }
     }
+
     match (&reader.multiple_of, &writer.multiple_of) {
         _ if types & NUMBER == 0 => {}
         (Some(own), None) => found.add(
@@ -71,6 +73,7 @@ pub(super) fn checks(written: Types, reader: &Checks, writer: &Checks, found: &m
         }
         _ => {}
     }
+
     if let Some(own) =
         reader.pattern.as_ref().filter(|_| types & STRING != 0 && reader.pattern != writer.pattern)
     {
@@ -82,6 +85,7 @@ pub(super) fn checks(written: Types, reader: &Checks, writer: &Checks, found: &m
             "Keep the writer's pattern, or use none",
         );
     }
+
     if types & ARRAY != 0 && reader.is_unique && !writer.is_unique {
         found.add("UNIQUE_ITEMS_ADDED", "", "only the reader requires unique items", WIDEN);
     }

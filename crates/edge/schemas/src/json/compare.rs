@@ -120,6 +120,7 @@ impl<'a> Comparison<'a> {
         if pair.types == 0 || matches!(pair.reader.kind(), Kind::Any) {
             return Ok(found);
         }
+
         let key = (pair.reader.key(), pair.writer.key(), pair.types);
         if let Some(known) = self.seen.get(&key) {
             self.validator.budget.spend(known.weight())?;
@@ -128,6 +129,7 @@ impl<'a> Comparison<'a> {
         if pair.depth > WALK_DEPTH_MAX {
             return Err(TooMuchWork);
         }
+
         self.validator
             .budget
             .spend(STEPS_PER_PAIR + pair.reader.weight() + pair.writer.weight())?;
@@ -135,6 +137,7 @@ impl<'a> Comparison<'a> {
         self.trusted.push(key);
         self.seen.insert(key, Breaks::default());
         self.by_kind(pair, &mut found)?;
+
         if !found.is_empty() {
             self.trusted.drain(older..).for_each(|it| _ = self.seen.remove(&it));
             self.validator.budget.spend(found.weight())?;
@@ -187,6 +190,7 @@ impl<'a> Comparison<'a> {
                 closest = (is_alike, breaks);
             }
         }
+
         found.nest("", closest.1);
         Ok(())
     }
@@ -207,6 +211,7 @@ impl<'a> Comparison<'a> {
             found.add("COMBINED_TYPE_CHANGED", "", problem, "Use anyOf in the reader");
             return Ok(());
         }
+
         let mut inner = Breaks::default();
         for (index, &branch) in branches.iter().enumerate() {
             // Most branches keep their place, and trying it first keeps long lists cheap.
@@ -215,6 +220,7 @@ impl<'a> Comparison<'a> {
                 _ => inner.nest("", self.compare(pair.writing(branch))?),
             }
         }
+
         if !inner.is_empty() && !own.is_empty() {
             let rule = if own.len() < branches.len() {
                 "SUM_TYPE_NARROWED"
@@ -228,6 +234,7 @@ impl<'a> Comparison<'a> {
                 KEEP_BRANCHES,
             );
         }
+
         found.nest("", inner);
         Ok(())
     }
@@ -241,6 +248,7 @@ impl<'a> Comparison<'a> {
                 }
             }
         }
+
         let mut missing = 0;
         'types: for bit in (0..Types::BITS).map(|it| 1 << it).filter(|it| pair.types & it != 0) {
             let mut first = None;
@@ -257,6 +265,7 @@ impl<'a> Comparison<'a> {
                 None => missing |= bit,
             }
         }
+
         if missing != 0 {
             let problem = format!("no branch of the reader accepts {}", type_words(missing));
             found.add("TYPE_CHANGED", "", problem, KEEP_BRANCHES);

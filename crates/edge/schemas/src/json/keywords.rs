@@ -61,6 +61,7 @@ fn checks(map: &Object) -> Result<Checks, Misfit> {
         required: read(map, "required", names)?.unwrap_or_default(),
         ..Checks::default()
     };
+
     for (index, bound) in BOUNDS.iter().enumerate() {
         checks.bounds[index] = match map.get(bound.keyword) {
             // In draft 4, a flag makes the plain bound exclusive.
@@ -70,6 +71,7 @@ fn checks(map: &Object) -> Result<Checks, Misfit> {
             _ => read(map, bound.keyword, count)?.map(Number::from),
         };
     }
+
     for keyword in ["title", "description", "format"] {
         // Some generators write null for an absent annotation.
         read(map, keyword, |it| if it.is_null() { Ok("") } else { string(it) })?;
@@ -93,6 +95,7 @@ impl<'a> Parser<'a> {
             }
             parts.push(link);
         }
+
         for (types, keyword, last) in [
             (OBJECT, "additionalProperties", ("unevaluatedProperties", properties)),
             (ARRAY, rest_keyword(map), ("unevaluatedItems", items)),
@@ -101,6 +104,7 @@ impl<'a> Parser<'a> {
                 plain.evaluates |= types;
             }
         }
+
         if parts.iter().all(|it| matches!(it, Kind::Enum(_))) && plain.dependents.is_empty() {
             // Nothing else evaluates a property or an item, so these keywords mean the additional ones.
             if !map.contains_key("additionalProperties") {
@@ -112,9 +116,11 @@ impl<'a> Parser<'a> {
             properties = ANY;
             items = ANY;
         }
+
         if !plain.is_empty() {
             parts.insert(0, Kind::Plain(plain));
         }
+
         let kind = match parts.len() {
             0 | 1 => parts.pop().unwrap_or(Kind::Any),
             _ => Kind::All(parts.into_iter().map(|it| self.add(it)).collect()),
@@ -133,12 +139,14 @@ impl<'a> Parser<'a> {
         for text in it.patterns.keys() {
             pattern(text).map_err(|it| it.in_field(text).in_field("patternProperties"))?;
         }
+
         it.additional = self.one(map, "additionalProperties", scope)?.unwrap_or(ANY);
         let rest = rest_keyword(map);
         let prefix = if rest == "items" { "prefixItems" } else { "items" };
         it.prefix = self.list(map, prefix, scope)?.unwrap_or_default();
         it.items = self.one(map, rest, scope)?.unwrap_or(ANY);
         it.dependents = self.named(map, "dependentSchemas", scope)?;
+
         for keyword in ["dependencies", "dependentRequired"] {
             for (name, value) in read(map, keyword, object)?.into_iter().flatten() {
                 let place = |it: Misfit| it.in_field(name).in_field(keyword);
@@ -150,6 +158,7 @@ impl<'a> Parser<'a> {
                         .extend(names(value).map_err(place)?);
                     continue;
                 }
+
                 let id = self.schema(value, scope).map_err(place)?;
                 let both =
                     it.dependents.get(name).map(|&first| self.add(Kind::All(vec![first, id])));
@@ -168,10 +177,12 @@ impl<'a> Parser<'a> {
             let branches = self.list(map, keyword, scope)?;
             parts.extend(branches.map(|branches| Kind::Union { branches, is_exclusive }));
         }
+
         parts.extend(self.one(map, "not", scope)?.map(Kind::Not));
         let then = self.one(map, "then", scope)?.unwrap_or(ANY);
         let otherwise = self.one(map, "else", scope)?.unwrap_or(ANY);
         parts.extend(self.one(map, "if", scope)?.map(|it| Kind::If([it, then, otherwise])));
+
         let min = read(map, "minContains", count)?.unwrap_or(1);
         let max = read(map, "maxContains", count)?.unwrap_or(u64::MAX);
         parts.extend(self.one(map, "contains", scope)?.map(|id| Kind::Contains { id, min, max }));

@@ -178,6 +178,7 @@ impl Nodes {
             parts.iter().for_each(|&part| users[part].push(id));
             waits.push(parts.len());
         }
+
         let mut ready = Vec::from_iter((0..waits.len()).filter(|&id| waits[id] == 0));
         while let Some(id) = ready.pop() {
             self.0[id].types = self.types_of(&self.0[id].kind);
@@ -191,6 +192,7 @@ impl Nodes {
                 ready.extend((waits[user] == 0).then_some(user));
             }
         }
+
         if waits.iter().any(|&it| it > 0) {
             return Err("a $ref leads back to itself, with no property or item between".to_owned());
         }

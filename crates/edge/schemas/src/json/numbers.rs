@@ -85,6 +85,7 @@ pub(super) fn is_multiple(number: &Number, of: &Number) -> bool {
         // A unit has at most 64 bits, so more factors of ten change nothing.
         return (unit_power..power).take(64).fold(digits % unit, |rest, _| rest * 10 % unit) == 0;
     }
+
     let scaled =
         10_u128.checked_pow(unit_power.abs_diff(power)).and_then(|it| it.checked_mul(unit));
     scaled.map_or(digits == 0, |it| digits.is_multiple_of(it))

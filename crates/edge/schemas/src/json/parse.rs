@@ -53,18 +53,21 @@ pub(super) fn parse(document: &Value, imports: &[Import]) -> Result<(Nodes, Id, 
     for import in imports {
         documents.push(values::parse(import.text.as_bytes()).map_err(|it| within(import, it))?);
     }
+
     let mut parser = Parser::default();
     parser.add(Kind::Any);
     parser.add(Kind::Never);
     for (import, document) in imports.iter().zip(&documents) {
         parser.document(&import.name, document).map_err(|it| within(import, it.to_string()))?;
     }
+
     let root = parser.document("", document).map_err(|it| it.to_string())?;
     while let Some((id, reference, scope)) = parser.pending.pop() {
         let target = parser.target(reference, &scope);
         let target = target.map_err(|it| format!("the $ref \"{}\": {it}", short(reference)))?;
         parser.nodes[id].kind = Kind::Ref(target);
     }
+
     let mut nodes = Nodes(parser.nodes);
     nodes.settle()?;
     Ok((nodes, root, parser.dynamic.into_values().filter(|it| it.len() > 1).flatten().collect()))
@@ -106,6 +109,7 @@ impl<'a> Parser<'a> {
         if self.nodes.len() > NODES_MAX {
             return Err(Misfit::at("", format!("the schema has more than {NODES_MAX} parts")));
         }
+
         let id = self.add(Kind::Any);
         self.known.insert(value, id);
         let scope = self.enter(id, value, map, outer)?;
@@ -126,6 +130,7 @@ impl<'a> Parser<'a> {
         let mut scope = Scope { draft: draft_of(value).unwrap_or(outer.draft), ..outer.clone() };
         let old_id = if scope.draft == Draft::Four { text(map, "id")? } else { None };
         let (address, fragment) = split(text(map, "$id")?.or(old_id).unwrap_or_default());
+
         // Others may still know a whole document by an address that its `$ref` hides.
         let is_hidden =
             scope.draft < Draft::Later && map.contains_key("$ref") && !ptr::eq(value, outer.root);
@@ -134,10 +139,12 @@ impl<'a> Parser<'a> {
             scope.root = value;
             self.addresses.insert(scope.base.clone(), scope.clone());
         }
+
         let anchors = [Some(fragment), text(map, "$anchor")?, text(map, "$dynamicAnchor")?];
         for anchor in anchors.into_iter().flatten().filter(|it| !it.is_empty()) {
             self.anchors.insert((scope.root, unescaped(anchor)), id);
         }
+
         let is_recursive = map.get("$recursiveAnchor") == Some(&Value::Bool(true));
         if let Some(name) = text(map, "$dynamicAnchor")?.or(is_recursive.then_some("")) {
             self.dynamic.entry(name).or_default().push(id);
@@ -165,6 +172,7 @@ impl<'a> Parser<'a> {
             let problem = "no reference has this name, and the registry fetches nothing";
             scope = found.ok_or_else(|| Misfit::at("", problem))?.clone();
         }
+
         let fragment = unescaped(fragment);
         let missing = || Misfit::at("", "the schema has no such place");
         if fragment.is_empty() || fragment.starts_with('/') {

@@ -46,6 +46,7 @@ impl<'a> Patterns<'a> {
             }
             self.0.insert(pattern, compiled);
         }
+
         let Some(Some((regex, kib))) = self.0.get(pattern) else { return Ok(None) };
         budget.spend(text.len().saturating_mul(*kib))?;
         Ok(Some(regex.is_match(text)))

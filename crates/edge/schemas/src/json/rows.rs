@@ -29,6 +29,7 @@ impl Table {
         if properties.is_empty() || root.types() & OBJECT == 0 {
             return Table { columns: vec![column("value", root.types())], places: HashMap::new() };
         }
+
         let mut columns = Vec::from_iter(properties.iter().map(|it| column(it.0, it.1)));
         let places: HashMap<_, _> = columns.iter().map(|it| it.name.clone()).zip(0..).collect();
         if is_open {
@@ -45,6 +46,7 @@ impl Table {
         if let (true, [only]) = (self.places.is_empty(), self.columns.as_slice()) {
             return Ok(vec![cell(only.kind, value, || text)?]);
         }
+
         let mut cells = vec![Cell::Null; self.columns.len()];
         let map = match value {
             Value::Object(map) => map,
@@ -53,6 +55,7 @@ impl Table {
         };
         let texts: LazyCell<HashMap<String, &RawValue>, _> =
             LazyCell::new(|| serde_json::from_str(text).unwrap_or_default());
+
         let mut others = Vec::new();
         let mut first_other = None;
         for (name, value) in map {
@@ -68,6 +71,7 @@ impl Table {
                 }
             }
         }
+
         match (&first_other, cells.get_mut(self.places.len())) {
             (None, _) => {}
             (Some(_), Some(last)) => *last = Cell::Text(format!("{{{}}}", others.join(","))),

@@ -30,6 +30,7 @@ impl<'a> Comparison<'a> {
             self.undeclared(pair, reader, writer, found)?;
             self.dependents(pair, reader, writer, found)?;
         }
+
         if pair.types & ARRAY != 0 {
             self.items(pair, reader, writer, found)?;
         }
@@ -69,6 +70,7 @@ impl<'a> Comparison<'a> {
         for other in self.covering(writer, name)? {
             fits &= self.fits(pair.part(own, other))?;
         }
+
         if !fits && writer.is_open() {
             let problem = "the reader declares this property, and the writer's object is open";
             found.add("PROPERTY_ADDED_TO_OPEN_CONTENT_MODEL", name, problem, OPEN_OBJECTS);
@@ -96,6 +98,7 @@ impl<'a> Comparison<'a> {
             if self.fits(pair.part(own, other))? {
                 continue;
             }
+
             let (rule, problem) = if is_never(pair.reading(own)) {
                 ("PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL", "its object is closed")
             } else {
@@ -104,6 +107,7 @@ impl<'a> Comparison<'a> {
                     "allows fewer values under its name",
                 )
             };
+
             let problem =
                 format_args!("the reader lacks this property of the writer, and {problem}");
             found.add(
@@ -151,6 +155,7 @@ impl<'a> Comparison<'a> {
                 }
             }
         }
+
         for (pattern, &other) in
             writer.patterns.iter().filter(|it| !reader.patterns.contains_key(it.0))
         {
@@ -160,6 +165,7 @@ impl<'a> Comparison<'a> {
                 found.add("PATTERN_PROPERTY_REMOVED", pattern, problem, WIDEN);
             }
         }
+
         let rules = ["ADDITIONAL_PROPERTIES_REMOVED", "ADDITIONAL_PROPERTIES_NARROWED"];
         self.rest(
             pair.part(reader.additional, writer.additional),
@@ -203,6 +209,7 @@ impl<'a> Comparison<'a> {
         if breaks.is_empty() {
             return Ok(());
         }
+
         if is_never(pair) {
             found.add(
                 none,
@@ -261,11 +268,13 @@ impl<'a> Comparison<'a> {
                 _ if is_never(item) => ("ITEM_REMOVED_FROM_CLOSED_CONTENT_MODEL", "writer"),
                 _ => ("ITEM_REMOVED_NOT_COVERED_BY_PARTIALLY_OPEN_CONTENT_MODEL", "writer"),
             };
+
             let problem = format_args!(
                 "only the {side} declares this item, and the writer allows more values for it"
             );
             found.add(rule, &step, problem, WIDEN);
         }
+
         let (rules, what) = match length {
             0 => (["TYPE_CHANGED", "SCHEMA_ADDED"], "items"),
             _ => (["ADDITIONAL_ITEMS_REMOVED", "ADDITIONAL_ITEMS_NARROWED"], "further items"),
@@ -284,6 +293,7 @@ fn required(pair: Pair<'_>, reader: &Plain, writer: &Plain, found: &mut Breaks) 
         if own.is_some_and(|&id| pair.reader.to(id).has_default()) {
             continue;
         }
+
         let is_new = own.is_some() && !writer.properties.contains_key(name) && !writer.is_open();
         let rule = if is_new {
             "REQUIRED_PROPERTY_ADDED_TO_UNOPEN_CONTENT_MODEL"
@@ -306,6 +316,7 @@ fn required(pair: Pair<'_>, reader: &Plain, writer: &Plain, found: &mut Breaks) 
             Some(other) if other.is_subset(own) => "DEPENDENCY_ARRAY_EXTENDED",
             Some(_) => "DEPENDENCY_ARRAY_CHANGED",
         };
+
         let new = listed(own.iter().filter(|it| other.is_none_or(|other| !other.contains(*it))));
         found.add(
             rule,

@@ -70,6 +70,7 @@ fn encoding_validates_and_names_the_field() {
         assert!(problem.starts_with(expected), "{problem}");
         assert_eq!(schema.decode(bad.to_string().as_bytes()).unwrap(), bad);
     };
+
     let nested = json!({"properties": {"a": {"items": {"required": ["b"]}}}});
     check(nested, json!({"a": [{"b": 1}]}), json!({"a": [{}]}), "a[0].b: this required");
     check(json!({"type": "integer"}), json!(1.0), json!(1.5), "expected integer, found 1.5");
@@ -105,6 +106,7 @@ fn encoding_validates_and_names_the_field() {
         "expected one of 7",
     );
     check(json!({"dependencies": {"a": ["b"]}}), json!({}), json!({"a": 1}), "b: this required");
+
     let closed = json!({"patternProperties": {"^x": {}}, "additionalProperties": false});
     check(closed, json!({"x1": 1}), json!({"y": 1}), "y: the schema has no such property");
     let sealed = json!({"$schema": LATER, "$ref": "#/$defs/a", "unevaluatedProperties": false,
@@ -120,12 +122,14 @@ fn rows_keep_undeclared_properties() {
         "d": {"type": ["number", "null"]},
         "j": {"type": "array"},
     }});
+
     let open = parsed(&schema);
     let columns = open.columns();
     assert_eq!(
         Vec::from_iter(columns.iter().map(|it| &it.name)),
         ["n", "s", "d", "j", "other_properties"]
     );
+
     let kinds = [
         ColumnType::Long,
         ColumnType::Text,
@@ -133,15 +137,18 @@ fn rows_keep_undeclared_properties() {
         ColumnType::Json,
         ColumnType::Json,
     ];
+
     assert_eq!(Vec::from_iter(columns.iter().map(|it| it.kind)), kinds);
     let text = |it: &str| Cell::Text(it.into());
     let cells = [Cell::Long(1), Cell::Null, Cell::Double(2.0), text("[1]"), text(r#"{"x":null}"#)];
     assert_eq!(open.row(br#"{"x":null,"j":[1],"d":2,"n":1.0}"#).unwrap(), cells);
     assert_eq!(open.row(br#"{"n":"1"}"#).unwrap_err().path, "n");
+
     schema["additionalProperties"] = json!(false);
     assert_eq!(parsed(&schema).columns().len(), 4);
     assert_eq!(parsed(&schema).row(br#"{"x":1}"#).unwrap_err().path, "x");
     assert_eq!(parsed(&json!({"type": "string"})).row(br#""a""#).unwrap(), [text("a")]);
+
     let clash = parsed(&json!({"properties": {"other_properties": {}}}));
     assert_eq!(clash.columns()[1].name, "other_properties_");
 }
@@ -163,6 +170,7 @@ fn depth_and_work_have_limits() {
         |next| json!({"allOf": [next]}),
         |next| json!({"not": next}),
     ];
+
     let work = move || {
         for link in links {
             let one = chain(1000, link, "object");

@@ -76,6 +76,7 @@ impl<'a> Validator<'a> {
         if depth > WALK_DEPTH_MAX {
             return Err(Failure::TooMuchWork);
         }
+
         let depth = depth + 1;
         match at.kind() {
             Kind::Any | Kind::Ref(_) => Ok(()),
@@ -162,6 +163,7 @@ impl<'a> Validator<'a> {
                 None => fitting += 1,
             }
         }
+
         match (fitting, misfits.as_slice()) {
             (2.., _) if is_exclusive => {
                 fail(format!("it fits {fitting} branches of oneOf, and must fit one"))
@@ -226,6 +228,7 @@ impl<'a> Validator<'a> {
         for (name, others) in &checks.needs {
             wanted.extend(self.has(map, name)?.then_some(others));
         }
+
         for name in wanted.into_iter().flatten() {
             if !self.has(map, name)? {
                 return fail("this required property is missing")
@@ -251,6 +254,7 @@ impl<'a> Validator<'a> {
             for (pattern, &id) in &plain.patterns {
                 ids.extend(self.finds(pattern, name).map_err(place)?.then_some(id));
             }
+
             if ids.is_empty() && plain.additional == NEVER {
                 let problem =
                     format!("the schema has no such property; it has {}", listed(&plain.order));
@@ -261,9 +265,11 @@ impl<'a> Validator<'a> {
                 })
                 .map_err(place);
             }
+
             if ids.is_empty() && (plain.additional != ANY || plain.evaluates & OBJECT != 0) {
                 ids.push(plain.additional);
             }
+
             for id in ids {
                 self.value(at.to(id), value, depth).map_err(place)?;
                 marks.push(index);
@@ -312,6 +318,7 @@ impl<'a> Validator<'a> {
                 found += 1;
             }
         }
+
         let (side, limit) = if found < min { ("least", min) } else { ("most", max) };
         if (min..=max).contains(&found) {
             return Ok(());

@@ -153,10 +153,12 @@ fn a_small_payload_cannot_repeat_long_names_or_many_defaults() {
             assert!(misfit.problem.starts_with("it decodes to more than"), "{misfit}");
         }
     };
+
     let name = "n".repeat(500_000);
     let array = |items| json!({"type": "array", "items": items}).to_string();
     let record = json!({"type": "record", "name": "R", "fields": [{"name": name, "type": "null"}]});
     check(Format::Avro, &array(record), &[4, 0], &[40, 0]);
+
     let symbols = json!({"type": "enum", "name": "E", "symbols": [name]});
     check(Format::Avro, &array(symbols), &[2, 0, 0], &[&[40][..], &[0; 21]].concat());
     check(Format::Avro, &array(json!("null")), &[100, 0], &[0x80, 0x80, 0x10, 0]);

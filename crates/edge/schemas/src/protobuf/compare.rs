@@ -26,6 +26,7 @@ pub(super) fn breaks(
         due: VecDeque::new(),
         seen: HashSet::new(),
     };
+
     let ours = reader.linked.file.package_name();
     let theirs = writer.linked.file.package_name();
     if ours != theirs {
@@ -33,6 +34,7 @@ pub(super) fn breaks(
             format!("the reader's package is \"{ours}\", and the writer's is \"{theirs}\"");
         check.report("PACKAGE_CHANGED", "", problem, "Keep the package, or use another subject");
     }
+
     for written in writer.messages.iter() {
         budget.spend(1)?;
         let name = local_name(written);
@@ -47,6 +49,7 @@ pub(super) fn breaks(
             ),
         }
     }
+
     while let Some((read, written)) =
         check.due.pop_front().filter(|_| check.found.len() < BREAKS_MAX)
     {
@@ -97,6 +100,7 @@ impl Comparison<'_> {
                 let fix = "Keep the field in the oneof in both versions, and mark it as deprecated if it is unused";
                 self.report("ONEOF_FIELD_REMOVED", &path(theirs.name()), problem, fix);
             }
+
             match ours {
                 Some(ours) => self.field(&path(ours.name()), &ours, &theirs),
                 None if theirs.cardinality() == Cardinality::Required => {
@@ -110,6 +114,7 @@ impl Comparison<'_> {
                 None => {}
             }
         }
+
         for ours in read.fields().filter(|it| it.cardinality() == Cardinality::Required) {
             if written.get_field(ours.number()).is_none() {
                 let problem = format!(
@@ -120,6 +125,7 @@ impl Comparison<'_> {
                 self.report("REQUIRED_FIELD_ADDED", &path(ours.name()), problem, fix);
             }
         }
+
         for oneof in read.oneofs() {
             self.oneof(&path(oneof.name()), &oneof, written);
         }
@@ -177,6 +183,7 @@ impl Comparison<'_> {
             (.., Kind::String | Kind::Bytes, _) => return,
             _ => return self.labels(path, ours, theirs),
         };
+
         let number = ours.number();
         let read = type_name(&read);
         let written = type_name(&written);

@@ -53,6 +53,7 @@ impl<'s> Decoder<'s> {
                 if field.is_none() && self.messages.extension(message, number).is_none() {
                     continue;
                 }
+
                 self.count.add(1)?;
                 let oneof = field.and_then(|it| it.field_descriptor_proto().oneof_index);
                 if let Some(earlier) =
@@ -86,6 +87,7 @@ impl<'s> Decoder<'s> {
                 let Some(field) = number.and_then(|it| message.get_field(it)) else {
                     return Ok(Value::Null);
                 };
+
                 let value = self.field(&Slot::from(&field), fields.get(field.number()), depth)?;
                 // "NaN" would come back as a string.
                 if form == Special::Value && field.kind() == Kind::Double && value.is_string() {
@@ -109,6 +111,7 @@ impl<'s> Decoder<'s> {
             .filter(|it| !it.supports_presence() || !fields.get(it.number()).is_empty())
             .map(|it| (it.name().to_owned(), Slot::from(&it)));
         let extensions = fields.0.keys().filter_map(|it| messages.extension(message, *it));
+
         for (name, slot) in
             own.chain(extensions.map(|it| (it.json_name().to_owned(), Slot::from(it))))
         {
@@ -133,12 +136,14 @@ impl<'s> Decoder<'s> {
         if url.is_empty() && body.is_empty() {
             return Ok(Value::Object(Map::new()));
         }
+
         let message =
             any.parent_pool().get_message_by_name(url.rsplit('/').next().unwrap_or_default());
         let value = match &message {
             Some(message) => self.message(message, &[body], depth + 1)?,
             None => STANDARD.encode(body).into(),
         };
+
         let mut object = Map::from_iter([("@type".to_owned(), url.into())]);
         match value {
             Value::Object(members) if message.as_ref().and_then(special).is_none() => {
@@ -193,6 +198,7 @@ impl<'s> Decoder<'s> {
             items.push(item.map_err(|it| within(&format!("[{}]", items.len()), it))?);
             Ok::<_, Misfit>(())
         };
+
         for raw in raws {
             match (*raw, zero) {
                 // A reader takes numbers packed or not, whatever the schema says.
@@ -282,13 +288,16 @@ fn as_text(message: &MessageDescriptor, parts: &[&[u8]]) -> Result<Value, Misfit
             raw.put(number, &mut known);
         }
     }
+
     let decoded = DynamicMessage::decode(message.clone(), &*known).map_err(|_| invalid())?;
     let nanos = decoded.get_field_by_name("nanos").and_then(|it| it.as_i32()).unwrap_or(0);
     let seconds = decoded.get_field_by_name("seconds").and_then(|it| it.as_i64()).unwrap_or(0);
+
     // The library's own check of the range overflows at the smallest numbers.
     if nanos.unsigned_abs() >= 1_000_000_000 || seconds == i64::MIN {
         return Err(invalid());
     }
+
     let text = serde_json::to_value(&decoded).map_err(|_| invalid())?;
     // A path can be empty, or have the comma that separates paths.
     let returns = || {

@@ -46,6 +46,7 @@ impl<'r> Encoder<'r> {
         if depth >= DEPTH_MAX {
             return Err(too_deep());
         }
+
         let number = match (special(message), value) {
             (None, _) => return self.members(message, &mut object(value)?.iter(), depth),
             (Some(Special::Any), _) => return self.any(message, object(value)?, depth),
@@ -58,6 +59,7 @@ impl<'r> Encoder<'r> {
             (_, Value::Object(_)) => 5,
             (_, Value::Array(_)) => 6,
         };
+
         let mut out = Vec::new();
         if let Some(field) = message.get_field(number) {
             self.field(&Slot::from(&field), value, depth, &mut out)?;
@@ -83,6 +85,7 @@ impl<'r> Encoder<'r> {
             if value.is_null() && !takes_null(&slot) {
                 continue;
             }
+
             if let Some(oneof) = field.as_ref().and_then(real_oneof)
                 && let Some(other) = chosen.insert(oneof.name().to_owned(), name)
             {
@@ -92,12 +95,14 @@ impl<'r> Encoder<'r> {
                     shown(other)
                 )));
             }
+
             let mut out = Vec::new();
             self.field(&slot, value, depth, &mut out).map_err(|it| within(&shown(name), it))?;
             if fields.insert(slot.number, out).is_some() {
                 return Err(mistake("the field is there under both of its names"));
             }
         }
+
         self.count.add(message.fields().len() / 8)?;
         let mut required = message.fields().filter(|it| it.cardinality() == Cardinality::Required);
         if let Some(missing) = required.find(|it| !fields.contains_key(&it.number())) {
@@ -116,6 +121,7 @@ impl<'r> Encoder<'r> {
         if members.is_empty() {
             return Ok(out);
         }
+
         let url = members.get("@type").and_then(Value::as_str);
         let url = url.ok_or_else(|| Misfit::at("@type", "an Any needs the URL of its type"))?;
         let value = members.get("value").filter(|_| members.len() == 2);
@@ -140,6 +146,7 @@ impl<'r> Encoder<'r> {
                 })?
             }
         };
+
         Raw::Bytes(url.as_bytes()).put(1, &mut out);
         if !body.is_empty() {
             Raw::Bytes(&body).put(2, &mut out);
@@ -167,10 +174,12 @@ impl<'r> Encoder<'r> {
                 };
                 let mut entry = Vec::new();
                 self.single(&key_slot, &key, depth, &mut buffer).map_err(place)?.put(1, &mut entry);
+
                 // A number has several spellings.
                 if key_slot.kind != Kind::String && !keys.insert(entry.clone()) {
                     return Err(place(Misfit::at("", "the map already has this key")));
                 }
+
                 self.single(&value_slot, value, depth, &mut buffer)
                     .map_err(place)?
                     .put(2, &mut entry);
@@ -275,6 +284,7 @@ fn enum_number(
     if value.is_null() && enumeration.full_name() == "google.protobuf.NullValue" {
         return Ok(0);
     }
+
     let is_open = enumeration.parent_file().syntax() == Syntax::Proto3;
     let named =
         value.as_str().and_then(|it| enumeration.get_value_by_name(it)).map(|it| it.number());

@@ -34,11 +34,13 @@ impl Source<'_> {
         if trimmed.is_empty() {
             return Err(Invalid("it is empty".to_owned()));
         }
+
         // Every statement has a semicolon or a brace. A comment starts with a slash, and no descriptor does.
         let is_base64 = |it: char| scan::is_word(it) || "+/-=\r\n".contains(it);
         if trimmed.starts_with('/') || !trimmed.chars().all(is_base64) {
             return Ok(Source::Text(text));
         }
+
         let bytes = from_base64(trimmed);
         bytes
             .map(Source::Descriptor)
@@ -114,13 +116,16 @@ impl Linker<'_> {
         } else if self.open.len() == DEPTH_MAX {
             return refuse(&format!("ends a chain of more than {DEPTH_MAX} imports"));
         }
+
         if let Some(file) = builtin::standard(name) {
             return self.add_standard(file);
         }
+
         let builtin = builtin::text(name);
         let Some(text) = self.texts.get(name).copied().or(builtin.as_deref()) else {
             return refuse("is not built in, and no reference has this name");
         };
+
         self.open.push(name.to_owned());
         self.add(name, &Source::of(text)?)?;
         self.open.pop();
@@ -144,6 +149,7 @@ impl Linker<'_> {
             weak_dependency: std::mem::take(&mut file.weak_dependency),
             ..FileDescriptorProto::default()
         };
+
         header.dependency.iter().try_for_each(|it| self.import(it))?;
         // The library misses chains of public imports, and takes exponential time for a web of them. So it gets a flat
         // list of all visible files, none of them public.
@@ -186,6 +192,7 @@ impl Linker<'_> {
         if marked.any(|it| !usize::try_from(*it).is_ok_and(|it| it < count)) {
             return Err(Invalid("a public or weak import is not among the imports".to_owned()));
         }
+
         let public: HashSet<_> = header.public_dependency.iter().collect();
         let mut exports = BTreeSet::from([header.name().to_owned()]);
         let mut visible = BTreeSet::new();
@@ -202,6 +209,7 @@ impl Linker<'_> {
                 }
             }
         }
+
         self.exports.insert(header.name().to_owned(), exports);
         Ok(visible.into_iter().collect())
     }
@@ -228,6 +236,7 @@ fn decode(bytes: &[u8]) -> Result<FileDescriptorProto, Invalid> {
         Invalid(format!("it is base64, but no FileDescriptorProto: {cause}"))
     })?;
     file.source_code_info = None;
+
     // Values of options that are still text would reach their parser without the limits of `scan`.
     if has_text_options(bytes, "google.protobuf.FileDescriptorProto") {
         return Err(Invalid(

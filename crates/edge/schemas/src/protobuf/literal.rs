@@ -30,6 +30,7 @@ pub(super) fn unescape(text: &str) -> Option<Vec<u8>> {
             out.push(byte);
             continue;
         }
+
         let kind = rest.next()?;
         let mut number = |mut value: u32, radix: u32, digits_min: usize| {
             let mut digits = 0;
@@ -40,6 +41,7 @@ pub(super) fn unescape(text: &str) -> Option<Vec<u8>> {
             }
             u8::try_from(value).ok().filter(|_| digits >= digits_min)
         };
+
         out.push(match kind {
             b'0'..=b'7' => number(u32::from(kind - b'0'), 8, 0)?,
             b'x' | b'X' => number(0, 16, 2)?,

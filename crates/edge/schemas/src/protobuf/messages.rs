@@ -105,6 +105,7 @@ impl Messages {
             Some(name) => (self.all.iter().find(|it| it.1.full_name() == name))
                 .or_else(|| self.all.iter().find(|it| local_name(&it.1) == name)),
         };
+
         let Some((indexes, message)) = found else {
             let names: Vec<_> = self.iter().take(10).map(local_name).collect();
             let problem = match name.filter(|_| !names.is_empty()) {
@@ -117,6 +118,7 @@ impl Messages {
             };
             return Err(Misfit::at("", problem));
         };
+
         let indexes = if indexes == &[0] { &[] } else { indexes.as_slice() };
         let mut out = Vec::new();
         put_varint(2 * indexes.len() as u64, &mut out);

@@ -49,6 +49,7 @@ fn members(message: &DynamicMessage) -> Vec<Member<'_>> {
         let name = group.map_or(field.name(), |it| it.name()).to_owned();
         Member { number: field.number(), name, is_extension: false, kind, value }
     });
+
     let extensions = message.extensions().map(|(field, value)| {
         let name = field.full_name().to_owned();
         Member { number: field.number(), name, is_extension: true, kind: field.kind(), value }

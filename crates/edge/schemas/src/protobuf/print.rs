@@ -39,12 +39,14 @@ pub(super) fn file(Linked { file, header }: &Linked, order: Order) -> Result<Str
     if !file.package_name().is_empty() {
         out.line(&format!("package {};", file.package_name()))?;
     }
+
     let weak = header.weak_dependency.iter().map(|it| (*it, "weak "));
     let marks: HashMap<_, _> =
         weak.chain(header.public_dependency.iter().map(|it| (*it, "public "))).collect();
     for (index, name) in (0..).zip(&header.dependency) {
         out.line(&format!("import {}{};", marks.get(&index).unwrap_or(&""), quote(name)))?;
     }
+
     out.statements(&file.options())?;
     let encoded = file.encode_to_vec();
     let mut scope =
@@ -79,6 +81,7 @@ impl<'a> Scope<'a> {
         let mut inline = HashMap::new();
         let mut next = 0;
         let fields = fields.iter().map(FieldDescriptor::field_descriptor_proto);
+
         for field in
             fields.chain(extensions.iter().map(ExtensionDescriptor::field_descriptor_proto))
         {
@@ -91,6 +94,7 @@ impl<'a> Scope<'a> {
                 );
             }
         }
+
         let mut messages: Vec<_> = children.into_values().collect();
         messages.sort_by_key(|it| it.0);
         Scope { messages: messages.into(), inline, extensions }
@@ -191,6 +195,7 @@ impl Printer {
         let mut fields: Vec<_> = declared(message).collect();
         let children = message.child_messages().zip(wire::children(encoded, 3));
         let mut scope = Scope::new(children, &fields, message.child_extensions());
+
         // Maps and groups define messages, whose positions have to stay.
         let numbers = fields.iter().filter(|it| scope.position(it.name()).is_some());
         let is_movable = numbers.clone().all(|it| real_oneof(it).is_none())
@@ -198,6 +203,7 @@ impl Printer {
         if self.order == Order::ByNumber && is_movable {
             fields.sort_by_key(FieldDescriptor::number);
         }
+
         let mut printed = HashSet::new();
         for field in &fields {
             let oneof = real_oneof(field);
@@ -212,11 +218,13 @@ impl Printer {
             if let Some(position) = members.iter().find_map(|it| scope.position(it.name())) {
                 self.catch_up(&mut scope, position)?;
             }
+
             let body = |out: &mut Printer| {
                 members.iter().try_for_each(|it| {
                     out.field(it.field_descriptor_proto(), &it.options(), &scope)
                 })
             };
+
             match oneof {
                 Some(oneof) => self.block(&format!("oneof {}", oneof.name()), |out| {
                     out.statements(&oneof.options())?;
@@ -225,6 +233,7 @@ impl Printer {
                 None => body(self)?,
             }
         }
+
         self.ranges(message, encoded)?;
         self.catch_up(&mut scope, usize::MAX)?;
         message.child_enums().try_for_each(|it| self.enumeration(&it))
@@ -241,6 +250,7 @@ impl Printer {
                     .or_else(|| prost_reflect::DescriptorPool::global().get_message_by_name(name));
                 DynamicMessage::decode(kind?, bytes).ok()
             });
+
             let options = options.as_ref().map(options::list).transpose()?.unwrap_or_default();
             // The parser takes options only after a range with both ends.
             let numbers = match numbers(it.start(), it.end()) {
@@ -249,6 +259,7 @@ impl Printer {
             };
             self.line(&format!("extensions {numbers}{};", brackets(&options)))?;
         }
+
         self.reserved(
             proto.reserved_range.iter().map(|it| numbers(it.start(), it.end())),
             &proto.reserved_name,
@@ -277,6 +288,7 @@ impl Printer {
         if field.json_name() != camel_case(name) {
             all.push(format!("json_name = {}", quote(field.json_name())));
         }
+
         all.extend(options::list(options)?);
         let options = brackets(&all);
         let label = match field.label() {
@@ -286,6 +298,7 @@ impl Printer {
             Label::Optional if self.proto3 || field.oneof_index.is_some() => "",
             Label::Optional => "optional ",
         };
+
         match scope.inline.get(name) {
             Some((_, child)) if field.r#type() == Type::Group => {
                 let head = format!("{label}group {} = {number}{options}", child.0.name());

@@ -86,16 +86,19 @@ fn cell(decoder: &mut Decoder<'_>, slot: &Slot, raws: &[Raw<'_>]) -> Result<Cell
     if column_type(slot) == ColumnType::Json {
         return Ok(Cell::Text(decoder.field(slot, raws, 0)?.to_string()));
     }
+
     let Kind::Message(message) = &slot.kind else {
         return Ok(match (decoder.scalar(slot, raws)?, &slot.kind) {
             (Cell::Int(number), Kind::Enum(_)) => Cell::Text(number.to_string()),
             (cell, _) => cell,
         });
     };
+
     let fields = decoder.fields(message, &parts(slot, raws)?)?;
     let inner =
         message.fields().map(|it| decoder.scalar(&Slot::from(&it), fields.get(it.number())));
     let mut inner = inner.collect::<Result<Vec<_>, _>>()?;
+
     // A timestamp has two fields, and a wrapper has one.
     if let [Cell::Long(seconds), Cell::Int(nanos)] = *inner {
         let micros =

@@ -53,6 +53,7 @@ impl Scan {
             while rest.next_if(|it| it.1 != '\n').is_some() {}
             return Ok(());
         }
+
         self.out.push(first);
         match first {
             ' ' | '\t'..='\r' => return Ok(()),
@@ -62,6 +63,7 @@ impl Scan {
             '!'..='~' => self.punctuation(first)?,
             _ => return Err(format!("U+{:04X} is outside a string or comment", u32::from(first))),
         }
+
         self.previous = Some(first);
         self.copied_bytes +=
             self.copies.map_or(0, |it| it.0.saturating_mul(self.out.len() - start));
@@ -105,6 +107,7 @@ impl Scan {
         while let Some((_, it)) = rest.next_if(|it| is_word(it.1)) {
             self.out.push(it);
         }
+
         let word = self.out.get(start..).unwrap_or_default();
         self.name_bytes =
             word.len() + if self.previous == Some('.') { self.name_bytes + 1 } else { 0 };
@@ -117,6 +120,7 @@ impl Scan {
             _ if self.commas.is_some() && self.range.len() < 2 => self.range.push(word.to_owned()),
             _ => {}
         }
+
         // A label counts with the name that follows it, so `vet` applies the exact limit.
         if self.name_bytes > 2 * NAME_BYTES_MAX {
             return Err(format!("a name has more than {NAME_BYTES_MAX} bytes"));
@@ -159,6 +163,7 @@ impl Scan {
             }
             _ => {}
         }
+
         if self.open.len() > NESTING_MAX {
             return Err(format!("brackets nest more than {NESTING_MAX} deep"));
         }

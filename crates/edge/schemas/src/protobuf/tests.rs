@@ -74,6 +74,7 @@ fn payloads_go_both_ways() {
     let value = json!({"m": {"k": 0}, "big_n": "-5", "t": "1970-01-01T00:00:01Z", "f": [0.1]});
     let payload = schema.encode(&value, None, &Rounded::default()).unwrap();
     assert_eq!(schema.decode(&payload).unwrap(), value);
+
     let row = schema.row(&payload).unwrap();
     assert_eq!(row[1..5], [Cell::Long(-5), Cell::Null, Cell::Null, Cell::Long(1_000_000)]);
     assert_eq!(schema.encode(&json!({"bigN": 1}), None, &Rounded::default()).unwrap(), [0, 16, 2]);
@@ -115,6 +116,7 @@ fn each_rule_has_its_name() {
     };
     check("package a; message M {}", "message M {}", &["PACKAGE_CHANGED"]);
     check("message N {}", "message M {}", &["MESSAGE_REMOVED"]);
+
     let one = "oneof o { bool a = 1; }";
     let both = "oneof o { bool a = 1; bool b = 2; }";
     for (reader, writer, rule) in [
@@ -148,6 +150,7 @@ fn deep_and_long_input_fits_a_small_stack() {
                 "m {".repeat(depth), "}".repeat(depth));
             Schema::parse(&text, &[])
         };
+
         let schema = option(63).unwrap();
         assert!(option(64).unwrap_err().0.contains("nest"));
         let deep = (0..99).fold(json!({}), |inner, _| json!({"m": inner}));
@@ -156,6 +159,7 @@ fn deep_and_long_input_fits_a_small_stack() {
             deep
         );
         assert!(schema.encode(&json!({"m": deep}), None, &Rounded::default()).is_err());
+
         parse(&format!("option java_package = \"{}\";", "é".repeat(400_000)));
         for filler in ["a", " ", "\\n"] {
             let long = filler.repeat(100_000);

@@ -58,16 +58,19 @@ impl Vet {
             Some("editions") => return Err(Invalid(EDITIONS.to_owned())),
             Some(other) => return Err(Invalid(format!("'{}' is no known syntax", shown(other)))),
         }
+
         self.option_bytes += encoded_bytes.saturating_sub(prost::Message::encoded_len(file));
         let mut package = String::new();
         for part in file.package().split('.').filter(|_| !file.package().is_empty()) {
             package = self.declare(&package, part)?;
         }
+
         options!(self, &package, file);
         file.message_type.iter_mut().try_for_each(|it| self.message(&package, it, 1))?;
         file.enum_type.iter().try_for_each(|it| self.enumeration(&package, it))?;
         self.extensions += file.extension.len();
         file.extension.iter_mut().try_for_each(|it| self.field(&package, it))?;
+
         for service in &file.service {
             let scope = self.declare(&package, service.name())?;
             options!(self, &scope, service);
@@ -89,6 +92,7 @@ impl Vet {
         let all = products
             .iter()
             .fold(self.work, |sum, it| sum.saturating_add(it.0.saturating_mul(it.1)));
+
         if all > WORK_MAX {
             return Err(Invalid(
                 "it takes too long to check: use fewer ranges, enum values, options or imports"
@@ -107,15 +111,18 @@ impl Vet {
                 "a name has letters, digits and underscores, and starts with no digit",
             );
         }
+
         if full.len() > NAME_BYTES_MAX {
             return refuse(&full, &format!("a name has more than {NAME_BYTES_MAX} bytes"));
         }
+
         self.declarations += 1;
         if self.declarations > DECLARATIONS_MAX {
             return Err(Invalid(format!(
                 "it has more than {DECLARATIONS_MAX} declarations with its imports"
             )));
         }
+
         self.work += lookup_steps(&full);
         Ok(full)
     }
@@ -144,6 +151,7 @@ impl Vet {
         if depth > MESSAGE_DEPTH_MAX {
             return refuse(&name, &format!("messages nest more than {MESSAGE_DEPTH_MAX} deep"));
         }
+
         // The library would read options with this definition, and panic where it differs from its own.
         if scope == "google.protobuf" && name.ends_with("Options") {
             return refuse(
@@ -151,6 +159,7 @@ impl Vet {
                 "it is built in: import google/protobuf/descriptor.proto instead",
             );
         }
+
         options!(self, &name, message);
         if is_map_entry(message) && !has_entry_fields(message) {
             return refuse(
@@ -158,6 +167,7 @@ impl Vet {
                 "a map entry has only a scalar key as field 1 and a value as field 2",
             );
         }
+
         let reserved = message.reserved_range.iter().map(|it| (it.start(), it.end()));
         let ranges =
             reserved.chain(message.extension_range.iter().map(|it| (it.start(), it.end())));
@@ -168,10 +178,12 @@ impl Vet {
         for range in &message.extension_range {
             options!(self, &name, range);
         }
+
         for oneof in &message.oneof_decl {
             let oneof_name = self.declare(&name, oneof.name())?;
             options!(self, &oneof_name, oneof);
         }
+
         let members =
             message.field.iter().filter(|it| it.oneof_index.is_some() && !it.proto3_optional());
         self.oneof_fields_max = self.oneof_fields_max.max(members.count());
@@ -191,11 +203,13 @@ impl Vet {
         if field.type_name().len().max(field.extendee().len()) > NAME_BYTES_MAX + 1 {
             return refuse(&name, &format!("a name has more than {NAME_BYTES_MAX} bytes"));
         }
+
         // The library takes an unknown type for `double`.
         if field.type_name().is_empty() && field.r#type.is_none_or(|it| Type::try_from(it).is_err())
         {
             return refuse(&name, "the field has no type");
         }
+
         if field.default_value.is_some() {
             self.defaults += usize::from(field.type_name.is_some());
             match default(field) {
@@ -245,6 +259,7 @@ impl Vet {
             }
             last = end;
         }
+
         self.ranges_max = self.ranges_max.max(ranges.len());
         self.spend(ranges.len().saturating_mul(members))
     }

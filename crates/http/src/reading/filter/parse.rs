@@ -105,6 +105,7 @@ impl<'a> Parser<'a> {
             let inner = self.any(depth + 1)?;
             return if self.take(")") { Ok(inner) } else { Err(self.needs("')'")) };
         }
+
         let field = self.field()?;
         if self.take("!=") {
             return Ok(Filter::Not(self.comparison(field, Ordering::is_eq)?.into()));
@@ -112,6 +113,7 @@ impl<'a> Parser<'a> {
         if let Some((_, holds)) = COMPARISONS.iter().find(|(operator, _)| self.take(operator)) {
             return self.comparison(field, *holds);
         }
+
         let test = if self.keyword("contains") {
             Test::Contains(self.quoted()?)
         } else if self.take("~") {
@@ -159,6 +161,7 @@ impl<'a> Parser<'a> {
             self.take(word);
             return Ok(Filter::Not(Filter::Test(field, Test::Exists).into()));
         }
+
         let is_number = |text: &str| text.parse().is_ok_and(f64::is_finite);
         let no_number = self.needs("a number");
         let is_bare =
@@ -167,6 +170,7 @@ impl<'a> Parser<'a> {
         if matches!(field, Field::Timestamp) && !is_bare && !is_quoted {
             return Err(self.needs("a date such as 2026-01-31, or a number of milliseconds"));
         }
+
         let text = if is_bare && self.take(word) { word.to_owned() } else { self.quoted()? };
         let test = match &field {
             Field::Timestamp if text.parse::<i64>().is_ok() || !is_number(&text) => {
@@ -202,6 +206,7 @@ impl<'a> Parser<'a> {
             .next()
             .filter(|it| matches!(it, '"' | '\''))
             .ok_or_else(|| self.needs("text in quotes"))?;
+
         loop {
             match chars.next().ok_or_else(|| self.needs("an end to the quote"))? {
                 '\\' if chars.as_str().starts_with([quote, '\\']) => text.extend(chars.next()),
@@ -209,6 +214,7 @@ impl<'a> Parser<'a> {
                 other => text.push(other),
             }
         }
+
         self.rest = chars.as_str().trim_start();
         Ok(text)
     }

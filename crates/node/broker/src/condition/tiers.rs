@@ -36,6 +36,7 @@ impl Cluster {
             )),
             None => {}
         }
+
         problems.extend(status.is_shared.then(|| warning("bucket_shared",
  "Another cluster uses this cluster's folder in the bucket, so one of them is a clone. Neither deletes objects while they disagree.".to_owned(),
  "Stop the clone, or run 'walser config set remote.storage.read.only=true' there.")));

@@ -122,6 +122,7 @@ impl Asked {
             )
             .await;
         }
+
         let mut survivors = BTreeMap::new();
         for &node in &found.nodes {
             let Saved { is_whole, offsets } = match node == self.node {
@@ -130,6 +131,7 @@ impl Asked {
             };
             survivors.insert(node, Survivor { is_whole, offsets: offsets.into_iter().collect() });
         }
+
         let image = self.quorum.image();
         let (internal, others): (Vec<_>, Vec<_>) = image.topics().partition(|topic| topic.internal);
         let topics = others.into_iter().chain(internal);
@@ -156,6 +158,7 @@ impl Asked {
                 .copied()
                 .filter(|it| survivors.contains_key(it))
                 .collect();
+
             let saved = kept_by
                 .iter()
                 .filter_map(|node| survivors.get(node)?.offsets.get(&(topic.id, number)));
@@ -170,6 +173,7 @@ impl Asked {
                 () if has_complete => Risk::Latest,
                 () => Risk::Behind,
             };
+
             // A topic without a fixed number of replicas drops those of the lost nodes, and its default follows.
             let replicas = if topic.fixed_factor { topic.factor(number) } else { survivors.len() };
             let needed = self.defaults.min_in_sync_with(image, topic, replicas);
@@ -199,6 +203,7 @@ impl Asked {
             )
             .await;
         }
+
         // The node's start goes on at once, and ends the connection that waits for this.
         let quorum = self.quorum.clone();
         let recovery = env::spawn(async move { quorum.recover(&survivors).await });

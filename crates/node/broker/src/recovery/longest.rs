@@ -180,6 +180,7 @@ impl PartitionPlan {
         {
             return None;
         }
+
         if image.lacks_second_replica_without(partition, &self.absent())
             && !image.lacks_second_replica(partition)
         {
@@ -220,6 +221,7 @@ impl Cluster {
         if node != self.node.id {
             return Err(format!("this is node {}, not node {node}", self.node.id));
         }
+
         self.node.catch_up().await;
         let state = move |(topic, number): Key| {
             let replica = self
@@ -274,6 +276,7 @@ impl Cluster {
                 });
             }
         }
+
         let mut asked = JoinSet::new();
         for (node, partitions) in by_node {
             let cluster = self.clone();
@@ -287,12 +290,14 @@ impl Cluster {
                 partitions.into_iter().map(move |key| (node, key)).zip(states.unwrap_or_default())
             });
         }
+
         let mut answers: BTreeMap<(NodeId, Key), ReplicaState> =
             asked.join_all().await.into_iter().flatten().collect();
         // A node that has started again since may have lost what it told of.
         let now = self.node.image();
         let epoch = |image: &Image, node| image.broker(node).map(|it| it.epoch);
         answers.retain(|(node, _), _| epoch(&now, *node) == epoch(&image, *node));
+
         for PartitionPlan { of, replicas, .. } in &mut plans {
             for (node, state) in replicas {
                 if let Some(answer) = answers.remove(&(*node, (of.topic, of.partition))) {
@@ -319,6 +324,7 @@ impl Cluster {
                 other => return Err(QuorumUnavailable(format!("answered {other:?}"))),
             }
         }
+
         let done = elections.iter().zip(&results).filter(|(_, result)| result.2.is_ok());
         for ((plan, forced), _) in done.filter(|((_, forced), _)| forced.extends.is_none()) {
             tracing::warn!(
@@ -384,6 +390,7 @@ impl Cluster {
                 start all nodes with this release, or remove those that are gone"
                 .to_owned());
         }
+
         let plans =
             self.survey(|_, topic, number, _| chosen.contains_key(&(topic.id, number))).await;
         let image = self.node.image();

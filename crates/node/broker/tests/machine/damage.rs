@@ -31,6 +31,7 @@ async fn filled(sim: &Sim) -> (Arc<Broker>, Arc<Partition>, u64) {
     for _ in 0..4 {
         write(&broker, &partition).await;
     }
+
     // The test damages the segment, so the records must be in it and not only in the journal.
     partition.log().expect("it opens").sync().expect("the disk is sound");
     let slice = fetch(&partition, Offset(2), 1).expect("readable").slice;
@@ -59,12 +60,14 @@ async fn expect_quarantined(broker: &Broker, partition: &Arc<Partition>) {
         }
         env::clock::sleep(Duration::from_millis(10)).await;
     }
+
     let ranges: Vec<_> = known().iter().map(|range| (range.first.0, range.end.0)).collect();
     assert_eq!(ranges, [(2, 3)]);
     let read = |from| fetch(partition, Offset(from), 1 << 20);
     assert_eq!(read(0).expect("readable").slice.next, Offset(2));
     assert!(matches!(read(2), Err(ReadRefusal::Damaged(_))));
     assert_eq!(read(3).expect("readable").slice.next, Offset(4));
+
     write(broker, partition).await;
     assert_eq!(read(3).expect("readable").slice.next, Offset(5));
 }
@@ -75,9 +78,11 @@ async fn the_scrub_finds_damage_in_a_closed_log() {
     let (broker, _, third) = filled(&sim).await;
     broker.stop().await;
     assert!(sim.disk.flip_bit(Path::new(SEGMENT), third + 66, 1));
+
     let broker = start(&sim).await;
     let partition = partition(&broker);
     assert!(partition.open_log().is_none(), "the start opened the log");
+
     sim.clock.advance(INTERVAL);
     for _ in 0..3000 {
         if sim.env().disk.exists(Path::new("/data/t-0/quarantine")) {
@@ -85,12 +90,14 @@ async fn the_scrub_finds_damage_in_a_closed_log() {
         }
         env::clock::sleep(Duration::from_millis(10)).await;
     }
+
     for _ in 0..3000 {
         if partition.open_log().is_none() {
             break;
         }
         env::clock::sleep(Duration::from_millis(10)).await;
     }
+
     assert!(partition.open_log().is_none(), "the scrub left the log open");
     expect_quarantined(&broker, &partition).await;
     broker.stop().await;

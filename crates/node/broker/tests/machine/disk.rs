@@ -167,12 +167,14 @@ async fn the_last_journal_entry_is_proven_when_writes_stop() {
     let broker = start(&sim).await;
     create(&broker, "kept", 1, SEGMENTS).await;
     write(&broker, "kept", b"one").await.expect("there is room");
+
     // Each journal entry starts at a page boundary.
     let entries = || {
         let path = Path::new("/data/journal/0000.journal");
         let bytes = sim.env().disk.read(path, 1 << 30).expect("the journal");
         bytes.chunks(4096).filter(|page| page.starts_with(b"WJ\0\x01")).count()
     };
+
     for _ in 0..60_000 {
         if entries() == 2 {
             assert!(!broker.log_dir().is_proof_missing());

@@ -39,6 +39,7 @@ fn read(broker: &Broker, topic: &str, index: i32) -> Vec<String> {
         if fetched.slice.is_empty() {
             return values;
         }
+
         let bytes = fetched.slice.load().expect("loadable");
         for batch in records::batches(&bytes) {
             let batch = batch.expect("a whole batch");
@@ -112,6 +113,7 @@ async fn concurrent_opens_see_every_acknowledged_record() {
     for index in 0..200 {
         write(&broker, "orders", index, &["a"]).await;
     }
+
     for _ in 0..10 {
         sim.disk.crash(CrashLoss::Nothing);
         drop(broker);
@@ -124,6 +126,7 @@ async fn concurrent_opens_see_every_acknowledged_record() {
                 assert_eq!(partition.high_watermark(), Offset(1), "partition {index}");
             }
         };
+
         std::thread::scope(|scope| {
             for _ in 0..4 {
                 scope.spawn(ask);
@@ -222,6 +225,7 @@ async fn producer_ids_are_never_reused() {
     let first = broker.member().next_producer_id().await.expect("an id");
     let second = broker.member().next_producer_id().await.expect("an id");
     assert_ne!(first, second);
+
     sim.disk.crash(CrashLoss::Everything);
     drop(broker);
     let broker = start(&sim).await;
@@ -335,9 +339,11 @@ async fn a_relaxed_topic_is_synced_when_it_becomes_compacted() {
     let broker = start(&sim).await;
     create(&broker, "orders", 1, &[("durability", "relaxed")]).await;
     write(&broker, "orders", 0, &["a", "b"]).await;
+
     let topic = broker.topic(TopicRef::Name("orders")).expect("the topic is there");
     let log = topic.partition(0).expect("the partition is there").log().expect("it opens");
     assert_eq!(log.durable_end(), Offset(0));
+
     set(&broker, "orders", "cleanup.policy", "compact").await;
     while log.durable_end() < Offset(2) {
         env::clock::sleep(Duration::from_millis(1)).await;
@@ -355,11 +361,13 @@ async fn changed_settings_apply_retention_to_that_topic_only() {
         create(&broker, name, 1, &[("retention.ms", "60000")]).await;
         write(&broker, name, 0, &["old"]).await;
     }
+
     sim.clock.advance(Duration::from_secs(3600));
     let log_start = |name| {
         let topic = broker.topic(TopicRef::Name(name)).expect("the topic is there");
         topic.partition(0).expect("the partition is there").log_start()
     };
+
     // Rounds run one after the other. When the third has deleted something, the first two are complete.
     for name in ["first", "second", "third"] {
         set(&broker, name, "retention.ms", "50000").await;
@@ -367,6 +375,7 @@ async fn changed_settings_apply_retention_to_that_topic_only() {
             env::clock::sleep(Duration::from_millis(1)).await;
         }
     }
+
     assert_eq!(log_start("untouched"), Offset(0));
     broker.stop().await;
 }
@@ -447,6 +456,7 @@ async fn deleting_a_partition_wakes_waiting_producers() {
     let topic = broker.topic(TopicRef::Name("t")).expect("the topic is there");
     let partition = topic.partition(0).expect("the partition is there");
     sim.disk.stall_syncs(true);
+
     let appended = append(&partition, &batch(&broker, &["x"]), Acks::All, None).expect("taken");
     let waiting = tokio::spawn({
         let partition = partition.clone();
@@ -455,12 +465,14 @@ async fn deleting_a_partition_wakes_waiting_producers() {
     while partition.waiters().is_empty() {
         env::clock::sleep(Duration::from_millis(1)).await;
     }
+
     partition.retire();
     // The wait ends at once, unless the producer is not woken.
     let told = env::clock::timeout(Duration::from_secs(20), waiting).await;
     let later = acknowledged(&partition, appended.acknowledged_at, appended.epoch);
     let later = env::clock::timeout(Duration::from_secs(20), later).await;
     sim.disk.stall_syncs(false);
+
     let told = told.expect("told").expect("no panic");
     assert_eq!(told, Err(Unacknowledged::Deleted));
     assert_eq!(later, Some(Err(Unacknowledged::Deleted)));
@@ -474,12 +486,14 @@ async fn a_coordinator_is_ready_as_soon_as_clients_can_find_it() {
         let sim = Sim::new(seed);
         let broker = start(&sim).await;
         let asked = broker.clone();
+
         // Sends a request as soon as the broker can name the partition of a group.
         let asking = env::blocking(move || {
             let groups = asked.groups();
             while groups.partition_of("any").is_none() {
                 std::hint::spin_loop();
             }
+
             let last = |name: &String| groups.partition_of(name) == Some(PARTITIONS - 1);
             let group_id =
                 (0..).map(|n| n.to_string()).find(last).expect("one of the last partition");
@@ -491,6 +505,7 @@ async fn a_coordinator_is_ready_as_soon_as_clients_can_find_it() {
             });
             format!("{:?}", tokio::runtime::Handle::current().block_on(groups.request(fetch)))
         });
+
         create(&broker, OFFSETS_TOPIC, PARTITIONS, &[]).await;
         let answer = asking.await.expect("it was asked");
         assert!(!answer.contains("NotCoordinator"), "seed {seed}: {answer}");

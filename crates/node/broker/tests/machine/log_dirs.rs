@@ -143,6 +143,7 @@ async fn a_closed_log_can_be_read_after_its_directory_failed() {
     for index in 0..4 {
         write(&broker, "t", index, "durable").await.expect("taken");
     }
+
     broker.stop().await;
     let broker = start(&sim, &[A, B]).await;
     let in_b = (0..4).filter(|at| dir_of(&broker, "t", *at).as_deref() == Some(B));
@@ -151,6 +152,7 @@ async fn a_closed_log_can_be_read_after_its_directory_failed() {
     assert!(write(&broker, "t", used, "lost").await.is_err(), "acknowledged on a broken disk");
     assert_eq!(health(&broker, "t", closed), ReplicaHealth::Fenced);
     assert_eq!(count(&broker, "t", closed), 1, "durable records cannot be read");
+
     let refused = write(&broker, "t", closed, "lost").await.expect_err("fenced");
     assert!(refused.expect("refused").to_string().contains("fenced"));
     broker.stop().await;
@@ -178,24 +180,29 @@ async fn a_missing_directory_is_offline_until_it_returns() {
         if case == "empty" {
             sim.env().disk.create_dir_all(Path::new(B)).expect("made");
         }
+
         let broker = start(&sim, dirs).await;
         for index in &in_b {
             let refused = partition(&broker, "t", *index).expect_err("the partition is offline");
             assert_eq!(refused, PartitionError::Offline, "{case}");
             assert_eq!(health(&broker, "t", *index), ReplicaHealth::Offline, "{case}");
         }
+
         for index in &in_a {
             write(&broker, "t", *index, case).await.expect("taken");
         }
+
         let missing: Vec<_> =
             broker.log_dirs().offline().iter().map(|it| it.path.clone()).collect();
         let expected = if case == "not named" { &[B, C][..] } else { &[B] };
         assert_eq!(missing, expected.iter().map(Path::new).collect::<Vec<_>>(), "{case}");
+
         let name = case.replace(' ', "-");
         create(&broker, &name, 2, &[]).await;
         for index in 0..2 {
             write(&broker, &name, index, case).await.expect("taken");
         }
+
         broker.stop().await;
         assert!(
             !sim.disk_has(&format!("{B}/meta.properties")),
@@ -225,15 +232,18 @@ async fn a_lost_directory_is_replaced_on_request() {
     let in_b = (0..2).find(|at| dir_of(&broker, "t", *at).as_deref() == Some(B)).expect("one");
     write(&broker, "t", in_b, "lost").await.expect("taken");
     broker.stop().await;
+
     let disk = sim.env().disk;
     disk.remove_dir_all(Path::new(B)).expect("removed");
     disk.create_dir_all(Path::new(B)).expect("made");
     let request = Path::new(B).join(REPLACES_LOST);
     disk.replace(&request, b"").expect("written");
+
     let broker = start(&sim, &[A, B]).await;
     assert_eq!(count(&broker, "t", in_b), 0);
     write(&broker, "t", in_b, "new").await.expect("taken");
     assert!(!disk.exists(&request), "the request must apply only once");
+
     broker.stop().await;
     let broker = start(&sim, &[A, B]).await;
     assert_eq!(count(&broker, "t", in_b), 1);

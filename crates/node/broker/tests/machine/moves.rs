@@ -59,11 +59,13 @@ async fn records_that_are_acknowledged_during_moves_survive_a_crash() {
                 Err(_) => env::clock::sleep(Duration::from_millis(1)).await,
             }
         }
+
         assert_eq!(dir_of(&broker, "t", 0).as_deref(), Some(dir));
         let next = write(&broker, "t", 0, "after").await.expect("taken").0;
         assert!(next >= end, "offset {next} was acknowledged twice");
         end = next + 1;
     }
+
     sim.disk.crash(CrashLoss::Everything);
     broker.stop().await;
     let broker = start(&sim, &[A, B]).await;
@@ -79,6 +81,7 @@ async fn a_crash_at_any_step_of_a_move_loses_nothing() {
         sim.disk.stop_at(step);
         let _ = broker.moves().move_replica("t", 0, Path::new(A));
         until(|| sim.disk.stopped() || copies(&sim, B) == 0).await;
+
         let has_stopped = sim.disk.stopped();
         sim.disk.crash(if step % 2 == 0 { CrashLoss::Everything } else { CrashLoss::Random(step) });
         broker.stop().await;
@@ -86,6 +89,7 @@ async fn a_crash_at_any_step_of_a_move_loses_nothing() {
         until(|| !is_moving(&broker)).await;
         assert_eq!(count(&broker, "t", 0), 2, "step {step}");
         assert_eq!(write(&broker, "t", 0, "next").await.ok(), Some(Offset(2)), "step {step}");
+
         until(|| copies(&sim, A) + copies(&sim, B) == 1).await;
         broker.stop().await;
         if !has_stopped {
@@ -141,13 +145,16 @@ fn a_copy_follows_a_log_that_is_truncated_and_written_again() {
         }
         log.sync().expect("synced");
     };
+
     append(1, 12);
     let mut transfer = Transfer::begin(&target, "t", id, 0).expect("it begins");
     assert_eq!(transfer.catch_up(&log, &FullSpeed, &Transferred::default()).ok(), Some(0));
+
     log.truncate_to(Offset(4)).expect("truncated");
     append(2, 3);
     log.advance_log_start(Offset(1)).expect("advanced");
     transfer.finish(&source, &log).expect("finished");
+
     let files = |dir: &str| {
         let dir = Path::new(dir).join("t-0");
         let entries = env.disk.read_dir(&dir).expect("listed").into_iter();
@@ -155,6 +162,7 @@ fn a_copy_follows_a_log_that_is_truncated_and_written_again() {
             .map(|entry| (env.disk.read(&dir.join(&entry.name), 1000).ok(), entry.name))
             .collect::<Vec<_>>()
     };
+
     assert_eq!(files(A), files(B));
     let copy = target.open_log("t", 0, id, config).expect("opened");
     assert_eq!((copy.log_start(), copy.log_end()), (Offset(1), Offset(7)));
@@ -173,6 +181,7 @@ async fn a_move_goes_on_after_a_crash() {
     until(|| copies(&sim, B) == 1).await;
     sim.disk.crash(CrashLoss::Everything);
     broker.stop().await;
+
     let broker = start(&sim, &[A, B]).await;
     until(|| copies(&sim, A) == 0 && !sim.env().disk.exists(&Path::new(B).join("moves"))).await;
     assert_eq!((count(&broker, "t", 0), dir_of(&broker, "t", 0).as_deref()), (1, Some(B)));

@@ -33,6 +33,7 @@ pub(super) fn replay<M: Machine>(
             let _ = log.scrub(&FullSpeed);
             log.damages() != known
         };
+
         // Always checked, because no client checks these records later.
         let read = log.try_read(at..end, (CHUNK_BYTES, true), Wait::ForDisk, true);
         let slice = match read.map(|it| it.unwrap_or_else(|| Slice::empty(at))) {
@@ -58,10 +59,12 @@ pub(super) fn replay<M: Machine>(
             Err(error) if error.is_damage() && finds_damage() => continue,
             Err(error) => return Err(error.to_string()),
         };
+
         let bytes = slice.load().map_err(|error| error.to_string())?;
         if bytes.is_empty() {
             return Err(format!("nothing can be read at offset {at}, below the log end {end}"));
         }
+
         for batch in batches(&bytes) {
             let batch = batch.map_err(|error| error.to_string())?;
             at = batch.header.next_offset();
@@ -72,6 +75,7 @@ pub(super) fn replay<M: Machine>(
                 }
                 continue;
             }
+
             let producer = producer.filter(|_| batch.header.attributes.is_transactional());
             let unpacked = batch
                 .uncompressed_records(BATCH_BYTES_MAX)

@@ -66,6 +66,7 @@ impl Delays {
                 }
                 waiting += i64::try_from(timers.pending.newest_halves().count()).unwrap_or(0);
             }
+
             let place = (&*topic.name, partition.id().index);
             self.drops.report((Reader::Timer, ""), place, Reason::TopicDeleted, waiting);
         }
@@ -80,6 +81,7 @@ impl Delays {
         let lane = self.lane(partition).ok_or(Setback::Interrupted)?;
         let timers = lane.schedule.lock().as_ref().map(|it| it.timers.clone());
         let timers = timers.ok_or(Setback::Interrupted)?;
+
         // The schedule may not have read the newest records yet.
         let unread = timers.scanned()..partition.high_watermark();
         let known = timers.ranges().map(|it| it.start..it.end.min(unread.start));

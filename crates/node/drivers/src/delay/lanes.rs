@@ -184,11 +184,13 @@ impl Delays {
         if partition.is_mirror() {
             return Ok(partition.source_start().max(log.log_start()).min(high_watermark));
         }
+
         // A follower deletes only what its leader has deleted.
         let Some(lane) = self.lane(partition) else { return Ok(log.log_start()) };
         let (end, bytes) = log.expired(high_watermark)?;
         let mut schedule = lane.schedule.lock();
         let Some(schedule) = schedule.as_mut() else { return Ok(log.log_start()) };
+
         // Segments that only wait for their upload are no gain of a move.
         let (_, free) = log.expired(schedule.floor().min(high_watermark))?;
         if schedule.plan_move(end, bytes.saturating_sub(free)) {
@@ -205,6 +207,7 @@ impl Delays {
         if !partition.delays_delivery() {
             return Ok(());
         }
+
         let lane = self.lane(partition).ok_or(PartitionError::EndUnknown)?;
         let mut schedule = lane.schedule.lock();
         let schedule = schedule.as_mut().ok_or(PartitionError::EndUnknown)?;
@@ -240,6 +243,7 @@ impl Lane {
             if !self.is_current() || self.partition.fenced().is_some() {
                 return;
             }
+
             if std::mem::replace(&mut last_error, error.to_string()) != last_error {
                 let id = self.partition.id();
                 tracing::warn!(

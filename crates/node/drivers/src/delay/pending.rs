@@ -74,6 +74,7 @@ impl Delays {
                     }
                 }
             }
+
             let record = entry.record();
             let note = Note::Half(first_check);
             note_for(schedule, partition, (owner_of(&record), owner_of), note, Some(&record))
@@ -97,6 +98,7 @@ impl Delays {
                 let copy = (end == End::Committed).then(|| entry.record());
                 return schedule.note(Note::Ended(origin, end), copy.as_ref()).map(drop);
             }
+
             match pending.end_of(origin).ok_or(PendingRefusal::NotWaiting)? {
                 earlier if earlier == end => Ok(()),
                 earlier => Err(PendingRefusal::Ended(earlier)),
@@ -117,6 +119,7 @@ impl Delays {
             if schedule.timers.pending.is_recalled(key) {
                 return Ok(());
             }
+
             let is_there = match walk::entry(partition, key.origin)? {
                 Some(entry) => {
                     coordinators::delay::is_delayed_until(&entry.record(), key.due)
@@ -220,6 +223,7 @@ impl Delays {
         let id = partition.id();
         let offsets = entry.offset..entry.offset.next();
         let dead = vec![DeadRange { offsets, deliveries: checks, cause: Cause::Unresolved }];
+
         // Without a limit, because a letter that only names a hidden record would lose it.
         let mut letters = Letters::new(
             (CHECKER.into(), id.topic.clone(), id.index),
@@ -227,6 +231,7 @@ impl Delays {
             partition.stamp(),
             usize::MAX,
         );
+
         letters.add(Some(&entry.record()));
         let batch = letters.finish().0.build().map_err(unavailable)?;
         self.replicas.node.protect_copies(&id.topic, &topic.name).await.map_err(unavailable)?;

@@ -69,6 +69,7 @@ impl Schedule {
         let mut marks = Timers::default();
         let mut restored = None;
         marks.mark(Mark::all_below(start));
+
         // A log can only be read forwards, so this searches ever larger ranges before its end.
         let mut to = end;
         let mut width = 16_i64;
@@ -86,6 +87,7 @@ impl Schedule {
             to = from;
             width = width.saturating_mul(2);
         }
+
         let (mut timers, since) = restored.unwrap_or((Timers::default(), start));
         if has_notes {
             // Unlike marks, notes have to be applied in order.
@@ -95,6 +97,7 @@ impl Schedule {
                 }
             })?;
         }
+
         timers.adopt_marks(&marks);
         let mut schedule = Schedule {
             partition,
@@ -134,6 +137,7 @@ impl Schedule {
         if !timers.pending.has_room_for(note) {
             return Err(PendingRefusal::Full);
         }
+
         let batch = note_batch(note, record, partition.stamp()).map_err(Setback::from)?;
         let appended = match note {
             // The limits of the topic and the disk apply to new records.
@@ -143,6 +147,7 @@ impl Schedule {
         if appended.epoch != self.epoch {
             return Err(AppendRefusal::NotLeader.into());
         }
+
         timers.pending.apply(note, appended.info.first);
         self.noted = appended.acknowledged_at;
         Ok(appended.info.first)
@@ -166,6 +171,7 @@ impl Schedule {
         if stable >= self.marked {
             timers.forget_recalls();
         }
+
         // Under load the latest note is never acknowledged, so the floor follows one step behind.
         let latest = (timers.pending.floor().unwrap_or(stable).min(stable), self.noted);
         for (floor, noted) in [self.next_half_floor, latest] {
@@ -225,11 +231,13 @@ impl Schedule {
             // A backlog is delivered no faster than the replicas store it.
             return Ok(None);
         }
+
         let marked = self.marked;
         if self.bytes_since_snapshot >= env::scheduler::limit(SNAPSHOT_EACH_BYTES, 2 << 10) {
             self.append(&snapshot_batch(&self.timers, now)?)?;
             self.bytes_since_snapshot = 0;
         }
+
         self.round(Purpose::Fire(now))?;
         if self.has_to_move() {
             self.round(Purpose::Move(self.move_below))?;
@@ -237,6 +245,7 @@ impl Schedule {
         if self.marked != marked {
             return Ok(None);
         }
+
         // The rounds may have dropped spans of an old snapshot.
         self.floor = self.timers.floor();
         Ok(self.timers.next_due())
@@ -252,6 +261,7 @@ impl Schedule {
                 }
             })?;
         }
+
         let taken = round.finish();
         self.handled += taken.len();
         self.under_way += taken.len();

@@ -149,12 +149,14 @@ pub(super) fn walk_within(
         if slice.next <= at {
             return Err(Setback::Gap(at));
         }
+
         for batch in batches(&slice.load()?) {
             let batch = batch.map_err(Unreadable::from)?;
             if has_hidden(&batch.header) {
                 visit(&batch)?;
             }
         }
+
         at = slice.next;
         *bytes_left = bytes_left.saturating_sub(slice.len());
     }

@@ -28,9 +28,11 @@ impl Groups {
         for FetchedTopic { topic, partitions, .. } in &topics {
             epochs.extend(partitions.iter().filter_map(|it| outdated(&image, topic, it)));
         }
+
         if epochs.is_empty() {
             return Ok(topics);
         }
+
         let ends = ends_of_epochs(replicas, &epochs).await;
         let shard =
             coordinator.shard_of(group).filter(|it| is_listed && !it.partition().lacks_replicas());
@@ -39,6 +41,7 @@ impl Groups {
                 let Some(epoch @ (id, number, _)) = outdated(&image, topic, found) else {
                     continue;
                 };
+
                 let Some(stored) = &mut found.offset else { continue };
                 let Some(&end) = ends.get(&epoch) else {
                     if is_listed {
@@ -46,6 +49,7 @@ impl Groups {
                     }
                     continue;
                 };
+
                 let corrected = CommittedOffset {
                     offset: stored.offset.min(end),
                     leader_epoch: if end < stored.offset {
@@ -56,6 +60,7 @@ impl Groups {
                     committed_in: last_loss(&image, id, number),
                     ..stored.clone()
                 };
+
                 if let Some(shard) = &shard {
                     coordinator.change(shard, |machine, _, _| {
                         machine.correct_offset(group, topic, number, stored, &corrected).into()
@@ -83,6 +88,7 @@ impl Groups {
         if coordinator == node.id {
             return self.used_before_here(group, topic, recovery).await;
         }
+
         let question = DriverQuestion::UsedBefore(group.to_owned(), topic, recovery);
         ask(&node.quorum, coordinator, &question, ANSWER_WITHIN).await
     }

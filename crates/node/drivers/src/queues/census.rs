@@ -63,6 +63,7 @@ impl Queues {
         if let open @ Some(_) = self.open_excerpt(name, id, from, runs) {
             return Ok(open);
         }
+
         let asked = [QueueState::of(id)];
         let mut state = None;
         if self.node.image().topic(SHARE_STATE_TOPIC).is_some() {
@@ -72,6 +73,7 @@ impl Queues {
             // Without an epoch, this fences nobody.
             state = self.insist(name, StateOperation::Open, &asked).await?.pop();
         }
+
         let QueueState { start, ranges, .. } = state.unwrap_or_default();
         let now = self.node.env.clock.monotonic();
         let rules = self.queue_rules(name, Style::Batches);
@@ -93,6 +95,7 @@ impl Queues {
                 by_leader.entry(leader).or_default().push((place, start.0, lag));
             }
         }
+
         let mut asking = JoinSet::new();
         for (leader, queues) in by_leader {
             let driver = self.clone();

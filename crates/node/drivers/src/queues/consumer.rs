@@ -159,6 +159,7 @@ impl Consumer {
         {
             return Err(SettleError::NoRenewal);
         }
+
         let not_held = NotHeld(settlements.first().map_or(Offset::ZERO, |first| first.0.start));
         let queue = self.places.lock().get(&id).and_then(|place| place.queue.clone());
         let queue = queue.filter(|queue| queue.is_current()).ok_or(not_held)?;

@@ -38,6 +38,7 @@ impl Group {
                     Err(error) => failure = Some(error.to_string()),
                 }
             }
+
             if !has_written && failure.is_none() {
                 // A queue that was kept for its dead records may be led elsewhere by now.
                 self.signals.store.notify_one();
@@ -57,6 +58,7 @@ impl Group {
         if !queue.stored(queue.verify()).await {
             return Ok(());
         }
+
         let group = coordinators::queue::keyed::group_of(&self.id);
         let settings = driver.node.group_settings(group);
         let settings = self.style().settings(&settings);
@@ -73,6 +75,7 @@ impl Group {
                 it,
             )
         });
+
         let own = settings.dead_letter_topic.clone().filter(|_| !(is_revealing && has_leases));
         // A group that has no dead-letter topic any more discards the records.
         if let Some(name) = own.or_else(usual) {
@@ -87,6 +90,7 @@ impl Group {
             if copies {
                 driver.node.protect_copies(&source.id().topic, &name).await?;
             }
+
             let downloads = driver.replicas.downloads.clone();
             let wanted = dead;
             let composing = downloaded(&driver.replicas.cold_reads, BUCKET_WAIT, move || {
@@ -99,6 +103,7 @@ impl Group {
             let count = i32::try_from(topic.partition_count())?.max(1);
             driver.replicas.append_anywhere(&topic, queue.id.partition % count, batch).await?;
         }
+
         queue.change(&driver.queue_rules(&self.id, self.style()), |machine| {
             dead.iter().for_each(|range| machine.dead_lettered(&range.offsets));
         });
@@ -130,6 +135,7 @@ fn compose(
                 .map_err(|it| failed(&it))?,
         }
     }
+
     let (batch, written) = letters.finish();
     Ok((batch.build().map_err(|it| failed(&it))?, written))
 }

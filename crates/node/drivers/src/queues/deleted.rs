@@ -33,6 +33,7 @@ impl Queues {
         if extents.is_empty() {
             return;
         }
+
         let mut waiting = BTreeMap::new();
         for group in self.open.lock().values() {
             for queue in group.queues.lock().values().filter(|it| it.id.topic == id) {
@@ -50,6 +51,7 @@ impl Queues {
                 );
             }
         }
+
         self.deleted.lock().push(Deleted {
             id: topic.id,
             name: topic.name.clone(),
@@ -106,16 +108,19 @@ impl Queues {
         if !may_ask(&image) && leaders.iter().any(|it| *it != self.node.id) {
             return;
         }
+
         let question = DriverQuestion::CountWaiting(deleted.id, deleted.extents.clone());
         let others = leaders.into_iter().filter(|it| *it != self.node.id);
         let asking =
             others.map(|node| ask::<Vec<_>>(&self.node.quorum, node, &question, ANSWER_WITHIN));
         let answers = join_all(Vec::from_iter(asking)).await.into_iter().flatten().flatten();
+
         for (name, partition, count) in
             answers.chain(self.stored_waiting(deleted.id, &deleted.extents))
         {
             deleted.waiting.entry((name, partition)).or_insert(count);
         }
+
         let report = |reader, partition, count| {
             self.delays.drops.report(
                 reader,
@@ -124,6 +129,7 @@ impl Queues {
                 count,
             );
         };
+
         for &(partition, start, end) in &deleted.extents {
             // Each priority passes over all offsets. One that was never opened has done nothing.
             let levels = queue.iter().flat_map(|it| progress_names(it));
@@ -131,6 +137,7 @@ impl Queues {
                 .map(|name| deleted.waiting.remove(&(name, partition)).unwrap_or(end - start));
             report((Reader::Queue, ""), partition, counts.max().unwrap_or(0));
         }
+
         for ((name, partition), count) in &deleted.waiting {
             report((reader_of(name, false), keyed::group_of(name)), *partition, *count);
         }

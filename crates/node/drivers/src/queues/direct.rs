@@ -37,6 +37,7 @@ impl DirectQueue {
         let mut consumer = Consumer::new(driver, name, Holder::default());
         consumer.style = Style::Direct;
         consumer.subscribe(id).map_err(|_| PartitionError::NotLeader)?;
+
         loop {
             if let Some(queue) = consumer.source(id)? {
                 return Ok(DirectQueue { rules: consumer.rules(), consumer, queue });

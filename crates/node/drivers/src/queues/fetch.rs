@@ -77,6 +77,7 @@ impl Consumer {
             // Each queue is first in turn, so none starves.
             let first = turn.checked_rem(sources.len()).unwrap_or(0);
             sources.rotate_left(first);
+
             // Taken before the pass, so that a record that arrives during it ends the wait.
             let seen: Vec<(Arc<Partition>, Offset)> = ready(&sources)
                 .map(|queue| (queue.partition.clone(), queue.partition.high_watermark()))
@@ -87,6 +88,7 @@ impl Consumer {
             if !is_last && !pass.has_enough(&sources) {
                 sources.retain(|(_, source)| source.is_err());
             }
+
             let mut fetched = pass.run(sources).await;
             let in_bucket = Vec::from_iter(
                 fetched
@@ -95,11 +97,13 @@ impl Consumer {
             let retries = FuturesUnordered::from_iter(
                 in_bucket.iter().filter_map(|(_, it)| Some(it.as_ref().err()?.retry())),
             );
+
             // As in a plain fetch, a partition that does not exist does not end the wait.
             let can_wait = |(_, it): &(_, Result<_, _>)| matches!(it, Err(ReadRefusal::Partition(error)) if error.is_unknown());
             if is_last || !fetched.iter().all(can_wait) {
                 return fetched;
             }
+
             tokio::select! {
                 () = self.woken.notified() => {}
                 () = wait_for_more(&seen) => {}
@@ -107,6 +111,7 @@ impl Consumer {
                 () = sleep_until(until) => {}
             }
         }
+
         // This fetch may have taken a notification from the next one.
         self.woken.notify_one();
         Fetched::new()
@@ -177,6 +182,7 @@ impl Pass<'_> {
                 Err(ReadRefusal::OutOfRange { .. }) => return Ok(()),
                 other => other?,
             };
+
             let Some(last) = found.last().filter(|_| queue.is_current()) else { return Ok(()) };
             cursor = last.offsets.end;
             let rules = self.rules;
@@ -184,6 +190,7 @@ impl Pass<'_> {
             queue.change(&rules, |machine| self.take(queue, machine, from, found, acquired));
             queue.partition.count_out(self.bytes - bytes);
         }
+
         drop(reading);
         // There is more to look at, so the fetch must not wait.
         self.consumer.woken.notify_one();
@@ -243,6 +250,7 @@ impl Pass<'_> {
                     false
                 }
             };
+
             if holes > 0
                 && is_new
                 && machine.end() >= at
@@ -250,6 +258,7 @@ impl Pass<'_> {
             {
                 queue.missed.lock().compacted += holes;
             }
+
             let Some(region) = region.filter(|_| is_acquired) else { continue };
             self.bytes += region.len;
             let adjoins = |last: &&mut Region| {

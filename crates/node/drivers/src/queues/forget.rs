@@ -30,6 +30,7 @@ impl Queues {
             with_keyed: operation == StateOperation::Delete,
         };
         self.forget_queues(&outdated);
+
         let image = self.node.image();
         let mut told = JoinSet::new();
         for node in image.brokers().filter(|it| !it.fenced && it.id != self.node.id).map(|it| it.id)
@@ -38,6 +39,7 @@ impl Queues {
             let question = DriverQuestion::ForgetQueues(outdated.clone());
             told.spawn(async move { ask::<()>(&quorum, node, &question, ANSWER_WITHIN).await });
         }
+
         told.join_all().await;
         outcome
     }

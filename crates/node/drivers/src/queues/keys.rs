@@ -38,6 +38,7 @@ impl Queues {
         if finished.len() > finished_max {
             *finished = HashMap::new();
         }
+
         let id = queue_id(partition);
         let log_start = partition.log_start();
         let mut found = Vec::new();
@@ -53,6 +54,7 @@ impl Queues {
                 None => drop(finished.insert(key.clone(), known.end())),
             }
         }
+
         found.sort_unstable();
         Ok(found.into_iter().map(|(_, name)| name).collect())
     }
@@ -71,6 +73,7 @@ impl Queues {
         let mut at = Offset::ZERO;
         let end = partition.last_stable();
         let next = |from| index.keys.lock().next(key, from).filter(|it| *it < end);
+
         while let Some(from) = next(at) {
             let window = self.replicas.read_entries(partition, from, Isolation::Committed).await?;
             let own = window.entries.iter().filter(|it| it.record().key == Some(key.as_bytes()));
@@ -135,6 +138,7 @@ impl Queues {
                     self.indexes.0.lock().remove(&place);
                 }
             }
+
             for (mark, id, log_start) in marks {
                 // After a failure, the next deletion of records makes up for this one.
                 let _ = self.set_start(&mark, id, log_start).await;
@@ -153,6 +157,7 @@ impl Queues {
         index.readers.lock().entry(group.clone()).or_default().idle_sweeps = 0;
         let reading = index.reading.lock().await;
         let unread = || Some(index.keys.lock().end()).filter(|from| *from < end);
+
         while let Some(from) = unread() {
             let window =
                 self.replicas.read_entries(partition, from, Isolation::Uncommitted).await?;
@@ -165,6 +170,7 @@ impl Queues {
             index.keys.lock().limit(SPANS_MAX / sharers);
             tokio::task::coop::consume_budget().await;
         }
+
         // Other indexes may have come since this one last grew.
         index.keys.lock().limit(SPANS_MAX / sharers);
         drop(reading);

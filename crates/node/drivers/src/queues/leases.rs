@@ -131,6 +131,7 @@ impl Leases {
                 idle_sweeps: 0.into(),
             })
         });
+
         subscription.idle_sweeps.store(0, Ordering::Relaxed);
         partitions
             .iter()
@@ -178,6 +179,7 @@ impl Leases {
             }
             .map(|()| machine.version())
         };
+
         let load = || {
             let subscription =
                 self.subscription(group, topic_id(id.topic), &[id.partition]).ok()?;
@@ -236,6 +238,7 @@ impl Subscription {
         let mut outcome = Ok(Some(()));
         let sources: Vec<_> =
             partitions.iter().map(|it| self.consumer.source(self.id(*it))).collect();
+
         for source in sources {
             match source {
                 _ if answer.is_full() => break,
@@ -253,6 +256,7 @@ impl Subscription {
                 Err(error) => outcome = Err(error.into()),
             }
         }
+
         // The next request reports a failure that came with these records.
         if answer.leased.is_empty() && outcome?.is_none() {
             return Ok(None);
@@ -303,6 +307,7 @@ impl Subscription {
                     return;
                 }
             }
+
             tokio::select! {
                 () = self.consumer.woken.notified() => self.woken.notify_waiters(),
                 () = by_other => {}
@@ -322,6 +327,7 @@ impl Subscription {
             if answer.is_full() {
                 break;
             }
+
             // A trim or retention may have deleted what the window holds.
             if !window.offsets.contains(&from) || from < queue.partition.log_start() {
                 window = driver.replicas.try_entries(&queue.partition, from, isolation).await?;
@@ -331,6 +337,7 @@ impl Subscription {
             }
             queue.change(&rules, |machine| answer.take(queue, machine, &window));
         }
+
         let bytes = u32::try_from(window.bytes).unwrap_or(u32::MAX);
         let permit = self.cache.clone().try_acquire_many_owned(bytes);
         *cached = permit.ok().map(|permit| (window, permit));

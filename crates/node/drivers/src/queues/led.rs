@@ -193,6 +193,7 @@ impl LedQueue {
         if offsets.is_empty() {
             return;
         }
+
         let within = |offset: Offset| offset.clamp(offsets.start, offsets.end);
         let own_end = if self.is_keyed { within(machine.end()) } else { offsets.end };
         let log_start = within(self.partition.log_start()).min(own_end);
@@ -222,6 +223,7 @@ impl LedQueue {
         let machine = state.machine.as_mut().filter(|it| !self.has_stored(it.version()))?;
         let (start, ranges) = machine.take_changes();
         self.missed.lock().exhausted += machine.take_exhausted();
+
         let id = self.id;
         let start = Some(start);
         Some((

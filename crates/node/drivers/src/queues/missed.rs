@@ -27,11 +27,13 @@ impl Group {
         if !is_quiet && single.iter().any(|it| it.1 > 0) {
             missed.quiet_until = now + DROPS_QUIET;
         }
+
         drop(missed);
         let drops = &driver.delays.drops;
         if deleted > 0 {
             self.report(driver, queue, drops.reason_below(&queue.partition, log_start), deleted);
         }
+
         for (reason, count) in single.into_iter().filter(|it| it.1 > 0) {
             match is_quiet {
                 true => drops.count(reader_of(&self.id, self.is_direct), reason, count),

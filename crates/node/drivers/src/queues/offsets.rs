@@ -42,6 +42,7 @@ impl Queues {
         };
         let states = self.insist(group, StateOperation::Summarize, &asked).await?;
         let held = self.held_by_leaders(&states).await;
+
         // Deleted records are no lag. Only the ranges tell how many of the others are done.
         let is_trimmed = |it: &&QueueState| {
             it.done > 0 && held.get(&it.id).is_some_and(|held| Some(held.start) > it.start)
@@ -75,6 +76,7 @@ impl Queues {
             let partitions = i32::try_from(topic.partitions.len()).ok()?;
             Some((id, ShareTopic::new(id, topic.name.clone(), partitions)))
         });
+
         let topics = topics.collect::<BTreeMap<_, _>>().into_values().collect();
         self.groups.share_topics(group, ShareChange::Add(topics)).await?;
         match self.replace_queues(group, StateOperation::Reset, starts).await?.len() == starts.len()
@@ -160,6 +162,7 @@ impl Queues {
                     .extend([(id, (topic.name.clone(), id.partition))]);
             }
         }
+
         let here = |(topic, number): &Place| {
             let partition =
                 self.replicas.topic(TopicRef::Name(topic)).ok()?.partition(*number).ok()?;
@@ -168,6 +171,7 @@ impl Queues {
                     ..find(&partition, OffsetAt::Latest, Isolation::Uncommitted).ok()?.offset?,
             )
         };
+
         let mut ends = HashMap::new();
         for (leader, (ids, places)) in by_leader {
             let found = match leader == self.node.id {

@@ -36,6 +36,7 @@ impl Group {
                 self.signals.store.notify_one();
                 self.signals.load.notified().await;
             }
+
             let mut failure = None;
             for queues in loading.chunks(OPENED_TOGETHER) {
                 failure = self.open(driver, queues).await.or(failure);
@@ -52,6 +53,7 @@ impl Group {
         let mut failure = None;
         let asked = Vec::from_iter(doubted.iter().map(|it| QueueState::of(it.id)));
         let summaries = driver.queue_state(&self.id, StateOperation::Summarize, &asked).await;
+
         for (queue, summary) in doubted.into_iter().zip(summaries) {
             let kept_end = match summary {
                 Ok(summary) => self.check(driver, queue, &summary).await,
@@ -62,6 +64,7 @@ impl Group {
                 Err(error) => failure = Some(error),
             }
         }
+
         let ask = |it: &LedQueue| QueueState { leader_epoch: it.epoch, ..QueueState::of(it.id) };
         let asked = Vec::from_iter(checked.iter().map(|it| ask(it.0)));
         let outcomes = driver.queue_state(&self.id, StateOperation::Open, &asked).await;
@@ -85,6 +88,7 @@ impl Group {
         if summary.start.is_none() || !may_have_lost(driver, queue, epoch) {
             return Ok(Offset::MAX);
         }
+
         let kept_end = end_of_epoch(&driver.replicas, &queue.partition, epoch).await?;
         // Without an epoch, this fences nobody.
         let state = self.ask(driver, StateOperation::Open, QueueState::of(queue.id)).await?;
@@ -107,6 +111,7 @@ impl Group {
         let settings = driver.node.group_settings(&self.id);
         let settings = self.style().settings(&settings);
         let start = state.start.or_else(|| anchored::start_of(&self.id));
+
         // A group that has lost its state repeats records. As a new group, it would skip those that wait.
         let has_lost_state = start.is_none()
             && settings.offset_reset != OffsetReset::Earliest
@@ -116,6 +121,7 @@ impl Group {
                     .used_before_recovery(keyed::group_of(&self.id), topic_id(queue.id.topic)),
             )
             .await?;
+
         let at = match settings.offset_reset {
             _ if has_lost_state => OffsetAt::Earliest,
             OffsetReset::Earliest => OffsetAt::Earliest,
@@ -127,6 +133,7 @@ impl Group {
                 ))
             }
         };
+
         let partition = queue.partition.clone();
         let isolation = super::fetch::isolation(settings);
         let located = locate(&driver.replicas, partition, start, at, isolation).await;
@@ -134,6 +141,7 @@ impl Group {
         if state.start.is_none() {
             start = self.first_start(driver, queue, start, log_end).await?;
         }
+
         let now = driver.node.env.clock.monotonic();
         let rules = driver.queue_rules(&self.id, self.style());
         let machine = Queue::restore(start, &state.ranges, now, &rules);
@@ -141,6 +149,7 @@ impl Group {
             queue.begin(machine, state.state_epoch);
             return Ok(());
         }
+
         // The start was set too high, or the last leader wrote once more before it was fenced.
         self.cut(driver, queue, start, &state.ranges, kept_end.min(log_end)).await?;
         Err("the queue is ahead of its log".to_owned())
@@ -161,6 +170,7 @@ impl Group {
             return end_of_epoch(&driver.replicas, &queue.partition, LeaderEpoch(forced.0 - 1))
                 .await;
         }
+
         // What a topic had lost before a queue was declared on it never waited there.
         let is_adopted =
             self.is_direct && image.topology().queue_of(topic).is_some_and(|it| !it.owns_topic);
@@ -189,6 +199,7 @@ impl Group {
             ..QueueState::of(queue.id)
         };
         self.replace(driver, queue, state).await?;
+
         // Nobody knows how many records the log had behind those that the queue had reached.
         let end = ranges.last().map_or(start, |it| it.offsets.end);
         self.report(driver, queue, Reason::Recovery, unfinished(start, ranges, at..end));

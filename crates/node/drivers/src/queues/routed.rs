@@ -50,15 +50,18 @@ impl Queues {
         let Some(queue) = queue else { return Ok(limit) };
         let log_start = partition.start_beside(log.log_start());
         let floor = self.floors.lock().get(&queue_id(partition)).copied();
+
         if log.expired(limit)?.0 > log.log_start()
             && let Ok(led) =
                 self.replicas.topic(TopicRef::Id(id.topic_id)).and_then(|it| it.partition(id.index))
         {
             self.delays.drops.note_shortened(&led);
         }
+
         if has_own_retention(&image, &id.topic) {
             return Ok(limit);
         }
+
         // A follower has no floor, and deletes only what its leader has deleted.
         let floor = floor.filter(|it| it.0 == (queue.id, partition.leader_epoch()));
         Ok(floor.map_or(log_start, |it| it.1.max(log_start)).min(limit))
@@ -86,6 +89,7 @@ impl Queues {
                 // Without an epoch, this fences nobody.
                 states = self.insist(&name, StateOperation::Open, &asked).await?;
             }
+
             let QueueState { start, ranges, .. } = states.pop().unwrap_or_default();
             // Only the partition's leader can tell which offsets a recovery has given to new records. It does when it opens the queue.
             let image = self.node.image();
@@ -93,6 +97,7 @@ impl Queues {
             if known.is_some_and(|it| it.safety.may_be_cut_after(leader_epoch)) {
                 return Ok(Vec::new());
             }
+
             let later = ranges.into_iter().filter(|it| it.progress == Progress::Done);
             let done =
                 start.map(|it| Offset::ZERO..it).into_iter().chain(later.map(|it| it.offsets));
@@ -126,6 +131,7 @@ impl Queues {
         let open = |name| DirectQueue::open(self.clone(), name, &partition);
         let levels = try_join_all(Vec::from_iter(progress_names(&queue).map(open))).await.ok()?;
         DirectQueue::pass_deleted(&levels);
+
         let start = levels.iter().map(|it| it.with(|it| it.start())).min()?;
         let mut floors = self.floors.lock();
         if !partition.is_retired() {

@@ -47,9 +47,11 @@ impl Group {
                     written.push((queue, version));
                     changes.push(change);
                 }
+
                 has_written |= !changes.is_empty();
                 failure = self.write(driver, written, &changes).await.or(failure);
             }
+
             retries.after(&self.id, "store the progress of a queue", failure).await;
             if !has_written {
                 self.signals.store.notified().await;
@@ -110,6 +112,7 @@ impl Group {
         if !queues.is_empty() {
             return true;
         }
+
         drop(queues);
         let mut groups = driver.open.lock();
         let goes_on = !self.queues.lock().is_empty();
@@ -153,6 +156,7 @@ impl Queues {
                 }
             }
         };
+
         tokio::join!(
             starting,
             self.coordinator.clone().keep_time(),

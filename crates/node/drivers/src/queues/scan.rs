@@ -57,6 +57,7 @@ impl Scan {
             wait,
             self.isolation,
         )?;
+
         fetched.aborted.sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.last));
         let mut found = Vec::new();
         let mut records = 0;
@@ -68,6 +69,7 @@ impl Scan {
                     let wanted = if len <= SMALL_BATCH_BYTES { WINDOW_BYTES } else { HEADER_LEN };
                     window = load(&Region { len: wanted.min(rest.len), ..rest.clone() }, wait)?;
                 }
+
                 let header = BatchHeader::parse(&window).ok().filter(|header| {
                     header.size_in_bytes() <= rest.len && header.next_offset() <= fetched.slice.next
                 });
@@ -75,12 +77,14 @@ impl Scan {
                     let what = format!("a batch at or after offset {} is damaged", self.from);
                     return Err(ReadRefusal::Damaged(what));
                 };
+
                 len = header.size_in_bytes();
                 let offsets = header.base_offset.max(self.from)..header.next_offset();
                 let is_data =
                     !header.attributes.is_control() && !is_aborted(&header, &fetched.aborted);
                 let has_records = is_data && header.record_count > 0;
                 records += if has_records { offsets.end - offsets.start } else { 0 };
+
                 let region = has_records.then(|| Region { len, ..rest.clone() });
                 let holes =
                     header.next_offset() - header.base_offset - i64::from(header.record_count);

@@ -49,6 +49,7 @@ impl Queues {
         let Some(shard) = self.coordinator.shard_of(keyed::group_of(group)) else {
             return vec![Err(StateError::NotCoordinator); queues.len()];
         };
+
         let image = self.node.image();
         let queues = queues.iter().map(|queue| {
             let topic = image.topic_by_id(topic_id(queue.id.topic));
@@ -80,11 +81,13 @@ impl Queues {
         if queues.iter().any(|it| it.ranges.len() > RANGES_MAX) {
             return Box::pin(self.write_in_parts(group, operation, queues)).await;
         }
+
         if self.node.image().topic(SHARE_STATE_TOPIC).is_none()
             && let Err(refusal) = self.replicas.auto_create(SHARE_STATE_TOPIC).await
         {
             tracing::debug!(%refusal, "the topic for the state of queues was not created");
         }
+
         let place = self.queue_shard_of(group).and_then(|shard| {
             Some((self.node.image().topic(SHARE_STATE_TOPIC)?.partition(shard)?.leader?, shard))
         });
@@ -143,6 +146,7 @@ impl Queues {
         if acknowledged(&partition, due.after, due.epoch).await.is_err() {
             return;
         }
+
         let node = self.node.clone();
         let pruning = self.replicas.cold_reads.run(move || {
             // On a relaxed topic, the checkpoint may not be durable yet.

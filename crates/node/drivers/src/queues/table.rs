@@ -73,6 +73,7 @@ impl Queues {
             quorum,
             tasks,
         );
+
         Queues {
             coordinator: Arc::new(coordinator),
             node,
@@ -106,6 +107,7 @@ impl Queues {
             has_dead_letters: settings.dead_letter_topic.is_some()
                 && self.node.feature(Feature::Share) >= DEAD_LETTERS_SINCE,
         };
+
         let deliveries_max = anchored::start_of(group).map_or(rules.deliveries_max, |_| i16::MAX);
         match style {
             Style::Batches => rules,
@@ -150,6 +152,7 @@ impl Queues {
             let _ = self.started.send(group.clone());
             group
         });
+
         group.has_leases.fetch_or(style == Style::Leases, Ordering::Relaxed);
         let mut queues = group.queues.lock();
         let queue =

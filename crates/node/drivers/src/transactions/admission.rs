@@ -91,6 +91,7 @@ impl Transactions {
                 Err(_) => Ok(None),
             })
             .collect();
+
         let places = partitions.iter().zip(&admissions);
         let asked: Vec<TopicPartition> = places
             .filter(|(_, admission)| matches!(admission, Ok(Some(_))))
@@ -99,6 +100,7 @@ impl Transactions {
         if asked.is_empty() {
             return admissions;
         }
+
         let mut answers = self.ask_coordinator(participant, &asked).await.into_iter();
         let settle = |admission: Result<Admission, NoMember>| match admission {
             Ok(Some(verification)) => {
@@ -123,6 +125,7 @@ impl Transactions {
         let Some(leader) = leader else { return all(NoMember::Unavailable) };
         let verify_only = participant.version < ADDED_BY_LEADERS_SINCE;
         let Participant { transactional_id, producer, version } = participant.clone();
+
         if leader != self.node.id {
             let producer_id = producer.id;
             let producer_epoch = producer.epoch;
@@ -134,6 +137,7 @@ impl Transactions {
                 all(NoMember::Unavailable)
             });
         }
+
         let request = TransactionRequest::AddPartitions(AddPartitionsRequest {
             transactional_id,
             producer,
@@ -142,6 +146,7 @@ impl Transactions {
             verify_only,
             losses: Vec::new(),
         });
+
         match self.transaction(request).await {
             TransactionReply::AddPartitions(Ok(missing)) => {
                 let outcome = |partition| match missing.contains(partition) {

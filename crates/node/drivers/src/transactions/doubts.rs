@@ -51,6 +51,7 @@ impl Transactions {
             has_one_epoch
                 || image.topic(topic).is_some_and(|it| forced_epoch(&image, it.id, *number).0 > 0)
         };
+
         // A shard that is still loading matches no transaction.
         let mut checked = (u64::MAX, records::Timestamp::NONE);
         let mut losses = 0;
@@ -61,6 +62,7 @@ impl Transactions {
                 places.extend(it.shard.open_partitions(id).filter(matters).cloned());
             });
         }
+
         request.checked = Some(checked);
         let until = Deadline::after(LEADERS_WITHIN);
         let open = loop {
@@ -70,6 +72,7 @@ impl Transactions {
                 None => env::clock::sleep(ASK_EVERY).await,
             }
         };
+
         // A partition may have lost all records of the transaction, or its first ones.
         let has_new_loss =
             self.losses_in(&places).iter().map(|it| i64::from(it.1)).sum::<i64>() != losses;
@@ -92,6 +95,7 @@ impl Transactions {
         if !ending.committed || !(may_have_lost || ending.may_be_over) {
             return Some(false);
         }
+
         let places = std::slice::from_ref(place);
         let open = Box::pin(self.ask_leaders(ending.producer_id, places)).await?;
         Some(open.first().is_some_and(|(_, open)| {
@@ -117,6 +121,7 @@ impl Transactions {
                 by_leader.entry(partition.leader?).or_default().push(place.clone());
             }
         }
+
         let asking = by_leader.into_iter().map(async |(leader, places)| {
             let open: Vec<Option<Open>> = if leader == self.node.id {
                 self.open_in_led(producer, &places).await.ok()?
@@ -145,6 +150,7 @@ impl Transactions {
             if !partition.is_leader() || self.node.is_cut_off() {
                 return Err(format!("this node does not lead {topic}-{number}"));
             }
+
             let loss = self.loss_of(&partition);
             let log = match partition.open_log() {
                 Some(log) => log,

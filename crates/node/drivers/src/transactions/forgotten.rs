@@ -42,6 +42,7 @@ impl Transactions {
             };
             let still = Vec::from_iter(open.iter().filter(is_still));
             let producers = Vec::from_iter(still.iter().map(|it| it.1.producer_id.0));
+
             if !still.is_empty()
                 && let Ok(known) = self.open_anywhere(producers).await.inspect_err(|error| {
                     tracing::warn!(
@@ -68,6 +69,7 @@ impl Transactions {
         let Some(state) = image.topic(TRANSACTION_STATE_TOPIC).filter(|_| may_ask(image)) else {
             return Vec::new();
         };
+
         let doubts_all = state.partitions.iter().any(|it| it.safety.forced_epoch().0 > 0);
         let topics = self.replicas.topics.topics();
         let partitions = topics.iter().flat_map(|it| it.partitions());
@@ -97,6 +99,7 @@ impl Transactions {
                 .or_default()
                 .push(number);
         }
+
         let mut known = Vec::new();
         for (leader, shards) in by_leader {
             known.extend(if leader == self.node.id {
@@ -123,6 +126,7 @@ impl Transactions {
             duration_ms: -1,
             pattern: None,
         };
+
         let mut open = Vec::new();
         for number in shards {
             let shard = self.coordinator.shard(*number).ok_or("another node is the coordinator")?;
@@ -131,6 +135,7 @@ impl Transactions {
             else {
                 return Err("the coordinator is not ready".to_owned());
             };
+
             for it in listed.transactions {
                 let describe = TransactionRequest::Describe {
                     transactional_id: it.transactional_id.to_string(),
@@ -157,6 +162,7 @@ impl Transactions {
             coordinator_epoch: entry.coordinator_epoch.unwrap_or(0),
             version: 1,
         };
+
         let places = [place];
         let written = env::clock::timeout(LOOK_EVERY, self.write_markers(&marker, &places)).await;
         if written.is_some_and(|it| it.iter().all(Result::is_ok)) {

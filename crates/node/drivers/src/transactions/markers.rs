@@ -80,6 +80,7 @@ impl Transactions {
                 Ok(Some((replica, appended)))
             })
             .collect();
+
         let mut outcomes = Vec::with_capacity(appended.len());
         for appended in appended {
             outcomes.push(match appended {
@@ -147,6 +148,7 @@ impl Transactions {
         if acknowledged(coordinated.partition(), after, epoch).await.is_err() {
             return;
         }
+
         drop(coordinated);
         let marker = Marker {
             producer_id: ending.producer_id,
@@ -155,6 +157,7 @@ impl Transactions {
             coordinator_epoch: epoch.0,
             version: ending.version,
         };
+
         let mut left = std::mem::take(&mut ending.partitions);
         let mut failures = 0;
         while self.coordinates(shard, epoch) {
@@ -166,6 +169,7 @@ impl Transactions {
                     None => left.push(place),
                 }
             }
+
             for (marker, places) in
                 [(marker, ended), (Marker { committed: false, ..marker }, aborted)]
             {
@@ -173,6 +177,7 @@ impl Transactions {
                 written.extend(done);
                 left.extend(undone);
             }
+
             if !written.is_empty() {
                 let report = MarkersWritten {
                     transactional_id: ending.transactional_id.clone(),
@@ -181,9 +186,11 @@ impl Transactions {
                 };
                 self.report(shard, report);
             }
+
             if left.is_empty() {
                 return;
             }
+
             env::clock::sleep(env::doubled(RETRY_MIN, RETRY_MAX, failures)).await;
             failures = failures.saturating_add(1);
         }
@@ -215,6 +222,7 @@ impl Transactions {
                 Some(None) => left.push((topic, number)),
             }
         }
+
         let mut asked = JoinSet::new();
         for (leader, partitions) in by_leader {
             let transactions = self.clone();
@@ -223,6 +231,7 @@ impl Transactions {
                 (partitions, is_written)
             });
         }
+
         while let Some(answer) = asked.join_next().await {
             let (partitions, is_written) = answer.unwrap_or_default();
             for (partition, is_written) in partitions.into_iter().zip(is_written) {

@@ -42,6 +42,7 @@ fn panel(at: usize, metric: &Metric, (title, by): (&str, &str)) -> Value {
         MetricType::Counter => (format!("sum by ({by}) ({rate})"), unit("Bps")),
         _ => (format!("topk(20, sum by ({by}) ({series}))"), unit("bytes")),
     };
+
     let legend: Vec<_> = by.split(", ").map(|label| ["{{", label, "}}"].concat()).collect();
     json!({
         "id": at + 1,

@@ -27,12 +27,14 @@ impl Applier {
         let mut have_moved = false;
         let mut unused = Vec::new();
         let config = topic.config();
+
         for changed in changed {
             let number = changed.partition;
             let Some(partition) = changed.image() else { continue };
             let Some(place) = usize::try_from(number).ok().and_then(|at| places.get_mut(at)) else {
                 continue;
             };
+
             let is_here = partition.replicas.contains(&self.node.id);
             match place {
                 Place::Here(here) => {
@@ -44,6 +46,7 @@ impl Applier {
                     let goes_on = !here.is_retired()
                         || awaits_epoch
                         || switching.as_mut().is_some_and(is_this);
+
                     if goes_on && self.belongs(here.storage(), image, number) {
                         here.set_moving(image.reassignments.contains_key(&number));
                         here.set_throttled(self.throttled(image, number, &config));
@@ -56,6 +59,7 @@ impl Applier {
                         }
                         continue;
                     }
+
                     here.resign();
                     unused.push((here.storage().clone(), number));
                     unused.extend(switching.take_if(is_this).map(|(_, second)| (second, number)));
@@ -64,10 +68,12 @@ impl Applier {
                 Place::Offline if is_here => continue,
                 Place::Elsewhere | Place::Offline => {}
             }
+
             let log = Arc::new(config.log.clone());
             *place = self.open_partition(image, &config, &log, (number, partition));
             have_moved = true;
         }
+
         // With the replicas that have resigned, so that their coordinators do too.
         self.observer.follow(&topic);
         if have_moved {
@@ -98,6 +104,7 @@ impl Applier {
         else {
             return Throttled::default();
         };
+
         let own = self.node.id;
         let is_added = |node| {
             topic.reassignments.get(&number).is_some_and(|moving| !moving.origin.contains(&node))
@@ -152,6 +159,7 @@ impl Applier {
         else {
             return Ok(());
         };
+
         let config = self.node.config().topic_defaults.log.clone();
         let log = storage.dir.open_log(&topic.name, number, topic.id.0, config)?;
         if log.log_start() < log.log_end() && log.epoch_of(log.log_end() - 1) < Some(forced) {
@@ -174,6 +182,7 @@ impl Applier {
                 else {
                     continue;
                 };
+
                 let Some(partition) = topic.partition(number) else { continue };
                 let is_redundant = if partition.replicas.contains(&self.node.id) {
                     let replica = self
@@ -189,6 +198,7 @@ impl Applier {
                 } else {
                     !partition.isr.is_empty()
                 };
+
                 if is_redundant {
                     self.delete_copy(storage, topic, number);
                 } else {

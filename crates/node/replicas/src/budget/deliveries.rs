@@ -214,6 +214,7 @@ impl Room {
         if self.bytes == 0 && !self.try_count(bytes) {
             return false;
         }
+
         self.count(bytes);
         if let Some((last, others)) = items.split_last_mut() {
             let mut kept = self.all.room();
@@ -238,6 +239,7 @@ impl Room {
         if self.wanted == 0 {
             return Poll::Ready(());
         }
+
         {
             let (lines, tickets) = &mut *self.all.0.lines.lock();
             let (line, ticket, bytes) = self.ticket.unwrap_or_else(|| {
@@ -247,12 +249,14 @@ impl Room {
                 *tickets += 1;
                 (line, *tickets, self.wanted)
             });
+
             self.ticket = Some((line, ticket, bytes));
             lines[line].insert(ticket, context.waker().clone());
             if lines[line].keys().next() != Some(&ticket) || !self.all.admits(line) {
                 return Poll::Pending;
             }
         }
+
         self.count(self.wanted);
         self.give_up();
         Poll::Ready(())
@@ -342,6 +346,7 @@ mod tests {
                 waiting.push(room);
             }
         }
+
         let mut healthy = all.room_for("user", "other");
         assert!(read(&mut healthy, 900_000).is_none());
         // The node closes one connection after the other.
@@ -350,6 +355,7 @@ mod tests {
             let served = waiting.extract_if(.., |it| it.poll_turn(&context).is_ready()).count();
             copies.extend((0..served).map(|_| copy()));
         }
+
         assert!(waiting.len() > 140, "only {} were left in line", waiting.len());
         drop((copies, waiting, healthy));
         assert!(all.0.used_by.iter().all(|it| it.load(Relaxed) == 0));

@@ -37,13 +37,16 @@ fn a_grant_takes_what_there_is_and_gives_it_back() {
     let budget = Budget::new(100, 0);
     let mut first = budget.grant();
     assert!(hold(&mut first, Waker::noop(), 80, 80));
+
     let mut second = budget.grant();
     assert!(hold(&mut second, Waker::noop(), 20, 20));
     assert_eq!(budget.left(), 0);
+
     first.shrink(10);
     assert_eq!(budget.left(), 70);
     drop(second);
     assert_eq!(budget.left(), 90);
+
     drop(first);
     assert_eq!(budget.left(), 100);
 }
@@ -56,11 +59,13 @@ fn frames_that_hold_everything_between_them_finish_one_after_the_other() {
     for (frame, (_, waker)) in &mut frames {
         assert!(hold(frame, waker, 15, 40));
     }
+
     // The first is lent the rest of its frame, 25 of 40; then 15 are no room for another 25.
     for (at, (frame, (_, waker))) in frames.iter_mut().enumerate() {
         assert_eq!(hold(frame, waker, 20, 40), at == 0, "frame {at}");
         assert_eq!(frame.is_waiting(), at != 0, "frame {at}");
     }
+
     assert!(budget.has_line());
     for at in 0..4 {
         let (frame, (_, waker)) = &mut frames[at];
@@ -72,6 +77,7 @@ fn frames_that_hold_everything_between_them_finish_one_after_the_other() {
             assert!(hold(next, waker, 20, 40), "frame {}", at + 1);
         }
     }
+
     assert!(!budget.has_line());
     assert_eq!(budget.left(), 100);
 }
@@ -81,21 +87,26 @@ fn the_line_keeps_its_order() {
     let budget = Budget::new(100, 10);
     let mut all = budget.grant();
     assert!(hold(&mut all, Waker::noop(), 90, 90));
+
     let mut lent = budget.grant();
     assert!(hold(&mut lent, Waker::noop(), 10, 10));
     assert!(lent.borrows());
+
     let (large_bell, large_waker) = bell();
     let (small_bell, small_waker) = bell();
     let mut large = budget.grant();
     let mut small = budget.grant();
     assert!(!hold(&mut large, &large_waker, 50, 50));
     assert!(!hold(&mut small, &small_waker, 1, 1));
+
     all.shrink(60);
     assert_eq!((large_bell.rung(), small_bell.rung()), (0, 0), "30 are no room for the first");
     assert!(!hold(&mut small, &small_waker, 1, 1), "the second overtook the first");
+
     all.shrink(40);
     assert_eq!((large_bell.rung(), small_bell.rung()), (1, 0));
     assert!(hold(&mut large, &large_waker, 50, 50));
+
     drop(large);
     assert_eq!(small_bell.rung(), 1);
     assert!(hold(&mut small, &small_waker, 1, 1));
@@ -106,6 +117,7 @@ fn who_leaves_the_line_lets_the_next_one_try() {
     let budget = Budget::new(100, 10);
     let mut all = budget.grant();
     assert!(hold(&mut all, Waker::noop(), 90, 90));
+
     let mut lent = budget.grant();
     assert!(hold(&mut lent, Waker::noop(), 10, 10));
     all.shrink(80);
@@ -114,6 +126,7 @@ fn who_leaves_the_line_lets_the_next_one_try() {
     let mut small = budget.grant();
     assert!(!hold(&mut large, Waker::noop(), 50, 50));
     assert!(!hold(&mut small, &waker, 5, 5));
+
     drop(large);
     assert_eq!(bell.rung(), 1);
     assert!(hold(&mut small, &waker, 5, 5));
@@ -126,9 +139,11 @@ fn a_frame_larger_than_the_reserve_is_lent_its_room_when_nobody_else_borrows() {
     for frame in &mut frames {
         assert!(hold(frame, Waker::noop(), 25, 100));
     }
+
     assert!(hold(&mut frames[0], Waker::noop(), 50, 100));
     assert!(!hold(&mut frames[1], Waker::noop(), 50, 100));
     assert!(hold(&mut frames[0], Waker::noop(), 100, 100));
+
     drop(frames.remove(0));
     assert!(hold(&mut frames[0], Waker::noop(), 100, 100));
     drop(frames);
@@ -141,10 +156,12 @@ fn replies_count_even_beyond_the_budget() {
     let mut reply = budget.tally();
     reply.count(250);
     assert_eq!(budget.left(), -150);
+
     let mut lent = budget.grant();
     assert!(hold(&mut lent, Waker::noop(), 20, 20), "the reserve is not for replies");
     let mut request = budget.grant();
     assert!(!hold(&mut request, Waker::noop(), 1, 1), "room was given that is not there");
+
     drop(reply);
     drop((lent, request));
     assert_eq!(budget.left(), 100);
@@ -157,20 +174,24 @@ fn who_has_replies_waits_while_it_is_crowded() {
     let mut small = budget.tally();
     let noop = &mut Context::from_waker(Waker::noop());
     assert!(large.poll_pass(noop, 0).is_ready());
+
     large.count(60);
     assert!(budget.is_crowded());
     let (bell, waker) = bell();
     let waiting = &mut Context::from_waker(&waker);
     assert!(small.poll_pass(waiting, 5).is_pending());
+
     let mut other = budget.tally();
     assert!(other.poll_pass(noop, 5).is_pending());
     large.count(45);
     assert_eq!(bell.rung(), 0, "woken while it is crowded");
+
     large.count(40);
     assert_eq!(bell.rung(), 1);
     assert!(other.poll_pass(noop, 5).is_pending(), "the second overtook the first");
     assert!(small.poll_pass(waiting, 5).is_ready());
     assert!(other.poll_pass(noop, 5).is_ready());
+
     drop((large, small, other));
     assert_eq!(budget.left(), 100);
 }
@@ -182,6 +203,7 @@ fn who_has_none_goes_on_until_all_of_it_is_taken() {
     holder.count(80);
     let noop = &mut Context::from_waker(Waker::noop());
     assert!(holder.poll_pass(noop, 80).is_pending());
+
     let mut good = budget.tally();
     let mut late = budget.tally();
     for _ in 0..3 {
@@ -208,6 +230,7 @@ fn who_leaves_a_gate_lets_the_next_one_try() {
     let mut second = budget.tally();
     assert!(first.poll_pass(noop, 0).is_pending());
     assert!(second.poll_pass(&mut Context::from_waker(&waker), 0).is_pending());
+
     holder.count(90);
     assert!(second.poll_pass(&mut Context::from_waker(&waker), 0).is_pending());
     drop(first);
@@ -235,10 +258,12 @@ fn everything_comes_back_under_contention() {
             }
         })
     };
+
     let threads: Vec<_> = (0..24).map(run).collect();
     for thread in threads {
         thread.join().unwrap();
     }
+
     assert_eq!(budget.left(), 1000);
     assert!(!budget.has_line() && !budget.is_crowded());
 }
@@ -276,6 +301,7 @@ fn users_take_turns_at_the_reserve() {
     let (bell, waker) = bell();
     let mut large = budget.grant_for(user(&budget, "other"));
     assert!(!hold(&mut large, &waker, 95, 95));
+
     drop(greedy.remove(90));
     assert!(!hold(&mut large, &waker, 95, 95) && hold(&mut greedy[90], Waker::noop(), 10, 100));
     bell.rung();

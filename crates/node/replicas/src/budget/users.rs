@@ -64,6 +64,7 @@ impl Users {
                 self.by_principal.retain(|_, it| it.strong_count() > 0);
                 self.sweep_at = 2 * self.by_principal.len() + 64;
             }
+
             self.last_number += 1;
             let number = self.last_number;
             let user = Arc::new(User {

@@ -29,6 +29,7 @@ pub(crate) fn read(
         // A follower may have deleted records before it has heard of their upload.
         return Err(PartitionError::NotLeader.into());
     }
+
     let manifest =
         partition.remote().filter(|it| offsets.start.0 < it.end).and_then(|it| it.manifest.clone());
     let manifest = manifest.ok_or_else(|| {
@@ -41,6 +42,7 @@ pub(crate) fn read(
                 Miss::Failed(error) => error.into(),
             }
         })?;
+
     let slice = object.read(offsets, bytes_max, at_least_one);
     if slice.next >= object.offsets.end {
         downloads.finish(&manifest, &object);

@@ -55,6 +55,7 @@ impl Tiers {
         if known.oldest.is_some_and(|oldest| !is_due(oldest, known.bytes)) {
             return Ok(());
         }
+
         let Some(manifest) = self.manifest(job, folder, Some(known)).await? else { return Ok(()) };
         let limit = self.limit(job).await?;
         let mut start = known.start;
@@ -68,10 +69,12 @@ impl Tiers {
                 other => break other.map(|it| (it.newest_ms(), it.bytes)),
             }
         };
+
         let next = match start < known.end {
             true => Remote { start, bytes, oldest, ..known.clone() },
             false => known.trimmed(Offset(start)),
         };
+
         // Settings that keep more may have come meanwhile.
         if next != *known
             && *job.partition.config() == *config
@@ -88,6 +91,7 @@ impl Tiers {
         if job.partition.open_log().is_none() {
             return Ok(());
         }
+
         let limit = self.limit(job).await?;
         let end = self.with_log(job, move |partition, log| {
             let remote = partition
@@ -96,6 +100,7 @@ impl Tiers {
             let end = log.expired_in_all_tiers(limit, Timestamp(remote.max_timestamp))?;
             Ok(Some(end).filter(|it| *it > log.log_start() && it.0 > remote.end))
         });
+
         match end.await?.filter(|end| *end > job.partition.log_start()) {
             Some(end) => {
                 submit(self.node(), Tier::Trim(job.led, end.0)).await.map_err(Setback::Passing)

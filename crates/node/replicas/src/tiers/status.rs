@@ -23,6 +23,7 @@ impl Tiers {
             }
             true
         });
+
         let failure = match setback {
             Some(Setback::Passing(reason)) => {
                 tracing::debug!(%reason, "a round of tiered storage has ended early");
@@ -31,6 +32,7 @@ impl Tiers {
             Some(setback) => Some(self.failure(setback.to_string(), before.failure.as_ref()).await),
             None => None,
         };
+
         match (&before.failure, &failure) {
             (None, Some(it)) => {
                 tracing::error!(reason = %it.reason, "the disks fill and readers of the history wait until this is repaired");
@@ -38,6 +40,7 @@ impl Tiers {
             (Some(_), None) => tracing::info!("the bucket works again"),
             _ => {}
         }
+
         let mut losses = Vec::new();
         self.replicas.downloads.review_losses(|folder, loss| {
             let is_hit = |job: &&Job| job.partition.remote().is_some_and(|it| folder_name(&it) == Some(folder) && it.start < loss.offsets.end.0);
@@ -45,12 +48,14 @@ impl Tiers {
             if matches!(loss.lack, Lack::Answer | Lack::List) {
                 return true;
             }
+
             if before.losses.iter().all(|it| it.error != loss.error) {
                 tracing::error!(
                     topic = %id.topic, partition = id.index, from = %loss.offsets.start, end = %loss.offsets.end, error = %loss.error,
                     "readers stop at these records. Put the object back, move the readers past it, or trim the topic"
                 );
             }
+
             losses.push(loss.clone());
             true
         });

@@ -259,12 +259,14 @@ impl Tiers {
             if !self.may_sweep() {
                 return Ok(false);
             }
+
             let folder =
                 Folder::new(bucket, &format!("{}/{number}", folder_of(cluster, generation)));
             let deleting = async {
                 folder.delete_below(bounds.start).await?;
                 folder.delete_before(bounds.revision).await
             };
+
             match deleting.await {
                 Ok(()) => drop(sweeper.deleted.partitions.insert((generation, number), bounds)),
                 Err(error) => {

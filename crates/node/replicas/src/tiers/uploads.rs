@@ -47,11 +47,13 @@ impl Tiers {
             }
             _ => {}
         }
+
         let observer = self.observer.clone();
         let measuring = self.with_log(job, move |partition, log| {
             let from = uploaded.map_or(log.log_start(), Offset);
             let high_watermark = partition.high_watermark();
             let stable = log.last_stable(high_watermark);
+
             // The active segment counts too once the local retention has passed it.
             let closed = log.active_segment().max(log.expired(stable)?.0);
             // No schedule finds a record that waits only in the bucket, as it could after a recovery.
@@ -73,11 +75,13 @@ impl Tiers {
                 false => Backlog { empty_at: Some(high_watermark), ..empty },
             })
         });
+
         job.notes.backlog = measuring.await?;
         // A replica that is behind may have a delayed record, and lack the copy that was moved or delivered. If a recovery
         // made it the leader, it would continue after the bucket, where no schedule finds that record.
         let image = self.node().image();
         let known = image.topic_by_id(job.led.topic).and_then(|it| it.partition(job.led.partition));
+
         if job.partition.delays_delivery() && !known.is_some_and(PartitionImage::is_whole) {
             job.notes.backlog.end = Offset::ZERO;
             if job.notes.backlog.bytes >= HELD_BYTES_MAX {
@@ -169,6 +173,7 @@ impl Tiers {
         if folder.size_from(&manifest, i64::MIN).await? < bytes_min {
             return Ok(());
         }
+
         let next = match (known, manifest.objects.first()) {
             (Some(known), _) => Remote {
                 end,
@@ -194,6 +199,7 @@ impl Tiers {
         if offsets.is_empty() {
             return Ok(false);
         }
+
         let mut manifest = match self.manifest(job, folder, known.as_deref()).await? {
             Some(manifest) => (*manifest).clone(),
             None => Manifest::default(),
@@ -206,11 +212,13 @@ impl Tiers {
             .topic_by_id(job.led.topic)
             .and_then(|it| it.partition(job.led.partition))
             .map(|it| &it.safety);
+
         for Packed { entry, epochs, transactions } in stored {
             for (producer, crossing) in transactions {
                 next.crossing.retain(|it| it.producer != producer);
                 next.crossing.extend(crossing);
             }
+
             for (epoch, first) in epochs {
                 let before = next.last_epoch.replace(epoch.0).unwrap_or(-1);
                 if before < epoch.0
@@ -219,9 +227,11 @@ impl Tiers {
                     next.cuts.push((epoch.0, first.0));
                 }
             }
+
             next.end = entry.end;
             manifest.objects.push(entry);
         }
+
         next.cuts.drain(..next.cuts.len().saturating_sub(CUTS_MAX));
         let has_more = count == OBJECTS_PER_COMMIT && next.end < offsets.end.0;
         if count > 0 {
@@ -270,15 +280,18 @@ impl Tiers {
         let oldest =
             folder.find(manifest, next.start, i64::MIN).await?.map(|it| (it.newest_ms(), it.bytes));
         let bytes = folder.size_from(manifest, next.start).await?;
+
         // A lost object may have the latest time. A search for that has to meet the hole.
         let is_whole = next.end == next.start
             || folder.find(manifest, next.end - 1, i64::MIN).await?.is_some();
         let max_timestamp =
             manifest.max_timestamp().max(if is_whole { -1 } else { next.max_timestamp });
+
         // A directory that was unmounted meanwhile has taken the objects too.
         if let Some(bucket) = self.replicas.downloads.bucket() {
             self.cluster_folder(bucket, false).await?;
         }
+
         self.commit(
             job,
             known,
@@ -304,6 +317,7 @@ impl Tiers {
             if has_failed.load(Ordering::Relaxed) {
                 break;
             }
+
             let began = env.clock.monotonic();
             let rest = offsets.clone();
             let now_ms = env.clock.wall_ms();
@@ -317,6 +331,7 @@ impl Tiers {
                         break;
                     }
                 };
+
             let entry = &packed.entry;
             offsets.start = Offset(entry.end);
             let now = env.clock.monotonic();
@@ -336,6 +351,7 @@ impl Tiers {
             }));
             env::clock::sleep(pause).await;
         }
+
         let mut stored = Vec::new();
         for upload in uploads {
             match upload.await {
@@ -385,6 +401,7 @@ fn pack(
     if log.doubts_transactions() {
         return Err("damaged records may have ended a transaction".into());
     }
+
     let mut draft = Draft::at(offsets.start);
     loop {
         let rest = draft.offsets().end..offsets.end;
@@ -397,19 +414,23 @@ fn pack(
         let (Some(slice), end) = (slice.filter(|it| !it.is_empty()), draft.offsets().end) else {
             break;
         };
+
         draft.reserve(slice.regions.iter().map(|it| it.len).sum());
         for region in &slice.regions {
             batches(&region.load()?).try_for_each(|batch| draft.add(&batch?))?;
         }
+
         if draft.offsets().end != slice.next || slice.next == end {
             return Err(format!("the batches from offset {end} on have wrong offsets").into());
         }
     }
+
     let taken = draft.offsets();
     let epochs = std::mem::take(&mut draft.epochs);
     if taken.is_empty() {
         return Ok(None);
     }
+
     let aborted = log.aborted(taken.start, taken.end)?;
     let transactions = Vec::from_iter(draft.transactions.iter().map(|(id, open)| {
         let is_committed = !aborted.iter().any(|it| it.producer_id == *id && it.last >= taken.end);

@@ -50,6 +50,7 @@ pub(crate) fn rules_of_tag(user: &str, tag: &str) -> Vec<Acl> {
         "management" => vec![(Action::Describe, api)],
         _ => Vec::new(),
     };
+
     rights
         .into_iter()
         .map(|(action, resource)| Acl::allowing(&principal_of(user), action, resource))
@@ -129,6 +130,7 @@ impl AmqpAgent {
             else {
                 continue;
             };
+
             let Some(host) = hosts.get(host) else { continue };
             let new = Permission {
                 user: user.to_owned(),

@@ -69,6 +69,7 @@ impl AmqpAgent {
         let asking =
             self.routing.partitions_of(queue).map(|it| self.routing.ask(queue, it, Ask::Activity));
         let answers = timeout(COUNT_WAIT, join_all(Vec::from_iter(asking))).await;
+
         let mut sum = Activity::default();
         let mut consumers = BTreeMap::new();
         for answer in
@@ -77,6 +78,7 @@ impl AmqpAgent {
             let Answer::Active([delivered, settled], members) = answer? else {
                 return Err(incomplete());
             };
+
             sum.delivered_per_second += delivered;
             sum.settled_per_second += settled;
             // A consumer is a member at each partition.

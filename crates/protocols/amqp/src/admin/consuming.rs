@@ -46,10 +46,12 @@ impl AmqpAgent {
                 .set_binding(exchange, name, Target::Queue(target), Table::default(), true)
                 .await?;
         }
+
         Kind::Conflict.unless(
             !connection.queue(&queue, Action::Read)?.declared.is_auto_delete,
             "This queue is deleted with its last consumer, and its other messages with it. Use 'walser backlog --peek'.",
         )?;
+
         let mut receiver = Receiver::new(connection.clone(), Outlet::default());
         let terms = Terms { tag: self.client().to_string(), ..Terms::default() };
         let subscription = receiver.subscribe(&queue, terms, Allowance::Credit(0)).await?;
@@ -65,6 +67,7 @@ impl Subscriber for Consumer {
             if self.eviction.poll_unpin(context).is_ready() {
                 return Poll::Ready(Err(unavailable("The node stops, or has lost its cluster.")));
             }
+
             let mut all = Vec::new();
             let mut bytes = 0;
             while bytes < RECEIVED_BYTES_MAX

@@ -28,6 +28,7 @@ impl AmqpAgent {
             }
             Target::Exchange(_) => true,
         };
+
         let is_own = |name: &str| name.is_empty() || name.starts_with("amq.");
         let policies = all.policies().filter(|it| is_wanted(&it.name.host));
         let exchanges =
@@ -49,6 +50,7 @@ impl AmqpAgent {
             "queues": Vec::from_iter(queues.map(|it| typed(it.into()))),
             "bindings": Vec::from_iter(bindings.map(|it| BindingDefinition::from(&**it))),
         });
+
         if let Some(host) = host {
             let sections = file.as_object_mut().into_iter().flat_map(|it| it.values_mut());
             let entries =
@@ -61,6 +63,7 @@ impl AmqpAgent {
             file["limits"] = json!(self.limits(Limited::Host).remove(host).unwrap_or_default());
             return Ok(file);
         }
+
         file["vhosts"] = all.hosts().map(|it| self.describe_host(it)).collect();
         (file["users"], file["permissions"]) = (json!(self.users()?), json!(self.permissions()?));
         (file["topic_permissions"], file["walser_notes"]) =
@@ -98,6 +101,7 @@ impl AmqpAgent {
         let mut notes = Vec::new();
         let is_about_queues =
             |it: &&Acl| it.kind == ResourceKind::Topic && it.names().or(it.subjects()).is_none();
+
         for rule in policy.acls().iter().filter(|it| !it.allows).filter(is_about_queues) {
             let user =
                 rule.principal.strip_prefix("User:").filter(|it| policy.users().contains_key(*it));
@@ -113,6 +117,7 @@ impl AmqpAgent {
                 None => notes.push(format!("RabbitMQ has no such denial: {rule}")),
             }
         }
+
         let lacking = policy
             .users()
             .iter()

@@ -120,6 +120,7 @@ impl Entry {
         if entry["vhost"].is_null() {
             entry["vhost"] = json!(host);
         }
+
         let name = text(&entry, "name").to_owned();
         Ok(Some(match step {
             Step::Host => Entry::Host(name),
@@ -196,6 +197,7 @@ impl AmqpAgent {
         let replaced = Vec::from_iter(
             policies.filter(|new| known.get(&new.name).is_some_and(|it| **it != *new)),
         );
+
         if may_alter {
             self.import_users(file, host, is_dry_run, &mut done).await?;
         } else {
@@ -204,6 +206,7 @@ impl AmqpAgent {
                 .chain(["policies", "parameters"])
                 .for_each(|it| done.leave_out(file, it));
         }
+
         // A rehearsal would tell anybody what exists.
         Kind::Denied.unless(
             may_alter || !is_dry_run,
@@ -231,12 +234,14 @@ impl AmqpAgent {
                 }
             }
         }
+
         for queue in entries(file, "queues").iter().filter(|_| may_alter) {
             let name = text(queue, "name");
             if self.is_foreign(&topic_of(queue["vhost"].as_str().unwrap_or(host), name)) {
                 done.notes.push(format!("the queue {name} reads a topic of another protocol, so no policy and no imported permission applies to it"));
             }
         }
+
         done.notes.extend(
             replaced
                 .iter()
@@ -428,6 +433,7 @@ impl AmqpAgent {
                             Some(all) if all.iter().take(1).any(is_same) => {}
                             Some(_) => accounts.taken.push(user.to_owned()),
                         }
+
                         accounts.replaced.extend(self.rules_of_tags(user));
                         read_user(entry, &mut accounts, &mut done.notes)
                     }
@@ -444,6 +450,7 @@ impl AmqpAgent {
                 outcome.unwrap_or_else(|error| done.refuse(section, index, entry, &error.message));
             }
         }
+
         let listed = BTreeSet::from_iter(entries(file, "users").iter().map(|it| text(it, "name")));
         let named =
             BTreeSet::from_iter(entries(file, "permissions").iter().map(|it| text(it, "user")));
@@ -455,9 +462,11 @@ impl AmqpAgent {
                 "there is no user {user}, so its permissions wait for one of that name"
             ));
         }
+
         if entries(file, "users").iter().any(|it| it["name"] == GUEST) {
             done.notes.push("the user guest is left out with its permissions, because RabbitMQ lets it in only on loopback".to_owned());
         }
+
         self.restrict_users(file, host, &mut accounts, done).await?;
         let mut imported = self.import_accounts(accounts).await?;
         for (user, password) in passwords {
@@ -471,6 +480,7 @@ impl AmqpAgent {
                 .await?;
             }
         }
+
         done.added += imported.added;
         done.unchanged += imported.unchanged;
         done.notes.extend(imported.notes());
@@ -492,6 +502,7 @@ fn read_user(entry: &Json, accounts: &mut Accounts, notes: &mut Vec<String>) -> 
                 .push((name.to_owned(), credential.map_err(|it| Kind::Invalid.because(it))?));
         }
     }
+
     for tag in tags_in(entry) {
         accounts.rules.extend(rules_of_tag(name, tag));
         match tag {

@@ -40,6 +40,7 @@ impl AmqpAgent {
         for (name, value) in headers {
             table.put(name, Value::text(value));
         }
+
         let headers = (!headers.is_empty()).then(|| table.table());
         let properties =
             Properties { headers, delivery_mode: Some(2), ..Properties::default() }.encode().into();

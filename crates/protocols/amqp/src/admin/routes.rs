@@ -117,6 +117,7 @@ async fn queues(call: Call, Query(wanted): Query<Queues>) -> Result<Json<AmqpQue
     if count > LISTED_MAX {
         return Err(invalid("A page has at most 500 queues."));
     }
+
     let mut items =
         agent(&call).queues(Some(host), &wanted.prefix, (host, &wanted.cursor), count + 1).await?;
     let has_more = items.len() > count;

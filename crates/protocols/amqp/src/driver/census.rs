@@ -138,6 +138,7 @@ impl Routing {
             .parameters()
             .limit(&limit)
             .filter(|most| *most < u64::MAX)?;
+
         let answers = Box::pin(self.ask_all(&Question::Usage(limit))).await;
         let counts = answers.into_iter().map(|(_, answer)| match answer {
             Some(Figures::Usage(count)) => count as u64,

@@ -112,6 +112,7 @@ pub(crate) async fn write(
             };
             window = read;
         }
+
         // The headers of KIP-1191, for `walser dlq`.
         let origin = [
             ("__dlq.errors.topic", partition.id().topic.to_string()),
@@ -120,6 +121,7 @@ pub(crate) async fn write(
             ("__dlq.errors.delivery.count", it.deliveries.to_string()),
             ("__dlq.errors.message", it.cause.name().to_owned()),
         ];
+
         let entry = window.since(it.offset).filter(|entry| entry.offset == it.offset);
         outcomes.push(entry.map_or(Outcome::Dropped, |entry| {
             let place = (&*partition.id().topic, partition.id().index);
@@ -131,15 +133,18 @@ pub(crate) async fn write(
             break;
         }
     }
+
     drop(window);
     if protect_copies(&routing, &queue, &round).await.is_err() {
         return Attempt { left: dead, has_failed: true, is_last, ..Attempt::default() };
     }
+
     let untried = dead.split_off(outcomes.len());
     let kept_end =
         routing.node().image().topology().kept_letters_end(queue.topic, partition.id().index);
     let Report { mut missed, error, .. } = round.store(routing.clone()).await.confirm(&routing);
     missed.sort_unstable_by_key(|it| it.0);
+
     let waits = |it: &Outcome| *it == Outcome::Unroutable && queue.rules.keeps_unroutable_letters;
     let has_failed = missed.iter().any(|it| it.2 != Miss::Refused)
         || outcomes.is_empty()
@@ -181,6 +186,7 @@ pub(crate) async fn write(
             attempt.left.push(it);
         }
     }
+
     attempt.left.extend(untried);
     attempt
 }
@@ -242,6 +248,7 @@ fn add(
     else {
         return Outcome::Unroutable;
     };
+
     let old = Message::of(&entry.record(), entry.timestamp, &name.local);
     let own_deaths = deaths_after(&old, (queue, cause));
     let headers = headers_after(&old, queue, cause, now);
@@ -250,6 +257,7 @@ fn add(
         Properties { headers: Some(headers.table()), expiration: None, ..old.parsed() };
     let blind_keys = old.blind_keys.filter(|_| queue.rules.dead_letter_key.is_none());
     let blind = blind_keys.and_then(|it| Properties::parse(it).ok()).unwrap_or_default();
+
     // A Kafka producer can put any keys into a record.
     let keys = Some([&keys_of(key, &properties)[..], &keys_of(key, &blind)[1..]].concat())
         .filter(|it| check_keys(it).is_ok())
@@ -258,6 +266,7 @@ fn add(
     if targets.is_empty() {
         return Outcome::Unroutable;
     }
+
     let passage = Passage {
         routing,
         topology: image.topology(),
@@ -266,6 +275,7 @@ fn add(
         properties: &properties,
         jms: old.jms,
     };
+
     if let Err(denial) = passage.check_letter(queue) {
         broker::refusals::note(
             "amqp",
@@ -273,6 +283,7 @@ fn add(
         );
         return Outcome::Denied;
     }
+
     targets.retain(|it| !is_circle(headers.table(), own_deaths, &it.declared.name.local));
     // If the queues that it has waited for are gone, all that are bound now get it. Some may have it already.
     if targets.iter().any(|it| owed.contains(&it.id)) {
@@ -281,6 +292,7 @@ fn add(
     if targets.is_empty() {
         return Outcome::Dropped;
     }
+
     let letter = Message {
         exchange: &exchange.name.local,
         key,
@@ -289,6 +301,7 @@ fn add(
         blind_keys,
         ..old.clone()
     };
+
     // A letter has one number. So it is delayed only if that holds for all its queues.
     let mut prompt = targets.clone();
     let number = match Delay::split(
@@ -301,6 +314,7 @@ fn add(
         Some(delay) if prompt.is_empty() => delay.add(round, &letter, now, origin),
         _ => round.add(&letter, now, &properties, origin),
     };
+
     round.send_to(number, &image, &targets, key);
     let first_visits = targets
         .iter()
@@ -368,6 +382,7 @@ fn headers_after(
     let name = Value::text(&queue.declared.name.local);
     let reason = Value::text(cause.name());
     let is_same = |it: &Table<'_>| is_death_in(it, (queue, cause));
+
     let mut death = TableBuilder::default();
     let mut keys = TableBuilder::default();
     let mut all = TableBuilder::default();
@@ -390,16 +405,19 @@ fn headers_after(
             .into_iter()
             .for_each(|it| _ = death.put("original-expiration", Value::Text(it)));
     }
+
     [death.table()]
         .into_iter()
         .chain(deaths(old).filter(|it| !is_same(it)))
         .for_each(|it| _ = all.push(Value::Table(it)));
+
     let is_replaced = |header: &[u8]| {
         header == b"x-death"
             || header.starts_with(b"x-last-death-")
             || header == b"BCC"
             || (header == b"CC" && queue.rules.dead_letter_key.is_some())
     };
+
     let mut headers: TableBuilder = old.filter(|it| !is_replaced(it.0)).collect();
     headers.put("x-death", all.array());
     for (field, value) in

@@ -44,6 +44,7 @@ impl<'a> Delay<'a> {
                 Hop::Named(_) | Hop::Alternate(_) => true,
             }),
         };
+
         let is_delayed = |queue: &mut &Arc<Queue>| {
             prompt.binary_search_by_key(&queue.topic, |it| it.topic).is_err()
         };

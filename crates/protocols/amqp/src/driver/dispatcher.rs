@@ -233,12 +233,14 @@ impl Dispatcher {
             let seen = [(self.partition.clone(), self.partition.high_watermark())];
             let before = self.queue.clone();
             self.check_lead()?;
+
             // The messages go back into the queue, because nothing else has them.
             if self.has_orphaned_letters(&before.rules) {
                 storing = None;
                 self.letters.clear();
                 self.put_back(&self.letter_holder.clone(), false);
             }
+
             taken.drain(..).for_each(|it| self.take(it));
             self.revive_if_declared();
             let now = self.routing.now();
@@ -250,6 +252,7 @@ impl Dispatcher {
             if self.queue.rules.has_single_consumer {
                 self.members.promote(self.queue.rules.kind == QueueType::Quorum);
             }
+
             let is_complete = is_open && self.deal().await?;
             self.is_ending = now >= self.ends_at()
                 && (is_complete || self.is_ending || !self.deferred.is_empty());
@@ -260,16 +263,19 @@ impl Dispatcher {
                 self.ending_ticks = 0;
                 self.answer_deferred();
             }
+
             // Publishers wait for some of these answers, and must not wait for a bucket that fails or hangs.
             stalled_at = self.stall.as_ref().map(|_| stalled_at.unwrap_or(now));
             if is_complete || stalled_at.is_some_and(|it| now >= it + STALL_WAIT) {
                 self.answer_later();
             }
+
             self.members.flush(self.epoch);
             let stall = self.stall.take();
             if stall.is_some() && now >= self.ticks_at {
                 self.tick(now);
             }
+
             if is_complete && now >= self.ticks_at && self.tick(now) {
                 let rest = Rest {
                     epoch: self.epoch,
@@ -288,9 +294,11 @@ impl Dispatcher {
                     return Ok(());
                 }
             }
+
             if let Some((dead, is_last)) = self.letters.begin() {
                 storing = Some(self.attempt_letters(dead, is_last));
             }
+
             let pause = match is_open {
                 false => Duration::from_millis(10),
                 _ if stall.is_some() && !self.has_more_to_stream => STALL_WAIT,
@@ -302,6 +310,7 @@ impl Dispatcher {
                 }
                 _ => self.pause(now),
             };
+
             tokio::select! {
                 biased;
                 Some(outcome) = OptionFuture::from(ending.as_mut()) => {
@@ -401,6 +410,7 @@ impl Dispatcher {
         {
             return Duration::MAX;
         }
+
         let expires_at = self
             .queue
             .rules
@@ -464,6 +474,7 @@ impl Dispatcher {
             self.trimmed_to = self.start();
             self.routing.remote.drivers.trim(self.partition.clone(), self.trimmed_to);
         }
+
         let is_idle =
             self.members.is_empty() && self.letters.len() == 0 && now >= self.asked_at + TICK;
         is_idle && !self.is_ending && !is_eager(&self.queue)

@@ -47,6 +47,7 @@ impl Inspect for Queues {
             let until = self.0.now() + COUNT_WAIT;
             let image = node.image();
             let mut counting = Vec::new();
+
             // Somebody has to report a partition without a leader.
             let first = image.brokers().find(|it| !it.fenced).map(|it| it.id);
             // A stream queue has no backlog, because its consumers remove no message.
@@ -77,6 +78,7 @@ impl Inspect for Queues {
         let named = image.topology().queues().filter(|it| {
             name.ends_with(&*it.declared.name.local) && shown(&it.declared.name) == name
         });
+
         for (queue, topic) in named.filter_map(|it| Some((it, image.topic_by_id(it.topic)?))) {
             let partitions = self.0.partitions_of(queue).map(|it| PartitionId::of(topic, it));
             for partition in partitions.filter(|it| here.led(*it).is_some()) {
@@ -138,6 +140,7 @@ impl Queues {
             .await;
         reader.backlog.waiting = depth.as_ref().map(|it| it.ready);
         reader.backlog.in_flight = depth.as_ref().map(|it| it.unacknowledged);
+
         // Each consumer is a member at every partition.
         reader.backlog.consumers =
             depth.as_ref().filter(|_| number == 0).map(|it| it.consumers.len());
@@ -169,6 +172,7 @@ impl Queues {
         let queue = image.topology().queue_of(topic.id)?;
         let partition = here.led(spot.partition)?;
         let reader = self.count(&image, queue, topic, number, Some(until)).await;
+
         let mut level = 0;
         if spot.offset.is_none()
             && let Some(Ok(Some(vacancy))) = timeout(COUNT_WAIT, Vacancy::of(&self.0, queue)).await
@@ -176,6 +180,7 @@ impl Queues {
         {
             return Some(Standing::new(reader, State::Skipped, "it is full, and refuses messages"));
         }
+
         // Each priority has its own progress.
         if let Some(offset) = spot.offset.filter(|_| queue.rules.level_of(u8::MAX) > 0).map(Offset)
         {
@@ -188,6 +193,7 @@ impl Queues {
                 .ok()?;
             level = queue.rules.level_of(Facts::of(&window.since(offset)?.record()).priority);
         }
+
         let mut standing =
             here.in_queue(reader, &progress_names(queue).nth(level.into())?, spot).await;
         if let Some(holder) = standing.holder.take() {
@@ -222,6 +228,7 @@ fn letter_topics(topology: &Topology, Queue { declared, rules, .. }: &Queue) -> 
     else {
         return Vec::new();
     };
+
     let names: BTreeSet<&str> = match rules.dead_letter_key.as_deref() {
         Some(key) => {
             let queues =
@@ -252,6 +259,7 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
     #[cfg(feature = "stomp")]
     let (name, key) = destination.as_ref().map_or((name, key), |it| it.route());
     check_keys(&[key])?;
+
     let connection = AmqpAgent::new(agent.clone()).operate(host)?;
     let first = match image.topology().exchange(host, name).filter(|_| name.is_empty()) {
         // As for a publisher, the right to the queue counts.
@@ -260,6 +268,7 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
         }
         None => connection.exchange(name, Action::Describe)?,
     };
+
     Kind::Invalid.unless(
         question.headers.keys().all(|it| it.len() < 256),
         "The name of a header has at most 255 bytes.",
@@ -273,6 +282,7 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
         )];
         return Ok(Routed { steps, topics: Vec::new() });
     }
+
     let topology = image.topology();
     let mut headers = TableBuilder::default();
     question.headers.iter().for_each(|(name, value)| _ = headers.put(name, Value::text(value)));
@@ -285,6 +295,7 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
         }
         true
     });
+
     let matched = matched.into_inner();
     let queues = route(topology, &first, &[key], (&properties, Jms::default()));
     let sees = |resource: String| agent.may(Action::Describe, Resource::topic(&resource));
@@ -314,6 +325,7 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
                 ),
             )
         }));
+
         next.extend(alternate);
         for (binding, is_hit) in hits
             .iter()
@@ -341,6 +353,7 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
                 }
             });
         }
+
         if name.is_empty() {
             let gets = !queues.is_empty();
             let name = shown(&Name::new(host, key));
@@ -359,17 +372,20 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
                 ),
             );
         }
+
         if name.is_empty() || sees(exchange_resource(host, name)) {
             steps.extend(
                 own.into_iter().filter_map(|(resource, step)| sees(resource).then_some(step)),
             );
         }
+
         for further in next.into_iter().filter_map(|it| topology.exchange(host, it)) {
             if reached.len() < BINDINGS_MAX && reached.iter().all(|it| it.name != further.name) {
                 reached.push(further);
             }
         }
     }
+
     let topics = queues
         .iter()
         .filter_map(|it| Some((image.topic_by_id(it.topic)?.name.clone(), Some(key.into()))));

@@ -237,6 +237,7 @@ impl Round {
                 return report;
             }
         };
+
         let routing = &*routing;
         let all = &Records::of(&bytes);
         let delayed = &delayed[..];
@@ -256,6 +257,7 @@ impl Round {
             let appended = Appended::now(routing.node(), queue.topic, partition);
             (failures, refused, Part { queue, numbers, appended })
         });
+
         let parallel = (ROUND_COPIES_BYTES_MAX / bytes.len()).clamp(2, ROUND_COPIES_MAX);
         let mut outcomes = stream::iter(storing).buffer_unordered(parallel);
         while let Some((failures, refused, part)) = outcomes.next().await {
@@ -267,12 +269,15 @@ impl Round {
             {
                 report.note(queue.id, &numbers, error);
             }
+
             if queue.rules.overflow == Overflow::RejectAndDeadLetter {
                 report.overflow.extend(refused.iter().map(|it| (queue.clone(), all.bytes_of(*it))));
             }
+
             report.full.extend((!refused.is_empty()).then(|| (queue.clone(), refused.len())));
             report.missed.extend(refused.into_iter().map(|it| (it, queue.id, Miss::Full)));
         }
+
         let replying = replies.into_iter().filter(|it| routing.node().image().is_alive(it.0.0));
         let replying = replying.map(|(to, numbers)| async move {
             reply(routing, to, all, &numbers).await.unwrap_or(numbers)
@@ -337,6 +342,7 @@ impl<'a> Records<'a> {
         if numbers.len() == self.each.len() && self.batch.len() <= bytes_max {
             return Ok((self.batch.clone(), numbers.len()));
         }
+
         let mut batch = BatchBuilder::new(Codec::None);
         let mut count = 0;
         for (offset_delta, (record, timestamp, bytes)) in
@@ -416,6 +422,7 @@ async fn append(
     let Some(topic) = routing.node().image().topic_by_id(queue.topic).cloned() else {
         return failures;
     };
+
     let bytes_max = routing.batch_bytes_max(&topic);
     let is_delayed = |number: &i32| delayed.binary_search(number).is_ok();
     // So many records of a refused batch go one by one, because the fault may be that of a few.
@@ -429,6 +436,7 @@ async fn append(
             if has_delay {
                 Box::pin(routing.allow_delays(queue, &topic)).await?;
             }
+
             let batch;
             (batch, count) = all.pack(&numbers[..count], bytes_max)?;
             let producer = &remote.producer;
@@ -442,6 +450,7 @@ async fn append(
                 }
             }
         };
+
         if let Err(error) = storing.await {
             if count > 1 && error.is(Kind::Invalid) {
                 alone = count;

@@ -58,6 +58,7 @@ impl Routing {
             }
             _ => (0, 0),
         };
+
         send(&self, (topic, id, number), Some((ask, reply)))?;
         let answer = match is_take {
             true => timeout(TAKE_WAIT, answer)
@@ -65,6 +66,7 @@ impl Routing {
                 .unwrap_or(Ok(Answer::Taken { epoch: 0, messages: Vec::new() })),
             false => answer.await,
         };
+
         let mut answer = answer.map_err(|_| unavailable("the queue is changing its leader"))?;
         if let Answer::Counted(depth) = &mut answer {
             depth.ready += delayed;
@@ -80,6 +82,7 @@ impl Routing {
         let Some(queue) = queue.filter(|it| it.id == id && it.owns_topic) else {
             return Ok((0, 0));
         };
+
         let partition = self.led(topic, number)?;
         let delays = &self.remote.drivers.delays;
         let waiting = match (partition.delays_delivery(), purges) {
@@ -97,6 +100,7 @@ impl Routing {
         let registrations = |image: &Image| {
             Vec::from_iter(image.brokers().filter(|it| !it.fenced).map(|it| (it.id, it.epoch)))
         };
+
         let mut known = registrations(&self.node().image());
         let mut deleting = None::<tokio::task::AbortHandle>;
         let mut policies = Vec::new();
@@ -107,12 +111,14 @@ impl Routing {
             if !node.is_cut_off() {
                 served_at = self.now();
             }
+
             // The others have taken this node's exclusive queues and deliveries away, or soon will.
             if before.iter().any(|it| it.0 == node.id && !known.contains(it))
                 || self.now() > served_at + OBSTACLE_TIME_MAX
             {
                 self.evictions.send_replace(Eviction::Lost);
             }
+
             let current = image.topology().policies().chain(image.topology().operator_policies());
             let older = std::mem::replace(&mut policies, current.cloned().collect());
             review(&self, &image, before != known || older != policies);
@@ -127,6 +133,7 @@ impl Routing {
                 let routing = self.clone();
                 deleting = self.remote.spawn(async move { routing.delete_all(lost).await });
             }
+
             let is_unused =
                 image.topology().queues().next().is_none() && self.connections.lock().is_empty();
             drop(image);
@@ -170,10 +177,12 @@ fn send(routing: &Arc<Routing>, key @ (topic, id, number): Key, request: Request
         drop(reply.send(Answer::Active([0.0; 2], Vec::new())));
         return Ok(());
     }
+
     let queue = routing.node().image().topology().queue_of(topic).filter(|it| it.id == id).cloned();
     let queue = queue.ok_or_else(|| unavailable("the leader does not know the queue"))?;
     let partition = routing.led(topic, number)?;
     let rest = rest.filter(|it| it.epoch == partition.leader_epoch());
+
     // A queue on an existing topic has to store where it begins, so that it can count what is deleted from there on.
     let may_rest =
         !is_eager(&queue) && (queue.owns_topic || queue.rules.is_stream() || rest.is_some());
@@ -211,6 +220,7 @@ fn review(routing: &Arc<Routing>, image: &Image, wakes_all: bool) {
         }
         true
     });
+
     for queue in image.topology().queues().filter(|it| is_eager(it)) {
         let partitions =
             (0..).zip(image.topic_by_id(queue.topic).into_iter().flat_map(|it| &it.partitions));
@@ -219,6 +229,7 @@ fn review(routing: &Arc<Routing>, image: &Image, wakes_all: bool) {
             .map(|it| (queue.topic, queue.id, it.0));
         due.extend(led.filter(|it| !matches!(slots.get(it), Some(Slot::Running(_)))));
     }
+
     drop(slots);
     due.into_iter().for_each(|key| drop(send(routing, key, None)));
 }

@@ -92,6 +92,7 @@ impl Request {
         let text = |field: &str| self.body[field].as_str().filter(|it| !it.is_empty());
         agent.require(Action::Alter, Resource::CLUSTER)?;
         check_user(name)?;
+
         let is_new = !agent.gateway().guard().policy().users().contains_key(name);
         let changes = match (text("password"), text("password_hash")) {
             (Some(password), _) => {
@@ -118,6 +119,7 @@ impl Request {
         if !changes.is_empty() {
             agent.change_policy(changes).await?;
         }
+
         let tags = tags_in(&self.body).into_iter().flat_map(|it| rules_of_tag(name, it));
         self.replace_rules(self.agent.rules_of_tags(name), tags.collect())
             .await

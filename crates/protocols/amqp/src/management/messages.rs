@@ -60,6 +60,7 @@ fn shown(delivery: &Delivery, left: i64, is_base64: bool, bytes_max: usize) -> J
     for (name, text) in texts(&mut parsed) {
         properties[name] = json!(text.map(String::from_utf8_lossy));
     }
+
     properties.as_object_mut().into_iter().for_each(|all| all.retain(|_, it| !it.is_null()));
     let body = &message.body[..message.body.len().min(bytes_max)];
     let (payload, encoding) = match str::from_utf8(body) {
@@ -84,6 +85,7 @@ impl Request {
         if body.len() > self.agent.gateway().config().amqp.message_bytes_max {
             return Err(Code::TooLarge.says("The payload is larger than amqp.max.message.bytes."));
         }
+
         let headers = given["headers"].as_object();
         let byte = |name: &str| number(&given[name])?.try_into().ok();
         let table = headers.map(table_of);
@@ -94,17 +96,20 @@ impl Request {
             timestamp: number(&given["timestamp"]),
             ..Properties::default()
         };
+
         let mut longest =
             headers.into_iter().flatten().map(|it| it.0.len()).fold(key.len(), usize::max);
         for (name, text) in texts(&mut properties) {
             *text = given[name].as_str().map(str::as_bytes);
             longest = longest.max(text.map_or(0, <[u8]>::len));
         }
+
         if longest > u8::MAX.into() {
             return Err(invalid(
                 "A key, a property or the name of a header has at most 255 bytes.",
             ));
         }
+
         let message = Message {
             exchange,
             key: &key,
@@ -127,6 +132,7 @@ impl Request {
                 ));
             }
         };
+
         let count = number(&self.body["count"]).ok_or_else(|| invalid("count is a number"))?;
         let bytes_max =
             number(&self.body["truncate"]).and_then(|it| it.try_into().ok()).unwrap_or(usize::MAX);
@@ -134,6 +140,7 @@ impl Request {
         let mut all = Vec::new();
         let mut bytes = 0;
         connection.queue(queue, Action::Read)?;
+
         let mut receiver = Receiver::new(connection, Outlet::default());
         for _ in 0..count.min(TAKEN_MAX) {
             let Some((delivery, left)) = receiver.get(queue, false).await? else { break };
@@ -143,6 +150,7 @@ impl Request {
                 break;
             }
         }
+
         receiver.settle(0..=u64::MAX, outcome, None);
         // The settlements may count although this fails, so the caller gets the messages in any case.
         drop(receiver.close().await);

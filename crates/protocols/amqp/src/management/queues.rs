@@ -43,6 +43,7 @@ impl Request {
         }) {
             return Err(Code::Denied.says("Access refused."));
         }
+
         let image = self.agent.gateway().image();
         let shown = image.topology().queues().filter(|it| {
             let name = &it.declared.name;
@@ -113,6 +114,7 @@ impl Request {
             json["delivery_limit"] =
                 queue.rules.delivery_limit.map_or_else(|| json!("unlimited"), Json::from);
         }
+
         if let Some(depth) = view.depth {
             let Activity {
                 delivered_per_second: delivered,
@@ -120,6 +122,7 @@ impl Request {
                 consumers,
                 ..
             } = activity.unwrap_or_default();
+
             (json["messages_ready"], json["messages_unacknowledged"]) =
                 (json!(depth.ready), json!(depth.unacknowledged));
             (json["messages"], json["consumers"]) =

@@ -83,6 +83,7 @@ impl Request {
         let mut body = self.body.clone();
         body["vhost"] = json!(host);
         body["name"] = json!(name);
+
         // Older tools write these as texts.
         for flag in ["durable", "auto_delete", "internal"] {
             body[flag] = body[flag]
@@ -90,6 +91,7 @@ impl Request {
                 .and_then(|it| it.parse().ok())
                 .map_or_else(|| body[flag].clone(), Json::Bool);
         }
+
         body["durable"] = json!(body["durable"].as_bool().unwrap_or(false));
         Ok(read(body)?)
     }
@@ -112,9 +114,11 @@ impl Request {
                 .map_err(invalid)?,
             false => all.retain(|it| name(it).to_lowercase().contains(&part)),
         }
+
         if query.sort_reverse == "true" {
             all.reverse();
         }
+
         let number = query.page;
         let size = query.page_size.unwrap_or(100);
         let filtered = all.len();
@@ -129,6 +133,7 @@ impl Request {
             }
             all = all.into_iter().skip((number - 1) * size).take(size).collect();
         }
+
         Ok((all, move |items: Vec<Json>| match number {
             None => self.show(items.into()),
             Some(number) => ok(json!({

@@ -56,6 +56,7 @@ impl Request {
         let leads_to = |it: &BindingDefinition, kind: &str, name: &str| {
             it.destination_type == kind && it.destination == name
         };
+
         match (method, path) {
             ("PUT", ["vhosts", name]) => self.put_host(name).await,
             ("DELETE", ["vhosts", name]) => self.delete_host(name).await,
@@ -165,6 +166,7 @@ impl Request {
         };
         let mut between = self.bindings(Some(&given.vhost))?;
         between.retain(|it| ends(it) == ends(&given));
+
         // Some tools escape the key once more for the path, and some do not.
         let is_named = |it: &&BindingDefinition| key == Some(&properties_key(it));
         let is_plain =
@@ -198,15 +200,18 @@ impl Request {
         let kind = self.body["default_queue_type"].as_str();
         agent.require(Action::Alter, Resource::CLUSTER)?;
         kind.map(is_quorum).transpose()?;
+
         let is_new = agent.add_host(host).await?;
         if let Some(kind) = kind {
             agent.set_default_type(host, kind).await?;
         }
+
         if is_new && agent.caller().is_user() && !agent.is_super_user(agent.caller().name()) {
             let [user, vhost, configure, write, read] =
                 [agent.caller().name(), host, ".*", ".*", ".*"].map(str::to_owned);
             self.set_permission(&Permission { user, vhost, configure, write, read }).await?;
         }
+
         if let Some(description) = agent.new_description(host, &self.body) {
             agent.set_parameter(description).await?;
         }
@@ -219,13 +224,16 @@ impl Request {
         if host == broker::topology::DEFAULT_HOST {
             return Err(invalid("vhost '/' cannot be deleted"));
         }
+
         for queue in self.shown_queues(Some(host))? {
             self.agent.delete_queue(host, &queue.declared.name.local).await?;
         }
+
         self.agent.delete_host(host).await?;
         for permission in permissions.iter().filter(|it| it.vhost == host) {
             self.clear_permission(&permission.user, host).await?;
         }
+
         self.remove_needless(self.topic_permissions_of("vhosts", host)?).await?;
         Ok(done(false))
     }
@@ -242,6 +250,7 @@ impl Request {
             let entries = sections.values_mut().filter_map(Json::as_array_mut).flatten();
             entries.filter_map(Json::as_object_mut).for_each(|it| _ = it.remove("vhost"));
         }
+
         let host = host.unwrap_or(broker::topology::DEFAULT_HOST);
         for is_dry_run in [true, false] {
             let imported = Box::pin(self.agent.import_definitions(&file, host, is_dry_run)).await?;

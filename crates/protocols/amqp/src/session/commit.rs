@@ -121,6 +121,7 @@ impl Commit {
             }
             self.rounds.push(Round::default());
         }
+
         let last = self.rounds.len() - 1;
         let round = &mut self.rounds[last];
         let is_routed = route_into(&self.connection, &self.flow, message, move |_| round)?;
@@ -220,6 +221,7 @@ async fn reply_or_cancel(
         numbers = refused;
         sleep(REPLY_PAUSE).await;
     }
+
     Dropped::Full.count(numbers.len(), About::detail(FULL));
     routing.remote.spawn(cancel_requester(routing.clone(), to));
 }
@@ -327,6 +329,7 @@ impl<'a> Plan<'a> {
             }
             has_delay |= share.has_delay(&share.numbers);
         }
+
         Dropped::count_refused(refused, name);
         Kind::Conflict.unless(refused == 0, format_args!("queue {name} is full"))?;
         if has_delay {
@@ -358,6 +361,7 @@ impl<'a> Plan<'a> {
         if !is_one_batch && self.routing.node().image().knows(Level::CONTRACT) {
             return Box::pin(self.transact()).await;
         }
+
         let flow = self.flow;
         let producer = &*self.routing.remote.producer;
         let mut work = Vec::new();
@@ -372,6 +376,7 @@ impl<'a> Plan<'a> {
                 async move { self.unless_deleted(&target.queue, target.write(append).await) },
             );
         }
+
         self.each(work).await.map_err(|error| match is_one_batch && Miss::is_refusal(&error) {
             true => rolled_back(&error),
             false => in_doubt(&error),
@@ -406,6 +411,7 @@ impl<'a> Plan<'a> {
                     })
                 }
             };
+
             attempt += 1;
             if attempt == COMMIT_ATTEMPTS_MAX || Miss::is_refusal(&cause) {
                 return Err(rolled_back(&cause));

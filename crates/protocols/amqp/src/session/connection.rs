@@ -94,6 +94,7 @@ impl AmqpAgent {
         let node = self.gateway().node();
         Kind::NotFound
             .unless(image.topology().has_host(host), format_args!("vhost {host} not found"))?;
+
         let owner = Owner {
             node,
             epoch: image.broker(node).map_or(-1, |it| it.epoch),
@@ -287,6 +288,7 @@ impl HostConnection {
         if name.is_empty() {
             name = format!("{GENERATED}{}", broker::security::random_text(gateway.env()));
         }
+
         self.require_on_queue(Action::Create, &name)?;
         let found = gateway.image().topology().queue(self.host(), &name).cloned();
         // Such a queue may be about to go, and the answer waits for that.
@@ -296,11 +298,13 @@ impl HostConnection {
             let counted = Box::pin(self.count(&queue)).await.map(drop);
             counted.or_else(|it| if it.is(Kind::NotFound) { Ok(()) } else { Err(it) })?;
         }
+
         let exists = self.has_queue(&name);
         Kind::Denied.unless(
             exists || !new.name.starts_with("amq."),
             format_args!("queue name '{name}' contains reserved prefix 'amq.*'"),
         )?;
+
         let declared = Declaration {
             name: self.name(&name),
             is_durable: new.is_durable,
@@ -308,6 +312,7 @@ impl HostConnection {
             owner: new.is_exclusive.then_some(self.0.owner),
             arguments: new.arguments.encoded().to_vec(),
         };
+
         Kind::Invalid.unless(
             !(new.name.is_empty() && declared.is_stream()),
             "Cannot declare a server-named queue for type rabbit_stream_queue",
@@ -330,6 +335,7 @@ impl HostConnection {
                 None => self.require_detour(&exchange)?,
             }
         }
+
         self.0.has_queues.fetch_or(new.is_exclusive, Ordering::Relaxed);
         let topic = topic_of(self.host(), &name);
         let may_adopt = self.agent().may(Action::Read, Resource::topic(&topic));
@@ -373,6 +379,7 @@ impl HostConnection {
                 depth = self.check_deletion(&queue, if_unused, if_empty).await?;
             }
         }
+
         self.change("DeleteQueue", name, Wish::DeleteQueue(queue.topic, queue.id))
             .await
             .map(|_| depth.ready)
@@ -404,6 +411,7 @@ impl HostConnection {
                 })?,
                 false => Depth::default(),
             };
+
         Kind::Conflict.unless(
             !if_unused || depth.consumers.is_empty(),
             format_args!("queue {} in use", queue.declared.name),
@@ -432,6 +440,7 @@ impl HostConnection {
             Kind::Invalid.because(format_args!("unknown exchange type '{}'", new.kind))
         })?;
         self.require_on_exchange(Action::Create, new.name)?;
+
         let NewExchange { name, is_durable, is_auto_delete, is_internal, .. } = new;
         let exchange = Exchange {
             name: self.name(name),
@@ -442,6 +451,7 @@ impl HostConnection {
             arguments: new.arguments.encoded().to_vec(),
             policy: None,
         };
+
         if let Some(alternate) = exchange.alternate() {
             self.require_on_exchange(Action::Read, name)?;
             self.require_detour(alternate)?;
@@ -478,6 +488,7 @@ impl HostConnection {
                 .or_else(|it| if it.is(Kind::NotFound) { Ok(()) } else { Err(it) })?,
             Target::Exchange(name) => self.require_on_exchange(Action::Write, name)?,
         }
+
         self.require_on_exchange(Action::Read, source)?;
         self.require_binding_key(source, key)?;
         if let Target::Exchange(name) = &target
@@ -485,6 +496,7 @@ impl HostConnection {
         {
             self.agent().require_passing_on(self.user(), &self.name(name), None)?;
         }
+
         arguments
             .get(SELECTOR)
             .map_or(Ok(()), |it| check_selector(it.as_text().unwrap_or_default()))?;
@@ -494,6 +506,7 @@ impl HostConnection {
             target,
             arguments: arguments.normalized().into(),
         };
+
         match is_wanted {
             true => self.change("Bind", source, Wish::Bind(binding)).await,
             false => self.change("Unbind", source, Wish::Unbind(binding)).await,

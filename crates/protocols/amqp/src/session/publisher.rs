@@ -115,6 +115,7 @@ impl Publisher {
             numbers.extend(std::iter::repeat_n(number, records));
             round
         })?;
+
         self.last = number;
         if !is_routed {
             let detail = format!("exchange '{}', key '{}'", message.exchange, message.key);
@@ -137,6 +138,7 @@ impl Publisher {
                 (store(self.connection.clone(), round, bytes).boxed().into(), numbers, bytes)
             });
         }
+
         let mut refused = Vec::new();
         let mut error = None;
         if let Some((storing, numbers, _)) = &mut self.storing {
@@ -144,11 +146,13 @@ impl Publisher {
             refused.extend(
                 report.missed.iter().filter_map(|it| numbers.get(it.0.unsigned_abs() as usize)),
             );
+
             let mut replies = report.missed.iter().filter(|it| it.2 == Miss::Full).count();
             for (queue, messages) in &report.full {
                 Dropped::count_refused(*messages, &queue.declared.name);
                 replies = replies.saturating_sub(*messages);
             }
+
             Dropped::Full.count(replies, About::detail(FULL));
             refused.sort_unstable();
             refused.dedup();
@@ -159,6 +163,7 @@ impl Publisher {
         } else if self.is_idle() {
             return Poll::Pending;
         }
+
         self.reported =
             self.waiting.front().and_then(|it| it.1.first()).map_or(self.last, |next| next - 1);
         Poll::Ready(Progress { through: self.reported, refused, error })
@@ -178,12 +183,14 @@ pub(crate) fn route_into<'a>(
     let gateway = connection.agent().gateway();
     let image = gateway.image();
     let (exchange, keys) = admit(connection, &image, message, &properties)?;
+
     // Its bindings may be out of date.
     Kind::Unavailable.unless(
         !connection.routing().node().is_cut_off(),
         "the node cannot reach a majority of the cluster",
     )?;
     flow.require_tenure()?;
+
     let reply = replier(message.key).filter(|_| message.exchange.is_empty());
     let mut queues = route(image.topology(), exchange, &keys, (&properties, message.jms));
     if let Some(queue) = queues.iter().find(|it| {
@@ -194,6 +201,7 @@ pub(crate) fn route_into<'a>(
         let name = &queue.declared.name;
         return Err(Kind::Conflict.because(format_args!("the topic of queue {name} is compacted, and would keep only one message of the default exchange")));
     }
+
     let named = named_copy(connection, &image, message);
     connection.traffic().count_message(exchange, &queues);
     // The address of a direct reply is a secret.
@@ -204,6 +212,7 @@ pub(crate) fn route_into<'a>(
             return Ok(false);
         }
     }
+
     let routes_letter =
         |it: &Rules| it.dead_letter_exchange.is_some() && it.dead_letter_key.is_none();
     let (shown, blind, without_blind);
@@ -217,6 +226,7 @@ pub(crate) fn route_into<'a>(
             shown = headers(false);
             blind = Properties { headers: Some(headers(true).table()), ..Properties::default() }
                 .encode();
+
             let blind_keys = queues.iter().any(|it| routes_letter(&it.rules)).then_some(&*blind);
             let properties = Properties { headers: Some(shown.table()), ..properties };
             without_blind =
@@ -224,21 +234,25 @@ pub(crate) fn route_into<'a>(
             (&without_blind, properties)
         }
     };
+
     let delay =
         Delay::split(image.topology(), (exchange, &keys), message, &properties, &mut queues);
     let is_prompt = !queues.is_empty() || reply.is_some();
     let round =
         round(usize::from(is_prompt) + usize::from(delay.is_some()) + usize::from(named.is_some()));
     let now = Timestamp(gateway.env().clock.latest_ms());
+
     if is_prompt {
         let number = round.add(message, now, &properties, &[]);
         reply.into_iter().for_each(|it| round.reply_to(number, it));
         round.send_to(number, &image, &queues, message.key);
     }
+
     if let Some(delay) = delay {
         let number = delay.add(round, message, now, &[]);
         round.send_to(number, &image, &delay.queues, message.key);
     }
+
     if let Some((target, key)) = named {
         let number = round.add(
             &Message { key: &key, due_ms: None, ..message.clone() },
@@ -260,6 +274,7 @@ fn named_copy(
     if message.exchange != SHARED_EXCHANGE || **connection.host() != *DEFAULT_HOST {
         return None;
     }
+
     let agent = connection.agent();
     let config = connection.agent().gateway().config();
     let name = config.mqtt.name_of_key(message.key)?;
@@ -295,6 +310,7 @@ fn admit<'a, 'b>(
         has_room,
         format_args!("the properties of a message take at most {PROPERTIES_BYTES_MAX} bytes"),
     )?;
+
     match message.exchange {
         // The address of a direct reply is a secret.
         "" => keys
@@ -303,6 +319,7 @@ fn admit<'a, 'b>(
             .try_for_each(|it| connection.require_sending_to(it))?,
         exchange => connection.require_on_exchange(Action::Write, exchange)?,
     }
+
     for name in ["CC", "BCC"] {
         let kind = properties.header(name).map_or("array", |it| it.type_name());
         Kind::Invalid.unless(
@@ -310,6 +327,7 @@ fn admit<'a, 'b>(
             format_args!("invalid message: {{unacceptable_type_in_header,\"{name}\",{kind}}}"),
         )?;
     }
+
     if let Some((claimed, caller)) = properties.user_id.zip(connection.agent().sender()) {
         let claimed = String::from_utf8_lossy(claimed);
         let user = caller.name();
@@ -318,6 +336,7 @@ fn admit<'a, 'b>(
             format_args!("user_id property set to '{claimed}' but authenticated user was '{user}'"),
         )?;
     }
+
     let exchange = image.topology().exchange(connection.host(), message.exchange);
     let exchange =
         exchange.ok_or_else(|| Objection::no("exchange", &connection.name(message.exchange)))?;
@@ -326,6 +345,7 @@ fn admit<'a, 'b>(
         format_args!("cannot publish to internal exchange {}", exchange.name),
     )?;
     connection.require_keys(image.topology(), exchange, &keys)?;
+
     if let Some(caller) = connection.agent().sender() {
         let routing = connection.routing();
         let passage = Passage {

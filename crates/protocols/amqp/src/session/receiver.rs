@@ -104,6 +104,7 @@ impl Receiver {
         let queue = self.connection.queue(name, Action::Read)?;
         let routing = self.connection.routing().clone();
         terms.selector.as_deref().map_or(Ok(()), check_selector)?;
+
         // The consumer would remove the messages that it means to replay.
         Kind::Invalid.unless(
             terms.start.is_none() || queue.rules.is_stream(),
@@ -114,6 +115,7 @@ impl Receiver {
             ),
         )?;
         self.note_read(&queue);
+
         let is_consumer = !terms.is_passing;
         let id = self.add(Tap::new(Some(queue.clone()), terms, allowance))?;
         routing.remote.spawn(following::run(
@@ -122,6 +124,7 @@ impl Receiver {
             id,
             queue.clone(),
         ));
+
         let attached = self.until(|state| state.attachment(id)).await;
         if let Err(error) = attached.and_then(|it| it) {
             self.shared.lock().stop(id);
@@ -190,6 +193,7 @@ impl Receiver {
             format_args!("basic.get not supported by stream queues: {}", queue.declared.name),
         )?;
         self.note_read(&queue);
+
         let id = match self.getters.iter().position(|it| it.0 == queue.id) {
             Some(place) => self.getters.remove(place).1,
             None => {
@@ -204,6 +208,7 @@ impl Receiver {
         if self.getters.len() >= GETTERS_MAX {
             self.shared.lock().stop(self.getters.remove(0).1);
         }
+
         self.shared.lock().begin_get(id);
         let now = self.connection.routing().now();
         let got = self.until(|state| state.end_get(id, now)).await.and_then(|it| it);
@@ -211,6 +216,7 @@ impl Receiver {
             Ok(_) => self.getters.push((queue.id, id)),
             Err(_) => self.shared.lock().stop(id),
         }
+
         if let Ok(got) = &got {
             let event = match got {
                 None => Counted::FetchedNothing,
@@ -219,6 +225,7 @@ impl Receiver {
             };
             self.connection.traffic().count_for(Some(&queue), event, 1);
         }
+
         if let Ok(Some((delivery, _))) = &got {
             crate::metrics::DELIVERED.fetch_add(1, Relaxed);
             if is_settled {
@@ -269,6 +276,7 @@ impl Receiver {
             {
                 break;
             }
+
             self.timer = None;
             state.park_stalled();
             let now = self.connection.routing().now();

@@ -58,6 +58,7 @@ impl AmqpAgent {
                 && (it.principal == principal || it.principal == "User:*")
                 && matches!(it.action, Action::All | Action::Read | Action::Write | Action::Create)
         };
+
         policy.acls().amqp_of(principal).next().is_none()
             || self.may_by_pattern(Action::Describe, (host, ""), &exchange_resource(host, ""))
             || self.is_super_user(self.caller().name())
@@ -130,6 +131,7 @@ impl HostConnection {
         if agent.gateway().guard().is_open() {
             return Ok(());
         }
+
         let resource = resource(self.host(), name);
         let is_allowed = agent.may(action, Resource::topic(&resource))
             || (action == Action::Create && agent.may(action, Resource::CLUSTER))
@@ -137,6 +139,7 @@ impl HostConnection {
             || agent.may_by_pattern(action, (self.host(), matched), &resource)
             // This writes the refusal to the audit log.
             || agent.gateway().guard().allows(caller, action, Resource::topic(&resource));
+
         let verb = match action {
             Action::Read => "read",
             Action::Write => "write",
@@ -214,6 +217,7 @@ impl HostConnection {
         if !exchange.is_empty() || agent.gateway().guard().is_open() {
             return Ok(());
         }
+
         let is_by_pattern =
             !agent.may(Action::Write, Resource::topic(&exchange_resource(self.host(), "")));
         for name in image

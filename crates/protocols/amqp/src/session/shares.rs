@@ -15,6 +15,7 @@ impl AmqpAgent {
         if !self.caller().is_user() {
             return Ok(());
         }
+
         let image = self.gateway().image();
         let all = image.topology();
         let [queues, exchanges, bindings] = image.topology().usage();
@@ -30,6 +31,7 @@ impl AmqpAgent {
                 self.may_use(Action::Write, (&it.source.host, name), exchange_resource)
             }
         };
+
         let (what, usage, own): (_, _, &dyn Fn() -> usize) = match wish {
             Wish::DeclareQueue { declared: it, .. }
                 if all.queue(&it.name.host, &it.name.local).is_none() =>
@@ -53,6 +55,7 @@ impl AmqpAgent {
             }
             _ => return Ok(()),
         };
+
         Kind::Busy.unless(
             share::admits(usage, 1, own),
             format_args!("the user has its share of the cluster's {} {what}", usage.1),

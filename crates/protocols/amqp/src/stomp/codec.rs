@@ -94,6 +94,7 @@ impl Cutter {
                 MALFORMED,
                 format_args!("The headers take more than {HEAD_BYTES_MAX} bytes."),
             )?;
+
             let has_nul = head.get(self.searched..).is_some_and(|it| it.contains(&0));
             require(!has_nul, MALFORMED, "A frame ends before the empty line after its headers.")?;
             self.searched = head.len();
@@ -106,20 +107,24 @@ impl Cutter {
                 stated.transpose().map_err(|_| error(MALFORMED, "content-length is no number."))?,
             ));
         }
+
         let Some((head, stated)) = self.head else { return Ok(None) };
         let body = stated.or_else(|| {
             Some(self.searched + memchr::memchr(0, bytes.get(self.searched..)?)? - head)
         });
         self.searched = bytes.len();
+
         let size = body.unwrap_or(bytes.len() - head);
         limit(
             size <= body_bytes_max,
             "precondition_failed",
             format_args!("The body is larger than amqp.max.message.bytes={body_bytes_max}."),
         )?;
+
         let Some((end, last)) = body.and_then(|it| Some((head + it, bytes.get(head + it)?))) else {
             return Ok(None);
         };
+
         require(*last == 0, MALFORMED, "The body is longer than its content-length.")?;
         *self = Cutter::default();
         Ok(Some(end + 1))
@@ -136,6 +141,7 @@ fn unescaped(text: &str, version: Version) -> Result<Cow<'_, str>, Error> {
     if version == Version::V10 || !text.contains('\\') {
         return Ok(text.into());
     }
+
     let mut chars = text.chars();
     let mut plain = String::new();
     while let Some(next) = chars.next() {
@@ -167,12 +173,14 @@ impl<'a> Frame<'a> {
             headers: Vec::new(),
             body: rest.strip_suffix(&[0]).unwrap_or(rest),
         };
+
         for (count, line) in lines.enumerate() {
             limit(
                 count < HEADERS_MAX,
                 MALFORMED,
                 format_args!("A frame has at most {HEADERS_MAX} headers."),
             )?;
+
             let (name, value) =
                 line.split_once(':').ok_or_else(|| error(MALFORMED, "A header has no colon."))?;
             let name = unescaped(name, version)?;
@@ -220,6 +228,7 @@ impl<'a> Writer<'a> {
         {
             return self;
         }
+
         let out = self.0.tail();
         for (text, end) in [(name, b':'), (value, b'\n')] {
             for byte in text.bytes() {

@@ -68,12 +68,14 @@ impl Conversation {
                 .and_then(Result::err)
                 .or(failure);
         }
+
         if let Some(error) = failure {
             tracing::debug!(reason = error.details, "STOMP connection ends");
             duplex
                 .finish(async { self.outlet.write(|it| put_error(it, self.version, error)) })
                 .await;
         }
+
         drop(self);
         Box::pin(duplex.close()).await;
     }
@@ -112,10 +114,12 @@ impl Protocol for Conversation {
             };
             return Err(Some(error("connection_forced", why)));
         }
+
         let Some(Poll::Ready(outcome)) = self.session.as_mut().map(|it| it.poll_unpin(context))
         else {
             return Ok(());
         };
+
         self.session = None;
         Err(outcome.err())
     }

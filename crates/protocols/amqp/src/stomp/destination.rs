@@ -26,6 +26,7 @@ impl Destination {
                 .map(|it| it.split_once('/').unwrap_or((it, "")))
                 .unwrap_or_default(),
         };
+
         let (first, second) = rest.split_once('/').map_or((rest, None), |it| (it.0, Some(it.1)));
         Ok(match (kind, second) {
             ("queue", None) if !first.is_empty() => Destination::Queue(name(first)),

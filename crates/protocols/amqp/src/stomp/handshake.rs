@@ -63,6 +63,7 @@ async fn open(
     let (mut stream, certified) =
         listeners::secure_with_login(guard, stream, &mut entrance, tls, &[b"http/1.1"]).await?;
     poll_fn(|context| input.poll_fill(context, &mut stream)).await?;
+
     if input.bytes().starts_with(b"G") {
         let config = gateway.config();
         let origins = config.http().allowed_origins;
@@ -74,6 +75,7 @@ async fn open(
         };
         stream = Box::pin(websocket::accept(stream, input.take_all(), terms)).await?;
     }
+
     let mut duplex = Duplex::new(stream, input);
     let mut cutter = Cutter::default();
     let first = loop {
@@ -82,6 +84,7 @@ async fn open(
             None => duplex.fill().await?,
         }
     };
+
     let connection = match first {
         Ok(bytes) => connect(&gateway, &counts, &mut duplex, (entrance, certified), &bytes).await,
         Err(error) => Err(error),

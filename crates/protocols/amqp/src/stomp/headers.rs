@@ -69,6 +69,7 @@ pub(crate) fn properties_of(
             format_args!("'{name:.40}' has more than 255 bytes."),
         )?;
     }
+
     let others = frame
         .headers
         .iter()
@@ -105,6 +106,7 @@ pub(crate) fn put_properties(frame: &mut Writer<'_>, properties: &Properties<'_>
             .into_iter()
             .for_each(|it| _ = frame.header(name, it));
     };
+
     let reply_to = properties
         .reply_to
         .map(|it| if it.starts_with(b"/") { it.to_vec() } else { [REPLY.as_bytes(), it].concat() });
@@ -120,6 +122,7 @@ pub(crate) fn put_properties(frame: &mut Writer<'_>, properties: &Properties<'_>
     put("timestamp", properties.timestamp.map(|it| it.to_string()).as_deref().map(str::as_bytes));
     put("type", properties.kind);
     put("user-id", properties.user_id);
+
     for (name, value) in properties.headers.into_iter().flatten() {
         let Ok(name) = str::from_utf8(name) else { continue };
         match is_own(name) {
@@ -136,9 +139,11 @@ pub(crate) fn arguments_of(frame: &Frame<'_>) -> Result<TableBuilder, Error> {
     for name in NUMBER_ARGUMENTS {
         frame.number(name)?.into_iter().for_each(|it| _ = table.put(name, Value::long(it)));
     }
+
     for name in TEXT_ARGUMENTS {
         frame.get(name).into_iter().for_each(|it| _ = table.put(name, Value::text(it)));
     }
+
     frame
         .flag("x-single-active-consumer")
         .into_iter()

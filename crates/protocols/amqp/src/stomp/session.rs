@@ -89,6 +89,7 @@ impl Session {
             if frame.command == "DISCONNECT" {
                 break Ok(receipt());
             }
+
             let outcome = match self.try_at_once(&frame, &bytes) {
                 Ok(false) => Box::pin(self.perform(&frame)).await,
                 outcome => outcome.map(drop),
@@ -130,11 +131,13 @@ impl Session {
         {
             return Poll::Ready(Ok(next));
         }
+
         let was_full = self.publisher.is_full();
         let _ = self.poll_stored(context)?;
         if was_full && !self.publisher.is_full() {
             context.waker().wake_by_ref();
         }
+
         self.deliver(context)?;
         Poll::Pending
     }

@@ -130,6 +130,7 @@ impl Channel {
         if end.as_ref().is_err_and(Exception::closes_connection) {
             self.terms.outlet.close();
         }
+
         let stored = self.store_unless_held().await;
         let settled = self.receiver.close().await.map_err(Exception::from);
         let stored = if stored.is_ok() { self.store_all().await } else { stored };
@@ -143,6 +144,7 @@ impl Channel {
                 None
             }
         };
+
         self.mode = Mode::Plain;
         loop {
             match last {
@@ -180,11 +182,13 @@ impl Channel {
                 command => return Poll::Ready(Ok(command)),
             }
         }
+
         let was_full = self.publisher.is_full();
         let _ = self.poll_stored(context)?;
         if was_full && !self.publisher.is_full() {
             context.waker().wake_by_ref();
         }
+
         self.deliver(context)?;
         Poll::Pending
     }
@@ -195,6 +199,7 @@ impl Channel {
             self.store_unless_held().await?;
             self.receiver.flush().await?;
         }
+
         // The answer of exchange.unbind is out of line.
         let answer = (!no_wait).then_some(if id == (40, 40) { (40, 51) } else { (id.0, id.1 + 1) });
         match method {

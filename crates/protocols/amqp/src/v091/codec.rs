@@ -52,6 +52,7 @@ pub fn frame(bytes: &Bytes) -> Result<(u16, Frame), Exception> {
     let mut payload = Reader(reader.long()?);
     Code::FRAME_ERROR
         .unless(reader.0 == [END], format_args!("type {kind}: invalid_frame_end_marker"))?;
+
     let frame = match kind {
         1 => Frame::Method((payload.u16()?, payload.u16()?), bytes.slice_ref(payload.0)),
         2 => {
@@ -325,6 +326,7 @@ pub(super) fn put_method(output: &mut Output, channel: u16, id: Id, fields: &[Fi
             Field::Bytes(it) => put_long(out, it),
         }
     }
+
     out.push(END);
     let size = u32::try_from(out.len() - start - OVERHEAD).unwrap_or(u32::MAX);
     out[start + 3..start + 7].copy_from_slice(&size.to_be_bytes());
@@ -359,6 +361,7 @@ pub(super) fn put_content(
     out.extend((body.len() as u64).to_be_bytes());
     out.extend_from_slice(properties);
     out.push(END);
+
     for part in body.chunks(frame_bytes_max - OVERHEAD) {
         begin(output.tail(), 3, channel, part.len());
         match owner {

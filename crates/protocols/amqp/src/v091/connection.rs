@@ -110,6 +110,7 @@ impl Conversation {
             }
             connection.close().await;
         };
+
         // Without its cluster, the node can only say goodbye.
         let patience =
             connection.agent().gateway().obstacle().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
@@ -123,6 +124,7 @@ impl Conversation {
             }
             Some(End::Asked) | None => {}
         });
+
         // The node may be waiting for its connections to end.
         duplex.finish(async {}).await;
         drop(self);
@@ -159,9 +161,11 @@ impl Conversation {
             if id == CHANNEL_CLOSE_OK {
                 return Ok(());
             }
+
             Code::CHANNEL_ERROR.unless(id == CHANNEL_OPEN, "expected 'channel.open'")?;
             let count = self.channels.len();
             let most = self.terms.channels_max;
+
             // A channel that closes counts until its work is done.
             let has_room = number <= most && count < 2 * usize::from(most);
             Code::NOT_ALLOWED.limit(has_room, format_args!("number of channels opened ({count}) has reached the negotiated channel_max ({most})"))?;
@@ -171,6 +175,7 @@ impl Conversation {
             self.slots.insert(number, Slot { mailbox, content: Content::None });
             return Ok(());
         };
+
         match (&slot.content, id) {
             (Content::Method(_), _) => {
                 return Err(unexpected(
@@ -245,6 +250,7 @@ impl Conversation {
                 if part.len() < size {
                     body.extend_from_slice(&part);
                 }
+
                 if part.len() < size && body.len() < size {
                     Content::Body { method, properties, size, body }
                 } else {
@@ -288,12 +294,14 @@ impl Protocol for Conversation {
         let Some(len) = codec::frame_len(input.bytes()) else {
             return Ok(false);
         };
+
         let most = self.terms.frame_bytes_max;
         // Some clients do not count the bytes around the payload.
         Code::FRAME_ERROR.limit(
             len <= most + codec::OVERHEAD,
             format_args!("{{frame_too_large,{},{most}}}", len - codec::OVERHEAD),
         )?;
+
         let Some(bytes) = input.take(len) else { return Ok(false) };
         match codec::frame(&bytes)? {
             (0, Frame::Heartbeat) => {}
@@ -332,6 +340,7 @@ impl Protocol for Conversation {
             };
             return Err(Code::CONNECTION_FORCED.because(why).into());
         }
+
         if let Some(Poll::Ready(renewed)) = self.renewal.as_mut().map(|it| it.poll_unpin(context)) {
             let refusal =
                 || Code::NOT_ALLOWED.because("New secret was refused").caused_by(UPDATE_SECRET);
@@ -340,9 +349,11 @@ impl Protocol for Conversation {
             self.terms.outlet.write(|it| put_method(it, 0, UPDATE_SECRET_OK, &[]));
             self.check_login(context)?;
         }
+
         while let Poll::Ready(Some(outcome)) = self.channels.poll_next_unpin(context) {
             outcome?;
         }
+
         self.set_blocked(self.is_unread);
         Ok(())
     }
@@ -354,6 +365,7 @@ impl Protocol for Conversation {
         if std::mem::replace(&mut self.is_blocked, is_blocked) == is_blocked {
             return;
         }
+
         let why =
             if is_held { "low on disk" } else { "low on memory, or a queue cannot store messages" };
         self.terms.outlet.write(|output| match is_blocked {

@@ -86,6 +86,7 @@ fn start(guest: &Guest) {
     server
         .put("version", Value::text(env!("CARGO_PKG_VERSION")))
         .put("platform", Value::text("Rust"));
+
     let mechanisms: &[u8] =
         if guest.certified.is_some() { b"PLAIN AMQPLAIN EXTERNAL" } else { b"PLAIN AMQPLAIN" };
     let fields = [

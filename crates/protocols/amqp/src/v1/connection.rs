@@ -59,23 +59,27 @@ impl Conversation {
         let is_there = end.is_some();
         let mut cause = end.flatten();
         self.mailboxes.drain().for_each(|(_, it)| it.push(None, outlet, 0));
+
         let finishing = async {
             while let Some(outcome) = self.sessions.next().await {
                 cause = cause.take().or(outcome.err());
             }
             connection.close().await;
         };
+
         // Without its cluster, the node can only say goodbye.
         let patience =
             connection.agent().gateway().obstacle().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
         if duplex.finish(connection.finish(patience, finishing)).await.is_none() {
             cause = cause.or(Some(failure(FORCED, "the cluster does not answer")));
         }
+
         if is_there {
             let close =
                 Value::composite(CLOSE, [cause.as_ref().map(Failure::value).unwrap_or_default()]);
             duplex.finish(async { outlet.write(|it| put_frame(it, 0, &close, 0)) }).await;
         }
+
         drop(self);
         duplex.close().await;
     }
@@ -97,6 +101,7 @@ impl Protocol for Conversation {
             "amqp:connection:framing-error",
             format_args!("a frame has at most {FRAME_BYTES_MAX} bytes"),
         )?;
+
         let Some(bytes) = input.take(len) else { return Ok(false) };
         let (channel, body) = frames::frame(&bytes).map_err(Failure::from)?;
         let Some(code) = (!body.is_empty())
@@ -106,12 +111,14 @@ impl Protocol for Conversation {
         else {
             return Ok(true);
         };
+
         if code == CLOSE {
             self.mailboxes
                 .drain()
                 .for_each(|(_, it)| it.push(Some(bytes.slice_ref(body)), &self.terms.outlet, 0));
             return Err(None);
         }
+
         if code == BEGIN {
             // A session that ends counts until its work is done.
             let is_free = channel <= CHANNELS_MAX
@@ -125,6 +132,7 @@ impl Protocol for Conversation {
             let mailbox = self.mailboxes.entry(channel).or_default().clone();
             self.sessions.push(Session::new(self.terms.clone(), channel).run(mailbox).boxed());
         }
+
         let mailbox = self.mailboxes.get(&channel).ok_or_else(|| {
             failure(NOT_ALLOWED, format_args!("channel {channel} has no session"))
         })?;

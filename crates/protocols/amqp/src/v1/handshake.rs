@@ -73,6 +73,7 @@ async fn sasl(guest: &mut Guest) -> io::Result<Option<Caller>> {
             [Value::symbols(&Vec::from_iter(offered.iter().filter(|it| it.1).map(|it| it.0)))],
         ),
     );
+
     let body = next(guest).await?;
     let init = read(&body, SASL_INIT)?;
     let (user, password) =
@@ -93,6 +94,7 @@ pub(crate) async fn open(mut guest: Guest, header: [u8; 8]) -> io::Result<Servin
             .write(|it| it.tail().extend(SASL_HEADER.iter().filter(|_| header == HEADER)));
         return Ok(guest.leave());
     };
+
     guest.duplex.outlet().write(|it| it.tail().extend(HEADER));
     let body = next(&mut guest).await?;
     let theirs = read(&body, OPEN)?;
@@ -103,11 +105,13 @@ pub(crate) async fn open(mut guest: Guest, header: [u8; 8]) -> io::Result<Servin
         Value::Symbol("version"),
         Value::Text(env!("CARGO_PKG_VERSION")),
     ];
+
     properties.extend(
         [Value::Symbol("amqp:connection-establishment-failed"), Value::Bool(true)]
             .into_iter()
             .filter(|_| connection.is_err()),
     );
+
     let container = format!("walser-{}", guest.gateway.node());
     let idle = Duration::from_secs(HEARTBEAT_SECONDS.into());
     let ours = [
@@ -122,6 +126,7 @@ pub(crate) async fn open(mut guest: Guest, header: [u8; 8]) -> io::Result<Servin
         Value::Null,
         Value::Map(properties),
     ];
+
     send(&guest, &Value::composite(OPEN, ours));
     match connection {
         Ok(connection) => {
@@ -130,6 +135,7 @@ pub(crate) async fn open(mut guest: Guest, header: [u8; 8]) -> io::Result<Servin
                 Duration::from_millis(theirs.at(4).number::<u64>().unwrap_or(0) / 2),
                 2 * idle,
             );
+
             let frame_bytes_max = theirs
                 .at(2)
                 .number()
@@ -176,11 +182,13 @@ async fn connect(
     if let Some(reason) = guest.counts.refusal_of(&caller) {
         return Err(failure(LIMIT_EXCEEDED, reason));
     }
+
     let host = open.at(1).text().and_then(|it| it.strip_prefix("vhost:")).unwrap_or(DEFAULT_HOST);
     let connection = AmqpAgent::new(Agent::new(guest.gateway.clone(), caller, container.into()))
         .connect(host)?;
     let admitted = connection.admit(Greeting::new("AMQP 1-0", connection.user())).await;
     admitted.map_err(|it| failure(LIMIT_EXCEEDED, it.message))?;
+
     // An exclusive queue is a lock across the cluster. The ids that Qpid JMS makes up need none.
     if open.at(8).has(SOLE) && !container.starts_with("ID:") {
         let name = format!("jms.client.{}", encoded(container, b"-_"));

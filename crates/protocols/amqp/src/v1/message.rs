@@ -58,6 +58,7 @@ impl<'a> Received<'a> {
             if code < DATA && payload.len() - reader.0.len() > SECTIONS_BYTES_MAX {
                 return Err(Malformed("the sections before the body take more than 64 KiB"));
             }
+
             let read = || Value::read(&mut Reader(section));
             match (code, kind) {
                 (HEADER, _) => message.header = read()?,
@@ -79,6 +80,7 @@ impl<'a> Received<'a> {
                 }
                 _ => message.body = rest,
             }
+
             if (ANNOTATIONS..=APPLICATION).contains(&code) {
                 message.sections.extend_from_slice(section);
             }
@@ -120,6 +122,7 @@ impl<'a> Received<'a> {
                 .into_iter()
                 .for_each(|(name, value)| _ = table.put(name, value));
         }
+
         let id = id_of(own.at(0));
         let correlation = id_of(own.at(5));
         let reply_to = own.at(4).text().map(address::queue_of);
@@ -127,6 +130,7 @@ impl<'a> Received<'a> {
         fn short(text: Option<&str>) -> Option<&[u8]> {
             text.map(str::as_bytes).filter(|it| it.len() <= u8::MAX.into())
         }
+
         let is_jms = *self.annotations.get("x-opt-jms-msg-type") != Value::Null;
         let is_encoded = self.sections.first() == Some(&IS_ENCODED) && !self.body.is_empty();
         let properties = Properties {
@@ -144,6 +148,7 @@ impl<'a> Received<'a> {
             user_id: own.at(1).binary().filter(|it| !it.is_empty()),
             ..Properties::default()
         };
+
         let delayed = self
             .annotations
             .get("x-opt-delivery-delay")
@@ -155,6 +160,7 @@ impl<'a> Received<'a> {
             .number()
             .or(delayed)
             .filter(|it| *it > now_ms);
+
         Message {
             exchange,
             key,
@@ -249,17 +255,20 @@ pub fn head_of(message: &Message<'_>, failures: u32, is_first: bool) -> Vec<u8> 
         Value::Bool(is_first),
         Value::uint(failures),
     ];
+
     Value::composite(HEADER, header).write(&mut out);
     let (kind, sections) = message.sections.and_then(<[u8]>::split_first).unzip();
     match put_annotations(message, &properties, sections, &mut out) {
         Some(rest) => out.extend_from_slice(rest),
         None => derived_sections(&properties, &mut out),
     }
+
     match kind {
         Some(&IS_ENCODED) => return out,
         Some(&IS_TEXT) => out.extend([0, 0x53, 0x77, 0xb1]),
         _ => out.extend([0, 0x53, 0x75, 0xb0]),
     }
+
     out.extend(u32::try_from(message.body.len()).unwrap_or(u32::MAX).to_be_bytes());
     out
 }
@@ -288,10 +297,12 @@ fn put_annotations<'a>(
         ("x-exchange", Value::Text(message.exchange)),
         ("x-routing-key", Value::Text(message.key)),
     ];
+
     // A broker must not change the publisher's own sections.
     let derived = properties.message_id.filter(|_| message.has_derived_id && sections.is_some());
     let derived = derived.and_then(|it| str::from_utf8(it).ok());
     ours.extend(derived.map(|it| ("x-message-id", Value::Text(it))));
+
     // Qpid JMS casts those with `x-opt-` to types of its own.
     let is_shown = |name: &str| match sections {
         Some(_) => name.starts_with("x-first-death-") || name.starts_with("x-last-death-"),
@@ -301,6 +312,7 @@ fn put_annotations<'a>(
                 && !matches!(name, "x-exchange" | "x-routing-key")
         }
     };
+
     ours.extend(headers_of(properties).filter(|it| is_shown(it.0)));
     let mut entries = Vec::new();
     let mut reader = Reader(sections.unwrap_or_default());
@@ -324,6 +336,7 @@ fn put_annotations<'a>(
         }
         None => sections,
     };
+
     out.extend([0, 0x53, 0x72]);
     compound(out, 0xd1, 2 * (ours.len() + entries.len()), |out| {
         entries.iter().for_each(|it| out.extend_from_slice(it));
@@ -357,6 +370,7 @@ fn derived_sections(properties: &Properties<'_>, out: &mut Vec<u8>) {
         Value::Null,
         properties.timestamp.map(fields::Value::Time).and_then(value_of).unwrap_or_default(),
     ];
+
     Value::composite(PROPERTIES, own).write(out);
     if !application.is_empty() {
         Value::Described(APPLICATION, Box::new(Value::Map(application))).write(out);

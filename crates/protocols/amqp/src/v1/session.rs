@@ -179,12 +179,14 @@ impl Session {
         if end.is_err() {
             self.terms.outlet.close();
         }
+
         let stored = self.store_unless_held().await;
         let settled = self.receiver.close().await;
         let stored = if stored.is_ok() { self.store_all().await } else { stored };
         for queue in std::mem::take(&mut self.links).into_values().filter_map(|it| it.temporary) {
             self.terms.connection.discard(&queue).await?;
         }
+
         if end.and_then(|is_asked| stored.and(settled.map_err(Failure::from)).map(|()| is_asked))? {
             self.send(END, []);
         }
@@ -201,11 +203,13 @@ impl Session {
         {
             return Poll::Ready(Ok(next));
         }
+
         let was_full = self.publisher.is_full();
         let _ = self.poll_stored(context)?;
         if was_full && !self.publisher.is_full() {
             context.waker().wake_by_ref();
         }
+
         self.deliver(context)?;
         Poll::Pending
     }

@@ -150,6 +150,7 @@ impl<'a> Value<'a> {
         if usize::try_from(count).ok().is_none_or(|it| it > reader.0.len()) {
             return Err(Malformed("a list has more items than bytes"));
         }
+
         if code < 0xe0 || count == 0 {
             let items =
                 (0..count).map(|_| Value::read_within(reader, depth)).collect::<Result<_, _>>()?;
@@ -159,9 +160,11 @@ impl<'a> Value<'a> {
                 .then_some(items)
                 .ok_or(Malformed("a list has bytes after its last item"));
         }
+
         while reader.0.first() == Some(&0) {
             descriptor(reader)?;
         }
+
         let code = reader.u8()?;
         (0..count).map(|_| Value::read_as(reader, code, depth)).collect()
     }
@@ -331,6 +334,7 @@ mod tests {
             Value::symbols(&["a", "b"]),
             Value::Bool(false),
         ];
+
         let value = Value::composite(SELECTOR, Vec::from_iter(numbers.chain(others)));
         let mut bytes = Vec::new();
         value.write(&mut bytes);

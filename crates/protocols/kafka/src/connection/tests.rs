@@ -52,6 +52,7 @@ impl Node {
         for flag in ["log.dirs=/data", "queued.max.request.bytes=4194304"] {
             settings.set_flag(flag).unwrap();
         }
+
         settings.set_flag("socket.request.max.bytes=2097152").unwrap();
         let config = BrokerConfig::from_settings(settings).unwrap();
         let listener = env.net.listen(SocketAddr::from(([127, 0, 0, 1], 0))).await.unwrap();
@@ -62,6 +63,7 @@ impl Node {
             port: address.port(),
             security: Security::Plaintext,
         };
+
         let broker = Broker::start(env, config, vec![endpoint]).await.unwrap();
         let topic = CreateTopic { name: "t".to_owned(), ..CreateTopic::default() };
         broker.replicas().create_topics(vec![topic], false).await.pop().unwrap().unwrap();
@@ -200,6 +202,7 @@ async fn a_request_that_waits_does_not_keep_its_frame_in_memory() {
         }],
         ..OffsetCommitRequest::default()
     };
+
     // Otherwise a produce may be durable before the test checks that it waits.
     node.sim.disk.stall_syncs(true);
     let mut seen = Vec::new();
@@ -217,6 +220,7 @@ async fn a_request_that_waits_does_not_keep_its_frame_in_memory() {
         let waits = matches!(reply, Ok(Reply::Later(_)));
         seen.push((what, waits, frame.is_unique()));
     }
+
     node.sim.disk.stall_syncs(false);
     for (what, waits, is_free) in seen {
         assert!(waits, "{what} does not wait: a moot test");
@@ -258,11 +262,13 @@ async fn a_parked_fetch_holds_up_what_is_behind_it_and_then_lets_it_go() {
     let sent = [produce(1, b"a"), long_poll(2, 1), produce(3, b"c"), metadata(4)].concat();
     stream.write_all(&sent).await.unwrap();
     assert_eq!(answered(&mut stream).await, Some(1));
+
     expect_silence(&mut stream).await;
     assert_eq!(node.log_end(), 1, "a produce overtook the fetch before it");
     let mut other = node.connect().await;
     other.write_all(&produce(9, b"b")).await.unwrap();
     assert_eq!(answered(&mut other).await, Some(9));
+
     for correlation in [2, 3, 4] {
         assert_eq!(answered(&mut stream).await, Some(correlation));
     }
@@ -326,6 +332,7 @@ async fn requests_wait_while_replies_elsewhere_crowd_the_memory() {
         expect_silence(&mut stream).await;
         streams.push(stream);
     }
+
     drop(replies);
     for stream in &mut streams {
         assert_eq!(answered(stream).await, Some(1));
@@ -352,9 +359,11 @@ async fn a_large_request_waits_for_memory_and_small_ones_do_not() {
     let mut replies = node.broker.budget().tally();
     // The budget is used up, and another connection has borrowed the reserve.
     replies.count(2 << 20);
+
     let mut borrower = node.broker.budget().grant();
     std::future::poll_fn(|context| borrower.poll_hold(context, 1, 2 << 20)).await;
     assert!(borrower.borrows());
+
     let mut large = node.connect().await;
     let sent = produce(1, &vec![5; 900_000]);
     let write = tokio::spawn(async move {
@@ -366,10 +375,12 @@ async fn a_large_request_waits_for_memory_and_small_ones_do_not() {
         small.write_all(&produce(correlation, b"v")).await.unwrap();
         assert_eq!(answered(&mut small).await, Some(correlation));
     }
+
     assert!(!write.is_finished(), "900 kB were taken in without memory for them");
     drop(borrower);
     let mut large = write.await.unwrap();
     assert_eq!(answered(&mut large).await, Some(1));
+
     drop((replies, small, large));
     node.expect_all_gone().await;
 }
@@ -380,18 +391,22 @@ async fn half_a_frame_is_cut_and_a_silent_peer_is_not() {
     let mut silent = node.connect().await;
     let mut header = node.connect().await;
     header.write_all(&[0, 0]).await.unwrap();
+
     let mut body = node.connect().await;
     body.write_all(&produce(1, b"v")[..30]).await.unwrap();
     let mut waits = node.connect().await;
     waits.write_all(&[long_poll(1, 0), metadata(2)[..5].to_vec()].concat()).await.unwrap();
     expect_silence(&mut waits).await;
     node.let_time_fly();
+
     let began = node.sim.clock.monotonic();
     assert_eq!(answered(&mut header).await, None);
     assert_eq!(answered(&mut body).await, None);
+
     let took = node.sim.clock.monotonic() - began;
     assert!(took >= FRAME_PROGRESS_PERIOD - A_MOMENT * 4, "cut after {took:?}");
     assert!(took <= FRAME_PROGRESS_PERIOD + FRAME_PROGRESS_PERIOD / 10, "cut after {took:?}");
+
     env::clock::sleep(3 * FRAME_PROGRESS_PERIOD).await;
     assert_eq!(node.server.connections(), 2, "who says nothing, or waits for an answer, stays");
     silent.write_all(&metadata(1)).await.unwrap();
@@ -408,16 +423,19 @@ async fn a_reader_that_takes_nothing_is_cut_and_its_memory_comes_back() {
         let _ = stream.write_all(&sent).await;
         stream
     });
+
     for _ in 0..1000 {
         if node.held() > 0 {
             break;
         }
         env::clock::sleep(Duration::from_millis(5)).await;
     }
+
     assert!(node.held() > 0, "no answer ever waited");
     node.let_time_fly();
     env::clock::sleep(READER_STALL_MAX - FRAME_PROGRESS_PERIOD / 2).await;
     assert_eq!(node.server.connections(), 1, "cut too early");
+
     env::clock::sleep(2 * FRAME_PROGRESS_PERIOD).await;
     node.expect_all_gone().await;
     drop(write.await.unwrap());

@@ -106,6 +106,7 @@ impl Watch {
         };
         follow(&mut self.frame, waits.frame);
         follow(&mut self.reply, waits.reader);
+
         let wanted = self.check_within(waits.holds_memory);
         (wanted < self.within).then(|| {
             self.within = wanted;
@@ -128,11 +129,13 @@ impl Watch {
         if std::mem::take(&mut self.active) || around.has_parked {
             self.idle_since = now;
         }
+
         let (period, share) = if around.pressed && around.frame_bytes > 0 {
             (FRAME_PRESSED_PERIOD, around.frame_bytes / FRAME_PRESSED_SHARE)
         } else {
             (FRAME_PROGRESS_PERIOD, 0)
         };
+
         if let Some(frame) = &mut self.frame
             && now.saturating_sub(frame.since) >= period
         {
@@ -142,6 +145,7 @@ impl Watch {
             *frame = Progress { since: now, bytes: 0 };
             self.idle_since = now;
         }
+
         let is_pressed = around.crowded && around.reply_bytes > FREE_OUTPUT_BYTES;
         let stall_max = if is_pressed { READER_STALL_CROWDED_MAX } else { READER_STALL_MAX };
         if let Some(reply) = &mut self.reply {
@@ -152,10 +156,12 @@ impl Watch {
                 return Err(Ended::SlowReader);
             }
         }
+
         let idle = now.saturating_sub(self.idle_since);
         if idle >= around.idle_max {
             return Err(Ended::Idle);
         }
+
         let until_idle = around.idle_max.saturating_sub(idle).min(CHECK_INTERVAL_MAX);
         let holds_memory = around.frame_bytes > 0 || around.reply_bytes > FREE_OUTPUT_BYTES;
         self.within = self.check_within(holds_memory);

@@ -76,6 +76,7 @@ fn who_got_records_comes_last_the_next_time() {
     for partition in [0, 1] {
         assert!(opened.record(&opened.wanted[0].topic, &records(partition)));
     }
+
     opened.record(&opened.wanted[0].topic, &said(2, 20));
     assert_eq!(numbers(&next(1)), [(1, 2), (2, 5), (1, 0), (1, 1)]);
     opened.record(&opened.wanted[3].topic, &records(5));
@@ -89,10 +90,12 @@ fn each_request_raises_the_epoch_by_one() {
     for epoch in 1..4 {
         assert!(sessions.begin("", LATEST, request(id, epoch, vec![]), START).is_ok(), "{epoch}");
     }
+
     for wrong in [3, 5, i32::MAX] {
         let refused = sessions.begin("", LATEST, request(id, wrong, vec![]), START).err();
         assert_eq!(refused, Some(ErrorCode::InvalidFetchSessionEpoch), "{wrong}");
     }
+
     let unknown = sessions.begin("", LATEST, request(id + 1, 1, vec![]), START).err();
     assert_eq!(unknown, Some(ErrorCode::FetchSessionIdNotFound));
 }
@@ -113,10 +116,12 @@ fn forgotten_partitions_are_read_no_more_and_can_come_back() {
         partitions: vec![1, 7],
         ..ForgottenTopic::default()
     }];
+
     let plan = sessions.begin("", LATEST, forgets, START).unwrap();
     assert_eq!(numbers(&plan), [(1, 0), (1, 2)]);
     let plan = sessions.begin("", LATEST, request(id, 2, vec![topic(1, &[1])]), START).unwrap();
     assert_eq!(numbers(&plan), [(1, 0), (1, 2), (1, 1)]);
+
     // The positions of the others are still right: an update finds its partition.
     let mut moved = topic(1, &[2]);
     moved.partitions[0].fetch_offset = 77;

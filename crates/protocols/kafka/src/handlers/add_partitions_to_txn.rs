@@ -55,6 +55,7 @@ pub(crate) fn handle(
             })
         });
     }
+
     let transaction = detached(AddPartitionsToTxnTransaction {
         transactional_id: request.v3_and_below_transactional_id,
         producer_id: request.v3_and_below_producer_id,
@@ -62,6 +63,7 @@ pub(crate) fn handle(
         verify_only: false,
         topics: request.v3_and_below_topics,
     });
+
     Reply::later(async move {
         let results = match missing(&broker, &transaction.topics) {
             Some(results) => results,
@@ -99,6 +101,7 @@ fn missing(
     if places.all(|(name, number)| exists(name, number)) {
         return None;
     }
+
     Some(results(topics, |name, number| match exists(name, number) {
         true => ErrorCode::OperationNotAttempted,
         false => ErrorCode::UnknownTopicOrPartition,
@@ -127,6 +130,7 @@ async fn add(
         verify_only,
         losses: Vec::new(),
     });
+
     let outcome = match broker.transactions().transaction(request).await {
         TransactionReply::AddPartitions(outcome) => outcome,
         other => unreachable!("a request to add was answered with {other:?}"),

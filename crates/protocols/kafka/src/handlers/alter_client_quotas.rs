@@ -20,6 +20,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AlterClientQuota
     if request.validate_only {
         items.iter_mut().flatten().for_each(Vec::clear);
     }
+
     Reply::later(async move {
         let results = change(&broker, &call, items).await.into_iter().zip(request.entries);
         let entries = results.map(|((error_code, error_message), asked)| ResponseEntryData {

@@ -30,6 +30,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AlterConfigsRequ
         };
         altered.take_up(resource.resource_type, &resource.resource_name, wish);
     }
+
     let broker = shared.broker.clone();
     let validate_only = request.validate_only;
     Reply::later(async move {

@@ -31,11 +31,13 @@ pub(crate) fn handle(
             replicas: asked.replicas.as_ref().map(|all| all.iter().copied().map(NodeId).collect()),
         }));
     }
+
     Reply::later(async move {
         let allow_replication_factor_change = request.allow_replication_factor_change;
         let outcome = broker.cluster().reassign(&wishes, allow_replication_factor_change).await;
         let error_code = outcome.code().number();
         let error_message = outcome.as_ref().err().and_then(text);
+
         // The Java client reports an error of the whole only for partitions that the response has.
         let failed = std::iter::repeat((error_code, error_message.clone()));
         let answers = outcome.unwrap_or_default().into_iter();
@@ -52,6 +54,7 @@ pub(crate) fn handle(
             );
             ReassignableTopicResponse { name: topic.name, partitions: partitions.collect() }
         });
+
         call.answer(&AlterPartitionReassignmentsResponse {
             allow_replication_factor_change,
             error_code,

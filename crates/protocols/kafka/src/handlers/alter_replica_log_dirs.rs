@@ -43,6 +43,7 @@ pub(crate) fn handle(
             results.push(AlterReplicaLogDirTopicResult { topic_name: topic.name, partitions });
         }
     }
+
     let moves = shared.broker.moves().clone();
     Reply::later(async move {
         moves.save().await;

@@ -43,12 +43,14 @@ pub(crate) fn handle(
             }
             answer
         });
+
         topics.push(Topic {
             topic_name: asked.topic_name.detach(),
             topic_id,
             partitions: partitions.collect(),
         });
     }
+
     Reply::later(async move {
         let mut response = AlterShareGroupOffsetsResponse::default();
         match broker.queues().reset_queues(&group, &Vec::from_iter(starts.into_values())).await {

@@ -76,6 +76,7 @@ fn item(broker: &Broker, user: &str, wishes: &[Wish<'_>], ends_logins: bool) -> 
             };
             *mechanism == *it as i8 && new.is_none() && has_it()
         };
+
         let hash = Hash::numbered(*mechanism).or(Some(Hash::Imported).filter(is_removed_import));
         let hash = hash.ok_or_else(unknown)?;
         if !seen.insert(hash) {
@@ -84,6 +85,7 @@ fn item(broker: &Broker, user: &str, wishes: &[Wish<'_>], ends_logins: bool) -> 
                 "The request changes a credential twice.",
             ));
         }
+
         let credential = new.map(|it| {
             Credential::new(
                 hash,
@@ -94,9 +96,11 @@ fn item(broker: &Broker, user: &str, wishes: &[Wish<'_>], ends_logins: bool) -> 
         });
         changes.push(Change::SetCredential { user: user.to_owned(), hash, credential });
     }
+
     if ends_logins && wishes.iter().any(|it| it.1.is_some()) {
         changes.push(Change::EndLogins(user.to_owned(), broker.env().random.next_u64()));
     }
+
     checked(broker, changes).map_err(|fault| match fault.code {
         ErrorCode::InvalidRequest => Fault { code: ErrorCode::UnacceptableCredential, ..fault },
         _ => fault,

@@ -27,6 +27,7 @@ pub(crate) fn respond(
     if !is_name(&request.client_software_name) || !is_name(&request.client_software_version) {
         return malformed();
     }
+
     let image = shared.broker.image();
     // A client may say whom it means to reach, in case another node has taken over the address (KIP-1242).
     match (request.cluster_id.as_deref(), request.node_id) {
@@ -36,6 +37,7 @@ pub(crate) fn respond(
             if cluster == image.cluster_id() && node == shared.broker.node().0 => {}
         _ => return refused(ErrorCode::RebootstrapRequired),
     }
+
     let supported = Feature::ALL.into_iter().map(|feature| SupportedFeatureKey {
         name: Str::from_static(feature.name()),
         min_version: *feature.levels().start(),

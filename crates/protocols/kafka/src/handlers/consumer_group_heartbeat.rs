@@ -41,6 +41,7 @@ pub(crate) fn handle(
         owned: request.topic_partitions.map(|owned| reported(owned.into_iter().flat_map(units))),
         ..heartbeat(&call, Kind::Consumer, &request.group_id, &member_id, request.member_epoch)
     });
+
     Reply::later(async move {
         call.answer(&match broker.drivers().group_heartbeat(heartbeat).await {
             Ok(accepted) => ConsumerGroupHeartbeatResponse {

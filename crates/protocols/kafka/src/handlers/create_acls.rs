@@ -22,6 +22,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreateAclsReques
             acl.ok_or_else(|| Fault::invalid_request("ANY and MATCH are only for filters."))?,
         )])
     });
+
     let items = items.collect();
     Reply::later(async move {
         let results = change(&broker, &call, items).await.into_iter();

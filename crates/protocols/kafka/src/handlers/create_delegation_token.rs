@@ -36,6 +36,7 @@ pub(crate) fn handle(
             error_code: created.code().number(),
             ..Default::default()
         };
+
         if let Ok((token, secret)) = created {
             (it.principal_type, it.principal_name) = split(&token.owner);
             if call.version >= REQUESTER_SINCE {

@@ -32,6 +32,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreatePartitions
             result(name.detach(), Err(fault))
         })
         .collect();
+
     let broker = shared.broker.clone();
     let validate_only = request.validate_only;
     Reply::later(async move {

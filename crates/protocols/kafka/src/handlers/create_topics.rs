@@ -53,10 +53,12 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreateTopicsRequ
             Err(fault) => results.push(refused(topic.name.detach(), fault)),
         }
     }
+
     for name in doubled {
         let fault = Fault::invalid_request("Duplicate topic name.");
         results.push(refused(name.detach(), fault));
     }
+
     let broker = shared.broker.clone();
     let validate_only = request.validate_only;
     Reply::later(async move {
@@ -92,11 +94,13 @@ fn wish(topic: &CreatableTopic) -> Result<CreateTopic, Fault> {
             None => valueless.push(config.name.as_str()),
         }
     }
+
     if !valueless.is_empty() {
         let message =
             format!("Null value not supported for topic configs: {}", valueless.join(","));
         return Err(Fault::new(ErrorCode::InvalidConfig, message));
     }
+
     Ok(CreateTopic {
         name: topic.name.to_string(),
         partitions: (topic.num_partitions != -1).then_some(topic.num_partitions),
@@ -111,6 +115,7 @@ fn assignments(topic: &CreatableTopic) -> Result<BTreeMap<i32, Vec<i32>>, Fault>
     if topic.assignments.is_empty() {
         return Ok(by_partition);
     }
+
     let not_left_open = |what: &str| {
         Err(Fault::invalid_request(format!(
             "A manual partition assignment was specified, but {what} was not set to -1."
@@ -122,6 +127,7 @@ fn assignments(topic: &CreatableTopic) -> Result<BTreeMap<i32, Vec<i32>>, Fault>
     if topic.num_partitions != -1 {
         return not_left_open("numPartitions");
     }
+
     for assignment in &topic.assignments {
         let number = assignment.partition_index;
         if by_partition.insert(number, assignment.broker_ids.clone()).is_some() {

@@ -22,6 +22,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DeleteAclsReques
             [&it.resource_name_filter, &it.principal_filter, &it.host_filter].map(Option::as_ref),
         )
     });
+
     let filters: Vec<_> = filters.collect();
     Reply::later(async move {
         // A rule that was just added through another node must not survive.
@@ -36,6 +37,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DeleteAclsReques
             shown.push(selected.iter().flatten().map(show).collect());
             items.push(selected.map(|acls| acls.into_iter().map(Change::RemoveAcl).collect()));
         }
+
         let results = change(&broker, &call, items).await.into_iter().zip(shown);
         let results = results.map(|((error_code, error_message), matching_acls)| {
             DeleteAclsFilterResult { error_code, error_message, matching_acls }

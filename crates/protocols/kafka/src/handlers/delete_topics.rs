@@ -50,6 +50,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DeleteTopicsRequ
         let response = DeleteTopicsResponse { responses, ..DeleteTopicsResponse::default() };
         return Reply::Now(call.answer(&response));
     }
+
     let doomed = look_up(&shared.broker.image(), named, &mut results);
     let broker = shared.broker.clone();
     Reply::later(async move {
@@ -72,6 +73,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DeleteTopicsRequ
                 }
             });
         }
+
         let responses = results;
         call.answer(&DeleteTopicsResponse { responses, ..DeleteTopicsResponse::default() })
     })
@@ -87,6 +89,7 @@ fn named(
     if version < STATES_SINCE {
         all.extend(request.topic_names.iter().map(|name| Named::Name(name.detach())));
     }
+
     for topic in request.topics {
         match topic.name {
             None if topic.topic_id.is_nil() => {
@@ -103,6 +106,7 @@ fn named(
             }
         }
     }
+
     let mut seen = HashSet::new();
     let doubled: HashSet<Named> =
         all.iter().filter(|named| !seen.insert(*named)).cloned().collect();

@@ -26,6 +26,7 @@ fn find(broker: &Broker, it: &DescribeAclsRequest) -> Result<Vec<DescribeAclsRes
         [it.resource_type_filter, it.pattern_type_filter, it.operation, it.permission_type],
         [&it.resource_name_filter, &it.principal_filter, &it.host_filter].map(Option::as_ref),
     )?;
+
     let mut found: Vec<DescribeAclsResource> = Vec::new();
     for acl in broker.guard().policy().acls().iter().filter(|acl| filter.selects(acl)) {
         let resource_type = acl.kind.number();
@@ -36,6 +37,7 @@ fn find(broker: &Broker, it: &DescribeAclsRequest) -> Result<Vec<DescribeAclsRes
             operation: acl.action.number(),
             permission_type,
         };
+
         let pattern = (resource_type, pattern_type, acl.name.as_str());
         match found
             .last_mut()

@@ -31,6 +31,7 @@ pub(crate) fn handle(
     let named = Entity::from_parts(
         wanted.iter().map(|it| (it.entity_type.as_str(), it.r#match.as_deref())),
     );
+
     let Some(named) = named.filter(|_| wanted.iter().all(is_valid)) else {
         let fault = Fault::invalid_request(
             "A filter names user, client-id or ip at most once, with a name only for an exact match.",
@@ -38,6 +39,7 @@ pub(crate) fn handle(
         (response.error_code, response.error_message) = Fault::fields(Err(fault));
         return Reply::Now(call.answer(&response));
     };
+
     let is_any =
         |kind: &str| wanted.iter().any(|it| it.entity_type == *kind && it.match_type == ANY);
     let is_selected = |entity: &Entity| {
@@ -46,6 +48,7 @@ pub(crate) fn handle(
                 entity.parts().any(|it| it.0 == kind && (it.1 == name || is_any(kind)))
             })
     };
+
     let policy = shared.broker.guard().policy();
     let entries =
         policy.quotas().iter().filter(|(entity, _)| is_selected(entity)).map(|(entity, rates)| {

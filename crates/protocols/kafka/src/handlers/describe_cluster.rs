@@ -31,6 +31,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeClusterR
             ..DescribeClusterResponse::default()
         }));
     }
+
     let image = shared.broker.image();
     let shown = if request.include_fenced_brokers {
         brokers::registered(&image, &shared.listener)
@@ -44,6 +45,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeClusterR
         rack: node.rack,
         is_fenced: node.fenced,
     });
+
     let operations = request.include_cluster_authorized_operations;
     Reply::Now(call.answer(&DescribeClusterResponse {
         cluster_id: Str::from(image.cluster_id()),

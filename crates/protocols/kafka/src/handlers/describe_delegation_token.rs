@@ -28,6 +28,7 @@ pub(crate) fn handle(
         .flatten()
         .map(|it| format!("{}:{}", it.principal_type, it.principal_name))
         .collect();
+
     let is_asked = |token: &Token| {
         request.owners.is_none() || token.principals().any(|it| owners.contains(it))
     };

@@ -33,6 +33,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeLogDirsR
         };
         describe(&storage.dir, topics)
     });
+
     let offline = log_dirs.offline().iter().map(|dir| DescribeLogDirsResult {
         error_code: ErrorCode::KafkaStorageError.number(),
         log_dir: Str::from(dir.path.to_string_lossy()),
@@ -54,6 +55,7 @@ fn describe(dir: &LogDir, topics: Vec<DescribeLogDirsTopic>) -> DescribeLogDirsR
     if dir.fenced().is_some() {
         error = ErrorCode::KafkaStorageError;
     }
+
     DescribeLogDirsResult {
         error_code: error.number(),
         log_dir: Str::from(dir.path().to_string_lossy()),
@@ -96,6 +98,7 @@ fn show(
                 ..Default::default()
             });
         }
+
         let moving = broker
             .moves()
             .move_of(replica)
@@ -107,6 +110,7 @@ fn show(
             is_future_key: true,
         })
     };
+
     let partitions: Vec<_> = topic
         .partitions()
         .iter()

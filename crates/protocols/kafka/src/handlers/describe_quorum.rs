@@ -43,6 +43,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeQuorumRe
         let partitions = topic.partitions.into_iter().map(describe).collect();
         ResponseTopicData { topic_name: topic.topic_name, partitions }
     });
+
     let topics = topics.collect();
     let nodes = match call.version >= NODES_SINCE {
         true => nodes(shared),

@@ -56,6 +56,7 @@ async fn describe(broker: &Broker, asked: &Asked) -> Result<Vec<Topic>, Fault> {
         }
         Vec::from_iter(queues)
     });
+
     let described = broker
         .queues()
         .describe_queues(&asked.group_id, queues)
@@ -69,6 +70,7 @@ async fn describe(broker: &Broker, asked: &Asked) -> Result<Vec<Topic>, Fault> {
         let lag = lag.unwrap_or(-1);
         (state.id, Partition { start_offset, leader_epoch, lag, ..unknown(state.id.partition) })
     });
+
     let Some(topics) = &asked.topics else {
         let topic = |(topic_id, partitions)| {
             let topic_name = (&*image.topic_by_id(TopicId(topic_id))?.name).into();
@@ -76,6 +78,7 @@ async fn describe(broker: &Broker, asked: &Asked) -> Result<Vec<Topic>, Fault> {
         };
         return Ok(by_topic(known).filter_map(topic).collect());
     };
+
     let known: BTreeMap<_, _> = known.collect();
     let topics = topics.iter().map(|topic| {
         let topic_id = id_of(&topic.topic_name);

@@ -43,6 +43,7 @@ pub(crate) fn handle(
     if let Err(error) = check(&request) {
         return Reply::Now(call.answer(&refused(&request, error)));
     }
+
     let limit = usize::try_from(request.response_partition_limit).unwrap_or_default();
     let mut page = Page {
         broker: &shared.broker,
@@ -52,6 +53,7 @@ pub(crate) fn handle(
         topics: Vec::new(),
         next: None,
     };
+
     let begin = request.cursor.as_ref().map_or("", |cursor| cursor.topic_name.as_str());
     if request.topics.is_empty() {
         // The image is sorted by name.
@@ -73,6 +75,7 @@ pub(crate) fn handle(
             }
         }
     }
+
     let response = DescribeTopicPartitionsResponse {
         topics: page.topics,
         next_cursor: page.next,
@@ -98,6 +101,7 @@ impl Page<'_> {
         if !self.has_room(&topic.name) {
             return false;
         }
+
         let first = match self.cursor {
             Some(cursor) if cursor.topic_name == *topic.name => cursor.partition_index,
             _ => 0,
@@ -109,6 +113,7 @@ impl Page<'_> {
             .take(self.left)
             .map(|numbered| show(self.broker, self.image, topic, numbered))
             .collect();
+
         self.left -= partitions.len();
         let end = skipped.saturating_add(partitions.len());
         if end < topic.partitions.len() {
@@ -117,6 +122,7 @@ impl Page<'_> {
                 partition_index: i32::try_from(end).unwrap_or(i32::MAX),
             });
         }
+
         self.topics.push(DescribeTopicPartitionsResponseTopic {
             error_code: ErrorCode::None.number(),
             name: Some(Str::from(&*topic.name)),
@@ -132,6 +138,7 @@ impl Page<'_> {
         if !self.has_room(name) {
             return false;
         }
+
         let error = match check_topic_name(name) {
             Ok(()) => ErrorCode::UnknownTopicOrPartition,
             Err(refusal) => refusal.code(),

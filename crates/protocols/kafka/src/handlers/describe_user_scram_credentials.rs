@@ -23,6 +23,7 @@ pub(crate) fn handle(
     if users.is_empty() {
         users.extend(policy.users().keys().map(|name| Str::from(name.as_str())));
     }
+
     let results = users.into_iter().map(|user| {
         let found = policy.users().get(user.as_str());
         let infos = found.into_iter().flatten().map(|(hash, it)| CredentialInfo {
@@ -38,6 +39,7 @@ pub(crate) fn handle(
             credential_infos: infos.collect(),
         }
     });
+
     Reply::Now(call.answer(&DescribeUserScramCredentialsResponse {
         results: results.collect(),
         ..Default::default()

@@ -26,6 +26,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ElectLeadersRequ
     if ![PREFERRED, UNCLEAN].contains(&request.election_type) {
         return Reply::Now(call.answer(&failed(&call, ErrorCode::InvalidRequest)));
     }
+
     let broker = shared.broker.clone();
     let image = broker.image();
     let mut results = Vec::new();
@@ -33,6 +34,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ElectLeadersRequ
     if partitions.as_ref().is_some_and(Vec::is_empty) {
         return Reply::Now(call.answer(&response(results)));
     }
+
     let is_unclean = request.election_type == UNCLEAN;
     Reply::later(async move {
         match broker.cluster().elect_leaders(partitions, is_unclean).await {

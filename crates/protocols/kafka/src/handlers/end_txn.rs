@@ -38,6 +38,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EndTxnRequest) -
         checked: None,
         fresh: None,
     });
+
     let broker = shared.broker.clone();
     let id = request.transactional_id.detach();
     Reply::later(async move {
@@ -45,6 +46,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EndTxnRequest) -
         if let TransactionReply::End(Ok(producer)) = reply {
             call.holds_producer(&broker, &id, producer);
         }
+
         let response = match reply {
             TransactionReply::End(Ok(producer)) => EndTxnResponse {
                 producer_id: producer.id.0,

@@ -19,6 +19,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EnvelopeRequest)
     {
         return Reply::later(async move { call.answer(&response(Ok(answer.await))) });
     }
+
     let is_question = broker::questions::is_question(&request.request_data);
     if !is_question && *shared.listener != *shared.broker.config().node_listener {
         let response = EnvelopeResponse {
@@ -27,15 +28,18 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EnvelopeRequest)
         };
         return Reply::Now(call.answer(&response));
     }
+
     if let Some(hello) = request.request_data.strip_prefix(broker::OPEN_STREAM) {
         return open_stream(shared, &call, hello);
     }
+
     if request.request_data == monitor::QUESTION {
         let broker = shared.broker.clone();
         return Reply::later(async move {
             call.answer(&response(Ok(monitor::Report::answer(&broker).await)))
         });
     }
+
     let messages = broker::NodeMessages::Running(shared.broker.clone());
     Reply::later(async move {
         let answer = messages.answer(request.request_data).await;

@@ -75,10 +75,12 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FetchRequest) ->
     if let Some(node) = follower::node(&request) {
         return follower::handle(shared, call, &request, node);
     }
+
     let broker = shared.broker.clone();
     let now = broker.env().clock.monotonic();
     let size = |bytes: i32| usize::try_from(bytes).unwrap_or_default();
     let is_stored = request.isolation_level == STORED_LEVEL;
+
     // Hidden records are those of all producers, and their readers must not have them yet.
     if is_stored
         && let Some(Err(error)) = call.rights.as_ref().map(|it| it.cluster(Action::DescribeConfigs))
@@ -86,6 +88,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FetchRequest) ->
         let response = FetchResponse { error_code: error.number(), ..FetchResponse::default() };
         return Reply::Now(call.answer(&response));
     }
+
     let limits = Limits {
         bytes_min: size(request.min_bytes),
         may_wait: request.max_wait_ms > 0,
@@ -94,6 +97,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FetchRequest) ->
         by_id: call.version >= IDS_SINCE,
         skips_markers: call.version >= MARKERS_SKIPPED_SINCE,
     };
+
     let wait = Duration::from_millis(request.max_wait_ms.max(0).unsigned_abs().into());
     let may = call.rights.as_ref().filter(|may| !may.guard().is_open());
     let owner = may.map_or("", |may| may.caller.principal());
@@ -106,6 +110,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FetchRequest) ->
             return Reply::Now(call.answer(&response));
         }
     };
+
     plan.rack = rack;
     if let Some(may) = may {
         for same in plan.wanted.chunk_by_mut(|a, b| a.topic == b.topic) {
@@ -114,6 +119,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FetchRequest) ->
             same.iter_mut().for_each(|wanted| wanted.denied = denied);
         }
     }
+
     let allowed = plan
         .wanted
         .chunk_by(|a, b| a.topic == b.topic)
@@ -126,11 +132,13 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FetchRequest) ->
             false => TopicRef::Name(&it.topic.name),
         }),
     );
+
     let mut pass = Pass::run(&broker, &plan, limits, Wait::Never);
     let enough = pass.suffices(limits) || wait.is_zero();
     if !pass.needs_disk && enough && pass.load(copy_max(&broker), None) {
         return Reply::Now(answer(shared, &call, &plan, pass, limits));
     }
+
     let shared = shared.clone();
     Reply::later(async move {
         let reader = Reader { broker, plan: Arc::new(plan), limits };
@@ -161,6 +169,7 @@ impl Reader {
         if !pass.suffices(self.limits) && !wait.is_zero() {
             pass = self.long_poll(pass, wait).await?;
         }
+
         let copy_max = copy_max(&self.broker);
         if !pass.load(copy_max, None) {
             let broker = self.broker.clone();
@@ -194,6 +203,7 @@ impl Reader {
         let mut downloads = first.downloads();
         let unknown = first.unknown;
         drop(first);
+
         let enough = async {
             loop {
                 if downloads.is_empty() {
@@ -204,15 +214,18 @@ impl Reader {
                         _ = select_all(downloads.drain(..).map(|it| Box::pin(it.ended()))) => {}
                     }
                 }
+
                 let pass = self.pass().await?;
                 // Report a partition that was deleted meanwhile at once.
                 if pass.suffices(self.limits) || pass.unknown > unknown {
                     return Ok(pass);
                 }
+
                 seen = pass.watermarks();
                 downloads = pass.downloads();
             }
         };
+
         match env::clock::timeout(wait, enough).await {
             Some(pass) => pass,
             None => self.pass().await,
@@ -226,6 +239,7 @@ fn answer(shared: &Shared, call: &Call, plan: &Plan, pass: Pass, limits: Limits)
             true => pass.pause_of_copy(shared.broker.env().clock.monotonic()),
             false => Duration::ZERO,
         };
+
     let mut files = Vec::new();
     let mut new_leaders = None;
     let mut responses: Vec<FetchableTopicResponse> = Vec::new();
@@ -240,12 +254,15 @@ fn answer(shared: &Shared, call: &Call, plan: &Plan, pass: Pass, limits: Limits)
                 data.current_leader = LeaderIdAndEpoch { leader_id, leader_epoch };
             }
         }
+
         if !plan.record(&wanted.topic, &data) {
             continue;
         }
+
         let is_same = |known: &FetchableTopicResponse| {
             known.topic == wanted.topic.name && known.topic_id == wanted.topic.id
         };
+
         // If the order starts in the middle of a topic, its other partitions come last. Some clients
         // expect each topic once.
         let same = if responses.last().is_some_and(is_same) {
@@ -253,6 +270,7 @@ fn answer(shared: &Shared, call: &Call, plan: &Plan, pass: Pass, limits: Limits)
         } else {
             responses.first_mut().filter(|first| is_same(first))
         };
+
         match same {
             Some(same) => same.partitions.push(data),
             None => responses.push(FetchableTopicResponse {
@@ -262,6 +280,7 @@ fn answer(shared: &Shared, call: &Call, plan: &Plan, pass: Pass, limits: Limits)
             }),
         }
     }
+
     let nodes = new_leaders.map(NewLeaders::into_nodes).unwrap_or_default().into_iter();
     let response = FetchResponse {
         throttle_time_ms: pause.as_millis().try_into().unwrap_or(i32::MAX),
@@ -298,6 +317,7 @@ fn partition_data(
     let Some(records) = records(found.parts, files) else {
         return refused(wanted, found.log.as_deref(), ErrorCode::KafkaStorageError);
     };
+
     found.log.inspect(|log| log.count_out(records.len()));
     PartitionData {
         partition_index: wanted.partition,

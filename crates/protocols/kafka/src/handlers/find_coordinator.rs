@@ -45,6 +45,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FindCoordinatorR
             return Reply::Now(answer(&call, coordinators.collect()));
         }
     };
+
     let broker = shared.broker.clone();
     let via = shared.listener.clone();
     if broker.image().topic(topic).is_some() {
@@ -52,6 +53,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FindCoordinatorR
             answer(&call, locate(&broker, &via, topic, keys)).last_if_isolated(&broker),
         );
     }
+
     let keys: Vec<Str> = keys.iter().map(Str::detach).collect();
     Reply::later(async move {
         ensure_topic(&broker, topic).await;

@@ -20,6 +20,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: HeartbeatRequest
         instance_id: name(request.group_instance_id),
         generation: request.generation_id,
     };
+
     let broker = shared.broker.clone();
     let ids = (request.group_id.detach(), request.member_id.detach());
     Reply::later(async move {

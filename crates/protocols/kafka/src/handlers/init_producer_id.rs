@@ -27,6 +27,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: InitProducerIdRe
     if let Err(error) = check(&request) {
         return Reply::Now(call.answer(&refused(error)));
     }
+
     let broker = shared.broker.clone();
     if let Some(init) = transactional(&request) {
         return Reply::later(async move {
@@ -35,6 +36,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: InitProducerIdRe
             if let TransactionReply::Init(Ok(producer)) = reply {
                 call.holds_producer(&broker, &id, producer);
             }
+
             let response = match reply {
                 TransactionReply::Init(Ok(producer)) => InitProducerIdResponse {
                     producer_id: producer.id.0,
@@ -49,6 +51,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: InitProducerIdRe
             call.answer(&response)
         });
     }
+
     Reply::later(async move {
         let response = match broker.member().next_producer_id().await {
             Ok(id) => InitProducerIdResponse {

@@ -36,6 +36,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: JoinGroupRequest
         let response = refused(call.version, error, Str::EMPTY);
         return Reply::Now(call.answer(&response));
     }
+
     let join = join(shared, &call, request);
     let broker = shared.broker.clone();
     let group = join.group_id.clone();

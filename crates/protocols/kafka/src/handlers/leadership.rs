@@ -35,6 +35,7 @@ impl Leadership {
         };
         let is_whole =
             |node: NodeId| image.is_alive(node) && (node != here || health == ReplicaHealth::Works);
+
         // A leader that cannot write can still be read from.
         let leader = partition.leader.filter(|leader| is_served(*leader));
         let error = match leader {

@@ -32,6 +32,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: LeaveGroupReques
     } else {
         vec![LeavingMember { member_id: request.member_id.to_string(), instance_id: None }]
     };
+
     let named = members.clone();
     let leave = LeaveRequest { group_id: request.group_id.to_string(), members };
     let broker = shared.broker.clone();
@@ -46,18 +47,22 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: LeaveGroupReques
             GroupReply::Leave(Err(error)) => (error.code(), Vec::new()),
             other => unreachable!("a leave was answered with {other:?}"),
         };
+
         for member in left.iter().filter(|it| it.error.is_none()) {
             call.ends_membership(&broker, &group, &member.member_id);
         }
+
         if call.version < MEMBERS_SINCE && error == ErrorCode::None {
             error = left.first().map_or(ErrorCode::None, |member| member.error.code());
         }
+
         let members =
             left.iter().filter(|_| call.version >= MEMBERS_SINCE).map(|member| MemberResponse {
                 member_id: text(&member.member_id),
                 group_instance_id: member.instance_id.as_deref().map(text),
                 error_code: member.error.code().number(),
             });
+
         call.answer(&LeaveGroupResponse {
             error_code: error.number(),
             members: members.collect(),

@@ -28,6 +28,7 @@ pub(crate) fn handle(
         response.error_code = ErrorCode::UnsupportedVersion.number();
         return Reply::Now(call.answer(&response));
     }
+
     let image = shared.broker.image();
     for resource_type in TYPES.into_iter().filter(|known| asked.is_empty() || asked.contains(known))
     {

@@ -33,6 +33,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListGroupsReques
             group_state: Str::from_static(group.state.as_str()),
             group_type: Str::from_static(group.group_type),
         });
+
         call.answer(&ListGroupsResponse {
             error_code: error.number(),
             groups: groups.collect(),

@@ -68,9 +68,11 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListOffsetsReque
         }
         response.topics.push(ListOffsetsTopicResponse { name: asked.name.clone(), partitions });
     }
+
     if searches.is_empty() {
         return Reply::Now(call.answer(&response));
     }
+
     response.topics.iter_mut().for_each(|it| it.name = it.name.detach());
     let replicas = shared.broker.replicas().clone();
     let asked = u64::try_from(request.timeout_ms).ok().filter(|it| *it > 0);
@@ -86,6 +88,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListOffsetsReque
                 *known = answer(known.partition_index, found.map_err(|it| it.code()), call.version);
             }
         };
+
         env::clock::timeout(
             asked.map_or(BUCKET_WAIT, Duration::from_millis).min(BUCKET_WAIT),
             searching,

@@ -47,6 +47,7 @@ fn show<'a>(
                 .map(|node| node.0)
                 .collect()
         };
+
         Some(OngoingPartitionReassignment {
             partition_index: *number,
             replicas: without(&[]),

@@ -30,12 +30,14 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListTransactions
             }));
         }
     };
+
     let filter = ListRequest {
         states: request.state_filters.iter().map(|state| state.to_string()).collect(),
         producer_ids: request.producer_id_filters.iter().copied().map(ProducerId).collect(),
         duration_ms: request.duration_filter,
         pattern: pattern.map(|pattern| IdPattern(Arc::new(move |id| pattern.is_match(id)))),
     };
+
     let transactions = shared.broker.transactions().clone();
     Reply::later(async move {
         let listed = transactions.list(&filter).await;

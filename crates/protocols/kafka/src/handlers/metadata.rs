@@ -67,6 +67,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: MetadataRequest)
     if missing.is_empty() {
         return Reply::Now(answer(&call, shared, &image, &asked, terms, &NotCreated::new()));
     }
+
     let shared = shared.clone();
     let asked = asked.detach();
     Reply::later(async move {
@@ -89,6 +90,7 @@ fn asked(
     if version < ASKED_BY_ID_SINCE && topics.iter().any(is_wrong) {
         return Err(contradicts_itself(topics));
     }
+
     let mut these = Vec::with_capacity(topics.len());
     for topic in topics {
         these.push(match topic.name {
@@ -96,6 +98,7 @@ fn asked(
             _ => Named::Id(topic.topic_id),
         });
     }
+
     if these.len() > 1 {
         let mut seen = HashSet::with_capacity(these.len());
         let firsts: Vec<bool> = these.iter().map(|named| seen.insert(named)).collect();

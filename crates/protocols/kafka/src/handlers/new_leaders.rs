@@ -35,6 +35,7 @@ impl<'a> NewLeaders<'a> {
         if !is_moved {
             return None;
         }
+
         let topic = match topic {
             TopicRef::Name(name) => self.image.topic(name),
             TopicRef::Id(id) => self.image.topic_by_id(id),

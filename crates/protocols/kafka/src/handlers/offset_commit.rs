@@ -48,9 +48,11 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: OffsetCommitRequ
     for topic in &request.topics {
         topics.extend(draft.take_up(&image, call.version >= IDS_SINCE, topic, too_long));
     }
+
     if topics.is_empty() {
         return Reply::Now(call.answer(&draft.response()));
     }
+
     let commit = CommitOffsets {
         group_id: request.group_id.to_string(),
         member_id: request.member_id.to_string(),
@@ -61,6 +63,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: OffsetCommitRequ
         transaction: None,
         topics,
     };
+
     let groups = shared.broker.groups().clone();
     Reply::later(async move {
         match groups.request(GroupRequest::CommitOffsets(commit)).await {
@@ -86,6 +89,7 @@ impl Draft {
             (image.topic(&asked.name), ErrorCode::UnknownTopicOrPartition)
         };
         let topic: Option<&TopicImage> = topic.map(|topic| &**topic);
+
         let mut partitions = Vec::with_capacity(asked.partitions.len());
         let mut wanted = Vec::with_capacity(asked.partitions.len());
         for partition in &asked.partitions {
@@ -102,16 +106,19 @@ impl Draft {
                 self.open.push((self.topics.len(), partitions.len()));
                 wanted.push(commit(partition));
             }
+
             partitions.push(OffsetCommitResponsePartition {
                 partition_index: number,
                 error_code: error.unwrap_or(ErrorCode::None).number(),
             });
         }
+
         self.topics.push(OffsetCommitResponseTopic {
             name: asked.name.detach(),
             topic_id: asked.topic_id,
             partitions,
         });
+
         let topic = topic.filter(|_| !wanted.is_empty())?;
         Some(CommitTopic {
             topic: topic.name.to_string(),

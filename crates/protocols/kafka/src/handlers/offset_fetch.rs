@@ -57,6 +57,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: OffsetFetchReque
         for draft in drafts {
             answered.push(draft.ask(&groups, &image, by_id).await);
         }
+
         if call.version >= GROUPS_SINCE {
             for group in answered.iter_mut().filter(|group| !is_ok(group)) {
                 group.topics.clear();
@@ -66,6 +67,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: OffsetFetchReque
                 ..OffsetFetchResponse::default()
             });
         }
+
         let only = answered.into_iter().next().unwrap_or_default();
         call.answer(&for_one_group(only))
     })
@@ -106,6 +108,7 @@ impl Draft {
                 } else {
                     image.topic(&topic.name)
                 };
+
                 // The topic need not exist: offsets may outlive it.
                 let name = known.map(|known| known.name.to_string());
                 let name = name.or_else(|| (!by_id).then(|| topic.name.to_string()));
@@ -113,6 +116,7 @@ impl Draft {
                     Some(_) => ErrorCode::None,
                     None => ErrorCode::UnknownTopicId,
                 };
+
                 if let Some(name) = name {
                     open.push(topics.len());
                     wanted.push(TopicPartitions {
@@ -121,6 +125,7 @@ impl Draft {
                         partitions: topic.partition_indexes.clone(),
                     });
                 }
+
                 topics.push(OffsetFetchResponseTopics {
                     name: topic.name.detach(),
                     topic_id: topic.topic_id,
@@ -133,6 +138,7 @@ impl Draft {
             }
             wanted
         });
+
         let member_id = asked.member_id.as_deref().unwrap_or_default();
         let member = (asked.member_epoch >= 0).then(|| (member_id.to_owned(), asked.member_epoch));
         let fetch = FetchOffsets { group_id, member, topics: wanted, require_stable };
@@ -154,6 +160,7 @@ impl Draft {
             }
             other => unreachable!("a fetch of offsets was answered with {other:?}"),
         };
+
         if everything {
             topics = fetched.iter().filter_map(|topic| shown(image, topic, by_id)).collect();
         } else {
@@ -175,6 +182,7 @@ fn shown(image: &Image, found: &FetchedTopic, by_id: bool) -> Option<OffsetFetch
     if by_id && is_gone {
         return None;
     }
+
     Some(OffsetFetchResponseTopics {
         name: Str::from(&found.topic),
         topic_id: now.unwrap_or_default(),
@@ -234,6 +242,7 @@ fn for_one_group(group: OffsetFetchResponseGroup) -> OffsetFetchResponse {
             })
             .collect(),
     });
+
     OffsetFetchResponse {
         topics: topics.collect(),
         error_code: group.error_code,

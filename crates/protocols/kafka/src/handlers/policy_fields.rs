@@ -37,6 +37,7 @@ pub(super) fn filter(
             found => Ok(found),
         }
     }
+
     let patterns = [NameFilter::Covering, NameFilter::Literal, NameFilter::Prefixed];
     let [name, principal, host] = texts.map(|text| text.map(ToString::to_string));
     Ok(AclFilter {

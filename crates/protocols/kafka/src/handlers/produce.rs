@@ -121,6 +121,7 @@ fn append_all(
                 partition_responses.push(response.clone());
                 continue;
             }
+
             let admission = match admissions.of(topic_at, partition_at) {
                 Ok(admission) => admission,
                 Err(error) => {
@@ -128,6 +129,7 @@ fn append_all(
                     continue;
                 }
             };
+
             let appended = match &topic {
                 Ok(topic) if topic.internal => Err(PartitionError::Internal),
                 // Another node may lead the partition by now.
@@ -150,11 +152,13 @@ fn append_all(
                 }),
                 Err(error) => Err(*error),
             };
+
             partition_responses.push(match appended {
                 Ok((log, Ok(appended))) => {
                     if appended.info.has_new_producer {
                         shared.new_producers.add((&shared.broker, &call), &log);
                     }
+
                     let response = accepted(part, &appended);
                     if log.high_watermark() < appended.acknowledged_at {
                         let end = appended.acknowledged_at;
@@ -170,18 +174,21 @@ fn append_all(
                 Err(error) => failed(part, error.code()),
             });
         }
+
         responses.push(TopicProduceResponse {
             name: data.name,
             topic_id: data.topic_id,
             partition_responses,
         });
     }
+
     if acks == Acks::None {
         if is_cut_off {
             return Reply::Now(Answer::default().last_if_isolated(&shared.broker));
         }
         return Reply::Nothing;
     }
+
     let mut response = ProduceResponse { responses, ..ProduceResponse::default() };
     if pending.is_empty() {
         name_new_leaders(shared, &call, &mut response);
@@ -192,10 +199,12 @@ fn append_all(
             answer
         });
     }
+
     // The response must not keep the receive buffer alive while it waits.
     for topic in &mut response.responses {
         topic.name = topic.name.detach();
     }
+
     let patience = Duration::from_millis(request.timeout_ms.max(0).unsigned_abs().into());
     let shared = shared.clone();
     let mut waiting = Waiting { shared, call, response, pending, patience, timer: None };
@@ -234,11 +243,13 @@ fn poll_patience(
     if !next.acknowledgement.waits_for_followers() {
         return Poll::Pending;
     }
+
     let timer = timer.get_or_insert_with(|| Timer::at(Deadline::after(patience)));
     ready!(timer.poll(context));
     if next.acknowledgement.is_stored_here() {
         return Poll::Ready(());
     }
+
     timer.set(Deadline::after(patience.max(PATIENCE_MIN)));
     if timer.poll(context).is_ready() {
         context.waker().wake_by_ref();
@@ -257,6 +268,7 @@ fn name_new_leaders(shared: &Shared, call: &Call, response: &mut ProduceResponse
     if call.version < LEADERS_SINCE || parts.into_iter().all(|part| part.error_code == 0) {
         return;
     }
+
     let mut leaders = NewLeaders::new(shared);
     for topic in &mut response.responses {
         let named = match call.version >= IDS_SINCE {
@@ -271,6 +283,7 @@ fn name_new_leaders(shared: &Shared, call: &Call, response: &mut ProduceResponse
             }
         }
     }
+
     let nodes = leaders.into_nodes().into_iter().map(|node| NodeEndpoint {
         node_id: node.id,
         host: node.host,

@@ -79,6 +79,7 @@ pub(super) fn check_keys<'a>(keys: impl Iterator<Item = (&'a Str, bool)>) -> Res
             valueless.push(key);
         }
     }
+
     if valueless.is_empty() {
         return Ok(());
     }

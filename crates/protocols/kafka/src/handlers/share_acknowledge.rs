@@ -27,6 +27,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ShareAcknowledge
         }
         epoch => shared.share_sessions.advance(&shared.broker, names, epoch, &call),
     };
+
     let mut response = ShareAcknowledgeResponse::default();
     let consumer = match session {
         Ok(consumer) => consumer,
@@ -35,6 +36,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ShareAcknowledge
             return Reply::Now(call.answer(&response));
         }
     };
+
     let mut acknowledgements = Acknowledgements::default();
     for topic in &request.topics {
         for partition in &topic.partitions {
@@ -44,10 +46,12 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ShareAcknowledge
             acknowledgements.add(queue_id(topic.topic_id, partition.partition_index), batches);
         }
     }
+
     let stored = acknowledgements.apply(&shared.broker, &call, &consumer, request.is_renew_ack);
     if request.share_session_epoch == CLOSING {
         consumer.close();
     }
+
     response.acquisition_lock_timeout_ms = lock_timeout_ms(&shared.broker, &consumer);
     let shared = shared.clone();
     Reply::later(async move {
@@ -67,6 +71,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ShareAcknowledge
                 },
             )
         });
+
         let topic = |(topic_id, partitions)| ShareAcknowledgeTopicResponse { topic_id, partitions };
         response.responses = by_topic(partitions).map(topic).collect();
         let endpoint =

@@ -47,6 +47,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ShareFetchReques
         wait: Duration::from_millis(request.max_wait_ms.try_into().unwrap_or(0))
             .min(FETCH_WAIT_MAX),
     };
+
     let mut named = Acknowledgements::default();
     for topic in &request.topics {
         for it in &topic.partitions {
@@ -57,17 +58,20 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ShareFetchReques
             );
         }
     }
+
     let consumer = match session(shared, &call, &request, &named) {
         Ok(consumer) => consumer,
         Err(fault) => return refuse(call, fault, demand.wait),
     };
     let topics = request.topics.iter().map(|it| broker::TopicRef::Id(broker::TopicId(it.topic_id)));
     super::fetch::note_reads(&shared.broker, topics);
+
     let stored = named.apply(&shared.broker, &call, &consumer, request.is_renew_ack);
     let is_closing = request.share_session_epoch == CLOSING;
     if is_closing {
         consumer.close();
     }
+
     let acquires = !is_closing && !request.is_renew_ack && request.max_records > 0;
     let shared = shared.clone();
     Reply::later(async move {
@@ -100,16 +104,19 @@ fn session(
     if ![BATCH_OPTIMIZED, RECORD_LIMIT].contains(&request.share_acquire_mode) {
         return Err(Fault::invalid_request("The acquire mode is unknown."));
     }
+
     let names = (request.group_id.as_deref(), request.member_id.as_deref());
     let consumer = shared.share_sessions.advance(&shared.broker, names, epoch, call)?;
     if epoch == OPENING {
         consumer.unsubscribe(|_| true);
     }
+
     if let Err(error) = named.queues().try_for_each(|id| consumer.subscribe(id)) {
         consumer.close();
         let _ = shared.share_sessions.advance(&shared.broker, names, CLOSING, call);
         return Err(Fault::new(ErrorCode::ShareSessionLimitReached, error.to_string()));
     }
+
     let forgotten = request.forgotten_topics_data.iter();
     let forgotten: HashSet<QueueId> = forgotten
         .flat_map(|topic| topic.partitions.iter().map(|number| queue_id(topic.topic_id, *number)))
@@ -117,6 +124,7 @@ fn session(
     if !forgotten.is_empty() {
         consumer.unsubscribe(|id| forgotten.contains(id));
     }
+
     if let Some(may) = &call.rights {
         // The session may be older than a change of the rules.
         consumer.unsubscribe(|id| {
@@ -150,6 +158,7 @@ fn answer(
         let data = partitions.entry(id).or_default();
         (data.acknowledge_error_code, data.acknowledge_error_message) = Fault::fields(outcome);
     }
+
     for (id, outcome) in fetched {
         let data = partitions.entry(id).or_default();
         match outcome.map(|acquired| fill(data, acquired, copy_max(&shared.broker), &mut files)) {
@@ -160,6 +169,7 @@ fn answer(
             }
         }
     }
+
     let mut leaders = NewLeaders::new(shared);
     for (id, data) in &mut partitions {
         let error =
@@ -168,6 +178,7 @@ fn answer(
         data.current_leader = LeaderIdAndEpoch { leader_id, leader_epoch };
         data.partition_index = id.partition;
     }
+
     let topic = |(topic_id, partitions)| ShareFetchableTopicResponse { topic_id, partitions };
     let endpoint =
         |Node { id, host, port, rack, .. }| NodeEndpoint { node_id: id, host, port, rack };
@@ -201,6 +212,7 @@ fn fill(
         pieces.push(Piece::External { token, len });
         files.push(FilePiece { region, in_memory: 0, read: Bytes::new() });
     }
+
     data.records = Records::external(pieces);
     data.acquired_records.extend(acquired.deliveries.iter().map(|delivery| AcquiredRecords {
         first_offset: delivery.offsets.start.0,

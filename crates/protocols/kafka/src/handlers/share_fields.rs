@@ -85,6 +85,7 @@ impl<'a> Acknowledgements<'a> {
                 other => drop(outcomes.insert(id, other.map(drop).map_err(Fault::invalid_request))),
             }
         }
+
         async move {
             for (id, stored) in waiting {
                 outcomes.insert(id, stored.await.map_err(|error| Fault::of(&error)));
@@ -114,12 +115,14 @@ fn settlements(batches: &[Batch<'_>], may_renew: bool) -> Result<Vec<Settlement>
         if first < at.0 || last < first || last == i64::MAX {
             return Err("Acknowledgement batches have to ascend without overlap.");
         }
+
         at = Offset(first);
         let len = match i64::try_from(types.len()) {
             Ok(1) => last - first + 1,
             Ok(count) if count == last - first + 1 => 1,
             _ => return Err("An acknowledgement batch needs one type, or one for each offset."),
         };
+
         for kind in types {
             let verdict = match kind {
                 // 0 is a gap: the client found no record at the offset.
@@ -129,10 +132,12 @@ fn settlements(batches: &[Batch<'_>], may_renew: bool) -> Result<Vec<Settlement>
                 4 if may_renew => Verdict::Renew,
                 _ => return Err("The acknowledgement type is not allowed in this request."),
             };
+
             records += 1;
             if records > OPEN_RECORDS_MAX {
                 return Err("The request acknowledges more records than a member can hold.");
             }
+
             match all.last_mut() {
                 Some((offsets, same)) if offsets.end == at && *same == verdict => {
                     offsets.end = at + len;

@@ -23,6 +23,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: SyncGroupRequest
     if call.version >= PROTOCOL_SINCE && !is_named {
         return Reply::Now(call.answer(&refused(ErrorCode::InconsistentGroupProtocol)));
     }
+
     let assignments = request.assignments.iter().map(|share| Assignment {
         member_id: share.member_id.to_string(),
         assignment: opaque(&share.assignment),
@@ -36,6 +37,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: SyncGroupRequest
         protocol_type: name(request.protocol_type),
         protocol_name: name(request.protocol_name),
     };
+
     let groups = shared.broker.groups().clone();
     Reply::later(async move {
         let response = match groups.request(GroupRequest::Sync(sync)).await {

@@ -45,9 +45,11 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: TxnOffsetCommitR
             too_long,
         ));
     }
+
     if topics.is_empty() {
         return Reply::Now(call.answer(&response(&call, draft)));
     }
+
     let producer = Producer {
         id: ProducerId(request.producer_id),
         epoch: ProducerEpoch(request.producer_epoch),
@@ -67,6 +69,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: TxnOffsetCommitR
         transaction: Some((producer.id, producer.epoch)),
         topics,
     };
+
     let broker = shared.broker.clone();
     Reply::later(async move {
         match broker.transactions().commit_in_transaction(&participant, commit).await {

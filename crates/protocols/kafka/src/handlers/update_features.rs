@@ -34,6 +34,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: UpdateFeaturesRe
                 error_message: None,
             })
             .collect();
+
         let (error_code, error_message) = Fault::fields(outcome);
         call.answer(&UpdateFeaturesResponse {
             error_code,
@@ -57,6 +58,7 @@ async fn update(broker: &Broker, request: &UpdateFeaturesRequest) -> Result<(), 
             SAFE_DOWNGRADE | UNSAFE_DOWNGRADE => Feature::check_update(&image, name, level, true),
             other => Err(format!("There is no upgrade type {other}.")),
         };
+
         let changes = checked.map_err(|reason| {
             let message = format!("Nothing was updated: {name:.100} cannot be {level}. {reason}");
             Fault::new(ErrorCode::InvalidUpdateVersion, message)
@@ -65,6 +67,7 @@ async fn update(broker: &Broker, request: &UpdateFeaturesRequest) -> Result<(), 
             levels.insert(name.to_owned(), level);
         }
     }
+
     let outcome = broker.cluster().update_features(levels, request.validate_only).await;
     outcome.map_err(|error| Fault::of(&error))?.map_err(|refusal| Fault::of(&refusal))
 }

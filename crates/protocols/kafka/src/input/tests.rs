@@ -216,10 +216,12 @@ async fn frames_that_fill_the_budget_come_through_one_by_one() {
             Wire { input, budget: budget.clone(), ..Wire::new(0) }
         })
         .collect();
+
     let sent = framed(&vec![3; FRAME_MAX]);
     for wire in &mut wires {
         wire.send(&sent).await;
     }
+
     let mut waited = 0;
     let mut done = vec![false; wires.len()];
     for _ in 0..1000 {
@@ -235,6 +237,7 @@ async fn frames_that_fill_the_budget_come_through_one_by_one() {
         let held = budget.total() - budget.left();
         assert!(held <= budget.total() * 3 / 2, "{held} bytes are held");
     }
+
     assert_eq!(done, [true; 8], "some frames never came through");
     assert!(waited > 0, "nothing had to wait: the test shows nothing");
     assert_eq!(budget.left(), budget.total());

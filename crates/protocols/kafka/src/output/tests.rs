@@ -46,6 +46,7 @@ async fn through(output: &mut Output, pipe: usize) -> Vec<u8> {
             .unwrap();
         sent
     };
+
     let mut came = Vec::new();
     let (sent, read) = tokio::join!(send, theirs.read_to_end(&mut came));
     assert_eq!(sent, read.unwrap());
@@ -66,6 +67,7 @@ async fn pieces_leave_in_order_whatever_the_peer_takes() {
                 expected.extend(round..round + 50);
             }
         }
+
         assert_eq!(through(&mut output, pipe).await, expected, "through a pipe of {pipe} bytes");
         assert!(output.is_empty());
         assert_eq!(output.cost(), 0);
@@ -79,10 +81,12 @@ fn a_buffer_counts_whole_until_all_of_it_was_sent() {
     output.push(bytes(&[]));
     output.push(bytes(&[2; 10]));
     assert_eq!(output.cost(), 1010 + 2 * PIECE_BYTES);
+
     output.advance(999);
     assert_eq!(output.cost(), 1010 + 2 * PIECE_BYTES);
     output.advance(1);
     assert_eq!(output.cost(), 10 + PIECE_BYTES);
+
     output.advance(10);
     assert_eq!(output.cost(), 0);
     assert!(output.is_empty());
@@ -121,10 +125,12 @@ async fn a_connection_that_never_waits_comes_again() {
             self.0.store(true, Ordering::Relaxed);
         }
     }
+
     let mut output = Output::default();
     for _ in 0..SLICES_MAX * 4 {
         output.push(bytes(&[7; TURN_BYTES_MAX / SLICES_MAX]));
     }
+
     let (ours, _theirs) = duplex(64 << 20);
     let mut stream = Stream::Simulated(ours);
     let mut turns = Vec::new();
@@ -151,6 +157,7 @@ async fn a_peer_that_is_gone_is_an_error() {
     output.push(bytes(&[1]));
     let (ours, theirs) = duplex(64);
     drop(theirs);
+
     let mut context = Context::from_waker(Waker::noop());
     let flushed = output.poll_flush(
         &mut context,

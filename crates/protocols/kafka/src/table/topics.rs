@@ -153,6 +153,7 @@ fn metadata(request: &mut MetadataRequest, may: &Rights) -> Verdict<MetadataResp
     let is_new = |topic: &MetadataRequestTopic| {
         creates && topic.topic_id.is_nil() && image.topic(text(&topic.name)).is_none()
     };
+
     let mut refused = Vec::new();
     if let Some(topics) = &mut request.topics {
         let allowed = |topic: &MetadataRequestTopic| {
@@ -163,9 +164,11 @@ fn metadata(request: &mut MetadataRequest, may: &Rights) -> Verdict<MetadataResp
             take_denied::<_, MetadataResponseTopic>(topics, allowed, refusal!([name, topic_id]));
         request.allow_auto_topic_creation = topics.iter().any(is_new);
     }
+
     for topic in refused.iter_mut().filter(|_| may.version < 12) {
         topic.name.get_or_insert_default();
     }
+
     // The client needs the brokers even then. In version 0, the handler takes an empty list for all topics.
     let is_all_refused = !refused.is_empty() && request.topics.as_ref().is_some_and(Vec::is_empty);
     showing(Ok(None), move |may, response: &mut MetadataResponse| {

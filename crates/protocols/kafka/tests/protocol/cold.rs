@@ -104,20 +104,24 @@ async fn nor_does_one_that_stops_in_the_middle_of_an_answer() {
     let mut other = node.connect().await;
     let produced = fill_segments(&mut reader, "old", "16777216", &[500_000; 6]).await;
     other.create("new", 1).await;
+
     let fetch = reader.send(FETCH_BY_NAME, &fetch_up_to("old", LARGE, 0)).await;
     let mut len = [0; 4];
     reader.stream.read_exact(&mut len).await.unwrap();
+
     // The pipe is full.
     node.sim.disk.forget_pages();
     node.sim.disk.stall_reads(true);
     let mut frame = vec![0; usize::try_from(i32::from_be_bytes(len)).unwrap()];
     let (head, rest) = frame.split_at_mut(60_000);
     reader.stream.read_exact(head).await.unwrap();
+
     for offset in 0..2 {
         other.produce("new", 0, &["x"]).await;
         let answer = other.call(FETCH_BY_NAME, &fetch_request("new", 0, offset)).await;
         assert_eq!(fetched(&answer), ["x"]);
     }
+
     node.sim.disk.stall_reads(false);
     reader.stream.read_exact(rest).await.unwrap();
     let (correlation, answer) =
@@ -134,6 +138,7 @@ async fn a_read_goes_on_when_its_segment_is_deleted() {
     let produced = fill(&mut reader, "old", &[200_000; 20]).await;
     node.sim.disk.forget_pages();
     node.sim.disk.stall_reads(true);
+
     // The fetch finds its regions in memory, and then sends them from the files.
     let fetch = reader.send(FETCH_BY_NAME, &fetch_up_to("old", LARGE, 0)).await;
     other.call(9, &MetadataRequest::default()).await;
@@ -145,11 +150,13 @@ async fn a_read_goes_on_when_its_segment_is_deleted() {
     };
     let mut len = [0; 4];
     reader.stream.read_exact(&mut len).await.unwrap();
+
     let deleted = other.call(6, &delete).await;
     assert_eq!(deleted.responses[0].error_code, 0);
     node.sim.disk.forget_pages();
     let mut frame = vec![0; usize::try_from(i32::from_be_bytes(len)).unwrap()];
     reader.stream.read_exact(&mut frame).await.unwrap();
+
     let decoded = wire::frame::decode_response::<FetchResponse>(frame.into(), FETCH_BY_NAME);
     let (correlation, answer) = decoded.unwrap();
     assert_eq!(correlation, fetch);
@@ -167,11 +174,13 @@ async fn a_disk_that_cannot_read_is_an_error_of_its_partition() {
         node.sim.disk.forget_pages();
         client.call(FETCH_BY_NAME, &fetch_request(&format!("new-{bytes}"), 0, 0)).await;
         node.sim.disk.fail_reads(true);
+
         let mut both = fetch_request(&topic, 0, 0);
         both.topics.extend(fetch_request(&format!("new-{bytes}"), 0, 0).topics);
         let answer = client.call(FETCH_BY_NAME, &both).await;
         let failed = &answer.responses[0].partitions[0];
         assert_eq!(failed.error_code, ErrorCode::KafkaStorageError.number());
+
         let well = &answer.responses[1].partitions[0];
         assert!(values(well.records.as_ref()) == warm);
         node.sim.disk.fail_reads(false);

@@ -86,6 +86,7 @@ async fn wrong_resources_are_refused_as_in_kafka() {
     let here = node.broker.node().0.to_string();
     let other = format!("Unexpected broker id, expected {here} or empty string, but received 777");
     let other_logger = format!("Unexpected broker id, expected {here} but received 777");
+
     for (resource_type, name, error, message) in [
         (TOPIC, "nope", 3, ""),
         (TOPIC, "", 17, "Topic name is invalid: the empty string is not allowed"),
@@ -164,6 +165,7 @@ async fn wrong_changes_are_refused_as_in_kafka() {
     let here = node.broker.node().0.to_string();
     let other = format!("Unexpected broker id, expected {here}, but received 777");
     let retention = ("retention.ms", SET, Some("1"));
+
     for (resource, error, message) in [
         (edits(TOPIC, "nope", &[retention]), 3, "The topic 'nope' does not exist."),
         (edits(TOPIC, "", &[retention]), 42, "Default topic resources are not allowed."),
@@ -205,6 +207,7 @@ async fn each_resource_is_altered_by_itself() {
     let mut client = node.connect().await;
     client.create("t", 1).await;
     client.create("twice", 1).await;
+
     let told = alter(
         &mut client,
         vec![
@@ -215,6 +218,7 @@ async fn each_resource_is_altered_by_itself() {
         ],
     )
     .await;
+
     let codes: Vec<i16> = told.iter().map(|(code, _)| *code).collect();
     assert_eq!(codes, [42, 3, 0, 42]);
     assert_eq!(told[0].1, "Each resource must appear at most once.");
@@ -229,6 +233,7 @@ async fn groups_have_settings_over_those_of_the_broker() {
     let limits = || {
         ["g", "other"].map(|id| node.broker.member().group_settings(id).queue.delivery_count_limit)
     };
+
     for (change, expected, source) in [
         (edits(GROUP, "g", &[(LIMIT, SET, Some("3"))]), [3, 5], 8),
         (edits(BROKER, "", &[("group.share.delivery.count.limit", SET, Some("7"))]), [3, 7], 8),
@@ -251,6 +256,7 @@ async fn resources_with_settings_are_listed() {
     client.create("t", 1).await;
     alter(&mut client, vec![edits(GROUP, "g", &[("share.retry.backoff.ms", SET, Some("9"))])])
         .await;
+
     for (version, resource_types, error, expected) in [
         (0, vec![], 0, vec![]),
         (1, vec![], 0, vec![(GROUP, "g"), (BROKER_LOGGER, "1"), (BROKER, "1"), (TOPIC, "t")]),
@@ -276,6 +282,7 @@ async fn no_setting_shows_or_drops_delayed_records() {
     ] {
         assert_eq!(alter(&mut client, vec![edits(TOPIC, "t", &[edit])]).await[0].0, 40, "{edit:?}");
     }
+
     let topic = node.broker.topic(broker::TopicRef::Name("t")).expect("the topic");
     assert!(topic.config().delivery_delay && !topic.config().log.cleanup.compact);
 }
@@ -306,6 +313,7 @@ async fn brokers_take_settings_for_themselves_and_for_all() {
         let now = value(&mut client, BROKER, &here, key).await;
         assert_eq!(now.as_deref(), Some(expected), "{name:?}");
     }
+
     assert_eq!(value(&mut client, BROKER, "", key).await.as_deref(), Some("50000"));
     client.create("t", 1).await;
     let topic = value(&mut client, TOPIC, "t", "max.message.bytes").await;
@@ -317,6 +325,7 @@ async fn a_topic_mirrored_from_kafka_keeps_its_settings() {
     let node = Node::start().await;
     let mut client = node.connect().await;
     client.create("t", 1).await;
+
     // What MirrorMaker sends for a compacted topic: what the source set, and deletions of the rest.
     let synced = [
         ("cleanup.policy", SET, Some("compact")),
@@ -326,10 +335,12 @@ async fn a_topic_mirrored_from_kafka_keeps_its_settings() {
         ("remote.storage.enable", DELETE, None),
         ("message.downconversion.enable", DELETE, None),
     ];
+
     for _ in 0..2 {
         let told = alter(&mut client, vec![edits(TOPIC, "t", &synced)]).await;
         assert_eq!(told, [(0, String::new())]);
     }
+
     for (key, expected) in [
         ("cleanup.policy", Some("compact")),
         ("segment.jitter.ms", Some("60000")),
@@ -359,6 +370,7 @@ async fn mirrormaker_is_shown_only_what_kafka_knows() {
         ],
         "MirrorMaker leaves out what is read-only"
     );
+
     let told =
         alter(&mut client, vec![edits(TOPIC, "t", &[("durability", SET, Some("fsync"))])]).await;
     assert_eq!(told, [(0, String::new())], "it can be changed all the same");
@@ -393,14 +405,17 @@ async fn all_settings_of_a_topic_are_replaced() {
         }],
         ..AlterConfigsRequest::default()
     };
+
     for version in 0..=2 {
         let answer = client.call(version, &replace("t", Some("7000"))).await;
         assert_eq!(answer.responses[0].error_code, 0, "version {version}");
     }
+
     let retention = value(&mut client, TOPIC, "t", "retention.ms").await;
     assert_eq!(retention.as_deref(), Some("7000"));
     let segment = value(&mut client, TOPIC, "t", "segment.ms").await;
     assert_eq!(segment.as_deref(), Some("604800000"), "what is not named goes back");
+
     let answer = client.call(2, &replace("t", None)).await;
     assert_eq!(answer.responses[0].error_code, ErrorCode::InvalidRequest.number());
     let answer = client.call(2, &replace("nope", Some("1"))).await;
@@ -414,6 +429,7 @@ async fn the_log_directory_is_described() {
     client.create("t", 2).await;
     client.create("u", 1).await;
     client.produce("t", 1, &["some bytes"]).await;
+
     for version in 1..=5 {
         let answer = client.call(version, &DescribeLogDirsRequest { topics: None }).await;
         let dir = &answer.results[0];
@@ -426,12 +442,14 @@ async fn the_log_directory_is_described() {
         assert!(sizes[0] == 0 && sizes[1] > 60, "{sizes:?}");
         assert_eq!(dir.total_bytes > 0, version >= 4, "version {version}");
     }
+
     let listed = DescribableLogDirTopic { topic: "t".into(), partitions: vec![1, 9] };
     let unknown = DescribableLogDirTopic { topic: "zz".into(), partitions: vec![0] };
     let request = DescribeLogDirsRequest { topics: Some(vec![listed, unknown]) };
     let answer = client.call(5, &request).await;
     let topics = &answer.results[0].topics;
     assert_eq!(topics.len(), 1);
+
     let partitions: Vec<_> = topics[0].partitions.iter().map(|p| p.partition_index).collect();
     assert_eq!(partitions, [1]);
     let none = client.call(5, &DescribeLogDirsRequest { topics: Some(vec![]) }).await;

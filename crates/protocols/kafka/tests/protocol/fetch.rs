@@ -60,6 +60,7 @@ async fn a_lost_session_is_an_error_of_the_whole_response() {
     let id =
         client.call(FETCH_BY_NAME, &in_session(0, 0, fetch_request("a", 0, 0))).await.session_id;
     let empty = FetchRequest::default();
+
     for (session, epoch, error) in [
         (id, 7, ErrorCode::InvalidFetchSessionEpoch),
         (id + 1, 1, ErrorCode::FetchSessionIdNotFound),
@@ -67,6 +68,7 @@ async fn a_lost_session_is_an_error_of_the_whole_response() {
         let answer = client.call(FETCH_BY_NAME, &in_session(session, epoch, empty.clone())).await;
         assert_eq!(answer.error_code, error.number(), "session {session} epoch {epoch}");
     }
+
     client.call(FETCH_BY_NAME, &in_session(id, -1, empty.clone())).await;
     let answer = client.call(FETCH_BY_NAME, &in_session(id, 1, empty)).await;
     assert_eq!(answer.error_code, ErrorCode::FetchSessionIdNotFound.number());
@@ -106,6 +108,7 @@ async fn one_batch_comes_whatever_the_limits_say() {
     let large = "x".repeat(5_000);
     client.produce("a", 0, &[&large]).await;
     client.produce("a", 0, &["second"]).await;
+
     let mut request = fetch_request("a", 0, 0);
     request.max_bytes = 10;
     request.topics[0].partitions[0].partition_max_bytes = 10;
@@ -133,6 +136,7 @@ async fn wrong_places_have_their_errors() {
     let mut client = node.connect().await;
     client.create("a", 1).await;
     client.produce("a", 0, &["one"]).await;
+
     let mut fenced = fetch_request("a", 0, 0);
     fenced.topics[0].partitions[0].current_leader_epoch = 9;
     for (request, error) in [
@@ -170,10 +174,12 @@ async fn a_fetch_that_can_be_filled_does_not_wait() {
     for _ in 0..3 {
         client.produce("a", 0, &[&large]).await;
     }
+
     // The third batch does not fit, but its beginning counts.
     let full = waiting("a", 0, 2_500, 2_500);
     // More than `max_bytes`.
     let small = FetchRequest { max_bytes: 2_500, ..waiting("a", 0, i32::MAX, 1 << 20) };
+
     // More than the partition's limit allows, so no wait would help.
     let never = waiting("a", 0, 1 << 20, 2_500);
     for request in [full, small, never] {

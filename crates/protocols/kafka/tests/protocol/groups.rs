@@ -141,10 +141,12 @@ async fn two_members_share_a_generation() {
     let mut first = node.connect().await;
     let mut second = node.connect().await;
     first.find_group("g").await;
+
     let leader = joined(&mut first, 5, "g").await;
     synced(&mut first, 3, "g", &leader).await;
     let given = second.call(5, &join("g", "")).await.member_id;
     let waiting = second.send(5, &join("g", &given)).await;
+
     // The leader's heartbeat reports the rebalance, and the leader rejoins.
     let beat = HeartbeatRequest {
         group_id: "g".into(),
@@ -152,6 +154,7 @@ async fn two_members_share_a_generation() {
         member_id: leader.member_id.clone(),
         ..HeartbeatRequest::default()
     };
+
     let mut error = 0;
     for _ in 0..500 {
         error = first.call(3, &beat).await.error_code;
@@ -160,6 +163,7 @@ async fn two_members_share_a_generation() {
         }
         env::clock::sleep(std::time::Duration::from_millis(2)).await;
     }
+
     assert_eq!(error, ErrorCode::RebalanceInProgress.number());
     let leader = first.call(5, &join("g", &leader.member_id)).await;
     let follower = second.receive::<JoinGroupRequest>(5, waiting).await;
@@ -176,6 +180,7 @@ async fn wrong_members_are_refused() {
     let short = JoinGroupRequest { session_timeout_ms: 10, ..join("g", "") };
     let none = JoinGroupRequest { protocols: vec![], ..join("g", "") };
     let long = "x".repeat(2000);
+
     for (request, error) in [
         (join("", ""), ErrorCode::InvalidGroupId),
         (join(&long, ""), ErrorCode::InvalidGroupId),
@@ -191,9 +196,11 @@ async fn wrong_members_are_refused() {
             assert_eq!(answer.protocol_name.as_deref(), no_protocol, "version {version}");
         }
     }
+
     let nameless = SyncGroupRequest { group_id: "g".into(), ..SyncGroupRequest::default() };
     let answer = client.call(5, &nameless).await;
     assert_eq!(answer.error_code, ErrorCode::InconsistentGroupProtocol.number());
+
     let answer = client.call(4, &nameless).await;
     assert_eq!(answer.error_code, ErrorCode::UnknownMemberId.number());
 }
@@ -235,10 +242,12 @@ async fn stored(
         };
         let answer = client.call(version, &request).await;
         assert_eq!(answer.error_code, 0, "version {version}");
+
         let found = &answer.topics[0].partitions[0];
         let note = found.metadata.as_deref().unwrap_or("null").to_owned();
         return (found.committed_offset, note, found.error_code);
     }
+
     let topic = OffsetFetchRequestTopics {
         name: topic.into(),
         partition_indexes: vec![partition],
@@ -252,6 +261,7 @@ async fn stored(
     let request = OffsetFetchRequest { groups: vec![group], ..OffsetFetchRequest::default() };
     let answer = client.call(version, &request).await;
     assert_eq!(answer.groups[0].error_code, 0, "version {version}");
+
     let found = &answer.groups[0].topics[0].partitions[0];
     let note = found.metadata.as_deref().unwrap_or("null").to_owned();
     (found.committed_offset, note, found.error_code)
@@ -273,6 +283,7 @@ async fn offsets_are_stored_and_found_in_every_version() {
             .map(|partition| (partition.partition_index, partition.error_code))
             .collect();
         assert_eq!(told, [(9, 3), (1, 0), (-1, 3)], "version {version}");
+
         for version in 1..=9 {
             let found = stored(&mut client, version, "g", "t", 1).await;
             assert_eq!(found, (offset, "note".to_owned(), 0), "version {version}");
@@ -282,6 +293,7 @@ async fn offsets_are_stored_and_found_in_every_version() {
             assert_eq!(nowhere, (-1, String::new(), 0), "version {version}");
         }
     }
+
     let answer = client.call(6, &commit("g", "no topic", &[(0, 1)])).await;
     let told = answer.topics[0].partitions[0].error_code;
     assert_eq!(told, ErrorCode::UnknownTopicOrPartition.number());
@@ -294,6 +306,7 @@ async fn null_topics_are_all_topics() {
     client.create("t", 2).await;
     client.find_group("g").await;
     client.call(6, &commit("g", "t", &[(0, 5), (1, 6)])).await;
+
     for version in 2..=7 {
         let request =
             OffsetFetchRequest { group_id: "g".into(), topics: None, ..Default::default() };
@@ -301,12 +314,14 @@ async fn null_topics_are_all_topics() {
         assert_eq!(answer.topics[0].name, "t", "version {version}");
         assert_eq!(answer.topics[0].partitions.len(), 2, "version {version}");
     }
+
     let groups = ["g", "nobody"].map(|group| OffsetFetchRequestGroup {
         group_id: group.into(),
         topics: None,
         ..OffsetFetchRequestGroup::default()
     });
     let request = OffsetFetchRequest { groups: groups.to_vec(), ..OffsetFetchRequest::default() };
+
     for version in 8..=10 {
         let answer = client.call(version, &request).await;
         let told: Vec<_> = answer
@@ -324,6 +339,7 @@ async fn a_stranger_may_not_commit_for_a_group() {
     let mut client = node.connect().await;
     client.create("t", 1).await;
     client.find_group("g").await;
+
     let member = joined(&mut client, 5, "g").await;
     synced(&mut client, 3, "g", &member).await;
     for (member_id, generation, group, version, error) in [
@@ -355,16 +371,19 @@ async fn groups_are_found_where_they_are() {
         assert_eq!((answer.error_code, answer.node_id), (0, here), "version {version}");
         assert_eq!((&*answer.host, answer.port), ("127.0.0.1", i32::from(node.address.port())));
     }
+
     let keys = |key_type| FindCoordinatorRequest {
         key_type,
         coordinator_keys: vec!["one".into(), "".into()],
         ..FindCoordinatorRequest::default()
     };
+
     for version in 4..=6 {
         let answer = client.call(version, &keys(0)).await;
         let told: Vec<_> =
             answer.coordinators.iter().map(|c| (&*c.key, c.error_code, c.node_id)).collect();
         assert_eq!(told, [("one", 0, here), ("", 0, here)], "version {version}");
+
         let answer = client.call(version, &keys(1)).await;
         assert_eq!(answer.coordinators[0].node_id, here, "of a transactional id");
         for (key_type, error) in [(2, ErrorCode::InvalidRequest), (5, ErrorCode::InvalidRequest)] {
@@ -391,6 +410,7 @@ async fn a_group_that_is_not_there_is_dead_and_later_not_found() {
         let operations = if version < 3 { i32::MIN } else { 3400 };
         assert_eq!(described.authorized_operations, operations, "version {version}");
     }
+
     let described = describe(&mut client, 6, "nobody").await;
     assert_eq!(described.error_message.as_deref(), Some("Group nobody not found."));
 }
@@ -401,6 +421,7 @@ async fn groups_are_listed_and_filtered() {
     let mut client = node.connect().await;
     client.create("t", 1).await;
     client.find_group("members").await;
+
     let member = joined(&mut client, 5, "members").await;
     synced(&mut client, 3, "members", &member).await;
     client.call(6, &commit("offsets only", "t", &[(0, 1)])).await;
@@ -415,6 +436,7 @@ async fn groups_are_listed_and_filtered() {
         let group_type = if version >= 5 { "classic" } else { "" };
         assert_eq!(groups[0].group_type, group_type, "version {version}");
     }
+
     let filter = |states: &[&str], types: &[&str]| ListGroupsRequest {
         states_filter: states.iter().copied().map(Str::from).collect(),
         types_filter: types.iter().copied().map(Str::from).collect(),

@@ -45,12 +45,14 @@ async fn a_large_frame_that_does_not_come_holds_no_memory() {
         client.write(&[0; 100]).await;
         clients.push(client);
     }
+
     // The frames declare a hundred times the budget, but the clients send next to nothing.
     let mut client = node.connect().await;
     client.call(9, &MetadataRequest::default()).await;
     let budget = node.broker.budget();
     let held = budget.total() - budget.left();
     assert!(held <= 100 * 64 * 1024, "{held} bytes are held for what was only declared");
+
     drop(clients);
     drop(client);
     expect_unharmed(&node).await;
@@ -127,6 +129,7 @@ async fn connections_over_the_limit_are_closed_and_room_comes_back() {
         client.call(0, &MetadataRequest::default()).await;
         clients.push(client);
     }
+
     assert_eq!(node.server.connections(), 3);
     node.connect().await.expect_closed("one connection too many").await;
     clients.pop();

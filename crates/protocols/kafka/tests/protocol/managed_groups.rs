@@ -102,6 +102,7 @@ async fn version_0_gets_a_member_id_and_the_settings_of_its_group() {
         client.call(1, &consumer_join()).await.error_code,
         ErrorCode::InvalidRequest.number()
     );
+
     let joined = client.call(0, &consumer_join()).await;
     assert!(joined.member_id.is_some_and(|id| !id.is_empty()));
     assert_eq!(joined.heartbeat_interval_ms, 7_000);
@@ -141,6 +142,7 @@ fn streams_join(changelog: &str, policy: &str) -> StreamsGroupHeartbeatRequest {
         state_changelog_topics: vec![changelog],
         ..Default::default()
     };
+
     StreamsGroupHeartbeatRequest {
         group_id: "g".into(),
         member_id: "m".into(),

@@ -54,6 +54,7 @@ impl Node {
         for flag in ours.iter().chain(flags) {
             settings.set_flag(flag).expect("a setting");
         }
+
         let config = BrokerConfig::from_settings(settings).expect("settings that go together");
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
         let listener = env.net.listen(any).await.expect("a listener");
@@ -64,6 +65,7 @@ impl Node {
             port: address.port(),
             security: Security::Plaintext,
         };
+
         let starting = Broker::open(env, config, vec![endpoint]).await.expect("the metadata opens");
         let door = Door::open(&starting.waiting(), listener);
         let broker = starting.finish().await.expect("the broker starts");
@@ -159,6 +161,7 @@ impl Client {
                 value: Some(Str::from(*value)),
             }
         });
+
         let topic = CreatableTopic {
             name: Str::from(name),
             num_partitions: partitions,
@@ -166,6 +169,7 @@ impl Client {
             configs: configs.collect(),
             ..CreatableTopic::default()
         };
+
         let request = CreateTopicsRequest { topics: vec![topic], ..CreateTopicsRequest::default() };
         let response = self.call(7, &request).await;
         let created = &response.topics[0];
@@ -190,6 +194,7 @@ impl Client {
         };
         let response = self.call(4, &request).await;
         assert_eq!(response.coordinators[0].error_code, 0, "{:?}", response.coordinators[0]);
+
         // Wait for all groups, as the test may use others too.
         let list = wire::messages::list_groups::ListGroupsRequest::default();
         for _ in 0..12_000 {
@@ -257,11 +262,13 @@ pub fn raw(key: i16, version: i16, body: &[u8]) -> Vec<u8> {
     frame.extend_from_slice(&version.to_be_bytes());
     frame.extend_from_slice(&77_i32.to_be_bytes());
     frame.extend_from_slice(&(-1_i16).to_be_bytes());
+
     let flexible =
         ApiKey::from_number(key).is_some_and(|known| known.request_header_version(version) >= 2);
     if flexible {
         frame.push(0);
     }
+
     frame.extend_from_slice(body);
     let mut framed = i32::try_from(frame.len()).expect("short").to_be_bytes().to_vec();
     framed.extend_from_slice(&frame);

@@ -73,6 +73,7 @@ async fn offsets_are_found_by_name_and_by_time() {
             assert_eq!(told.leader_epoch, epoch, "{context}");
         }
     }
+
     let told = list(&mut client, 11, "t", -7).await;
     assert_eq!(told.error_code, ErrorCode::UnsupportedVersion.number());
 }
@@ -83,12 +84,14 @@ async fn wrong_questions_about_offsets_have_their_errors() {
     let mut client = filled(&node).await;
     let told = list(&mut client, 5, "nope", -1).await;
     assert_eq!(told.error_code, ErrorCode::UnknownTopicOrPartition.number());
+
     let mut twice = question("t", -1);
     let again = twice.topics[0].partitions[0].clone();
     twice.topics[0].partitions.push(again);
     let answer = client.call(5, &twice).await;
     let codes: Vec<_> = answer.topics[0].partitions.iter().map(|p| p.error_code).collect();
     assert_eq!(codes, [ErrorCode::InvalidRequest.number(); 2]);
+
     let mut ahead = question("t", -1);
     ahead.topics[0].partitions[0].current_leader_epoch = 3;
     let answer = client.call(5, &ahead).await;
@@ -151,6 +154,7 @@ async fn epochs_have_their_ends() {
         };
         let topic = OffsetForLeaderTopic { topic: topic.into(), partitions: vec![partition] };
         let request = OffsetForLeaderEpochRequest { replica_id: -1, topics: vec![topic] };
+
         for version in 2..=4 {
             let answer = client.call(version, &request).await;
             let told = &answer.topics[0].partitions[0];

@@ -21,12 +21,14 @@ async fn pipelined_requests_are_answered_in_their_order() {
         let produce = produce_request("orders", 0, batch(&[&value]));
         sent.push(client.send(PRODUCE_BY_NAME, &produce).await);
     }
+
     let fetch = client.send(FETCH_BY_NAME, &fetch_request("orders", 0, 0)).await;
     let metadata = client.send(9, &MetadataRequest::default()).await;
     for (round, correlation) in (0..).zip(sent) {
         let answer = client.receive::<ProduceRequest>(PRODUCE_BY_NAME, correlation).await;
         assert_eq!(answer.responses[0].partition_responses[0].base_offset, round);
     }
+
     let answer = client.receive::<FetchRequest>(FETCH_BY_NAME, fetch).await;
     let fetched = values(answer.responses[0].partitions[0].records.as_ref());
     let produced: Vec<_> = (0..30).map(|round| format!("v{round}")).collect();
@@ -45,6 +47,7 @@ async fn what_waits_is_not_overtaken() {
     let metadata = client.send(9, &MetadataRequest::default()).await;
     let answer = client.receive::<FetchRequest>(FETCH_BY_NAME, fetch).await;
     assert_eq!(values(answer.responses[0].partitions[0].records.as_ref()), [""; 0]);
+
     client.receive::<InitProducerIdRequest>(4, id).await;
     client.receive::<MetadataRequest>(9, metadata).await;
 }

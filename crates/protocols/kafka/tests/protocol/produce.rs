@@ -40,6 +40,7 @@ async fn the_timeout_is_not_for_the_disk_of_the_broker() {
         let sent = client.send(PRODUCE_BY_NAME, &request).await;
         let early = env::clock::timeout(Duration::from_millis(50), client.frame()).await;
         assert!(early.is_none(), "answered before the records are on stable storage: {early:?}");
+
         drop(release);
         let answer = client.receive::<ProduceRequest>(PRODUCE_BY_NAME, sent).await;
         let stored = &answer.responses[0].partition_responses[0];
@@ -70,6 +71,7 @@ async fn a_transactional_batch_needs_a_transactional_id() {
     let mut transactional =
         BatchBuilder::new(Codec::None).producer(producer.0, producer.1, 0).transactional();
     transactional.push(Timestamp(1), None, Some(b"x"), &[]);
+
     let records = Some(transactional.build().expect("a batch"));
     let mut request = produce_request("t", 0, batch(&["not part of a transaction"]));
     request.topic_data[0].partition_data.push(PartitionProduceData { index: 1, records });
@@ -80,6 +82,7 @@ async fn a_transactional_batch_needs_a_transactional_id() {
             assert_eq!((refused.error_code, refused.base_offset), (error, -1));
         }
     }
+
     // With acks=0 there is no response: the next one belongs to the next request.
     client.send(PRODUCE_BY_NAME, &ProduceRequest { acks: 0, ..request }).await;
     assert_eq!(client.produce("t", 0, &["first"]).await, 0);

@@ -24,12 +24,14 @@ async fn members_get_different_records_and_released_ones_come_again() {
     let mut one = bench.member("one").await;
     let mut two = bench.member("two").await;
     two.version = 1;
+
     let first = one.fetch(2).await;
     assert_eq!(ranges(&first), [(0, 2, 1)], "the whole batch");
     assert_eq!(values(Some(&first.records)), ["a", "b", "c"]);
     assert_eq!(values(Some(&two.fetch(9).await.records)), [&large, "e"]);
     assert_eq!(two.settle(2, 3, &[ACCEPT]).await, ErrorCode::InvalidRecordState);
     assert_eq!(two.settle(3, 4, &[ACCEPT]).await, ErrorCode::None, "nothing was changed");
+
     let (again, settled) =
         tokio::join!(two.acquire(9), one.settle(0, 2, &[ACCEPT, RELEASE, REJECT]));
     assert_eq!((again, settled), (vec![(1, 1, 2)], ErrorCode::None));
@@ -56,6 +58,7 @@ async fn a_fetch_keeps_to_its_byte_limits() {
     let mut member = bench.member("one").await;
     let nothing = ShareFetchRequest { max_bytes: 0, max_wait_ms: 200, ..member.request(9) };
     assert_eq!(ranges(&member.send(&nothing).await.responses[0].partitions[0]), []);
+
     let small = ShareFetchRequest { max_bytes: 1, ..member.request(9) };
     assert_eq!(ranges(&member.send(&small).await.responses[0].partitions[0]), [(0, 0, 1)]);
     let patient = ShareFetchRequest { min_bytes: 500, ..member.request(9) };
@@ -74,9 +77,11 @@ async fn a_lock_expires_unless_it_is_renewed() {
     slow.acquire(9).await;
     bench.node.sim.clock.advance(Duration::from_millis(600));
     assert_eq!(slow.settle(0, 0, &[RENEW]).await, ErrorCode::None);
+
     bench.node.sim.clock.advance(Duration::from_millis(600));
     assert_eq!(other.acquire(9).await, [(1, 1, 2)]);
     assert_eq!(slow.settle(1, 1, &[ACCEPT]).await, ErrorCode::InvalidRecordState);
+
     bench.configure(&[("share.renew.acknowledge.enable", "false")]).await;
     assert_eq!(slow.settle(0, 0, &[RENEW]).await, ErrorCode::InvalidRecordState);
     assert_eq!(slow.settle(0, 0, &[ACCEPT]).await, ErrorCode::None);
@@ -130,6 +135,7 @@ async fn sessions_and_acknowledgements_are_checked() {
         };
         assert_eq!(bench.client.call(2, &request).await.error_code, expected.number(), "{name}");
     }
+
     let invalid: [(i64, i64, &[i8]); 6] = [
         (2, 1, &[1]),
         (-1, 0, &[1]),
@@ -138,9 +144,11 @@ async fn sessions_and_acknowledgements_are_checked() {
         (0, 0, &[]),
         (0, 0, &[9]),
     ];
+
     for (first, last, types) in invalid {
         assert_eq!(member.settle(first, last, types).await, ErrorCode::InvalidRequest);
     }
+
     let forgotten_topics_data = vec![ForgottenTopic { topic_id: bench.topic, partitions: vec![0] }];
     let forget = ShareFetchRequest {
         forgotten_topics_data,

@@ -31,6 +31,7 @@ async fn metadata_shows_and_takes_ids() {
         let answer = client.call(version, &all).await;
         assert_eq!(answer.topics[0].topic_id, id, "version {version}");
     }
+
     for version in [12, 13] {
         let answer = client.call(version, &by_id(id)).await;
         assert_eq!(answer.topics[0].name.as_deref(), Some("named"), "version {version}");
@@ -39,6 +40,7 @@ async fn metadata_shows_and_takes_ids() {
         assert_eq!(unknown.error_code, ErrorCode::UnknownTopicId.number());
         assert_eq!((unknown.name.as_deref(), unknown.topic_id), (None, NOBODYS));
     }
+
     for version in [10, 11] {
         let answer = client.call(version, &by_id(id)).await;
         assert_eq!(answer.topics[0].error_code, ErrorCode::InvalidRequest.number(), "{version}");
@@ -136,10 +138,12 @@ async fn an_offset_belongs_to_the_topic_it_was_committed_for() {
     let before = client.create("again", 1).await;
     client.find_group("g").await;
     client.call(10, &commit(before, 42)).await;
+
     let delete = DeleteTopicsRequest { topic_names: vec!["again".into()], ..Default::default() };
     client.call(5, &delete).await;
     let answer = client.call(10, &fetch_all(None)).await;
     assert_eq!(answer.groups[0].topics, [], "a topic that is gone has no id to be named by");
+
     let after = client.create("again", 1).await;
     assert_ne!(before, after);
     let asked = OffsetFetchRequestTopics {
@@ -166,6 +170,7 @@ async fn topics_are_deleted_by_id_from_six() {
         state(Some("both"), both),
         state(Some("nope"), Uuid::nil()),
     ];
+
     let request = DeleteTopicsRequest { topics, ..DeleteTopicsRequest::default() };
     let mut responses = client.call(6, &request).await.responses;
     responses.sort_by_key(|response| response.error_code);

@@ -35,6 +35,7 @@ async fn an_empty_list_is_all_topics_in_version_zero_and_none_later() {
     client.create("t", 3).await;
     let empty = MetadataRequest { allow_auto_topic_creation: true, ..named(&[]) };
     assert_eq!(client.call(0, &empty).await.topics.len(), 1);
+
     for version in 1..=13 {
         assert_eq!(client.call(version, &empty).await.topics, [], "version {version}");
         let all = MetadataRequest { topics: None, ..empty.clone() };
@@ -56,6 +57,7 @@ async fn metadata_tells_where_everything_is() {
     assert_eq!(broker.port, i32::from(node.address.port()));
     assert_eq!(answer.controller_id, here);
     assert_eq!(answer.cluster_id.as_deref(), Some(node.broker.image().cluster_id()));
+
     for (number, partition) in (0..).zip(&answer.topics[0].partitions) {
         assert_eq!((partition.partition_index, partition.error_code), (number, 0));
         assert_eq!((partition.leader_id, partition.leader_epoch), (here, 0));
@@ -73,6 +75,7 @@ async fn operations_are_told_when_asked_for() {
     let answer = client.call(9, &named(&["t"])).await;
     assert_eq!(answer.topics[0].topic_authorized_operations, i32::MIN);
     assert_eq!(answer.cluster_authorized_operations, i32::MIN);
+
     let asks = MetadataRequest {
         include_topic_authorized_operations: true,
         include_cluster_authorized_operations: true,
@@ -128,6 +131,7 @@ async fn the_brokers_own_topics_are_created_as_such() {
         .map(|topic| (topic.error_code, topic.is_internal, topic.partitions.len()))
         .collect();
     assert_eq!(told, [(0, true, 3), (0, true, 50)]);
+
     for (name, policy, compression, retention) in
         [(names[0], "compact", "uncompressed", "604800000"), (names[1], "delete", "producer", "-1")]
     {
@@ -266,11 +270,13 @@ async fn created_topics_are_described() {
         wanted.name = Str::from(&name);
         wanted.num_partitions = -1;
         wanted.replication_factor = -1;
+
         let request = CreateTopicsRequest { topics: vec![wanted], ..Default::default() };
         let answer = client.call(version, &request).await;
         let created = &answer.topics[0];
         assert_eq!((&*created.name, created.error_code), (&*name, 0), "version {version}");
         assert_eq!(created.topic_id.is_nil(), version < 7, "version {version}");
+
         if version >= 5 {
             assert_eq!((created.num_partitions, created.replication_factor), (5, 1));
             let configs = created.configs.as_ref().expect("configs");
@@ -292,6 +298,7 @@ async fn a_name_given_twice_is_refused_once() {
     };
     let mut topics = client.call(7, &request).await.topics;
     topics.sort_by(|left, right| left.name.cmp(&right.name));
+
     let told: Vec<_> = topics.iter().map(|topic| (&*topic.name, topic.error_code)).collect();
     assert_eq!(told, [("once", 0), ("twice", ErrorCode::InvalidRequest.number())]);
     assert_eq!(topics[1].error_message.as_deref(), Some("Duplicate topic name."));
@@ -325,6 +332,7 @@ async fn topics_grow() {
             all.into_iter().map(|broker_ids| CreatePartitionsAssignment { broker_ids }).collect()
         }),
     };
+
     for (topic, error, message) in [
         (
             grow("t", 1, None),
@@ -348,6 +356,7 @@ async fn topics_grow() {
         let text = told.error_message.as_deref().unwrap_or_default();
         assert!(text.starts_with(message), "{text:?} instead of {message:?}");
     }
+
     client.produce("t", 4, &["in a new partition"]).await;
     let twice = CreatePartitionsRequest {
         topics: vec![grow("t", 6, None), grow("t", 7, None)],
@@ -366,6 +375,7 @@ async fn the_offsets_topic_does_not_grow() {
     client.create("__consumer_offsets", 3).await;
     let partitions = || node.broker.image().topic("__consumer_offsets").unwrap().partitions.len();
     assert_eq!(partitions(), 3);
+
     for (count, validate_only) in [(4, false), (4, true), (3, false), (1, false)] {
         let topic = CreatePartitionsTopic {
             name: "__consumer_offsets".into(),
@@ -379,6 +389,7 @@ async fn the_offsets_topic_does_not_grow() {
         };
         let told = client.call(3, &request).await.results.remove(0);
         assert_eq!(told.error_code, ErrorCode::InvalidPartitions.number(), "{count}");
+
         let text = told.error_message.as_deref().unwrap_or_default();
         assert!(text.contains("internal topic __consumer_offsets cannot be changed"), "{text:?}");
         assert_eq!(partitions(), 3);
@@ -410,6 +421,7 @@ async fn deletion_may_be_off() {
     client.create("t", 1).await;
     let request =
         DeleteTopicsRequest { topic_names: vec!["t".into()], ..DeleteTopicsRequest::default() };
+
     for (version, error) in [(1, ErrorCode::InvalidRequest), (3, ErrorCode::TopicDeletionDisabled)]
     {
         let answer = client.call(version, &request).await;
@@ -435,11 +447,13 @@ async fn topics_are_described_in_pages() {
     for (name, partitions) in [("b", 3), ("a", 2), ("c", 1)] {
         client.create(name, partitions).await;
     }
+
     let page = |cursor, limit| DescribeTopicPartitionsRequest {
         response_partition_limit: limit,
         cursor,
         ..DescribeTopicPartitionsRequest::default()
     };
+
     let mut cursor = None;
     let mut pages = Vec::new();
     loop {
@@ -450,6 +464,7 @@ async fn topics_are_described_in_pages() {
             break;
         }
     }
+
     let entry = |name: &str, partitions: &[i32]| (name.to_owned(), partitions.to_vec());
     assert_eq!(
         pages,
@@ -459,6 +474,7 @@ async fn topics_are_described_in_pages() {
             vec![entry("b", &[2]), entry("c", &[0])],
         ]
     );
+
     // The smallest limit is one.
     let answer = client.call(0, &page(None, 0)).await;
     assert_eq!(shown(&answer), [entry("a", &[0])]);
@@ -479,11 +495,13 @@ async fn listed_topics_are_described_sorted_and_unknown_ones_named() {
     assert_eq!(told, [(Some("a b"), 17), (Some("b"), 0), (Some("z"), 3)]);
     assert_eq!(answer.topics[1].topic_authorized_operations, 3576);
     assert_eq!(answer.topics[1].partitions[0].eligible_leader_replicas, Some(vec![]));
+
     let cursor = |topic: &str, partition_index| {
         Some(Cursor { topic_name: Str::from(topic), partition_index })
     };
     let answer = client.call(0, &ask(cursor("b", 0))).await;
     assert_eq!(answer.topics.len(), 2, "what sorts before the cursor was told before");
+
     for wrong in [cursor("c", 0), cursor("b", -1)] {
         let answer = client.call(0, &ask(wrong)).await;
         assert_eq!(answer.topics[0].error_code, ErrorCode::InvalidRequest.number());
@@ -506,6 +524,7 @@ async fn the_cluster_is_described() {
         assert_eq!(answer.cluster_authorized_operations, 8096);
         assert_eq!(answer.brokers.len(), 1, "version {version}");
     }
+
     for (endpoint_type, error) in [
         (2, ErrorCode::MismatchedEndpointType),
         (0, ErrorCode::UnsupportedEndpointType),

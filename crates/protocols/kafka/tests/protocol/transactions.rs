@@ -49,11 +49,13 @@ async fn init(client: &mut Client) -> Producer {
         ..FindCoordinatorRequest::default()
     };
     assert_eq!(client.call(4, &find).await.coordinators[0].error_code, 0);
+
     let request = InitProducerIdRequest {
         transactional_id: Some(ID.into()),
         transaction_timeout_ms: 60_000,
         ..InitProducerIdRequest::default()
     };
+
     for _ in 0..ATTEMPTS_MAX {
         let answer = client.call(4, &request).await;
         if answer.error_code == 0 {
@@ -108,16 +110,19 @@ async fn produce(
             }],
             ..AddPartitionsToTxnRequest::default()
         };
+
         let mut code = ErrorCode::ConcurrentTransactions.number();
         while code == ErrorCode::ConcurrentTransactions.number() {
             let answer = client.call(3, &add).await;
             code = answer.results_by_topic_v3_and_below[0].results_by_partition[0]
                 .partition_error_code;
         }
+
         if code != 0 {
             return code;
         }
     }
+
     let answer = client.call(versions.produce, &request(*producer, partition, value)).await;
     let code = answer.responses[0].partition_responses[0].error_code;
     *sequence(producer, partition) += i32::from(code == 0);
@@ -136,6 +141,7 @@ async fn end(
         producer_epoch: producer.epoch,
         committed,
     };
+
     let answer = client.call(versions.end, &request).await;
     if answer.error_code == 0 && versions == NEW {
         assert!(answer.producer_epoch > producer.epoch, "each transaction has its own epoch");
@@ -157,6 +163,7 @@ async fn committed(client: &mut Client, partition: i32) -> Vec<String> {
     let aborted = data.aborted_transactions.unwrap_or_default();
     let bytes = data.records.as_ref().and_then(wire::Records::to_bytes).unwrap_or_default();
     let mut values = Vec::new();
+
     // As clients do: an aborted transaction ends at the next marker of its producer.
     let mut ended = Vec::new();
     for batch in records::batches(&bytes) {
@@ -167,6 +174,7 @@ async fn committed(client: &mut Client, partition: i32) -> Vec<String> {
             ended.push((id, first));
             continue;
         }
+
         let is_aborted = aborted.iter().any(|aborted| {
             let is_own = id == Some(ProducerId(aborted.producer_id));
             let from = aborted.first_offset;
@@ -205,21 +213,26 @@ async fn a_transaction_is_seen_as_a_whole_or_not_at_all() {
                 let code = produce(&mut client, versions, &mut producer, partition, &value).await;
                 assert_eq!(code, 0, "transaction {number}, produce {}", versions.produce);
             }
+
             let open = fetch(&mut client, 0, 0).await;
             assert!(open.last_stable_offset < open.high_watermark, "transaction {number}");
             assert_eq!(end(&mut client, versions, &mut producer, commits).await.error_code, 0);
+
             for partition in 0..2 {
                 settled(&mut client, partition).await;
             }
         }
+
         for partition in 0..2 {
             let seen = committed(&mut client, partition).await;
             assert_eq!(seen, ["0", "2"], "partition {partition}, produce {}", versions.produce);
         }
+
         // An open transaction hides what comes after it, too.
         assert_eq!(produce(&mut client, versions, &mut producer, 0, "open").await, 0);
         client.produce("t", 0, &["after"]).await;
         assert_eq!(committed(&mut client, 0).await, ["0", "2"]);
+
         let data = fetch(&mut client, 0, 0).await;
         let latest = |isolation_level| ListOffsetsRequest {
             isolation_level,
@@ -233,6 +246,7 @@ async fn a_transaction_is_seen_as_a_whole_or_not_at_all() {
             }],
             ..ListOffsetsRequest::default()
         };
+
         for (isolation, offset) in [(0, data.high_watermark), (1, data.last_stable_offset)] {
             let answer = client.call(6, &latest(isolation)).await;
             assert_eq!(answer.topics[0].partitions[0].offset, offset, "isolation {isolation}");
@@ -271,6 +285,7 @@ async fn a_batch_that_belongs_to_no_transaction_begins_none() {
     let mut client = node.connect().await;
     client.create("t", 1).await;
     let producer = init(&mut client).await;
+
     // Old clients have to add the partition first.
     for (version, error) in [(9, ErrorCode::InvalidTxnState), (11, ErrorCode::TransactionAbortable)]
     {
@@ -278,6 +293,7 @@ async fn a_batch_that_belongs_to_no_transaction_begins_none() {
         let refused = &answer.responses[0].partition_responses[0];
         assert_eq!(ErrorCode::from_wire(refused.error_code), error, "version {version}");
     }
+
     let data = fetch(&mut client, 0, 0).await;
     assert_eq!((data.high_watermark, data.last_stable_offset), (0, 0));
 }
@@ -288,6 +304,7 @@ async fn offsets_of_a_transaction_count_once_it_is_committed() {
     let mut client = node.connect().await;
     let topic_id = client.create("t", 1).await;
     client.find_group("g").await;
+
     let mut producer = init(&mut client).await;
     for (version, offset, commits, expected) in [(5, 5, true, 5), (5, 9, false, 5), (6, 7, true, 7)]
     {
@@ -306,11 +323,13 @@ async fn offsets_of_a_transaction_count_once_it_is_committed() {
             }],
             ..TxnOffsetCommitRequest::default()
         };
+
         let answer = client.call(version, &commit).await;
         assert_eq!(answer.topics[0].partitions[0].error_code, 0, "offset {offset}");
         let unstable = ErrorCode::UnstableOffsetCommit.number();
         assert_eq!(committed_offset(&mut client).await, (-1, unstable));
         assert_eq!(end(&mut client, NEW, &mut producer, commits).await.error_code, 0);
+
         let mut found = committed_offset(&mut client).await;
         while found.1 == unstable {
             found = committed_offset(&mut client).await;

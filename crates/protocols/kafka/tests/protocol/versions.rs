@@ -81,6 +81,7 @@ async fn ask<R: Request + Generate>(
     let api = advertised.remove(at.unwrap_or_else(|| panic!("{} is not advertised", R::NAME)));
     let first_advertised = if R::NAME == "ProduceRequest" { 0 } else { *R::VERSIONS.start() };
     assert_eq!((api.min_version, api.max_version), (first_advertised, *R::VERSIONS.end()));
+
     let mut client = node.connect().await;
     let mut dice = Dice::new(u64::from(key.unsigned_abs()));
     for version in R::VERSIONS {
@@ -234,6 +235,7 @@ async fn features_are_those_that_are_served() {
             ("streams.version", 0, 1),
             ("transaction.version", 0, 2),
         ];
+
         // Version 3 cannot say that a level may be 0.
         let known = if version == 3 { &all[1..2] } else { &all[..] };
         assert_eq!(supported, known, "version {version}");
@@ -350,6 +352,7 @@ async fn produce_is_advertised_from_zero_and_served_from_three() {
         let produce = answer.api_keys.iter().find(|api| api.api_key == 0).expect("Produce");
         assert_eq!((produce.min_version, produce.max_version), (0, 13));
     }
+
     for version in 0..3 {
         let mut client = node.connect().await;
         // acks=-1, timeout 0, no topics

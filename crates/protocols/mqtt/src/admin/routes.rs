@@ -240,6 +240,7 @@ async fn names(call: Call, Query(Below { prefix }): Query<Below>) -> Result<Json
     if !prefix.is_empty() && !prefix.ends_with('/') {
         return Err(invalid("A prefix ends with a slash."));
     }
+
     let (branches, has_more) = agent(&call).branches(&prefix).await?;
     let mut prefixes = Vec::new();
     let mut messages = Vec::new();
@@ -271,6 +272,7 @@ async fn publish(call: Call, Json(new): Json<NewMqttMessage>) -> Result<()> {
         }
         _ => return Err(invalid("Give either payload or payload_base64.")),
     };
+
     let name = new.name;
     let qos = new.qos.unwrap_or(1);
     let is_retained = new.retain;

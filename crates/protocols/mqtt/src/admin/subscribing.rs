@@ -30,6 +30,7 @@ impl MqttAgent {
             names::is_filter(filter) && !filter.starts_with("$share/") && !filter.starts_with("$queue/"),
             "A filter has levels between slashes. + and a final # are whole levels. The command cannot join a share.",
         )?;
+
         let gateway = self.gateway();
         let window = 1;
         let client = format!("{}-{}", self.client(), random_text(gateway.env()));
@@ -41,6 +42,7 @@ impl MqttAgent {
             Subscription { filter: filter.into(), qos: 1, ..Subscription::default() };
         let wish = Wish { group: None, subscription, retaining: Retaining::Always };
         session.subscribe(vec![wish]).await?.into_iter().collect::<Result<()>>()?;
+
         // Operators see only what is saved.
         session.save(Progress::default()).await?;
         Ok(Listener(session))
@@ -54,6 +56,7 @@ impl Subscriber for Listener {
             if session.poll_eviction(context).is_ready() {
                 return Poll::Ready(Err(unavailable("The node has ended the session.")));
             }
+
             let mut all = Vec::new();
             let mut bytes = 0;
             let now_ms = session.agent().gateway().env().clock.wall_ms();

@@ -61,6 +61,7 @@ fn connect_fields(
         has_user || !has_password || version == Version::V5,
         "a password needs a user name",
     )?;
+
     let found = reader.properties(
         version,
         &[
@@ -74,6 +75,7 @@ fn connect_fields(
             AUTHENTICATION_DATA,
         ],
     )?;
+
     Reason::BAD_AUTHENTICATION_METHOD
         .unless(!found.has(AUTHENTICATION_METHOD), "log in with a password or a certificate")?;
     PROTOCOL_ERROR.unless(!found.has(AUTHENTICATION_DATA), "authentication data need a method")?;
@@ -82,6 +84,7 @@ fn connect_fields(
     let user = has_user.then(|| reader.text().map(str::to_owned)).transpose()?;
     let password = has_password.then(|| reader.binary()).transpose()?;
     reader.end()?;
+
     let default_expiry = if is_clean || version == Version::V5 { 0 } else { u32::MAX };
     Ok(Connect {
         version,
@@ -112,10 +115,12 @@ fn will(
         RESPONSE_TOPIC,
         CORRELATION_DATA,
     ];
+
     let found = reader.properties(version, &allowed)?;
     let name = reader.text()?.to_owned();
     let payload = reader.binary()?;
     Reason::TOPIC_NAME_INVALID.unless(names::is_name(&name), BAD_NAME)?;
+
     // A copy, because the frame has the password too.
     let payload = Bytes::copy_from_slice(&payload);
     let message = Message {
@@ -172,6 +177,7 @@ fn publish(mut reader: Reader<'_>, version: Version, first: u8) -> Result<Publis
     let is_repeated = first & 8 != 0;
     MALFORMED.unless(qos < 3, "the QoS is 3")?;
     MALFORMED.unless(qos > 0 || !is_repeated, "a message with QoS 0 has the DUP flag")?;
+
     let name = reader.text()?.to_owned();
     let id = if qos > 0 { reader.id()? } else { 0 };
     let allowed = [
@@ -183,6 +189,7 @@ fn publish(mut reader: Reader<'_>, version: Version, first: u8) -> Result<Publis
         TOPIC_ALIAS,
         SUBSCRIPTION_ID,
     ];
+
     let found = reader.properties(version, &allowed)?;
     PROTOCOL_ERROR
         .unless(!found.has(SUBSCRIPTION_ID), "only a server sends subscription identifiers")?;
@@ -191,6 +198,7 @@ fn publish(mut reader: Reader<'_>, version: Version, first: u8) -> Result<Publis
             .unless(found.alias.is_some(), "the message has neither a topic name nor an alias")?,
         false => Reason::TOPIC_NAME_INVALID.unless(names::is_name(&name), BAD_NAME)?,
     }
+
     let message = Message {
         name,
         payload: reader.rest(),
@@ -199,6 +207,7 @@ fn publish(mut reader: Reader<'_>, version: Version, first: u8) -> Result<Publis
         properties: found.message,
         ..Message::default()
     };
+
     Ok(Publish {
         message,
         id,
@@ -233,22 +242,26 @@ fn subscribe(reader: &mut Reader<'_>, version: Version) -> Result<Packet, Fault>
         let options = reader.byte()?;
         let reserved = if version == Version::V5 { 0xC0 } else { 0xFC };
         MALFORMED.unless(options & reserved == 0, "a reserved option is set")?;
+
         let qos = options & 3;
         let skips_own = options & 4 != 0;
         let keeps_retain = options & 8 != 0;
         PROTOCOL_ERROR.unless(qos < 3, "the QoS is 3")?;
+
         let retaining = match options >> 4 {
             0 => Retaining::Always,
             1 => Retaining::IfNew,
             2 => Retaining::Never,
             _ => return Err(PROTOCOL_ERROR.because("the retain handling is 3")),
         };
+
         let Some((group, filter)) = split_filter(text) else {
             // Older versions have no code for it.
             return MALFORMED
                 .unless(version == Version::V5, "a topic filter is not valid")
                 .map(|()| None);
         };
+
         PROTOCOL_ERROR
             .unless(group.is_none() || !skips_own, "a shared subscription has No Local")?;
         // With QoS 2, a message could never go to another member.

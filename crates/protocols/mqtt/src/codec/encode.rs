@@ -180,6 +180,7 @@ pub(crate) fn publish(
     if length > LENGTH_MAX || 1 + varint_len(length) + length > bytes_max {
         return false;
     }
+
     out.push(0x30 | u8::from(it.is_repeated) << 3 | it.qos << 1 | u8::from(it.is_retained));
     put_varint(out, length);
     put_counted(out, &message.name);
@@ -203,10 +204,12 @@ fn properties_of(Outgoing { message, subscription_ids, now_ms, .. }: &Outgoing<'
             Some(u32::try_from(left).unwrap_or(u32::MAX).to_be_bytes()),
         );
     }
+
     for id in *subscription_ids {
         out.push(SUBSCRIPTION_ID);
         put_varint(&mut out, usize::try_from(*id).unwrap_or(0));
     }
+
     if let Some(properties) = &message.properties {
         put_number(&mut out, PAYLOAD_FORMAT, properties.is_text.map(|it| [it.into()]));
         put_property(&mut out, CONTENT_TYPE, properties.content_type.as_ref());

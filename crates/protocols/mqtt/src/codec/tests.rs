@@ -19,6 +19,7 @@ fn message() -> impl Strategy<Value = Message> {
         prop::option::of(text()),
         prop::collection::vec((text(), text()), 1..4),
     );
+
     let properties = properties.prop_map(|(is_text, content_type, reply_to, user)| {
         Box::new(Properties {
             is_text,
@@ -28,6 +29,7 @@ fn message() -> impl Strategy<Value = Message> {
             user,
         })
     });
+
     (text(), 0..20_000_usize, 0..3_u8, any::<bool>(), prop::option::of(properties)).prop_map(
         |(name, size, qos, is_retained, properties)| Message {
             name,

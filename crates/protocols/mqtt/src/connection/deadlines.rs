@@ -25,10 +25,12 @@ impl Client {
         if self.input.bytes().len() > UNCOUNTED_BYTES {
             all.packet.get_or_insert_with(|| Deadline::after(PACKET_TIME));
         }
+
         let is_unread = self.intake.is_full() || self.input.waits_for_memory();
         let owes_pong = is_unread && self.session.is_held() && self.terms.keep_alive_seconds > 0;
         let period = Duration::from_millis(500 * u64::from(self.terms.keep_alive_seconds));
         all.pong = owes_pong.then(|| all.pong.unwrap_or_else(|| Deadline::after(period)));
+
         let Some(next) = [all.silence, all.packet, all.save, all.stall, all.pong, all.end]
             .into_iter()
             .flatten()
@@ -36,6 +38,7 @@ impl Client {
         else {
             return Ok(());
         };
+
         let timer = all.timer.get_or_insert_with(|| Timer::at(next));
         if next < timer.deadline() {
             timer.set(next);
@@ -43,6 +46,7 @@ impl Client {
         if timer.poll(context).is_pending() {
             return Ok(());
         }
+
         // The next poll sets it to the deadlines that are left.
         all.timer = None;
         self.again = true;
@@ -61,6 +65,7 @@ impl Client {
             all.is_stalled = is_blocked;
             if is_blocked { self.session.stall() } else { self.session.shed() }
         }
+
         // A client that the broker does not listen to is not silent.
         let is_listening = self.ending.is_none() && !is_unread;
         let is_silent = has_passed(&mut all.silence);

@@ -38,6 +38,7 @@ impl Client {
             if !self.may_deliver() {
                 break true;
             }
+
             self.deadlines.stall = self.deadlines.stall.filter(|_| self.is_waiting());
             self.deadlines.is_stalled = false;
             if self.window.unsent > 0 {
@@ -46,6 +47,7 @@ impl Client {
                     Poll::Pending => break false,
                 }
             }
+
             let Poll::Ready(delivery) = self.session.poll_next(context) else { break false };
             self.session.mark_lost(self.window.flights.iter_mut().map(|it| &mut it.sent));
             let now_ms = *now_ms.get_or_insert_with(|| self.now_ms());
@@ -80,11 +82,13 @@ impl Client {
         let id = if qos > 0 { self.window.next_id() } else { 0 };
         let sent = Sent { id, qos, is_retained, subscription_ids, source };
         let has_expired = message.expires_ms.is_some_and(|it| it <= now_ms);
+
         if has_expired {
             Dropped::Expired.count_named(&message.name);
         } else if qos == 2 && self.saving.is_lasting {
             self.hold_output();
         }
+
         let is_sent = !has_expired && self.write(&message, &sent, false, now_ms);
         if is_sent && qos > 0 {
             self.window.flights.push_back(Flight {
@@ -94,6 +98,7 @@ impl Client {
             });
             self.save_soon();
         }
+
         lease.into_iter().for_each(Lease::accept);
         is_sent
     }
@@ -126,6 +131,7 @@ impl Client {
                 return Poll::Ready(Ok(()));
             }
         }
+
         // If the message is gone, the client may still hold its id.
         if sent.qos == 2 {
             self.window.unsent -= 1;
@@ -163,6 +169,7 @@ impl Client {
         if source != Source::Arrived && self.saving.is_lasting {
             self.hold_output();
         }
+
         // One that is not sent yet gets its PUBREL in its turn.
         if at < self.window.under_way() {
             encode::ack(

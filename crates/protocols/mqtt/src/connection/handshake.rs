@@ -82,6 +82,7 @@ pub(crate) async fn open(
                 }
                 attach(&gateway, &mut connect, caller).await
             };
+
             let admitted = tokio::select! {
                 admitted = timeout(ADMISSION_TIME, Box::pin(admitting)) => admitted?,
                 () = guest.abandoned() => return None,
@@ -94,6 +95,7 @@ pub(crate) async fn open(
             }
         }
     };
+
     tracing::debug!(%peer, reason = text, "MQTT client refused");
     note_limit(reason?, &text);
     let mut output = Output::default();
@@ -116,6 +118,7 @@ async fn greet(
             .await?;
     let mut guest = Guest { stream, input: Input::default(), entrance, certified };
     guest.fill().await?;
+
     if guest.input.bytes().starts_with(b"G") {
         let config = gateway.config();
         let origins = config.http().allowed_origins;
@@ -129,9 +132,11 @@ async fn greet(
             Box::pin(websocket::accept(guest.stream, guest.input.take_all(), terms)).await?;
         guest.fill().await?;
     }
+
     if !guest.input.bytes().starts_with(&[0x10]) {
         return Err(io::Error::other("the first packet is not CONNECT"));
     }
+
     loop {
         match next_frame(&mut guest.input, CONNECT_BYTES_MAX, "a CONNECT has at most 128 KiB")
             .inspect_err(|it| note_limit(it.reason, it.text))
@@ -195,6 +200,7 @@ async fn attach(
             ));
         }
     };
+
     let config = gateway.config();
     let arrival = Arrival {
         level: 3 + connect.version as u8,
@@ -220,6 +226,7 @@ fn welcome(mut guest: Guest, connect: &Connect, session: Session, resumed: Resum
             packet_bytes_max: config.mqtt.packet_bytes_max,
         },
     );
+
     let terms = Terms {
         version: connect.version,
         is_bridge: connect.is_bridge,

@@ -99,6 +99,7 @@ impl Intake {
             "the topic alias is 0 or above the maximum",
         )?;
         self.aliases.resize(self.aliases.len().max(alias.into()), String::new());
+
         let known = &mut self.aliases[usize::from(alias) - 1];
         if name.is_empty() {
             name.clone_from(known);

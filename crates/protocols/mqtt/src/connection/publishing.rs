@@ -39,6 +39,7 @@ impl Client {
         if let Some(alias) = alias {
             self.intake.resolve_alias(alias, &mut message.name)?;
         }
+
         let clock = &self.session.agent().gateway().env().clock;
         message.expires_ms = lifetime_seconds.map(|it| clock.latest_ms() + 1_000 * i64::from(it));
         let user = message.properties.as_ref().map_or(0, |it| size_of_val(&*it.user));
@@ -62,6 +63,7 @@ impl Client {
                     Poll::Pending => return Ok(None),
                 }
             }
+
             // Subscriptions overtake messages that wait for room on a disk.
             let Intake { waiting, round, .. } = &mut self.intake;
             let is_other = |it: &(Request, usize)| {
@@ -73,6 +75,7 @@ impl Client {
                 .position(is_other);
             let (request, bytes) = at.and_then(|it| waiting.remove(it)).unzip();
             self.intake.bytes -= bytes.unwrap_or(0);
+
             match request {
                 Some(Request::Subscribe(id, wishes)) => {
                     return Ok(Some(Errand::Subscribe(id, wishes)));
@@ -161,15 +164,18 @@ impl Client {
                     }
                 }
             };
+
             let is_fatal = matches!(answer.outcome, Outcome::Known(reason) if answer.kind.is_some_and(|kind| !can_answer(self.terms.version, kind, reason)));
             round.bytes += bytes;
             round.answers.push(answer);
             intake.waiting.pop_front();
+
             // The client repeats all that follows after it has reconnected, so none of that may be stored.
             if is_fatal {
                 break;
             }
         }
+
         let is_outbox = has_qos_2 && self.saving.is_lasting;
         let parcels = packer.finish(is_outbox.then_some((&self.session, intake.outboxes)))?;
         if is_outbox {
@@ -182,6 +188,7 @@ impl Client {
         if !parcels.is_empty() {
             round.append = Some(self.session.append(parcels, is_outbox).boxed());
         }
+
         intake.round = Some(round);
         Ok(None)
     }
@@ -196,12 +203,14 @@ impl Client {
             // The messages may be stored or not. The round stays, so that the session keeps its outbox.
             Err(error) => Err(error),
         };
+
         let reasons: Vec<_> = outcomes.into_iter().map(reason_of).collect::<Result<_, _>>()?;
         let Some(round) = self.intake.round.take() else { return Ok(()) };
         self.intake.bytes -= round.bytes;
         if !round.outbox.is_empty() {
             self.save_soon();
         }
+
         let mut stored = 0;
         let mut is_answerable = true;
         for Answer { kind, id, outcome } in round.answers {
@@ -214,6 +223,7 @@ impl Client {
                         .map(|it| reasons[*it])
                         .find(|it| it.is_failure());
                     stored += u64::from(failure.is_none());
+
                     if failure.is_some() {
                         Dropped::Refused.count();
                         if kind == Some(Ack::Received)
@@ -233,6 +243,7 @@ impl Client {
                 false => is_answerable = false,
             }
         }
+
         PUBLISHED.fetch_add(stored, Relaxed);
         Ok(Reason::NOT_AUTHORIZED.unless(is_answerable, "a message is refused")?)
     }

@@ -58,6 +58,7 @@ impl Server {
                 drop(place);
             }
         };
+
         listeners::Backlog::prepare(&listener);
         let table = self.gateway.connections().clone();
         self.tasks.spawn_supervised(&self.gateway.env().supervisor, async move {

@@ -27,6 +27,7 @@ impl Client {
             subscription.skips_own = group.is_none();
             subscription.keeps_retain = true;
         }
+
         let mut verdicts = self.session.subscribe(wishes).await?.into_iter();
         let mut full = Vec::new();
         if self.session.has_unsaved_subscriptions()
@@ -35,6 +36,7 @@ impl Client {
             self.save_now().await?;
             full = self.session.join_shares().await?;
         }
+
         let reason = |asked: Option<(u8, Option<String>)>| match asked
             .and_then(|it| Some((it, verdicts.next()?)))
         {
@@ -56,6 +58,7 @@ impl Client {
                 Reason::QUOTA_EXCEEDED
             }
         };
+
         let reasons: Vec<_> = asked.into_iter().map(reason).collect();
         self.hold_for_subscriptions();
         encode::suback(self.output.tail(), self.terms.version, id, &reasons);

@@ -146,12 +146,14 @@ impl ShardClient {
             Ok(number) if names::is_name(filter) => vec![self.ask_shard(number, request).await?],
             _ => self.ask_all(request).await?,
         };
+
         let mut all = Page::default();
         for reply in replies {
             let Reply::Page(page) = reply else { return Err(incomplete()) };
             all.found.extend(page.found);
             all.resume = all.resume.into_iter().chain(page.resume).min();
         }
+
         all.found.retain(|it| all.resume.as_ref().is_none_or(|last| it.message.name <= *last));
         all.found.sort_unstable_by(|one, other| one.message.name.cmp(&other.message.name));
         Ok(all)

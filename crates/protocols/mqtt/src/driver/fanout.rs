@@ -131,11 +131,13 @@ impl Fanout {
         {
             self.refresh(&mut state);
         }
+
         for (slot, filter) in subscriptions {
             state
                 .filters
                 .update(filter, |it| it.get_or_insert_default().insert(slot, inbox.clone()));
         }
+
         self.used.notify_one();
         let start = |mapped: &Mapped| {
             let end = mark_of(ends, mapped.id);
@@ -199,6 +201,7 @@ impl Fanout {
         let mut all = mapping::all(self.remote.node(), |_| true);
         let partitions = all.iter().map(|it| it.id).collect();
         all.retain(|it| state.filters.reaches(&it.rule.prefix));
+
         for mapped in all {
             // Producers choose timestamps, so those find the start only where nothing else does.
             let is_newer_than_rule =
@@ -211,6 +214,7 @@ impl Fanout {
                 None => self.start(state, &mapped, if is_newer_than_rule { 0 } else { UNKNOWN }),
             }
         }
+
         state.feeds.retain(|_, it| now_ms < it.wanted_ms + SLACK_MS);
         state.checked_ms = now_ms;
         state.topics = topics;
@@ -263,12 +267,14 @@ impl Fanout {
         if read.is_early {
             Dropped::Overtaken.count();
         }
+
         let state = self.state.read();
         let mapped = feed.mapped.lock().clone();
         // An aborted feed runs until its next wait.
         if state.feeds.get(&mapped.id).is_some_and(|it| Arc::ptr_eq(&it.feed, feed)) {
             pass_on(&state, &mapped, &read, !self.remote.deliveries().is_plentiful());
         }
+
         feed.position.store(read.offset, Ordering::Release);
         feed.epoch.store(epoch, Ordering::Release);
         Ok(())
@@ -284,9 +290,11 @@ fn pass_on(state: &State, mapped: &Mapped, read: &Response, is_short: bool) {
         let places: Arc<[u32]> = places.into();
         all.extend(inboxes.iter().map(|(slot, inbox)| (inbox, (*slot, places.clone()))));
     }
+
     if has_overlap {
         all.sort_unstable_by_key(|it| Arc::as_ptr(it.0));
     }
+
     let mut all = all.into_iter().peekable();
     while let Some((inbox, first)) = all.next() {
         let others =

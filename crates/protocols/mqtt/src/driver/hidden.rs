@@ -76,6 +76,7 @@ impl Kept {
         if self.messages.is_empty() || self.away.0.is_empty() || !self.away.1.has_passed() {
             return;
         }
+
         self.away.1 = Deadline::after(MEMBERS_PERIOD);
         let share = &self.share.0;
         if let Ok(Reply::Members(all)) =
@@ -105,6 +106,7 @@ impl Kept {
         let names = BTreeSet::from_iter(hidden.iter().map(|it| &*it.1));
         let readers = self.readers(remote, topic, names).await;
         while self.messages.pop_front_if(|it| it.0.has_passed()).is_some() {}
+
         let mut untaken = 0;
         let mut foreign = 0;
         for (offset, name) in &hidden {
@@ -133,6 +135,7 @@ impl Kept {
             self.ledger.close((*offset, token), disposition);
             untaken += 1;
         }
+
         if foreign > 0 {
             sleep(RETRY_PAUSE.min(YIELD_EACH * foreign)).await;
         }
@@ -152,6 +155,7 @@ impl Kept {
             topic: topic.clone(),
             names: names.iter().map(|it| (*it).into()).collect(),
         };
+
         let mut readers: BTreeMap<_, _> = names.iter().map(|it| (*it, Reader::Nobody)).collect();
         let mut connected = BTreeSet::new();
         for answer in ask_nodes(remote, question).await? {
@@ -162,12 +166,14 @@ impl Kept {
                 *reader = here.map_or(*reader, |it| it.max(*reader));
             }
         }
+
         // The shard comes last, so a member that joins meanwhile counts as away.
         let request = Request::Members(share.clone());
         let Reply::Members(all) = remote.ask(share, request).await.ok()? else { return None };
         let (away, users): (Vec<_>, BTreeSet<_>) =
             all.into_iter().filter(|it| !connected.contains(&it.0)).unzip();
         self.away.0.extend(away);
+
         for (name, reader) in readers.iter_mut().filter(|it| *it.1 == Reader::Nobody) {
             let hides = |user: &str| remote.guard.hides_name(user, name);
             if !users.iter().all(|it| it.as_deref().is_some_and(hides)) {

@@ -121,6 +121,7 @@ impl Chunk {
                 is_wanted = true;
             });
             bytes += stored.record.len();
+
             if is_wanted {
                 bytes += size_of::<Message>() + name.len();
                 messages.push((
@@ -129,6 +130,7 @@ impl Chunk {
                 ));
             }
         }
+
         (
             Chunk {
                 partition: *id,
@@ -197,6 +199,7 @@ impl Inbox {
         if lane.is_behind || lane.next >= portion.chunk.end {
             return;
         }
+
         portion.from = lane.next;
         state.bytes += portion.chunk.bytes;
         state.portions.push_back(portion);
@@ -297,9 +300,11 @@ impl Inbox {
         if state.portions.iter().any(|it| it.chunk.partition == partition) {
             state.shed();
         }
+
         let Some(lane) = state.lanes.iter_mut().find(|it| it.partition == partition) else {
             return false;
         };
+
         let next = unsent.unwrap_or(lane.next);
         if next > end || unsent.is_some() {
             lane.next = next.min(end);

@@ -43,6 +43,7 @@ impl Inspect for Sessions {
             let mut shares = Vec::new();
             let mut has_sessions = false;
             client.drivers.look(|it: &SessionShard| has_sessions |= it.census().sessions > 0);
+
             let scanning = async {
                 let barrier = client.barrier(&mapping::all(client.node(), |_| true)).await?;
                 client.ask_all(Request::after(barrier)).await
@@ -50,6 +51,7 @@ impl Inspect for Sessions {
             if all && has_sessions {
                 drop(timeout(WAIT, Box::pin(scanning)).await);
             }
+
             let image = client.node().image();
             let until = client.router.now() + WAIT;
             client.drivers.look(|shard: &SessionShard| {
@@ -60,6 +62,7 @@ impl Inspect for Sessions {
                     shares.extend(shard.shares().map(|(name, it)| (name.clone(), it.clone())));
                 }
             });
+
             let pending =
                 shares.iter().flat_map(|(name, generation)| self.of_share(name, generation));
             let counting = Vec::from_iter(pending.map(|it| count_share(here, it, until)));
@@ -78,6 +81,7 @@ impl Inspect for Sessions {
             let Some(mapped) = mapping::find(self.0.node(), spot.partition) else {
                 return Vec::new();
             };
+
             let name =
                 name_of(&mapped.rule, &Record { key: spot.key.as_deref(), ..Record::default() });
             let mut all = Vec::new();
@@ -100,6 +104,7 @@ impl Inspect for Sessions {
                         },
                     )
                 });
+
                 all.extend(standings.take(STANDINGS_MAX));
                 let others = shard.sessions().filter(|_| spot.offset.is_none());
                 all.extend(others.filter_map(|it| near_miss(it, &name, spot)).take(MISSES_MAX));
@@ -108,6 +113,7 @@ impl Inspect for Sessions {
                     own.map(|(name, it)| (share(name, &spot.topic), queue_of(it, spot.partition))),
                 );
             });
+
             let asking = shares.into_iter().take(STANDINGS_MAX).map(|(reader, queue)| async move {
                 match spot.offset.is_some_and(|it| Some(Offset(it)) < anchored::start_of(&queue)) {
                     true => {
@@ -156,6 +162,7 @@ impl Inspect for Sessions {
             let name = name.ok_or_else(|| Kind::Invalid.because("Give a name without + and #."))?;
             let (seconds, name) = special::split_delay(name)?;
             agent.require(Action::Describe, Resource::CLUSTER)?;
+
             let config = agent.gateway().config();
             Kind::Invalid.unless(
                 !special::is_system(name),
@@ -164,6 +171,7 @@ impl Inspect for Sessions {
             if seconds > 0 {
                 self.0.check_delay(&config, name)?;
             }
+
             let rule = config.mqtt.rule_for(name);
             let mut steps = vec![Step::new(
                 "rule",
@@ -171,6 +179,7 @@ impl Inspect for Sessions {
                 true,
                 "it has the longest prefix of the name",
             )];
+
             let mut topics = vec![(rule.topic.clone(), Some(key_of(rule, name).to_vec()))];
             if let Some(key) = config.mqtt.routing_key_of(name) {
                 let image = agent.gateway().image();
@@ -298,6 +307,7 @@ fn standing(view: SessionView<'_>, name: &str, spot: &Spot) -> Option<Standing> 
         Reached::Sent => (State::Waiting, "; it was sent and not acknowledged"),
         Reached::Passed => (State::Done, "; it got the message, or subscribed after it"),
     };
+
     let standing = Standing::new(
         session(view, &spot.topic),
         state,

@@ -28,6 +28,7 @@ pub(crate) fn all(node: &Node, is_wanted: impl Fn(&str) -> bool) -> Vec<Mapped> 
             found.extend(ids.map(|id| Mapped { id, rule: rule.clone() }));
         }
     }
+
     found.sort_unstable_by_key(|it| it.id);
     found
 }

@@ -122,6 +122,7 @@ async fn step(
             return Ok(Duration::ZERO);
         }
     };
+
     let new_shard = async {
         while wanted.changed().await.is_ok() && need(remote, mapped) == Need::From(from) {}
     };
@@ -130,6 +131,7 @@ async fn step(
     () = new_shard => return Ok(Duration::ZERO),
     };
     let Followed::Records(read, _) = read else { return Ok(Duration::ZERO) };
+
     // The rule may have changed during the wait.
     mapping::find(remote.node(), id).inspect(|mapped| absorb(remote, mapped, from, &read));
     remote.scan_moved.send_replace(());
@@ -150,6 +152,7 @@ fn absorb(remote: &ShardClient, mapped: &Mapped, from: i64, read: &Response) {
             "records were deleted before MQTT saw them; none of them is retained"
         );
     }
+
     let records: Vec<_> = read.messages.iter().map(|it| seen(remote, mapped, it)).collect();
     remote.sessions.change(|shard, turn, changes| {
         // It has begun to lead during the read.
@@ -163,6 +166,7 @@ fn absorb(remote: &ShardClient, mapped: &Mapped, from: i64, read: &Response) {
         unretained +=
             shard.absorb((id, &(from..read.offset), &records), (turn.number, turn.limits), changes);
     });
+
     for _ in 0..unretained {
         Dropped::NotRetained.count();
         let limit = format_args!(

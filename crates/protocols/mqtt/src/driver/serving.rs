@@ -81,6 +81,7 @@ impl ShardClient {
             let is_alive = node.is_some_and(|it| it.epoch == claim.holder.epoch && !it.fenced);
             Kind::Unavailable.unless(is_alive, "the cluster has not admitted the client's node")?;
         }
+
         let needs_offsets = matches!(
             request.plain(),
             Request::Claim(..) | Request::Join(..) | Request::Starts(_) | Request::Retained { .. }
@@ -90,6 +91,7 @@ impl ShardClient {
             Request::Retained { .. } => self.after_barrier(number, request).await,
             _ => self.sessions.ask(number, request).await,
         };
+
         match reply {
             Reply::Later => {
                 // A new shard waits for its first look at the partitions.
@@ -130,6 +132,7 @@ impl ShardClient {
         let until = self.router.now() + SHARED_WAIT;
         let subscription = self.drivers.leases.subscription(&queue, id.topic_id(), &partitions);
         let subscription = subscription.map_err(|error| Kind::Busy.because(error))?;
+
         loop {
             let lease = Lease::new(token, self.router.now() + SHARED_LEASE, false);
             let leased = subscription.lease(&partitions, true, &lease, count, &selection).await?;

@@ -29,6 +29,7 @@ pub(crate) async fn run(remote: Arc<ShardClient>) {
             patrol(&remote).await;
         }
     };
+
     let working = async {
         let mut jobs = JoinSet::supervised(&remote.node().env.supervisor);
         while let Some(job) = sessions.next_job().await {
@@ -39,6 +40,7 @@ pub(crate) async fn run(remote: Arc<ShardClient>) {
             jobs.spawn(Box::pin(work(remote.clone(), job)));
         }
     };
+
     tokio::select! {
         () = patrolling => {}
         () = working => {}
@@ -59,11 +61,13 @@ async fn patrol(remote: &Arc<ShardClient>) {
         let mapped: BTreeMap<_, _> = mapped.collect();
         while scans.try_join_next().is_some() {}
         scanned.retain(|_, it| !it.is_finished());
+
         for &partition in mapped.keys() {
             scanned
                 .entry(partition)
                 .or_insert_with(|| scans.spawn(Box::pin(scan::run(remote.clone(), partition))));
         }
+
         let image = remote.node().image();
         let mut lost = BTreeMap::<_, Vec<_>>::new();
         let is_lost = |node, epoch| {
@@ -83,6 +87,7 @@ async fn patrol(remote: &Arc<ShardClient>) {
         });
         lost.into_iter()
             .for_each(|(node, tokens)| remote.evict_later(NodeId(node), tokens, Eviction::Lost));
+
         // A subscription may wait for the scan of a new partition.
         if timeout(PATROL_PERIOD, wanted.changed()).await.is_some() {
             sleep(PATROL_PERIOD / 25).await;
@@ -96,6 +101,7 @@ async fn work(remote: Arc<ShardClient>, job: Job) {
         if !sessions.is_due(&job).await {
             return;
         }
+
         // The next leader of the shard does it too, and then lets the client back in. A will must not follow that.
         let deposed = async {
             while sessions.has(&job) {
@@ -106,6 +112,7 @@ async fn work(remote: Arc<ShardClient>, job: Job) {
         outcome = attempt(&remote, job.work()) => outcome,
         () = deposed => return,
         };
+
         match outcome {
             Ok(()) => break false,
             Err(error) if matches!(error.kind, Kind::Unavailable | Kind::TimedOut | Kind::Busy) => {
@@ -180,6 +187,7 @@ async fn publish_will(remote: &ShardClient, client: &str, will: &Will, peer: &Pe
         (name, &rule.topic),
     );
     Kind::Denied.unless(may_write, "its user has lost the permission")?;
+
     let expires_ms = will.lifetime_seconds.map(|it| remote.stamp_ms() + 1_000 * i64::from(it));
     remote
         .publish(

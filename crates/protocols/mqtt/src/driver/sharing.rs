@@ -112,6 +112,7 @@ impl Shares {
                 news: Default::default(),
             })
         });
+
         let credit =
             Arc::new(Credit::new(subscriber.window, share.freed.clone(), share.has_return.clone()));
         share.members.lock().0.push(Member { subscriber, credit, graces: Mutex::default() });
@@ -139,6 +140,7 @@ impl Shares {
         let Some(share) = self.all.lock().get(&generation).cloned() else {
             return Reply::Takers(Vec::new(), vec![None; names.len()]);
         };
+
         let (members, _) = &*share.members.lock();
         // One that has just lost its rule counts as away, because it may get the rule back.
         let is_settled = |it: &&Member| {
@@ -204,6 +206,7 @@ impl Share {
             for (id, pump) in &mut pumps {
                 pump.epoch = pump.epoch.and_then(|it| remote.renew(*id, it));
             }
+
             // The shard answers for these only after it has moved back.
             let image = remote.node().image();
             let led = partitions.iter().filter_map(|it| {
@@ -214,6 +217,7 @@ impl Share {
                 led.filter(|it| pumps.get(&it.0).is_some_and(|it| it.epoch.is_none())),
             );
             drop(image);
+
             let lacks_start =
                 partitions.iter().any(|it| mark_of(&generation.starts, it.id).is_none());
             if (lacks_start || !doubted.is_empty())
@@ -228,6 +232,7 @@ impl Share {
                     generation = newer;
                 }
             }
+
             for Mapped { id, .. } in partitions {
                 if let Some(start) = mark_of(&generation.starts, id)
                     && pumps.get(&id).is_none_or(|it| it.start != start)
@@ -240,6 +245,7 @@ impl Share {
                     old.and_then(|it| it.task).inspect(AbortHandle::abort);
                 }
             }
+
             for pump in pumps.values() {
                 pump.confirmed.fetch_max(pump.epoch.unwrap_or(0), Ordering::Release);
             }
@@ -278,10 +284,12 @@ impl Share {
                     None => sleep(RETRY_PAUSE).await,
                 }
             }
+
             kept.release();
             is_over.store(true, Ordering::Release);
             ledger.changed.notify_one();
         };
+
         let settling = async {
             let mut renewal = Deadline::after(SHARED_LEASE / 4);
             while !is_over.load(Ordering::Acquire) || !ledger.is_empty() {
@@ -290,6 +298,7 @@ impl Share {
                 if renews {
                     renewal = Deadline::after(SHARED_LEASE / 4);
                 }
+
                 let dispositions = ledger.take(renews);
                 if let Some(mapped) =
                     mapping::find(remote.node(), queue.1).filter(|_| !dispositions.is_empty())
@@ -363,6 +372,7 @@ impl Share {
             if keep(&mut room, &mut messages) {
                 break (messages, token);
             }
+
             let dispositions = messages.into_iter().map(|it| (it.offset, token, RETURN)).collect();
             remote
                 .at(mapped.id, &Settle { queue: queue.clone(), dispositions }, SHARED_LEASE)
@@ -370,11 +380,13 @@ impl Share {
                 .ok()?;
             room.turn().await;
         };
+
         while remote.renew(queue.1, confirmed.load(Ordering::Acquire)).is_none()
             && self.has_members()
         {
             sleep(RETRY_PAUSE).await;
         }
+
         let dealt = messages
             .into_iter()
             .filter_map(|it| Some((it.offset, self.deal(remote, &mapped, ledger, &it, token)?)));
@@ -399,6 +411,7 @@ impl Share {
         let may_read = |member: &Member| member.may_read(remote, &name, &mapped.rule.topic);
         let (members, turn) = &mut *self.members.lock();
         let in_turn = || (0..members.len()).map(|it| (*turn + it) % members.len());
+
         // The pumps of several partitions count on the same credit.
         let chosen = (in_turn().find(|it| self.has_room(&members[*it]) && may_read(&members[*it])))
             .or_else(|| {
@@ -408,6 +421,7 @@ impl Share {
                         && may_read(&members[*it])
                 })
             });
+
         let Some(at) = chosen else {
             let has_room = members.iter().any(|it| self.has_room(it));
             let waits = |it: &Member| may_read(it) && (!has_room || self.is_taking(it));
@@ -420,6 +434,7 @@ impl Share {
             ledger.close((stored.offset, token), disposition);
             return None;
         };
+
         *turn = at + 1;
         let Member { subscriber, credit, .. } = &members[at];
         let message = record::message_of(&name, &record, &stored.record);

@@ -49,6 +49,7 @@ impl Deletions {
         if self.known.is_empty() && !is_deletion {
             return false;
         }
+
         let digest = digest(&new.message.name);
         let deletion = (new.timestamp, new.partition);
         let known = self.known.get(&digest).copied();
@@ -56,6 +57,7 @@ impl Deletions {
         {
             return true;
         }
+
         if is_deletion && known != Some(deletion) {
             self.insert(digest, deletion);
             changes.put(DELETED, &digest.to_string(), &deletion);

@@ -146,6 +146,7 @@ impl Matches {
             Some(last) => *last = last.start.min(offset)..last.end.max(offset + 1),
             None => self.spans.push(offset..offset + 1),
         }
+
         self.counts.resize(self.spans.len(), 0);
         self.counts[self.spans.len() - 1] += u64::from(is_new);
         if self.spans.len() > SPANS_MAX {
@@ -173,6 +174,7 @@ impl Index {
             }
             RefCell::new(Tracked { filter: filter.into(), users: 0, is_changed: false, matches })
         });
+
         match &tracked {
             Some(it) => self.changed.insert(it.borrow().filter.clone()),
             None => self.changed.remove(filter),
@@ -242,6 +244,7 @@ impl Index {
             spans: Vec::new(),
             scanned: scanned.end,
         };
+
         let mut all: Vec<_> = self.scanned.offsets.iter().map(empty).collect();
         for subscription in subscriptions {
             self.filters.update(&subscription.filter, |value| {
@@ -259,6 +262,7 @@ impl Index {
                 }
             });
         }
+
         all.iter_mut().for_each(|it| it.spans.sort_unstable_by_key(|span| span.start));
         all
     }
@@ -359,6 +363,7 @@ impl Index {
         self.scanned.epochs.retain(|it, _| mapped.contains_key(it));
         self.has_moved |= self.scanned.offsets.len() < before;
         mapped.iter().for_each(|(partition, prefix)| self.rename(*partition, prefix));
+
         if self.scanned.offsets.len() == mapped.len() {
             let is_first = self.scanned.checked_ms.replace(now_ms).is_none();
             if is_first || self.scanned.rules != *rules {

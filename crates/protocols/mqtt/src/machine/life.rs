@@ -86,6 +86,7 @@ impl Lives {
             .flat_map(|it| it.indexed())
             .for_each(|it| self.index.track(&it.filter));
         self.index.begin();
+
         let first =
             self.sessions.iter().filter_map(|(client, it)| Some((client, it.chores.first()?)));
         first
@@ -108,6 +109,7 @@ impl Lives {
         if self.owners.deleted.contains(&claim.peer.principal) {
             return Reply::Later;
         }
+
         if let Some(known) = self.sessions.get(client) {
             // A user without any right keeps no client id from one that has some.
             let yields = || {
@@ -117,6 +119,7 @@ impl Lives {
             };
             let is_other = claim.is_guarded && known.peer.principal != claim.peer.principal;
             let has_ended = known.is_over || known.ends_ms().is_some_and(|it| it <= now_ms);
+
             match known.holder {
                 Some(holder) if holder == claim.holder => return self.claimed(client),
                 _ if is_other && !has_ended && *known.peer.principal != *NOBODY && !yields() => {
@@ -126,6 +129,7 @@ impl Lives {
                 None if !known.chores.is_empty() => return Reply::Later,
                 _ => {}
             }
+
             let is_due = known.next_timer_ms().is_some_and(|it| it <= now_ms);
             if known.holder.is_some() || is_due || claim.is_clean || is_other {
                 self.change(client, changes, |lives, session| {
@@ -136,6 +140,7 @@ impl Lives {
                 });
             }
         }
+
         let Claim { holder, peer, expiry_seconds, will, is_guarded, .. } = claim;
         let own = || if is_guarded { self.owners.count(&peer.principal) } else { 0 };
         let session = match self.sessions.get(client) {
@@ -148,6 +153,7 @@ impl Lives {
         if expiry_seconds > 0 {
             self.owners.review_one(&peer.principal, changes);
         }
+
         let birth = holder.token;
         let holder = Some(holder);
         let since_ms = now_ms;
@@ -212,6 +218,7 @@ impl Lives {
             Some(_) if release.is_none() => return Reply::Full,
             Some(_) => save.subscriptions = None,
         }
+
         // Most saves are of this kind, and must not write the will and all subscriptions again.
         if let (None, None, Some(progress)) = (&save.subscriptions, release, &save.progress)
             && let Some(session) = self.sessions.get_mut(client)
@@ -224,16 +231,19 @@ impl Lives {
             session.progress = save.progress.unwrap_or_default();
             return Reply::Done;
         }
+
         self.change(client, changes, |lives, session| {
             session.saves = save.number;
             if let Some(subscriptions) = save.subscriptions {
                 lives.subscribe(session, subscriptions);
             }
+
             if let Some(progress) = save.progress {
                 session.indexed().for_each(|it| lives.index.prune(&it.filter, &progress.cursors));
                 session.progress = progress;
                 session.is_stale = false;
             }
+
             if let Some(Release { keeps_will, expiry_seconds }) = release {
                 session.will.take_if(|_| !keeps_will);
                 session.expiry_seconds = expiry_seconds;
@@ -273,12 +283,14 @@ impl Lives {
         for client in Vec::from_iter(renewed) {
             self.change(&client, changes, |_, _| {});
         }
+
         let mut lost = Vec::new();
         if self.held.keys().any(|it| is_lost(it.0, it.1)) {
             let held = self.sessions.iter().filter_map(|(client, it)| Some((client, it.holder?)));
             let held = held.filter(|(_, by)| is_lost(by.node, by.epoch)).take(CHANGED_AT_ONCE);
             lost.extend(held.map(|(client, by)| (client.clone(), by)));
         }
+
         let due = self.timers.due(now_ms).take(CHANGED_AT_ONCE);
         for client in due.chain(lost.iter().map(|it| &it.0)).cloned().collect::<Vec<_>>() {
             self.change(&client, changes, |lives, session| lives.detach(session, now_ms, true));
@@ -298,6 +310,7 @@ impl Lives {
                 self.change(&client, changes, |_, session| session.will = None);
             }
         }
+
         let deleted = self.owners.deleted.clone();
         let all = self.sessions.iter().take_while(|_| !deleted.is_empty());
         let theirs = all.filter(|(_, it)| !it.is_over && deleted.contains(&it.peer.principal));
@@ -310,6 +323,7 @@ impl Lives {
                 lives.end(session);
             });
         }
+
         if clients.len() < CHANGED_AT_ONCE {
             deleted.iter().for_each(|it| self.owners.forget(it, changes));
         }
@@ -402,6 +416,7 @@ impl Lives {
             before.iter().zip(session.indexed()).take_while(|it| *it.0 == it.1.filter).count();
         session.indexed().skip(kept).for_each(|it| self.index.track(&it.filter));
         before.iter().skip(kept).for_each(|it| self.index.untrack(it));
+
         let memberships = session.subscriptions.iter().filter_map(|it| it.membership.as_ref());
         let kept: BTreeSet<_> = memberships.map(|it| it.member).collect();
         let left =
@@ -427,14 +442,17 @@ impl Lives {
             true => changes.delete(SESSION, &client),
             false => changes.put(SESSION, &client, &(&session, &session.progress.epochs)),
         }
+
         if std::mem::take(&mut session.has_progress_record) {
             changes.delete(PROGRESS, &client);
         }
+
         if let Some(chore) = session.chores.first()
             && self.busy.insert(client.clone())
         {
             changes.work.push(Work::Chore(client.clone(), chore.clone()));
         }
+
         if !is_gone {
             self.insert(client, session);
         } else if self.owners.count(&session.peer.principal) == 0 {

@@ -121,6 +121,7 @@ impl Retained {
         if self.deletions.outrank(new, now_ms, changes) {
             return true;
         }
+
         let stored = self.by_name.get(name);
         // A new leader scans some records again. Across partitions, only time gives an order. A time in the future
         // comes from a clock that was wrong, and gives none.
@@ -131,6 +132,7 @@ impl Retained {
         if stored.and_then(|it| decode(it)).is_some_and(is_newer) {
             return true;
         }
+
         let value = (!new.message.payload.is_empty()).then(|| pack(new));
         let size = |value: &[u8]| ENTRY_BYTES + name.len() + value.len();
         let before = stored.map(|it| size(it));
@@ -142,6 +144,7 @@ impl Retained {
             }
             None => self.bytes + more <= bytes_max,
         };
+
         let value = value.filter(|_| has_room);
         if value.is_some() || before.is_some() {
             self.replay(name, value.as_deref());
@@ -179,6 +182,7 @@ impl Retained {
             |name: &str| if stem == filter { name == stem } else { name.starts_with(stem) };
         let near =
             self.by_name.range::<str, _>((start, Bound::Unbounded)).take_while(|it| is_near(it.0));
+
         let mut found = Vec::new();
         let mut bytes = 0;
         for (examined, (name, value)) in near.enumerate() {
@@ -207,12 +211,14 @@ impl Retained {
             if found.len() == BRANCHES_MAX {
                 return (found, true);
             }
+
             if let Some((level, _)) = rest.split_once('/') {
                 found.push(Branch { path: format!("{prefix}{level}/"), kept: None });
                 // `0` is the character after the slash.
                 start = Bound::Included(format!("{prefix}{level}0"));
                 continue;
             }
+
             let kept = unpack(name, value).map(|mut kept| {
                 let size = kept.message.payload.len();
                 kept.message.payload =

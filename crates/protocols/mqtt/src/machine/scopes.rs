@@ -61,10 +61,12 @@ impl Scopes {
         };
         let mut found = Vec::new();
         self.by_filter.select(name, &mut |patterns| found.extend(patterns));
+
         let Some(pattern) = found.into_iter().max_by_key(narrowness) else {
             // No filter goes on after `#`.
             return format!("#{:x}", u128::from_be_bytes(partition.topic));
         };
+
         let mut levels = name.split('/');
         let bound = pattern.split('/').map(|it| levels.next().filter(|_| it == "%u").unwrap_or(it));
         Vec::from_iter(bound).join("/")

@@ -295,6 +295,7 @@ impl SessionShard {
         let Some(next) = self.scanned(partition).filter(|it| offsets.contains(it)) else {
             return 0;
         };
+
         let records = &records[records.partition_point(|it| it.offset < next)..];
         self.lives.index.absorb(partition, records, offsets.end);
         let accounts = self.lives.owners.accounts.as_deref().filter(|_| limits.has_logins);
@@ -311,6 +312,7 @@ impl SessionShard {
                 usize::from(!self.retained.keep(new, limits.retained_bytes, accounts, changes));
             has_early |= early.is_some();
         }
+
         // A second scan would give such a record a later time, and so bring back a message that was replaced.
         if has_early {
             self.lives.index.checkpoint(changes);

@@ -101,6 +101,7 @@ impl Shares {
         {
             return None;
         }
+
         let share = self.by_name.entry(name.clone()).or_insert_with(|| {
             // A later rule may bring another partition within the filter's reach.
             let starts: BTreeMap<_, _> =
@@ -116,6 +117,7 @@ impl Shares {
         if !share.members.contains(member) && !share.has_room_for(founder.as_deref()) {
             return None;
         }
+
         let is_new_user =
             founder.is_some_and(|it| share.users.entry(it).or_default().insert(*member));
         if share.members.insert(*member) || is_new_user {
@@ -152,6 +154,7 @@ impl Shares {
             .map(|(id, it)| (*id, it.start))
             .filter(|it| mark_of(starts, it.0).is_none())
             .collect();
+
         if !new.is_empty() {
             starts.extend(new);
             starts.sort_unstable();
@@ -224,6 +227,7 @@ mod tests {
             users: [("greedy".into(), members.clone())].into(),
             members,
         };
+
         let mut shares = Shares { by_name: [("g/a".into(), share)].into(), ..Shares::default() };
         let mut joins = |member, user: Option<&str>| {
             let membership = Membership { share: "g/a".into(), member };
@@ -231,6 +235,7 @@ mod tests {
             let scanned = Scanned::new();
             shares.join(who, Vec::new(), &scanned, &mut Changes::default()).is_some()
         };
+
         assert!(joins(8_999, Some("greedy")));
         assert!(!joins(9_000, Some("greedy")));
         assert!(joins(7, Some("greedy")), "a member comes back");

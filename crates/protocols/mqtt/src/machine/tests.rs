@@ -154,6 +154,7 @@ impl Lab {
             });
             Seen { offset, name: name.into(), kept }
         });
+
         let records = Vec::from_iter(records);
         let limits = self.limits;
         let offsets = 0..i64::try_from(log.len()).unwrap();
@@ -179,15 +180,18 @@ fn only_the_holder_changes_a_session_and_only_its_owner_takes_it_over() {
     for _ in 0..2 {
         assert!(matches!(lab.claim(claim(1, 60)), Reply::Claimed(None)));
     }
+
     let mut stranger = Claim { is_clean: true, replaces: Some(holder(1)), ..claim(2, 60) };
     stranger.peer.principal = "User:b".into();
     assert!(matches!(lab.claim(stranger), Reply::Foreign));
     assert!(matches!(lab.claim(claim(2, 60)), Reply::Held(by) if by == holder(1)));
+
     let Reply::Claimed(Some(resumed)) =
         lab.claim(Claim { replaces: Some(holder(1)), ..claim(2, 60) })
     else {
         panic!("not resumed")
     };
+
     assert!(resumed.is_stale);
     assert!(matches!(
         lab.ask(Request::Save("c".into(), save(1, 1, None, Progress::default()))),
@@ -214,6 +218,7 @@ fn a_lost_node_leaves_an_outbox_and_a_will_that_come_before_the_next_connection(
     lab.pass(1, false);
     assert!(matches!(lab.claim(claim(2, 60)), Reply::Later));
     assert_eq!(lab.chores(true), ["append", "will"]);
+
     let Reply::Claimed(Some(resumed)) = lab.claim(claim(2, 60)) else { panic!("not resumed") };
     assert_eq!(resumed.progress.received, [(6, 0)], "a refused message has to be sent again");
 }
@@ -243,10 +248,12 @@ fn a_share_ends_with_its_last_session_and_leaves_nothing() {
     lab.claim(claim(1, 0));
     lab.ask(Request::Save("c".into(), save(1, 1, Some(vec![subscription]), Progress::default())));
     lab.ask(Request::Join(membership, None, vec![(PARTITION, 9)]));
+
     let Reply::Joined(later) = lab.ask(Request::Starts("g/a".into())) else { panic!("no share") };
     assert_eq!(later, Generation { id: 5, starts: vec![(PARTITION, 9)] });
     lab.pass(1, true);
     assert_eq!(lab.chores(false), ["leave", "retire"]);
+
     lab.fail_over();
     lab.pass(1, false);
     assert_eq!((lab.shard.census(), lab.work.len()), (Census::default(), 0));
@@ -301,6 +308,7 @@ fn a_client_that_was_away_reads_only_around_its_matches() {
     lab.scan(&log);
     lab.pass(10_000, false);
     lab.fail_over();
+
     let Reply::Claimed(Some(resumed)) = lab.claim(claim(2, 60)) else { panic!("not resumed") };
     assert_eq!(
         (&*resumed.backlog[0].spans, resumed.backlog[0].scanned),
@@ -319,10 +327,12 @@ fn a_save_of_the_progress_is_small_and_survives_a_replay() {
         save(1, 2, None, Progress { last_id: 7, ..Progress::default() }),
     ));
     assert!(lab.log.last().unwrap().value.as_ref().unwrap().len() < 100);
+
     lab.fail_over();
     lab.release(1, 60);
     let Reply::Claimed(Some(resumed)) = lab.claim(claim(2, 0)) else { panic!("not resumed") };
     assert_eq!((resumed.progress.last_id, resumed.subscriptions.len()), (7, 1));
+
     lab.release(2, 0);
     let newest: std::collections::BTreeMap<_, _> =
         lab.log.iter().map(|it| (&it.key, &it.value)).collect();
@@ -337,6 +347,7 @@ fn a_new_prefix_hides_the_records_before_it_and_a_new_partition_hides_none() {
     lab.scan(&[("a", None); 5]);
     lab.map("other/");
     lab.fail_over();
+
     let Reply::Claimed(Some(resumed)) = lab.claim(claim(2, 60)) else { panic!("not resumed") };
     assert_eq!(resumed.backlog[0].first, 5);
     assert_eq!(
@@ -402,12 +413,14 @@ fn a_cursor_without_an_epoch_gets_the_first_that_the_shard_has_noted() {
     let progress = Progress { cursors: vec![(PARTITION, 3)], ..Progress::default() };
     lab.ask(Request::Save("c".into(), save(1, 1, None, progress)));
     lab.release(1, 60);
+
     // Release 4a70d7a writes no trailer. An empty one is one byte.
     lab.log.iter_mut().filter_map(|it| it.value.as_mut()).for_each(|it| _ = it.pop());
     lab.fail_over();
     for epoch in [3, 8] {
         lab.shard.date(PARTITION, epoch);
     }
+
     let Reply::Claimed(Some(resumed)) = lab.claim(claim(2, 60)) else { panic!("not resumed") };
     assert_eq!(resumed.progress.epochs, [(PARTITION, 3)]);
 }
@@ -455,6 +468,7 @@ fn a_restored_session_gets_its_whole_lifetime() {
     lab.fail_over();
     lab.pass(59_000, false);
     assert_eq!(lab.shard.census().sessions, 1);
+
     lab.pass(1_000, false);
     assert_eq!(lab.shard.census().sessions, 0);
 }
@@ -486,6 +500,7 @@ fn each_rule_and_each_of_its_users_has_a_share_of_the_retained_bytes() {
             allows: true,
         }));
     }
+
     let users = Users(Arc::new(policy));
     let keep = |all: &mut retained::Retained, name: String, (offset, len), has_logins: bool| {
         let message = Message { name, payload: vec![0; len].into(), ..Message::default() };
@@ -494,6 +509,7 @@ fn each_rule_and_each_of_its_users_has_a_share_of_the_retained_bytes() {
         let accounts = has_logins.then_some(&users as &dyn Accounts);
         all.keep((&kept, 9), 1_000_000, accounts, &mut Changes::default())
     };
+
     let fill = |all: &mut retained::Retained, prefix: &str, has_logins| {
         let is_kept = |it: &i32| keep(all, format!("{prefix}/{it:04}/t"), (0, 880), has_logins);
         (0..2_000).take_while(is_kept).count()

@@ -89,6 +89,7 @@ impl Session {
         else {
             return self.begin_read();
         };
+
         let outcome = ready!(read.poll_unpin(context));
         let partition = *partition;
         let from = *from;
@@ -102,6 +103,7 @@ impl Session {
             if !read.is_early && config.is_some_and(|it| it.log.cleanup.compact) {
                 Dropped::Compacted.add(missing(backlog, from, &read));
             }
+
             if read.is_early {
                 Dropped::Overtaken.add(missing(backlog, from, &read));
                 let client = &**self.agent.client();
@@ -114,6 +116,7 @@ impl Session {
                     "records were deleted before an MQTT session read them"
                 );
             }
+
             if read.offset < from {
                 // The log has lost its end, so what the shard knew of it is wrong.
                 self.late.get_or_insert_default().backlog.retain(|it| it.0.partition != partition);
@@ -131,6 +134,7 @@ impl Session {
             // Nobody can tell any more how many waited.
             mapping::loss_of(fanout.remote.node(), partition).count();
         }
+
         let mapped = mapped.filter(|it| self.reaches(&it.rule.prefix));
         let late = self.late.get_or_insert_default();
         let backlog = late.backlog.iter().find(|it| it.0.partition == partition);
@@ -157,6 +161,7 @@ impl Session {
             }
             None => self.inbox.forget(partition),
         }
+
         late.backlog.retain(|it| it.0.partition != partition);
         Poll::Ready(())
     }
@@ -169,6 +174,7 @@ impl Session {
             found.iter().flat_map(|(slot, places)| places.iter().map(|place| (*place, **slot)));
         let mut hits: Vec<_> = hits.collect();
         hits.sort_unstable_by(|one, other| other.cmp(one));
+
         let backlog = &self.late.get_or_insert_default().backlog;
         let online_from =
             backlog.iter().find(|it| it.0.partition == mapped.id).map_or(0, |it| it.1);
@@ -188,6 +194,7 @@ impl Session {
                     (late.page, late.next_page, _) = (None, None, late.owed.pop_front());
                     continue;
                 }
+
                 let next = late.next_page.get_or_insert_with(|| {
                     let agent = self.agent.clone();
                     let owed = owed.clone();
@@ -199,11 +206,13 @@ impl Session {
                         .await
                     })
                 });
+
                 late.page =
                     ready!(next.poll_unpin(context)).ok().map(|it| (it.found.into(), it.resume));
                 late.next_page = None;
                 continue;
             };
+
             match (page.pop_front(), resume) {
                 (Some(kept), _) => {
                     owed.after.clone_from(&kept.message.name);
@@ -258,16 +267,19 @@ impl Session {
             else {
                 return Ok(None);
             };
+
             // Another record may have taken its offset.
             if let Some(epoch) = mark_of(&doubts, partition)
                 && offset >= remote.cut(mapped.id, epoch).await?.end
             {
                 return Ok(None);
             }
+
             let read = within(agent.room(&mapped.rule.topic), Reply::messages, || {
                 remote.read(mapped.id, offset, READ_WAIT)
             })
             .await?;
+
             // A new leader may not serve the record yet.
             gateway::Kind::Unavailable
                 .unless(read.offset != offset, "the partition has a new leader")?;
@@ -275,6 +287,7 @@ impl Session {
                 Dropped::Overtaken.count();
                 return Ok(None);
             };
+
             let record = gateway::stored::parse(&stored.record);
             let message = record::message_of(
                 &record::name_of(&mapped.rule, &record),

@@ -72,6 +72,7 @@ impl Session {
             ready!(pause.poll(context));
             self.pause = None;
         }
+
         for _ in 0..STEPS_MAX {
             if let Some(delivery) = ready!(self.poll_step(context)) {
                 if self.agent.gateway().guard().has_quotas() {
@@ -83,6 +84,7 @@ impl Session {
                 return Poll::Ready(delivery);
             }
         }
+
         context.waker().wake_by_ref();
         Poll::Pending
     }
@@ -116,6 +118,7 @@ impl Session {
             self.take_cuts();
             self.poll_doubts(context);
         }
+
         if self.figures.is_some()
             && let Poll::Ready((slot, message)) = self.poll_figure(context)
         {
@@ -125,6 +128,7 @@ impl Session {
             self.subscription(slot).into_iter().for_each(|it| delivery.add(it));
             return Poll::Ready(Some(Delivery { is_retained, ..delivery }));
         }
+
         if let Some((slot, kept)) = ready!(self.poll_owed(context)) {
             let subscription = self.subscription(slot).filter(|it| self.wants(it, &kept.message));
             return Poll::Ready(subscription.filter(|_| self.agent.may_read_kept(&kept)).map(
@@ -140,9 +144,11 @@ impl Session {
                 },
             ));
         }
+
         if self.current.is_some() {
             return Poll::Ready(self.next_of_current());
         }
+
         // None of the three sources may starve the others.
         self.turn = self.turn.wrapping_add(1);
         let first = self.turn % 3;
@@ -163,6 +169,7 @@ impl Session {
             }
             return Poll::Ready(None);
         }
+
         self.late.take_if(|it| it.read.is_none() && it.backlog.is_empty() && it.doubts.is_empty());
         // A partition may have fallen behind since it was looked at.
         let is_reading = self.late.as_ref().is_some_and(|it| it.read.is_some());
@@ -192,10 +199,12 @@ impl Session {
                 is_wanted = true;
             }
         }
+
         if is_wanted && delivery.qos == 0 && offset < current.online_from {
             Dropped::Offline.count_named(&delivery.message.name);
             is_wanted = false;
         }
+
         is_wanted &=
             self.agent.may_name(Action::Read, &delivery.message.name, &current.chunk.rule.topic);
         self.current = Some(current).filter(|it| !it.hits.is_empty());

@@ -36,6 +36,7 @@ impl Session {
         if all.len() <= SEARCHED_MAX {
             return all.iter().position(|it| key(&it.1) == key(wanted));
         }
+
         let new = || {
             Box::new(Directory {
                 slots: all.iter().map(|it| (it.1.text(), it.0)).collect(),

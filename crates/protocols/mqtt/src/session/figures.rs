@@ -37,6 +37,7 @@ fn measure(agent: &MqttAgent) -> Vec<Message> {
         ("publish/messages/dropped", dropped_in_all()),
         ("retained messages/count", census.retained as u64),
     ];
+
     let texts = [
         ("version", concat!("walser version ", env!("CARGO_PKG_VERSION")).to_owned()),
         (
@@ -44,6 +45,7 @@ fn measure(agent: &MqttAgent) -> Vec<Message> {
             format!("{} seconds", remote.router.now().saturating_sub(agent.fanout.began).as_secs()),
         ),
     ];
+
     let all = texts.into_iter().chain(counts.map(|(name, count)| (name, count.to_string())));
     all.rev()
         .map(|(name, text)| Message {
@@ -81,12 +83,14 @@ impl Session {
                 due.iter_mut().for_each(|it| it.is_retained = is_retained);
                 continue;
             };
+
             let all = &self.subscriptions;
             let config = self.agent.gateway().config();
             let selects = |slot: &&u64| {
                 all.binary_search_by_key(*slot, |it| it.0)
                     .is_ok_and(|at| names::matches(&all[at].1.filter, &message.name))
             };
+
             if let Some(slot) = slots.iter().find(selects)
                 && self.agent.may_name(
                     Action::Read,

@@ -77,6 +77,7 @@ impl Packer<'_> {
         let shared_name = SharedName { guard: &batches.remote.guard, name, topic: &rule.topic };
         let queues =
             shared.iter().flat_map(|key| shared_name.queues(image.topology(), key, *publisher));
+
         // A queue on the topic of a rule would give MQTT's subscribers the copy too.
         let is_plain =
             |topic: &&Arc<TopicImage>| config.mqtt.rules().all(|it| it.topic != topic.name);
@@ -89,6 +90,7 @@ impl Packer<'_> {
         if batches.bytes > 0 && batches.bytes + size * (1 + queues.len()) > PACKED_BYTES_MAX {
             return Ok(None);
         }
+
         let topic = image
             .topic(&rule.topic)
             .ok_or_else(|| Kind::NoTopic.because("The topic does not exist."))?;
@@ -99,17 +101,20 @@ impl Packer<'_> {
                 "The topic takes no delayed messages yet.",
             )?;
         }
+
         let key = record::key_of(rule, name);
         let routing_key = shared.as_deref().unwrap_or_default().as_bytes();
         let Some(own) = batches.place(topic, key, message, size, seconds > 0) else {
             return Ok(None);
         };
+
         let copies =
             queues.into_iter().map(|it| batches.place(it, routing_key, message, size, false));
         let Some(copies) = copies.collect::<Option<Box<[usize]>>>() else { return Ok(None) };
         for at in &copies {
             batches.push(*at, routing_key, message, Some((EXCHANGE, SHARED_EXCHANGE)));
         }
+
         if seconds == 0 {
             batches.push(own, key, message, None);
         } else {
@@ -119,6 +124,7 @@ impl Packer<'_> {
             let due = batches.now.plus_ms(ms).0.to_string();
             batches.push(own, key, &later, Some((DELIVER_AT, &due)));
         }
+
         batches.open[own].ids.extend(id);
         Ok(Some(Places(own, copies)))
     }
@@ -166,6 +172,7 @@ impl Batches<'_> {
             if self.open.len() >= SEARCHED_MAX {
                 self.further.insert(partition, self.open.len());
             }
+
             broker::activity::note_write(&topic.name);
             let config =
                 self.remote.replicas.topic(TopicRef::Id(topic.id)).ok().map(|it| it.config());
@@ -182,6 +189,7 @@ impl Batches<'_> {
             });
             self.open.len() - 1
         });
+
         let open = &self.open[at];
         let is_like = open.is_delayed == is_delayed && open.form.is_none_or(|it| it == form());
         (open.batch.is_empty() || (is_like && open.batch.size_estimate() + size <= open.bytes_max))
@@ -223,6 +231,7 @@ impl Session {
                 remote.unless_deleted(it, remote.append(&flow, it, is_outbox).await)?;
                 Ok(Appended::now(remote.node(), it.partition.topic_id(), it.partition.number))
             });
+
             // Most clients publish one message at a time, and a join would allocate and move its future twice.
             let outcomes: Vec<Result<Appended>> = if parcels.len() == 1
                 && let Some(append) = appends.next()
@@ -269,6 +278,7 @@ impl ShardClient {
             config.mqtt.routing_key_of(name).is_none(),
             "A name that is shared with amq.topic cannot be delayed.",
         )?;
+
         let rule = config.mqtt.rule_for(name);
         let known = self.replicas.topic(TopicRef::Name(&rule.topic)).ok().map(|it| it.config());
         let is_own =
@@ -287,6 +297,7 @@ impl ShardClient {
         let Some(topic) = self.node().image().topic(&rule.topic).cloned() else {
             return self.topic_of(rule).await.map(drop);
         };
+
         if seconds > 0 && rule.prefix.is_empty() {
             self.replicas.allow_delays(&topic.name).await?;
             self.spread_metadata().await;

@@ -29,6 +29,7 @@ impl Session {
             let Some(epoch) = mark_of(stored, partition).or_else(undated).filter(is_doubted) else {
                 continue;
             };
+
             let remote = self.remote().clone();
             let end = Spawned::new(async move {
                 while let Some(mapped) = mapping::find(remote.node(), partition) {
@@ -88,6 +89,7 @@ impl Session {
                 self.has_unsaved_subscriptions = true;
             }
         }
+
         if let Some(late) = &mut self.late {
             late.read.take_if(|it| it.0 == partition);
             for (_, _, barrier) in &mut late.owed {

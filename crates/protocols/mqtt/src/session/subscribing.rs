@@ -59,6 +59,7 @@ impl Session {
             SUBSCRIPTIONS_FREE
         });
         let start_bytes = std::mem::size_of::<(PartitionId, i64)>();
+
         let mut new = BTreeSet::new();
         for Wish { group, mut subscription, retaining } in wishes {
             let Subscription { filter, membership, .. } = &mut subscription;
@@ -66,6 +67,7 @@ impl Session {
             *membership = group.map(|it| {
                 Box::new(Membership { share: format!("{it}/{filter}").into(), member: member() })
             });
+
             let rule = config.mqtt.rule_for(filter);
             // Each delivery is checked too.
             let is_narrowed =
@@ -80,6 +82,7 @@ impl Session {
                 if self.place_of(&subscription).is_some() || new.contains(&subscription.text()) {
                     return Ok(());
                 }
+
                 let partitions = gateway.image().topic(&rule.topic).map_or(1, |it| it.partitions.len());
                 let size = size_of(&subscription) + partitions * start_bytes;
                 Kind::Busy.unless(
@@ -91,6 +94,7 @@ bytes = bytes + size;
 new.insert(subscription.text());
                 Ok(())
             });
+
             if verdict.is_ok() {
                 // So its first message does not wait until the feeds notice a new topic.
                 fanout.remote.topic_of(rule).await?;
@@ -98,11 +102,13 @@ new.insert(subscription.text());
             }
             verdicts.push(verdict);
         }
+
         let plain = || granted.iter().map(|it| &it.0).filter(|it| it.membership.is_none());
         let partitions = mapping::all(fanout.remote.node(), |prefix| {
             plain().any(|it| names::reaches(&it.filter, prefix))
         });
         let ends = fanout.remote.barrier(&partitions).await?;
+
         for (mut subscription, retaining) in granted {
             let known = self.place_of(&subscription);
             let slot = known.map_or_else(|| fanout.next_slot(), |at| self.subscriptions[at].0);
@@ -118,12 +124,14 @@ new.insert(subscription.text());
                         .iter_mut()
                         .for_each(|it| it.backlog.retain(|it| it.0.partition != id));
                 }
+
                 let since = fanout.add(
                     &self.inbox,
                     [(slot, &*subscription.filter)].into_iter(),
                     &own,
                     &ends,
                 );
+
                 if retaining == Retaining::Always
                     || (retaining == Retaining::IfNew && known.is_none())
                 {
@@ -141,9 +149,11 @@ new.insert(subscription.text());
                         ));
                     }
                 }
+
                 subscription.since = since;
                 subscription.since.shrink_to_fit();
             }
+
             self.begin_figures(slot, &subscription);
             // A large session is not written again for a subscription that stays as it is.
             let is_large = self.subscriptions.len() > SUBSCRIPTIONS_FREE;
@@ -176,6 +186,7 @@ new.insert(subscription.text());
             let Subscription { membership: Some(membership), filter, .. } = subscription else {
                 continue;
             };
+
             let partitions =
                 mapping::all(fanout.remote.node(), |prefix| names::reaches(filter, prefix));
             let founder = self.agent.sender().map(|it| it.principal().into());
@@ -184,6 +195,7 @@ new.insert(subscription.text());
                 founder,
                 fanout.remote.barrier(&partitions).await?,
             );
+
             match fanout.remote.ask(&membership.share, request).await? {
                 Reply::Joined(generation) => {
                     let inbox = self.inbox.clone();
@@ -207,6 +219,7 @@ new.insert(subscription.text());
                 _ => return Err(incomplete()),
             }
         }
+
         self.unjoined_from = fanout.next_slot();
         self.subscriptions
             .retain(|it| it.1.membership.as_ref().is_none_or(|it| !full.contains(&it.share)));
@@ -226,12 +239,14 @@ new.insert(subscription.text());
         }) else {
             return false;
         };
+
         let (slot, subscription) = self.remove_subscription(at);
         let fanout = &self.agent.fanout;
         match subscription.membership {
             Some(membership) => fanout.shares.leave(&membership.share, slot),
             None => fanout.remove([(slot, filter)].into_iter()),
         }
+
         self.has_unsaved_subscriptions = true;
         true
     }

@@ -106,6 +106,7 @@ impl Work {
             ),
             Work::Reminder(it) => (block.with(headers::REMINDER, &it.name), bytes::Bytes::new()),
         };
+
         Owned {
             subject: self.subject().to_owned(),
             reply: String::new(),

@@ -42,6 +42,7 @@ pub(crate) fn apply(
             500,
             "The worker's Walser-Remind is not 'NAME MILLISECONDS' or 'NAME -', with a name of at most 64 bytes.",
         );
+
         let item = str::from_utf8(item).ok().and_then(|it| it.trim().split_once(' '));
         let (name, when) = item.filter(|it| it.0.len() <= REMINDER_NAME_BYTES_MAX).ok_or(FORM)?;
         kept.reminders.retain(|it| it.name != name);
@@ -51,6 +52,7 @@ pub(crate) fn apply(
                 kept.reminders.len() < REMINDERS_MAX,
                 (507, "An actor has at most 32 reminders."),
             )?;
+
             let due_ms = wall_ms.saturating_add_unsigned(ms);
             kept.reminders.push(Reminder {
                 name: name.to_owned(),

@@ -147,6 +147,7 @@ impl Shard {
             self.founded.add(user(&call.principal), 1);
             actor.founder = Some(call.principal.clone());
         }
+
         actor.session = (options.per == Per::Session).then_some(call.caller);
         actor.mailbox.push_back(Waiting { call, since_ms: turn.now_ms, attempts: 0 });
         self.settle(id, actor, turn);
@@ -174,6 +175,7 @@ impl Shard {
                 (500, "The service is not declared as durable."),
             ),
         };
+
         let is_ended =
             accepted.is_err() || headers::get(answer.headers, headers::DEACTIVATE) == Some("true");
         match (work, accepted) {
@@ -191,6 +193,7 @@ impl Shard {
                 let figures = self.count(&id);
                 (figures.calls, figures.errors) =
                     (figures.calls + 1, figures.errors + u64::from(has_failed));
+
                 // The pause doubles, because it is as long as the reminder is overdue.
                 if self
                     .store
@@ -205,10 +208,12 @@ impl Shard {
             }
             (work, Err(refusal)) => self.give_up(&id, &mut actor, work, refusal, turn),
         }
+
         // After a refusal, the worker's memory is ahead of the state.
         if is_ended {
             self.deactivate(&id, &mut actor, &mut turn.effects);
         }
+
         actor.idle_ms = turn
             .now_ms
             .saturating_add_unsigned(turn.world.service(id.service()).map_or(0, |it| it.idle_ms));
@@ -228,6 +233,7 @@ impl Shard {
             }
             work => self.give_up(&id, &mut actor, work, (503, "No worker takes the call."), turn),
         }
+
         self.settle(id, actor, turn);
         self.fill_window(worker, turn);
     }
@@ -244,6 +250,7 @@ impl Shard {
             }
             self.settle(id, actor, turn);
         }
+
         for (id, name) in self.windows.leave(&is_gone) {
             self.resume(&id, &name, turn);
         }
@@ -255,6 +262,7 @@ impl Shard {
         if self.store.is_unreadable {
             return;
         }
+
         if !std::mem::replace(&mut self.has_begun, true) {
             let reminded = self.store.states.iter().filter(|it| !it.1.reminders.is_empty());
             for id in Vec::from_iter(reminded.map(|it| it.0.clone())) {
@@ -262,6 +270,7 @@ impl Shard {
                 self.put_back(id, actor, turn);
             }
         }
+
         for _ in 0..TIMERS_PER_TICK_MAX {
             let Some(((_, id), ())) = self.timers.pop_due(turn.now_ms) else { break };
             let (id, mut actor) = self.take(&id);
@@ -272,6 +281,7 @@ impl Shard {
                 turn.world.note_timeout(worker);
                 self.abandon(&id, &mut actor, "The worker has not answered in time.", turn);
             }
+
             self.settle(id, actor, turn);
             late.into_iter().for_each(|it| self.fill_window(it, turn));
         }
@@ -310,6 +320,7 @@ impl Shard {
             }
             self.deactivate(&id, &mut actor, &mut effects);
         }
+
         *self = Shard::default();
         effects.now.into_iter().chain(effects.committed).collect()
     }
@@ -324,6 +335,7 @@ impl Shard {
             .service(call.actor.service())
             .ok_or((503, "The service is not declared."))?;
         require(!self.store.is_unreadable, (503, "This node cannot read the stored states."))?;
+
         let actor = self.actors.get(&call.actor);
         let service = call.actor.service();
         let is_full = |it: &Actor| {
@@ -333,6 +345,7 @@ impl Shard {
             it.mailbox.len() >= options.mailbox as usize
                 || (self.mailbox_bytes.of(service) >= ACTOR_MAILBOX_BYTES_MAX && is_large())
         };
+
         require(!actor.is_some_and(is_full), (503, "The mailbox is full."))?;
         turn.effects.require_room(
             self.mailbox_bytes.has_room(call.owners(), MAILBOX_BYTES_MAX),
@@ -347,6 +360,7 @@ impl Shard {
                 || self.founded.admit(user(&call.principal), 1, turn.limits.actors),
             (503, "There are too many actors, in all or of this user; see service.max.actors."),
         )?;
+
         let is_short = headers::values(&call.message.headers, headers::MESSAGE_ID)
             .all(|it| it.len() <= MESSAGE_ID_BYTES_MAX);
         require(is_short, (400, "A Nats-Msg-Id has at most 256 bytes."))?;
@@ -385,9 +399,11 @@ impl Shard {
                 None
             }
         };
+
         answer::apply(&mut kept, block, work.subject(), turn.wall_ms)?;
         let growth = kept.size(id).saturating_sub(before);
         let most = turn.limits.stored_bytes;
+
         // There was room for a reply when the call began. Only very many large ones at once pass the second limit.
         let owner = turn.limits.has_logins.then(|| id.service());
         let has_room = (growth == 0 || self.store.state_bytes.admit(owner, growth, most))

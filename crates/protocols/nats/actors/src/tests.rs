@@ -83,6 +83,7 @@ impl Stage {
             world: &self.around,
             effects,
         };
+
         change(&mut self.shard, &mut turn);
         let Effects { records, now, committed, limits_met } = turn.effects;
         self.limits_met += limits_met.len();
@@ -90,6 +91,7 @@ impl Stage {
             let is_failure = matches!(effect, Effect::Reply(it) if headers::get(&it.headers, headers::ERROR_CODE).is_some());
             assert!(is_failure, "{effect:?} does not wait for the commit");
         }
+
         self.log.extend(records);
         for effect in now.into_iter().chain(committed) {
             match effect {
@@ -122,6 +124,7 @@ impl Stage {
             headers: block.finish().into(),
             ..Owned::default()
         };
+
         let (principal, service) = self.caller;
         let actor = Id::of(service, self.around.options.per, subject, peer(9)).unwrap();
         self.turn(|it, turn| {
@@ -193,6 +196,7 @@ fn a_hung_worker_loses_its_actor_and_its_late_answer() {
         headers::get(&stage.given[0].2.headers, headers::EPOCH)
             > headers::get(&hung.2.headers, headers::EPOCH)
     );
+
     stage.count(&hung, &[]);
     stage.work(&[]);
     stage.expect("activated 1, p 504, deactivated 1, activated 2, p 1");
@@ -220,12 +224,15 @@ fn a_reminder_outlives_a_restart_and_comes_until_it_is_answered() {
     stage.work(&[(headers::REMIND, "wake 5000, other 10, other -")]);
     stage.restart();
     stage.pass(4_000);
+
     let workers = std::mem::take(&mut stage.around.workers);
     stage.pass(2_000);
     assert!(stage.given.is_empty());
+
     stage.around.workers = workers;
     stage.pass(1_000);
     assert_eq!(headers::get(&stage.given[0].2.headers, headers::REMINDER), Some("wake"));
+
     stage.work(&[]);
     stage.restart();
     stage.pass(60_000);
@@ -244,6 +251,7 @@ fn a_backlog_of_reminders_drains_at_the_speed_of_its_worker() {
         stage.call(&format!("a.{key}"), "p");
         stage.work(&[(headers::REMIND, "wake 10")]);
     }
+
     let mut runs = 0;
     let mut most = 0;
     stage.pass(10);
@@ -254,6 +262,7 @@ fn a_backlog_of_reminders_drains_at_the_speed_of_its_worker() {
         runs += 1;
         most = most.max(stage.given.len());
     }
+
     assert_eq!(runs, 400);
     assert!(most > 10, "the window has not grown: {most}");
 }
@@ -285,6 +294,7 @@ fn a_reminder_that_is_answered_with_an_error_comes_again_unless_it_is_cancelled(
             stage.work(&[(headers::ERROR_CODE, "500"), cancel]);
         }
     }
+
     assert_eq!(runs, [0, 1, 2, 4, 8]);
     assert_eq!(stage.shard.figures().next().unwrap().1.errors, 5);
 }
@@ -357,6 +367,7 @@ fn a_purge_leaves_nothing_and_an_unknown_record_stops_the_shard() {
     stage.turn(|it, turn| it.purge("a.*", turn));
     stage.restart();
     assert_eq!(stage.shard.stored_bytes(), 0);
+
     stage.shard.replay(&stage.log[0].0, Some(&[1]));
     stage.call("a.k", "q");
     stage.expect("activated 1, p 1, deactivated 1, q 503");

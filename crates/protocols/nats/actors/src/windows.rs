@@ -37,6 +37,7 @@ impl Windows {
             line: VecDeque::new(),
             in_line: HashSet::new(),
         };
+
         let window = self.0.entry(worker).or_insert_with(new);
         let has_room = window.running < window.size;
         if has_room {
@@ -52,6 +53,7 @@ impl Windows {
         let Some(window) = self.0.get_mut(&worker) else { return };
         window.running = window.running.saturating_sub(1);
         window.least_ms = window.least_ms.min(used_ms);
+
         // A worker that runs its calls side by side takes no longer for more of them.
         let is_unhurried = used_ms <= window.least_ms + window.least_ms / 4;
         if used_ms > timeout_ms / 2 {

@@ -64,6 +64,7 @@ impl NatsAgent {
             Audience::All(Some(watch.client.client())),
             &mut Round::default(),
         );
+
         let collecting = async {
             while is_heard
                 && all.len() < INSTANCES_MAX
@@ -73,6 +74,7 @@ impl NatsAgent {
                 all.extend(small.filter_map(|it| serde_json::from_slice(&it.payload).ok()));
             }
         };
+
         timeout(INSTANCES_WAIT, collecting).await;
         all.sort_unstable_by(|one, other| (&one.name, &one.id).cmp(&(&other.name, &other.id)));
         all.truncate(INSTANCES_MAX);

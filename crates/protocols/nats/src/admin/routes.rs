@@ -239,6 +239,7 @@ async fn call(call: Call, Request(Patience { wait_ms }, body): Request) -> Resul
     if key.is_some_and(|it| !(1..=256).contains(&it.len())) {
         return Err(invalid("An Idempotency-Key or a Nats-Msg-Id has 1 to 256 ASCII characters."));
     }
+
     let block =
         Block::default().with_some("Content-Type", header(&call.head.headers, "content-type"));
     match agent(&call)
@@ -260,6 +261,7 @@ fn respond(Reply { headers: block, payload }: Reply) -> Response {
             .filter(|it| (400..600).contains(it) && ![401, 503, 504].contains(it))
             .unwrap_or(502)
     });
+
     let mut response = match status {
         Some(_) if payload.is_empty() => Code::ServiceFailed
             .says(headers::get(&block, headers::ERROR).unwrap_or_default())
@@ -273,6 +275,7 @@ fn respond(Reply { headers: block, payload }: Reply) -> Response {
             } else {
                 BINARY
             };
+
             let mut response = typed(guess, payload.into());
             // A worker must not serve a page under the console's origin.
             let is_media = |it: &&str| {
@@ -285,6 +288,7 @@ fn respond(Reply { headers: block, payload }: Reply) -> Response {
             response
         }
     };
+
     headers::get(&block, headers::ERROR).inspect(|it| set(&mut response, "nats-service-error", it));
     *response.status_mut() =
         status.and_then(|it| StatusCode::from_u16(it).ok()).unwrap_or(StatusCode::OK);

@@ -43,6 +43,7 @@ impl Door {
         addresses.retain(|it| {
             client.is_loopback() || !it.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback())
         });
+
         let mut info = json!({
             "server_id": self.server_id,
             "server_name": format!("walser-{}", self.gateway.node()),

@@ -58,6 +58,7 @@ impl Server {
                 open_files_max,
             )
         };
+
         Server {
             service: Service::new(
                 Counts::new("nats", limits, Some(&crate::metrics::CONNECTIONS)),
@@ -113,6 +114,7 @@ async fn open(door: Arc<Door>, stream: (Stream, Tls), peer: SocketAddr) -> io::R
     let address = peer.ip().to_canonical();
     // An error would make clients give the whole cluster up.
     gateway.obstacle().map_or(Ok(()), |it| Err(io::Error::other(it)))?;
+
     let config = gateway.config();
     let is_open = gateway.guard().is_open();
     let info = door.info(address, config.nats.payload_bytes_max, is_open);
@@ -129,6 +131,7 @@ async fn open(door: Arc<Door>, stream: (Stream, Tls), peer: SocketAddr) -> io::R
             Err(text) => Err(text),
         })
     };
+
     let admitted =
         timeout(if is_open { OPEN_HANDSHAKE_TIME } else { HANDSHAKE_TIME }, admitting).await;
     let (agent, connect) = match admitted.transpose()?.unwrap_or(Err("Authentication Timeout")) {
@@ -140,6 +143,7 @@ async fn open(door: Arc<Door>, stream: (Stream, Tls), peer: SocketAddr) -> io::R
             return Ok((Box::pin(linger(stream, output)), None));
         }
     };
+
     let outbox = Arc::new(Outbox::new(
         &connect,
         config.nats.pending_bytes_max.max(2 * config.nats.payload_bytes_max),
@@ -154,10 +158,12 @@ async fn open(door: Arc<Door>, stream: (Stream, Tls), peer: SocketAddr) -> io::R
         takes_info: connect.protocol >= Some(1),
         payload_max: config.nats.payload_bytes_max,
     };
+
     // An `INFO` before TLS could be anybody's.
     if door.has_tls || info != door.info(address, manners.payload_max, true) {
         outbox.notify(Notice::Changed);
     }
+
     let caller = client.agent().caller().clone();
     Ok((
         Box::pin(Conversation::new((stream, input), (client, outbox), door, manners).run()),
@@ -181,6 +187,7 @@ async fn greet(
             listeners::secure_with_login(guard, stream, &mut entrance, tls, &[]).await?;
         return Ok((stream, (entrance, certified)));
     }
+
     let (stream, certified) =
         listeners::secure_with_login(guard, stream, &mut entrance, tls, &[b"http/1.1"]).await?;
     let origins = door.gateway.config().http().allowed_origins;
@@ -190,6 +197,7 @@ async fn greet(
         message_bytes_max: WEBSOCKET_BYTES_MAX,
         is_text: false,
     };
+
     let mut stream = Box::pin(websocket::accept(stream, bytes::Bytes::new(), terms)).await?;
     stream.write_all(info).await?;
     stream.flush().await?;
@@ -226,6 +234,7 @@ async fn admit(
     if connect.no_responders == Some(true) && connect.headers != Some(true) {
         return Err("no responders requires headers support");
     }
+
     let name = connect.name.as_deref().filter(|it| !it.is_empty()).unwrap_or("nats");
     Ok((
         NatsAgent::new(Agent::new(

@@ -68,6 +68,7 @@ impl Sink for Outbox {
         if !self.wants_no_responders && headers::is_no_responders(message.headers) {
             return Fill::Low;
         }
+
         let message =
             Message { headers: if self.has_headers { message.headers } else { &[] }, ..*message };
         let mut held = self.held.lock();

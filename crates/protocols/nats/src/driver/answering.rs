@@ -78,6 +78,7 @@ impl SubjectRouter {
         };
         self.actors()
             .look(|shard| shard.figures().for_each(|(pattern, figures)| add(pattern, figures)));
+
         let table = self.table.read();
         for timer in table.timers.values().filter(|it| self.owns(&table, &it.0.subject)) {
             add(&timer.0.pattern, Figures { live: 1, ..Figures::default() });

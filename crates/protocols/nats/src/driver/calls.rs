@@ -133,6 +133,7 @@ impl SubjectRouter {
         if shard == TICK {
             return self.end_tick(worker, ticket, answer);
         }
+
         let Some((number, ticket)) = shard.parse().ok().zip(Ticket::parse(ticket)) else { return };
         self.silence.forget(|it| it == worker && answer.is_some());
         let change = |shard: &mut Shard, turn: &mut Turn<'_>| match answer {

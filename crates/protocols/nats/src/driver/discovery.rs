@@ -35,11 +35,13 @@ impl SubjectRouter {
             table.is_leaving = true;
             table.address.is_some().then(|| self.set_address(&mut table, None));
         }
+
         all().iter().for_each(|it| it.notify(Notice::Changed));
         // Without another node, they have nowhere to go.
         let has_others = !self.advertised().0.is_empty() && can_serve;
         let step =
             self.node().config().nats.lame_duck / if has_others { STEPS } else { 20 * STEPS };
+
         for left in (1..=STEPS as usize).rev() {
             let sinks = all();
             let count = if left > STEPS as usize / 2 { 0 } else { sinks.len().div_ceil(left) };

@@ -63,6 +63,7 @@ impl SubjectRouter {
             let ids = image.topic(name).into_iter().flat_map(|topic| {
                 (0..).take(topic.partitions.len()).map(|it| PartitionId::of(topic, it))
             });
+
             for id in ids {
                 partitions.insert(id);
                 if table
@@ -89,6 +90,7 @@ impl SubjectRouter {
             }
             fed.insert(pair);
         }
+
         table.feeds.retain(|id, _| partitions.contains(id));
         table.fed = fed;
     }
@@ -137,6 +139,7 @@ impl SubjectRouter {
             progress.epoch = self.remote.epoch(feed.partition);
             return Ok(());
         };
+
         let reading = self.remote().feed(feed.partition, (from, known), READ_WAIT);
         let (read, epoch) = match timeout(2 * READ_WAIT, reading).await.transpose()? {
             None => return Ok(()),
@@ -155,9 +158,11 @@ impl SubjectRouter {
         if read.is_early {
             Dropped::Overtaken.count();
         }
+
         let mut round = Round::default();
         let table = self.table.read();
         let mut progress = feed.progress.lock();
+
         // An aborted feed runs until its next wait.
         if table.feeds.get(&feed.partition).is_some_and(|it| Arc::ptr_eq(&it.0, feed)) {
             for stored in &read.messages {
@@ -166,6 +171,7 @@ impl SubjectRouter {
                 });
             }
         }
+
         progress.position = Some(read.offset);
         progress.epoch = epoch;
         Ok(())
@@ -211,6 +217,7 @@ impl SubjectRouter {
             .groups()
             .into_iter()
             .filter_map(|group| self.member_for(table, group, subject, topic));
+
         for it in plain.chain(members) {
             if !progress.behind.contains_key(&it.id)
                 && self.hand(it, delivery, round).is_some_and(|it| it > Fill::Low)
@@ -246,12 +253,14 @@ impl SubjectRouter {
             while !subscription.is_spent() && subscription.client.sink.fill() > Fill::Low {
                 sleep(ROOM_PERIOD).await;
             }
+
             let is_fed = self
                 .table
                 .read()
                 .feeds
                 .get(&feed.partition)
                 .is_some_and(|it| Arc::ptr_eq(&it.0, &feed));
+
             let (end, epoch) = {
                 let mut progress = feed.progress.lock();
                 let cut = progress.behind.get_mut(&subscription.id).and_then(Option::take);
@@ -267,6 +276,7 @@ impl SubjectRouter {
                     }
                 }
             };
+
             let read = || async {
                 let _turn = self.remote.turn(feed.partition, cursor).await;
                 self.remote().follow(feed.partition, (cursor, epoch), Duration::ZERO).await

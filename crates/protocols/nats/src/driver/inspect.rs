@@ -33,6 +33,7 @@ impl Inspect for Subjects {
                             Reader::new("reminders", service, None, Need::Cluster),
                         );
                     }
+
                     let Some(Reader { backlog, .. }) = services.get_mut(service) else { continue };
                     let is_due = due_ms <= now_ms;
                     *backlog.in_flight.get_or_insert(0) += i64::from(runs);
@@ -59,6 +60,7 @@ impl Subjects {
         let subject =
             subject.ok_or_else(|| Kind::Invalid.because("Give a subject without * and >."))?;
         agent.require(Action::Describe, Resource::CLUSTER)?;
+
         let table = self.0.table.read();
         let mut routed = Routed::default();
         let selection = table.router.select(subject);
@@ -76,12 +78,14 @@ impl Subjects {
                 Step::new("service", pattern, false, "no worker subscribes to it in a queue group")
             }
         }));
+
         let all = selection.plain().chain(selection.members(None, None, 0)).take(NAMED_MAX);
         routed.steps.extend(all.map(|member| {
             let (filter, queue) = match member {
                 Member::Local(it) => (&it.filter, &it.queue),
                 Member::Remote(_, it) => (&it.filter, &it.queue),
             };
+
             // A client needs only the name of an inbox to send to it, so the view hides that name.
             let who = member.who();
             let filter = if subjects::inbox_of(filter).is_some() { "_INBOX" } else { filter };
@@ -97,6 +101,7 @@ impl Subjects {
             };
             Step::new("subscriber", &format!("{} at {}", who.principal, who.address), may_read, why)
         }));
+
         if routed.steps.is_empty() {
             routed.steps.push(Step::new(
                 "subject",
@@ -105,6 +110,7 @@ impl Subjects {
                 "nobody subscribes to it, and no service stores it",
             ));
         }
+
         let remote = table.others.values().flat_map(|it| it.interests.values());
         let misses = table.own.values().chain(remote).filter(|it| {
             insight::route::is_near(&it.filter, subject, '.')

@@ -228,12 +228,14 @@ impl SubjectRouter {
                 .is_none_or(|it| it.fenced || it.incarnation != other.incarnation)
         };
         let lost = Vec::from_iter(table.others.iter().filter(is_lost).map(|it| *it.0));
+
         for node in &lost {
             self.clear(table, *node);
             if table.others.remove(node).is_some_and(|it| it.address.is_some()) {
                 table.clients.values().for_each(|it| it.sink.notify(Notice::Changed));
             }
         }
+
         for node in image.brokers().filter(|it| !it.fenced && it.id.0 != self.here) {
             table.others.entry(node.id.0).or_insert_with(|| {
                 self.tell(node.id.0, &Signal::Resend);

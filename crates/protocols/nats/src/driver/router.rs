@@ -142,6 +142,7 @@ impl SubjectRouter {
                     }
                 }
             };
+
             let began = self.node().env.clock.monotonic();
             timeout(BEAT_PERIOD, following).await;
             // After a freeze or a cut, their answers may be lost. The other nodes rely on these timers again.
@@ -150,10 +151,12 @@ impl SubjectRouter {
             {
                 self.ticks.lock().clear();
             }
+
             self.table.write().inboxes.age();
             self.reap();
             self.beat();
             self.measure_rates();
+
             // Its subscribers would wait for ever, because it still answers their pings.
             cut_off = if self.node().is_cut_off() { cut_off + BEAT_PERIOD } else { Duration::ZERO };
             if cut_off >= OBSTACLE_TIME_MAX {
@@ -169,10 +172,12 @@ impl SubjectRouter {
         if !image.is_upgraded() || is_current(&self.table.read()) {
             return;
         }
+
         let mut table = self.table.write();
         if is_current(&table) {
             return;
         }
+
         self.used.notify_one();
         table.followed = Some(image.version());
         let lost = self.follow_nodes(&mut table, &image);
@@ -182,6 +187,7 @@ impl SubjectRouter {
             self.follow_timed(&mut table);
             SubjectRouter::count_wanted(&mut table);
         }
+
         self.follow_topics(&mut table);
         drop(table);
         if !lost.is_empty() {

@@ -85,12 +85,14 @@ impl SubjectRouter {
             self.spent.lock().push(subscription.clone());
             self.has_spent.store(true, Relaxed);
         }
+
         let client = &subscription.client;
         let message = &delivery.message;
         if !self.guard().is_open() {
             let answers = [message.reply].into_iter().chain(callbacks(message).flatten());
             answers.filter(|it| subjects::inbox_of(it).is_some()).for_each(|it| client.grant(it));
         }
+
         let fill = client.sink.deliver(&subscription.sid, delivery, round);
         round.bytes += DELIVERY_BYTES + message.payload.len();
         round.is_crowded |= fill == Fill::High;
@@ -139,6 +141,7 @@ impl SubjectRouter {
                     .for_each(|node| hop(&mut hops, node).1 = true);
             }
         }
+
         let is_work = matches!(audience, Audience::Workers);
         for group in found.groups() {
             is_received |=
@@ -164,9 +167,11 @@ impl SubjectRouter {
         if is_plain {
             self.hand_to_plain(&found, &delivery, None, round);
         }
+
         for group in groups {
             self.hand_to_member(&found, group, &delivery, (None, is_work), &mut hops, round);
         }
+
         // The last member here has left meanwhile, as in a drain.
         if !is_passed_on {
             self.forward(message, hops, true, round);

@@ -98,6 +98,7 @@ impl Actors {
             let mut turn =
                 Turn { now_ms, wall_ms, term, limits, world, effects: Effects::default() };
             change(&mut hosted.shard, &mut turn);
+
             let due_ms =
                 hosted.shard.next_tick(now_ms, wall_ms).map(|ms| now_ms.saturating_add(ms.max(0)));
             hosted.due = due_ms.map(|it| Duration::from_millis(it.unsigned_abs()));
@@ -132,6 +133,7 @@ impl Actors {
                 Some(effects) = last.recv() => perform(0, Job::Send(effects)),
                 count = jobs.recv_many(&mut new, 1_024) => if count == 0 { return },
             }
+
             // Jobs that come together wait together.
             let mut together = BTreeMap::<_, (Offset, Vec<Effect>)>::new();
             for Due { shard, epoch, after, task } in new.drain(..) {
@@ -145,6 +147,7 @@ impl Actors {
                     }
                 }
             }
+
             waiting.extend(
                 together
                     .into_iter()

@@ -44,6 +44,7 @@ impl Silence {
         if !self.has_any.load(Relaxed) {
             return true;
         }
+
         let mut workers = self.workers.lock();
         let Some((TIMEOUTS_MAX.., probe_at)) = workers.get_mut(&worker) else { return true };
         let now = now();

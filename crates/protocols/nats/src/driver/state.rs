@@ -65,6 +65,7 @@ impl NatsAgent {
             }
             _ => None,
         };
+
         let ask = AskState(id.ok_or_else(|| no_such("keyed or serial service for", subject))?);
         let shards = image.topic(ACTORS_TOPIC).into_iter().flat_map(|it| &it.partitions);
         let leaders: Option<std::collections::BTreeSet<_>> = shards.map(|it| it.leader).collect();

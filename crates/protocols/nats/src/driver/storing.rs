@@ -125,6 +125,7 @@ impl Backlog {
                 self.state.lock().lost = Some(flow.clone());
                 self.sink.upgrade().inspect(|it| it.notify(Notice::End));
             }
+
             let mut state = self.state.lock();
             let bytes = state.bytes - round.iter().map(Event::size).sum::<usize>();
             state.bytes = bytes;
@@ -143,6 +144,7 @@ impl Backlog {
         let mut bytes = 0;
         let all = state.bytes;
         state.tally.count(all);
+
         while let Some(next) = state.waiting.pop_front_if(|next| {
             let fits = bytes + next.size() <= PACKED_BYTES_MAX && next.id().is_none();
             round
@@ -161,6 +163,7 @@ impl Backlog {
             Ok(topic) => topic,
             Err(error) => return self.confirm(&Vec::from_iter(round), 0, &Err(error)),
         };
+
         let mut partitions = BTreeMap::<i32, Vec<&Event>>::new();
         for event in round {
             if let Err(error) = event.check_conditions() {
@@ -171,6 +174,7 @@ impl Backlog {
                 client::partition_for_key(event.message.subject.as_bytes(), topic.partitions.len());
             partitions.entry(number).or_default().push(event);
         }
+
         let store = |(number, events): (i32, Vec<_>)| self.store(flow, (&topic, number), events);
         join_all(Vec::from_iter(partitions.into_iter().map(store))).await;
     }
@@ -200,6 +204,7 @@ impl Backlog {
         let mut batch = BatchBuilder::new(Codec::None);
         let now = Timestamp(gateway.env().clock.latest_ms());
         events.iter().for_each(|it| record::push(&mut batch, now, &it.message.view()));
+
         let batch = batch.build().map_err(|it| Kind::TooLarge.because(it))?;
         let done = match events.first().and_then(|it| it.id()) {
             // HTTP's keys have another content, and must not meet these.
@@ -219,11 +224,13 @@ impl Backlog {
         events.first().inspect(|it| {
             self.router().count(&it.pattern, count, if outcome.is_ok() { 0 } else { count });
         });
+
         for (delta, Event { topic, message, .. }) in (0..).zip(events) {
             outcome.as_ref().inspect_err(|_| Dropped::NotStored.count()).ok();
             if message.reply.is_empty() {
                 continue;
             }
+
             let (headers, payload) = match outcome.as_ref().map(|first| first + delta) {
                 // The name of a topic needs no escapes.
                 Ok(offset) => (
@@ -245,6 +252,7 @@ impl Backlog {
                     (headers::error(code, &error.message), body.to_string())
                 }
             };
+
             let reply = Message {
                 subject: &message.reply,
                 reply: "",

@@ -36,6 +36,7 @@ impl SubjectRouter {
         if table.inboxes.is_foreign(filter, &client.who) {
             return Err(Refusal::Denied);
         }
+
         let members =
             |group| table.router.exactly(filter).members(Some(group), Some(self.here), 0).count();
         if queue.as_deref().is_some_and(|it| members(it) >= MEMBERS_MAX)
@@ -44,6 +45,7 @@ impl SubjectRouter {
         {
             return Err(Refusal::TooMany);
         }
+
         table.router.insert(
             filter,
             queue.as_deref(),
@@ -51,6 +53,7 @@ impl SubjectRouter {
             Member::Local(subscription.clone()),
         );
         client.subscriptions.lock().insert(sid.clone(), subscription.clone());
+
         let is_new = queue.is_some() || {
             let Table { plain, own, .. } = &mut *table;
             let (interest, count) = plain.entry(filter.clone()).or_insert((*id, 0));
@@ -59,12 +62,14 @@ impl SubjectRouter {
             *count += 1;
             is_new
         };
+
         if is_new {
             let filter = filter.clone();
             let queue = queue.clone();
             let who = client.who.clone();
             self.announce(&mut table, Interest { id: *id, filter, queue, client: client.id, who });
         }
+
         if queue.is_none() {
             self.give_last(&table, &subscription, round);
         }
@@ -103,6 +108,7 @@ impl SubjectRouter {
             some.iter().for_each(|it| self.remove(&mut table, it));
             parking_lot::RwLockWriteGuard::bump(&mut table);
         }
+
         table.clients.remove(&client.id);
         if client.is_known.load(Relaxed) {
             table.others.keys().for_each(|node| self.tell(*node, &Signal::Gone(client.id)));
@@ -120,6 +126,7 @@ impl SubjectRouter {
             }
             all.remove(sid);
         }
+
         subscription.most.store(0, Relaxed);
         table.router.remove(filter, queue.as_deref(), Peer { node: self.here, id: *id });
         match table.plain.get_mut(filter).filter(|_| queue.is_none()) {

@@ -46,16 +46,19 @@ impl SubjectRouter {
         if !subjects::is_subject(filter) || table.timers.contains_key(filter) {
             return true;
         }
+
         let count = table.timer_counts.entry(principal.clone()).or_default();
         if *count >= if self.guard().is_open() { TIMERS_MAX } else { TIMERS_PER_USER_MAX } {
             return false;
         }
+
         *count += 1;
         let subject = filter.clone();
         let pattern = pattern.clone();
         let principal = principal.clone();
         let timer =
             Arc::new(Timer { subject, pattern, mode: mode.clone(), principal, last: None.into() });
+
         // Otherwise the last value is on its way.
         let is_first = table.router.exactly(filter).plain().all(|it| it.remote().is_none());
         let task = self.remote().spawn(self.clone().keep_time(timer.clone(), is_first));
@@ -95,6 +98,7 @@ impl SubjectRouter {
             let found = table.router.exactly(filter);
             found.plain().filter_map(Member::local).map(|it| &it.client).find(reads).cloned()
         };
+
         match reader {
             None => {
                 SubjectRouter::stop_timer(table, filter);
@@ -169,6 +173,7 @@ impl SubjectRouter {
         if let Some(last) = &mut last {
             **last = (message.size() <= LAST_VALUE_BYTES_MAX).then(|| message.owned());
         }
+
         let found = if is_old {
             table.router.exactly(message.subject)
         } else {
@@ -201,6 +206,7 @@ impl SubjectRouter {
                     self.push(Message { subject: &timer.subject, reply: "", ..result.view() });
                 }
             }
+
             let missed = now().saturating_sub(due).as_millis() / u128::from(every_ms);
             due += period.saturating_mul(u32::try_from(missed + 1).unwrap_or(u32::MAX));
         }
@@ -238,6 +244,7 @@ impl SubjectRouter {
                 &mut Round::default(),
             )
         });
+
         match if is_sent { timeout(CALL_TIME_MAX, answer).await } else { Some(Ok(None)) } {
             Some(Ok(Some(answer))) => {
                 Owned { headers: headers::of_answer(&answer.headers).into(), ..answer }

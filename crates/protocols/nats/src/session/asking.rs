@@ -71,11 +71,13 @@ impl Sink for Bag {
                 ..Held::default()
             };
         }
+
         if held.end.is_none() {
             let size = MESSAGE_BYTES + delivery.message.size();
             held.bytes += size;
             held.messages.push_back((delivery.message.owned(), size));
         }
+
         self.1.lock().count(held.bytes);
         // An HTTP client that has stopped reading is cut off late, so it must not slow publishers down.
         Fill::of(held.bytes, WATCH_BYTES_MAX).min(Fill::Behind)
@@ -106,6 +108,7 @@ impl Watch {
             if self.logout.poll(context).is_ready() {
                 return Poll::Ready(Err(Kind::Denied.because("The login has ended.")));
             }
+
             std::task::ready!(
                 self.throttle.as_mut().map_or(Poll::Ready(()), |it| it.poll(context))
             );
@@ -125,15 +128,18 @@ impl Watch {
                         messages.push(message);
                         bytes += size;
                     }
+
                     if held.messages.is_empty() {
                         held.messages = VecDeque::new();
                     }
+
                     held.bytes -= bytes;
                     self.bag.1.lock().count(held.bytes);
                     Poll::Ready(Ok((messages, bytes)))
                 }
             }
         });
+
         let (messages, bytes) = taken.await?;
         DELIVERED.fetch_add(messages.len() as u64, Relaxed);
         let pause = self.client.charge_sent(bytes);
@@ -182,11 +188,13 @@ impl NatsAgent {
             .with_some(headers::ERRORS, matches!(mode, Some(Mode::Keyed(_))).then_some("typed"))
             .finish();
         self.require_size(headers.len() + payload.len())?;
+
         let (mut watch, reply) = self.new_inbox().await?;
         let published =
             watch.client.publish(Message { subject, reply: &reply, headers: &headers, payload });
         OptionFuture::from(published.map_err(|it| self.refusal(it, "write", subject))?).await;
         drop(watch.client.end_round());
+
         let answer = timeout(within, watch.next()).await.and_then(|it| it.ok()?.into_iter().next());
         let Owned { headers, payload, .. } = answer.ok_or_else(|| {
             Kind::TimedOut.because("No reply came in time. The call may have run.")
@@ -195,6 +203,7 @@ impl NatsAgent {
             !headers::is_no_responders(&headers),
             format_args!("No service answers on {subject}."),
         )?;
+
         // Only the answers of these pass the broker, which keeps the two codes for itself.
         let is_brokers = matches!(mode, Some(Mode::Keyed(_) | Mode::Bound(_)));
         let reason = headers::get(&headers, headers::ERROR).unwrap_or_default();
@@ -214,6 +223,7 @@ impl NatsAgent {
             return Kind::Failed
                 .unless(headers::get(&headers, headers::ERROR_CODE).is_none(), reason);
         }
+
         self.throttle(broker::access::QuotaKind::Produce, CALL_TIME_MAX).await?;
         let headers = headers.finish();
         self.require_size(headers.len() + payload.len())?;

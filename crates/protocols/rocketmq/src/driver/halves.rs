@@ -49,6 +49,7 @@ pub(crate) async fn run(checks: Arc<Checks>) {
         .await;
         while tasks.try_join_next().is_some() {}
         busy.retain(|_, task| !task.is_finished());
+
         for partition in checks.delays.partitions_to_check() {
             if tasks.len() >= PARTITIONS_AT_ONCE {
                 tasks.join_next().await;
@@ -71,6 +72,7 @@ impl Checks {
             if due.is_empty() {
                 return Ok(());
             }
+
             let counts =
                 join_all(due.iter().map(|(half, checks)| self.check(&partition, half, *checks)))
                     .await;
@@ -101,10 +103,12 @@ impl Checks {
             }
             return false;
         }
+
         let mut nodes: Vec<_> =
             self.node.image().brokers().filter(|it| !it.fenced).map(|it| it.id).collect();
         let first = self.node.env.random.next_u64() as usize % nodes.len().max(1);
         nodes.rotate_left(first);
+
         // Producers without a checker ignore the question, and those with one may be stuck. So both get turns.
         for only_proven in [checks % 2 == 0, false] {
             for &node in &nodes {

@@ -31,6 +31,7 @@ pub(crate) async fn handle(call: &Call, request: LiteRequest) -> Result<()> {
     let topic = call.topic(&request.topic, Action::Read)?;
     check_count(request.lite_topics.len())?;
     request.lite_topics.iter().try_for_each(|name| check_lite_topic(name))?;
+
     let names: BTreeSet<Arc<str>> = request.lite_topics.into_iter().map(Into::into).collect();
     let session = call.session()?;
     let age = Some(call.age(&topic.name)?);
@@ -38,6 +39,7 @@ pub(crate) async fn handle(call: &Call, request: LiteRequest) -> Result<()> {
         call.agent.mark_keyed(&group, &topic).await?;
         call.read(&mut session.lock(), &group, &topic.name)?.marked = age;
     }
+
     if let Some(start) = start(&request.start)?.filter(|_| request.action == ADD) {
         for key in &names {
             call.agent
@@ -45,6 +47,7 @@ pub(crate) async fn handle(call: &Call, request: LiteRequest) -> Result<()> {
                 .await?;
         }
     }
+
     let mut session = session.lock();
     session.is_lite = Some(true);
     let read = call.read(&mut session, &group, &topic.name)?;
@@ -56,6 +59,7 @@ pub(crate) async fn handle(call: &Call, request: LiteRequest) -> Result<()> {
         CLEAR => BTreeSet::new(),
         _ => return Err(Code::BadRequest.because("the action is unknown")),
     };
+
     check_count(after.len())?;
     let items = read.lite_items.get_or_insert(call.items(0)?);
     Code::Busy.unless(

@@ -25,6 +25,7 @@ pub(crate) async fn end_transaction(call: &Call, request: EndTransactionRequest)
         // The producer does not know yet, and is asked again.
         _ => return Ok(()),
     };
+
     let place = (topic.clone(), partition);
     call.agent.end_hidden(place, offset, message_id, ending, call.time_left()).await?;
     call.agent.record(&Event::new(event, message_id, (&topic, partition), offset));

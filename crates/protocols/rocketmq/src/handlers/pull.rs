@@ -14,6 +14,7 @@ pub(crate) async fn handle(call: &Call, request: PullRequest) -> Result<Vec<Pull
     call.group(&request.group)?;
     let topic = call.topic(&queue.topic, Action::Read)?.name.clone();
     Code::BadOffset.unless(offset >= 0, "the offset is negative")?;
+
     let filter = request.filter.checked()?;
     let count = batch_size(request.batch_size)?;
     let times = (request.long_poll.duration().min(LONG_POLL_MAX), call.time_left());

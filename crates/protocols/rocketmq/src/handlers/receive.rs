@@ -80,6 +80,7 @@ impl<'a> Receiving<'a> {
         )?;
         Code::BadRequest
             .unless(request.attempt_id.len() <= ID_BYTES_MAX, "the attempt id is too long")?;
+
         let filter = request.filter.checked()?;
         let count = batch_size(request.batch_size)?;
         Ok(Receiving {
@@ -116,6 +117,7 @@ impl<'a> Receiving<'a> {
         if read.filter.as_deref() != Some(text) {
             read.filter = Some(text.into());
         }
+
         let attempt = read.attempt.as_ref().filter(|it| it.id == self.request.attempt_id).cloned();
         // If the repetition fails, nobody has these messages, and their leases must end.
         Ok(attempt.inspect(|it| session.renewed.retain(|receipt, _| receipt.token != it.token)))
@@ -134,6 +136,7 @@ impl<'a> Receiving<'a> {
             if let Some(found) = self.lease(&sources, &mut room).await? {
                 return Ok(Some(found));
             }
+
             room.count(0);
             if room.is_refused() {
                 match timeout(until.saturating_sub(shared.now()), room.turn()).await {
@@ -141,12 +144,15 @@ impl<'a> Receiving<'a> {
                     None => return Ok(None),
                 }
             }
+
             if std::mem::replace(&mut has_waited, true) {
                 sleep(PAUSE).await;
             }
+
             let waits =
                 sources.into_iter().map(|(node, source)| self.call.agent.wait(node, source));
             let mut waits: FuturesUnordered<_> = waits.collect();
+
             // A leader that fails is asked again after a while.
             let any = async {
                 while let Some(outcome) = waits.next().await {
@@ -156,6 +162,7 @@ impl<'a> Receiving<'a> {
                 }
                 sleep(PATIENCE / 10).await;
             };
+
             let resubscribed =
                 OptionFuture::from(lite_topics.as_mut().map(watch::Receiver::changed));
             tokio::select! {
@@ -177,6 +184,7 @@ impl<'a> Receiving<'a> {
             true => numbers.reverse(),
             false => numbers.rotate_left(self.call.shared.dice.below(topic.partitions.len())),
         }
+
         let mut sources: Vec<(NodeId, Source)> = Vec::new();
         for number in numbers {
             let Some(leader) = topic.partition(number).and_then(|it| it.leader) else { continue };
@@ -213,6 +221,7 @@ impl<'a> Receiving<'a> {
                 count: self.count,
                 filter: self.filter.clone(),
             };
+
             match timeout(PATIENCE, self.call.agent.lease(*node, source.clone(), terms, room)).await
             {
                 Some(Ok(Response { is_early: true, .. })) => break,
@@ -239,6 +248,7 @@ impl<'a> Receiving<'a> {
         let now = call.shared.now();
         let mut frames =
             vec![ReceiveResponse { status: Some(Status::ok()), ..ReceiveResponse::default() }];
+
         for stored in messages {
             let Stored { partition, offset, count, .. } = *stored;
             let key = |_| stored.entry().record().key.map(|it| String::from_utf8_lossy(it).into());
@@ -249,6 +259,7 @@ impl<'a> Receiving<'a> {
                 token: attempt.token,
                 pushes: if request.auto_renew { count } else { 0 },
             };
+
             // Without room, the consumer has only the time of the first lease.
             if request.auto_renew
                 && let Ok(_item) = call.items(1)
@@ -263,16 +274,19 @@ impl<'a> Receiving<'a> {
                 };
                 session.lock().renewed.insert(receipt.clone(), renewed);
             }
+
             let mut message =
                 to_message(stored, topic, &request.queue.topic, self.order == ConsumeOrder::Fifo);
             message.system.receipt_handle = Some(receipt.to_string());
             message.system.lite_topic = receipt.lite_topic.or(message.system.lite_topic);
             message.system.invisible_for = Some(self.invisible_for.into());
+
             let event =
                 Event::new("delivered", &message.system.message_id, (topic, partition), offset);
             call.agent.record(&Event { group: Some(group), attempt: Some(count), ..event });
             frames.push(ReceiveResponse { message: Some(message), ..ReceiveResponse::default() });
         }
+
         frames.push(ReceiveResponse {
             delivered_at: Some(Time::from_ms(call.shared.wall_ms())),
             ..ReceiveResponse::default()

@@ -31,6 +31,7 @@ pub(crate) async fn query(call: &Call, request: RouteRequest) -> Result<RouteRes
         // Another client may have been faster.
         topic = call.shared.topic(&name).map_err(|missing| created.err().unwrap_or(missing));
     }
+
     let ids = (0..).take(topic?.partitions.len());
     Ok(RouteResponse { queues: ids.map(|id| MessageQueue { id, ..queue.clone() }).collect() })
 }

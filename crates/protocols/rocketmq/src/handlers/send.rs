@@ -49,6 +49,7 @@ async fn send(call: &Call, message: &Message) -> Result<Sent> {
         Kind::Delayed(_) => Hiding::Delayed,
         Kind::Normal | Kind::Ordered(_) | Kind::Lite(_) | Kind::Priority(_) => Hiding::None,
     };
+
     let offset = call.agent.send(&topic, partition, batch, hiding, call.time_left()).await?;
     call.agent.record(&Event::new("stored", message_id, (&topic.name, partition), offset));
     let ticket = |due| Ticket { partition, offset, due, message_id }.to_string();

@@ -29,6 +29,7 @@ pub(crate) async fn acknowledge(call: &Call, request: AckRequest) -> Result<(Sta
         request.entries.len() <= BATCH_MAX,
         format_args!("a request can acknowledge {BATCH_MAX} messages"),
     )?;
+
     let settling = &Settling::new(call, &request.group, &request.topic)?;
     let one = |AckTarget { message_id, receipt_handle }| async move {
         let outcome = settling.apply(&receipt_handle, &message_id, Disposition::Accept).await;
@@ -62,6 +63,7 @@ async fn hold(call: &Call, request: &InvisibilityRequest) -> Result<Receipt> {
     let settings = call.shared.gateway.group_settings(&settling.group);
     Code::BadInvisibleTime
         .unless(asked <= INVISIBLE_MAX, "the longest invisible duration is 12 hours")?;
+
     // A push consumer makes this call only after a failure. Some misread the policy, and ask for no delay.
     let disposition = match old.pushes {
         _ if request.suspends => Disposition::Suspend(asked),
@@ -94,16 +96,19 @@ impl<'a> Settling<'a> {
         let Settling { call, group, topic } = self;
         let receipt = Receipt::parse(handle)?;
         let Receipt { partition, offset, token, pushes, .. } = receipt;
+
         // Also if the task fails: the client may not try again.
         if pushes > 0
             && let Ok(session) = call.session()
         {
             session.lock().renewed.remove(&receipt);
         }
+
         let place = (topic.clone(), partition);
         call.agent
             .settle((receipt.queue(group), place), (offset, token), disposition, call.time_left())
             .await?;
+
         let event = match disposition {
             Disposition::Accept => "acknowledged",
             Disposition::Reject => "rejected",
@@ -111,6 +116,7 @@ impl<'a> Settling<'a> {
                 "postponed"
             }
         };
+
         call.agent.record(&Event {
             group: Some(group),
             ..Event::new(event, message_id, (topic, partition), offset)

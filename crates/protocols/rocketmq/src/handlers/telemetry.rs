@@ -92,6 +92,7 @@ fn answer(call: &Call, report: Bytes) -> Result<Option<Settings>> {
         call.shared.gateway.guard().is_current(call.agent.caller()),
         "the secret key is no longer valid",
     )?;
+
     let settings = match (asked.publishing, asked.subscription) {
         (Some(publishing), _) => for_producer(call, publishing)?,
         (_, Some(subscription)) => for_consumer(call, subscription)?,
@@ -111,6 +112,7 @@ fn for_producer(call: &Call, publishing: Publishing) -> Result<Settings> {
             call.publishes(topic.into(), name, false)?;
         }
     }
+
     let exponential = ExponentialBackoff {
         initial: Time::from_ms(10),
         max: Duration::from_secs(1).into(),

@@ -85,6 +85,7 @@ pub(crate) fn to_batch<'a>(
         Kind::Half => Some((TRANSACTION_HEADER, String::new())),
         Kind::Priority(priority) => Some((PRIORITY_HEADER, priority.to_string())),
     };
+
     let given = |(name, value): (&'static str, _)| {
         Some((name, Option::filter(value, |it: &&str| !it.is_empty())?))
     };
@@ -97,11 +98,13 @@ pub(crate) fn to_batch<'a>(
         (HOST_HEADER, Some(&*system.born_host)),
         (TRACE_HEADER, system.trace_context.as_deref()),
     ];
+
     let mut headers: Vec<(&str, &str)> = own.into_iter().filter_map(given).collect();
     headers.extend(system.keys.iter().map(|key| (KEY_HEADER, &**key)));
     headers.extend((system.body_encoding == GZIP).then_some((GZIP_HEADER, "")));
     headers.extend(of_kind.iter().map(|(name, value)| (*name, &**value)));
     headers.extend(message.properties.iter().map(|(name, value)| (&**name, &**value)));
+
     let headers: Vec<_> =
         headers.into_iter().map(|(name, value)| (name, Some(value.as_bytes()))).collect();
     let key =
@@ -137,6 +140,7 @@ fn check(Message { system, properties, body, .. }: &Message) -> Result<()> {
         !properties.keys().any(|name| is_reserved(name)),
         "names that begin with rocketmq. or walser- belong to the broker",
     )?;
+
     let texts = properties.keys().chain(properties.values()).chain(&system.keys);
     let bytes: usize = texts.chain(&system.tag).chain(&system.trace_context).map(String::len).sum();
     Code::PropertiesTooLarge.unless(

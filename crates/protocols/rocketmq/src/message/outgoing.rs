@@ -36,6 +36,7 @@ pub(crate) fn to_message(stored: &Stored, topic: &str, asked: &Name, all_keys: b
         message_group: message_group(&record, all_keys).map(lossy),
         ..SystemProperties::default()
     };
+
     let mut properties = BTreeMap::new();
     let mut is_transactional = false;
     for (name, value) in record.headers.take(HEADERS_MAX) {
@@ -59,11 +60,13 @@ pub(crate) fn to_message(stored: &Stored, topic: &str, asked: &Name, all_keys: b
             name => drop(properties.insert(name.to_owned(), value)),
         }
     }
+
     if system.message_id.is_empty() {
         system.message_id =
             id_of(&record, (topic, stored.partition), stored.offset, stored.timestamp).into_owned();
         system.keys.extend(record.key.map(lossy));
     }
+
     system.deliver_at.take_if(|_| is_transactional);
     system.message_group.take_if(|_| system.lite_topic.is_some());
     system.message_type = match system {

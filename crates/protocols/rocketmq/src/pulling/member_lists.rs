@@ -64,12 +64,14 @@ impl RocketAgent {
                 commits.iter().try_for_each(|it| self.require_pulling(group, &it.queue.0))?;
             }
         }
+
         let router = &self.driver.remote.router;
         let task = Ask::MemberList(group.clone(), call);
         let done = Box::pin(router.at_coordinator(group, &task, router.within(within))).await?;
         let Told::MemberList(mut answer) = done else {
             return Err(incomplete());
         };
+
         answer
             .filters
             .retain(|it| may_read(&it.0) || self.may(Action::Describe, Resource::topic(&it.0)));

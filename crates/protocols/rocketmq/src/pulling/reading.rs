@@ -18,6 +18,7 @@ impl RocketAgent {
         let resource =
             place.0.strip_prefix(RETRY_PREFIX).map_or(Resource::topic(&place.0), Resource::group);
         self.require(Action::Read, resource)?;
+
         let within = self.throttle(QuotaKind::Fetch, within).await?;
         let read = || async {
             match self.ask_leader(&place, Ask::Pull(pull.clone()), within + wait).await? {
@@ -25,15 +26,18 @@ impl RocketAgent {
                 _ => Err(incomplete()),
             }
         };
+
         let mut pulled =
             gateway::stored::within(self.room(&place.0), |it: &mut Pulled| &mut it.messages, read)
                 .await?;
+
         // The rules may have changed during the wait.
         self.require(Action::Read, resource)?;
         if place.0.starts_with(RETRY_PREFIX) {
             self.require_not_denied(Action::Read, &place.0)?;
             self.stop_at_forbidden(&mut pulled)?;
         }
+
         self.charge(QuotaKind::Fetch, pulled.messages.iter().map(|it| it.record.len()).sum());
         Ok(pulled)
     }
@@ -48,6 +52,7 @@ impl RocketAgent {
                 retry.place.0,
             ))
         });
+
         let Some((index, offset, topic)) = forbidden else { return Ok(()) };
         if index == 0 {
             self.require(Action::Read, Resource::topic(&topic)).map_err(|it| {
@@ -57,6 +62,7 @@ impl RocketAgent {
                 ))
             })?;
         }
+
         pulled.messages.truncate(index);
         pulled.next = offset;
         Ok(())

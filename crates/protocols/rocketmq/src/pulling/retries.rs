@@ -81,11 +81,13 @@ impl RocketAgent {
         if self.gateway().topic(&name).is_err() {
             Box::pin(insist(|| self.create_retry_topic(&name))).await?;
         }
+
         let topic = self.await_topic(&name).await?;
         // A client of another protocol may have created it by looking at it.
         if !self.gateway().wait_for_config(topic.id).await?.delivery_delay {
             Box::pin(self.driver.remote.replicas.allow_delays(&name)).await?;
         }
+
         self.driver.remote.node().protect_copies(&retry.place.0, &name).await?;
         self.store_for_group((&topic, 0), batch, true, within).await
     }
@@ -112,6 +114,7 @@ impl RocketAgent {
                 it,
             )
         });
+
         let name = own.unwrap_or_else(|| gateway.config().dead_letter_topic_of(group).into());
         self.require_not_denied(Action::Write, &name)?;
         let replicas = &self.driver.remote.replicas;
@@ -124,6 +127,7 @@ impl RocketAgent {
             .min(config.log.segment_bytes)
             .try_into()
             .unwrap_or(usize::MAX);
+
         let dead = DeadRange {
             offsets: Offset(*offset)..Offset(offset.saturating_add(1)),
             cause: Cause::Exhausted,
@@ -133,6 +137,7 @@ impl RocketAgent {
         let mut letters =
             Letters::new((group.into(), source.clone(), *partition), vec![dead], now, bytes_max);
         letters.add(Some(record));
+
         let batch = letters.finish().0.build().map_err(|it| Kind::Invalid.because(it))?;
         let topic = self.await_topic(&name).await?;
         let partition = partition.rem_euclid(topic.partitions.len().try_into().unwrap_or(1).max(1));
@@ -163,6 +168,7 @@ impl RocketAgent {
             configs,
             ..CreateTopic::default()
         };
+
         let mut outcomes = self.driver.remote.replicas.create_topics(vec![topic], false).await;
         match outcomes.pop().transpose().map_err(Error::from) {
             // Another call was faster.

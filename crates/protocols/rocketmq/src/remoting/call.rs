@@ -130,6 +130,7 @@ impl Call {
             Some(group) => self.require(action, Resource::group(group))?,
             None => self.require(action, Resource::topic(&name))?,
         }
+
         let image = self.gateway().image().topic(&name).cloned();
         let is_retry = group.is_some();
         Ok(Topic {
@@ -171,6 +172,7 @@ pub(crate) fn topic_name(gateway: &Gateway, asked: &str) -> Result<String> {
     if let Some(group) = asked.strip_prefix(RETRY_PREFIX) {
         return Ok(retry_topic_of(&group_name(group)?));
     }
+
     let group = asked.strip_prefix(DEAD_LETTER_PREFIX);
     let name = translate("", group.unwrap_or(asked)).map_err(|why| Code::Illegal.because(why))?;
     let name = if group.is_some() { gateway.config().dead_letter_topic_of(&name) } else { name };

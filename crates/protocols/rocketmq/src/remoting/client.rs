@@ -244,6 +244,7 @@ impl Client {
             known.is_proven |= is_proven;
             return Ok(());
         }
+
         let _items = self.items(agent, group.len())?;
         let _listing = self.directory.list(self, Role::Producer(group.into()));
         state.producers.insert(
@@ -292,11 +293,13 @@ impl Client {
                 })
             }
         };
+
         // The client knows nothing of a topic that was deleted and created anew.
         if topic.is_some_and(|now| cursor.topic.replace(now).is_some_and(|before| before != now)) {
             cursor.move_to(0);
             cursor.recoveries = (recovery, recovery);
         }
+
         cursor.is_outdated =
             cursor.pulled.is_some() && recovery > cursor.recoveries.0.max(cursor.recoveries.1);
         cursor.agent = agent.clone();

@@ -98,6 +98,7 @@ pub(crate) async fn serve(
     if let Some(reason) = duplex.run(directory.gateway.budget(), &mut connection).await {
         tracing::debug!(%peer, reason, "RocketMQ connection closed");
     }
+
     let finishing = Box::pin(async {
         timeout(CALL_TIME, poll_fn(|context| connection.finish(context))).await;
         // The next consumer of the queues needs their offsets.
@@ -123,11 +124,13 @@ impl Protocol for Conversation {
         if let Some(payer) = self.payer.take() {
             input.charge_to(payer);
         }
+
         let Some(len) = frame::frame_len(input.bytes()) else { return Ok(false) };
         // A client asks its next name server only when a connection fails.
         if self.client.directory.gateway.is_isolated() {
             return Err("the node cannot reach a majority of the cluster");
         }
+
         let is_known = self.stranger.is_none() || self.client.directory.gateway.guard().is_open();
         if len > if is_known { FRAME_BYTES_MAX } else { STRANGER_FRAME_BYTES_MAX } {
             broker::refusals::note(
@@ -136,6 +139,7 @@ impl Protocol for Conversation {
             );
             return Err("a frame is too large");
         }
+
         let Some(bytes) = input.take(len) else { return Ok(false) };
         self.arrivals.push_back((
             bytes,
@@ -157,9 +161,11 @@ impl Protocol for Conversation {
         {
             self.outlet.write(|out| out.put_payload(&notice));
         }
+
         if is_due(&mut self.stranger_timer, self.stranger.is_some(), STRANGER_TIME, context) {
             return Err("it has sent no valid request");
         }
+
         self.keep_up(context);
         Ok(())
     }
@@ -186,6 +192,7 @@ impl Conversation {
                                 self.client.directory.gateway.budget().payer(&caller, Self::NAME),
                             );
                         }
+
                         let client = self.client.clone();
                         let agent = self.agent_of(caller);
                         self.work.start(Call { client, agent, request, until }, load);
@@ -193,6 +200,7 @@ impl Conversation {
                     Err(refusal) => self.client.answer(request.head, Err(refusal)),
                 }
             }
+
             let was_full = !self.work.has_room();
             self.work.poll(context);
             if !(was_full && self.work.has_room()) {
@@ -211,21 +219,25 @@ impl Conversation {
                 self.login = None;
                 return Ok(Some(identified));
             }
+
             let Some((bytes, load, until)) = self.arrivals.pop_front() else {
                 self.arrivals.shrink_to(16);
                 return Ok(None);
             };
+
             let mut request = frame::decode(bytes).ok_or("a frame is malformed")?;
             request.head.hides_refusals = misreads_refusals(&request);
             // The broker's own requests need no answer, but Go's client sends some.
             if request.head.is_response() {
                 continue;
             }
+
             let guard = self.client.directory.gateway.guard();
             let entrance = self.entrance;
             if guard.is_open() {
                 return Ok(Some((request, load, until, Ok(guard.anonymous(entrance.address)))));
             }
+
             let guard = guard.clone();
             self.login = Some(Box::pin(async move {
                 let caller = signature::identify(&guard, entrance, &request).await;

@@ -52,6 +52,7 @@ impl Audience for Directory {
             Word::Moved(group, _) => Role::Reader(group.clone()),
             Word::Reply(number, _) => Role::Requester(*number),
         });
+
         let mut is_heard = !clients.is_empty();
         for client in clients {
             match &word {

@@ -128,11 +128,13 @@ impl Work {
         call.request.body = bytes::Bytes::new();
         load.set(message.batch.len() + size_of::<Call>());
         self.unpacked.fetch_add(message.batch.len(), Relaxed);
+
         let weight = Weight(self.unpacked.clone(), message.batch.len(), load);
         if !matches!(message.kind, Kind::Half { .. } | Kind::Retry) {
             self.lanes.push(call, message, weight);
             return Ok(());
         }
+
         self.others.push(Box::pin(async move {
             let outcome = match message.kind {
                 Kind::Half { check_after_ms } => {

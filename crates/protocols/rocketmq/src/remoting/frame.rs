@@ -113,6 +113,7 @@ fn binary_header(mut header: &[u8]) -> Option<Request> {
         let len = bytes.try_get_uint(len_len).ok()?.try_into().ok()?;
         bytes.split_off(..len)
     }
+
     let code = header.try_get_i16().ok()?.into();
     let language = usize::from(header.try_get_u8().ok()?);
     let version = header.try_get_i16().ok()?.into();
@@ -122,6 +123,7 @@ fn binary_header(mut header: &[u8]) -> Option<Request> {
         is_binary: true,
         hides_refusals: false,
     };
+
     let _remark = take(&mut header, 4)?;
     let mut rest = take(&mut header, 4)?;
     let mut fields = Fields::default();
@@ -132,6 +134,7 @@ fn binary_header(mut header: &[u8]) -> Option<Request> {
         fields.text.push_str(&String::from_utf8_lossy(take(&mut rest, 4)?));
         fields.close(name, value)?;
     }
+
     let language = LANGUAGES.get(language).unwrap_or(&"OTHER");
     Some(Request { head, code, language, version, fields, body: Bytes::new() })
 }
@@ -277,6 +280,7 @@ impl Frame {
             // A vector takes every write.
             false => drop(self.write_json(head, out)),
         }
+
         let header_len =
             len32(out.len() - start - 2 * PREFIX_LEN) | u32::from(head.is_binary) << 24;
         out.extend_from_slice(&self.body);
@@ -298,6 +302,7 @@ impl Frame {
         out.put_u32(len32(
             self.fields.iter().map(|(name, value)| 6 + name.len() + value.len()).sum(),
         ));
+
         for (name, value) in &self.fields {
             out.put_uint(len32(name.len()).into(), 2);
             out.put_slice(name.as_bytes());
@@ -320,6 +325,7 @@ impl Frame {
             out.put_slice(br#","remark":"#);
             serde_json::to_writer(&mut *out, &self.remark)?;
         }
+
         out.put_slice(br#","extFields":{"#);
         for (index, (name, value)) in self.fields.iter().enumerate() {
             out.put_slice(if index == 0 { b"\"" } else { b",\"" });

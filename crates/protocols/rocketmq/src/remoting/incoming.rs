@@ -139,6 +139,7 @@ impl Incoming {
             gateway.config().auto_create_topics_enable,
             format_args!("there is no topic {name}"),
         )?;
+
         let queues = Field::DEFAULT_QUEUES.number(call)?.unwrap_or(4).clamp(1, DEFAULT_QUEUES_MAX);
         let created = match Field::TOPIC.text(call).starts_with(DEAD_LETTER_PREFIX) {
             true => call.agent.create_dead_letter_topic(name).await,
@@ -159,6 +160,7 @@ pub(crate) fn read(call: &Call) -> Result<Incoming> {
     let body = wire::unpack(&call.request.body, system_flag, BODY_BYTES_MAX);
     let body = body
         .ok_or_else(|| Code::Illegal.at_limit("the body has over 4 MiB, or cannot be unpacked"))?;
+
     let mut batch = BatchBuilder::new(Codec::None);
     let mut count = 0;
     let mut kind = Kind::Normal;
@@ -188,6 +190,7 @@ pub(crate) fn read(call: &Call) -> Result<Incoming> {
             (1, if topic.is_retry { Kind::Retry } else { kind_of(call, &draft.properties, now)? });
         push(&mut batch, call, &draft, kind)?;
     }
+
     let batch = batch.build().map_err(|error| Code::Illegal.because(error))?;
     Ok(Incoming { topic, queue: Field::QUEUE.number(call)?.unwrap_or(0), batch, count, kind })
 }
@@ -211,6 +214,7 @@ fn kind_of(call: &Call, properties: &str, now: i64) -> Result<Kind> {
         "TIMER_DELIVER_MS",
         "CHECK_IMMUNITY_TIME_IN_SECONDS",
     ];
+
     let mut numbers = [None::<i64>; 5];
     let mut is_half = false;
     for (name, value) in wire::properties(properties) {
@@ -221,6 +225,7 @@ fn kind_of(call: &Call, properties: &str, now: i64) -> Result<Kind> {
             })?);
         }
     }
+
     let [level, seconds, ms, at, check_seconds] = numbers;
     let delay = level
         .filter(|it| *it > 0)
@@ -235,6 +240,7 @@ fn kind_of(call: &Call, properties: &str, now: i64) -> Result<Kind> {
     if !is_half {
         return Ok(due.filter(|it| *it > now).map_or(Kind::Normal, Kind::Delayed));
     }
+
     // Apache ignores a delay level in a transaction, and its older clients rely on that.
     Code::Illegal.unless(
         level.is_some() || due.is_none_or(|it| it <= now),
@@ -281,6 +287,7 @@ fn push(batch: &mut BatchBuilder, call: &Call, draft: &Draft<'_>, kind: Kind) ->
             }
         }
     }
+
     // A consumer adds properties to a message that it sends back.
     let (bytes_max, count_max) = match kind {
         Kind::Retry => (2 * SENT_PROPERTY_BYTES_MAX, 2 * PROPERTIES_MAX),
@@ -290,11 +297,13 @@ fn push(batch: &mut BatchBuilder, call: &Call, draft: &Draft<'_>, kind: Kind) ->
         draft.properties.len() <= bytes_max && headers.len() <= count_max,
         format_args!("a message can have {PROPERTIES_MAX} properties and keys, with {SENT_PROPERTY_BYTES_MAX} bytes in all"),
     )?;
+
     // A property can come several times, and the last one counts.
     kept.reverse();
     kept.sort_by_key(|it| it.0);
     kept.dedup_by_key(|it| it.0);
     headers.append(&mut kept);
+
     let born = Some(Field::BORN.text(call)).filter(|it| it.parse::<i64>().is_ok());
     headers.extend(born.map(|it| (BORN_HEADER, it.into())));
     headers.push((HOST_HEADER, call.client.host.as_str().into()));
@@ -312,6 +321,7 @@ fn push(batch: &mut BatchBuilder, call: &Call, draft: &Draft<'_>, kind: Kind) ->
         }
         Kind::Normal | Kind::Retry => {}
     }
+
     let sender =
         call.agent.sender().filter(|_| matches!(kind, Kind::Half { .. } | Kind::Delayed(_)));
     headers.extend(sender.map(|it| (OWNER_HEADER, owner_of(it).into())));

@@ -63,6 +63,7 @@ impl Lanes {
                 lane.insert(VecDeque::new())
             }
         };
+
         lane.push_back(Sending { call, message, _weight });
         self.crowd.arrive();
         if is_full(lane) {

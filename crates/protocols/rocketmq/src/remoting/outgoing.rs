@@ -76,14 +76,17 @@ impl Source<'_> {
             body: record.value.unwrap_or_default(),
             properties: Properties::default(),
         };
+
         let mut id = None;
         let mut keys = String::new();
         let mut due = None;
         let mut plain = None;
+
         // The partition and the offset of its first delivery, and what a client has said about that.
         let mut first = (None, None);
         let mut origin = None;
         let mut timer = None;
+
         // The broker's properties come first, because those beyond the limit are left out.
         let own = &mut message.properties;
         let mut users = Vec::new();
@@ -143,20 +146,24 @@ impl Source<'_> {
                 }
             }
         }
+
         match (&id, record.key.map(lossy)) {
             (Some(_), Some(key)) => own.add("__SHARDINGKEY", &key),
             (None, Some(key)) => keys.extend([if keys.is_empty() { "" } else { " " }, &key]),
             (_, None) => {}
         }
+
         let id = id.unwrap_or_else(|| {
             id_of(&record, (self.topic, stored.partition), stored.offset, stored.timestamp)
         });
         own.add("UNIQ_KEY", &id);
+
         // A responder finds the topic for its reply by the cluster.
         own.add("CLUSTER", BROKER);
         if let Some(Ok(plain)) = &plain {
             message.body = plain;
         }
+
         let due = timer.or(due.filter(|_| !is_transactional && !is_retry));
         let origin = origin.or_else(|| {
             let partition = first.0?;
@@ -166,6 +173,7 @@ impl Source<'_> {
         if is_transactional && !is_half {
             message.system_flag = wire::COMMITTED;
         }
+
         let marks = [
             ("ORIGIN_MESSAGE_ID", origin.as_deref()),
             ("TIMER_DELIVER_MS", due.as_deref()),
@@ -174,15 +182,18 @@ impl Source<'_> {
             ("__transactionId__", transaction.or(is_transactional.then_some(&*id))),
             ("KEYS", Some(&*keys).filter(|it| !it.is_empty())),
         ];
+
         marks
             .into_iter()
             .filter_map(|(name, value)| Some((name, value?)))
             .for_each(|(name, value)| own.add(name, value));
+
         // Java's client fails on a message without a body.
         if message.body.is_empty() {
             message.body = &[0];
             own.add("WALSER_EMPTY", "true");
         }
+
         users.iter().for_each(|(name, value)| own.add(name, value));
         message.write(out);
     }
@@ -226,6 +237,7 @@ pub(crate) fn sent(call: &Call, message: &Incoming, partition: i32, first: i64) 
     };
     let mut ids = id_at(first);
     (first + 1..).take(message.count - 1).for_each(|offset| ids.extend([",", &id_at(offset)]));
+
     let mut frame = Frame { fields: vec![("msgId", ids)], ..Frame::default() }
         .with("queueId", partition)
         .with("queueOffset", first);
@@ -234,6 +246,7 @@ pub(crate) fn sent(call: &Call, message: &Incoming, partition: i32, first: i64) 
     else {
         return frame;
     };
+
     if let Kind::Delayed(due) = message.kind {
         frame = frame.with(
             "recallHandle",
@@ -243,6 +256,7 @@ pub(crate) fn sent(call: &Call, message: &Incoming, partition: i32, first: i64) 
             ),
         );
     }
+
     call.agent.record(&Event::new("stored", id, (&message.topic.name, partition), first));
     frame
 }

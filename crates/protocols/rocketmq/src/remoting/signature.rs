@@ -24,6 +24,7 @@ pub(crate) async fn identify(
     else {
         return Err(Code::Forbidden.because("this broker needs an access key and a secret key"));
     };
+
     let is_signed = |name: &str| {
         name != SIGNATURE
             && (name != "SecurityToken" || request.language != "GO")
@@ -31,6 +32,7 @@ pub(crate) async fn identify(
     };
     let mut fields: Vec<_> = request.fields.iter().filter(|it| is_signed(it.0)).collect();
     fields.sort_unstable();
+
     let parts: Vec<_> = fields.iter().map(|it| it.1.as_bytes()).chain([&*request.body]).collect();
     let signature = BASE64_STANDARD.decode(signature).unwrap_or_default();
     guard.log_in_signed(user, &parts.concat(), &signature, entrance).await.map_err(

@@ -103,6 +103,7 @@ fn delivered(topic: &str, headers: &[(&str, &str)]) -> (u8, BTreeMap<String, Str
     let host = "0.0.0.0:0".parse().unwrap();
     let source = Source { topic, asked: "t", host, has_letters: topic.starts_with("dlq.") };
     let out = source.encode(&[stored], usize::MAX).0;
+
     // The body and the topic have one byte each.
     let properties = wire::properties(str::from_utf8(&out[93..]).unwrap());
     (out[39], properties.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
@@ -136,6 +137,7 @@ fn retries_and_dead_letters_name_their_first_delivery() {
     assert_eq!(origin("dlq.g", &letter), Some(first.clone()));
     assert_eq!(origin("t", &letter), None);
     assert_eq!(origin("walser-retry.g", &[("rocketmq.retry", "1 t 2 7 t")]), Some(first));
+
     // A consumer that sends the whole message back does not say where it was.
     let whole = [("rocketmq.retry", "1 t 0 -1 t"), ("rocketmq.origin.id", "OLD")];
     assert_eq!(origin("walser-retry.g", &whole).as_deref(), Some("OLD"));

@@ -151,11 +151,13 @@ impl Delivery<'_> {
         out.put_i64(self.position.offset);
         out.put_i64(self.position.number());
         out.put_i32(self.system_flag);
+
         for (time, host) in [self.born, self.stored] {
             out.put_i64(time);
             out.put_u32(host.ip().to_bits());
             out.put_u32(host.port().into());
         }
+
         out.put_i32(self.failures);
         // The position of the half message.
         out.put_i64(0);

@@ -53,6 +53,7 @@ pub(crate) fn open(url: &str, args: &BucketArgs) -> Result<Bucket, Failure> {
     if !errors.is_empty() {
         return Err(Failure::settings(&errors));
     }
+
     let has_login = ["credentials", "access.key.id"]
         .iter()
         .any(|it| !settings.explicit(&format!("remote.storage.{it}")).is_empty());

@@ -30,6 +30,7 @@ pub(super) async fn with_progress<T>(
             sleep(LOOK_EVERY).await;
         }
     };
+
     let outcome = tokio::select! {
         outcome = work => outcome,
         never = showing => never,

@@ -80,6 +80,7 @@ async fn send(
     let mut queues = BTreeMap::new();
     let mut position = 0;
     let began = clock.monotonic();
+
     for number in 0..total.unwrap_or(u64::MAX) {
         let mut now = clock.monotonic();
         let due = args.rate.map_or(now, |rate| began + Duration::from_secs(number) / rate);
@@ -90,6 +91,7 @@ async fn send(
         if args.duration.is_some_and(|duration| now.saturating_sub(began) >= duration) {
             break;
         }
+
         let value = pool.slice(position..position + args.size);
         position = (position + args.size) % POOL_BYTES;
         let delivery = producer.send(NewRecord::new(topic.clone(), value)).await?;
@@ -101,6 +103,7 @@ async fn send(
                 entry.insert(queue)
             }
         };
+
         // A waiter ends at its first failure, which the caller reports.
         if queue.send((delivery, due)).await.is_err() {
             break;

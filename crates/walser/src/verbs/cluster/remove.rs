@@ -23,6 +23,7 @@ pub(super) async fn run(args: &RemoveNodeArgs) -> Result<(), Failure> {
     if nodes.len() == 1 {
         return Err(Failure::usage(format!("node {node} is the only node of its cluster")));
     }
+
     let is_alive = nodes.iter().any(|(broker, is_alive)| broker.id == node && *is_alive);
     let is_upgraded =
         Node::reach(&args.remote).await?.condition().await.is_some_and(|it| it.is_upgraded);
@@ -32,6 +33,7 @@ pub(super) async fn run(args: &RemoveNodeArgs) -> Result<(), Failure> {
             it.nodes.iter().any(|it| it.node.0 == node && it.service == Service::Leaving)
         };
         balance::wish(&args.remote, Wish::Serve(NodeId(node), Service::Leaving)).await?;
+
         if args.no_wait {
             return print(
                 args,
@@ -39,6 +41,7 @@ pub(super) async fn run(args: &RemoveNodeArgs) -> Result<(), Failure> {
                 &format!("node {node} leaves once its replicas have moved\n"),
             );
         }
+
         // Another node may learn of the wish a moment later.
         let has_begun = std::cell::Cell::new(false);
         let begins = env::clock::Deadline::after(KNOWN_WITHIN);
@@ -52,6 +55,7 @@ pub(super) async fn run(args: &RemoveNodeArgs) -> Result<(), Failure> {
     } else {
         at_once(&admin, args).await?;
     }
+
     if nodes.len() <= 3 {
         eprintln!(
             "warning: fewer than three nodes are left, so one more failure can stop the cluster"
@@ -72,6 +76,7 @@ async fn at_once(admin: &Admin, args: &RemoveNodeArgs) -> Result<(), Failure> {
     let node = args.node;
     let partitions =
         topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)));
+
     // Without an in-sync replica, this one may be the last that is eligible, or the longest.
     let only_there: Vec<_> = partitions
         .filter(|(_, it)| it.replicas.contains(&node) && it.isr.iter().all(|other| *other == node))

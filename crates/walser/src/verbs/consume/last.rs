@@ -37,6 +37,7 @@ pub(super) async fn newest(
         }
         newest = merge(newest, found).take(wanted).collect();
     }
+
     newest.reverse();
     Ok(newest)
 }

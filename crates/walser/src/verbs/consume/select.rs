@@ -31,9 +31,11 @@ pub(super) async fn topics(
             }
         }
     }
+
     if found.is_empty() {
         return Err(Failure::usage("the name of the topic is empty"));
     }
+
     found.sort_by(|a, b| a.name.cmp(&b.name));
     found.dedup_by(|a, b| a.name == b.name);
     Ok(found)
@@ -49,6 +51,7 @@ async fn matching(
     })?;
     let mut topics = cluster.topics().await?;
     topics.retain(|topic| !topic.is_internal && whole.is_match(&topic.name));
+
     if topics.is_empty() {
         return Err(Failure::not_found(format!(
             "no topic matches '{given}'; 'walser topic list' lists the existing ones"

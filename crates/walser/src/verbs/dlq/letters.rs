@@ -63,6 +63,7 @@ fn matches(letter: &DeadLetter, filters: &LetterArgs, now_ms: i64) -> bool {
         Position::Offset(offset) => letter.record.offset.0.cmp(&offset),
         time => Some(letter.record.timestamp.0).cmp(&time.timestamp_ms(now_ms)),
     };
+
     let is_source = |it: &GroupTarget| {
         *it.topic == *letter.source.topic
             && it.partition.is_none_or(|id| id == letter.source.partition)

@@ -59,16 +59,19 @@ impl Run<'_> {
                 }
                 next = self.letters.next() => next?,
             };
+
             let Some(letter) = next else { break };
             let now = clock.monotonic();
             if turn > now {
                 env::clock::sleep(turn - now).await;
             }
+
             turn = turn.max(now.saturating_sub(BURST)) + interval;
             if let Some(claim) = self.settlement.question(&letter).await? {
                 let trust = Box::pin(self.trust(&claim)).await?;
                 self.settlement.learn(claim, trust);
             }
+
             self.settlement.take(letter).await?;
             if save_at.has_passed() {
                 self.save().await?;
@@ -114,6 +117,7 @@ impl Run<'_> {
                 "dry_run": self.args.dry_run,
             }))?,
         }
+
         let Settlement { skipped, doubted, .. } = &self.settlement;
         let topic = &self.args.target.topic;
         let deleted = (*skipped > 0).then(|| {
@@ -123,6 +127,7 @@ impl Run<'_> {
                 thousands(*skipped)
             )
         });
+
         let forged = (*doubted > 0).then(|| {
             format!(
                 "letters that may not come from the source that they name stay open: {}; look at them with \

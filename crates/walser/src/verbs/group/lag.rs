@@ -56,12 +56,14 @@ pub(super) async fn run(args: &LagArgs) -> Result<(), Failure> {
     if let Some(name) = args.names.iter().find(|name| groups.iter().all(|it| it.id != **name)) {
         return Err(unknown(name, Failure::not_found(name)));
     }
+
     groups.retain(|group| args.names.is_empty() || args.names.contains(&group.id));
     let mut readings = readings(&admin, &groups).await?;
     if let Some(name) = &args.topic {
         let topic = topics::existing(&cluster, name).await?;
         readings.retain(|reading| reading.topic == topic.name);
     }
+
     let places: BTreeSet<_> = readings.iter().flat_map(|it| it.offsets.keys()).collect();
     let bounds = Bounds::of(&admin, places.into_iter().cloned()).await;
     readings.sort_by_cached_key(|reading| reading.lag(&bounds).map(Reverse));
@@ -71,12 +73,14 @@ pub(super) async fn run(args: &LagArgs) -> Result<(), Failure> {
         let lag = json!(it.lag(&bounds));
         rows.push([json!(it.group.id), json!(it.group.state), json!(*it.topic), partitions, lag]);
     }
+
     if args.topic.is_none() {
         let shown: BTreeSet<_> = readings.iter().map(|it| &it.group.id).collect();
         for it in groups.iter().filter(|group| !shown.contains(&group.id)) {
             rows.push([json!(it.id), json!(it.state), json!(null), json!(0), json!(null)]);
         }
     }
+
     if rows.is_empty() && args.remote.output == OutputFormat::Table {
         eprintln!("no group has offsets; 'walser topic consume TOPIC --group NAME' commits some");
         return Ok(());
@@ -101,6 +105,7 @@ pub(in crate::verbs) async fn readings(
             }
         }
     }
+
     all.sort_by(|a, b| a.group.id.cmp(&b.group.id));
     Ok(all)
 }

@@ -60,6 +60,7 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Kraft, Failure> {
         replay_file(disk, &dir.join(name), Offset::ZERO, &mut kraft)?;
         from = end;
     }
+
     let mut segments: Vec<(Offset, PathBuf)> = names
         .iter()
         .filter_map(|name| match log::names::parse_segment_file(name) {
@@ -67,6 +68,7 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Kraft, Failure> {
             _ => None,
         })
         .collect();
+
     segments.sort();
     match segments.first() {
         Some((base, _)) if *base > from => {
@@ -82,6 +84,7 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Kraft, Failure> {
             return Err(Failure::not_found(format!("{dir} holds no metadata log")));
         }
     }
+
     for (_, path) in segments {
         replay_file(disk, &path, from, &mut kraft)?;
     }
@@ -105,6 +108,7 @@ fn replay_file(
     };
     let bytes = disk.read(path, FILE_BYTES_MAX)?;
     let mut at = Offset::ZERO;
+
     // Records of a transaction take effect when it ends.
     let mut held: Option<Vec<Bytes>> = None;
     for batch in batches(&bytes) {
@@ -114,6 +118,7 @@ fn replay_file(
         if at <= from || batch.header.attributes.is_control() {
             continue;
         }
+
         let section = batch
             .uncompressed_records(DECOMPRESSED_BYTES_MAX)
             .map_err(|error| damaged(at, &error))?;
@@ -177,6 +182,7 @@ impl Kraft {
             key::TOPIC | key::CONFIG | key::REMOVE_TOPIC | key::PRODUCER_IDS => 0,
             _ => u32::MAX,
         };
+
         if frame > 1 || version > newest {
             return Err(format!(
                 "a metadata record of kind {key} has version {version} in frame version {frame}, \
@@ -205,6 +211,7 @@ impl Kraft {
                     reader.enter(list);
                     skip_array(reader, 4)?;
                 }
+
                 let _leader = i32::from_be_bytes(reader.array()?);
                 let leader_epoch = i32::from_be_bytes(reader.array()?);
                 let _partition_epoch = i32::from_be_bytes(reader.array()?);
@@ -225,6 +232,7 @@ impl Kraft {
                     }
                     Ok(tag == 1)
                 })?;
+
                 let partitions = self.topics.get_mut(&topic).map(|topic| &mut topic.partitions);
                 if let Some(epoch) = partitions.and_then(|all| all.get_mut(&number))
                     && leader != SAME_LEADER

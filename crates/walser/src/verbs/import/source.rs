@@ -133,6 +133,7 @@ impl Partition {
                     self.gaps.push(Gap { file: file.clone(), leader_epoch, first, end: base });
                 }
             }
+
             self.log_end = base;
             let entries: Dump =
                 log::dump::open(disk, &path).map_err(|error| Failure::failed(error.to_string()))?;
@@ -150,6 +151,7 @@ impl Partition {
                                 self.log_end
                             )));
                         }
+
                         self.log_end = header.next_offset();
                         last_epoch = header.leader_epoch;
                         let attributes = header.attributes;
@@ -193,6 +195,7 @@ pub(super) fn plan(
         }
         log_starts.extend(read_log_starts(disk, dir));
     }
+
     let dirs = metadata.into_iter().chain(from.iter().map(PathBuf::as_path));
     let metadata = dirs.map(|dir| dir.join(kraft::DIRECTORY)).find(|dir| disk.exists(dir));
     let Some(metadata) = metadata else {
@@ -201,6 +204,7 @@ pub(super) fn plan(
             kraft::DIRECTORY
         )));
     };
+
     let kraft = kraft::read(disk, &metadata)?;
     let mut plan = Plan {
         cluster_id: cluster_id.unwrap_or_default(),
@@ -210,12 +214,14 @@ pub(super) fn plan(
         left_out: Vec::new(),
         is_secured: false,
     };
+
     let mut missing = Vec::new();
     for (id, topic) in &kraft.topics {
         if let Some((name, whose)) = STATES.iter().find(|(name, _)| *name == topic.name) {
             plan.left_out.push(format!("the states of {whose} in topic {name}"));
             continue;
         }
+
         let mut partitions = Vec::new();
         for (number, leader_epoch) in &topic.partitions {
             let name = names::partition_dir(&topic.name, *number);
@@ -228,6 +234,7 @@ pub(super) fn plan(
                 None => missing.push(name),
             }
         }
+
         let configs = kraft.topic_configs.get(&topic.name);
         let (configs, resolved) = topic_configs(&topic.name, configs, &mut plan.left_out);
         plan.topics.push(Topic {
@@ -238,6 +245,7 @@ pub(super) fn plan(
             partitions,
         });
     }
+
     if let Some(first) = missing.first() {
         return Err(Failure::failed(format!(
             "{} partitions are in none of the directories, for example {first}; give every \
@@ -246,6 +254,7 @@ pub(super) fn plan(
             missing.len()
         )));
     }
+
     plan.topics.sort_by(|left, right| left.name.cmp(&right.name));
     leave_out(&kraft, &mut plan);
     Ok(plan)
@@ -259,6 +268,7 @@ fn check_dir(disk: &dyn Disk, dir: &Path) -> Result<String, Failure> {
             "{shown} has no {META}: it is not a directory of a Kafka broker's log.dirs"
         )));
     };
+
     let meta = String::from_utf8_lossy(&meta).into_owned();
     let value = |key: &str| meta.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
     if value("walser.version").is_some() {
@@ -266,9 +276,11 @@ fn check_dir(disk: &dyn Disk, dir: &Path) -> Result<String, Failure> {
             "{shown} is already a data directory of walser: 'walser start --data-dir {shown}'"
         )));
     }
+
     let Some(cluster) = value("cluster.id") else {
         return Err(Failure::failed(format!("{shown}/{META} names no cluster.id")));
     };
+
     if !disk.exists(&dir.join(CLEAN)) {
         return Err(Failure::failed(format!(
             "{shown} is in use, or the broker crashed: it contains no {CLEAN}. Stop the broker \
@@ -294,6 +306,7 @@ fn partition(
             dir.display()
         )));
     }
+
     let mut files = Vec::new();
     let mut bytes = 0;
     for entry in disk.read_dir(&dir)? {
@@ -311,6 +324,7 @@ fn partition(
             files.push(entry.name);
         }
     }
+
     // Kafka stores a log start offset only if it lies inside a segment.
     let mut bases = files.iter().filter_map(|name| match names::parse_segment_file(name) {
         Some((base, names::LOG)) => Some(base),
@@ -361,6 +375,7 @@ fn topic_configs(
             left_out.push(format!("topic {topic}: {key}={value}"));
         }
     }
+
     let resolved =
         TopicConfig::resolve(&broker, &kept).unwrap_or_else(|_| broker.topic_defaults.clone());
     (kept, resolved)

@@ -41,6 +41,7 @@ pub(super) async fn write(
         }
         done(partition.bytes);
     }
+
     disk.sync_all(&building)?;
     for topic in &plan.topics {
         open_all(&dir, topic, done)?;
@@ -69,6 +70,7 @@ fn fill(disk: &dyn Disk, dir: &Path, gap: &Gap) -> Result<(), Failure> {
             base_sequence: -1,
             record_count: 0,
         };
+
         // Fills in length and checksum.
         let batch = recompress_section(&Batch { header, bytes: &[] }, Codec::None, None, &[])
             .map_err(|error| Failure::failed(error.to_string()))?;
@@ -87,6 +89,7 @@ fn open_all(dir: &LogDir, topic: &Topic, done: &dyn Fn(u64)) -> Result<(), Failu
             .adopt_log(&topic.name, number, topic.id, topic.resolved.log.clone(), range)
             .map_err(|error| failed(&error))?;
         log.scrub(&FullSpeed).map_err(|error| failed(&error))?;
+
         if let Some(damage) = log.damages().first() {
             return Err(Failure::failed(format!(
                 "the copy of {} is damaged from offset {} on: {}; nothing was imported",
@@ -95,6 +98,7 @@ fn open_all(dir: &LogDir, topic: &Topic, done: &dyn Fn(u64)) -> Result<(), Failu
                 damage.what
             )));
         }
+
         if log.log_end() != partition.log_end {
             return Err(Failure::failed(format!(
                 "the copy of {} ends at offset {} and not at {}; nothing was imported",
@@ -103,6 +107,7 @@ fn open_all(dir: &LogDir, topic: &Topic, done: &dyn Fn(u64)) -> Result<(), Failu
                 partition.log_end
             )));
         }
+
         log.close().map_err(|error| failed(&error))?;
         done(partition.bytes);
     }
@@ -128,6 +133,7 @@ fn operations(node: NodeId, plan: &Plan) -> Vec<Operation> {
             next_producer_id: plan.next_producer_id,
         }
     };
+
     let settings = (!plan.broker_configs.is_empty()).then(|| {
         let change = ConfigChange::Replace(plan.broker_configs.clone());
         let alterations =

@@ -36,6 +36,7 @@ pub(super) async fn search(
         is_backward: false,
         is_uncommitted: false,
     }));
+
     let node = Node::reach(remote).await.ok()?;
     let wanted = max.saturating_add(1);
     let sought = Sought::ever(term, wanted.max(PAGE_RECORDS_MIN));
@@ -43,6 +44,7 @@ pub(super) async fn search(
     let mut counts = BTreeMap::<i32, usize>::new();
     let mut left = PAGED_RECORDS_MAX
         .saturating_add(wanted.max(PAGE_RECORDS_MIN).saturating_mul(stretches.len()));
+
     while !stretches.is_empty() {
         let request = FindRequest { topic: topic.to_string(), sought: sought.clone(), stretches };
         let page = node.administer::<Option<Page>>(request).await.ok()??;
@@ -51,6 +53,7 @@ pub(super) async fn search(
             *counts.entry(record.partition).or_default() += 1;
             found.push(record);
         }
+
         found.sort_by_key(|record| record.timestamp);
         found.truncate(wanted);
         stretches = page.rest;

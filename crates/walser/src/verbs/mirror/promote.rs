@@ -98,6 +98,7 @@ pub(super) async fn run(args: &PromoteArgs) -> Result<(), Failure> {
             eprint!("{shown}");
             return Err(Failure::failed("partitions have stopped, so only --force would promote"));
         }
+
         let mut value = json!(before);
         value["checklist"] = json!(checks);
         return Ok(output::report(
@@ -144,6 +145,7 @@ async fn wait(args: &PromoteArgs, was_promoted: bool) -> Result<(), Failure> {
                         it.lag.filter(|lag| *lag > 0)?
                     ))
                 }));
+
                 output::report(mirror.remote.output, &json!(now), &(text + &short))?;
                 return match args.force || short.is_empty() || was_promoted {
                     true => Ok(()),
@@ -165,6 +167,7 @@ async fn wait(args: &PromoteArgs, was_promoted: bool) -> Result<(), Failure> {
             eprint!("{waits_for}");
             tells_at = Deadline::after(TELL_EVERY);
         }
+
         if until.has_passed() {
             return Err(Failure::failed(
                 "the promotion goes on; 'walser mirror resume' takes it back, and --force ends it",

@@ -49,6 +49,7 @@ pub(super) fn describe(status: &Status, has_partitions: bool) -> String {
             json!(same.iter().filter_map(|it| it.lag_seconds).max()),
         ]);
     }
+
     let stage = json!(status.stage);
     let stage = stage.as_str().unwrap_or_default();
     let head = match &*status.source {

@@ -62,6 +62,7 @@ pub(super) async fn import(
     let mut done: ImportedAccounts =
         node.administer(Accounts { is_dry_run: true, ..accounts.clone() }).await?;
     notes.extend(done.notes());
+
     if importing::may_begin(consent, notes.iter().cloned())? {
         let all = ConfigResource { kind: client::ConfigResourceKind::Broker, name: String::new() };
         let change = ConfigChange::Set("true".to_owned());
@@ -77,6 +78,7 @@ pub(super) async fn import(
             widen_topics(remote, mqtt::batch_bytes_for(bytes)).await?;
         }
     }
+
     let mut flags = Vec::from_iter(needs_login.then(|| "--secure".to_owned()));
     flags.extend(settings.iter().map(|it| format!("--set {}", output::shell_word(it))));
     let flags = flags.join(" ");

@@ -51,10 +51,12 @@ pub(super) async fn list<T: DeserializeOwned + Serialize>(
         all.items.extend(page.items);
         all.next = page.next;
     }
+
     if all.items.len() > max {
         eprintln!("these are the first {max}; --max gives more");
         all.items.truncate(max);
     }
+
     Ok(match remote.output {
         OutputFormat::Json => output::print_json(&json!(all.items)),
         OutputFormat::Table => output::print(&table(&all.items)),

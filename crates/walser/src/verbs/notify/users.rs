@@ -54,6 +54,7 @@ fn describe(user: &Export) -> String {
     facts.extend(
         user.choices.iter().map(|it| format!("always {} {}", word(&it.answer), it.template)),
     );
+
     let mut consents = Rows::new(&["template", "item", "kind", "credits", "since"]);
     for it in &user.consents {
         consents.push([
@@ -64,6 +65,7 @@ fn describe(user: &Export) -> String {
             time(it.since),
         ]);
     }
+
     let mut history = Rows::new(&["time", "what", "template", "item", "always", "source", "by"]);
     for it in &user.history {
         history.push([
@@ -76,6 +78,7 @@ fn describe(user: &Export) -> String {
             json!(it.by),
         ]);
     }
+
     let first = output::harmless(&format!("{}: {}", user.user, facts.join(", ")));
     format!(
         "{first}\n\nconsents:\n{}\nhistory:\n{}\nmessages:\n{}",

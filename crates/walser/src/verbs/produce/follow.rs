@@ -49,6 +49,7 @@ pub(super) async fn run(args: &ProduceArgs, file: &Path) -> Result<(u64, u64), F
     };
     let unusable = |error| Failure::failed(format!("cannot use {}: {error}", memory.display()));
     disk.create_dir_all(memory.parent().unwrap_or(&memory)).map_err(unusable)?;
+
     let _lock =
         disk.lock(&memory.with_added_extension("lock")).map_err(|error| match error.kind() {
             ErrorKind::WouldBlock => {
@@ -56,15 +57,18 @@ pub(super) async fn run(args: &ProduceArgs, file: &Path) -> Result<(u64, u64), F
             }
             _ => unusable(error),
         })?;
+
     let unreadable = |error| Failure::failed(format!("cannot read {}: {error}", file.display()));
     let mut saved = load(&*disk, &memory)?;
     if saved.is_none() && !disk.exists(&file) {
         eprintln!("waiting for {} to appear", file.display());
     }
+
     let mut tail = Tail::new(cluster.env(), &file, saved.clone()).map_err(unreadable)?;
     if !args.quiet {
         eprintln!("following {}; its position is in {}", file.display(), memory.display());
     }
+
     let mut records = 0;
     let mut bytes = 0;
     let mut is_stopping = false;
@@ -86,12 +90,14 @@ pub(super) async fn run(args: &ProduceArgs, file: &Path) -> Result<(u64, u64), F
                 eprintln!("waiting for the cluster to acknowledge records");
             }
         };
+
         let position = tail.position();
         if saved.as_ref() != Some(&position) {
             let json = serde_json::to_vec(&position).map_err(std::io::Error::from)?;
             disk.replace(&memory, &json).map_err(unusable)?;
             saved = Some(position);
         }
+
         is_stopping = tokio::select! {
             biased;
             () = signals.asked() => true,
@@ -153,6 +159,7 @@ async fn send(
         for record in &part {
             deliveries.push(producer.send(record.clone()).await);
         }
+
         // Each delivery has its own outcome.
         let _ = producer.flush().await;
         let is_alone = part.len() == 1;
@@ -165,6 +172,7 @@ async fn send(
                 Err(_) => refused.push(record),
             }
         }
+
         // A refusal hits a whole batch. Halving finds the line that caused it.
         let second = refused.split_off(refused.len() / 2);
         parts.extend([second, refused].into_iter().filter(|it| !it.is_empty()));

@@ -117,9 +117,11 @@ pub(in crate::verbs) fn decoded<'a>(mut input: impl Read + 'a) -> io::Result<Box
     const UTF_16_BE: &[u8] = b"\xfe\xff";
     const UTF_32_LE: &[u8] = b"\xff\xfe\0\0";
     const UTF_32_BE: &[u8] = b"\0\0\xfe\xff";
+
     let mut head = vec![0; CHUNK_BYTES];
     let mut len = 0;
     let has_ended;
+
     // The user may be typing, so read only until it is clear whether there is a mark.
     loop {
         let read = input.read(head.get_mut(len..).unwrap_or_default())?;
@@ -130,6 +132,7 @@ pub(in crate::verbs) fn decoded<'a>(mut input: impl Read + 'a) -> io::Result<Box
             break;
         }
     }
+
     head.truncate(len);
     let mark = MARKS.into_iter().find(|mark| head.starts_with(mark)).unwrap_or_default();
     // On a terminal, reading past the end would wait for another Ctrl-D.
@@ -184,6 +187,7 @@ impl<R: Read> Read for Utf16<R> {
                 break;
             }
         }
+
         let len = self.ready.len().min(out.len());
         let (now, rest) = self.ready.split_at(len);
         out.get_mut(..len).unwrap_or_default().copy_from_slice(now);

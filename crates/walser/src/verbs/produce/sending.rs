@@ -38,6 +38,7 @@ pub(super) async fn find_or_create(cluster: &Cluster, name: &str) -> Result<(), 
         Err(ClientError::UnknownTopic { .. }) => {}
         found => return Ok(found.map(drop)?),
     }
+
     let similar = similar::topic(cluster, name).await;
     let topic = match cluster.topic_or_create(name).await {
         Ok(topic) => topic,
@@ -73,6 +74,7 @@ pub(super) fn record(
             None => NewRecord::new(args.topic.as_str(), line),
         }
     };
+
     encoder.encode(&mut record, object)?;
     record.partition = record.partition.or(args.partition);
     record.headers.extend_from_slice(&args.header);

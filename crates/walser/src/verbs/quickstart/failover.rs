@@ -42,6 +42,7 @@ pub(super) async fn run(args: &QuickstartArgs) -> Result<(), Failure> {
         output::print(crate::verbs::start::BUILD_NOTICE)?;
         demonstrate(&env, &mut nodes).await
     };
+
     tokio::select! {
         done = shown => done?,
         () = signals.asked() => return nodes.stop_all().await,
@@ -89,12 +90,14 @@ async fn demonstrate(env: &Env, nodes: &mut Nodes) -> Result<(), Failure> {
             killed_at = Some(sent);
             output::print(&format!("killed node {leader} after {} records\n", thousands(sent)))?;
         }
+
         // One at a time, so that every pause shows.
         let record = NewRecord::new(TOPIC, Bytes::from(format!("{mark} {sent}")));
         let delivery = producer.send(record).await?;
         producer.flush().await?;
         delivery.wait().await?;
         sent += 1;
+
         let now = clock.monotonic();
         if killed_at.is_some() {
             longest = longest.max(now - last);
@@ -133,6 +136,7 @@ async fn in_sync(env: &Env, admin: &Admin, nodes: usize) -> Result<(i32, usize),
         {
             return Ok((leader, partition.isr.len()));
         }
+
         if env.clock.monotonic() > deadline {
             topic?;
             return Err(Failure::failed(format!(

@@ -55,6 +55,7 @@ impl Nodes {
         let shared = Some(PathBuf::from(USUAL_DIR)).filter(|dir| has(dir, 1));
         let data_dir = args.data_dir.clone().or(shared).unwrap_or("./walser-cluster".into());
         let count = (1..=9).rfind(|it| has(&data_dir, *it)).unwrap_or(0).max(args.nodes.into());
+
         // The sockets stay open until all are chosen, so that the ports differ.
         let mut sockets = Vec::new();
         let listen = |port| env.net.listen(SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
@@ -71,6 +72,7 @@ impl Nodes {
                 })?,
             });
         }
+
         let mut nodes = Vec::new();
         for socket in sockets {
             nodes.push(Node {
@@ -112,6 +114,7 @@ impl Nodes {
             Failure::new(ExitMeaning::DataDir, line)
         };
         self.env.disk.create_dir_all(&self.data_dir).map_err(unusable)?;
+
         let mut starting = JoinSet::new();
         for place in 0..self.nodes.len() {
             if self.nodes[place].process.is_none() {
@@ -119,6 +122,7 @@ impl Nodes {
                 starting.spawn(async move { (place, timeout(START_WITHIN, ready).await) });
             }
         }
+
         while let Some(Ok((place, ready))) = starting.join_next().await {
             match ready {
                 Some(Ok(listeners)) => self.nodes[place].listeners = listeners,
@@ -141,6 +145,7 @@ impl Nodes {
             rustix::fs::fcntl_setfl(log, rustix::fs::OFlags::APPEND)
                 .map_err(std::io::Error::from)?;
         }
+
         let mut process = Command::new(std::env::current_exe()?)
             .args([
                 "start",
@@ -156,6 +161,7 @@ impl Nodes {
             .stdout(Stdio::piped())
             .stderr(log.map_or_else(Stdio::null, Stdio::from))
             .spawn()?;
+
         let output = process.stdout.take();
         self.nodes[place].process = Some(process);
         let (tell, ready) = oneshot::channel();
@@ -163,6 +169,7 @@ impl Nodes {
             let lines = output.into_iter().flat_map(|output| BufReader::new(output).lines());
             let mut tell = Some(tell);
             let mut listeners = Listeners::default();
+
             // Reads to the end: a broker that cannot print ends.
             for line in lines.map_while(Result::ok) {
                 if let Some(url) = line.strip_prefix("console") {

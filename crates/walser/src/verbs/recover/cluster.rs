@@ -31,6 +31,7 @@ pub(crate) async fn run(args: &RecoverClusterArgs) -> Result<(), Failure> {
     } else {
         output::print(&text(&plan))?;
     }
+
     let question = match plan.gone[..] {
         [] => "go on with what these nodes have?".to_owned(),
         _ => format!("give up {} for good?", named(&plan.gone)),
@@ -38,6 +39,7 @@ pub(crate) async fn run(args: &RecoverClusterArgs) -> Result<(), Failure> {
     if !has_consent(&args.consent, &question)? {
         return Ok(());
     }
+
     let recovery =
         Question::RecoverCluster { survivors: plan.survivors.clone(), newest: plan.newest };
     match node.ask::<()>(&recovery).await {
@@ -45,6 +47,7 @@ pub(crate) async fn run(args: &RecoverClusterArgs) -> Result<(), Failure> {
         Err(failure) if failure.meaning != ExitMeaning::Unreachable => return Err(failure),
         Ok(()) | Err(_) => until_working(&args.remote).await?,
     }
+
     if !is_json {
         let survivors = named(&plan.survivors);
         output::print(&format!(
@@ -99,12 +102,14 @@ fn text(plan: &ClusterPlan) -> String {
         plan.newest
     );
     text = text + super::OPEN_TRANSACTIONS + "\n";
+
     let lacking = plan.partitions.iter().filter(|it| it.lacks_replicas).count();
     if lacking > 0 {
         text += &format!(
             "Partitions that refuse acks=all until more nodes join, for their min.insync.replicas: {lacking}.\n"
         );
     }
+
     if !plan.gone.is_empty() {
         text += "Make sure that the nodes that are gone stay off: together, they could run as a second cluster.\n";
     }

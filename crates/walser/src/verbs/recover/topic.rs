@@ -15,6 +15,7 @@ pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
     let mut plans: Vec<PartitionPlan> =
         node.ask(&Question::PlanPartitions { topic: args.name.clone() }).await?;
     plans.retain(|plan| args.partition.is_none_or(|number| number == plan.of.partition));
+
     let is_json = args.remote.output == OutputFormat::Json;
     if let Some(name) = args.name.as_ref().filter(|_| plans.is_empty()) {
         let topic = topics::existing(&connect(&args.remote).await?, name).await?;
@@ -24,6 +25,7 @@ pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
             return Err(Failure::not_found(format!("topic {name} has no partition {number}")));
         }
     }
+
     let mut rows = Rows::new(&["topic", "partition", "replicas", "new leader", "may lose"]);
     let mut choices = Vec::new();
     let mut failures = Vec::new();
@@ -39,6 +41,7 @@ pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
                 None
             }
         };
+
         let leader = leader.filter(|_| loss.is_some());
         rows.push([
             json!(plan.topic),
@@ -48,6 +51,7 @@ pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
             json!(loss),
         ]);
     }
+
     match (is_json, plans.is_empty()) {
         (true, _) => output::print_json(&json!({ "partitions": rows.json() }))?,
         (false, true) => {
@@ -55,9 +59,11 @@ pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
         }
         (false, false) => output::print(&rows.table())?,
     }
+
     if !choices.is_empty() && !is_json {
         eprintln!("{}", super::OPEN_TRANSACTIONS);
     }
+
     if !choices.is_empty() && has_consent(&args.consent, "elect these leaders?")? {
         let question =
             Question::RecoverPartitions(choices.iter().map(|(_, choice)| choice.clone()).collect());
@@ -103,6 +109,7 @@ fn loss(plan: &PartitionPlan, leader: Option<NodeId>, is_chosen: bool) -> Result
     if !silent.is_empty() {
         return Err(format!("no answer yet from {}; run the command again", named(&silent)));
     }
+
     let Some((node, epoch, end, _)) = plan.holders().find(|(node, ..)| Some(*node) == leader)
     else {
         return match leader {
@@ -116,6 +123,7 @@ fn loss(plan: &PartitionPlan, leader: Option<NodeId>, is_chosen: bool) -> Result
             Some(node) => Err(format!("node {node} has no replica that answers")),
         };
     };
+
     let given_up = plan.given_up(node).map(|(other, offsets)| {
         format!("acknowledged offsets {} to {} of node {other}", offsets.start, offsets.end - 1)
     });
@@ -128,6 +136,7 @@ fn loss(plan: &PartitionPlan, leader: Option<NodeId>, is_chosen: bool) -> Result
             ));
         }
     }
+
     let is_longer = |&(_, other_epoch, other_end, _): &(NodeId, i32, i64, i64)| {
         other_epoch == epoch && other_end > end
     };

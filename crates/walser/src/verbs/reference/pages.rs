@@ -27,6 +27,7 @@ fn cli() -> String {
     for (code, meaning) in ExitMeaning::TABLE {
         let _ = writeln!(page, "| {code} | {meaning} |");
     }
+
     page.push('\n');
     let mut command = Cli::command().disable_help_subcommand(true);
     command.build();
@@ -36,10 +37,12 @@ fn cli() -> String {
         let about = verb.get_about().map(ToString::to_string).unwrap_or_default();
         let _ = writeln!(page, "| [`walser {0}`](#walser-{0}) | {about} |", verb.get_name());
     }
+
     page.push_str("\nEvery command takes this option:\n\n");
     write_rows(&mut page, &rows(&command, true));
     page.push_str("## Options for a broker\n\nA command marked *remote* talks to a running broker, and takes these options:\n\n");
     write_rows(&mut page, &connection);
+
     let mut seen = BTreeMap::new();
     for verb in visible(&command) {
         write_command(
@@ -101,6 +104,7 @@ fn write_command(
     if let Some(about) = command.get_long_about().or(short) {
         let _ = writeln!(page, "{about}\n");
     }
+
     let mut own = rows(command, false);
     if is_leaf {
         let is_remote = connection.iter().all(|it| own.contains(it));
@@ -110,6 +114,7 @@ fn write_command(
         let _ =
             writeln!(page, "`{}`{mark}\n", usage.trim_start_matches("Usage: ").replace('\n', " "));
     }
+
     let mut earlier = BTreeMap::<String, Vec<String>>::new();
     own.retain(|row| {
         let first = seen.entry(row.clone()).or_insert_with(|| path.to_owned());
@@ -120,11 +125,13 @@ fn write_command(
         !is_repeated
     });
     write_rows(page, &own);
+
     for (first, names) in earlier {
         let link =
             format!("[{}](#{})", first.trim_start_matches("walser "), first.replace(' ', "-"));
         let _ = writeln!(page, "As in {link}: {}.\n", names.join(", "));
     }
+
     for verb in visible(command) {
         write_command(page, verb, &format!("{path} {}", verb.get_name()), connection, seen);
     }
@@ -161,6 +168,7 @@ fn argument_help(arg: &Arg) -> String {
     if !text.is_empty() && !text.ends_with('.') {
         text.push('.');
     }
+
     let values: Vec<String> =
         arg.get_possible_values().iter().map(|value| format!("`{}`", value.get_name())).collect();
     if !values.is_empty() && !matches!(arg.get_action(), ArgAction::SetTrue) {
@@ -210,10 +218,12 @@ fn configuration() -> String {
     for key in Scope::Broker.keys() {
         write_key(&mut page, key);
     }
+
     page.push_str("## Topic\n\n");
     for key in Scope::Topic.keys() {
         write_key(&mut page, key);
     }
+
     page.push_str(
         "## Group\n\n\
          These settings apply to consumer, share and streams groups, not to classic ones. Set them with \
@@ -225,6 +235,7 @@ fn configuration() -> String {
     for key in Scope::Group.keys() {
         write_key(&mut page, key);
     }
+
     page.truncate(page.trim_end().len());
     page.push('\n');
     page
@@ -243,6 +254,7 @@ fn write_key(page: &mut String, key: &ConfigKey) {
             format!("default from the broker's {}", names.join(", or "))
         }
     };
+
     let update = match (key.scope, key.update) {
         (Scope::Topic | Scope::Group, _) => "",
         (Scope::Broker, Update::Live) => ", live",

@@ -65,6 +65,7 @@ impl Decoder {
         if self.failed.contains(&mark) {
             return Ok(None);
         }
+
         let why = match source.find(mark).await {
             Ok(Some((id, schema))) => match schema.decode_to_text(&payload) {
                 Ok(json) => {
@@ -90,6 +91,7 @@ impl Decoder {
                 failure.lines.join("; ")
             }
         };
+
         if self.warned.len() < WARNINGS_MAX && self.warned.insert(mark) {
             let side = side.name();
             let offset = record.offset.0;

@@ -85,6 +85,7 @@ fn unified(old: &Side, new: &Side) -> String {
     let mut changes = Compact::new(Replace::new(Capture::new()), &before, &after);
     let Ok(()) =
         myers::diff_deadline(&mut changes, &before, 0..before.len(), &after, 0..after.len(), until);
+
     let mut text = String::new();
     for hunk in similar::group_diff_ops(changes.into_inner().into_inner().into_ops(), CONTEXT_LINES)
     {
@@ -113,9 +114,11 @@ fn report(format: OutputFormat, old: &Side, new: &Side) -> Result<(), Failure> {
         verdicts.extend(messages.iter().map(|it| format!("  {}\n", harmless(it))));
         value[way] = json!({"is_compatible": breaks.is_empty(), "messages": messages});
     }
+
     if format == OutputFormat::Json || !output::has_colour(std::io::stdout().is_terminal()) {
         return Ok(output::report(format, &value, &(diff + &verdicts))?);
     }
+
     for line in diff.lines() {
         output::print_in(line.chars().next().and_then(colour), line)?;
     }

@@ -30,6 +30,7 @@ impl Encoder {
         if given.key_schema.is_some() && !args.json && args.key_separator.is_none() {
             return Err(Failure::usage("--key-schema needs keys; give --json or --key-separator"));
         }
+
         let mut writers = Vec::new();
         for (side, place, message) in [
             (Side::Key, &given.key_schema, given.key_message.clone()),
@@ -41,11 +42,13 @@ impl Encoder {
             let found = super::subjects::version(&server, subject, *version).await?;
             let name = format!("{subject}:{}", found.version);
             let it = found.definition;
+
             if message.is_some() && it.schema_type != Format::Protobuf {
                 return Err(Failure::usage(format!(
                     "{name} is no Protobuf schema, so it has no messages"
                 )));
             }
+
             let imports = server.imports(&it.references).await?;
             let schema = Schema::parse(it.schema_type, &it.schema, &imports)
                 .map_err(|why| Failure::failed(format!("{name} cannot be read: {why}")))?;
@@ -68,6 +71,7 @@ impl Encoder {
         if self.0.is_empty() {
             return Ok(());
         }
+
         let object: Option<HashMap<String, &RawValue>> =
             object.map(serde_json::from_str).transpose().map_err(|it| it.to_string())?;
         for writer in &self.0 {

@@ -30,6 +30,7 @@ pub(super) async fn submission(
     if schema.trim().is_empty() {
         return Err(Failure::usage(format!("{name} is empty")));
     }
+
     let format = how.format.or_else(|| format_of(file, &schema)).ok_or_else(|| {
         Failure::usage(format!(
             "{name} could be Avro or JSON Schema; give --type avro or --type json"
@@ -54,6 +55,7 @@ fn read(file: &Path) -> io::Result<String> {
         #[expect(clippy::disallowed_methods, reason = "it can be a pipe, as in <(git show ...)")]
         std::fs::File::open(file)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     }
+
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(io::Error::other(format!("a schema has at most {TEXT_BYTES_MAX} bytes")));
     }
@@ -67,6 +69,7 @@ fn format_of(file: &Path, text: &str) -> Option<Format> {
         Some("proto") => return Some(Format::Protobuf),
         _ => {}
     }
+
     let json = match serde_json::from_str(text) {
         Ok(json @ Value::Object(_)) => json,
         Ok(Value::Bool(_)) => return Some(Format::Json),
@@ -75,6 +78,7 @@ fn format_of(file: &Path, text: &str) -> Option<Format> {
         Err(_) if text.trim_start().starts_with(['{', '[', '"']) => return Some(Format::Avro),
         Err(_) => return Some(Format::Protobuf),
     };
+
     let has = |names: &[&str]| names.iter().any(|name| json.get(name).is_some());
     match json["type"].as_str() {
         _ if has(&["$schema", "$id", "$ref", "$defs"]) => Some(Format::Json),

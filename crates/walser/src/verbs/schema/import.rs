@@ -29,11 +29,13 @@ pub(super) async fn run(args: &ImportArgs) -> Result<(), Failure> {
     for note in &plan.notes {
         eprintln!("{}", harmless(note));
     }
+
     if !plan.problems.is_empty() {
         let end = "nothing was changed; --skip SUBJECT leaves a subject out".to_owned();
         let lines = plan.problems.iter().cloned().chain([end]);
         return Failure::all(lines.map(Failure::failed).collect());
     }
+
     if !args.dry_run {
         // Records may name the ids that are not copied, or not yet.
         if target.is_own() {
@@ -41,6 +43,7 @@ pub(super) async fn run(args: &ImportArgs) -> Result<(), Failure> {
                 .get::<Value>(Call::Reserve { id: last_id.max(args.last_id.unwrap_or(0)) })
                 .await?;
         }
+
         let mut signals = StopSignals::listen()?;
         let mut importing = plan.unfinished.clone();
         let done = tokio::select! {
@@ -51,6 +54,7 @@ pub(super) async fn run(args: &ImportArgs) -> Result<(), Failure> {
             restored = restore(&plan, &target, &importing) => restored.map_err(Failure::from),
             () = signals.asked() => Err(Failure::failed("stopped; subjects may still be in the mode IMPORT")),
         };
+
         let mut failures = Vec::from_iter(done.err().into_iter().chain(restored.err()));
         if !failures.is_empty() {
             failures.push(Failure::failed(
@@ -78,6 +82,7 @@ fn report(args: &ImportArgs, contents: &Contents, plan: &Plan<'_>) -> Result<(),
         "levels": levels,
         "notes": plan.notes,
     });
+
     let shown = plan.steps.iter().filter(|_| args.dry_run);
     let mut text =
         String::from_iter(shown.map(|it| format!("would {}\n", harmless(&it.to_string()))));

@@ -22,6 +22,7 @@ pub(super) async fn level(args: &LevelArgs) -> Result<(), Failure> {
     } else if let Some(level) = subject.and_then(|it| it.parse::<Level>().ok()) {
         eprintln!("to change the registry's level, use --set {level}");
     }
+
     let own = server.own_config(args.subject.as_deref()).await?.compatibility_level;
     let call = Call::Config { subject: args.subject.clone(), default_to_global: true };
     let level = match own {
@@ -44,6 +45,7 @@ pub(super) async fn mode(args: &ModeArgs) -> Result<(), Failure> {
     } else if let Some(mode) = subject.and_then(|it| it.parse::<Mode>().ok()) {
         eprintln!("to change the registry's mode, use --set {mode}");
     }
+
     let own = server.own_mode(args.subject.as_deref()).await?;
     let call = Call::Mode { subject: args.subject.clone(), default_to_global: true };
     let ModeView { mode } = server.get(call).await?;

@@ -68,6 +68,7 @@ impl Source {
         if matches!(mark, Mark::Id(..0)) {
             return Ok(None);
         }
+
         let mut cache = self.cache.lock().await;
         if let Some(found) = cache.schemas.get(&mark) {
             return Ok(Some(found.clone()));
@@ -75,6 +76,7 @@ impl Source {
         if cache.misses.get(&mark).is_some_and(|until| !until.has_passed()) {
             return Ok(None);
         }
+
         match Box::pin(self.server.bundle(mark)).await {
             Ok(Some(bundle)) => cache.keep(mark, &bundle).map(Some),
             Err(failure) if !self.is_absent() => Err(failure.into()),
@@ -99,6 +101,7 @@ impl Cache {
             self.schemas.clear();
             self.text_bytes = 0;
         }
+
         let id = match mark {
             Mark::Id(id) => Some(id),
             Mark::Guid(_) => Some(definition.id).filter(|id| *id > 0),

@@ -41,11 +41,13 @@ pub(super) async fn no_subject(server: &Server, subject: &str) -> Failure {
     let names = names.iter().map(String::as_str);
     let of_topic = names.clone().find(|it| it.strip_suffix("-value") == Some(subject));
     let has_number = |it: &&str| it.rsplit_once(':').is_some_and(|it| it.0 == subject);
+
     if let Some(whole) = names.clone().find(has_number) {
         return Failure::not_found(format!(
             "there is no subject '{subject}'; for '{whole}', write '{whole}:latest'"
         ));
     }
+
     Failure::not_found(match of_topic.or_else(|| similar::nearest(subject, names)) {
         Some(other) => format!("there is no subject '{subject}'; did you mean '{other}'?"),
         None => {

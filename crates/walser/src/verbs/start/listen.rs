@@ -49,6 +49,7 @@ pub(super) fn how_to_connect(config: &BrokerConfig, running: &Running) -> String
             password.expose_text()
         );
     }
+
     if config.security.listeners.first().is_some_and(|it| it.is_managed() && it.protocol.has_sasl())
     {
         let file = Folder::of(&config.metadata_log_dir).trusted();

@@ -19,6 +19,7 @@ pub(crate) fn moved_ports(config: &BrokerConfig, running: &Running) -> String {
         (Protocol::STOMP, port(&running.stomp)),
         (Protocol::NATS, port(&running.nats)),
     ];
+
     let line = |(protocol, port): (Protocol, Option<u16>)| {
         let usual = config.beside_kafka(protocol).map_or(protocol.port, |it| it.0.port);
         let port = port.filter(|it| *it != usual && !config.has_listeners_of(protocol))?;

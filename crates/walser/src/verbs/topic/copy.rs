@@ -37,18 +37,22 @@ pub(super) async fn run(args: &CopyArgs) -> Result<(), Failure> {
     if args.source == args.target && cluster.info().cluster_id == other.info().cluster_id {
         return Err(Failure::usage("source and target are the same topic; name another target"));
     }
+
     let source = existing(&cluster, &args.source).await?;
     if let Some(number) = args.partition.iter().find(|it| source.partition(**it).is_none()) {
         return Err(Failure::not_found(format!("{} has no partition {number}", args.source)));
     }
+
     let mut places: Vec<_> = crate::verbs::topics::places(&source).collect();
     places.retain(|place| args.partition.is_empty() || args.partition.contains(&place.partition));
     let isolation = Isolation::ReadCommitted;
+
     // If retention deletes records before they are read, the copy fails instead of having a gap.
     let options = ConsumerOptions { isolation, reset: OffsetReset::Fail, ..Default::default() };
     let mut reader = RangeReader::new(&cluster, options);
     let extents = ranges::between(&cluster, isolation, &places, args.from..args.before).await?;
     reader.assign(extents).await?;
+
     let target = match args.dry_run {
         true => None,
         false => Some(Target::open(args, &cluster, &source, &other).await?),
@@ -58,6 +62,7 @@ pub(super) async fn run(args: &CopyArgs) -> Result<(), Failure> {
         failure.lines.push(format!("the copy is incomplete after {} records", thousands(copied)));
         return Err(failure);
     }
+
     let CopyArgs { source, target, dry_run, .. } = args;
     match args.remote.output {
         OutputFormat::Json => output::print_json(
@@ -113,6 +118,7 @@ impl Target {
                 crate::verbs::topics::ensure(to, &like(from, source, &args.target).await?).await?
             }
         };
+
         let defaults = ProducerOptions::default();
         // A user who may write need not be allowed to see settings.
         let limits =
@@ -124,6 +130,7 @@ impl Target {
             record_bytes_max: defaults.buffer_bytes as usize,
             ..defaults
         };
+
         Ok(Target {
             producer: Producer::new(to, options),
             name: topic.name.clone(),
@@ -145,6 +152,7 @@ impl Target {
                 break;
             }
         }
+
         for delivery in deliveries {
             result = result.and(delivery.wait().await.map(|_| *copied += 1));
         }

@@ -28,6 +28,7 @@ pub(super) async fn run(args: &DeleteTopicsArgs) -> Result<(), Failure> {
     if args.prefix.is_some() && !args.yes {
         confirm(&names)?;
     }
+
     let admin = Admin::new(&cluster);
     let mut deleted = Vec::new();
     let mut failures = Vec::new();
@@ -37,6 +38,7 @@ pub(super) async fn run(args: &DeleteTopicsArgs) -> Result<(), Failure> {
             Err(error) => failures.push(similar::explain(&cluster, error).await),
         }
     }
+
     print_deleted("topic", &deleted, args.remote.output)?;
     Failure::all(failures)
 }

@@ -35,6 +35,7 @@ pub(super) async fn run(args: &DescribeTopicsArgs) -> Result<(), Failure> {
             Err(failure) => failures.push(failure),
         }
     }
+
     if args.remote.output == OutputFormat::Json {
         output::print_json(&Value::Array(documents))?;
     }
@@ -96,6 +97,7 @@ async fn describe(
     let ends = offsets(&admin, &topic, OffsetSpec::Latest).await;
     let columns =
         &["partition", "state", "leader", "replicas", "in sync", "start", "end", "records"];
+
     let mut partitions = Rows::new(columns);
     let mut unwell = Vec::new();
     for ((partition, start), end) in topic.partitions.iter().zip(starts).zip(ends) {
@@ -107,6 +109,7 @@ async fn describe(
         if state != State::Online {
             unwell.push((partition, state, refusal));
         }
+
         let start = start.ok().flatten();
         let end = end.ok().flatten();
         partitions.push([
@@ -120,6 +123,7 @@ async fn describe(
             json!(start.zip(end).map(|(start, end)| end - start)),
         ]);
     }
+
     // If log directories cannot be listed, the reason only has less detail.
     let dirs = match unwell.is_empty() {
         true => Vec::new(),
@@ -129,6 +133,7 @@ async fn describe(
         (partition.id, reason(&topic, partition, state, refusal.as_ref(), &dirs))
     };
     let reasons = unwell.into_iter().map(reason).collect();
+
     // Source 1 is the topic itself.
     let own = entries.iter().filter(|entry| entry.source == 1);
     let settings = own.map(|e| (e.name.clone(), e.value.clone().unwrap_or_default())).collect();
@@ -175,6 +180,7 @@ fn reason(
             |place: &TopicPartition| place.topic == topic.name && place.partition == partition.id;
         dir.replicas.iter().any(|replica| is_it(&replica.place))
     };
+
     // A directory that failed while running still lists its replicas. A missing one does not.
     let failed: Vec<&LogDir> = dirs.iter().filter(ours).collect();
     let known = failed.iter().filter(|dir| holds(dir)).copied().collect::<Vec<_>>();
@@ -190,6 +196,7 @@ fn reason(
         let said = refusal.map(|error| format!(": {error}")).unwrap_or_default();
         return format!("{what}{said}");
     }
+
     let verb = if let [_] = paths.as_slice() { "failed" } else { "failed, one of which has it" };
     format!(
         "{what}: log directory {} {verb}; the broker's log says why, and how to come back",
@@ -234,12 +241,14 @@ impl Description {
             let mirror = output::harmless(mirror);
             text.push_str(&format!("mirror      {mirror}; read-only until its promotion\n"));
         }
+
         let settings: Vec<String> = self.settings.iter().map(|(k, v)| format!("{k}={v}")).collect();
         let settings = if settings.is_empty() { "all default".into() } else { settings.join(" ") };
         text.push_str(&format!("settings    {settings}\n"));
         for line in self.readers.lines() {
             text.push_str(&format!("read by     {line}\n"));
         }
+
         text.push_str(&format!("\n{}\n", self.partitions.table()));
         for (partition, reason) in &self.reasons {
             text.push_str(&format!("partition {partition}: {reason}\n"));

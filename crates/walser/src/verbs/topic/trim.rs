@@ -19,26 +19,31 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
     if topic.is_internal {
         return Err(Failure::usage(format!("the topic '{}' belongs to the broker", args.name)));
     }
+
     let admin = Admin::new(&cluster);
     let resource = ConfigResource::topic(&args.name);
     // The right to trim does not include the right to see settings.
     let settings = admin.describe_configs(&resource, None, false).await.unwrap_or_default();
     let setting = |name| settings.iter().find(|it| it.name == name)?.value.as_deref();
+
     if setting("cleanup.policy").is_some_and(|it| !it.contains("delete")) {
         return Err(Failure::usage(format!(
             "'{}' is only compacted; to trim it, add delete to its cleanup.policy",
             args.name
         )));
     }
+
     let places = select::partitions(&[topic], args.partition)?;
     let before = args.before.unwrap_or(Position::End);
     if matches!(before, Position::Time(time) if time.as_millisecond() > cluster.env().clock.wall_ms())
     {
         return Err(Failure::usage("that time is in the future; for all records, give --all"));
     }
+
     let plan =
         ranges::between(&cluster, Isolation::ReadUncommitted, &places, Position::Start..before)
             .await?;
+
     // Such an offset is more likely a time or a slip than a wish to delete everything.
     if let Position::Offset(offset) = before
         && plan.values().all(|range| range.end.0 < offset)
@@ -47,11 +52,13 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
             "offset {offset} is past the end; for a time, write a date, and for all records, --all"
         )));
     }
+
     let count = plan.values().map(|range| (range.end - range.start).unsigned_abs()).sum();
     let rows = rows(&plan);
     if args.remote.output == OutputFormat::Table {
         output::print(&rows.table())?;
     }
+
     let records = |count: u64| {
         format!(
             "{} record{} of '{}'",
@@ -63,12 +70,14 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
     if count > 0 && setting("delivery.delay") == Some("true") {
         eprintln!("a partition keeps its records if one of these still waits for its delivery");
     }
+
     if count > 0 {
         Readers::of_topic(&args.remote, &args.name)
             .await
             .with_messages()
             .warn("the trim can drop messages of");
     }
+
     if count == 0 {
         eprintln!("there is nothing to delete");
     } else if has_consent(&args.consent, &format!("delete {} for good?", records(count)))? {
@@ -80,6 +89,7 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
                 Err(error) => failures.push(explain(error, setting("cleanup.policy").is_some())),
             }
         }
+
         if deleted > 0 {
             eprintln!("deleted {}", records(deleted));
         }
@@ -87,6 +97,7 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
     } else {
         eprintln!("nothing was changed: --dry-run");
     }
+
     if args.remote.output == OutputFormat::Json {
         output::print_json(&rows.json())?;
     }

@@ -26,6 +26,7 @@ fn the_default_retention_deletes_only_what_a_queue_is_done_with() {
     fleet.write(1, "jobs", 0..3);
     fleet.write(1, "plain", 0..3);
     until_empty(&fleet, "plain");
+
     let mut queue = Stomp::subscribe(&fleet, 1, "jobs");
     queue.takes(0..3);
     queue.leave();
@@ -99,6 +100,7 @@ fn a_queue_passes_over_damage_that_nobody_can_repair() {
     fleet.out(1, "amqp queue declare jobs");
     [0..3, 777_777..777_778, 3..6].into_iter().for_each(|it| fleet.write(1, "jobs", it));
     fleet.stop(1);
+
     let segment = fleet.folder(1).join("jobs-0/00000000000000000000.log");
     let mut bytes = disk().read(&segment, 1 << 20).unwrap().to_vec();
     let at = bytes.windows(6).position(|it| it == b"777777").unwrap();

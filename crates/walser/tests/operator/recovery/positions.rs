@@ -57,11 +57,13 @@ fn letters_after_a_recovery_of_their_queue_are_open() {
         "amqp queue declare s --arg x-dead-letter-exchange= --arg x-dead-letter-routing-key=t",
     );
     write_letters(&fleet, 1, 100..105);
+
     let mut queue = Stomp::subscribe(&fleet, 1, "t");
     queue.takes(100..105);
     queue.leave();
     let open = |fleet: &Fleet, node| fleet.out(node, "dlq show t -o json").matches("\"10").count();
     assert_eq!(open(&fleet, 1), 0);
+
     let lost = leader(&fleet, 1, "t");
     let node = lose(&mut fleet, lost);
     write_letters(&fleet, node, 105..108);
@@ -117,12 +119,14 @@ fn a_stream_goes_back_to_the_first_of_two_recoveries() {
     fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
     let only = leader(&fleet, 1, "t");
     fleet.write(only, "t", 0..1);
+
     let undated = follows(&fleet, only, "t", "0:0", 0..1);
     let node = lose(&mut fleet, only);
     fleet.write(node, "t", 10..13);
     let id = follows(&fleet, node, "t", "0:0", 10..13);
     lose(&mut fleet, only);
     fleet.write(node, "t", 20..25);
+
     // The last recovery loses nothing: the node comes back from a copy of its folder.
     fleet.stop(only);
     fleet.back_up(only);
@@ -155,6 +159,7 @@ fn readers_go_back_to_where_a_relaxed_log_first_lost_its_end() {
         let mut sharer = Sharer::join(fleet, 1, "sharers", "earliest", "t");
         sharer.gets(0..5);
         assert!(sharer.accept(0..5));
+
         let partitions =
             vec![OffsetCommitRequestPartition { committed_offset: 5, ..Default::default() }];
         let request = OffsetCommitRequest {
@@ -174,6 +179,7 @@ fn readers_go_back_to_where_a_relaxed_log_first_lost_its_end() {
     fleet.out(1, "topic alter t --config durability=fsync");
     Sharer::join(&fleet, 1, "sharers", "earliest", "t").gets(2..10);
     assert_eq!(follower.next_offset(), 2, "our own consumer");
+
     for group in ["plain", "expiring"] {
         let next = || fleet.out(1, &format!("topic consume t --group {group} --max 1"));
         assert_eq!([next(), next()], ["100\n", "101\n"], "{group}");
@@ -194,6 +200,7 @@ fn a_stream_reads_a_topic_that_was_made_again_from_its_start() {
     fleet.out(1, "topic create t --partitions 1");
     fleet.write(1, "t", 100..102);
     follows(&fleet, 1, "t", &id, 100..102);
+
     // Once the new topic has grown past the position, only an id that names its topic tells them apart.
     fleet.write(1, "t", 102..110);
     let named = follows(&fleet, 1, "t", &named, 100..107);
@@ -257,6 +264,7 @@ fn a_running_consumer_has_to_join_again_after_a_recovery_and_only_once() {
             protocols: vec![JoinGroupRequestProtocol { name: "range".into(), metadata }],
             ..Default::default()
         };
+
         let mut beat = HeartbeatRequest { group_id: "g".into(), ..Default::default() };
         until("a stable group", || {
             let joined = coordinator(fleet).call(2, &request);
@@ -330,6 +338,7 @@ fn a_schema_id_is_not_given_again_after_a_recovery() {
         let versions = fleet.out(node, &format!("schema versions {subject} -o json"));
         serde_json::from_str::<serde_json::Value>(&versions).unwrap()[0]["id"].as_i64().unwrap()
     };
+
     let first = register(&fleet, 1, "a", r#"{"type":"record","name":"A","fields":[]}"#);
     let lost = single_out(&fleet, "__schemas");
     let node = lose(&mut fleet, lost);

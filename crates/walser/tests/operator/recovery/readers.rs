@@ -197,6 +197,7 @@ impl Sharer {
         let altered =
             kafka.call(1, &IncrementalAlterConfigsRequest { resources, validate_only: false });
         assert_eq!(altered.responses[0].error_code, 0, "{altered:?}");
+
         let topics =
             kafka.call(12, &MetadataRequest { topics: None, ..MetadataRequest::default() }).topics;
         let topic = topics.iter().find(|it| it.name.as_deref() == Some(topic)).unwrap().topic_id;
@@ -219,6 +220,7 @@ impl Sharer {
             topics: vec![FetchTopic { topic_id: self.topic, partitions: vec![Default::default()] }],
             ..ShareFetchRequest::default()
         };
+
         let answer = self.kafka.call(2, &request);
         assert_eq!(answer.error_code, 0, "{answer:?}");
         let acquired = answer

@@ -27,6 +27,7 @@ fn init(fleet: &Fleet, node: i32) -> (ProducerId, ProducerEpoch) {
     until("a coordinator", || {
         Kafka::to(fleet, node).call(4, &find).coordinators[0].error_code == 0
     });
+
     let init = InitProducerIdRequest {
         transactional_id: Some("x".into()),
         transaction_timeout_ms: 600_000,
@@ -119,6 +120,7 @@ fn a_transaction_that_may_have_lost_its_marker_takes_no_further_record_and_no_co
         fleet.run(only, "topic recover --yes").out.contains("partitions recovered")
     });
     fleet.until_whole(1, 3);
+
     let commit = |producer| end_transaction(&fleet, 1, producer, true);
     until("the commit is refused", || commit(producer) == ErrorCode::TransactionAbortable.number());
     until("a refusal", || {
@@ -146,6 +148,7 @@ fn a_transaction_whose_records_a_recovery_has_lost_takes_no_commit() {
             code == ErrorCode::InvalidProducerIdMapping.number()
         });
     }
+
     let mut client = OldClient::new(&fleet);
     client.write(&fleet, "next", now());
     client.end(&fleet, true);

@@ -25,6 +25,7 @@ fn a_file_from_windows_gives_its_values_and_the_defaults() {
             (&*it.name, it.kind, it.parallel, it.timeout.as_millis(), retries, it.serves("school"))
         })
         .collect();
+
     let expected = [
         (
             "hook",

@@ -28,6 +28,7 @@ impl Letterhead {
             .ok_or_else(|| {
                 format!("from must be {SENDER}; a name with punctuation needs double quotes")
             })?;
+
         let public_url =
             table.base_url("public_url", "the URL at which users reach the HTTP port")?;
         let page_url =

@@ -51,6 +51,7 @@ impl Relay {
         if url.path() != "/" || url.query().is_some() {
             return Err("url must end after the relay's host and port".to_owned());
         }
+
         let host = url.host().unwrap_or_default();
         let is_loopback = host.eq_ignore_ascii_case("localhost")
             || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
@@ -61,6 +62,7 @@ impl Relay {
             (_, None) if is_loopback && table.text("ca_file")?.is_none() => Tls::None,
             _ => Tls::Start,
         };
+
         let login = match (table.text("user")?, table.text("password")?) {
             (Some(user), Some(password)) => Some((user.to_owned(), password.to_owned())),
             (None, None) => None,
@@ -84,12 +86,14 @@ impl Relay {
         let stream = security::connect(env, &self.address).await;
         let stream = stream.map_err(|error| format!("cannot connect: {error}"))?;
         let (mut smtp, lent) = begin(stream, b"", &name).await?;
+
         if self.tls == Tls::Start {
             if !smtp.server_info().supports_feature(Extension::StartTls) {
                 return Err(
                     "the relay offers no STARTTLS; use smtps, or set tls = \"none\"".to_owned()
                 );
             }
+
             smtp.command(Starttls).await.map_err(|error| describe("STARTTLS", &error, &[]))?;
             let stream = lent.lock().take().ok_or("STARTTLS: the connection is closed")?;
             let stream = self.secure.net.shake_hands(stream, &self.address).await;
@@ -97,6 +101,7 @@ impl Relay {
             // A server does not greet again after the handshake, but lettre waits for a greeting.
             smtp = begin(stream, b"220 ready\r\n", &name).await?.0;
         }
+
         if let Some((user, password)) = &self.login {
             let credentials = Credentials::new(user.clone(), password.clone());
             let answer = smtp.auth(&[Mechanism::Plain, Mechanism::Login], &credentials).await;

@@ -28,6 +28,7 @@ async fn submit(notice: &Notice, tls: Tls, odd: (&'static str, &'static str)) ->
         if !is_plain {
             stream = BufStream::new(Box::new(acceptor.accept(stream).await.ok()?));
         }
+
         loop {
             let reply = match command.as_str() {
                 command if command == odd.0 => odd.1,
@@ -38,25 +39,30 @@ async fn submit(notice: &Notice, tls: Tls, odd: (&'static str, &'static str)) ->
                 "DATA" => "354 go",
                 _ => "250 ok",
             };
+
             match reply {
                 CLOSE => return Some(()),
                 HANG => std::future::pending().await,
                 _ => stream.write_all(format!("{reply}\r\n").as_bytes()).await.ok()?,
             }
+
             stream.flush().await.ok()?;
             if command == "STARTTLS" {
                 stream = BufStream::new(Box::new(acceptor.accept(stream).await.ok()?));
                 is_plain = false;
             }
+
             let is_text = reply.starts_with("354");
             let mut lines = String::new();
             while !lines.ends_with(if is_text { "\r\n.\r\n" } else { "\r\n" }) {
                 stream.read_line(&mut lines).await.ok().filter(|read| *read > 0)?;
             }
+
             read.lock().push_str(&lines);
             command = if is_text { "." } else { lines.split_whitespace().next()? }.to_owned();
         }
     });
+
     let url = match tls {
         Tls::None => format!("url = 'smtp://{address}'"),
         Tls::Start => format!("url = 'smtp://{address}'\nca_file = 'ca.pem'"),
@@ -96,12 +102,14 @@ async fn any_title_and_a_long_token_give_valid_headers() {
         unsubscribe_token: token.clone(),
         ..notice()
     };
+
     let (_, transcript) = submit(&notice, Tls::None, ("", "")).await;
     assert!(transcript.is_ascii() && transcript.lines().all(|line| line.len() <= 998));
     assert!(
         transcript.contains("Subject: =?utf-8?b?6K++56iL") && !transcript.contains("\nBcc"),
         "{transcript}"
     );
+
     let link =
         format!("List-Unsubscribe: <https://school.example/api/v1/notify/unsubscribe/{token}>\r\n");
     assert!(transcript.contains(&link), "{transcript}");
@@ -176,6 +184,7 @@ async fn an_address_is_one_plain_mailbox() {
         "\"a b\"@c.de",
         "ä@c.de",
     ];
+
     assert!(bad.iter().all(|email| check_address(email).is_err()));
     for email in [None, Some("a@c.de\r\nDATA".to_owned())] {
         let (outcome, transcript) =

@@ -42,14 +42,17 @@ async fn a_request_has_the_notice_and_a_signature_for_each_secret() {
     let hook = hook(&env, &format!("https://{address}?key=1"), "ca_file = 'ca.pem'");
     let outcome = tokio::spawn(async move { hook.attempt(&notice()).await }).await.unwrap();
     assert_eq!(outcome, Outcome::new(Verdict::Delivered, "HTTP 200"));
+
     let request = requests.lock()[0].clone();
     let id = request.header("webhook-id");
     let timestamp = request.header("webhook-timestamp");
     assert_eq!((request.target(), id), ("/?key=1", "msg_0123456789abcdef01234567"));
     assert!((env.clock.wall_ms() / 1_000).abs_diff(timestamp.parse().unwrap()) < 60);
+
     let signatures =
         [SECRET, OTHER_SECRET].map(|it| sign(&[key(it).unwrap()], id, timestamp, &request.body));
     assert_eq!(request.header("webhook-signature"), signatures.join(" "));
+
     let expected = json!({"type": "notify.message", "timestamp": "2021-02-25T15:02:10Z", "data": {
         "id": notice().id, "app": "school", "user": "ada", "template": "reminder", "version": 2, "item": null,
         "title": notice().title, "text": notice().text, "data": {"thing1": "Algebra"}, "page": "/courses/algebra"}});

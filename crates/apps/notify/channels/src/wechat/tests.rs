@@ -115,6 +115,7 @@ async fn attempts_share_a_token_until_it_is_old() {
         channel.attempt(&Notice { wechat_id: None, ..notice }).await.verdict,
         Verdict::Failed
     );
+
     let requests = requests.lock();
     let tokens: Vec<_> = requests.iter().map(|it| it.target().split('=').nth(1)).collect();
     assert_eq!(tokens, [None, Some("A"), Some("A"), None, Some("B")]);

@@ -51,6 +51,7 @@ fn run(events: &[Event], parts_users: bool) -> Result<(), TestCaseError> {
                 ask: ask_of(event, &key, bench.now),
             },
         };
+
         if dies {
             let start = bench.log.len();
             let _ = bench.take(request.clone());
@@ -63,6 +64,7 @@ fn run(events: &[Event], parts_users: bool) -> Result<(), TestCaseError> {
                         .get(*at)
                         .is_none_or(|it| user_of(&it.0) != user_of(&bench.log[at - 1].0))
             };
+
             let borders = Vec::from_iter((start..=bench.log.len()).filter(is_border));
             bench.log.truncate(borders[usize::from(detail) % borders.len()]);
             if detail % 3 == 0 {
@@ -70,6 +72,7 @@ fn run(events: &[Event], parts_users: bool) -> Result<(), TestCaseError> {
             }
             bench.restart();
         }
+
         given[user] += usize::from(matches!(bench.take(request), Ok(Reply::Accepted(_))));
         bench.pass(i64::from(detail % 3));
         for (user, given) in USERS.into_iter().zip(given) {
@@ -77,6 +80,7 @@ fn run(events: &[Event], parts_users: bool) -> Result<(), TestCaseError> {
             let paid =
                 messages.values().filter(|it| !matches!(it.state, State::Unsent(..))).count();
             prop_assert_eq!(bench.credits(user) as usize + paid, given, "credits of {}", user);
+
             let mut positions = BTreeSet::new();
             for (id, message) in messages {
                 let outcome = match message.state {
@@ -95,6 +99,7 @@ fn run(events: &[Event], parts_users: bool) -> Result<(), TestCaseError> {
             }
         }
     }
+
     let indexes = |it: &Ledger| {
         let queues = Vec::from_iter(it.queues.values().flatten().cloned());
         (it.timers.clone(), it.audiences.clone(), queues, it.by_app.clone(), it.total)

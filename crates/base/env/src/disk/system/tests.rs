@@ -79,6 +79,7 @@ fn read_uncached_returns_the_file_content() {
     let content: Vec<u8> = (0..3 * PAGE_BYTES + 100).map(|at| (at % 251) as u8).collect();
     file.write_all_at(&[IoSlice::new(&content)], 0).unwrap();
     file.sync_data().unwrap();
+
     let mut memory = vec![0; 6 * PAGE_BYTES];
     let start = memory.as_ptr().align_offset(PAGE_BYTES);
     // Aligned and unaligned reads, with the data in the page cache and without.

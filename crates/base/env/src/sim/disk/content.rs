@@ -158,6 +158,7 @@ impl Content {
         if dice.coin() && self.durable.len() < end {
             self.durable.resize(end, 0);
         }
+
         let mut at = position;
         let mut rest = bytes;
         while !rest.is_empty() {

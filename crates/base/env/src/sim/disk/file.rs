@@ -65,12 +65,14 @@ impl File for SimFile {
         if self.mode == OpenMode::Direct {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
+
         let len = bytes.len();
         let is_cold =
             |state: &mut State| Ok(state.content(self.inode)?.in_memory(position, len) < len);
         if self.with(is_cold)? {
             self.read_stall.wait(&self.path);
         }
+
         self.with(|state| {
             if is_cold(state)? && state.faults.reads_fail {
                 return Err(io_error());
@@ -105,6 +107,7 @@ impl File for SimFile {
         for part in parts {
             bytes.extend_from_slice(part);
         }
+
         self.with(|state| {
             let fails = state.change()? != Outcome::Done
                 || state.faults.write_fails()
@@ -113,6 +116,7 @@ impl File for SimFile {
             if fails || full {
                 bytes.truncate(bytes.len() / 2);
             }
+
             let content = state.content(self.inode)?;
             content.write(position, bytes);
             content.modified_ms = self.clock.wall_ms();

@@ -173,6 +173,7 @@ impl Names {
             }
             NameChange::Create(..) => {}
         }
+
         self.unsynced.push((self.changes, name_change));
         self.changes += 1;
     }
@@ -221,6 +222,7 @@ impl Names {
                 }
             }
         }
+
         // Drop everything whose directory does not exist.
         let mut reachable = Table::new();
         for (path, entry) in std::mem::take(&mut self.durable) {
@@ -230,6 +232,7 @@ impl Names {
                 reachable.insert(path, entry);
             }
         }
+
         self.now.clone_from(&reachable);
         self.durable = reachable;
     }

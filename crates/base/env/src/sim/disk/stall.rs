@@ -36,9 +36,11 @@ impl Stall {
         while state.on {
             self.changed.wait(&mut state);
         }
+
         if let Some((left, _)) = &mut state.due {
             *left = left.saturating_sub(1);
         }
+
         let due = state.due.take_if(|(left, _)| *left == 0);
         drop(state);
         if let Some((_, meanwhile)) = due {

@@ -48,6 +48,7 @@ impl State {
             self.faults.fill_at = None;
             self.faults.space = Some(self.used());
         }
+
         match self.faults.stop_at {
             Some(stop) if self.changes > stop => {
                 return Err(io::Error::other("the machine has stopped"));

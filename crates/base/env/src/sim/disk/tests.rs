@@ -42,6 +42,7 @@ fn only_synced_data_survives_a_crash() {
     file.write_all_at(&[IoSlice::new(b"new!")], 0).unwrap();
     write(&disk, "/d/b", "b").sync_data().unwrap();
     assert_eq!(read(&disk, "/d/a").as_deref(), Some("new!"));
+
     disk.crash(CrashLoss::Everything);
     assert_eq!(read(&disk, "/d/a").as_deref(), Some("old"));
     assert_eq!(read(&disk, "/d/b"), None, "its directory was not synced");
@@ -117,15 +118,18 @@ fn process_death_loses_only_handles() {
     let file = write(&disk, "/d/a", "a");
     let lock = disk.lock(Path::new("/d/l")).unwrap();
     assert!(disk.lock(Path::new("/d/l")).is_err());
+
     disk.crash(CrashLoss::Nothing);
     assert!(file.len().is_err());
     assert_eq!(read(&disk, "/d/a").as_deref(), Some("a"));
+
     let again = disk.lock(Path::new("/d/l")).unwrap();
     drop(lock);
     assert!(
         disk.lock(Path::new("/d/l")).is_err(),
         "dropping a dead process's lock released a live one"
     );
+
     drop(again);
     assert!(disk.lock(Path::new("/d/l")).is_ok());
 }
@@ -138,20 +142,25 @@ fn requested_faults_occur() {
     assert!(file.write_all_at(&[IoSlice::new(b"b")], 1).is_ok());
     assert!(file.write_all_at(&[IoSlice::new(b"c")], 2).is_err());
     assert!(file.write_all_at(&[IoSlice::new(b"c")], 2).is_ok());
+
     disk.fail_sync(1);
     assert!(file.sync_data().is_err());
     assert!(file.sync_data().is_ok());
+
     let lost = disk.duplicate();
     lost.sync_dir(Path::new("/d")).unwrap();
     lost.crash(CrashLoss::Everything);
     assert_eq!(read(&lost, "/d/a").as_deref(), Some(""), "a second sync must not help");
+
     disk.limit_space(2);
     let full = file.write_all_at(&[IoSlice::new(b"defgh")], 3).unwrap_err();
     assert_eq!(full.kind(), io::ErrorKind::StorageFull);
+
     disk.shorten_reads(1);
     assert_eq!(file.read_at(&mut [0; 4], 0).unwrap(), 1);
     assert!(disk.flip_bit(Path::new("/d/a"), 0, 1));
     assert!(read(&disk, "/d/a").unwrap().starts_with('c'));
+
     disk.stop_at(2);
     assert!(file.sync_data().is_ok());
     assert!(!disk.stopped());
@@ -168,10 +177,12 @@ fn directories_are_listed_and_renamed() {
     write(&disk, "/d/t-0/a", "a");
     write(&disk, "/d/t-0.b", "b");
     disk.rename(Path::new("/d/t-0"), Path::new("/d/t-1")).unwrap();
+
     let names: Vec<String> =
         disk.read_dir(Path::new("/d")).unwrap().into_iter().map(|entry| entry.name).collect();
     assert_eq!(names, ["t-0.b", "t-1"]);
     assert_eq!(read(&disk, "/d/t-1/a").as_deref(), Some("a"));
+
     disk.remove_dir_all(Path::new("/d/t-1")).unwrap();
     assert_eq!(read(&disk, "/d/t-1/a"), None);
 }
@@ -224,12 +235,14 @@ fn read_in_memory_at_does_not_read_cold_pages() {
     let mut byte = [0];
     let mut look = |position| file.read_in_memory_at(&mut byte, position).map_err(|e| e.kind());
     assert_eq!(look(9_999), Ok(1), "written data is in memory");
+
     disk.forget_pages();
     assert_eq!(look(0), Err(io::ErrorKind::WouldBlock));
     file.read_at(&mut [0; 10], 5_000).unwrap();
     assert_eq!(look(4_095), Err(io::ErrorKind::WouldBlock));
     assert_eq!(look(4_096), Ok(1));
     assert_eq!(look(12_288), Ok(0), "beyond the end");
+
     let mut many = [0; 10_000];
     assert_eq!(file.read_in_memory_at(&mut many, 5_000).unwrap(), 8_192 - 5_000);
 }
@@ -244,9 +257,11 @@ fn reads_from_the_disk_can_stall_and_fail() {
     disk.fail_reads(true);
     assert!(file.read_at(&mut [0], 0).is_err());
     assert_eq!(other.read_at(&mut [0], 0).unwrap(), 1);
+
     disk.fail_reads(false);
     disk.stall_reads(true);
     assert_eq!(other.read_at(&mut [0], 0).unwrap(), 1);
+
     std::thread::scope(|scope| {
         let reader = scope.spawn(|| file.read_at(&mut [0; 4], 0).unwrap());
         disk.stall_reads(false);
@@ -314,11 +329,13 @@ fn direct_writes_must_be_page_aligned() {
         file.write_all_at(&[IoSlice::new(part)], position).map_err(|error| error.kind())
     };
     assert_eq!(write(0, PAGE_BYTES, PAGE_BYTES as u64), Ok(()));
+
     let whole = file.len().unwrap();
     let misaligned = [(1, PAGE_BYTES, 0), (0, PAGE_BYTES - 1, 0), (0, PAGE_BYTES, 512)];
     for (from, len, position) in misaligned {
         assert_eq!(write(from, len, position), Err(io::ErrorKind::InvalidInput));
     }
+
     assert_eq!(file.len().unwrap(), whole);
     assert!(file.read_at(&mut [0; 1], 0).is_err(), "direct handles are write-only");
 }

@@ -23,6 +23,7 @@ fn partitions() -> (Vec<PartitionReplay>, Vec<u8>) {
         add(0, 10, 300 + n, 5);
         add(0, 15, 700 + n, 1);
         add(9, 0, 1000 + n, 30);
+
         // Overwrites a part of the previous write.
         add(9, 10, 2000 + n, 3);
         // Leaves a gap, so it must be skipped.
@@ -38,9 +39,11 @@ fn written(threads: usize) -> (Vec<Vec<u8>>, WriteStats) {
     sim.disk.limit_handles(20);
     let disk: &dyn Disk = &*sim.disk;
     disk.create_dir_all(Path::new(DATA)).unwrap();
+
     let (mut partitions, bytes) = partitions();
     let done = write_due(disk, threads, &mut partitions, &bytes).unwrap();
     assert_eq!(write_due(disk, threads, &mut partitions, &[]).unwrap(), WriteStats::default());
+
     drop(partitions);
     let file = |n: usize, base| {
         let path = Path::new(DATA).join(names::partition_dir("t", i32::try_from(n).unwrap()));
@@ -77,14 +80,17 @@ fn the_first_topic_to_write_owns_a_directory() {
             partition.add(Write { base: Offset::ZERO, position: 0, batches });
             partition
         };
+
         let mut both = Vec::new();
         for n in 0..100 {
             let at = usize::try_from(n).unwrap() * 2;
             both.extend([of(1, n, at + 1), of(2, n, at)]);
         }
+
         let bytes: Vec<u8> = (0..200).collect();
         let done = write_due(disk, threads, &mut both, &bytes).unwrap();
         assert_eq!(done, WriteStats { bytes: 100, skipped: true });
+
         for (n, pair) in both.chunks(2).enumerate() {
             assert_eq!(
                 pair.iter().map(|it| it.state).collect::<Vec<_>>(),
@@ -117,18 +123,21 @@ fn owners_of_directories_are_found_without_writing() {
     let dir = Path::new(DATA);
     let ours = Uuid::from_u128(1);
     let other = Uuid::from_u128(2);
+
     for (partition, id) in [(0, ours), (1, other)] {
         let path = dir.join(names::partition_dir("t", partition));
         disk.create_dir_all(&path).unwrap();
         let text = metadata_text(id);
         files::write(disk, &path.join(names::PARTITION_METADATA), text.as_bytes()).unwrap();
     }
+
     disk.create_dir_all(&dir.join("t-2")).unwrap();
     let before = sim.disk.changes();
     let topics = [(0, "t"), (1, "t"), (2, "t"), (3, "t"), (0, "../t")];
     let partitions = || topics.iter().map(|(number, topic)| ((ours, *number), (*topic).to_owned()));
     let owners = Owners::find(disk, dir, partitions());
     assert_eq!(sim.disk.changes(), before);
+
     for owners in [owners, Owners::default()] {
         let state =
             |(key, topic): (Key, String)| PartitionReplay::new(dir, key, &topic, &owners).state;

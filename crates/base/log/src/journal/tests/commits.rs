@@ -40,12 +40,14 @@ fn files_are_reused_only_after_a_checkpoint() {
         commit_each(&log, from..from + 20);
     };
     fill(0);
+
     let without = journals();
     assert!(without >= 3, "20 entries need at least three files, not {without}");
     for round in 1..5 {
         dir.checkpoint().unwrap();
         fill(round * 20);
     }
+
     assert!(journals() <= without + 1, "{} files, {without} before the checkpoints", journals());
     crash(&sim, (log, dir));
     let log = opened(&sim);
@@ -85,6 +87,7 @@ fn appends_after_a_large_batch_wait_for_its_sync() {
     assert!(log.take_committed());
     assert_eq!(log.durable_end(), Offset(1));
     assert_eq!(log.commit().unwrap(), Offset(3));
+
     commit(&log, "small again");
     append(&log, "and again");
     dir.commit().unwrap();
@@ -102,6 +105,7 @@ fn relaxed_appends_bypass_the_journal_and_are_synced_when_the_topic_becomes_safe
     dir.commit().unwrap();
     log.take_committed();
     assert_eq!(log.durable_end(), Offset(0));
+
     log.set_config(LogConfig::default());
     append(&log, "safe");
     assert!(log.take_committed(), "the relaxed append was not synced");
@@ -132,6 +136,7 @@ fn a_failed_sync_fences_all_partitions_of_the_log_directory() {
     append(&one, "never");
     sim.disk.fail_sync(1);
     assert!(one.commit().is_err());
+
     for log in [&one, &two] {
         assert!(matches!(log.commit(), Err(LogError::Fenced { .. })));
         assert_eq!(log.durable_end(), Offset(1));
@@ -146,12 +151,14 @@ fn repeated_requests_on_a_full_disk_do_not_pile_up() {
     append(&log, "kept");
     sim.disk.limit_space(0);
     assert!(dir.commit().unwrap_err().is_full());
+
     let joined = log.journal.as_ref().unwrap();
     let waiting = || joined.journal.pending.lock().body.len();
     for _ in 0..100 {
         assert!(log.persist_marks().unwrap_err().is_full());
         assert!(joined.forget(Offset(0)).unwrap_err().is_full());
     }
+
     assert!(waiting() < 100, "{} bytes wait", waiting());
     sim.disk.limit_space(1 << 30);
     log.persist_marks().unwrap();
@@ -167,11 +174,13 @@ fn a_lack_of_file_descriptors_does_not_fence_the_log_directory() {
     // The journal has no file yet.
     sim.disk.limit_handles(0);
     dir.commit().unwrap_err();
+
     // The sync of the file system has a descriptor of its own.
     dir.write_behind().unwrap();
     assert!(dir.fenced().is_none(), "{:?}", dir.fenced());
     sim.disk.limit_handles(100);
     assert_eq!(log.commit().unwrap(), Offset(1));
+
     crash(&sim, (log, dir));
     assert_eq!(records(&opened(&sim)), ["kept"]);
 }
@@ -187,6 +196,7 @@ fn a_file_whose_directory_could_not_be_synced_is_used_by_the_next_commit() {
         let open = |n| disk.open(&Path::new(DATA).join(format!("other-{n}")), OpenMode::Create);
         let others: Vec<_> = (0..held).map(|n| open(n).unwrap()).collect();
         append(&log, "kept");
+
         let mut most = 0;
         sim.disk.limit_handles(most);
         while dir.commit().is_err() {
@@ -195,6 +205,7 @@ fn a_file_whose_directory_could_not_be_synced_is_used_by_the_next_commit() {
             most += 3;
             sim.disk.limit_handles(most);
         }
+
         sim.disk.limit_handles(1000);
         append(&log, "more");
         dir.commit().unwrap();

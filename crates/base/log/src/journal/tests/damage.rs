@@ -70,12 +70,14 @@ fn the_journal_ends_at_a_torn_first_entry_of_a_reused_file() {
     commit_each(&log, 0..9);
     dir.checkpoint().unwrap();
     commit_each(&log, 9..16);
+
     // The next entry goes to the beginning of the first file, before old entries.
     commit(&log, "torn");
     let directory = dir.identity().directory_id;
     crash(&sim, (log, dir));
     flip(&sim.disk, 0);
     assert_eq!(journal_damage(&sim.disk, directory), []);
+
     let expected: Vec<String> = (0..16).map(|n| n.to_string()).collect();
     assert_eq!(records(&opened(&sim)), expected);
 }
@@ -86,11 +88,13 @@ fn the_journal_ends_at_a_torn_last_entry() {
     for value in ["a", "b"] {
         commit(&log, value);
     }
+
     crash(&sim, (log, dir));
     flip(&sim.disk, 1);
     let dir = open(&sim);
     let log = topic(&dir, 1);
     assert_eq!(records(&log), ["a"]);
+
     commit(&log, "c");
     crash(&sim, (log, dir));
     assert_eq!(records(&opened(&sim)), ["a", "c"]);
@@ -104,11 +108,13 @@ fn marks_do_not_lower_the_durable_end_of_batches_in_the_same_entry() {
     append(&log, "b");
     log.advance_log_start(Offset(1)).unwrap();
     crash(&sim, (log, dir));
+
     // After this checkpoint, the journal has nothing of the log, which was not opened.
     open(&sim).checkpoint().unwrap();
     sim.disk.crash(CrashLoss::Everything);
     let len = (&*sim.disk as &dyn Disk).read(&segment(), 1000).unwrap().len() as u64;
     assert!(sim.disk.flip_bit(&segment(), len - 1, 0));
+
     let log = opened(&sim);
     assert_eq!((log.log_start(), log.log_end()), (Offset(1), Offset(2)), "nothing was truncated");
     assert_eq!(damaged(&log), [(1, 2)]);
@@ -123,11 +129,13 @@ fn damaged_records_that_bypassed_the_journal_are_not_truncated() {
         append(&log, &"x".repeat(3000));
         log.sync_unjournaled().unwrap();
     }
+
     // The marks are written with the next commit, which here is that of another log.
     let other = topic(&dir, 2);
     commit(&other, "small");
     crash(&sim, (log, other, dir));
     assert!(sim.disk.flip_bit(&segment(), 16, 3));
+
     let dir = open(&sim);
     let log = topic(&dir, 1);
     assert_eq!(log.log_end(), Offset(3), "nothing was truncated");

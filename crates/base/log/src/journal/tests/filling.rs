@@ -40,6 +40,7 @@ fn commits_do_not_grow_a_file_that_is_filled_ahead() {
         commit(&log, &n.to_string());
         assert_eq!(len(&sim, &first_file()), before, "commit {n} made it grow");
     }
+
     assert_eq!(len(&sim, &first_file()), 1 << 20);
     assert!((8..16).contains(&filled), "a megabyte was filled in {filled} steps");
 }
@@ -51,13 +52,16 @@ fn the_next_file_is_created_before_the_current_one_is_full() {
     commit_each(&log, 0..2);
     dir.fill_journal_ahead().unwrap();
     assert!(!sim.disk.exists(&second), "the first file has plenty of room");
+
     commit_each(&log, 2..7);
     dir.fill_journal_ahead().unwrap();
     assert!(sim.disk.exists(&second));
+
     // After the crash, the second file has no entries.
     crash(&sim, (dir, log));
     let log = opened(&sim);
     assert_eq!(records(&log).len(), 7);
+
     commit_each(&log, 7..12);
     assert_eq!(records(&log).len(), 12);
 }
@@ -69,12 +73,14 @@ fn one_file_is_created_ahead_also_before_the_first_checkpoint() {
     crash(&sim, (dir, log));
     let dir = open(&sim);
     let log = topic(&dir, 1);
+
     for n in 1..20 {
         commit(&log, &n.to_string());
         if let Some(gap) = journal_of(&log).begin_filling().unwrap() {
             journal_of(&log).end_filling(gap.fill()).unwrap();
         }
     }
+
     let files = ring::paths(&*sim.disk, &Path::new(DATA).join(DIR_NAME)).unwrap();
     // One from before the crash, three for the commits, one ahead.
     assert!(files.len() <= 5, "{files:?}");
@@ -89,6 +95,7 @@ fn a_commit_that_grows_its_file_waits_for_the_filling() {
     commit(&log, "within what is filled");
     append_much(&log);
     assert!(journal.waits_for_filling(), "the zeros could overwrite the entry");
+
     std::thread::scope(|scope| {
         let committing = scope.spawn(|| log.commit().unwrap());
         assert!(journal.end_filling(gap.fill()).unwrap());
@@ -105,12 +112,14 @@ fn a_full_disk_only_ends_the_filling() {
     commit_each(&log, 0..10);
     sim.disk.limit_space(2000);
     dir.fill_journal_ahead().unwrap();
+
     // Enough for the record in its segment, and for nothing else.
     sim.disk.limit_space(2000);
     commit(&log, "there is room for this");
     sim.disk.limit_space(1 << 20);
     journal_of(&log).room.note_exhausted(&LogError::Full { path: first_file(), doing: "write" });
     assert!(!is_short(&log), "no zeros are written on a full disk");
+
     journal_of(&log).room.measure();
     assert!(is_short(&log));
     dir.fill_journal_ahead().unwrap();

@@ -50,12 +50,14 @@ fn damage_to_a_proof_entry_loses_nothing() {
         append(&log, value);
         log.sync_unjournaled().unwrap();
     }
+
     prove(&dir);
     commit(&log, "b");
     let directory = dir.identity().directory_id;
     crash(&sim, (log, dir));
     flip(&sim.disk, 0);
     assert_eq!(journal_damage(&sim.disk, directory), [(0, (1, 1))]);
+
     let log = opened(&sim);
     assert_eq!((records(&log).len(), damaged(&log)), (3, vec![]));
 }
@@ -67,11 +69,13 @@ fn entries_without_batches_are_proven_too() {
     commit(&log, "a");
     dir.delete_log(&log).unwrap();
     prove(&dir);
+
     let directory = dir.identity().directory_id;
     crash(&sim, (log, dir));
     let copy = sim.disk.duplicate();
     let opened = open(&sim);
     assert!(!opened.is_unrecovered(Uuid::from_u128(1), 0), "the proof revives no partition");
+
     drop(opened);
     flip(&copy, 1);
     assert_eq!(journal_damage(&copy, directory), [(4096, (2, 2))]);
@@ -113,6 +117,7 @@ fn a_busy_journal_still_marks_idle_partitions() {
         commit(&busy, &n.to_string());
         dir.prove().unwrap();
     }
+
     crash(&sim, (busy, other, dir));
     flip(&sim.disk, 0);
     let dir = open(&sim);
@@ -131,6 +136,7 @@ fn appends_that_bypassed_the_journal_are_marked_too() {
         !dir.is_proof_missing(),
         "the first round marks them, although the journal is not idle"
     );
+
     crash(&sim, (log, dir));
     assert!(sim.disk.flip_bit(&segment(), 100, 3));
     let log = opened(&sim);
@@ -177,6 +183,7 @@ fn a_truncated_partition_is_forgotten_only_with_its_new_marks() {
     for n in 0..6 {
         append(&log, &n.to_string());
     }
+
     log.sync().unwrap();
     dir.checkpoint().unwrap();
     let start = journal_start(&sim.disk);
@@ -185,6 +192,7 @@ fn a_truncated_partition_is_forgotten_only_with_its_new_marks() {
     crash(&sim, (log, dir));
     flip(&sim.disk, start - 1);
     assert!(sim.disk.flip_bit(&segment(), 16, 3));
+
     let log = opened(&sim);
     assert_eq!((log.log_end(), damaged(&log)), (Offset(5), vec![(0, 1)]));
 }

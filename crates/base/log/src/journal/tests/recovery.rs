@@ -29,6 +29,7 @@ fn truncated_records_are_not_replayed() {
     for n in 0..6 {
         append(&log, &n.to_string());
     }
+
     log.commit().unwrap();
     log.truncate_to(Offset(2)).unwrap();
     commit(&log, "other");
@@ -57,6 +58,7 @@ fn a_replay_makes_records_durable_that_were_only_in_the_page_cache() {
     append(&log, "a");
     log.sync().unwrap();
     append(&log, &"b".repeat(3000));
+
     let before = sim.disk.changes();
     drop((log, dir));
     sim.disk.crash(CrashLoss::Nothing);
@@ -64,6 +66,7 @@ fn a_replay_makes_records_durable_that_were_only_in_the_page_cache() {
     let log = topic(&dir, 1);
     assert_eq!(records(&log).len(), 2);
     assert!(sim.disk.changes() > before, "nothing was rewritten");
+
     crash(&sim, (log, dir));
     assert_eq!(records(&opened(&sim)).len(), 2);
 }
@@ -79,6 +82,7 @@ fn the_name_of_an_existing_file_is_synced_before_it_is_used() {
         dir.checkpoint().unwrap();
         append(&log, "a");
         sim.disk.stop_at(stop);
+
         let acknowledged = log.commit().is_ok();
         drop((log, dir));
         sim.disk.crash(CrashLoss::Nothing);
@@ -86,6 +90,7 @@ fn the_name_of_an_existing_file_is_synced_before_it_is_used() {
         let log = topic(&dir, 1);
         let before = records(&log).len();
         assert!(before == 1 || !acknowledged);
+
         commit(&log, "b");
         crash(&sim, (log, dir));
         let found = records(&opened(&sim));

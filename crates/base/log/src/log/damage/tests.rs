@@ -71,6 +71,7 @@ fn readable(log: &Log) -> Vec<i64> {
                             found.push(batch.header.base_offset.0);
                         }
                     }
+
                     assert!(slice.next > at);
                     at = slice.next;
                 }
@@ -106,16 +107,19 @@ fn a_scrub_finds_damage_anywhere_and_reports_it_once() {
             assert_eq!(damaged(&bench.log), [(record, record + 1)], "byte {byte} of {record}");
             assert_eq!(readable(&bench.log), without(record..record + 1));
             assert_eq!(bench.log.scrub(&FullSpeed).unwrap().found, 0);
+
             // The same holds after a restart, clean or not.
             let sim = bench.sim.clone();
             if record % 2 == 0 {
                 bench.dir.close().unwrap();
             }
+
             drop(bench);
             sim.disk.crash(CrashLoss::Everything);
             let bench = Bench::on(sim, config());
             assert_eq!(damaged(&bench.log), [(record, record + 1)]);
             assert_eq!(readable(&bench.log), without(record..record + 1));
+
             bench.append(&["10"]);
             assert_eq!(readable(&bench.log).last(), Some(&10));
         }
@@ -132,6 +136,7 @@ fn a_read_that_finds_damage_schedules_an_examination() {
     assert_eq!(bench.dir.examine_suspects(&FullSpeed), 1);
     assert_eq!(damaged(&bench.log), [(5, 6)]);
     assert_eq!(bench.dir.examine_suspects(&FullSpeed), 0, "it is examined only once");
+
     let slice = bench.log.read(Offset(4), Offset(10), usize::MAX, true).unwrap();
     assert_eq!(slice.next, Offset(5), "a read stops before the damage");
     let error = bench.log.read(Offset(5), Offset(10), usize::MAX, true).unwrap_err().to_string();
@@ -149,6 +154,7 @@ fn recovery_continues_after_damage() {
             if clean {
                 bench.dir.close().unwrap();
             }
+
             let sim = bench.sim.clone();
             drop(bench);
             sim.disk.crash(CrashLoss::Nothing);
@@ -157,6 +163,7 @@ fn recovery_continues_after_damage() {
                 // Without this, the index would lead past the damage.
                 set_len(&sim, 8, 2 * BATCH - 1);
             }
+
             let last = if clean { 8..10 } else { record..record + 1 };
             let last = if clean && record == 9 { 9..10 } else { last };
             let bench = Bench::on(sim, config());
@@ -176,17 +183,20 @@ fn extra_bytes_at_the_end_of_a_segment_are_not_served() {
     let sim = bench.sim.clone();
     drop(bench);
     sim.disk.crash(CrashLoss::Nothing);
+
     let disk = &*sim.disk as &dyn env::Disk;
     let stray = disk.read(&path(0), 1000).unwrap();
     let file = disk.open(&path(4), OpenMode::Write).unwrap();
     file.write_all_at(&[std::io::IoSlice::new(&stray[..72])], 4 * BATCH).unwrap();
     file.sync_data().unwrap();
+
     let bench = Bench::on(sim, config());
     bench.log.scrub(&FullSpeed).unwrap();
     let damages = bench.log.damages();
     let places: Vec<_> =
         damages.iter().map(|range| (range.segment.0, range.first.0, range.end.0)).collect();
     assert_eq!(places, [(4, 8, 8)], "the range has bytes but no offsets");
+
     let slice = bench.log.read(Offset(5), Offset::MAX, usize::MAX, true).unwrap();
     assert_eq!((slice.next, slice.len()), (Offset(8), 3 * 72));
     assert_eq!(readable(&bench.log), without(0..0));
@@ -200,6 +210,7 @@ fn offsets_of_a_lost_durable_end_are_not_reused() {
         drop(bench);
         sim.disk.crash(CrashLoss::Nothing);
         set_len(&sim, 8, len);
+
         for round in 0..2 {
             let bench = Bench::on(sim.clone(), config());
             assert_eq!(damaged(&bench.log), [(first, 10)], "{len} bytes left");
@@ -210,6 +221,7 @@ fn offsets_of_a_lost_durable_end_are_not_reused() {
             drop(bench);
             sim.disk.crash(CrashLoss::Everything);
         }
+
         let bench = Bench::on(sim, config());
         let expected: Vec<i64> = (0..12).filter(|n| !(first..10).contains(n)).collect();
         assert_eq!(readable(&bench.log), expected);
@@ -224,6 +236,7 @@ fn a_missing_segment_leaves_the_others_readable() {
         drop(bench);
         sim.disk.crash(CrashLoss::Nothing);
         (&*sim.disk as &dyn env::Disk).remove_file(&path(segment)).unwrap();
+
         let bench = Bench::on(sim, config());
         assert_eq!((bench.log.log_start(), bench.log.log_end()), (Offset(0), Offset(10)));
         let found = bench.log.scrub(&FullSpeed).unwrap().found;
@@ -255,11 +268,13 @@ fn a_damaged_list_of_damage_is_rebuilt() {
     flip(&bench.sim, 2, 66);
     flip(&bench.sim, 9, 66);
     bench.log.scrub(&FullSpeed).unwrap();
+
     let sim = bench.sim.clone();
     drop(bench);
     sim.disk.crash(CrashLoss::Nothing);
     let list = Path::new(PARTITION_DIR).join(names::QUARANTINE);
     assert!(sim.disk.flip_bit(&list, 20, 1));
+
     let bench = Bench::on(sim, config());
     assert_eq!(damaged(&bench.log), [(2, 3), (9, 10)]);
     assert_eq!(readable(&bench.log).len(), 8);
@@ -272,12 +287,15 @@ fn retention_removes_the_damage_of_deleted_segments() {
     flip(&bench.sim, 5, 66);
     bench.log.scrub(&FullSpeed).unwrap();
     assert_eq!(damaged(&bench.log), [(2, 3), (5, 6)]);
+
     bench.log.set_config(LogConfig { retention_bytes: Some(6 * BATCH), ..config() });
     assert_eq!(bench.log.apply_retention().unwrap().segments_deleted, 1);
     assert_eq!(damaged(&bench.log), [(5, 6)]);
+
     bench.log.set_config(LogConfig { retention_bytes: Some(0), ..config() });
     bench.log.apply_retention().unwrap();
     assert!(damaged(&bench.log).is_empty());
+
     let list = Path::new(PARTITION_DIR).join(names::QUARANTINE);
     assert!(!bench.sim.env().disk.exists(&list));
 }
@@ -288,9 +306,11 @@ fn deleted_segments_that_a_crash_restores_are_not_damage() {
     bench.log.commit().unwrap();
     bench.log.advance_log_start(Offset(9)).unwrap();
     bench.dir.checkpoint().unwrap();
+
     let sim = bench.sim.clone();
     drop(bench);
     sim.disk.crash(CrashLoss::Nothing);
+
     // Of two deletions, only the second reached the disk. Without a snapshot, the first segment is
     // left to retention.
     (&*sim.disk as &dyn env::Disk).remove_file(&path(4)).unwrap();
@@ -311,18 +331,22 @@ fn a_truncation_forgets_damage_after_the_new_end() {
         bench.log.scrub(&FullSpeed).unwrap();
         bench.log.truncate_to(Offset(to)).unwrap();
         assert_eq!((bench.log.log_end(), damaged(&bench.log).len()), (Offset(end), left), "{to}");
+
         for n in end..12 {
             assert_eq!(bench.append(&[&n.to_string()]).first, Offset(n));
         }
+
         let lost = if left > 0 { 5..6 } else { 0..0 };
         let expected: Vec<i64> = (0..12).filter(|n| !lost.contains(n)).collect();
         assert_eq!(readable(&bench.log), expected);
+
         bench.log.sync().unwrap();
         let sim = bench.sim.clone();
         drop(bench);
         sim.disk.crash(CrashLoss::Everything);
         assert_eq!(readable(&Bench::on(sim, config()).log), expected);
     }
+
     // Truncate inside a damaged range.
     let bench = filled();
     flip(&bench.sim, 5, 66);
@@ -330,6 +354,7 @@ fn a_truncation_forgets_damage_after_the_new_end() {
     flip(&bench.sim, 7, 66);
     bench.log.scrub(&FullSpeed).unwrap();
     assert_eq!(damaged(&bench.log), [(5, 8)]);
+
     bench.log.truncate_to(Offset(7)).unwrap();
     assert_eq!((bench.log.log_end(), damaged(&bench.log)), (Offset(5), Vec::new()));
     assert_eq!(bench.append(&["5"]).first, Offset(5));
@@ -411,16 +436,19 @@ fn no_flipped_bit_passes_a_checked_read_and_each_is_repaired() {
         if byte % 2 == 1 {
             bench.sim.disk.forget_pages();
         }
+
         for bytes_max in [1, usize::MAX] {
             let served = checked(&bench.log, bytes_max);
             assert!(served.len() < intact.len() && intact.starts_with(&served), "{case}");
         }
+
         assert_eq!(bench.dir.examine_suspects(&FullSpeed), 1, "{case}");
         let damage = bench.log.damages().remove(0);
         let range = usize::try_from(damage.first.0).unwrap() * 72
             ..usize::try_from(damage.end.0).unwrap() * 72;
         let repaired = bench.log.repair(&mut Repair::of(damage), &intact[range]);
         assert_eq!(repaired.unwrap(), Repaired::Wholly, "{case}");
+
         bench.sim.disk.crash(CrashLoss::Everything);
         let sim = bench.sim.clone();
         drop(bench);
@@ -440,6 +468,7 @@ fn a_repair_takes_only_the_batches_that_were_there() {
     flip(&bench.sim, 5, 66);
     flip(&bench.sim, 6, 66);
     bench.log.scrub(&FullSpeed).unwrap();
+
     let mut repair = Repair::of(bench.log.damages().remove(0));
     let mut step = |bytes: &[u8]| bench.log.repair(&mut repair, bytes).unwrap();
     let other_epoch = bench.copied(5, 1, &["5"]);
@@ -454,6 +483,7 @@ fn a_repair_takes_only_the_batches_that_were_there() {
     ] {
         assert_eq!(step(wrong), Repaired::Misfit);
     }
+
     assert_eq!(step(&intact[5 * 72..6 * 72]), Repaired::Partly);
     assert_eq!(readable(&bench.log), without(5..7));
     assert_eq!(step(&intact[6 * 72..7 * 72]), Repaired::Wholly);

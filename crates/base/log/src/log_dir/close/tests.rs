@@ -73,12 +73,14 @@ fn the_locks_of_many_logs_are_taken_in_the_order_of_their_keys() {
     let dir = open(&sim);
     let order = Arc::new(Order::default());
     let listener: Arc<dyn DurableListener> = order.clone();
+
     // The log with the highest key was used least recently.
     for partition in (100..200).rev() {
         let log = log(&dir, partition);
         log.set_listener(Arc::downgrade(&listener));
         append(&sim, &log);
     }
+
     dir.rest_least_recently_used((TOPIC, 0));
     let order = order.0.lock().clone();
     assert!(order.len() > SYNCED_ONE_BY_ONE, "{} were closed", order.len());
@@ -216,6 +218,7 @@ fn a_sync_without_free_descriptors_is_completed_by_the_next() {
         logs.iter().for_each(|log| append(&sim, log));
         dir.commit().unwrap();
         dir.checkpoint().unwrap();
+
         // Each log has another segment now.
         logs.iter().for_each(|log| append(&sim, log));
         dir.commit().unwrap();
@@ -225,6 +228,7 @@ fn a_sync_without_free_descriptors_is_completed_by_the_next() {
             .map_while(|_| sim.disk.open(&path, env::disk::OpenMode::Read).ok())
             .collect();
         sim.disk.limit_handles(300 / 5 * 3);
+
         let failed = dir.checkpoint().is_err();
         assert!(dir.fenced().is_none(), "{count} logs, {opened} files: {:?}", dir.fenced());
         drop(held);
@@ -246,10 +250,12 @@ fn a_log_that_cannot_be_closed_stays_open() {
     append(&sim, &log);
     sim.disk.limit_space(0);
     assert!(log.close().unwrap_err().is_full());
+
     sim.disk.limit_space(1 << 40);
     dir.measure_space();
     append(&sim, &log);
     assert!(Arc::ptr_eq(&log, &self::log(&dir, 0)));
+
     dir.close().unwrap();
     drop((log, dir));
     let dir = open(&sim);
@@ -267,17 +273,20 @@ fn closing_a_log_removes_the_files_of_deleted_segments() {
     let logs: Vec<_> = (0..partitions)
         .map(|partition| dir.open_log("t", partition, TOPIC, config.clone()).unwrap())
         .collect();
+
     for log in &logs {
         (0..3).for_each(|_| append(&sim, log));
         assert_eq!(log.sync().unwrap(), Offset(3));
         assert!(log.apply_retention().unwrap().segments_deleted > 0);
     }
+
     let left = || -> Vec<String> {
         let files = |n: i32| sim.disk.read_dir(&Path::new(DATA).join(format!("t-{n}"))).unwrap();
         let names = (0..partitions).flat_map(files).map(|entry| entry.name);
         names.filter(|name| name.ends_with(crate::names::DELETED)).collect()
     };
     assert!(!left().is_empty(), "the files are removed after a delay");
+
     // Close one log alone, and all others together.
     dir.rest_again(&logs[0]);
     drop(logs);
@@ -299,6 +308,7 @@ fn a_catalogue_that_keeps_the_journal_overrides_its_older_marks() {
     log.commit().unwrap();
     log.sync().unwrap();
     dir.write_catalogue(dir.journal.next_entry(), false).unwrap();
+
     // Another truncation is newer than the catalogue.
     append(&sim, &log);
     log.sync().unwrap();
@@ -310,6 +320,7 @@ fn a_catalogue_that_keeps_the_journal_overrides_its_older_marks() {
     };
     let known = marks(&restarted(&sim));
     assert_eq!((known.recovery_point, known.durable_end), (Offset(2), Offset(2)));
+
     log.truncate_to(Offset(1)).unwrap();
     let known = marks(&restarted(&sim));
     assert_eq!((known.recovery_point, known.durable_end), (Offset(1), Offset(1)));
@@ -328,6 +339,7 @@ fn logs_closed_before_a_failure_can_still_be_read() {
         if dir.fenced().is_none() {
             break;
         }
+
         for key in [0, 1].map(|partition| (TOPIC, partition)) {
             if dir.log(key.0, key.1).is_none() {
                 let log = log(&dir, key.1);
@@ -376,6 +388,7 @@ fn closing_a_small_log_writes_no_files() {
             sim.clock.advance(std::time::Duration::from_secs(1));
             sequence += 1;
         };
+
         let mut appended = 0;
         let mut snapshots = std::collections::BTreeSet::new();
         for life in 0..12 {
@@ -413,6 +426,7 @@ fn a_stop_without_new_records_writes_nothing() {
         let each = |dir: &LogDir, see: &dyn Fn(&Log)| {
             (0..i32::try_from(count).unwrap()).for_each(|partition| see(&log(dir, partition)));
         };
+
         for epoch in 1..3 {
             let dir = open(&sim);
             let before = sim.disk.changes();
@@ -421,6 +435,7 @@ fn a_stop_without_new_records_writes_nothing() {
             // The stop removes `.in-use`, and syncs the directory.
             assert_eq!(sim.disk.changes() - before, 2, "{count} logs, epoch {epoch}");
         }
+
         let dir = open(&sim);
         each(&dir, &|log| {
             log.begin_epoch(LeaderEpoch(3)).unwrap();
@@ -444,6 +459,7 @@ fn no_more_logs_are_opened_while_room_is_being_made() {
     sim.disk.limit_handles(60);
     (0..60).for_each(|partition| append(&sim, &log(&dir, partition)));
     sim.disk.stall_syncs(true);
+
     let opened = std::thread::scope(|scope| {
         scope.spawn(|| log(&dir, 60));
         while dir.logs.lock().closing == 0 {

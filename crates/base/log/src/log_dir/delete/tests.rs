@@ -95,12 +95,15 @@ fn files_are_left_to_the_next_start_after_a_close_or_failure() {
         } else {
             dir.close().unwrap();
         }
+
         let before = sim.disk.changes();
         dir.remove_deleted().unwrap();
         assert_eq!((sim.disk.changes(), doomed(&sim).len()), (before, 1));
+
         drop(dir);
         let dir = LogDir::open(&sim.env(), Path::new("/data"), 1).unwrap();
         assert_eq!(doomed(&sim).len(), 1, "the start itself removes no files");
+
         let before = sim.disk.changes();
         dir.remove_deleted().unwrap();
         assert!(doomed(&sim).is_empty());
@@ -161,9 +164,11 @@ fn a_deleted_log_never_reads_the_files_of_a_new_topic_with_its_name() {
     let next = dir.open_log("t", 0, Uuid::from_u128(78), config).unwrap();
     let next = Bench { sim, dir, log: next };
     next.append_times(2, &"y".repeat(90));
+
     let first = || log.read(Offset(0), Offset(1), 1, true).map(|slice| slice.load().unwrap());
     let text = String::from_utf8_lossy(&first().unwrap()).into_owned();
     assert!(text.contains("xxx") && !text.contains("yyy"), "{text:?}");
+
     next.dir.remove_deleted().unwrap();
     first().unwrap_err();
 }

@@ -52,9 +52,11 @@ fn killed(loss: CrashLoss) -> SimDisk {
             "rests" => log.close().unwrap(),
             _ => {}
         }
+
         let log = open_log(&dir, topic).unwrap();
         append(&log, &value);
     }
+
     sim.disk.crash(loss);
     sim.disk.duplicate()
 }
@@ -130,11 +132,13 @@ fn deletion_works_if_the_disk_was_full_before_the_start() {
         let dir = open(&sim);
         dir.delete_partition("large", 0).unwrap();
         assert!(dir.fenced().is_none());
+
         match open_log(&dir, "journaled") {
             Ok(_) => {}
             // The loss of power already took everything that the deletion would have freed.
             Err(error) => assert!(error.is_full() && loss == CrashLoss::Everything, "{error}"),
         }
+
         sim.disk.free_space();
         dir.measure_space();
         append(&open_log(&dir, "journaled").unwrap(), b"more");

@@ -122,6 +122,7 @@ fn epochs_that_are_newer_than_the_catalogue_are_read_from_the_batches() {
         (0..listed).for_each(|epoch| append(&bench, epoch));
         bench.dir.checkpoint().unwrap();
         (listed..synced).for_each(|epoch| append(&bench, epoch));
+
         // Another record of the last epoch.
         append(&bench, synced - 1);
         bench.log.sync().unwrap();
@@ -155,13 +156,16 @@ fn the_file_of_an_older_version_is_used_until_the_catalogue_has_a_list() {
         bench.dir.checkpoint().unwrap();
         let sim = end(bench);
         file_epochs(&sim, &each(0..MANY));
+
         let bench = start(sim);
         check(&bench, &each(0..MANY), "after a start");
         append(&bench, MANY);
+
         // The file remains valid until the catalogue is written.
         let bench = start(crash(bench));
         check(&bench, &each(0..MANY + 1), "after a crash");
         assert!(has_file(&bench.sim));
+
         bench.dir.checkpoint().unwrap();
         let bench = start(end(bench));
         check(&bench, &each(0..MANY + 1), "after another start");
@@ -180,6 +184,7 @@ fn truncated_epochs_do_not_come_back() {
             if is_filed {
                 file_epochs(&sim, &each(0..MANY));
             }
+
             for round in 0..2 {
                 let bench = start(sim);
                 let at = i64::from(MANY) - 2;

@@ -62,6 +62,7 @@ pub fn write(log: &Log, producer: Option<i64>, key: &str, value: Option<&str>) {
         builder = builder.producer(producer, ProducerEpoch(0), sequence);
         builder = if producer.0 >= 10 { builder.transactional() } else { builder };
     }
+
     let time = Timestamp(BEGIN + at * 100 + if at % 7 == 3 { 450 } else { 0 });
     builder.push(time, Some(key.as_bytes()), value.map(str::as_bytes), &[]);
     produce(log, &builder.build().unwrap(), epoch(log)).unwrap();
@@ -108,6 +109,7 @@ pub fn written(how: End) -> Sim {
         if round % 3 == 0 {
             write(&events, Some(11), "b", Some("long"));
         }
+
         write(&events, Some(10), "b", Some("short"));
         end(&events, 10, round % 4 == 1);
         write(&events, Some(2), "c", Some("plain"));

@@ -76,6 +76,7 @@ fn committed(log: &Log) -> Seen<Vec<(i64, String, bool)>> {
             });
             found.extend(record(&batch).filter(|_| !is_aborted && !header.attributes.is_control()));
         }
+
         assert!(slice.next > at, "a read at {at} returns nothing");
         at = slice.next;
     }

@@ -18,11 +18,13 @@ fn files_round_trip_and_damaged_ones_are_refused() {
     let file = IndexFile::encode(&sample(), 777);
     let decoded = IndexFile { entries: sample(), segment_size: Some(777) };
     assert_eq!(IndexFile::decode(&file), Ok(decoded));
+
     for bit in 0..file.len() * 8 {
         let mut flipped = file.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
         assert!(IndexFile::decode(&flipped).is_err(), "bit {bit}");
     }
+
     // Without our part, this is a file by Kafka.
     for len in (0..file.len()).filter(|len| len % ENTRY_LEN != 0) {
         assert!(IndexFile::decode(&file[..len]).is_err(), "{len} bytes");
@@ -49,6 +51,7 @@ fn a_search_finds_what_overlaps_and_ends_early() {
         let found: Vec<_> = found.iter().map(|it| (it.producer_id.0, it.first.0)).collect();
         assert_eq!((&*found, ended), (expected, is_over), "{from}..{to}");
     };
+
     check(0, 10, &[], true);
     check(0, 11, &[(2, 10)], true);
     check(0, 13, &[(1, 12), (2, 10)], true);

@@ -19,14 +19,17 @@ fn a_transaction_holds_readers_back_until_its_marker_is_committed() {
     for change in [began(3), began(5), ended(3, 7), began(8)] {
         ongoing.note(change);
     }
+
     assert_eq!(ongoing.first_open(), Some(Offset(5)));
     ongoing.settle(Offset(7));
     assert_eq!(ongoing.first(), Some(Offset(3)), "the marker is not committed");
+
     ongoing.settle(Offset(8));
     assert_eq!(ongoing.first(), Some(Offset(5)));
     let aborted = ongoing.note(ended(5, 9)).unwrap();
     assert_eq!(aborted.stable, Offset(8), "another transaction is open");
     assert_eq!(ongoing.note(ended(8, 10)).unwrap().stable, Offset(11));
+
     ongoing.settle(Offset(11));
     assert_eq!(ongoing.first(), None);
 }
@@ -40,6 +43,7 @@ fn memory_is_limited_and_readers_still_get_on() {
         ongoing.note(began(n * 10));
         ongoing.note(ended(n * 10, marker(n)));
         assert!(ongoing.ended.len() <= ENDED_MAX);
+
         if n >= 500 {
             // From now on, the high watermark is known, and a few transactions behind.
             let high_watermark = Offset(marker(n - lag) + 1);

@@ -19,6 +19,7 @@ pub(super) fn balance(
             items.entry(*owner).or_default().push(item);
         }
     }
+
     // Each holder's quota: starting from its other work, the lightest holder takes the next item. One that
     // has an item to keep wins a tie.
     let owned = |rank: usize| items.get(&holders[rank]).map_or(&[][..], Vec::as_slice);
@@ -28,6 +29,7 @@ pub(super) fn balance(
         loads[holder] -= owned(rank).len();
         lightest.push(Reverse((loads[holder], owned(rank).is_empty(), rank)));
     }
+
     let mut receivers = Vec::new();
     for _ in 0..owners.len() {
         let Some(Reverse((load, needs_item, rank))) = lightest.pop() else { break };
@@ -36,12 +38,14 @@ pub(super) fn balance(
         loads[holders[rank]] = load + 1;
         lightest.push(Reverse((load + 1, quotas[rank] >= owned(rank).len(), rank)));
     }
+
     for (rank, quota) in quotas.into_iter().enumerate() {
         let owned = owned(rank);
         let surplus = owned.len().saturating_sub(quota);
         // Taken at even distances, so that the holder gives up a part of each topic.
         (1..=surplus).for_each(|nth| owners[owned[nth * owned.len() / surplus - 1]] = None);
     }
+
     let free = owners.iter_mut().filter(|owner| owner.is_none());
     free.zip(&receivers).for_each(|(owner, &receiver)| *owner = Some(receiver));
     !receivers.is_empty()

@@ -38,12 +38,14 @@ pub(in crate::managed) fn sticky(members: &[&Member], tasks: &Tasks, rules: &Rul
         loads: vec![0; members.len()],
         targets: vec![Units::new(); members.len()],
     };
+
     for (slot, member) in members.iter().enumerate() {
         plan.processes.entry(&member.profile.process.id).or_default().push(slot);
         for (task, offset) in &member.task_offsets {
             plan.reported.entry(task).or_default().insert((Reverse(*offset), slot));
         }
     }
+
     let stateful = plan.place_active(&tasks.stateful);
     plan.place_active(&tasks.stateless);
     plan.place_standbys(stateful, rules);
@@ -70,10 +72,12 @@ impl<'a> Plan<'a> {
         let mut owners = pool.owners(&tasks, &self.previous);
         let quota = self.quota(tasks.len());
         add_loads(&mut self.loads, &owners);
+
         for (task, owner) in tasks.iter().zip(&mut owners) {
             if owner.is_some_and(|slot| self.loads[slot] <= quota) {
                 continue;
             }
+
             let warm = self.warm_slots(task);
             let siblings = warm.iter().flat_map(|&slot| &self.processes[self.process(slot)]);
             let mut candidates = warm.iter().chain(siblings.take(limits::TASK_CANDIDATES_MAX));
@@ -84,6 +88,7 @@ impl<'a> Plan<'a> {
                 }
             }
         }
+
         // The first threads of all processes come first, so that few tasks do not end up in one process.
         let threads = self.processes.values().flat_map(|slots| slots.iter().copied().enumerate());
         let order: Vec<usize> = BTreeSet::from_iter(threads).into_iter().map(|(_, s)| s).collect();
@@ -107,6 +112,7 @@ impl<'a> Plan<'a> {
             self.processes.iter().map(|(&id, slots)| (id, by_load(slots))).collect();
         let mut lightest: BTreeSet<_> =
             threads.values().filter_map(|t| t.first().copied()).collect();
+
         // Copies that can stay go first, before others take their room.
         tasks.sort_by_cached_key(|(task, owner)| self.warm_slots(task).iter().all(|s| s == owner));
         for (task, owner) in tasks {
@@ -121,6 +127,7 @@ impl<'a> Plan<'a> {
                 if let Some(first) = threads.first() {
                     lightest.remove(first);
                 }
+
                 threads.remove(&(self.loads[slot], slot));
                 self.loads[slot] += 1;
                 threads.insert((self.loads[slot], slot));

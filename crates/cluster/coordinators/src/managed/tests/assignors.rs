@@ -36,6 +36,7 @@ fn uniform_moves_only_the_share_of_the_member_that_joins_or_leaves() {
         let after = run(&before, count, |all| uniform(all, &[pool(0..count, &[(1, 20), (2, 11)])]));
         assert!(spread(after.iter().map(Units::len)) <= 1);
         assert_eq!(after.iter().flatten().count(), 31);
+
         let grows = count > before.len();
         assert!(before.iter().zip(&after).all(|(b, a)| if grows {
             a.is_subset(b)

@@ -50,12 +50,14 @@ impl Queue {
         if head != offset || !self.reaches(offset) {
             return false;
         }
+
         if offset < self.end {
             self.open.take(&offsets);
         } else {
             self.open_until(offset);
             self.end = offsets.end;
         }
+
         let phase = Phase::Held { by: holder.clone(), until: Duration::MAX };
         self.open.put(Run { offsets, deliveries: deliveries.saturating_add(1), phase });
         true

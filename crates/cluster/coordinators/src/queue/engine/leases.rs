@@ -32,9 +32,11 @@ impl Queue {
         if self.lines.unread.remove(&offset) {
             return None;
         }
+
         let offsets = offset..offset.next();
         let failed = self.open.take(&offsets).first().map_or(0, |run| run.deliveries);
         self.end = self.end.max(offsets.end);
+
         // Nothing follows a retry, so a failing record does not use up the attempts of its line.
         let leads_on =
             |run: &Run| lease.is_sequential && run.deliveries == 1 && holds(&lease.holder, run);
@@ -46,11 +48,13 @@ impl Queue {
             self.open.put(Run { offsets, deliveries: failed, phase: Phase::Blocked });
             return None;
         }
+
         let phase = Phase::Held { by: lease.holder.clone(), until: lease.until };
         let run = Run { offsets, deliveries: failed.saturating_add(1), phase };
         if let Some(next) = self.lines.after(offset).filter(|_| leads_on(&run)) {
             self.unblock(next);
         }
+
         let count = run.deliveries;
         let hold = rules.hold(lease.token, lease.until);
         self.changes.add(run.offsets.clone(), Progress::Failed(count, Some(hold)));
@@ -72,12 +76,14 @@ impl Queue {
             let is_repeated = holds(&by, run);
             return if is_repeated { Ok(()) } else { Err(NotHeld(offset)) };
         }
+
         let offsets = offset..offset.next();
         let mut deliveries = run.deliveries;
         self.record(offsets.clone(), Progress::Failed(deliveries, Some(rules.hold(heir, until))));
         if extension == Extension::Suspend {
             deliveries = (deliveries - 1).max(0);
         }
+
         self.open.take(&offsets);
         self.open.put(Run { offsets, deliveries, phase: Phase::Held { by, until } });
         Ok(())

@@ -30,6 +30,7 @@ fn only_finished_records_are_done_also_for_the_next_leader() {
                 .wrapping_add(1_442_695_040_888_963_407);
             (random >> 33) as usize % limit
         };
+
         let mut queue = empty();
         let mut model = [State::Ready(0); 24];
         let offset = |place: usize| Offset(place.try_into().unwrap());
@@ -39,6 +40,7 @@ fn only_finished_records_are_done_also_for_the_next_leader() {
             let counts = below(2) == 0;
             let places = from..from + 1 + below(3);
             let offsets = offset(places.start)..offset(places.end);
+
             match (below(6), model[from]) {
                 (0, _) => {
                     queue.finish(offsets);
@@ -60,11 +62,13 @@ fn only_finished_records_are_done_also_for_the_next_leader() {
                 }
                 _ => assert!(!queue.hold(offset(from), &holders[who]), "seed {seed}, step {step}"),
             }
+
             let head = (from..).find_map(|at| {
                 if let State::Ready(count) = model[at] { Some((offset(at), count)) } else { None }
             });
             assert_eq!(Some(queue.head(offset(from))), head, "seed {seed}, step {step}");
         }
+
         let (start, ranges) = queue.take_changes();
         let next = Queue::restore(start, &ranges, Duration::ZERO, &RULES);
         for (at, state) in model.iter().enumerate() {

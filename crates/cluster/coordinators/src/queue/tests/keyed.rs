@@ -40,6 +40,7 @@ fn the_state_of_a_key_ends_with_its_records_or_with_its_group() {
         assert_eq!(store.ask_as(name, Open, queue.clone()).unwrap().start, Some(Offset::ZERO));
         store.ask_as(name, Write, queue.clone().starting_at(5)).unwrap();
     }
+
     let ranges = vec![StateRange { offsets: Offset(6)..Offset(11), progress: Progress::Done }];
     store.ask_as(&queues[1].0, Write, QueueState { ranges, ..QueueState::of(ID) }).unwrap();
     let kept = |store: &mut Store| {
@@ -48,6 +49,7 @@ fn the_state_of_a_key_ends_with_its_records_or_with_its_group() {
     };
     store.ask_as(&name("g", ""), Reset, QueueState::of(ID).starting_at(10)).unwrap();
     assert_eq!(kept(&mut store), [false, true, true, true]);
+
     store.ask(Delete, QueueState::of(ID)).unwrap();
     assert_eq!(kept(&mut store), [false, false, true, true]);
 }

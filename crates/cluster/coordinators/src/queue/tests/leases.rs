@@ -103,6 +103,7 @@ fn an_extension_outlives_its_leader_and_keeps_its_line_waiting() {
     let extend =
         |queue: &mut Queue, why| queue.extend((Offset::ZERO, 10), (why, 9 * MINUTE), &PATIENT);
     extend(&mut queue, Extension::Replace).unwrap();
+
     // The clock of the next leader began two minutes later.
     let later = Rules { origin: PATIENT.origin.plus_ms(120_000), ..PATIENT };
     let mut queue = fail_over(&mut queue, &mut store, &later);
@@ -110,10 +111,12 @@ fn an_extension_outlives_its_leader_and_keeps_its_line_waiting() {
     assert_eq!(extend(&mut queue, Extension::Replace), Ok(()));
     assert_eq!(extend(&mut queue, Extension::Renew), Err(NotHeld(Offset::ZERO)));
     assert_eq!(accept(&mut queue, 10, 0), Err(NotHeld(Offset::ZERO)));
+
     let next = Lease::new(20, 60 * MINUTE, true);
     assert_eq!(answer(&mut queue, &[1, 1, 2], &next, 9), [2]);
     assert_eq!(queue.deadline(), Some(7 * MINUTE));
     assert_eq!(accept(&mut queue.clone(), 11, 0), Ok(()));
+
     queue.tick(7 * MINUTE, &later);
     assert_eq!(queue.lease(Some(1), &next, &later), Some(2));
 }

@@ -108,6 +108,7 @@ impl World {
                 self.queue.skip(from..cursor);
             }
         }
+
         let total: i64 = got.iter().map(|it| it.offsets.end - it.offsets.start).sum();
         ensure(total < limit + if is_strict { 1 } else { BATCH }, "too many records")?;
         for (at, count) in got.iter().flat_map(|it| each(&it.offsets).map(|at| (at, it.count))) {
@@ -121,6 +122,7 @@ impl World {
             seen.held = Some((who.clone(), self.now + self.rules.lock));
             seen.count = count;
         }
+
         let held: i64 = self.seen.values().map(|seen| i64::from(seen.held.is_some())).sum();
         ensure(held <= rules.held_max, "too many locks")
     }
@@ -175,6 +177,7 @@ impl World {
                 seen.confirmed_not_before = seen.not_before;
             });
         }
+
         if self.bug != Some(Bug::FailedWritesAreForgotten) {
             self.queue.keep_changes(&change.ranges);
         }
@@ -211,12 +214,14 @@ impl World {
                 (_, progress) => progress,
             };
         }
+
         self.queue = Queue::restore(
             self.opened.start.unwrap_or_default(),
             &self.opened.ranges,
             self.now,
             &self.rules,
         );
+
         for seen in self.seen.values_mut() {
             seen.held = None;
             seen.not_before = seen.confirmed_not_before;
@@ -266,6 +271,7 @@ impl World {
                     self.settle(&who, at..at + 1, Verdict::Accept)?;
                 }
             }
+
             self.write_letters(false)?;
             if self.store.open(-1).unwrap().start == Some(Offset(LOG_END)) {
                 return ensure(

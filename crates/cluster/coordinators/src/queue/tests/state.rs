@@ -16,13 +16,16 @@ fn a_new_leader_a_reset_and_a_deletion_fence_writers() {
     store.crash();
     assert_eq!(store.ask(Write, old), Err(StateError::FencedLeader));
     assert_eq!(store.open(1), Err(StateError::FencedLeader));
+
     store.ask(Write, new.clone().starting_at(9)).unwrap();
     store.ask(Reset, QueueState::of(ID).starting_at(3)).unwrap();
     assert_eq!(store.ask(Write, new), Err(StateError::FencedState));
+
     let reset = store.open(2).unwrap();
     assert_eq!(reset.start, Some(Offset(3)));
     store.ask(Delete, QueueState::of(ID)).unwrap();
     assert_eq!(store.ask(Write, reset.clone()), Err(StateError::FencedState));
+
     store.ask(Reset, QueueState::of(ID)).unwrap();
     assert_eq!(store.ask(Write, reset), Err(StateError::FencedState));
 }
@@ -49,9 +52,11 @@ fn checkpoints_keep_the_log_short_and_idle_queues_until_their_topic_is_gone() {
         store.ask(Write, QueueState::of(ID).starting_at(start)).unwrap();
         assert!(store.log.len() < 30);
     }
+
     store.crash();
     assert_eq!(store.ask(Summarize, idle.clone()).unwrap().start, idle.start);
     assert_eq!(store.shard.sweep(Timestamp(5), |_| true).records, []);
+
     store.log.extend(store.shard.sweep(Timestamp(5), |_| false).records);
     store.crash();
     assert_eq!(store.ask(Summarize, idle).unwrap().start, None);

@@ -63,6 +63,7 @@ fn stable_groups(shard: &mut GroupShard) -> Vec<(String, Vec<String>)> {
         }
         groups.push((group_id, Vec::new()));
     }
+
     // The initial delay is extended once, as members joined during it.
     assert!(shard.tick(Duration::from_secs(3), Timestamp(3_000)).is_empty());
     now += Duration::from_secs(6);
@@ -72,6 +73,7 @@ fn stable_groups(shard: &mut GroupShard) -> Vec<(String, Vec<String>)> {
         let place = groups.iter().position(|(_, ids)| ids.len() < MEMBERS).unwrap();
         groups[place].1.push(joined.member_id.to_string());
     }
+
     for (group_id, ids) in &groups {
         let request = |id: &String| {
             GroupRequest::Sync(SyncRequest {
@@ -98,6 +100,7 @@ fn a_thousand_groups_of_ten_members_commit_every_second() {
     let groups = stable_groups(&mut shard);
     let timers = GROUPS * (MEMBERS + 1);
     assert_eq!(shard.timers.len(), timers, "a session for each member, a check for each group");
+
     let mut wakes = 0;
     for second in 7..67_u64 {
         let now = Duration::from_secs(second);
@@ -106,11 +109,13 @@ fn a_thousand_groups_of_ten_members_commit_every_second() {
             wakes += 1;
             assert!(shard.tick(now, wall).is_empty());
         }
+
         for (group_id, ids) in &groups {
             for (partition, id) in (0_i32..).zip(ids) {
                 let request = commit(group_id, id, 1, partition);
                 let effects = shard.handle(now, wall, Token(second), request);
                 assert_eq!(effects.records.len(), 1);
+
                 let request = GroupRequest::Heartbeat(HeartbeatRequest {
                     group_id: group_id.clone(),
                     member_id: id.clone(),
@@ -122,6 +127,7 @@ fn a_thousand_groups_of_ten_members_commit_every_second() {
             }
         }
     }
+
     assert_eq!(shard.timers.len(), timers, "heartbeats and commits leave nothing behind");
     assert!(wakes <= 2, "{wakes} wake-ups in a minute in which nothing was due");
     assert_eq!(shard.offset_count(), GROUPS * MEMBERS);

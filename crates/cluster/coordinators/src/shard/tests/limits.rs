@@ -55,6 +55,7 @@ fn member_ids_given_out_are_limited_and_expire() {
         let effects = shard.handle(Duration::ZERO, Timestamp(0), Token(n), pending(n.into()));
         assert_eq!(join_error(&effects), Some(GroupError::MemberIdRequired), "{n}");
     }
+
     let effects = handle(&mut shard, 5_000, pending(5_000));
     assert_eq!(join_error(&effects), Some(GroupError::GroupMaxSizeReached));
     let _ = shard.tick(Duration::from_secs(10), Timestamp(10_000));
@@ -105,13 +106,16 @@ fn an_assignment_too_large_for_the_log_is_refused_and_the_group_tries_again() {
             }],
         })
     };
+
     let effects = handle(&mut shard, 2, sync(1, limits::RECORDS_BYTES_MAX));
     let expected = GroupReply::Sync(Err(GroupError::UnknownServerError));
     assert_eq!(effects.replies, [(Token(2), expected)]);
     assert!(effects.records.is_empty());
+
     let again = JoinRequest { member_id: joined.member_id.to_string(), ..join(1, 10) };
     let effects = handle(&mut shard, 3, GroupRequest::Join(again));
     assert_eq!(join_error(&effects), None);
+
     let effects = handle(&mut shard, 4, sync(2, 1_000));
     assert_eq!(effects.records.len(), 1);
 }
@@ -123,6 +127,7 @@ fn a_tick_stops_when_its_records_fill_a_batch() {
         records_bytes_max: 10_000,
         ..config()
     };
+
     let mut shard = load(&config, &[], Duration::ZERO);
     for n in 0..20 {
         let group_id = format!("group-{n}");
@@ -132,6 +137,7 @@ fn a_tick_stops_when_its_records_fill_a_batch() {
             leader_epoch: LeaderEpoch::NONE,
             metadata: String::new(),
         };
+
         let topic = "t".repeat(100);
         let partitions = (0..50).map(partition).collect();
         let request = GroupRequest::CommitOffsets(CommitOffsets {
@@ -146,6 +152,7 @@ fn a_tick_stops_when_its_records_fill_a_batch() {
         });
         assert_eq!(handle(&mut shard, n, request).records.len(), 50);
     }
+
     assert_eq!(shard.offset_count(), 1_000);
     let now = Duration::from_secs(1_000);
     let wall = Timestamp(1_000_000);
@@ -159,6 +166,7 @@ fn a_tick_stops_when_its_records_fill_a_batch() {
         ticks += 1;
         shard.check();
     }
+
     assert_eq!((tombstones, shard.group_count(), shard.offset_count()), (1_020, 0, 0));
     assert!(ticks > 5, "{ticks} ticks");
 }
@@ -179,6 +187,7 @@ fn a_replay_counts_what_it_leaves_out() {
     shard.replay(&[], None, None);
     shard.replay(&crate::schema::group_key("g"), Some(&[0, 9]), None);
     shard.replay(&crate::schema::group_key("g"), None, None);
+
     let replayed = shard.replayed();
     assert_eq!((replayed.applied, replayed.skipped, replayed.malformed), (1, 1, 3));
     shard.loaded(Duration::ZERO);
@@ -191,6 +200,7 @@ fn nothing_is_answered_from_a_shard_that_is_not_loaded() {
     let mut shard = GroupShard::new(config());
     let effects = handle(&mut shard, 1, GroupRequest::Join(join(1, 9)));
     assert_eq!(join_error(&effects), Some(GroupError::CoordinatorLoadInProgress));
+
     // Older clients give up on that error here.
     let sync = SyncRequest {
         group_id: "g".to_owned(),

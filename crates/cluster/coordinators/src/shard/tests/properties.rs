@@ -205,6 +205,7 @@ impl World {
                         session: 30_000,
                         rebalance: *rebalance,
                     };
+
                     self.apply(group, &Op::Join(join));
                     let state = self.shard.groups.get(GROUPS[group]).map(|g| g.state);
                     if state == Some(GroupState::CompletingRebalance) {
@@ -427,6 +428,7 @@ impl World {
         for (place, record) in self.log.iter().enumerate() {
             last.insert(&record.key, place);
         }
+
         let places: BTreeSet<usize> = last.into_values().collect();
         let compacted: Vec<_> = self
             .log
@@ -435,6 +437,7 @@ impl World {
             .filter(|(place, record)| places.contains(place) && record.value.is_some())
             .map(|(_, record)| record.clone())
             .collect();
+
         let whole = load(&self.config, &self.log, self.now);
         let compacted = load(&self.config, &compacted, self.now);
         whole.check();
@@ -448,6 +451,7 @@ impl World {
                     assert!(unrecorded && live.offsets.is_empty(), "{kind}: {id} is lost");
                     continue;
                 };
+
                 assert_eq!(live.offsets.all(), replayed.offsets.all(), "{kind}: offsets of {id}");
                 assert!(replayed.generation <= live.generation, "{kind}: {id}");
                 if matches!(live.state, GroupState::Stable | GroupState::Empty) {
@@ -457,6 +461,7 @@ impl World {
                 }
             }
         }
+
         for id in whole.groups.keys().chain(compacted.groups.keys()) {
             assert!(self.shard.groups.contains_key(id), "{id} has come back");
         }
@@ -513,11 +518,13 @@ fn the_world_reaches_stable_groups() {
         session: 30_000,
         rebalance: 60_000,
     });
+
     world.apply(0, &join);
     world.apply(0, &Op::SyncAll { leader_first: true });
     world.apply(0, &join);
     world.apply(0, &Op::JoinAll { protocols: 3, rebalance: 60_000 });
     world.apply(0, &Op::SyncAll { leader_first: false });
+
     let group = &world.shard.groups["g"];
     assert_eq!((group.state, group.generation), (GroupState::Stable, 2));
     let members = group.metadata().members;

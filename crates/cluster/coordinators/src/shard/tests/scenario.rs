@@ -36,6 +36,7 @@ fn check(name: &str) {
         std::fs::write(&path, actual).unwrap();
         return;
     }
+
     for (number, (recorded, actual)) in recorded.lines().zip(actual.lines()).enumerate() {
         assert_eq!(actual, recorded, "{name}, line {}", number + 1);
     }

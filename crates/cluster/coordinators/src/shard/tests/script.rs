@@ -51,6 +51,7 @@ fn reload(config: &GroupConfig, log: &[Logged], now: Duration) -> GroupShard {
             }
         }
     }
+
     assert_eq!(shard.replayed().malformed, 0, "a record of ours cannot be read");
     shard.loaded(now);
     shard
@@ -177,10 +178,12 @@ impl Script {
                 }
             }
         }
+
         self.shard.check();
         if out.is_empty() {
             out.push_str("ok\n");
         }
+
         for group in self.shard.groups.values() {
             let line = match group
                 .managed
@@ -261,9 +264,11 @@ impl Script {
             writeln!(out, "record {}", Vec::from_iter(records.iter().map(show::record)).join(" "))
                 .unwrap();
         }
+
         for (token, reply) in &effects.replies {
             self.show_reply(out, *token, reply);
         }
+
         let producer = effects.transaction.map(|(producer, _)| producer);
         if let Some(producer) = producer {
             writeln!(out, "in the transaction of {}", producer.0).unwrap();
@@ -306,6 +311,7 @@ impl Script {
                 if words.get("id").is_none() {
                     self.random += 1;
                 }
+
                 GroupRequest::Join(JoinRequest {
                     group_id,
                     member_id: words.id(),

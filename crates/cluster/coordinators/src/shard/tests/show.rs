@@ -66,6 +66,7 @@ fn joined(joined: &Joined) -> String {
         joined.leader,
         joined.member_id,
     );
+
     if !joined.members.is_empty() {
         line += " members=";
         line += &list(&joined.members, |m| {
@@ -73,6 +74,7 @@ fn joined(joined: &Joined) -> String {
             format!("{}{instance}:{}", m.member_id, metadata(&m.metadata))
         });
     }
+
     if joined.skip_assignment {
         line += " skip-assignment";
     }

@@ -87,6 +87,7 @@ fn values_are_kafkas() {
     let second = 35; // the number of topics, and where the second one begins
     expected.splice(second..second + 25, []);
     expected[topics] = 2;
+
     let tags = expected.len() - 25;
     assert_eq!(expected[tags], 3);
     expected[tags] = 4;
@@ -114,6 +115,7 @@ fn impossible_values_are_refused() {
     assert_eq!(with(1, 2), Malformed::UnknownVersion(2));
     assert_eq!(with(2, 0x80), Malformed::OutOfRange, "producer id");
     assert_eq!(with(10, 0x80), Malformed::OutOfRange, "epoch");
+
     for state in [6, 7, 0x80] {
         assert_eq!(with(16, state), Malformed::OutOfRange, "state");
     }

@@ -92,6 +92,7 @@ impl TransactionShard {
                 entry.state = entry.state.fenced(turn.wall);
                 turn.effects.records.push(record(id, &entry.state));
             }
+
             let state = &entry.state;
             let left = match state.phase {
                 Phase::Ongoing { .. } => left(timeout(state), state.started, turn.wall),

@@ -109,6 +109,7 @@ impl World {
             // After an error that it cannot place, a client may ask for a new epoch.
             _ => Doing::Init { known: Some(client.producer) },
         };
+
         match doing {
             // Clients do not end what they have not begun. In version 2, an abort fences batches.
             Doing::Ending { commit, .. }
@@ -128,6 +129,7 @@ impl World {
         let client = &mut self.clients[who];
         client.unacked.insert(self.batches);
         client.started = true;
+
         let batch = Batch {
             number: self.batches,
             who,
@@ -186,6 +188,7 @@ impl World {
         if attempt != client.attempt {
             return;
         }
+
         client.attempt += 1;
         let error = match (client.doing, reply) {
             (Doing::Init { .. }, TransactionReply::Init(Ok(producer))) => {
@@ -216,6 +219,7 @@ impl World {
             ) => *error,
             (doing, reply) => panic!("{reply:?} to a client that is {doing:?}"),
         };
+
         if !error.is_retriable() {
             client.doing = match client.doing {
                 // Its transaction may have timed out.

@@ -24,11 +24,13 @@ fn a_transactional_id_is_described() {
     let empty = driver.describe().unwrap();
     assert_eq!((empty.state.as_str(), empty.producer, empty.timeout_ms), ("Empty", it, 10_000));
     assert_eq!((empty.started, empty.partitions), (Timestamp::NONE, vec![]));
+
     driver.wait(2);
     driver.add(it, &[3], 2).unwrap();
     let open = driver.describe().unwrap();
     assert_eq!((open.state.as_str(), open.started), ("Ongoing", START.plus_ms(2_000)));
     assert_eq!(open.partitions, [partition(3)]);
+
     let reply = driver.handle(TransactionRequest::Describe { transactional_id: String::new() });
     assert_eq!(reply, TransactionReply::Describe(Err(TransactionError::InvalidRequest)));
 }
@@ -42,13 +44,16 @@ fn a_list_is_filtered() {
     driver.add(it, &[0], 2).unwrap();
     driver.wait(5);
     assert_eq!(ids(&mut driver, ListRequest { duration_ms: -1, ..<_>::default() }).len(), 4);
+
     let open = |duration_ms| ListRequest { duration_ms, ..ListRequest::default() };
     assert_eq!(ids(&mut driver, open(4_999)), ["x"]);
     assert_eq!(ids(&mut driver, open(5_000)), [""; 0]);
+
     let any = ListRequest { duration_ms: -1, ..ListRequest::default() };
     let states = ["Empty", "empty", "Dead"].map(ToOwned::to_owned).to_vec();
     let list = driver.list(ListRequest { states, ..any.clone() });
     assert_eq!((list.transactions.len(), list.unknown_states.len()), (3, 2));
+
     let producer_ids = vec![ProducerId(11), it.id];
     assert_eq!(ids(&mut driver, ListRequest { producer_ids, ..any.clone() }), ["a-2", "x"]);
     let pattern = IdPattern(Arc::new(|id: &str| id.ends_with("-1")));
@@ -65,10 +70,12 @@ fn a_transaction_that_fills_a_record_takes_no_more_partitions_and_ends() {
     let many: Vec<i32> = (0..1_000).collect();
     assert_eq!(driver.add(it, &many, 2), Err(TransactionError::UnknownServerError));
     assert_eq!(driver.state(), "Empty");
+
     let fit = many.iter().take_while(|number| driver.add(it, &[**number], 2).is_ok()).count();
     assert!((200..250).contains(&fit), "{fit}");
     driver.end(it, true, 2).unwrap();
     assert_eq!(driver.endings[0].partitions.len(), fit);
+
     driver.mark();
     let longest = driver.log.iter().map(|r| r.value.as_ref().unwrap().len()).max();
     assert!(longest < Some(1_000), "{longest:?}");
@@ -87,6 +94,7 @@ fn a_tick_stops_when_its_records_fill_a_batch() {
         assert!((1..2_020).contains(&bytes), "{bytes} in one tick");
         ticks += 1;
     }
+
     assert!(ticks >= 4, "{ticks}");
     assert_eq!((shard.id_count(), shard.next_deadline()), (0, None));
 }
@@ -123,6 +131,7 @@ fn a_shard_that_cannot_answer_refuses_everything() {
             TransactionRequest::List(ListRequest::default()),
         ]
     };
+
     let mut shard = TransactionShard::new(TransactionConfig::default());
     let check = |shard: &mut TransactionShard, error| {
         for request in requests() {
@@ -134,6 +143,7 @@ fn a_shard_that_cannot_answer_refuses_everything() {
         assert_eq!(shard.next_deadline(), None);
         assert!(shard.tick(Duration::MAX, START).is_empty());
     };
+
     check(&mut shard, TransactionError::CoordinatorLoadInProgress);
     shard.loaded(Duration::ZERO);
     shard.failed();

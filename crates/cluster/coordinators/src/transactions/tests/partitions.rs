@@ -69,6 +69,7 @@ impl Partition {
             assert_eq!(open, ghost, "{producer:?}: two transactions are one");
             assert_eq!(tail.epoch, producer.epoch, "a transaction with two epochs");
         }
+
         let tail = Tail { epoch: producer.epoch, open: Some(ghost), ..tail };
         self.producers.insert(producer.id, tail);
         self.batches.insert(batch);
@@ -86,6 +87,7 @@ impl Partition {
         if stale {
             return None;
         }
+
         let after = Tail { epoch: ending.epoch, open: None, markers: tail.markers + 1 };
         self.producers.insert(ending.producer_id, after);
         tail.open

@@ -122,6 +122,7 @@ impl World {
         for partition in &self.partitions {
             assert_eq!(partition.open(), [], "open forever");
         }
+
         self.ledger.check_all_ended();
         for (id, entry) in &self.shard.entries {
             assert!(!entry.state.phase.is_open(), "{id}: {:?}", entry.state);
@@ -166,9 +167,11 @@ fn the_world_reaches_the_next_producer_id() {
             world.settle(None);
         }
     }
+
     world.finish();
     let (committed, aborted) = world.ledger.counts();
     assert!(committed >= 9 && aborted >= 9, "{committed} committed, {aborted} aborted");
+
     let producer = world.shard.entries[IDS[0]].state.producer;
     assert!(producer.id.0 > 1_000, "{producer:?}");
 }

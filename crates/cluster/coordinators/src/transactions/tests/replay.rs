@@ -20,9 +20,11 @@ fn a_replay_counts_what_it_leaves_out() {
     shard.replay(&[], None);
     shard.replay(&record.key, Some(&[0, 2])); // a value of the future
     shard.replay(&record.key, Some(&[0, 1, 0]));
+
     let replayed = shard.replayed();
     assert_eq!((replayed.applied, replayed.skipped, replayed.malformed), (1, 1, 4));
     assert_eq!(shard.id_count(), 1, "what was known stays");
+
     shard.replay(&encode_key("y"), None);
     shard.replay(&record.key, None);
     assert_eq!((shard.replayed().applied, shard.id_count()), (3, 0));
@@ -35,15 +37,18 @@ fn markers_are_ordered_again_until_all_are_written() {
     let it = driver.init(None).unwrap();
     driver.add(it, &[0, 1], 2).unwrap();
     driver.end(it, true, 2).unwrap();
+
     let first = driver.endings.remove(0);
     driver.report(&first, vec![first.partitions[0].clone()]);
     // By a tick, which is due at once.
     let mut shard = super::load(&config, &driver.log, Duration::from_secs(3));
     assert_eq!(shard.next_deadline(), Some(Duration::from_secs(3)));
+
     let effects = shard.tick(Duration::from_secs(3), START);
     assert_eq!(effects.endings, std::slice::from_ref(&first), "with all partitions");
     assert!(effects.barrier, "the record may not be committed");
     assert!(shard.tick(Duration::from_secs(3), START).is_empty(), "only once");
+
     // Or by a request that comes earlier.
     let mut shard = super::load(&config, &driver.log, Duration::ZERO);
     let transactional_id = "x".to_owned();
@@ -59,11 +64,13 @@ fn a_transaction_of_kafka_in_its_broken_last_epoch_is_aborted() {
     let it = driver.init(None).unwrap();
     driver.add(it, &[0], 2).unwrap();
     let mut record = driver.log.pop().unwrap();
+
     // The epoch comes after the version and the producer id.
     record.value.as_mut().unwrap()[10..12].copy_from_slice(&i16::MAX.to_be_bytes());
     driver.log.push(record);
     driver.restart(0);
     assert_eq!(driver.end(producer(1, i16::MAX), true, 2), Err(TransactionError::ProducerFenced));
+
     driver.wait(10);
     assert_eq!(driver.mark(), (producer(1, i16::MAX), false, 1));
     assert_eq!(driver.init(None), Ok(producer(2, 0)));
@@ -88,9 +95,11 @@ fn a_recovery_fences_every_producer_and_the_next_gets_a_new_id() {
         if steps > 1 {
             it = driver.end(it, true, version).unwrap();
         }
+
         let mut shard = super::load(&TransactionConfig::default(), &driver.log, Duration::ZERO);
         shard.recovered();
         driver.log.extend(shard.tick(Duration::ZERO, START.plus_ms(9)).records);
+
         // The fence is in the log, and outlasts the next leader.
         driver.restart(0);
         assert_eq!(
@@ -98,6 +107,7 @@ fn a_recovery_fences_every_producer_and_the_next_gets_a_new_id() {
             Some(TransactionError::ProducerFenced),
             "{steps}"
         );
+
         let commit = driver.endings.first().filter(|it| it.committed && it.may_be_over);
         let starts = commit.map(|it| Vec::from_iter(it.starts.values().map(|it| it.offset.0)));
         assert_eq!(starts, (version == 1).then(|| vec![7]), "{steps}");

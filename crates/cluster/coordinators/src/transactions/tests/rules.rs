@@ -88,6 +88,7 @@ fn a_new_client_aborts_the_transaction_of_the_older_one_first() {
         assert_eq!(driver.init(None), Err(ConcurrentTransactions));
         assert_eq!(driver.state(), "PrepareAbort");
         assert_eq!(driver.init(None), Err(ConcurrentTransactions));
+
         // The older one is fenced at once, not only when the new one has its producer.
         assert_eq!(driver.end(old, false, version), Err(ProducerFenced));
         assert_eq!(driver.init(Some(old)), Err(ProducerFenced));
@@ -183,6 +184,7 @@ fn leaders_verify_the_partitions_of_older_clients() {
     assert_eq!(driver.verify(it, &[1, 2, 3]), Ok(vec![2, 3]));
     assert_eq!(driver.verify(producer(9, 0), &[0]), Err(InvalidProducerIdMapping));
     assert_eq!(driver.log.len(), records, "nothing is added");
+
     driver.end(it, true, 0).unwrap();
     assert_eq!(driver.verify(it, &[0]), Err(ConcurrentTransactions));
     driver.mark();
@@ -194,6 +196,7 @@ fn version_1_keeps_the_epoch() {
     let (mut driver, it) = started();
     assert_eq!(driver.end(it, true, 0), Err(InvalidTxnState));
     assert_eq!(driver.end(it, false, 0), Err(InvalidTxnState));
+
     for commit in [true, false] {
         driver.add(it, &[0], 0).unwrap();
         assert_eq!(driver.end(it, commit, 0), Ok(it));
@@ -218,6 +221,7 @@ fn version_2_raises_the_epoch_with_each_end() {
     assert_eq!(driver.end(second, false, 2), Err(ConcurrentTransactions));
     assert_eq!(driver.mark(), (second, true, 2));
     assert_eq!(driver.end(first, true, 2), Ok(second), "the answer was lost");
+
     driver.add(second, &[0], 2).unwrap();
     assert_eq!(driver.end(first, true, 2), Err(ProducerFenced), "a late repetition");
     assert_eq!(driver.end(second, false, 2), Ok(producer(1, 2)));
@@ -233,10 +237,12 @@ fn version_2_gets_a_new_producer_id_after_the_last_epoch() {
     let next = producer(1, 0);
     assert_eq!(driver.end(last, true, 2), Ok(next));
     assert_eq!(driver.end(last, true, 2), Ok(next), "the answer was lost");
+
     driver.restart(1);
     assert_eq!(driver.add(next, &[0], 2), Err(ConcurrentTransactions), "not a wrong producer id");
     assert_eq!(driver.end(last, true, 2), Ok(next), "the answer was lost");
     assert_eq!(driver.mark(), (producer(500, 32_767), true, 2));
+
     driver.restart(1);
     assert_eq!(driver.end(last, true, 2), Ok(next), "the answer was lost");
     assert_eq!(driver.add(next, &[0], 2), Ok(()));
@@ -252,6 +258,7 @@ fn version_2_aborts_without_partitions_to_fence_late_batches() {
     assert_eq!(driver.end(first, true, 2), Err(ProducerFenced));
     assert_eq!((driver.endings.len(), driver.state()), (0, "CompleteAbort"));
     assert_eq!(driver.add(first, &[0], 2), Err(ProducerFenced));
+
     driver.add(second, &[0], 2).unwrap();
     assert_eq!(driver.end(second, true, 2), Ok(producer(1, 2)));
     driver.mark();
@@ -265,18 +272,22 @@ fn a_transaction_is_complete_when_every_partition_has_its_marker() {
     driver.end(it, true, 0).unwrap();
     let first = driver.endings.remove(0);
     assert_eq!(first.partitions, [partition(0), partition(1), partition(2)]);
+
     driver.report(&first, vec![partition(1), partition(9)]);
     driver.report(&first, vec![partition(1)]);
     assert_eq!(driver.describe().unwrap().partitions, [partition(0), partition(2)]);
+
     driver.report(&first, vec![partition(0), partition(2)]);
     assert_eq!(driver.state(), "CompleteCommit");
     // Late reports do not count for the next transaction, which has the same producer.
     driver.add(it, &[0], 0).unwrap();
     driver.report(&first, vec![partition(0)]);
     assert_eq!(driver.state(), "Ongoing");
+
     driver.end(it, false, 0).unwrap();
     driver.report(&first, vec![partition(0)]);
     assert_eq!(driver.state(), "PrepareAbort");
+
     driver.mark();
     assert_eq!(driver.state(), "CompleteAbort");
 }
@@ -289,6 +300,7 @@ fn a_transaction_times_out_and_its_producer_may_go_on() {
     driver.add(first, &[1], 2).unwrap();
     driver.wait(4);
     assert_eq!(driver.state(), "Ongoing");
+
     driver.wait(1);
     assert_eq!(driver.state(), "PrepareAbort", "counted from the beginning of the transaction");
     let second = producer(1, 1);
@@ -298,6 +310,7 @@ fn a_transaction_times_out_and_its_producer_may_go_on() {
     assert_eq!(driver.mark(), (second, false, 2));
     assert_eq!(driver.end(first, true, 2), Err(ProducerFenced));
     assert_eq!(driver.end(first, false, 2), Ok(second));
+
     // Version 1 has no field for the new epoch.
     assert_eq!(driver.end(first, false, 0), Err(ProducerFenced));
     assert_eq!(driver.init(Some(first)), Ok(second));
@@ -315,6 +328,7 @@ fn a_timeout_in_the_last_epoch_leaves_the_producer_id() {
             assert_eq!(driver.end(last, false, 2), Ok(producer(1, 0)), "the answer was lost");
             driver.restart(1);
         }
+
         driver.wait(1);
         assert_eq!(driver.mark(), (producer(500, 32_767), false, 2));
         assert_eq!(driver.init(Some(last)), Ok(producer(1, 0)));
@@ -327,18 +341,22 @@ fn a_transactional_id_expires_a_week_after_its_last_change() {
     let (mut driver, it) = started();
     driver.wait(6 * DAY);
     driver.add(it, &[0], 2).unwrap();
+
     let it = driver.end(it, true, 2).unwrap();
     driver.wait(8 * DAY);
     assert_eq!(driver.state(), "PrepareCommit", "the markers are not written");
+
     driver.mark();
     driver.wait(7 * DAY - 1);
     assert_eq!(driver.state(), "CompleteCommit");
+
     driver.wait(1);
     assert_eq!((driver.state(), driver.shard.id_count()), ("none", 0));
     assert_eq!(driver.log.last().unwrap().value, None);
     assert_eq!(driver.add(it, &[0], 2), Err(InvalidProducerIdMapping));
     assert_eq!(driver.end(it, true, 2), Err(InvalidProducerIdMapping));
     assert_eq!(driver.shard.next_deadline(), None);
+
     driver.restart(0);
     assert_eq!(driver.state(), "none");
 }
@@ -350,11 +368,13 @@ fn a_restart_counts_from_the_times_of_day_in_the_records() {
     driver.restart(6);
     driver.wait(3);
     assert_eq!(driver.state(), "Ongoing");
+
     driver.wait(1);
     assert_eq!(driver.state(), "PrepareAbort");
     driver.restart(0);
     driver.wait(0);
     assert_eq!(driver.mark().0, producer(1, 1), "the markers are ordered again");
+
     driver.restart(8 * 24 * 3_600);
     driver.wait(0);
     assert_eq!(driver.state(), "none");

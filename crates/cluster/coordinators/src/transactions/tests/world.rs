@@ -262,6 +262,7 @@ impl World {
             };
             self.network.push(Message::Reply { to, reply });
         }
+
         self.shard.failed();
         self.shard = load(&self.config, &self.log, self.now);
         self.generation += 1;
@@ -319,10 +320,12 @@ impl World {
         if !self.pending.is_empty() {
             return;
         }
+
         let mut last: BTreeMap<&[u8], &CoordinatorRecord> = BTreeMap::new();
         for record in &self.log {
             last.insert(&record.key, record);
         }
+
         let compacted: Vec<_> = last.into_values().cloned().collect();
         for log in [&self.log, &compacted] {
             let replayed = load(&self.config, log, self.now);

@@ -81,6 +81,7 @@ fn existing_and_invalid_topics_are_refused() {
             topic("fine", 11, &[0]),
         ],
     );
+
     assert!(matches!(
         answers.as_slice(),
         [
@@ -92,6 +93,7 @@ fn existing_and_invalid_topics_are_refused() {
         ]
     ));
     assert_eq!(after.topics().count(), 2);
+
     let operation = Operation::AdoptTopics {
         node: NodeId(9),
         topics: vec![topic("elsewhere", 12, &[0])],

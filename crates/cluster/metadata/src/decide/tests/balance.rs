@@ -43,6 +43,7 @@ impl Farm {
             moved_bytes: 0,
             moves: 0,
         };
+
         farm.cluster.run(&Operation::Upgrade(crate::Level::NEWEST));
         racks.iter().for_each(|rack| farm.join(rack));
         farm.settle();
@@ -135,6 +136,7 @@ impl Farm {
                 )
             },
         );
+
         plan(
             image,
             &Situation {
@@ -162,6 +164,7 @@ impl Farm {
                 partition_epoch: now.partition_epoch,
                 isr,
             };
+
             self.cluster.run(&Operation::AlterPartitions {
                 node,
                 broker_epoch: self.epoch(node.0),
@@ -187,6 +190,7 @@ impl Farm {
                 let is_free = may_leave(&self.cluster.image, &Defaults::default(), node);
                 assert_eq!(self.steer(Steer::Dismiss(node)).is_ok(), is_free);
             }
+
             if before == self.cluster.image.to_records() {
                 return;
             }
@@ -245,10 +249,12 @@ fn random_clusters_come_to_rest_keep_their_racks_and_stay_at_rest() {
                 0,
             );
         }
+
         farm.sizes.values_mut().for_each(|bytes| *bytes = below(4) << below(34));
         let before = farm.racks();
         (0..=below(3)).for_each(|_| farm.join(rack()));
         farm.settle();
+
         let racks =
             BTreeSet::from_iter(farm.cluster.image.brokers().map(|it| it.rack.clone())).len();
         for ((now, before), (_, partition)) in
@@ -259,6 +265,7 @@ fn random_clusters_come_to_rest_keep_their_racks_and_stay_at_rest() {
                 "seed {seed}: {partition:?}"
             );
         }
+
         assert_eq!(farm.plan(Some(Tolerance::TIGHT)).moves, [], "seed {seed}");
         farm.sizes.values_mut().for_each(|bytes| *bytes += *bytes * below(5) / 100);
         assert_eq!(
@@ -276,13 +283,16 @@ fn a_node_leaves_after_its_replicas_and_only_if_the_others_suffice() {
     farm.create(manual("chosen", &[(0, &[4])]), MIB);
     farm.steer(Steer::Serve(NodeId(4), Service::Leaving)).unwrap();
     assert!(farm.steer(Steer::Dismiss(NodeId(4))).is_err());
+
     farm.create(spread("later", 4, 3), 0);
     farm.settle();
     assert_eq!(farm.replicas().iter().sum::<u64>(), 37);
     assert!(farm.cluster.image.broker(NodeId(4)).is_none());
+
     farm.steer(Steer::Serve(NodeId(3), Service::Leaving)).unwrap();
     let refused = farm.steer(Steer::Serve(NodeId(2), Service::Leaving)).unwrap_err();
     assert!(refused.to_string().contains("min.insync.replicas"), "{refused}");
+
     farm.kill(2);
     farm.settle();
     assert!(farm.cluster.image.broker(NodeId(3)).is_some(), "node 1 alone takes no records");
@@ -294,11 +304,13 @@ fn replicas_of_a_dead_node_are_rebuilt_unless_a_person_wants_them_there() {
     farm.create(spread("t", 12, 3), MIB);
     farm.create(manual("chosen", &[(0, &[1, 2, 3])]), MIB);
     farm.steer(Steer::Serve(NodeId(2), Service::Drained)).unwrap();
+
     let before = farm.replicas();
     farm.kill(1);
     farm.kill(2);
     farm.settle();
     assert_eq!(farm.replicas(), before);
+
     farm.dead = [1, 2].map(NodeId).into();
     // The node that gets the replicas dies too.
     let moves = farm.plan(None).next_moves();
@@ -307,6 +319,7 @@ fn replicas_of_a_dead_node_are_rebuilt_unless_a_person_wants_them_there() {
     farm.kill(unlucky.0);
     farm.dead.insert(unlucky);
     assert_eq!(farm.plan(None).moves[0].reason, Reason::Cancel);
+
     farm.settle();
     let led = farm
         .partitions()
@@ -337,6 +350,7 @@ fn a_new_factor_is_reached_in_both_directions() {
         },
         MIB,
     );
+
     for (factor, racks) in [(4, 3), (3, 3), (2, 2)] {
         farm.steer(Steer::SetFactor("t".to_owned(), factor)).unwrap();
         farm.settle();
@@ -345,6 +359,7 @@ fn a_new_factor_is_reached_in_both_directions() {
             (2 * u64::from(factor), vec![racks; 2])
         );
     }
+
     for wrong in [0, 1, 5] {
         assert!(matches!(
             farm.steer(Steer::SetFactor("t".to_owned(), wrong)),
@@ -360,6 +375,7 @@ fn the_least_reluctant_replica_leads() {
     farm.steer(Steer::Serve(NodeId(1), Service::Drained)).unwrap();
     farm.report(2, Trouble::Ailing(vec![home(2)])).unwrap();
     assert_eq!(farm.leaders(), [0, 0, 6]);
+
     farm.kill(3);
     assert_eq!(farm.leaders(), [6, 0, 0]);
     farm.cluster.run(&Operation::UnfenceBroker { node: NodeId(3), epoch: farm.epoch(3) });
@@ -378,12 +394,15 @@ fn replicas_in_trouble_leave_only_while_the_others_can_commit() {
         farm.report(node, Trouble::Stuck(vec![Led { topic, partition: 0, leader_epoch: 0 }]))
             .unwrap();
     }
+
     assert_eq!(*farm.partitions()[0].1.isr, [1, 3].map(NodeId));
     let damaged = Trouble::Damaged { topic, partition: 0, intact: (NodeId(3), farm.epoch(3)) };
     assert!(farm.report(1, damaged.clone()).is_err());
+
     farm.catch_up();
     farm.report(1, damaged).unwrap();
     assert_eq!(farm.replicas(), [0, 1, 1]);
+
     farm.settle();
     assert_eq!((farm.replicas(), farm.leaders()), (vec![1, 1, 1], vec![1, 0, 0]));
 }
@@ -396,6 +415,7 @@ fn a_damaged_replica_gives_up_the_lead_and_goes_first() {
     for node in [1, 3] {
         farm.report(node, Trouble::Unrepaired(vec![(topic, 0)])).unwrap();
     }
+
     farm.settle();
     assert_eq!(farm.leaders(), [0, 1, 0]);
     farm.steer(Steer::SetFactor("t".to_owned(), 1)).unwrap();
@@ -412,11 +432,13 @@ fn a_move_ends_although_the_replica_that_was_to_stay_is_lost() {
         farm.steer(Steer::Serve(NodeId(4), Service::Leaving)).unwrap();
         farm.steer(Steer::Move(farm.plan(None).moves)).unwrap();
         farm.kill(5);
+
         if is_removed {
             farm.cluster.run(&Operation::UnregisterBroker { node: NodeId(5) });
         } else {
             farm.dead.insert(NodeId(5));
         }
+
         farm.settle();
         assert_eq!(farm.replicas()[..3].iter().sum::<u64>(), 2, "removed: {is_removed}");
         assert!(farm.cluster.image.broker(NodeId(4)).is_none());

@@ -28,6 +28,7 @@ impl Cluster {
                     if now.leader != Some(node) {
                         continue;
                     }
+
                     let live = now.replicas.iter().filter_map(|id| self.image.broker(*id));
                     let live = live.filter(|broker| !broker.fenced);
                     changes.push(IsrChange {
@@ -39,6 +40,7 @@ impl Cluster {
                     });
                 }
             }
+
             let broker_epoch = self.image.broker(node).unwrap().epoch;
             let outcome = self.run(&Operation::AlterPartitions { node, broker_epoch, changes });
             let Outcome::PartitionsAltered(results) = outcome else { panic!("{outcome:?}") };
@@ -111,6 +113,7 @@ fn new_process_takes_over_from_one_that_is_not_fenced() {
             "{directories:?}"
         );
     }
+
     cluster.register_with(1, 50, true, &[1], &[]).unwrap();
     assert!(!cluster.image.is_alive(NodeId(1)));
     assert_eq!(cluster.leader_and_isr(), (2, vec![2, 3]));
@@ -130,6 +133,7 @@ fn delayed_registration_is_refused() {
         replaced: vec![],
         fenced: true,
     };
+
     let first = cluster.image.broker(node).unwrap().epoch;
     let older = registration(Some(first), 50);
     let newer = registration(Some(first), 51);
@@ -139,6 +143,7 @@ fn delayed_registration_is_refused() {
         Outcome::BrokerRegistered(Err(Refusal::StaleBrokerEpoch { node, given: first, current }))
     );
     assert_eq!(cluster.run(&newer), Outcome::BrokerRegistered(Ok(current)), "sent twice");
+
     cluster.run(&Operation::UnregisterBroker { node });
     assert_eq!(
         cluster.run(&newer),
@@ -182,6 +187,7 @@ fn directory_that_is_not_listed_any_more_is_lost() {
     let topics = vec![manual("t", &[(0, &[1, 2, 3])])];
     cluster.run(&Operation::CreateTopics { topics, directories, validate_only: false });
     assert_eq!(cluster.topic("t").directory(0, NodeId(1)), Some(Uuid::from_u128(11)));
+
     cluster.register_with(1, 51, false, &[1], &[]).unwrap();
     assert_eq!(cluster.leader_and_isr(), (2, vec![2, 3]));
     assert_eq!(cluster.topic("t").directory(0, NodeId(1)), Some(Uuid::from_u128(1)));
@@ -194,6 +200,7 @@ fn elections_on_request() {
     cluster.fence(1);
     cluster.unfence(1);
     assert_eq!(cluster.leader_and_isr(), (2, vec![2]));
+
     let unavailable = Err(Refusal::PreferredLeaderNotAvailable);
     assert_eq!(cluster.elect(None, false), [(0, unavailable)], "only those that need one");
     cluster.catch_up();
@@ -209,10 +216,12 @@ fn elections_on_request() {
         ]
     );
     assert_eq!(cluster.leader_and_isr(), (1, vec![1, 2]));
+
     // Nobody is left for partition 0. Broker 3 is still alive, and leads partition 1.
     cluster.fence(1);
     cluster.fence(2);
     assert_eq!(cluster.elect(None, true), [(0, Err(Refusal::EligibleLeadersNotAvailable))]);
+
     cluster.unfence(1);
     assert_eq!(cluster.leader_and_isr(), (-1, vec![2]));
     assert_eq!(cluster.elect(None, true), [(0, Ok(()))]);
@@ -234,6 +243,7 @@ fn topic_may_allow_unclean_elections() {
         let expected = if allowed { (2, vec![2]) } else { (-1, vec![1]) };
         assert_eq!(cluster.leader_and_isr(), expected, "{topic:?} {default:?}");
     };
+
     check(&[], &[], false);
     check(&[(KEY, "true")], &[], true);
     check(&[], &[(KEY, "true")], true);
@@ -308,10 +318,12 @@ fn added_replicas_go_to_other_racks_and_idle_brokers() {
             cluster.create(NewTopic { fixed_factor: false, ..spread("t", 60, 1) }).unwrap();
         }
     };
+
     [(1, "a"), (2, "a"), (3, "b"), (4, "b"), (5, "c"), (6, "c")]
         .into_iter()
         .for_each(|(node, rack)| join(node, rack));
     cluster.tend();
+
     let mut replicas = [0; 7];
     for partition in &cluster.topic("t").partitions {
         let rack = |node: &NodeId| cluster.image.broker(*node).unwrap().rack.clone();
@@ -331,16 +343,20 @@ fn topics_without_a_fixed_factor_follow_the_live_brokers() {
     assert_eq!(factor(&mut cluster, free("a", 1)), 3);
     assert_eq!(factor(&mut cluster, free("b", 4)), 4);
     assert_eq!(factor(&mut cluster, spread("c", 2, 2)), 2);
+
     cluster.fence(3);
     cluster.fence(4);
     assert_eq!(factor(&mut cluster, free("d", 3)), 2);
+
     // As in Kafka, a broker that is down counts for a number that the client names.
     assert_eq!(factor(&mut cluster, spread("e", 2, 3)), 3);
     assert!(cluster.create(spread("f", 2, 5)).is_err());
     assert!(cluster.create(free("e", 0)).is_err());
+
     let to = |name: &str| NewPartitions { name: name.to_owned(), total: 3, assignments: None };
     cluster.grow(to("a")).unwrap();
     assert_eq!(cluster.topic("a").partition(2).unwrap().replicas.len(), 2);
+
     cluster.grow(to("c")).unwrap();
     assert!(cluster.topic("c").fixed_factor && !cluster.topic("a").fixed_factor);
 }
@@ -370,10 +386,12 @@ fn a_partition_gets_its_third_replica_only_when_two_are_in_sync() {
             .map(|node| node.0)
             .collect::<Vec<_>>()
     };
+
     let second = cluster.register(2, 2, false).unwrap();
     cluster.register(3, 3, false).unwrap();
     assert_eq!(replicas(&mut cluster), [1, 2]);
     assert_eq!(replicas(&mut cluster), [1, 2], "with three, one in sync would refuse acks=all");
+
     cluster.run(&Operation::FenceBroker { node: NodeId(2), epoch: second });
     assert_eq!(replicas(&mut cluster), [1, 3], "the second one died while it copied");
     cluster.run(&Operation::UnfenceBroker { node: NodeId(2), epoch: second });

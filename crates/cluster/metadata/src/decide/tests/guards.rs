@@ -41,12 +41,14 @@ fn the_version_rises_step_by_step_and_never_falls() {
     assert_eq!(cluster.image.level(), Level::FIRST);
     cluster.run(&Operation::Upgrade(Level::IDENTITY));
     cluster.announce(1, RETENTION, "1");
+
     // Release 4a70d7a knows the kinds up to 28.
     for record in cluster.image.to_records() {
         let mut bytes = Vec::new();
         record.encode(&mut bytes);
         assert!(bytes[1] <= 28, "{record:?}");
     }
+
     let identity = cluster.image.identity().cloned();
     cluster.run(&Operation::Upgrade(Level::CONTRACT));
     cluster.run(&Operation::Upgrade(Level::IDENTITY));
@@ -54,6 +56,7 @@ fn the_version_rises_step_by_step_and_never_falls() {
         (cluster.image.level(), cluster.image.identity().cloned()),
         (Level::CONTRACT, identity)
     );
+
     let unknown = cluster.image.try_apply(&[MetadataRecord::Level(Level(Level::NEWEST.0 + 1))]);
     assert!(unknown.unwrap_err().reason.contains("start a newer one"));
 }
@@ -89,10 +92,12 @@ fn a_shared_value_changes_only_when_all_nodes_start_with_the_new_one() {
         cluster.announce(node, RETENTION, "1000");
         assert_eq!(cluster.retention(), Some("-1"));
     }
+
     assert_eq!(
         cluster.image.differing_settings(),
         [(RETENTION, vec![NodeId(1), NodeId(3)])].into()
     );
+
     let before = cluster.image.clone();
     cluster.announce(2, RETENTION, "1000");
     assert_eq!(cluster.retention(), Some("1000"));
@@ -101,6 +106,7 @@ fn a_shared_value_changes_only_when_all_nodes_start_with_the_new_one() {
         Delta::between(&before, &cluster.image).configs_changed,
         [ConfigResource::ClusterDefault]
     );
+
     let restored = Image::default().apply(&cluster.image.to_records()).0;
     assert_eq!(restored.at(cluster.image.version(), None), cluster.image);
 }

@@ -33,10 +33,12 @@ fn mirrored() -> Cluster {
         stage: Stage::Copying,
         acls: Default::default(),
     };
+
     let create = MirrorChange::Create(Box::new(mirror), Vec::new());
     assert!(!change(&mut cluster, create.clone()), "an older node would take writes");
     cluster.run(&Operation::Upgrade(Level::MIRRORS));
     assert!(change(&mut cluster, create));
+
     let adoption = Adoption {
         topic: spread("t", 1, 3),
         source_id: Default::default(),
@@ -67,6 +69,7 @@ fn a_partition_opens_only_after_its_release_and_in_a_new_era() {
         "nobody has asked for it"
     );
     assert!(change(&mut cluster, MirrorChange::Enter(Stage::Promoting)));
+
     let (first, _) = step(&mut cluster, Step::Seal(9, 9, 700));
     assert!(matches!(step(&mut cluster, Step::Open).1, Phase::Sealed(_)));
     step(&mut cluster, Step::Unseal);

@@ -100,6 +100,7 @@ impl World {
         } else if expect == Expect::Nothing {
             assert_eq!(records, [], "{operation:?} gave {outcome:?}");
         }
+
         let before = std::mem::take(&mut self.image);
         self.image = before.apply(&records).0;
         self.check(&before, operation, expect);
@@ -121,6 +122,7 @@ impl World {
                         "{id:?} was {old:?} and is {now:?} after {operation:?}"
                     );
                 }
+
                 // A new partition is empty, so that every replica has all there is.
                 let all = || now.replicas.iter().copied().collect();
                 let complete = self.complete.entry(id).or_insert_with(all);
@@ -131,6 +133,7 @@ impl World {
                     // What an unclean leader has is what counts from now on.
                     *complete = BTreeSet::from([leader]);
                 }
+
                 // A replica that was dropped deletes its records.
                 complete.retain(|node| now.replicas.contains(node));
                 assert!(
@@ -151,6 +154,7 @@ impl World {
         if wiped {
             *self.wiped.entry(node).or_default() += 1;
         }
+
         let first =
             u128::try_from(node.0).unwrap() * 1_000 + 2 * self.wiped.get(&node).unwrap_or(&0);
         let directories: Vec<Directory> = [first, first + 1]
@@ -159,6 +163,7 @@ impl World {
         let replaced: Vec<Uuid> =
             directories.iter().map(|it| it.id).filter(|_| known && self.chance(6)).collect();
         self.processes += 1;
+
         let operation = Operation::RegisterBroker {
             node,
             previous,
@@ -169,6 +174,7 @@ impl World {
             replaced: replaced.clone(),
             fenced: true,
         };
+
         if self.image.is_upgraded() && (wiped || (known && self.chance(6))) {
             self.report_loss(node);
         } else if self.image.is_upgraded() && known && self.chance(3) {
@@ -178,9 +184,11 @@ impl World {
             assert_eq!(refused, Outcome::BrokerRegistered(Err(Refusal::DuplicateBroker { node })));
             self.fence(node);
         }
+
         self.lose(node, wiped, &replaced);
         let outcome = self.run(&operation, Expect::Anything);
         assert!(matches!(outcome, Outcome::BrokerRegistered(Ok(_))), "{outcome:?}");
+
         self.sent.push(operation);
         if !self.chance(4) {
             self.unfence(node);
@@ -250,12 +258,14 @@ impl World {
         let caught_up: Vec<NodeId> =
             live.filter(|node| *node == leader || all || self.chance(2)).collect();
         self.complete.get_mut(&id).unwrap().extend(&caught_up);
+
         let epochs = (partition.leader_epoch.0, partition.partition_epoch);
         let fresh = || (epochs.0, epochs.1, BTreeSet::new());
         let reported = self.reported.entry(id).or_insert_with(fresh);
         if (reported.0, reported.1) != epochs {
             *reported = fresh();
         }
+
         reported.2.extend(&caught_up);
         let operation = self.alteration(id, leader, epochs, &caught_up);
         if !late {
@@ -288,6 +298,7 @@ impl World {
         let Operation::AlterPartitions { node, broker_epoch, changes } = &mut operation else {
             unreachable!()
         };
+
         let change = &mut changes[0];
         match mistake {
             0 => *broker_epoch -= 1,
@@ -358,6 +369,7 @@ impl World {
                 i16::try_from(factor).unwrap(),
             )
         };
+
         let directories = self.loads();
         let topics = vec![topic];
         let operation = Operation::CreateTopics { topics, directories, validate_only: false };
@@ -409,6 +421,7 @@ impl World {
         let Some(directory) = self.image.directories(node).get(usize::from(self.chance(2))) else {
             return;
         };
+
         let operation = Operation::ChangeDirectory(DirectoryChange {
             topic,
             partition,
@@ -473,6 +486,7 @@ impl World {
             self.unfence(node);
             self.restore(node);
         }
+
         for round in 0.. {
             let partitions: Vec<(Id, PartitionImage)> = self
                 .image
@@ -482,6 +496,7 @@ impl World {
                     numbered.map(|(number, now)| ((topic.id, number), now.clone()))
                 })
                 .collect();
+
             for (id, partition) in partitions {
                 let live = partition.replicas.iter().filter(|node| self.image.is_alive(**node));
                 if live.count() == partition.isr.len() {
@@ -489,12 +504,14 @@ impl World {
                 }
                 self.report_partition(id, &partition, true, false);
             }
+
             if decide(&self.image, &Operation::Tend, &crate::Defaults::default(), &self.random)
                 .0
                 .is_empty()
             {
                 return round;
             }
+
             assert!(round < 10, "the controller does not come to rest: {:?}", self.image);
             self.run(&Operation::Tend, Expect::Anything);
         }
@@ -511,20 +528,24 @@ impl World {
                 let can_end = is_led && moving.target.iter().all(|node| self.image.is_alive(*node));
                 assert!(!can_end, "a move does not end: {topic:?}");
             }
+
             let mut led = true;
             for partition in &topic.partitions {
                 let Some(leader) = partition.leader else {
                     led = false;
                     continue;
                 };
+
                 *leads.get_mut(&leader).unwrap() += 1;
                 // A topic with a fixed factor keeps replicas on removed brokers while there are no others.
                 let preferred = partition.replicas.first().copied().unwrap();
                 let is_gone = topic.fixed_factor && self.image.broker(preferred).is_none();
                 assert!(leader == preferred || is_gone, "{topic:?}");
+
                 let copies = partition.replicas.iter().filter(|node| self.image.is_alive(**node));
                 assert!(topic.fixed_factor || copies.count() >= brokers.min(3), "{topic:?}");
             }
+
             if !topic.fixed_factor && led && brokers <= 3 {
                 let most = leads.values().max().unwrap_or(&0);
                 let fewest = leads.values().min().unwrap_or(&0);
@@ -552,6 +573,7 @@ fn wrong_change(
         ("the ISR consists of replicas", now.isr.iter().all(|node| replicas.contains(node))),
         ("the leader is alive and in sync", is_led),
     ];
+
     if let Some(old) = old {
         let is_new_leader = now.leader != old.leader;
         let is_clean =
@@ -582,6 +604,7 @@ fn run_schedule(seed: u64) -> usize {
     if !seed.is_multiple_of(4) {
         world.run(&Operation::Upgrade(crate::Level::NEWEST), Expect::Anything);
     }
+
     // Clusters of one to five brokers.
     let nodes = 1 + i32::try_from(seed % NODES).unwrap();
     (1..=nodes).for_each(|node| world.start(NodeId(node)));

@@ -49,9 +49,11 @@ fn only_the_leader_commits_and_no_offset_goes_back() {
     assert!(commit(&mut cluster, led, None, 10));
     assert!(!commit(&mut cluster, led, None, 20), "it has not seen the first");
     assert!(!commit(&mut cluster, led, Some(1), 5), "its end goes back");
+
     cluster.run(&Operation::Tier(Tier::Trim(led, 4)));
     assert!(commit(&mut cluster, led, Some(1), 20));
     assert_eq!(offsets(&cluster), Some((4, 20)), "a trim during the upload stays");
+
     cluster.run(&Operation::Tier(Tier::Trim(led, 25)));
     assert!(!commit(&mut cluster, led, Some(2), 30), "its manifest is deleted");
     let node = cluster.topic("t").partition(0).unwrap().leader.unwrap();
@@ -71,6 +73,7 @@ fn objects_are_discarded_only_on_request() {
             .alter(ConfigResource::Topic("t".to_owned()), ConfigChange::Replace(BTreeMap::new()))
             .is_err()
     );
+
     set(
         &mut cluster,
         &[("remote.storage.enable", "false"), ("remote.log.delete.on.disable", "true")],
@@ -79,6 +82,7 @@ fn objects_are_discarded_only_on_request() {
     set(&mut cluster, &[("remote.storage.enable", "true")]).unwrap();
     assert!(!commit(&mut cluster, led, None, 10), "its objects are in the first generation");
     assert_eq!(offsets(&cluster), None);
+
     cluster.run(&Operation::DeleteTopics { ids: vec![led.topic] });
     cluster.run(&Operation::Tier(Tier::Forget(Generation { topic: led.topic, number: 0 })));
     assert_eq!(
@@ -93,6 +97,7 @@ fn a_restored_cluster_knows_nothing_of_the_first_bucket() {
     let mut second = Cluster::new(1);
     commit(&mut first, led, None, 10);
     second.run(&Operation::Upgrade(Level::TIERS));
+
     let restore = crate::decide::restoring(NodeId(1), &first.image.to_records()).unwrap().remove(0);
     assert_eq!(second.run(&restore), Outcome::Noted(Ok(())));
     assert_eq!(
@@ -115,6 +120,7 @@ fn a_restore_takes_more_metadata_than_one_entry_holds() {
         key: "key".to_owned(),
         value: "x".repeat(32_000),
     }));
+
     for part in crate::decide::restoring(NodeId(1), &saved).unwrap() {
         let Operation::Restore(records) = &part else { panic!("another operation") };
         assert!(crate::files::entry::records_len(records) < crate::limits::ENTRY_BYTES_MAX);

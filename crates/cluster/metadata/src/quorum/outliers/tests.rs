@@ -42,6 +42,7 @@ fn only_a_minority_that_is_much_slower_is_demoted() {
     };
     check(&[50, 2, 2], &[(2, 1)]);
     check(&[50, 50, 2, 2, 2], &[(2, 1), (3, 2)]);
+
     for kept in [
         &[50][..],
         &[50, 2],

@@ -47,6 +47,7 @@ async fn the_founder_knows_of_a_crash_from_the_moment_it_has_company() {
     let first = cluster.start(1, &[]).await;
     let second = cluster.start(2, std::slice::from_ref(&first.address)).await;
     first.kill_and_wait().await;
+
     let first = cluster.open(1, &[]).await;
     assert_eq!(first.quorum.loss(false), Some(crate::Loss::Crash { is_relaxed: false }));
     first.quorum.ready().await.unwrap();
@@ -63,10 +64,12 @@ async fn a_copied_cluster_protects_the_bucket_before_its_leader_has_registered()
     let nodes = three(&cluster).await;
     let claim = Operation::Tier(crate::Tier::Claim(Uuid::from_u128(1)));
     assert!(matches!(nodes[0].quorum.submit(claim).await, Ok(Outcome::Noted(Ok(())))));
+
     until("the claim", || nodes.iter().all(|it| it.quorum.image().bucket_folder().is_some())).await;
     for node in nodes {
         node.kill_and_wait().await;
     }
+
     cluster.dirs = cluster.dirs.iter().map(|it| it.copy("copy")).collect();
     // A copy votes only after it has heard from all others, whose ports are new.
     let mut nodes: Vec<TestNode> = Vec::new();
@@ -74,6 +77,7 @@ async fn a_copied_cluster_protects_the_bucket_before_its_leader_has_registered()
         let join = Vec::from_iter(nodes.iter().map(|it| it.address.clone()));
         nodes.push(cluster.open(id, &join).await);
     }
+
     let leader = agreed_leader(&nodes).await;
     let follower = nodes.iter().find(|it| it.id != leader).unwrap();
     follower.quorum.ready().await.unwrap();
@@ -196,6 +200,7 @@ async fn each_node_and_all_of_them_restart() {
         node.kill_and_wait().await;
         agreed_leader(&nodes).await;
         create_topic(&nodes[0].quorum, &format!("without-{id}")).await;
+
         // It listens at another port now.
         let clock = Env::system().clock;
         let node = cluster.start(id, &[]).await;
@@ -203,15 +208,18 @@ async fn each_node_and_all_of_them_restart() {
         assert!(topics(&node).contains(&format!("without-{id}")));
         nodes.push(node);
     }
+
     let before = agreed_leader(&nodes).await;
     let known = topics(&nodes[0]);
     for node in nodes {
         node.kill_and_wait().await;
     }
+
     // No node knows where the others are now, so they are told where the first one is.
     let clock = Env::system().clock;
     let first = cluster.open(1, &[]).await;
     assert_eq!(topics(&first), known, "a committed entry was forgotten");
+
     let join = [first.address.clone()];
     let nodes = [first, cluster.open(2, &join).await, cluster.open(3, &join).await];
     let leader = agreed_leader(&nodes).await;
@@ -219,11 +227,13 @@ async fn each_node_and_all_of_them_restart() {
         "after a restart of all, node {leader} leads after {:?}; before, {before}",
         clock.monotonic()
     );
+
     for node in &nodes {
         node.quorum.ready().await.unwrap();
         assert_eq!(topics(node), known);
         node.register().await;
     }
+
     create_topic(&nodes[2].quorum, "after").await;
     stop_all(nodes).await;
 }
@@ -237,6 +247,7 @@ async fn a_node_far_behind_gets_a_snapshot() {
         segment_bytes: 2_000,
         ..QuorumConfig::default()
     };
+
     let mut nodes = three(&cluster).await;
     let last = nodes.pop().unwrap();
     last.kill_and_wait().await;
@@ -254,13 +265,16 @@ async fn a_node_far_behind_gets_a_snapshot() {
             .await
             .unwrap();
     }
+
     let last = cluster.start(3, &[]).await;
     assert_eq!(topics(&last), topics(&nodes[0]));
     let snapshot = last.quorum.inner.raft.metrics().borrow().snapshot;
     assert!(snapshot.is_some());
+
     let ours = content(&last.quorum);
     let theirs = content(&nodes[0].quorum);
     assert_eq!(ours.configs().count(), theirs.configs().count());
+
     nodes.push(last);
     stop_all(nodes).await;
 }
@@ -287,9 +301,11 @@ async fn operations_are_never_carried_out_twice() {
             })
         })
         .collect();
+
     let term = dying.quorum.status().term;
     env::clock::sleep(Duration::from_millis(300)).await;
     assert_eq!(dying.quorum.status().term, term, "an election without need");
+
     dying.kill();
     let mut created = 0;
     let mut unknown = 0;
@@ -307,6 +323,7 @@ async fn operations_are_never_carried_out_twice() {
             }
         }
     }
+
     println!("{created} created, {unknown} unknown");
     assert!(created >= 300, "{created} created, {unknown} unknown");
     stop_all(nodes).await;
@@ -326,6 +343,7 @@ async fn a_cut_off_node_is_fenced_and_comes_back() {
         let others: Vec<&TestNode> = nodes.iter().filter(|node| node.id != cut.id).collect();
         let clock = Env::system().clock;
         cluster.cut.lock().insert(cut.id);
+
         let mut knew = None;
         until("the node is fenced", || {
             if cut.quorum.is_cut_off() {
@@ -334,10 +352,12 @@ async fn a_cut_off_node_is_fenced_and_comes_back() {
             others.iter().any(|node| !node.quorum.image().is_alive(cut.id))
         })
         .await;
+
         let fenced = clock.monotonic();
         println!("round {round}: it knew after {knew:?}, and was fenced after {fenced:?}");
         assert!(knew.is_some_and(|knew| knew <= fenced), "{knew:?}, {fenced:?}");
         assert!(fenced < Duration::from_secs(5), "{fenced:?}");
+
         create_topic(&others[0].quorum, &format!("meanwhile-{round}")).await;
         cluster.cut.lock().clear();
         until("the node is back", || {
@@ -345,6 +365,7 @@ async fn a_cut_off_node_is_fenced_and_comes_back() {
         })
         .await;
         println!("it is back after {:?}", clock.monotonic() - fenced);
+
         if round == 0 {
             assert_eq!(
                 cut.quorum.status().term,
@@ -367,9 +388,11 @@ async fn a_stopped_leader_is_replaced_at_once() {
     let clock = Env::system().clock;
     leader.quorum.shutdown().await;
     println!("stopped after {:?}", clock.monotonic());
+
     let next = agreed_leader(&nodes).await;
     println!("node {next} leads after {:?}", clock.monotonic());
     assert!(clock.monotonic() < Duration::from_millis(900), "{:?}", clock.monotonic());
+
     leader.kill();
     stop_all(nodes).await;
 }
@@ -387,6 +410,7 @@ async fn a_node_that_is_alone_sleeps() {
     let woken = wakes(&alone).await;
     println!("alone: woken {woken} times in 2 s");
     assert!(woken <= 2, "woken {woken} times");
+
     let join = [alone.address.clone()];
     let nodes = [alone, cluster.start(2, &join).await, cluster.start(3, &join).await];
     until("three voters", || voters(&nodes[2]) == [1, 2, 3]).await;
@@ -414,12 +438,15 @@ async fn nodes_ask_before_they_join() {
             Found::Nothing => panic!("a node that is not on its list founds a cluster"),
         }
     };
+
     assert_eq!(seek(&first, None).await, Ok(2));
     assert_eq!(seek(&first, None).await, Ok(3), "an id was given twice");
     assert_eq!(seek(&first, Some(7)).await, Ok(7));
+
     let second = cluster.start(2, std::slice::from_ref(&first.address)).await;
     // A follower knows the leader.
     assert_eq!(seek(&second, None).await, Ok(4));
+
     for refused in <[_; 2]>::from(tokio::join!(seek(&second, Some(1)), seek(&second, Some(2)))) {
         let Err(QuorumError::Join { reason }) = refused else { panic!("{refused:?}") };
         assert!(reason.contains("is running already"), "{reason}");
@@ -444,11 +471,13 @@ async fn misdirected_messages_are_refused() {
         let answer = node.quorum.handle(envelope.encode(None, &[]).unwrap().into()).await.unwrap();
         Reply::decode(&answer).unwrap().0
     };
+
     let own = node.quorum.image().cluster_id().to_owned();
     assert!(matches!(send(&own, 2, 1).await, Reply::WouldElect(false)));
     assert!(matches!(send("other", 2, 1).await, Reply::Refused { .. }));
     assert!(matches!(send(&own, 2, 3).await, Reply::Refused { .. }));
     assert!(matches!(send(&own, 1, 1).await, Reply::Refused { .. }));
+
     for len in 0..200 {
         let mut bytes = vec![1 + u8::from(len % 2 == 0); len];
         Env::system().random.fill(bytes.get_mut(1..).unwrap_or_default());

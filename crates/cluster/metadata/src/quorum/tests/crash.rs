@@ -91,6 +91,7 @@ async fn live(disk: &Arc<SimDisk>, snapshots: Snapshots) -> (usize, Image) {
             break;
         }
     }
+
     quorum.shutdown().await;
     acknowledged
 }
@@ -115,12 +116,14 @@ async fn check(
     };
     let found = content(&quorum);
     assert_eq!(found.cluster_id(), "crash", "{story}");
+
     let possible = &expected[acknowledged..expected.len().min(acknowledged + 2)];
     assert!(possible.contains(&summary(&found)), "{story}: {found:?}, not one of {possible:?}");
     for topic in image.topics() {
         let now = found.topic(&topic.name).map(|topic| topic.id);
         assert_eq!(now, Some(topic.id), "{story}: topic {}", topic.name);
     }
+
     quorum.submit(alter("after")).await.unwrap_or_else(|error| panic!("{story}: {error}"));
     let later = content(&quorum);
     quorum.shutdown().await;
@@ -140,12 +143,14 @@ async fn check_cut(disk: &SimDisk, acknowledged: usize, expected: &[Summary], st
     let Some(newest) = segments.map(|entry| dir.join(&entry.name)).next_back() else {
         return false;
     };
+
     let file = disk.open(&newest, env::disk::OpenMode::Write).unwrap();
     let len = file.len().unwrap();
     let known = durable_end::read(&*disk, dir)
         .unwrap()
         .is_some_and(|end| segment::path(dir, end.sequence) == newest && end.len == len);
     file.set_len(len.saturating_sub(1)).unwrap();
+
     match start_on(disk).await {
         Err(QuorumError::Open { reason }) => {
             assert!(known, "{story}: {reason}");
@@ -200,12 +205,14 @@ async fn crash_at_any_change_keeps_acknowledged_operations() {
             CrashLoss::Random(stop),
             CrashLoss::Random(stop + 1_000),
         ];
+
         for loss in losses {
             let story = format!("stopped at change {stop} of {changes}, {loss:?}");
             let crashed = after(&disk, loss);
             check(&crashed, acknowledged, &image, &expected, &story).await;
             runs += 1;
         }
+
         let story = format!("stopped at change {stop} of {changes}, and a byte cut off");
         known += u64::from(check_cut(&disk, acknowledged, &expected, &story).await);
         // Crash again during the next start. With `CrashLoss::Nothing`, only the process dies the
@@ -219,6 +226,7 @@ async fn crash_at_any_change_keeps_acknowledged_operations() {
             if let Ok(quorum) = start(&disk).await {
                 quorum.shutdown().await;
             }
+
             for loss in [CrashLoss::Everything, CrashLoss::Random(stop + again)] {
                 let story = format!(
                     "stopped at change {stop} of {changes}, {first:?}, then at change {again} of \
@@ -248,6 +256,7 @@ async fn check_detects_syncs_that_do_nothing() {
         for operation in life() {
             quorum.submit(operation).await.unwrap();
         }
+
         let image = content(&quorum);
         quorum.shutdown().await;
         let crashed = after(&disk, CrashLoss::Everything);
@@ -292,6 +301,7 @@ async fn failure_of_any_change_keeps_acknowledged_operations() {
             check(&after(&disk, loss), acknowledged, &image, &expected, &story).await;
         }
     }
+
     // A run may end before it deletes the last unneeded segment, so some faults do not occur.
     assert!(delivered * 10 > changes * 9, "{delivered} of {changes} faults occurred");
     println!("{} crashes over {changes} failed changes", changes * 2);

@@ -25,6 +25,7 @@ async fn unacknowledged_tail_is_truncated() {
         let quorum = torn.start().await;
         let expected = if cut == whole.len() { &after } else { &before };
         assert_eq!(content(&quorum), *expected, "cut at {cut} of {}", whole.len());
+
         // The log accepts new entries.
         quorum.submit(alter("later")).await.unwrap();
         let later = content(&quorum);
@@ -92,6 +93,7 @@ async fn missing_or_damaged_durable_end_loses_nothing() {
     quorum.submit(register()).await.unwrap();
     let before = content(&quorum);
     quorum.shutdown().await;
+
     let claimed = test_dir.read("durable-end");
     let mut flipped = claimed.clone();
     flipped[20] ^= 1;
@@ -100,6 +102,7 @@ async fn missing_or_damaged_durable_end_loses_nothing() {
             Some(bytes) => test_dir.replace("durable-end", bytes),
             None => test_dir.env.disk.remove_file(&test_dir.dir.join("durable-end")).unwrap(),
         }
+
         let quorum = test_dir.start().await;
         assert_eq!(content(&quorum), before, "{spoilt:?}");
         let found = durable_end::read(&*test_dir.env.disk, &test_dir.dir).unwrap();

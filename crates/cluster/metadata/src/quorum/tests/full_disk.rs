@@ -21,6 +21,7 @@ async fn start_and_register(disk: &Arc<SimDisk>) -> Quorum {
         let fence = Operation::FenceBroker { node: NODE, epoch: before.epoch };
         quorum.submit(fence).await.unwrap();
     }
+
     // Each process has its own id.
     let incarnation = Uuid::from_u128(u128::from(quorum.image().version()) + 1000);
     let new = Operation::RegisterBroker {
@@ -68,6 +69,7 @@ async fn the_disk_may_become_full_at_every_change_of_a_start() {
         quorum.shutdown().await;
         topics(&quorum)
     };
+
     assert_eq!(all.len(), 12);
     for nth in 1..=before.min(40) {
         let disk = Arc::new(killed.duplicate());
@@ -92,6 +94,7 @@ async fn topics_are_deleted_on_a_full_disk_after_any_number_of_starts() {
         quorum.shutdown().await;
         disk.crash(CrashLoss::Nothing);
     }
+
     disk.limit_space(0);
     let quorum = start_and_register(&disk).await;
     delete(&quorum, "t1").await.unwrap();
@@ -116,17 +119,20 @@ async fn operations_that_free_space_are_refused_last() {
         }
         assert!(created < 1000, "never refused");
     };
+
     assert_eq!(refused, QuorumError::Full);
     delete(&quorum, "t0").await.unwrap();
     // Submitted together with a refused operation, a deletion is still accepted.
     let (deleted, others) = tokio::join!(delete(&quorum, "t1"), quorum.submit(create("no", 500)));
     deleted.unwrap();
     assert_eq!(others, Err(QuorumError::Full));
+
     disk.free_space();
     create_topic(&quorum, "later").await;
     let known = topics(&quorum);
     quorum.shutdown().await;
     disk.crash(CrashLoss::Everything);
+
     let quorum = start_and_register(&disk).await;
     assert_eq!(topics(&quorum), known);
     assert_eq!(known.len(), created + 2);
@@ -142,10 +148,12 @@ async fn without_allocated_space_a_node_starts_and_waits_for_room() {
     let quorum = start_and_register(&disk).await;
     assert_eq!(topics(&quorum).len(), 3);
     assert_eq!(delete(&quorum, "t0").await, Err(QuorumError::Full));
+
     disk.free_space();
     delete(&quorum, "t0").await.unwrap();
     quorum.shutdown().await;
     disk.crash(CrashLoss::Everything);
+
     let quorum = start(&disk).await;
     assert_eq!(topics(&quorum), ["t1", "t2"]);
     assert!(quorum.image().broker(NODE).is_some());
@@ -159,6 +167,7 @@ async fn a_snapshot_without_room_is_still_there_for_other_nodes() {
     let quorum = start_and_register(&disk).await;
     delete(&quorum, "t0").await.unwrap();
     disk.limit_space(0);
+
     let raft = &quorum.inner.raft;
     raft.trigger().snapshot().await.unwrap();
     let built = raft
@@ -170,6 +179,7 @@ async fn a_snapshot_without_room_is_still_there_for_other_nodes() {
         snapshot::read_newest(&*disk, Path::new("/metadata")).unwrap().is_none(),
         "the disk had room"
     );
+
     let offered = raft.get_snapshot().await.unwrap().expect("a snapshot to send");
     assert_eq!(offered.meta.last_log_id, built.snapshot);
     assert_eq!(

@@ -65,6 +65,7 @@ impl TestCluster {
                 join,
                 ..config
             };
+
             let quorum = Quorum::open(env, dir, id, config).await.unwrap();
             let serving = Arc::new(OnceLock::new());
             let _ = serving.set(quorum.clone());
@@ -106,6 +107,7 @@ impl TestNode {
             port: port.parse().unwrap(),
             security: Security::Plaintext,
         };
+
         let incarnation = uuid::Builder::from_random_bytes(Env::system().random.id()).into_uuid();
         let operation = Operation::RegisterBroker {
             node: self.id,
@@ -184,10 +186,12 @@ async fn serve(mut stream: Stream, quorum: Arc<OnceLock<Quorum>>, id: NodeId, cu
                     if is_cut(&id) || from.as_ref().is_some_and(is_cut) {
                         std::future::pending::<()>().await;
                     }
+
                     let answered = quorum.get().unwrap().handle(request.request_data).await;
                     if is_cut(&id) {
                         std::future::pending::<()>().await;
                     }
+
                     let response = match answered {
                         Ok(reply) => envelope::EnvelopeResponse {
                             response_data: Some(reply.into()),

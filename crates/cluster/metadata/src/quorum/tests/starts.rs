@@ -59,6 +59,7 @@ async fn start_makes_few_disk_changes() {
         }
         quorum.shutdown().await;
     }
+
     println!("{changes:?}");
     let again = changes.split_off(1);
     assert!(changes[0] <= 40, "first start: {changes:?}");
@@ -89,10 +90,12 @@ async fn many_topics_start_quickly() {
             matches!(done, Ok(Outcome::TopicsCreated(results)) if results.iter().all(Result::is_ok))
         );
     }
+
     let begun = clock.monotonic();
     for number in 0..50 {
         create_topic(&quorum, &format!("one.more_{number}")).await;
     }
+
     let each = (clock.monotonic() - begun) / 50;
     let before = content(&quorum);
     quorum.shutdown().await;
@@ -114,6 +117,7 @@ async fn another_nodes_directory_is_refused() {
         QuorumConfig::default(),
     )
     .await;
+
     assert!(
         matches!(&result, Err(QuorumError::OtherNode { found, .. }) if found == &[NODE]),
         "{result:?}"
@@ -131,6 +135,7 @@ async fn interrupted_first_start_is_completed() {
     while let Some((_, len)) = segment::frame(&whole[*ends.last().unwrap()..]) {
         ends.push(ends.last().unwrap() + len);
     }
+
     assert!(ends.len() >= 5, "voters, first entry, cluster id: {ends:?}");
     let vote = test_dir.env.disk.read(&test_dir.dir.join("vote"), 100).unwrap();
     for end in ends {
@@ -143,12 +148,14 @@ async fn interrupted_first_start_is_completed() {
             if !possible || (with_vote && end < segment::HEADER_LEN + entries) {
                 continue;
             }
+
             let copy = TestDir::new("cut-off-copy");
             copy.env.disk.create_dir_all(&copy.dir).unwrap();
             copy.write("00000000000000000001.log", 0, &whole[..end]);
             if with_vote {
                 copy.write("vote", 0, &vote);
             }
+
             let quorum = copy.start().await;
             assert_eq!(quorum.image().cluster_id().len(), 22, "end {end}, vote {with_vote}");
             quorum.submit(register()).await.unwrap();

@@ -46,6 +46,7 @@ async fn log_size_triggers_a_snapshot() {
     for round in 0..5 {
         quorum.submit(alter(&round.to_string().repeat(20_000))).await.unwrap();
     }
+
     quorum
         .inner
         .raft
@@ -96,13 +97,16 @@ async fn truncated_entries_stay_truncated() {
     log.blocking_append((0..10).map(|index| blank(1, index))).await.unwrap();
     log.truncate(types::log_id(1, NODE, 6)).await.unwrap();
     assert_eq!(ids(&recovered()), (0..6).map(|index| (1, index)).collect::<Vec<_>>());
+
     log.blocking_append((6..8).map(|index| blank(2, index))).await.unwrap();
     log.truncate(types::log_id(1, NODE, 3)).await.unwrap();
     log.blocking_append([blank(3, 3)]).await.unwrap();
     assert_eq!(ids(&recovered()), [(1, 0), (1, 1), (1, 2), (3, 3)]);
+
     log.purge(types::log_id(3, NODE, 50)).await.unwrap();
     assert_eq!(ids(&recovered()), []);
     assert_eq!(recovered().last(), Some(types::log_id(3, NODE, 50)));
+
     log.blocking_append([blank(3, 51)]).await.unwrap();
     assert_eq!(ids(&recovered()), [(3, 51)]);
     // A missing segment in the middle is detected.
@@ -118,19 +122,23 @@ async fn nothing_is_acknowledged_after_a_failed_sync() {
     let fails = Arc::new(std::sync::atomic::AtomicBool::new(false));
     test_dir.env.disk =
         Arc::new(Faulty { fails: fails.clone(), ..Faulty::new(test_dir.env.disk.clone()) });
+
     let quorum = test_dir.start().await;
     quorum.submit(register()).await.unwrap();
     let before = content(&quorum);
     fails.store(true, Ordering::Relaxed);
+
     let result = quorum.submit(create("t", 1)).await;
     assert!(
         matches!(&result, Err(QuorumError::Storage { reason }) if reason.contains("the disk is gone")),
         "{result:?}"
     );
+
     fails.store(false, Ordering::Relaxed);
     let result = quorum.submit(create("u", 1)).await;
     assert!(matches!(result, Err(QuorumError::Storage { .. })), "{result:?}");
     assert_eq!(content(&quorum), before, "an operation that was not durable became visible");
+
     quorum.shutdown().await;
     // The disk works again. The failed entry may be there, but the later one was never written.
     let quorum = test_dir.start().await;

@@ -44,11 +44,13 @@ async fn observers_run_before_submit_returns() {
             self.0.lock().extend(names);
         }
     }
+
     let test_dir = TestDir::new("observer");
     let quorum = test_dir.start().await;
     quorum.submit(register()).await.unwrap();
     let seen = Arc::new(Seen(Mutex::default()));
     assert_eq!(quorum.observe(seen.clone()).version(), quorum.image().version());
+
     for name in ["a", "b", "c"] {
         create_topic(&quorum, name).await;
         assert_eq!(seen.0.lock().last().map(String::as_str), Some(name));
@@ -82,11 +84,13 @@ async fn outdated_records_are_skipped() {
     let late = quorum.inner.raft.client_write(batch(image.version() - 1)).await.unwrap();
     assert_eq!(late.data, types::Applied::Outdated);
     assert!(quorum.image().features().is_empty());
+
     let right = quorum.inner.raft.client_write(batch(image.version() + 1)).await.unwrap();
     assert_eq!(right.data, types::Applied::Replayed);
     assert_eq!(quorum.image().features().len(), 1);
     assert!(watch.next().await.unwrap().delta.is_empty());
     assert!(watch.next().await.unwrap().delta.features_changed);
+
     let before = content(&quorum);
     quorum.shutdown().await;
     let quorum = test_dir.start().await;
@@ -109,11 +113,13 @@ async fn oversized_operation_is_refused_without_affecting_others() {
             fixed_factor: false,
         })
         .collect();
+
     let large = Operation::CreateTopics { topics, directories: None, validate_only: false };
     let (large, small) = tokio::join!(quorum.submit(large), quorum.submit(create("s", 1)));
     assert!(matches!(large, Err(QuorumError::TooLarge { .. })), "{large:?}");
     assert!(small.is_ok(), "{small:?}");
     assert_eq!(quorum.image().topic_count(), 1);
+
     quorum.shutdown().await;
     test_dir.start().await.shutdown().await;
 }

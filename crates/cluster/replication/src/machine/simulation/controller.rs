@@ -83,6 +83,7 @@ impl Controller {
         let mut eligible: Vec<NodeId> =
             left.filter(|node| !image.isr.contains(node) && Some(*node) != lost).collect();
         eligible.dedup();
+
         let commits = image.leader.is_some() && image.isr.len() >= self.min_in_sync;
         image.safety.eligible =
             if commits { NodeList::default() } else { eligible.as_slice().into() };
@@ -173,6 +174,7 @@ impl Controller {
         {
             return Err(Refused::Stale);
         }
+
         let is_eligible = |(node, epoch): &(NodeId, i64)| now.nodes[index(*node)] == (*epoch, true);
         if let Some((node, epoch)) = request.members.iter().find(|member| !is_eligible(member)) {
             // The member is only fenced, so a delayed copy of the request could succeed later.
@@ -181,6 +183,7 @@ impl Controller {
             }
             return Err(Refused::Ineligible);
         }
+
         let leader = id(request.node);
         let members = request.members.iter().map(|(node, _)| *node);
         let isr: NodeList = std::iter::once(leader).chain(members).collect();

@@ -113,11 +113,13 @@ impl World {
             next_value: 0,
             summary: Summary::default(),
         };
+
         let count = 3 + world.pick(3);
         world.is_relaxed = world.pick(4) == 0;
         let min_in_sync = 1 + world.pick(2);
         world.controller = Controller::new(count);
         world.controller.min_in_sync = if has_operator { min_in_sync } else { 1 };
+
         for node in 0..count {
             let replica = Replica::new(id(node), Offset::ZERO);
             world.nodes.push(Node {
@@ -163,6 +165,7 @@ impl World {
         if self.is_verbose {
             println!("{event:3} at {node}: {}", self.describe(node));
         }
+
         match event {
             0..15 => self.append(node),
             15..35 => self.sync(node),
@@ -205,6 +208,7 @@ impl World {
             (true, Role::Follower(_)) => "follower",
             (true, Role::None) => "none",
         };
+
         let image = &self.controller.now().image;
         format!(
             "{role} in {epoch}, {start}..{hw}..{durable}..{end}; leader {:?} in {}, isr {:?}",
@@ -218,6 +222,7 @@ impl World {
         if !matches!(replica.role(), Role::Leader(_)) {
             return;
         }
+
         log.push(Entry { epoch: replica.epoch(), value });
         waits.push((Offset(log.end()), replica.epoch(), value));
         self.next_value += 1;
@@ -240,6 +245,7 @@ impl World {
         if ends.held < ends.log_end {
             return;
         }
+
         let message = Message::Fetch {
             node,
             node_epoch: self.nodes[node].node_epoch,
@@ -280,6 +286,7 @@ impl World {
         if !self.nodes[to].is_up || self.nodes[to].process != to_process {
             return Ok(());
         }
+
         match message {
             Message::Fetch { .. } => {
                 if let Some(answer) = self.serve(to, &message)
@@ -300,12 +307,14 @@ impl World {
         let Message::Fetch { node, node_epoch, epoch, offset, last_epoch } = *fetch else {
             return None;
         };
+
         let count = 1 + self.pick(4);
         let Node { replica, log, version, .. } = &mut self.nodes[leader];
         let is_alive = self.controller.versions[*version].nodes[node] == (node_epoch, true);
         if replica.epoch() != epoch || !matches!(replica.role(), Role::Leader(_)) {
             return None;
         }
+
         let mut diverging = None;
         let mut entries = Vec::new();
         match stand(log, epoch, Offset(offset), last_epoch) {
@@ -324,6 +333,7 @@ impl World {
             Standing::Diverges(epoch, end) => diverging = Some((epoch, end)),
             Standing::Ahead => return None,
         }
+
         let high_watermark = replica.high_watermark();
         let leader = LeaderState { high_watermark, log_start: Offset(log.start()), diverging };
         Some(Message::Answer {
@@ -349,6 +359,7 @@ impl World {
         if replica.epoch() != epoch {
             return Ok(());
         }
+
         let (step, _) = replica.answered(log, asked, leader, false);
         match step {
             Step::Append if entries.is_empty() => {}
@@ -379,6 +390,7 @@ impl World {
             }
             Step::Ignore => return Ok(()),
         }
+
         if step != Step::Append {
             self.summary.truncations += u64::from(matches!(step, Step::Truncate(_)));
             self.summary.restarts += u64::from(matches!(step, Step::Restart(_)));
@@ -387,6 +399,7 @@ impl World {
         } else if self.is_relaxed {
             replica.held(Offset(log.end()));
         }
+
         let start = leader.log_start.0.min(replica.high_watermark().0);
         log.advance_start(start);
         Ok(())
@@ -434,6 +447,7 @@ impl World {
         else {
             return;
         };
+
         let nodes = &self.controller.versions[*version].nodes;
         let is_eligible = |node, epoch| nodes[index(node)] == (epoch, true);
         if let Some(members) = replica.ask(is_eligible) {
@@ -457,6 +471,7 @@ impl World {
         if !*is_up || asked != (*node_epoch, replica.epoch(), replica.partition_epoch()) {
             return;
         }
+
         match decided {
             _ if is_lost => replica.unanswered(),
             Err(Refused::Ineligible) => {
@@ -493,6 +508,7 @@ impl World {
         if !std::mem::replace(is_up, false) {
             return;
         }
+
         waits.clear();
         if loses_disk && has_other {
             *log = ModelLog::default();
@@ -509,6 +525,7 @@ impl World {
             // A process that dies and is back before anybody notices.
             self.crash(node);
         }
+
         self.controller.register(node, self.nodes[node].is_log_lost);
         let node_epoch = self.controller.now().nodes[node].0;
         let it = &mut self.nodes[node];
@@ -535,10 +552,12 @@ impl World {
                 self.restart(node)?;
             }
         }
+
         if self.controller.now().image.isr.is_empty() || self.is_forked {
             // The last complete replica lost its disk, or there are two histories. Only a person helps.
             return Ok(());
         }
+
         let acknowledged = self.summary.acknowledged;
         let mut recovered = Ok(());
         for round in 0..100 {
@@ -557,6 +576,7 @@ impl World {
             if !self.nodes[node].is_up {
                 continue;
             }
+
             self.learn(node, self.controller.versions.len() - 1);
             if self.is_verbose {
                 println!("calm, {node}: {}", self.describe(node));
@@ -564,11 +584,13 @@ impl World {
             if appends {
                 self.append(node);
             }
+
             self.sync(node);
             self.ask_leader(node);
             while let Some(envelope) = self.network.pop() {
                 self.deliver(envelope)?;
             }
+
             self.now += Duration::from_millis(200);
             let end = Offset(self.nodes[node].log.end());
             self.nodes[node].replica.tick(self.now, LAG_MAX, end);

@@ -93,6 +93,7 @@ fn avro_types() -> Vec<(String, Class)> {
         logical("int", "time-millis", Class::Time(3)),
         logical("long", "time-micros", Class::Time(6)),
     ];
+
     for (unit, digits) in [("millis", 3), ("micros", 6), ("nanos", 9)] {
         all.push(logical("long", &format!("timestamp-{unit}"), Class::Timestamp(digits)));
         all.push(logical("long", &format!("local-timestamp-{unit}"), Class::Local(digits)));
@@ -123,6 +124,7 @@ fn protobuf_types() -> Vec<(String, Class)> {
         (".ListValue", Class::OneOf(&["[]", "[null,[5e-324]]"])),
         (".Any", Class::OneOf(any)),
     ];
+
     let each = |(names, class): (&'static str, Class)| {
         names.split(' ').map(move |it| (it.replace('.', "google.protobuf."), class))
     };
@@ -251,10 +253,12 @@ impl Dice {
             let clock = self.pick(&["", "", "T00:00:01"]);
             return case(quoted(&format!("{day}{clock}")), clock.is_empty());
         };
+
         let count = self.pick(&[0, 1, unit, unit, unit + 1]);
         let second = self.pick(&[0, 59, 59, 60]);
         let digits = self.digits(count);
         let end = format!("{second:02}{}{digits}", if count == 0 { "" } else { "." });
+
         // 64 bits of nanoseconds reach from 1677 to 2262.
         let fits = count <= unit && second < 60 && (unit < 9 || day.year() == 1969);
         match (class, self.below(3)) {

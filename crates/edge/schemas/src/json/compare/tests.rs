@@ -107,6 +107,7 @@ fn an_overridden_dynamic_anchor_allows_no_change() {
             "list": {"$id": "list", "items": {"$dynamicRef": "#item"}, "$defs": {"any": {"$dynamicAnchor": "item"}}},
         }})
     };
+
     assert_eq!(verdict(&schema("null"), &schema("null")), "");
     assert_eq!(verdict(&schema("null"), &schema("string")), "KEYWORD_CHANGED");
     assert!(

@@ -26,6 +26,7 @@ impl Dispatcher {
         if backlog.sums.is_empty() {
             *backlog = Backlog::begin(&ends, rules);
         }
+
         let mut reads = 0..READS_MAX;
         while backlog.end < end {
             let window =
@@ -35,6 +36,7 @@ impl Dispatcher {
                 return Ok(false);
             }
         }
+
         while let Some(offsets) = self.backlog.as_mut().and_then(Backlog::take_unread) {
             self.weigh(offsets).await?;
             if reads.next().is_none() {
@@ -53,6 +55,7 @@ impl Dispatcher {
         let Some((first, backlog)) = first.zip(self.backlog.as_mut()) else { return Ok(()) };
         let window = super::read(&self.routing, &self.partition, first, &mut self.stall).await;
         let window = window.inspect_err(|_| backlog.note_returned(offsets.clone()))?;
+
         for entry in window.entries.iter().take_while(|it| it.offset < offsets.end) {
             let at = entry.offset;
             let facts = Facts::of(&entry.record());
@@ -61,6 +64,7 @@ impl Dispatcher {
                 backlog.add_returned(at, facts);
             }
         }
+
         if !window.offsets.is_empty() {
             backlog.note_returned(window.offsets.end..offsets.end);
         }
@@ -76,6 +80,7 @@ impl Dispatcher {
         {
             return false;
         }
+
         let has_gaps = self.partition.delays_delivery()
             || self.partition.log().is_ok_and(|it| it.has_ended_transactions());
         self.backlog = has_gaps.then(Backlog::default);

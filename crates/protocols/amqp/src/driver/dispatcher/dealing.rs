@@ -113,6 +113,7 @@ impl Dispatcher {
         let mut reads = 0..READS_MAX;
         let start = self.partition.log_start();
         let end = self.partition.last_stable();
+
         // Retention or an operator has deleted records. The engine may have passed them already.
         if start > self.trimmed_to
             || self.levels.iter().any(|it| it.progress.with(|it| it.head(Offset::ZERO).0 < start))
@@ -121,6 +122,7 @@ impl Dispatcher {
             self.backlog.iter_mut().for_each(|it| *it = Backlog::default());
             self.trimmed_to = self.trimmed_to.max(start);
         }
+
         let is_counted = self.count_backlog(end).await?;
         let needs_count = || {
             let rules = &self.queue.rules;
@@ -130,12 +132,14 @@ impl Dispatcher {
         if !is_counted && needs_count() {
             return Ok(false);
         }
+
         let end = self.backlog.as_ref().map_or(end, |it| it.end);
         let mut stays_fresh = end;
         let is_limited = self.queue.rules.is_limited();
         let put_back = |level: &Level| {
             if is_limited { level.progress.with(|it| it.open_counts().0) } else { 0 }
         };
+
         let mut others_ready: i64 = self.levels.iter().map(put_back).sum();
         for level in (0..self.levels.len()).rev() {
             others_ready -= put_back(&self.levels[level]);
@@ -148,6 +152,7 @@ impl Dispatcher {
             }
             others_ready += put_back(&self.levels[level]);
         }
+
         if is_counted {
             self.dealt_end = stays_fresh;
         }
@@ -198,6 +203,7 @@ impl<'a> Deal<'a> {
                 *self.head = None;
                 return None;
             }
+
             let is_over = self.is_over(progress);
             let is_known = self.head.is_some_and(|it| {
                 (it.0, it.1) == (at, failures) && it.2.is_none_or(|it| it > self.now_ms)
@@ -205,6 +211,7 @@ impl<'a> Deal<'a> {
             let has_taker = |members: &mut Members| {
                 members.served(is_single).any(|(_, it)| it.cursors.is_empty() && it.has_room())
             };
+
             if is_known
                 && !is_over
                 && !self.window.offsets.contains(&at)
@@ -212,6 +219,7 @@ impl<'a> Deal<'a> {
             {
                 return None;
             }
+
             let (entry, facts) = match self.find(progress, at) {
                 Found::Record(entry, facts) => (entry, facts),
                 Found::Gap => continue,
@@ -221,6 +229,7 @@ impl<'a> Deal<'a> {
             let is_new = at >= progress.end();
             let is_expired = expires_ms.is_some_and(|it| it <= self.now_ms);
             let is_spent = self.is_spent(failures);
+
             // A time to live of zero lets a message pass if a consumer waits for it.
             let may_go = !is_spent
                 && (!is_expired || (is_new && at >= self.fresh_from))
@@ -253,6 +262,7 @@ impl<'a> Deal<'a> {
                     return None;
                 }
             }
+
             match &mut self.backlog {
                 Some(backlog) if is_new => backlog.remove(self.level, facts),
                 Some(backlog) => backlog.remove_returned(at..at.next()),
@@ -271,6 +281,7 @@ impl<'a> Deal<'a> {
             .filter(|it| !it.1.cursors.is_empty())
             .map(|it| it.1.id)
             .collect();
+
         for id in ids {
             while let Some(member) = self.members.find(id).filter(|it| it.sent < it.limit) {
                 let is_browser = member.terms.is_browser;
@@ -278,11 +289,13 @@ impl<'a> Deal<'a> {
                 if at >= self.end || !member.has_room() || !(is_browser || progress.reaches(at)) {
                     break;
                 }
+
                 let found = match self.find(progress, at) {
                     Found::Record(entry, facts) => Some((entry, facts)),
                     Found::Gap => None,
                     Found::Unread => return Some(at),
                 };
+
                 if found.is_some() && !is_browser && self.is_spent(failures) {
                     if !self.give_up(progress, at, failures, Cause::DeliveryLimit) {
                         break;
@@ -290,6 +303,7 @@ impl<'a> Deal<'a> {
                     self.backlog.iter_mut().for_each(|it| it.remove_returned(at..at.next()));
                     continue;
                 }
+
                 let is_alive = found.is_some_and(|(entry, facts)| {
                     self.expiry(entry, facts).is_none_or(|it| it > self.now_ms)
                 });
@@ -301,6 +315,7 @@ impl<'a> Deal<'a> {
                 if is_wanted && (is_for_other || found.is_some_and(|it| !member.makes_room(it.0))) {
                     break;
                 }
+
                 member.cursors[level] = at.next();
                 let Some(((_, facts), dealt)) = found.zip(dealt) else { continue };
                 if !is_browser && at >= progress.end() {
@@ -310,6 +325,7 @@ impl<'a> Deal<'a> {
                         backlog.add_returned(at, facts);
                     }
                 }
+
                 if is_wanted && (is_browser || progress.hold(at, &member.holder)) {
                     member.send(dealt);
                     self.members.note_taker(facts.group.filter(|_| !is_browser), id);
@@ -325,6 +341,7 @@ impl<'a> Deal<'a> {
         if !self.window.offsets.contains(&at) {
             return Found::Unread;
         }
+
         let gap_end = match self.window.since(at) {
             Some(entry) if entry.offset == at => match Facts::of(&entry.record()) {
                 facts if usize::from(self.rules.level_of(facts.priority)) == self.level => {
@@ -334,6 +351,7 @@ impl<'a> Deal<'a> {
             },
             next => next.map_or(self.window.offsets.end, |it| it.offset),
         };
+
         // Every priority comes by a gap, and only one counts it.
         if self.level == 0 && self.window.since(at).is_none_or(|it| it.offset > at) {
             self.queue.pass(progress, at..gap_end);
@@ -398,11 +416,13 @@ impl<'a> Deal<'a> {
         let id = self.partition.id();
         let kept_end =
             || self.routing.node().image().topology().kept_letters_end(id.topic_id, id.index);
+
         if self.rules.dead_letter_exchange.is_none() && offset.0 >= kept_end() {
             dead.cause.count_dropped(self.partition, offset);
             progress.skip(dead.offset..dead.offset.next());
             return true;
         }
+
         let is_held = progress.hold(dead.offset, self.dead.0);
         self.dead.1.extend(is_held.then_some(dead));
         is_held

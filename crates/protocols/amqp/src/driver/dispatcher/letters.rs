@@ -71,10 +71,12 @@ impl Letters {
             self.answering.append(&mut self.asking);
             self.last.extend(self.refused.drain(..).chain(self.waiting.drain(..)));
         }
+
         let is_last = !self.last.is_empty();
         if !is_last {
             self.answering.drain(..).for_each(|it| drop(it.send(Answer::Stored)));
         }
+
         let source = if is_last { &mut self.last } else { &mut self.waiting };
         self.under_way = source.len().min(ATTEMPT_RECORDS_MAX);
         (self.under_way > 0).then(|| (source.drain(..self.under_way).collect(), is_last))
@@ -98,10 +100,12 @@ impl Letters {
             attempt;
         self.under_way = 0;
         self.has_protected = has_protected || (self.has_protected && self.len() > 0);
+
         // What has held one letter up is over, so the others need not wait for their turns.
         if done.iter().any(|it| it.was_refused) {
             self.waiting.append(&mut self.refused);
         }
+
         self.refused.extend(refused);
         self.waiting.extend(unroutable);
         let source = if is_last { &mut self.last } else { &mut self.waiting };

@@ -96,6 +96,7 @@ impl Member {
         if bytes <= room.bytes().max(FREE_BYTES) {
             return true;
         }
+
         let bytes = bytes.next_multiple_of(FREE_BYTES);
         // `basic.get` and a drain would call the queue empty. One that has had its turn must not lose it to a larger record.
         if self.outbox.is_empty()
@@ -106,6 +107,7 @@ impl Member {
             room.count(bytes);
             return true;
         }
+
         let fits = (self.parked.is_some() || all.is_plentiful()) && room.try_count(bytes);
         if !self.outbox.is_empty() {
             room.give_up();
@@ -310,6 +312,7 @@ impl Members {
                 }
             }
         }
+
         let Member { sent, settled, .. } = self.all.get(best?.0)?;
         self.next = best?.0 + usize::from(!keeps_turn(sent.cast_signed() - settled, *sent));
         self.note_taker(group, self.all.get(best?.0)?.id);

@@ -26,6 +26,7 @@ impl Dispatcher {
         {
             self.used_at = now;
         }
+
         match ask {
             Ask::Attach { .. } => {
                 drop(reply.send(self.attach(ask, Origin::default(), StreamReading::default())));
@@ -120,6 +121,7 @@ impl Dispatcher {
                 self.later.push((ask, reply));
                 continue;
             }
+
             let ready = self.ready();
             if let Ask::Update { member, update } = ask {
                 let answer = self.members.find(member).map_or(Answer::Unknown, |it| {
@@ -129,6 +131,7 @@ impl Dispatcher {
                 self.reply(reply, answer, update.syncs);
                 continue;
             }
+
             let held: i64 =
                 self.levels.iter().map(|it| it.progress.with(|it| it.open_counts().1)).sum();
             let hidden = match ask {
@@ -139,12 +142,14 @@ impl Dispatcher {
                 }
                 _ => 0,
             };
+
             let depth = Depth {
                 ready: ready + hidden,
                 bytes: self.backlog.as_ref().map_or(0, |it| it.total().1),
                 unacknowledged: held,
                 consumers: self.members.consumers().map(|it| it.who.clone()).collect(),
             };
+
             let purges = matches!(ask, Ask::Purge);
             if purges
                 && (self.letters.has_protected() || self.queue.rules.dead_letter_exchange.is_none())
@@ -153,6 +158,7 @@ impl Dispatcher {
                     self.levels[level].progress.with(|it| it.finish(offset..offset.next()));
                 }
             }
+
             if purges {
                 let counted = self.backlog.as_ref().filter(|_| self.stall.is_none());
                 let end = counted.map_or_else(|| self.partition.last_stable(), |it| it.end);
@@ -172,11 +178,13 @@ impl Dispatcher {
         if self.members.find(id).is_some() {
             return Answer::Attached;
         }
+
         if !terms.is_passing
             && self.members.consumers().any(|it| it.terms.is_exclusive || terms.is_exclusive)
         {
             return Answer::InUse;
         }
+
         let holder: Holder = id.to_string().into();
         for (level, offsets) in claims.iter().filter_map(|it| self.place_of(it)).collect::<Vec<_>>()
         {
@@ -185,6 +193,7 @@ impl Dispatcher {
             });
             self.backlog.iter_mut().for_each(|it| *it = Backlog::default());
         }
+
         let filter = terms.selector.as_deref().and_then(|it| Selector::parse(it).ok());
         let outboxes = self.routing.remote.replicas.budget.outboxes();
         let member = Member {
@@ -240,6 +249,7 @@ impl Dispatcher {
         if update.turn <= std::mem::replace(&mut member.turn, update.turn) {
             return Some(sent);
         }
+
         member.limit = if update.cancels { sent } else { update.limit };
         member.heard_at = self.asked_at;
         member.is_draining = update.drains;
@@ -247,17 +257,20 @@ impl Dispatcher {
         if update.drains {
             member.room.0.give_up();
         }
+
         member.terms.is_passing |= update.cancels;
         if self.queue.rules.is_stream() {
             // Its node gives back only records that the client has not seen, and then all later ones too.
             let unseen = update.settlements.iter().filter(|it| it.1 == Outcome::Release);
             unseen.for_each(|it| member.go_back(it.0.offsets.start));
         }
+
         for (tickets, outcome) in &update.settlements {
             self.place_of(tickets)
                 .into_iter()
                 .for_each(|(level, offsets)| self.settle(&holder, level, offsets, *outcome));
         }
+
         if update.leaves {
             self.members.remove_where(|it| it.id == id);
             // The member has settled all that its client has seen.
@@ -284,6 +297,7 @@ impl Dispatcher {
                         if !progress.is_held_by(offset, holder) {
                             continue;
                         }
+
                         progress.put_back(holder, offset..offset.next(), false);
                         let deliveries = progress.head(offset).1.saturating_add(1);
                         if has_letters && progress.hold(offset, letter_holder) {
@@ -304,6 +318,7 @@ impl Dispatcher {
             }
             progress.end() > end
         });
+
         self.backlog.iter_mut().filter(|_| moves_end).for_each(|it| *it = Backlog::default());
         match outcome {
             Outcome::Requeue | Outcome::Release => {
@@ -328,6 +343,7 @@ impl Dispatcher {
         if self.members.consumers().next().is_some() {
             self.used_at = now;
         }
+
         for holder in self
             .members
             .remove_where(|it| is_gone(it.node) || now > it.heard_at + MEMBER_SILENCE_MAX)

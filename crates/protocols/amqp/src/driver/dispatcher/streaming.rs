@@ -96,6 +96,7 @@ impl Member {
                 record: record_of(window, entry),
             });
         }
+
         self.stream.position = self.stream.position.max(window.offsets.end.0);
         true
     }

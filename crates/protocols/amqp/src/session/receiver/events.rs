@@ -62,6 +62,7 @@ impl Delivery {
         let Some((topic, partition)) = &self.place else { return message };
         let message = message
             .named(|| full_id_of(&record, (topic, *partition), dealt.offset, dealt.timestamp));
+
         match self.queue.as_ref().filter(|it| it.rules.is_stream()) {
             Some(queue) => with_offset(
                 &message,

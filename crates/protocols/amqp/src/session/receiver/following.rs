@@ -178,6 +178,7 @@ impl Follower<'_> {
             address: caller.address().to_string(),
             node: owner.node.0,
         };
+
         let member = self.connection.routing().node().env.random.next_u64();
         let is_settled = terms.is_settled;
         let stream = match self.queue.rules.is_stream() {
@@ -193,6 +194,7 @@ impl Follower<'_> {
             }
             false => None,
         };
+
         let mut attach = Ask::Attach {
             member,
             node: (owner.node, owner.epoch),
@@ -201,6 +203,7 @@ impl Follower<'_> {
             was_active,
             claims,
         };
+
         if self.connection.agent().gateway().image().knows(broker::Level::FRAMES) {
             let prefetch = self.look(Tap::prefetch).flatten();
             let origin = Origin {
@@ -214,6 +217,7 @@ impl Follower<'_> {
                 None => Ask::AttachFrom(Box::new(attach), origin),
             };
         }
+
         let is_attached = matches!(self.ask(attach).await?, Answer::Attached);
         Kind::Denied.unless(
             is_attached,
@@ -236,6 +240,7 @@ impl Follower<'_> {
                 (bytes < FREE_BYTES || (bytes < WAITING_DELIVERY_BYTES_MAX && is_plentiful()))
                     .then_some(())
             };
+
             let waiting = async {
                 poll_fn(|context| pause.as_mut().map_or(Poll::Ready(()), |it| it.poll(context)))
                     .await;
@@ -245,22 +250,26 @@ impl Follower<'_> {
                 }
                 self.until(has_room).await
             };
+
             let wants = timeout(std::mem::replace(&mut patience, TAKE_WAIT), waiting)
                 .await
                 .transpose()?
                 .is_some();
+
             // It keeps its place in line, and the line does not wait for the answer.
             let answer = tokio::select! {
                 biased;
                 answer = self.ask(Ask::Take { member, received, wants }) => answer?,
                 never = room.turn().then(|()| std::future::pending()) => never,
             };
+
             // After the wait, during which the rules may have changed.
             if let Err(error) =
                 self.connection.require_on_queue(Action::Read, &self.queue.declared.name.local)
             {
                 self.shared.lock().fail(self.place.0, error);
             }
+
             let Answer::Taken { epoch, mut messages } = answer else {
                 // A member that leaves is forgotten before its last update is answered.
                 return if self.look(Tap::is_leaving) == Some(true) {
@@ -269,6 +278,7 @@ impl Follower<'_> {
                     Ok(End::Forgotten)
                 };
             };
+
             // The dispatcher sends them again until they are confirmed.
             if wants && room.keep(&mut messages, |it| &mut it.record) && !messages.is_empty() {
                 let time =
@@ -292,6 +302,7 @@ impl Follower<'_> {
             else {
                 return Ok(End::Forgotten);
             };
+
             self.shared.lock().updated(self.place, sent, ready);
             if leaves {
                 return Ok(End::Left);

@@ -141,6 +141,7 @@ impl Replier for Shared {
             let has_room = it.mailbox_bytes < REPLIES_BYTES_MAX;
             Some((*id, has_room.then(|| all.admit_reply(&record, it.mailbox.is_empty()))??))
         });
+
         let Some((id, record)) = found else { return false };
         let dealt = Dealt {
             offset: Default::default(),
@@ -299,6 +300,7 @@ impl Tap {
                 most.map_or(window, |it| it.saturating_sub(lane.waiting + lane.unsettled))
             }
         };
+
         let limit = lane.received + u64::from(room.min(window));
         let cancels = self.is_stopped && !lane.has_cancelled;
         let moves_limit = !self.is_stopped && limit != lane.limit && lane.last.is_none();
@@ -441,9 +443,11 @@ impl State {
                 error.unwrap_or_else(|| Kind::NotFound.because("the queue was deleted"))
             ));
         };
+
         if !tap.is_drained() {
             return None;
         }
+
         let ready = tap.lanes.iter().map(|it| it.ready + i64::from(it.waiting)).sum::<i64>() - 1;
         let delivery = self.hand_out(id, now);
         let tap = self.taps.get_mut(&id)?;
@@ -495,6 +499,7 @@ impl State {
         if let Some((id, error)) = self.ended.pop() {
             return Some(Event::Ended(id, error));
         }
+
         let is_full =
             self.shared_prefetch > 0 && self.unsettled.consumed() >= self.shared_prefetch as usize;
         for _ in 0..self.due.len() {
@@ -510,12 +515,14 @@ impl State {
                 }
                 return self.hand_out(id, now).map(Event::Delivery);
             }
+
             tap.is_due = false;
             if tap.has_missed {
                 self.stop(id);
                 let why = Kind::Busy.because("the consumer has missed direct replies");
                 return Some(Event::Ended(id, why));
             }
+
             if tap.is_drained() && !tap.is_getter {
                 tap.is_draining = false;
                 tap.allowance = Allowance::Credit(0);
@@ -526,6 +533,7 @@ impl State {
                 return Some(Event::Drained(id));
             }
         }
+
         // All that was on its way is given back first, so the order holds.
         let mut goes_on =
             |id: &Subscription| match self.taps.get_mut(id).filter(|it| !it.is_stopped) {
@@ -604,6 +612,7 @@ impl State {
             let Held { tap: id, lane, tickets, .. } = held;
             self.lost_settlements +=
                 usize::from(outcome.is_final() && self.abandoned.contains(&id));
+
             // The queue may be gone.
             let Some(tap) = self.taps.get_mut(&id) else { continue };
             tap.unsettled -= len;
@@ -611,6 +620,7 @@ impl State {
             if outcome == Outcome::Accept {
                 self.traffic.count_for(tap.queue.as_deref(), Counted::Acknowledged, len.into());
             }
+
             // In a stream queue, every outcome only makes room for the next message.
             let outcome = if tap.reads_stream() { Outcome::Accept } else { outcome };
             tap.lanes[lane].settle(tickets, outcome);

@@ -27,6 +27,7 @@ impl Session {
         if self.is_declared(name, frame)? {
             return Ok(());
         }
+
         let arguments = arguments_of(frame)?;
         let flag = |name| frame.flag(name);
         let is_durable = flag("durable") != Some(false);
@@ -44,6 +45,7 @@ impl Session {
         if self.declared.len() >= DECLARED_MAX {
             self.declared.clear();
         }
+
         self.declared.insert(name.to_owned());
         Ok(())
     }
@@ -68,6 +70,7 @@ impl Session {
         if let Destination::Queue(name) = destination_of(frame)? {
             self.declare(&name, frame).await?;
         }
+
         let Some(destination) = self.missing_reply_queue(frame) else { return Ok(()) };
         let queue = self
             .connection
@@ -78,6 +81,7 @@ impl Session {
             })
             .await?
             .0;
+
         let terms = Terms { tag: destination.to_owned(), is_settled: true, ..Terms::default() };
         let subscription = self
             .receiver

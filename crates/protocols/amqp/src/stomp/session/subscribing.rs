@@ -62,6 +62,7 @@ impl Session {
             "Duplicated subscription identifier",
             format_args!("A subscription identified by '{name:.100}' already exists."),
         )?;
+
         let acks = match frame.get("ack") {
             None | Some("auto") => Acks::None,
             Some("client") => Acks::Cumulative,
@@ -70,6 +71,7 @@ impl Session {
                 return Err(error("Invalid header", "'ack' is auto, client or client-individual."));
             }
         };
+
         let terms = Terms {
             tag: name.chars().take(255).collect(),
             priority: frame.number("x-priority")?.unwrap_or(0),
@@ -77,6 +79,7 @@ impl Session {
             start: stream_start(frame)?,
             ..Terms::default()
         };
+
         let allowance = Allowance::Prefetch(frame.number("prefetch-count")?.unwrap_or(0));
         let queue: Arc<str> = match &destination {
             Destination::Queue(queue) => {
@@ -85,6 +88,7 @@ impl Session {
             Destination::Existing(queue) => queue.as_str().into(),
             Destination::Exchange(..) => self.bind(frame, destination.route()).await?,
         };
+
         let subscription = self.receiver.subscribe(&queue, terms, allowance).await?;
         let durable = Some(queue)
             .filter(|_| is_durable(frame) && matches!(destination, Destination::Exchange(..)));
@@ -109,6 +113,7 @@ impl Session {
             "Header 'id' is required for durable subscriptions.",
         )?;
         self.connection.exchange(exchange, broker::access::Action::Read)?;
+
         let made_up =
             frame.get("id").filter(|_| is_durable).map(|id| durable_name(id, exchange, key));
         let name = frame.get("x-queue-name").or(made_up.as_deref()).unwrap_or_default();
@@ -125,6 +130,7 @@ impl Session {
             })
             .await?
             .0;
+
         let name = &queue.declared.name.local;
         self.connection
             .set_binding(exchange, key, Target::Queue(name.clone()), Table::default(), true)
@@ -140,6 +146,7 @@ impl Session {
                 "UNSUBSCRIBE must include a 'destination' or 'id' header.",
             )
         })?;
+
         let found = self.subscribers.extract_if(.., |_, it| it.name == name).next();
         let (subscription, subscriber) = found.ok_or_else(|| {
             error("No subscription found", format_args!("Subscription '{name:.100}' not found."))
@@ -147,6 +154,7 @@ impl Session {
         self.reply_queues.remove(name);
         self.receiver.cancel(subscription).await?;
         self.ended.extend((subscriber.acks == Acks::Cumulative).then_some(subscription));
+
         // Each look scans all open messages, so a long list is pruned only when its length is a power of two.
         if self.ended.len().is_power_of_two() {
             self.ended.retain(|it| !self.receiver.tags_of(*it).is_empty());
@@ -168,6 +176,7 @@ impl Session {
                 format_args!("{} must include the '{usual}' header.", frame.command),
             )
         })?;
+
         let tag = id.strip_prefix(&self.id_prefix).and_then(|it| it.parse().ok());
         let tag = tag.ok_or_else(|| {
             error(
@@ -175,6 +184,7 @@ impl Session {
                 format_args!("{} must include a valid '{usual}' header.", frame.command),
             )
         })?;
+
         let outcome = match frame.command {
             "ACK" => Outcome::Accept,
             _ if frame.flag("requeue") == Some(false) => Outcome::Reject,
@@ -221,6 +231,7 @@ impl Session {
             if subscriber.has_id {
                 frame.header("subscription", &subscriber.name);
             }
+
             frame
                 .header(
                     "destination",
@@ -231,6 +242,7 @@ impl Session {
             if subscriber.acks != Acks::None && self.version == Version::V12 {
                 frame.header("ack", &id);
             }
+
             // The destination of such a message names only its queue.
             if message.exchange.is_empty()
                 && message.key != queue
@@ -238,6 +250,7 @@ impl Session {
             {
                 frame.header("x-routing-key", message.key);
             }
+
             put_properties(&mut frame, &message.parsed());
             frame.body(message.body, delivery.bytes());
         });

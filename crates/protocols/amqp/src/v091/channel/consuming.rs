@@ -37,11 +37,13 @@ impl Channel {
                         )
                     )
                 };
+
                 let tag = if tag.is_empty() { made_up() } else { tag.to_owned() };
                 Code::NOT_ALLOWED.unless(
                     self.consumers.values().all(|it| **it != tag),
                     format_args!("attempt to reuse consumer tag '{tag}'"),
                 )?;
+
                 let terms = Terms {
                     tag: tag.clone(),
                     is_exclusive,
@@ -90,6 +92,7 @@ impl Channel {
             _ => Vec::new(),
         };
         settled.sort_unstable_by_key(|it| it.start());
+
         let mut next = 1;
         for tags in settled {
             self.receiver.settle(next..=tags.start().saturating_sub(1), Outcome::Requeue, None);
@@ -121,6 +124,7 @@ impl Channel {
                 .unless(terms.is_settled, "reply consumer cannot acknowledge")?;
             return Ok(self.replies.insert(self.receiver.subscribe_to_replies()?).0);
         }
+
         let invalid = || {
             Code::PRECONDITION_FAILED
                 .because(format_args!("invalid arg 'x-priority' for queue '{queue}'"))
@@ -139,12 +143,14 @@ impl Channel {
             }
             _ => return Ok(()),
         };
+
         let is_all = is_multiple && tag == 0;
         let is_settled = matches!(&self.mode, Mode::Transactions(it) if it.has_settled(tag));
         Code::PRECONDITION_FAILED.unless(
             is_all || (self.receiver.holds(tag) && !is_settled),
             format_args!("unknown delivery tag {tag}"),
         )?;
+
         let tags =
             if is_multiple { 0 } else { tag }..=if is_all { self.receiver.last_tag() } else { tag };
         match &mut self.mode {
@@ -196,6 +202,7 @@ impl Channel {
             Field::Text(message.key),
             last.unwrap_or(tag),
         ];
+
         let counted = (delivery.failures() > 0
             && delivery.queue.as_ref().is_some_and(|it| it.rules.kind == QueueType::Quorum))
         .then(|| with_count(&message, delivery));

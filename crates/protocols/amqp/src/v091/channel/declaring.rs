@@ -110,6 +110,7 @@ impl Channel {
             self.answer(answer, &[Field::Text(new.name), Field::count(0), Field::count(1)]);
             return Ok(());
         }
+
         let connection = &self.terms.connection;
         let (queue, is_new) = match is_passive {
             true => (connection.queue(&self.queue_named(new.name)?, Action::Describe)?, false),

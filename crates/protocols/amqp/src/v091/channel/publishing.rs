@@ -35,6 +35,7 @@ impl Channel {
             }
             return Ok(());
         };
+
         transaction.grow(method.len() + properties.len() + body.len())?;
         // A copy does not keep the frames of other channels in memory.
         transaction.messages.push([method, properties, body].map(|it| Bytes::copy_from_slice(&it)));
@@ -51,6 +52,7 @@ impl Channel {
         else {
             return Err(Code::COMMAND_INVALID.because("expected 'basic.publish'"));
         };
+
         Code::NOT_IMPLEMENTED.unless(!is_immediate, "immediate=true")?;
         let mut message = Message {
             exchange,
@@ -59,6 +61,7 @@ impl Channel {
             body,
             ..Message::default()
         };
+
         if fields::Reader(properties).u16()? & CHECKED_PROPERTIES != 0 {
             let parsed = Properties::parse(properties)?;
             if let Some((claimed, user)) =
@@ -201,6 +204,7 @@ impl Channel {
                 returns.push(frames.clone());
             }
         }
+
         let _memory = commit.finish(&mut self.receiver, &settlements).await?;
         for frames in &returns {
             // A client that gets the answer without its returns would take those messages for stored.

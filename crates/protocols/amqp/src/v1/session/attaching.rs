@@ -57,6 +57,7 @@ fn echo<'a>(code: u64, terminus: &Value<'a>, address: Option<&'a str>) -> Value<
             .collect();
     fields[0] = address.map_or(Value::Null, Value::Text);
     fields[DYNAMIC + 1] = Value::Null;
+
     if code == SOURCE {
         let applied = terminus
             .at(FILTERS)
@@ -82,6 +83,7 @@ impl Session {
         )?;
         self.store_unless_held().await?;
         self.receiver.flush().await?;
+
         let mut link = Link::default();
         let outcome = match receives {
             true => self.attach_source(frame, &mut link).await,
@@ -105,6 +107,7 @@ impl Session {
             }
             (false, None) => echo(TARGET, target, address.as_deref()),
         };
+
         let theirs = |code, terminus: &'_ Value<'_>| terminus.code() == Some(code);
         let (source, target) = match receives {
             true => (
@@ -124,6 +127,7 @@ impl Session {
                 ours,
             ),
         };
+
         let bytes_max =
             self.terms.connection.agent().gateway().config().amqp.message_bytes_max as u64;
         let (count, bytes_max) = if receives {
@@ -157,6 +161,7 @@ impl Session {
                 offered,
             ],
         );
+
         match (&link.role, &refusal) {
             (_, Some(why)) => {
                 self.send(DETACH, [Value::uint(handle), Value::Bool(true), why.value()]);
@@ -169,6 +174,7 @@ impl Session {
                 link.credit = LINK_CREDIT;
             }
         }
+
         self.links.insert(handle, link);
         if refusal.is_none() && !receives {
             self.send_flow(Some(handle), false);
@@ -224,6 +230,7 @@ impl Session {
         if let Some(Address::Bare(name)) = &address {
             self.declare_on_demand(name).await?;
         }
+
         match address.as_ref().map(Address::route) {
             Some(("", queue)) if !queue.starts_with(crate::naming::REPLY_QUEUE) => {
                 connection.require_sending_to(queue)?;
@@ -236,6 +243,7 @@ impl Session {
             None | Some(("", _)) => {}
             Some((exchange, _)) => drop(connection.exchange(exchange, Action::Write)?),
         }
+
         link.role = Role::Taking { address: address.map(Arc::new), is_coordinator, arrival: None };
         Ok(text)
     }
@@ -252,6 +260,7 @@ impl Session {
             link.role = Role::Delivering { subscription: None, is_settled };
             return Ok(Some(topic));
         }
+
         let is_topic = is_topic(source.at(SOURCE_CAPABILITIES));
         let text = self
             .address_of(source, is_topic, link)
@@ -270,6 +279,7 @@ impl Session {
             is_settled,
             ..Terms::default()
         };
+
         let (queue, is_new_subscription): (Arc<str>, _) = match Address::parse(&text, is_topic)? {
             Address::Queue(name) => (name.into(), false),
             Address::Bare(name) => {
@@ -277,6 +287,7 @@ impl Session {
             }
             exchange => (self.bind(frame, exchange.route(), &mut terms, link).await?, true),
         };
+
         terms.is_browser = is_browser && !is_new_subscription;
         terms.is_passing = terms.is_browser;
         terms.start = stream_start(source)?;
@@ -301,6 +312,7 @@ impl Session {
         if self.sending.take_if(|it| it.handle == handle).is_some() {
             self.receiver.drop_unfinished();
         }
+
         if let Some((subscription, _)) = self.handles.extract_if(.., |_, it| *it == handle).next() {
             // What an open transaction has settled waits for its end.
             let is_retired = |tag| self.transactions.values().any(|it| it.has_settled(tag));
@@ -314,9 +326,11 @@ impl Session {
                 .for_each(|tag| self.receiver.settle(tag..=tag, self.outcome_at_close(), None));
             self.receiver.cancel(subscription).await?;
         }
+
         if matches!(link.role, Role::Taking { is_coordinator: true, .. }) {
             std::mem::take(&mut self.transactions).into_values().for_each(|it| self.roll_back(it));
         }
+
         let deleted = match (&link.temporary, link.durable.filter(|_| is_closed)) {
             (Some(queue), _) => self.terms.connection.discard(queue).await,
             (None, Some(queue)) => {
@@ -324,6 +338,7 @@ impl Session {
             }
             (None, None) => Ok(()),
         };
+
         let refusal = deleted.err().map(|it| Failure::from(it).unless_forced()).transpose()?;
         if !matches!(link.role, Role::Detached) {
             self.send(

@@ -50,6 +50,7 @@ impl Session {
                 None => handle.into_iter().filter(|_| drains).for_each(|it| self.end_drain(it)),
             }
         }
+
         if frame.at(9).is_true() && !drains {
             self.send_flow(handle, false);
         }
@@ -69,6 +70,7 @@ impl Session {
         if !frame.at(0).is_true() {
             return Ok(());
         }
+
         let first = required(frame, 1)?;
         let is_settled = frame.at(3).is_true();
         let state = frame.at(4);
@@ -77,6 +79,7 @@ impl Session {
         let Some(from) = newest.checked_sub(id_of(newest).wrapping_sub(first).into()) else {
             return Ok(());
         };
+
         let tags = from..=newest.min(from + u64::from(last.wrapping_sub(first)));
         let is_in_transaction = state.code() == Some(TRANSACTIONAL);
         let said = if is_in_transaction { state.at(1) } else { state };
@@ -89,10 +92,12 @@ impl Session {
             _ if is_settled => Outcome::Requeue,
             _ => return Ok(()),
         };
+
         match is_in_transaction {
             true => self.retire(transaction_of(state.at(0)), tags, outcome)?,
             false => self.receiver.settle(tags, outcome, None),
         }
+
         if !is_settled && !is_in_transaction {
             self.send(
                 DISPOSITION,
@@ -137,6 +142,7 @@ impl Session {
                 }
             }
         }
+
         self.receiver.keep_time(context)?;
         self.withheld = (self.sending.is_some() || self.receiver.has_copies())
             .then(|| self.terms.outlet.withhold());
@@ -151,6 +157,7 @@ impl Session {
         else {
             return;
         };
+
         (link.count, link.credit) = (link.count.wrapping_add(1), link.credit.saturating_sub(1));
         let message = delivery.message();
         let is_settled = matches!(link.role, Role::Delivering { is_settled: true, .. });
@@ -171,6 +178,7 @@ impl Session {
         let Some(Sending { handle, tag, is_settled, parts }) = &mut self.sending else {
             return;
         };
+
         let mut room = self.terms.frame_bytes_max - TRANSFER_BYTES_MAX;
         let now = parts.each_mut().map(|it| {
             let part = it.split_to(it.len().min(room));
@@ -187,6 +195,7 @@ impl Session {
             Value::Bool(*is_settled),
             Value::Bool(has_more),
         ];
+
         self.terms.outlet.write(|output| {
             put_frame(
                 output,

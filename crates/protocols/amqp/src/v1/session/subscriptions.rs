@@ -56,6 +56,7 @@ impl Session {
         let source = frame.at(5);
         let mut arguments = TableBuilder::default();
         connection.exchange(exchange, Action::Read)?;
+
         let own = terms.selector.take().filter(|it| !it.trim().is_empty());
         own.as_deref().map_or(Ok(()), check_selector)?;
         let foreign = filter(source, NO_LOCAL).map(|_| {
@@ -64,11 +65,13 @@ impl Session {
                 connection.agent().client().replace('\'', "''")
             )
         });
+
         if let Some(selector) =
             own.into_iter().chain(foreign).reduce(|one, other| format!("({one}\n) AND ({other})"))
         {
             arguments.put(SELECTOR, fields::Value::text(&selector));
         }
+
         let fits =
             arguments.table().encoded().len() <= ARGUMENTS_BYTES_MAX && key.len() <= u8::MAX.into();
         require(fits, INVALID_FIELD, "a topic has at most 255 bytes, and its selector about 950")?;
@@ -82,6 +85,7 @@ impl Session {
                 capabilities.has("global"),
             )
         });
+
         let new = NewQueue {
             name: name.as_deref().unwrap_or_default(),
             is_durable,
@@ -89,6 +93,7 @@ impl Session {
             is_auto_delete: !is_durable,
             ..NewQueue::default()
         };
+
         let (mut queue, _) = connection.declare_queue(new).await?;
         // As JMS demands, a subscription begins anew with another topic or selector. An operator may have added bindings.
         let wanted = (exchange, key, arguments.table().encoded());
@@ -105,6 +110,7 @@ impl Session {
             connection.delete_queue(new.name, true, false).await?;
             queue = connection.declare_queue(new).await?.0;
         }
+
         let name = queue.declared.name.local.clone();
         link.durable = is_durable.then(|| name.clone());
         link.temporary = (!is_named).then_some(queue);

@@ -53,6 +53,7 @@ pub(super) fn routed<'a>(
             format_args!("no queue '{name}' in vhost '{}'", connection.host()),
         )?;
     }
+
     let agent = connection.agent();
     let is_topic = matches!(address, Address::Topic(_));
     let now_ms = agent.gateway().env().clock.wall_ms();
@@ -85,6 +86,7 @@ impl Session {
                 return Err(failure(NOT_ALLOWED, "a receiver has sent a transfer"));
             }
         };
+
         let has_more = frame.at(5).is_true();
         let mut first = || {
             (link.count, link.credit) = (link.count.wrapping_add(1), link.credit.saturating_sub(1));
@@ -97,6 +99,7 @@ impl Session {
                 is_for_coordinator,
             })
         };
+
         let mut whole = None;
         let mut len = part.len();
         let mut has_room = true;
@@ -113,6 +116,7 @@ impl Session {
                     },
                     Ok,
                 )?;
+
                 next.0.is_settled |= frame.at(4).is_true();
                 next.1.extend_from_slice(&part);
                 len = next.1.len();
@@ -120,6 +124,7 @@ impl Session {
                 if has_more { *partial = Some(next) } else { whole = Some((next.0, next.1.into())) }
             }
         }
+
         let transaction = partial
             .as_ref()
             .map(|it| &it.0)
@@ -133,12 +138,14 @@ impl Session {
             link.credit = LINK_CREDIT;
             self.send_flow(Some(handle), false);
         }
+
         let most = gateway.config().amqp.message_bytes_max;
         let fits = require(
             len <= most + SECTIONS_BYTES_MAX,
             "amqp:link:message-size-exceeded",
             format_args!("the message is larger than amqp.max.message.bytes={most}"),
         );
+
         if let Err(why) = fits.and(require(
             has_room,
             LIMIT_EXCEEDED,
@@ -179,6 +186,7 @@ impl Session {
             }
             read => read.map_err(Failure::from).and_then(|it| Ok((address_of(arrival, &it)?, it))),
         };
+
         let declared = match read.as_ref().map(|it| &*it.0) {
             Ok(Address::Bare(name)) => self.declare_on_demand(name).await,
             _ => Ok(()),
@@ -252,6 +260,7 @@ impl Session {
             let why = why.inspect_err(|_| self.pending.clear())?;
             let is_stored =
                 |it: &Pending| it.number <= through && refused.binary_search(&it.number).is_err();
+
             while let Some(first) = self.pending.pop_front_if(|it| it.number <= through) {
                 let mut last = first.id;
                 while let Some(next) = self.pending.pop_front_if(|it| {

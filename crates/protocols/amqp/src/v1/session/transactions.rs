@@ -81,6 +81,7 @@ impl Session {
                 Err(failure("amqp:not-implemented", "the coordinator has only local transactions"))
             }
         };
+
         match outcome {
             Ok(Some(id)) => {
                 self.answer(
@@ -100,6 +101,7 @@ impl Session {
             LIMIT_EXCEEDED,
             format_args!("at most {TRANSACTIONS_MAX} transactions are open"),
         )?;
+
         let agent = self.terms.connection.agent();
         let memory = Reservation::new(agent.gateway().budget(), agent.caller(), "amqp");
         self.last_transaction += 1;
@@ -135,6 +137,7 @@ impl Session {
                 let message = Received::parse(&payload)?;
                 let is_routed =
                     commit.add(&routed(&self.terms.connection, &address, &message)?).await?;
+
                 // Outside a transaction its sender would get `released`. A topic may have no subscriber, and a requester may be gone.
                 let may_miss = matches!(&*address, Address::Topic(_))
                     || matches!(&*address, Address::Queue(name) if name.starts_with(GENERATED));
@@ -146,6 +149,7 @@ impl Session {
             }
             Ok::<(), Failure>(commit.finish(&mut self.receiver, &settlements).await.map(drop)?)
         };
+
         let Err(why) = committing.await else { return Ok(()) };
         let why = why.unless_forced()?;
         self.requeue(settlements);

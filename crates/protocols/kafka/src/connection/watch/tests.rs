@@ -133,6 +133,7 @@ fn a_reader_that_takes_nothing_is_cut() {
         watch.check(&at(0)).unwrap();
         let waits = WaitsFor { frame: false, reader: true, holds_memory: reply_bytes > 1000 };
         assert_eq!(watch.sleep(|| Duration::ZERO, waits), Some(period));
+
         let mut now = Duration::ZERO;
         let ended = loop {
             now += period;
@@ -157,6 +158,7 @@ fn a_reader_that_takes_something_is_left_alone() {
         }
         assert!(watch.check(&at(10 * period)).is_ok(), "after {period} periods");
     }
+
     sleep(&mut watch, 1000, false, false);
     assert!(watch.check(&at(1050)).is_ok(), "nothing waits any more");
 }

@@ -33,6 +33,7 @@ pub(super) fn handle(shared: &Arc<Shared>, call: Call, request: &FetchRequest, n
     if *shared.listener != *shared.broker.config().node_listener || call.version < IDS_SINCE {
         return Reply::Now(call.answer(&refused(ErrorCode::ClusterAuthorizationFailed)));
     }
+
     let broker = shared.broker.clone();
     let fetch = translate(request, node);
     Reply::later(async move {
@@ -67,6 +68,7 @@ fn translate(request: &FetchRequest, node: i32) -> ReplicaFetch {
             serial: 0,
         })
     });
+
     let forgotten = request
         .forgotten_topics_data
         .iter()
@@ -100,6 +102,7 @@ fn respond(call: &Call, answer: FollowerAnswer, copy_max: usize) -> Answer {
             }),
         }
     }
+
     let session_id = answer.session_id;
     let response = FetchResponse { session_id, responses, ..FetchResponse::default() };
     call.answer_with(&response, &files)

@@ -68,6 +68,7 @@ impl Pass {
             needs_disk: false,
             pause: Duration::ZERO,
         };
+
         for wanted in &plan.wanted {
             // Checked reads from the disk hold their bytes in memory.
             let before = if buffers < COLD_PARTS_OF_ANSWER { pass.bytes } else { usize::MAX };
@@ -152,6 +153,7 @@ impl Pass {
             let began = clock.map(Clock::monotonic);
             let parts = regions.iter().map(|region| load(region, copy_max, cold_reads, &mut cold));
             let parts = parts.collect::<io::Result<Option<_>>>();
+
             if let (Some(began), Some(clock), Some(log)) = (began, clock, &found.log)
                 && cold > before
             {
@@ -160,6 +162,7 @@ impl Pass {
                 let worked = now.saturating_sub(began);
                 self.pause += log.storage().dir.budget().pause_after(bytes, worked, now);
             }
+
             match parts {
                 // Left for the next fetch, as a partition's batches must have no gap.
                 Ok(Some(_)) if cold > before.max(COLD_PARTS_OF_ANSWER) => {}
@@ -193,6 +196,7 @@ fn load(
         };
         return Ok(bytes.map(Piece::Bytes));
     }
+
     let mut piece = FilePiece { region: region.clone(), in_memory: 0, read: Bytes::new() };
     if region.is_in_memory(COLD_READ_BYTES) {
         piece.in_memory = COLD_READ_BYTES;
@@ -221,12 +225,14 @@ fn read_partition(
         TopicRef::Name(&wanted.topic.name)
     };
     let parts = SmallVec::new();
+
     if let Some(error) = wanted.denied {
         let is_unknown = error == wire::ErrorCode::UnknownTopicId;
         let refusal =
             if is_unknown { PartitionError::UnknownTopicId.into() } else { ReadRefusal::Denied };
         return Found { log: None, fetched: Err(refusal), parts, elsewhere: None, download: None };
     }
+
     let mut elsewhere = None;
     let mut is_follower = false;
     let mut download = None;
@@ -242,6 +248,7 @@ fn read_partition(
             }
             (partition, _) => partition,
         });
+
     let log = match partition {
         Ok(log) => log,
         Err(error) => {
@@ -254,6 +261,7 @@ fn read_partition(
             };
         }
     };
+
     let known =
         (wanted.current_leader_epoch >= 0).then_some(LeaderEpoch(wanted.current_leader_epoch));
     let left = limits.bytes_max.saturating_sub(bytes_before);
@@ -266,6 +274,7 @@ fn read_partition(
             log.note_read_elsewhere();
             return Ok(Fetched::none_of(&log, offset));
         }
+
         match read(
             &broker.replicas().downloads,
             &log,
@@ -296,12 +305,14 @@ fn read_partition(
             read => read,
         }
     });
+
     // The client may have got so far with a newer leader. "Out of range" would make it reset its position.
     if matches!(fetched, Err(ReadRefusal::OutOfRange { asked, end, .. }) if asked > end)
         && broker.member().may_be_deposed()
     {
         fetched = Err(PartitionError::NotLeader.into());
     }
+
     if let Ok(fetched) = &mut fetched
         && fetched.is_stand_in
         && !(limits.skips_markers || fetched.is_cut)

@@ -64,20 +64,24 @@ impl Joining {
                 if !header.attributes.is_transactional() {
                     continue;
                 }
+
                 let Some(id) = header.producer_id.filter(|_| request.transactional_id.is_some())
                 else {
                     return Err(ErrorCode::TransactionalIdAuthorizationFailed);
                 };
+
                 let producer = Producer { id, epoch: header.producer_epoch };
                 if *known.get_or_insert(producer) != producer {
                     return Err(ErrorCode::InvalidRequest);
                 }
+
                 let topic = topic.get_or_insert_with(|| {
                     shared.broker.topic(match call.version >= IDS_SINCE {
                         true => TopicRef::Id(TopicId(data.topic_id)),
                         false => TopicRef::Name(&data.name),
                     })
                 });
+
                 // The append says what is wrong with the partition.
                 let Ok(topic) = topic else { continue };
                 let Ok(partition) = topic.partition(part.index) else { continue };
@@ -86,12 +90,14 @@ impl Joining {
                 }
             }
         }
+
         let (Some(producer), Some(transactional_id)) = (known, &request.transactional_id) else {
             return Ok(None);
         };
         if asked.is_empty() {
             return Ok(None);
         }
+
         let participant = Participant {
             transactional_id: transactional_id.to_string(),
             producer,

@@ -18,6 +18,7 @@ pub(super) fn doubtful(broker: &Broker, version: i16, request: &ProduceRequest) 
     if !replicas.topics.may_demand_schemas() {
         return found;
     }
+
     for (topic_at, data) in request.topic_data.iter().enumerate() {
         let Ok(topic) = broker.topic(named(version, data.topic_id, &data.name)) else { continue };
         for (partition_at, part) in data.partition_data.iter().enumerate() {
@@ -50,6 +51,7 @@ pub(super) async fn ask(
             }
             false => replicas.schema_gate.check(&topic, batches).await,
         };
+
         match outcome {
             Ok(()) => {}
             Err(Barred::Refused(error)) => {

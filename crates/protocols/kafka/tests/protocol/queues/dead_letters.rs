@@ -24,6 +24,7 @@ async fn letters(bench: &mut Bench) -> Vec<String> {
                 usize::from(record.value.is_none()),
                 "a reference names its topic's id"
             );
+
             let parts = [record.value].into_iter().chain(own.into_iter().map(|header| header.1));
             let parts: Vec<_> =
                 parts.map(|it| String::from_utf8_lossy(it.unwrap_or(b"-"))).collect();
@@ -42,6 +43,7 @@ async fn rejected_and_exhausted_records_get_letters() {
     member.acquire(9).await;
     member.settle(0, 2, &[REJECT, RELEASE, ACCEPT]).await;
     assert_eq!(member.acquire(9).await, [(1, 1, 2)]);
+
     member.settle(1, 1, &[RELEASE]).await;
     bench.reaches(3).await;
     let expected = [
@@ -58,13 +60,16 @@ async fn dead_records_wait_for_their_topic_across_a_crash_and_block_nobody() {
     let mut member = bench.member("one").await;
     member.acquire(1).await;
     member.settle(0, 3, &[REJECT]).await;
+
     let mut bench = bench.crash().await;
     let mut member = bench.member("two").await;
     assert_eq!(member.acquire(9).await, [(4, 4, 1)]);
+
     member.settle(4, 4, &[ACCEPT]).await;
     drop(member);
     delete_before(&mut bench, 1).await;
     assert_eq!(bench.summary().await, (0, 1));
+
     bench.client.create_with("dlq.t", 1, &[ENABLE, ("max.message.bytes", "600")]).await;
     bench.reaches(5).await;
     let expected = ["- t 0 0", "b t 0 1", "- t 0 2", "d t 0 3"];

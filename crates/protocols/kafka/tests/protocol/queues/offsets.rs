@@ -117,9 +117,11 @@ async fn deleted_records_that_were_held_or_done_are_no_lag() {
     for done in [1, 4] {
         member.settle(done, done, &[super::ACCEPT]).await;
     }
+
     super::delete_before(&mut bench, 3).await;
     let client = &mut bench.node.connect().await;
     client.find_group("g").await;
+
     // Joining makes the group known to tools.
     let join = ShareGroupHeartbeatRequest {
         group_id: "g".into(),
@@ -137,6 +139,7 @@ async fn no_group_id_names_the_keyed_queue_of_another_group() {
     let bench = Bench::new(&[]).await;
     let client = &mut bench.node.connect().await;
     client.find_group(KEYED).await;
+
     let fetch =
         ShareFetchRequest { group_id: Some(KEYED.into()), ..bench.member("one").await.request(1) };
     let join = ShareGroupHeartbeatRequest {
@@ -145,6 +148,7 @@ async fn no_group_id_names_the_keyed_queue_of_another_group() {
         subscribed_topic_names: Some(vec!["t".into()]),
         ..Default::default()
     };
+
     let codes = [
         alter_group(client, KEYED, 0).await,
         client.call(1, &fetch).await.error_code,

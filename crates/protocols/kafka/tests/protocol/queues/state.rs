@@ -51,6 +51,7 @@ async fn the_state_topic_is_pruned_and_keeps_the_state() {
     bench.produce(&[&["a"]]).await;
     let mut member = bench.member("one").await;
     member.acquire(9).await;
+
     // Ranges below the start fill the topic, and cost little else.
     let batch = |at| StateBatch {
         first_offset: at,
@@ -59,17 +60,20 @@ async fn the_state_topic_is_pruned_and_keeps_the_state() {
         delivery_count: 1,
         ..StateBatch::default()
     };
+
     let partitions = vec![write::PartitionData {
         state_epoch: -1,
         start_offset: 16_000,
         state_batches: (0..16_000).map(batch).collect(),
         ..Default::default()
     }];
+
     let topics = vec![WriteStateData { topic_id: bench.topic, partitions }];
     let request = write::WriteShareGroupStateRequest { group_id: "g".into(), topics };
     for _ in 0..27 {
         assert_eq!(bench.client.call(1, &request).await.results[0].partitions[0].error_code, 0);
     }
+
     let topic = bench.node.broker.topic(TopicRef::Name(SHARE_STATE_TOPIC)).expect("the topic");
     eventually("pruned", async || topic.partitions()[0].log_start().0 > 20).await;
     bench.crash().await.reaches(16_000).await;

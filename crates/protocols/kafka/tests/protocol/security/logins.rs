@@ -70,6 +70,7 @@ async fn a_wrong_password_and_an_unknown_user_look_the_same() {
         answers.push(client.scram(user, password, false).await);
         client.expect_closed("after a failed login").await;
     }
+
     assert_eq!((answers[0].error_code, &answers[0]), (FAILED, &answers[1]));
     let log = node.audit_log();
     assert!(log.contains("wrong password") && log.contains(r#"User:no\"body\n"#), "{log}");
@@ -105,6 +106,7 @@ async fn a_stranger_gets_few_bytes_few_requests_and_little_time() {
     for _ in 0..LOGIN_REQUESTS_MAX {
         client.call(0, &ApiVersionsRequest::default()).await;
     }
+
     tokio::time::pause();
     let mut large = node.connect().await;
     large.write(&(LOGIN_REQUEST_BYTES_MAX as u32 + 1).to_be_bytes()).await;
@@ -124,9 +126,11 @@ async fn a_login_ends_with_its_time_or_its_user_and_can_be_renewed() {
     let mut climbing = node.connect_as("app").await;
     assert_eq!(climbing.scram("admin", PASSWORD, false).await.error_code, FAILED);
     assert!(!climbing.is_served().await);
+
     node.sim.clock.advance(Duration::from_secs(1));
     assert_eq!(renewing.scram("app", PASSWORD, false).await.session_lifetime_ms, 1000);
     assert!(renewing.is_served().await && !lazy.is_served().await);
+
     node.change(
         Hash::ALL
             .map(|hash| Change::SetCredential { user: "app".to_owned(), hash, credential: None })

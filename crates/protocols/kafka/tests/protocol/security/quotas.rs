@@ -60,12 +60,14 @@ async fn new_topics_wait_until_earlier_ones_are_paid_off() {
         replication_factor: 1,
         ..Default::default()
     };
+
     let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
     let response = node.connect().await.call(7, &request).await;
     assert_eq!(
         (response.first_error(), response.throttle_time_ms),
         (Some(ErrorCode::ThrottlingQuotaExceeded.number()), 3000)
     );
+
     node.sim.clock.advance(Duration::from_secs(3));
     assert_eq!(node.connect().await.call(7, &request).await.first_error(), None);
 }

@@ -26,9 +26,11 @@ async fn a_user_has_a_share_of_new_producers() {
         assert_eq!(produce_as(&mut app, id, 0).await, None);
         assert_eq!(produce_as(&mut app, id, 1).await, None);
     }
+
     let reason = produce_as(&mut app, 18, 7).await.expect("a refusal");
     assert!(reason.contains("max.new.producers"), "{reason}");
     assert_eq!(produce_as(&mut app, 0, 2).await, None, "a known producer goes on");
+
     app.produce("t", 0, &["no producer id"]).await;
     assert_eq!(produce_as(&mut admin, 19, 0).await, None);
 }

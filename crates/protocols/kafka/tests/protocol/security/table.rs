@@ -64,6 +64,7 @@ impl Check {
                 self.node.set_rules(&[&EVERYTHING[..], &[&format!("-{need}")]].concat()).await;
                 let before = self.node.broker.image().version();
                 let response = self.app.call(version, &request).await;
+
                 // Its first versions have no field for an error.
                 let is_empty =
                     R::KEY == ApiKey::DescribeLogDirs && response == R::Response::default();
@@ -213,12 +214,14 @@ async fn every_version_of_every_api_needs_exactly_its_permissions() {
     let mut admin = node.connect_as("admin").await;
     let app = node.connect_as("app").await;
     admin.find_group("x").await;
+
     let before_login =
         [ApiKey::ApiVersions, ApiKey::SaslHandshake, ApiKey::SaslAuthenticate].map(ApiKey::number);
     let advertised = admin.call(0, &ApiVersionsRequest::default()).await.api_keys;
     let all = advertised
         .iter()
         .flat_map(|api| (api.min_version..=api.max_version).map(|it| (api.api_key, it)));
+
     // Produce is advertised from version 0 and served from 3.
     let unchecked = all.filter(|it| !before_login.contains(&it.0) && *it >= (0, 3)).collect();
     let mut check = Check { node, admin, app, unchecked };

@@ -20,12 +20,14 @@ async fn start() -> (Node, Client, Client) {
         "describe topic new",
     ])
     .await;
+
     let mut admin = node.connect_as("admin").await;
     let app = node.connect_as("app").await;
     for name in ["open", "secret"] {
         admin.create(name, 1).await;
         admin.produce(name, 0, &[name]).await;
     }
+
     for group in ["open", "secret"] {
         admin.find_group(group).await;
         let partitions = vec![OffsetCommitRequestPartition::default()];
@@ -53,6 +55,7 @@ async fn lists_leave_out_what_the_user_may_not_see() {
         ..Default::default()
     }];
     let page = DescribeTopicPartitionsRequest { response_partition_limit: 1, ..Default::default() };
+
     for list in [
         format!(
             "{:?}",
@@ -75,6 +78,7 @@ async fn lists_leave_out_what_the_user_may_not_see() {
             "{list}"
         );
     }
+
     let read_write_describe = 1 << 3 | 1 << 4 | 1 << 8;
     assert_eq!(app.call(0, &page).await.topics[0].topic_authorized_operations, read_write_describe);
 }
@@ -93,6 +97,7 @@ async fn metadata_neither_tells_nor_creates_without_the_right() {
                 &MetadataRequest { topics, allow_auto_topic_creation: true, ..Default::default() },
             )
             .await;
+
         let found: Vec<_> =
             response.topics.iter().map(|it| (it.error_code, it.topic_id.is_nil())).collect();
         assert_eq!(
@@ -110,6 +115,7 @@ async fn only_the_allowed_part_of_a_produce_is_written() {
     let mut request = produce_request("secret", 0, batch(&["forged"]));
     app.send(9, &ProduceRequest { acks: 0, ..request.clone() }).await;
     request.topic_data.extend(produce_request("open", 0, batch(&["more"])).topic_data);
+
     let response = app.call(9, &request).await;
     let found: Vec<_> =
         response.responses.iter().map(|it| (it.name.as_str(), it.first_error())).collect();
@@ -118,6 +124,7 @@ async fn only_the_allowed_part_of_a_produce_is_written() {
         (admin.produce("open", 0, &["a"]).await, admin.produce("secret", 0, &["a"]).await),
         (2, 1)
     );
+
     let log = node.audit_log();
     assert!(
         log.contains(r#""what":"write","subject":"topic secret","result":"no rule allows it""#),

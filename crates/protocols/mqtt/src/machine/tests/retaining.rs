@@ -66,6 +66,7 @@ fn a_retained_message_names_its_topic_after_a_failover_and_on_another_node() {
     lab.scan_one(PARTITION.number, 20, "m", 70);
     lab.step(|shard, changes| shard.rewind(PARTITION, (0, 1), changes));
     lab.fail_over();
+
     let sent = postcard::to_stdvec(&lab.ask(Request::after(Vec::new())).sourced()).unwrap();
     assert!(matches!(postcard::from_bytes(&sent).unwrap(), Reply::Page(_)));
     let sent = postcard::to_stdvec(&lab.ask(Request::Branches(String::new())).sourced()).unwrap();

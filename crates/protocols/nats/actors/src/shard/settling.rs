@@ -23,6 +23,7 @@ impl Shard {
         for stale in Vec::from_iter(std::iter::from_fn(|| actor.mailbox.pop_front_if(is_stale))) {
             self.fail(&stale.call, (503, "The call has waited too long."), &mut turn.effects);
         }
+
         while actor.running.is_none()
             && let Some(work) = self.next_work(&id, &mut actor, turn)
         {
@@ -36,6 +37,7 @@ impl Shard {
                 }
             }
         }
+
         if actor.running.is_none() && (actor.idle_ms <= turn.now_ms || actor.is_orphan) {
             actor.suspect = None;
             self.deactivate(&id, &mut actor, &mut turn.effects);
@@ -104,10 +106,12 @@ impl Shard {
                 return self.fail(call, refusal, &mut turn.effects);
             }
         }
+
         let current = actor.activation.map(|it| it.worker);
         let Some(worker) = turn.world.worker(work.subject(), current, actor.suspect) else {
             return self.give_up(id, actor, work, (503, "The service has no worker."), turn);
         };
+
         let work = match work {
             Work::Reminder(it) if !self.windows.admit(worker, id, &it) => {
                 return actor.put_off(it, turn.now_ms, IN_LINE_MS);
@@ -117,6 +121,7 @@ impl Shard {
         if actor.activation.is_some_and(|it| (it.worker, it.is_durable) != (worker, is_durable)) {
             self.deactivate(id, actor, &mut turn.effects);
         }
+
         self.last_number = (self.last_number + 1).max(turn.wall_ms.saturating_mul(1_000));
         let ticket = Ticket { term: turn.term, number: self.last_number };
         let activation =
@@ -125,6 +130,7 @@ impl Shard {
             self.count(id).live += 1;
             turn.effects.add(is_durable, activation.notice(id, "activated"));
         }
+
         let message =
             work.message(id, activation, self.store.states.get(id).filter(|_| is_durable));
         turn.effects.add(is_durable, Effect::Call(worker, ticket, message));
@@ -146,6 +152,7 @@ impl Shard {
                     .min()
             }
         };
+
         // An entry that is too early stays, so that most calls do not touch the timers.
         if due_ms.is_none_or(|due_ms| actor.timer_ms.is_none_or(|it| it > due_ms)) {
             self.timers.change(&id, std::mem::replace(&mut actor.timer_ms, due_ms), due_ms);
@@ -153,6 +160,7 @@ impl Shard {
         if actor.mailbox.is_empty() {
             actor.mailbox.shrink_to_fit();
         }
+
         let peers =
             [actor.activation.map(|it| it.worker), actor.session.filter(|_| due_ms.is_some())];
         self.index(&id, std::mem::replace(&mut actor.indexed, peers), peers);

@@ -43,6 +43,7 @@ pub(crate) async fn of_pull(
             None => expression(&given),
         });
     }
+
     let version = call.optional("subVersion")?.unwrap_or(0);
     match own {
         Some((filter, known)) if known >= version => Ok(expression(&filter)),

@@ -25,6 +25,7 @@ pub(crate) fn update(call: &Call) -> Result<Frame> {
         group_name: String,
         consume_enable: Option<bool>,
     }
+
     let Body { group_name, consume_enable } = call.json()?;
     call.group(&group_name, Action::Describe)?;
     Code::Illegal.unless(
@@ -67,12 +68,14 @@ pub(crate) async fn progress(call: &Call) -> Result<Frame> {
                 .collect()
         }
     };
+
     let mut rows = Vec::new();
     let committed = &committed;
     let topics: Vec<_> = names
         .iter()
         .filter_map(|name| call.topic(name, Action::Describe).ok().filter(|it| it.image.is_some()))
         .collect();
+
     for topic in &topics {
         let row = |place: Place| async move {
             let end = bounds(call, topic, &place).await?;
@@ -96,6 +99,7 @@ pub(crate) async fn connections(call: &Call) -> Result<Frame> {
         .call_member_list(&group, member_list::Call::Members, call.time_left())
         .await?
         .members;
+
     let mut connections = Vec::new();
     let mut body = Map::new();
     for member in &members {
@@ -104,6 +108,7 @@ pub(crate) async fn connections(call: &Call) -> Result<Frame> {
         else {
             continue;
         };
+
         let address = format!("{}:{port}", member.host);
         let version = version.parse().unwrap_or(0);
         connections.push(json!({"clientAddr": address, "clientId": member.id, "language": language, "version": version}));
@@ -112,6 +117,7 @@ pub(crate) async fn connections(call: &Call) -> Result<Frame> {
                 .map(|it| (it.0.to_owned(), it.1.into())),
         );
     }
+
     Code::NoMembers.unless(!connections.is_empty(), "the consumer group is not online")?;
     if call.gateway().image().knows(broker::Level::FRAMES) {
         let guests =
@@ -120,6 +126,7 @@ pub(crate) async fn connections(call: &Call) -> Result<Frame> {
             json!({"clientAddr": it.host, "clientId": it.id, "language": "OTHER", "version": 0})
         }));
     }
+
     let filters = call
         .agent
         .call_member_list(&group, member_list::Call::Filters, call.time_left())
@@ -169,6 +176,7 @@ pub(crate) async fn reset(call: &Call) -> Result<Frame> {
             None if time < 0 => end,
             None => call.agent.offset_at(&queue, time, call.time_left()).await?,
         };
+
         if !may_skip {
             offset = offset.min(
                 call.agent
@@ -179,6 +187,7 @@ pub(crate) async fn reset(call: &Call) -> Result<Frame> {
         }
         Ok(Commit { queue, topic_id, offset })
     };
+
     let commits = each(places.into_iter().map(choose).collect::<Vec<_>>()).await?;
     for some in commits.chunks(COMMITS_MAX) {
         call.agent.move_group(group, some.to_vec(), call.time_left()).await.map_err(|error| match error.kind {

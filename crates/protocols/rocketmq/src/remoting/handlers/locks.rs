@@ -46,6 +46,7 @@ impl Locking {
             (1..=ID_BYTES_MAX).contains(&client_id.len()),
             "the client id is missing or too long",
         )?;
+
         let place = |it: Queue| {
             Some((call.topic(&it.topic, Action::Read).ok()?.place(it.queue_id).ok()?, it))
         };
@@ -70,6 +71,7 @@ pub(crate) async fn lock(call: &Call) -> Result<Frame> {
         .get_mut(&locking.group)
         .into_iter()
         .for_each(|it| it.is_orderly = true);
+
     let asked = member_list::Call::Lock(locking.client.clone(), locking.places());
     let locked: HashSet<_> = call
         .agent

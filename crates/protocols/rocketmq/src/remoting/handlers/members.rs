@@ -75,6 +75,7 @@ pub(crate) fn note_heartbeat(call: &Call) -> Result<Vec<Result<Arc<str>>>> {
     {
         call.client.produces(&call.agent, &group.group_name, false)?;
     }
+
     let mut groups: Vec<_> =
         consumer_data_set.iter().flatten().map(|it| note_group(call, &client_id, it)).collect();
     call.client.changes.notify_waiters();
@@ -96,6 +97,7 @@ fn note_group(call: &Call, id: &Arc<str>, data: &Group) -> Result<Arc<str>> {
             filters.push((topic, subscription.filter()));
         }
     }
+
     // mqadmin fails on a word that it does not know.
     let one_of = |given: &Option<String>, usual, others: &[&'static str]| {
         others
@@ -104,6 +106,7 @@ fn note_group(call: &Call, id: &Arc<str>, data: &Group) -> Result<Arc<str>> {
             .find(|it| given.as_ref().is_some_and(|given| given.eq_ignore_ascii_case(it)))
             .unwrap_or(usual)
     };
+
     let from = one_of(
         &data.consume_from_where,
         "CONSUME_FROM_LAST_OFFSET",
@@ -117,6 +120,7 @@ fn note_group(call: &Call, id: &Arc<str>, data: &Group) -> Result<Arc<str>> {
         call.request.version,
         client.address.port()
     );
+
     let member =
         Member { id: id.clone(), host: client.host.as_str().into(), profile: profile.into() };
     let items = client.items(
@@ -126,6 +130,7 @@ fn note_group(call: &Call, id: &Arc<str>, data: &Group) -> Result<Arc<str>> {
     let agent = call.agent.clone();
     let heard = client.directory.now();
     let starts_at_time = from == FROM_TIME;
+
     match client.state.lock().groups.entry(group.clone()) {
         Entry::Occupied(known) => {
             let known = known.into_mut();
@@ -206,6 +211,7 @@ fn attendance(
             queues.entry(topic.clone()).or_default().push(*queue);
         }
     }
+
     queues.values_mut().for_each(|it| it.sort_unstable());
     let attendance = Attendance {
         member: membership.member.clone(),
@@ -229,6 +235,7 @@ pub(crate) async fn renew(client: Arc<Client>) {
             it.read_ahead.take_if(|it| !it.is_fresh(now));
             now < it.used + SILENCE_MAX
         });
+
         let read: HashSet<_> = state.cursors.keys().map(|it| &it.0).collect();
         state.as_reader.retain(|group, _| read.contains(group));
         let silent = state
@@ -239,6 +246,7 @@ pub(crate) async fn renew(client: Arc<Client>) {
             .collect();
         (silent, state.groups.keys().cloned().collect())
     };
+
     depart_all(&client, silent, RENEWAL_PERIOD / 4).await;
     let client = &client;
     let renew = |group| async move { drop(attend(client, &group, true, RENEWAL_PERIOD / 4).await) };
@@ -250,6 +258,7 @@ pub(crate) async fn leave(call: &Call) -> Result<Frame> {
     if let Some(group) = field("producerGroup") {
         call.client.state.lock().producers.remove(group);
     }
+
     if let Some(group) = field("consumerGroup") {
         let group = group_name(group)?;
         let stored = offsets::store_for(call, &group).await;
@@ -290,6 +299,7 @@ pub(crate) async fn list(call: &Call) -> Result<Frame> {
         .call_member_list(&group, member_list::Call::Members, call.time_left())
         .await?
         .members;
+
     if own.is_some_and(|own| members.iter().all(|it| it.id != own)) {
         attend(&call.client, &group, false, call.time_left()).await?;
         members = call
@@ -298,6 +308,7 @@ pub(crate) async fn list(call: &Call) -> Result<Frame> {
             .await?
             .members;
     }
+
     Code::Failed.unless(!members.is_empty(), "the group has no consumer")?;
     Ok(Frame::of(json!({"consumerIdList": members.iter().map(|it| &it.id).collect::<Vec<_>>()})))
 }

@@ -62,12 +62,14 @@ pub(crate) async fn find(call: &Call) -> Result<Frame> {
         },
         (_, Some(_)) => return Err(Code::Unsupported.because("the index has only keys and ids")),
     };
+
     let found = call.agent.find(topic.existing()?, &sought, call.time_left()).await?;
     Code::Failed.unless(
         found.is_complete || !found.messages.is_empty(),
         "the search has run out of time; set key.index.enable=true on the topic",
     )?;
     Code::NotFound.unless(!found.messages.is_empty(), "no message has this key")?;
+
     let frame = deliver(call, &topic.name, asked, &found.messages).await?;
     Ok(frame
         .with("indexLastUpdateTimestamp", call.gateway().env().clock.wall_ms())

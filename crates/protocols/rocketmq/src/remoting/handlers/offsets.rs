@@ -59,6 +59,7 @@ pub(crate) async fn committed(call: &Call) -> Result<Frame> {
     if topic.image.is_none() {
         return Ok(found(0));
     }
+
     store_for(call, &group).await?;
     let starts_at_time = {
         let mut state = call.client.state.lock();
@@ -73,6 +74,7 @@ pub(crate) async fn committed(call: &Call) -> Result<Frame> {
     if let Some(offset) = call.agent.pulled_until(&group, place.clone(), call.time_left()).await? {
         return Ok(found(offset));
     }
+
     // Programs rely on this: their producer creates the topic, and their consumer finds it some seconds later.
     let may_start_early =
         !starts_at_time && call.request.fields.get("setZeroIfNotFound") != Some("false");
@@ -124,6 +126,7 @@ pub(crate) async fn store(client: &Client, within: Duration) -> HashMap<Arc<str>
             else {
                 continue;
             };
+
             if matches!(error.kind, Kind::Unavailable | Kind::TimedOut | Kind::Busy) {
                 let mut state = client.state.lock();
                 for commit in commits {
@@ -153,6 +156,7 @@ async fn is_from_before_recovery(
     let Some(topic) = client.directory.gateway.image().topic(&queue.0).cloned() else {
         return false;
     };
+
     let recovery = agent.last_recovery(topic.id, queue.1);
     let key = (group.clone(), queue.clone());
     if recovery == 0
@@ -160,6 +164,7 @@ async fn is_from_before_recovery(
     {
         return false;
     }
+
     let Ok(cuts) = cuts_of(agent, &topic, queue.1).await else { return true };
     let Ok(stored) = agent.pulled_until(group, queue.clone(), within).await else { return true };
     stored.is_some_and(|stored| cuts.iter().any(|it| (stored..*offset).contains(it)))
@@ -188,6 +193,7 @@ fn unstored(client: &Client) -> HashMap<Arc<str>, (Arc<RocketAgent>, Vec<Commit>
     if !std::mem::take(&mut state.has_unstored) {
         return groups;
     }
+
     for ((group, queue), cursor) in &mut state.cursors {
         if !std::mem::replace(&mut cursor.is_stored, true)
             && let Some((topic, offset)) =

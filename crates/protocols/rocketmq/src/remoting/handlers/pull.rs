@@ -60,6 +60,7 @@ pub(crate) fn begin(call: &Call) -> Result<Pulling> {
             .into_iter()
             .for_each(|it| cursor.commit(it));
     })?;
+
     let bytes: usize =
         call.request.fields.iter().map(|(name, value)| name.len() + value.len()).sum();
     Code::Illegal.unless(call.request.body.is_empty(), "a pull has no body")?;
@@ -92,6 +93,7 @@ pub(crate) async fn handle(call: &Call, pulling: Pulling) -> Result<Frame> {
                 &Pulled { next, end: next, ..Pulled::default() },
             ));
         }
+
         tokio::select! {
             biased;
             pulled = &mut reading => {
@@ -104,6 +106,7 @@ pub(crate) async fn handle(call: &Call, pulling: Pulling) -> Result<Frame> {
             () = changed => {}
         }
     };
+
     if pulled.messages.is_empty() {
         return Ok(match pulled.next {
             // The log ends before. If it begins at 0, its topic may be a new one.
@@ -116,18 +119,21 @@ pub(crate) async fn handle(call: &Call, pulling: Pulling) -> Result<Frame> {
             _ => answer(Code::NothingNew as i16, &pulled),
         });
     }
+
     let source = Source {
         topic: &place.0,
         asked: call.text("topic")?,
         host: call.client.door.host,
         has_letters: call.has_letters(&place.0),
     };
+
     // Unpacked bodies can be much larger than their records.
     let (body, left) = source.encode(&pulled.messages, 2 * PULL_BYTES_MAX);
     let next = left.map_or(pulled.next, |it| it.offset);
     trace(call, &pulling, &pulled, next);
     let rest = Pulled { messages: Vec::new(), next, ..pulled };
     drop(pulled.messages);
+
     let found = Frame { body, remark: "FOUND".to_owned(), ..answer(0, &rest) };
     Ok(call
         .client
@@ -144,10 +150,12 @@ async fn follow_recovery(call: &Call, pulling: &Pulling) -> Result<bool> {
     if recovery == 0 {
         return Ok(false);
     }
+
     let unchecked = |it: &mut Cursor| (it.recoveries.1 < recovery).then_some(it.is_outdated);
     let Some(is_outdated) = call.client.with_cursor(&call.agent, (group, place), unchecked)? else {
         return Ok(false);
     };
+
     let cuts @ [first, last] = super::offsets::cuts_of(&call.agent, topic, place.1).await?;
     // The coordinator has taken this back to the first cut after its commit.
     let stored = call.agent.pulled_until(group, place.clone(), CALL_TIME).await?;
@@ -158,6 +166,7 @@ async fn follow_recovery(call: &Call, pulling: &Pulling) -> Result<bool> {
             // A new connection does not show where its offset is from. A group that has committed later records has followed already.
             _ => stored.filter(|stored| cuts.iter().any(|it| (*stored..*offset).contains(it))),
         };
+
         cursor.recoveries.1 = recovery;
         cursor.is_outdated = false;
         cursor.read_ahead = None;
@@ -201,6 +210,7 @@ async fn read(call: &Call, pulling: &Pulling) -> Result<Pulled> {
         }
         sleep(left().min(TOPIC_PAUSE)).await;
     }
+
     let filter = if topic.is_retry {
         Expression::default()
     } else {
@@ -214,6 +224,7 @@ async fn read(call: &Call, pulling: &Pulling) -> Result<Pulled> {
                 .map_or(max, |it| it.min(max)),
         )
     };
+
     let count = limit("maxMsgNums", PULL_MESSAGES_MAX)?;
     let bytes = limit("maxMsgBytes", PULL_BYTES_MAX)?;
     let pull = Pull { place: place.clone(), offset: *offset, count, bytes, filter, wait: left() };
@@ -248,6 +259,7 @@ async fn read_with_read_ahead(
         }
         None => ReadAhead::new(origin, agent.pull_queue(pull, CALL_TIME).await?, directory.now()),
     };
+
     let pulled = read_ahead.take(portion);
     let rest = read_ahead.kept(&directory.read_ahead_room);
     if let Some(cursor) = client.state.lock().cursors.get_mut(&key) {
@@ -268,15 +280,18 @@ async fn fill(
         if read_ahead.fills(portion) {
             break;
         }
+
         let mut on = Pull { offset: read_ahead.pulled.next, ..pull.clone() };
         if directory.read_ahead_room.available_permits() > 2 * PULL_BYTES_MAX {
             on.count = PULL_MESSAGES_MAX;
             on.bytes = PULL_BYTES_MAX;
         }
+
         let has_some = !read_ahead.pulled.messages.is_empty();
         if has_some {
             on.wait = Duration::ZERO;
         }
+
         match call.agent.pull_queue(on, CALL_TIME).await {
             Ok(more) if !has_some || more.next >= read_ahead.pulled.next => {
                 read_ahead.add(more, directory.now());
@@ -285,6 +300,7 @@ async fn fill(
             // The next pull meets the error, or the shortened log.
             _ => break,
         }
+
         if read_ahead.pulled.messages.is_empty() || read_ahead.pulled.next >= read_ahead.pulled.end
         {
             break;

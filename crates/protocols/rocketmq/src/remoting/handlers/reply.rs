@@ -18,6 +18,7 @@ pub(crate) async fn handle(call: &Call) -> Result<Frame> {
     let host = call.client.door.host;
     let fits = call.request.body.len() <= BODY_BYTES_MAX && properties.len() <= PROPERTY_BYTES_MAX;
     Code::Illegal.unless(fits, "the reply is too large")?;
+
     let requester = property(properties, REPLY_TO_CLIENT)
         .and_then(|it| it.split_once('@'))
         .and_then(|(node, number)| {

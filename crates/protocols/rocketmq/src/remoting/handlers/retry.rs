@@ -41,6 +41,7 @@ pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
         if position.is_retry { retry_topic_of(&group).into() } else { first.clone() },
         position.partition,
     );
+
     // A message can have megabytes, and its request has none.
     let _turn = call.client.send_backs.acquire().await;
     let stored = read_one(call, &place, position.offset).await?;
@@ -55,6 +56,7 @@ pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
         .get("originMsgId")
         .is_none_or(|it| it == id || it == position.id(call.client.door.host));
     Code::Failed.unless(is_meant, "the queue has another message at this offset")?;
+
     let earlier = text(&record, RETRY_HEADER).and_then(Retry::parse).filter(|_| position.is_retry);
     let earlier = earlier.unwrap_or_else(|| Retry {
         failures: 0,
@@ -62,6 +64,7 @@ pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
         offset: stored.offset,
         asked: asked.to_owned(),
     });
+
     let level = call.number::<i64>("delayLevel")?;
     let max = call.optional("maxReconsumeTimes")?.filter(|it| *it >= 0);
     let level = match level {
@@ -90,6 +93,7 @@ pub(crate) async fn send(call: &Call, message: &Incoming) -> Result<Frame> {
     })?;
     let failures = Field::FAILURES.number(call)?.unwrap_or(0);
     let max = Field::FAILURES_MAX.number(call)?.filter(|it| *it >= 0);
+
     // An ordered consumer has made all its attempts itself. Older clients do not count the last one.
     let is_orderly = call.client.state.lock().groups.get(group).is_some_and(|it| it.is_orderly);
     let is_dead = is_orderly || failures > max.unwrap_or(FAILURES_MAX);
@@ -98,6 +102,7 @@ pub(crate) async fn send(call: &Call, message: &Incoming) -> Result<Frame> {
     let first = call.topic(asked, Action::Read)?;
     Code::Illegal
         .unless(!first.is_retry, "RETRY_TOPIC has to name the first topic of the message")?;
+
     // The client has supplied this message, and any member can make it a dead letter later.
     call.agent.require_dead_lettering(group)?;
     let retry = Retry { failures, place: (first.name, 0), offset: -1, asked: asked.clone() };
@@ -145,6 +150,7 @@ async fn store(
     let delay = level.map(|it| (it.to_string(), level_ms(it).to_string()));
     let origin = retry.to_string();
     let id = without_checksum(full_id);
+
     // Readers look only at the first headers of a record, so the broker's come first.
     let mut headers = Vec::with_capacity(kept.len() + 5);
     if let Some((level, delay)) = &delay {
@@ -154,6 +160,7 @@ async fn store(
             (kept::LEVEL_HEADER, Some(level.as_bytes())),
         ]);
     }
+
     if text(record, ID_HEADER).is_none() && !id.is_empty() {
         headers.push((ID_HEADER, Some(id.as_bytes())));
         headers.extend(
@@ -162,6 +169,7 @@ async fn store(
         );
         headers.extend(record.key.map(|key| (KEY_HEADER, Some(key))));
     }
+
     headers.extend(kept.iter().map(|(name, value)| (&**name, *value)));
     let now = Timestamp(call.gateway().env().clock.latest_ms());
     let copy = BatchBuilder::new(Codec::None).push(now, record.key, record.value, &headers).build();
@@ -173,6 +181,7 @@ async fn store(
             "rejected",
         ),
     };
+
     call.agent.record(&Event {
         group: Some(group),
         ..Event::new(event, id, (&retry.place.0, retry.place.1), retry.offset)

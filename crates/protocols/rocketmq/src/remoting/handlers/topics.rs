@@ -59,6 +59,7 @@ pub(crate) fn figures() -> Frame {
         sendThreadPoolQueueHeadWaitTimeMills pullThreadPoolQueueHeadWaitTimeMills pageCacheLockTimeMills commitLogDiskRatio \
         msgPutTotalYesterdayMorning msgPutTotalTodayMorning msgPutTotalTodayNow msgGetTotalYesterdayMorning \
         msgGetTotalTodayMorning msgGetTotalTodayNow timerReadBehind timerOffsetBehind timerCongestNum timerEnqueueTps timerDequeueTps";
+
     let known = [
         ("brokerVersionDesc", concat!("Walser-", env!("CARGO_PKG_VERSION"))),
         ("brokerActive", "true"),
@@ -132,6 +133,7 @@ pub(crate) async fn update(call: &Call) -> Result<Frame> {
         call.number::<i32>("perm")? & READ_WRITE == READ_WRITE,
         "the permission of a topic is always 6; use ACLs to restrict it",
     )?;
+
     let image = match topic.image {
         Some(image) => image,
         None if asked.starts_with(DEAD_LETTER_PREFIX) => {
@@ -143,6 +145,7 @@ pub(crate) async fn update(call: &Call) -> Result<Frame> {
                 .await?
         }
     };
+
     let known = i32::try_from(image.partitions.len()).unwrap_or(i32::MAX);
     Code::Illegal.unless(
         queues >= known,

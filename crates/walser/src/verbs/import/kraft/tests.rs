@@ -89,14 +89,17 @@ fn what_is_newer_or_cut_short_is_refused_and_what_does_not_matter_is_counted() {
     let mut kraft = Kraft::default();
     let newer = record(3, 3, &[&[0; 60]]);
     assert!(kraft.apply(&newer).unwrap_err().contains("newer"));
+
     let whole = partition(0, 1);
     for len in 3..whole.len() - 18 {
         assert!(kraft.apply(&whole.slice(..len)).is_err(), "cut to {len}");
     }
+
     for (key, expected) in [(18, 1), (18, 2), (19, 1), (18, 2)] {
         kraft.apply(&record(key, 0, &[])).unwrap();
         assert_eq!(kraft.others["access control entries"], expected);
     }
+
     // An unknown record type.
     kraft.apply(&record(90, 7, &[b"?"])).unwrap();
     let ids = record(15, 0, &[&[0; 12], &9000_i64.to_be_bytes(), &[0]]);

@@ -37,6 +37,7 @@ pub(super) async fn read(
         if mirror::matches(&excluded, &listed.id) {
             continue;
         }
+
         let is_share = listed.is_share();
         let reading = async {
             let mut ours = mirror::offsets_of(&own, &listed.id, is_share).await?;
@@ -54,6 +55,7 @@ pub(super) async fn read(
                 has_members_there: has_members(&target, &listed.id).await?,
             }))
         };
+
         groups.extend(reading.await.map_err(|error| {
             let mut failure = Failure::from(error);
             failure.lines.push(format!(

@@ -59,11 +59,13 @@ impl Lease<'_> {
             if let Some(safe_until) = self.claim(true).await? {
                 return Ok(safe_until);
             }
+
             if until.has_passed() {
                 return Err(Failure::failed(
                     "another run of copy-back still copies; wait for it, or stop it",
                 ));
             }
+
             if !std::mem::replace(&mut has_told, true) {
                 eprintln!("waiting for the end of another run");
             }

@@ -54,6 +54,7 @@ impl LogFile {
         if path.metadata().is_ok_and(|it| !it.is_file()) {
             return Err(io::Error::other("it is not a regular file"));
         }
+
         let file = match disk.open(path, OpenMode::Read) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             opened => opened?,
@@ -91,6 +92,7 @@ impl LogFile {
         let held = skipped.min(it.window.len() as u64);
         it.window.drain(..index(held));
         it.start += held + io::copy(&mut (&mut it.rest).take(skipped - held), &mut io::sink())?;
+
         let missing = (start + len).saturating_sub(it.start + it.window.len() as u64);
         (&mut it.rest).take(missing).read_to_end(&mut it.window)?;
         let bytes = it.window.get(index(start - it.start)..).unwrap_or_default();

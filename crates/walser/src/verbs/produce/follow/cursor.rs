@@ -71,11 +71,13 @@ impl Cursor {
         if start == 0 && (bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff")) {
             return Err(io::Error::other("it is text in UTF-16; only UTF-8 can be followed"));
         }
+
         let complete = bytes.iter().rposition(|it| *it == b'\n').map_or(zeros, |at| at + 1);
         let is_too_long = complete == 0 && bytes.len() as u64 == LINE_BYTES_MAX;
         if complete > 0 || !(is_too_long || is_finished) {
             bytes.truncate(complete);
         }
+
         let mut moved = Cursor { skips: is_too_long, ..self.clone() };
         if bytes.is_empty()
             || !moved.move_to(file, start + bytes.len() as u64)?
@@ -84,9 +86,11 @@ impl Cursor {
         {
             return Ok(Vec::new());
         }
+
         if is_too_long && !self.skips {
             eprintln!("left out a line: it is longer than 32 MiB");
         }
+
         let skipped = usize::from(self.skips || is_too_long);
         *self = moved;
         let text = bytes.get(zeros..).unwrap_or_default();

@@ -26,6 +26,7 @@ pub(super) fn list(disk: &dyn Disk, log: &Path) -> io::Result<Vec<LogFile>> {
             }
         }
     }
+
     files.sort_by_key(|it| (it.modified_ms, it.id.born_ns));
     files.retain(|it| current.as_ref().is_none_or(|current| current.id != it.id));
     files.extend(current);

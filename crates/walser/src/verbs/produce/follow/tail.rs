@@ -63,6 +63,7 @@ impl Tail {
                 cursors.push(cursor);
             }
         }
+
         let entries = cursors.into_iter().map(|cursor| Entry { cursor, file: None }).collect();
         let env = env.clone();
         let path = path.to_owned();
@@ -83,10 +84,12 @@ impl Tail {
         for file in self.entries.iter_mut().filter_map(|it| it.file.as_mut()) {
             file.is_current = Some(file.id) == current;
         }
+
         let mut unknown = Vec::new();
         for file in found {
             unknown.extend(self.reopen(file)?);
         }
+
         for mut file in unknown {
             if !file.is_current
                 && (file.modified_ms < self.done_before_ms || file.file.is_empty()?)
@@ -122,6 +125,7 @@ impl Tail {
         if !self.look()? {
             return Ok(Vec::new());
         }
+
         self.forget_old()?;
         for at in 0..self.entries.len() {
             let Some(file) = &self.entries[at].file else { continue };
@@ -136,6 +140,7 @@ impl Tail {
                 }
                 lines => lines?,
             };
+
             let is_at_end = match file.is_compressed() {
                 true => cursor.bytes == before,
                 false => cursor.bytes >= file.file.len()?,
@@ -175,6 +180,7 @@ impl Tail {
             entry.cursor.id = None;
             return Ok(Some(file));
         }
+
         entry.file = Some(file);
         Ok(None)
     }
@@ -183,6 +189,7 @@ impl Tail {
         if file.is_current {
             return Ok(Place::New);
         }
+
         let start = file.read(0, COMPARED_BYTES)?;
         for (at, Entry { cursor, file: original }) in self.entries.iter_mut().enumerate() {
             let is_listed = cursor.id.is_some_and(|it| self.listed.contains(&it));
@@ -202,6 +209,7 @@ impl Tail {
                     if cursor.bytes == 0 && cursor.is_done || !cursor.starts(file)? {
                         continue;
                     }
+
                     // A line can be read between the copy and the truncation.
                     let is_shorter = cursor.id.is_none() && file.read(cursor.bytes, 1)?.is_empty();
                     if is_shorter && !file.is_compressed() {
@@ -251,6 +259,7 @@ impl Tail {
                 entry.file = None;
             }
         }
+
         let done = self.entries.iter().take_while(|it| it.cursor.is_done).count();
         for old in self.entries.drain(..done.saturating_sub(DONE_FILES_MAX)) {
             self.done_before_ms = self.done_before_ms.max(old.cursor.modified_ms + 1);

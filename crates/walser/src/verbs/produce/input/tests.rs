@@ -50,6 +50,7 @@ fn a_byte_order_mark_is_no_text() {
         let (_, failure) = lines(&encoded[..encoded.len() - 1]);
         assert!(failure.is_some_and(|what| what.contains("ends inside a character")));
     }
+
     let half = b"\xff\xfe\x00\xd8a\0";
     assert!(lines(half).1.is_some_and(|what| what.contains("half a character")));
     assert!(lines(b"\xff\xfe\0\0a\0\0\0").1.is_some_and(|what| what.contains("UTF-32")));

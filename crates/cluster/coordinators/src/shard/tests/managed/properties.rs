@@ -73,6 +73,7 @@ impl World {
         if self.clients[at].is_classic {
             return self.classic_beat(at, is_lost);
         }
+
         let identity = self.identity(at);
         let client = &mut self.clients[at];
         let profile = match self.kind {
@@ -81,6 +82,7 @@ impl World {
             Kind::Share => SUBSCRIPTIONS[client.subscription].0.to_owned(),
             Kind::Consumer => format!("{} regex=", SUBSCRIPTIONS[client.subscription].0),
         };
+
         let line = format!("{identity} epoch={} {profile}", client.epoch);
         let mut request = heartbeat(self.kind, "g", &Words::of(&line));
         let owned = if self.bug == Some(Bug::ConfirmsBeforeRevoking) {
@@ -88,11 +90,13 @@ impl World {
         } else {
             &client.working
         };
+
         if client.reported.replace(owned.clone()).as_ref() != Some(owned)
             && self.kind != Kind::Share
         {
             request.owned = Some(owned.clone());
         }
+
         match self.driver.beat(request) {
             _ if is_lost => client.reported = None,
             Ok(accepted) => {
@@ -115,6 +119,7 @@ impl World {
             // Its join would make the group a classic one.
             return *client = Client::default();
         }
+
         let request = |command, epoch: i32| {
             let line = format!("id={} generation={epoch} session=45s", client.id);
             Script::default().request(command, "g", &Words::of(&line))
@@ -124,11 +129,13 @@ impl World {
             GroupReply::Heartbeat(Ok(()) | Err(GroupError::RebalanceInProgress)) => {}
             _ => (client.told, client.working) = Default::default(),
         }
+
         // A deleted partition returns under the same topic id here, which it never does in a real cluster.
         let size = |unit: &Unit| driver.cluster.sizes.get(&topic_name(unit.source.topic()?));
         for units in [&mut client.told, &mut client.working] {
             units.retain(|unit| size(unit) > Some(&unit.partition));
         }
+
         let GroupRequest::Join(mut join) = request("join", 0) else { unreachable!() };
         join.protocols[0].metadata = owning(SUBSCRIPTIONS[client.subscription].1, &client.working);
         client.reported = None;
@@ -195,9 +202,11 @@ impl World {
                 driver.shard.groups.get("g")?.managed.as_ref()?.to_records(),
             ))
         };
+
         let before = state(&self.driver);
         let log = &mut self.driver.log;
         log.retain(|record| record.value.is_some() || self.bug != Some(Bug::LogLosesTombstones));
+
         // Compacts the older half.
         let newer = log.split_off(log.len() / 2);
         let mut seen = BTreeSet::new();
@@ -215,6 +224,7 @@ impl World {
         else {
             return Ok(());
         };
+
         let mut active = BTreeSet::new();
         let mut local = BTreeSet::new();
         for (at, client) in self.clients.iter().enumerate() {
@@ -242,6 +252,7 @@ impl World {
                 self.revoke(at);
             }
         }
+
         let running =
             || self.clients.iter().enumerate().filter(|(_, client)| !client.id.is_empty());
         let mut expected = Units::new();
@@ -259,6 +270,7 @@ impl World {
             }
             expected.extend(usable);
         }
+
         let worked: Units = running().flat_map(|(_, client)| client.working.clone()).collect();
         let state = self.driver.describe(self.kind).map_or(GroupState::Empty, |group| group.state);
         let is_settled = matches!(state, GroupState::Stable | GroupState::Empty);

@@ -137,11 +137,13 @@ pub(in crate::shard) fn accepted(reply: &Accepted) -> String {
         reply.interval,
         assignment.unwrap_or_default()
     )];
+
     let streams = &reply.streams;
     lines.extend(streams.statuses.iter().map(|(status, detail)| format!("{status:?}: {detail}")));
     lines.extend(
         streams.topics_to_create.iter().map(|t| format!("create {}:{}", t.name, t.partitions)),
     );
+
     for at in streams.endpoints.as_deref().unwrap_or_default() {
         let epoch = streams.endpoints_epoch;
         let host = &at.endpoint.host;

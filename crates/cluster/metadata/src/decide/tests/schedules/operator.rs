@@ -34,11 +34,13 @@ impl World {
             let Some(now) = now.filter(|it| it.complete().any(|it| it == node)) else {
                 return false;
             };
+
             let is_compared = matches!(operation, Operation::ForceLeaders(choices)
                 if choices.iter().any(|it| (it.of.topic, it.of.partition) == (topic, number)));
             if is_compared && now.leader.is_some() {
                 return false;
             }
+
             assert_ne!(
                 now.leader,
                 Some(node),
@@ -112,6 +114,7 @@ impl World {
         let alterations =
             vec![ConfigAlteration { resource: ConfigResource::ClusterDefault, change }];
         self.run(&Operation::AlterConfigs { alterations, validate_only: false }, Expect::Anything);
+
         for topic in self.image.topics() {
             for (number, now) in (0..).zip(&topic.partitions) {
                 let has_enough =

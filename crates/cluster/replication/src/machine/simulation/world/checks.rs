@@ -12,6 +12,7 @@ impl World {
         if self.is_forked {
             return Ok(());
         }
+
         self.check_high_watermark(node)?;
         self.check_waits(node)?;
         let image = &self.controller.now().image;
@@ -44,6 +45,7 @@ impl World {
         let Node { is_up: true, log, replica, compared, .. } = &self.nodes[node] else {
             return Ok(());
         };
+
         let high_watermark = replica.high_watermark().0;
         if high_watermark < log.start() || high_watermark > log.end() {
             let start = log.start();
@@ -52,6 +54,7 @@ impl World {
                 "high watermark {high_watermark} of node {node}, log {start}..{end}"
             ));
         }
+
         for offset in log.start().max(*compared)..high_watermark {
             let value = log.get(offset).unwrap().value;
             match self.committed.get(usize::try_from(offset).unwrap()) {
@@ -69,6 +72,7 @@ impl World {
                         (has_it && node.log.ends(self.is_relaxed).held.0 > offset)
                             || node.was_log_lost
                     };
+
                     let holders = self.nodes.iter().filter(holds).count();
                     if holders < self.nodes[node].min_in_sync {
                         return Err(format!(
@@ -78,6 +82,7 @@ impl World {
                 }
             }
         }
+
         self.nodes[node].compared = high_watermark;
         Ok(())
     }
@@ -117,6 +122,7 @@ impl World {
         if self.summary.acknowledged < acknowledged + 3 {
             return Err("after the recovery, records are not acknowledged".to_owned());
         }
+
         let end = self.nodes[0].log.end();
         for (node, it) in self.nodes.iter().enumerate() {
             if it.log.end() != end || it.replica.high_watermark().0 != end || !it.waits.is_empty() {

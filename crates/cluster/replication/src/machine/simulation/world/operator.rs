@@ -35,12 +35,14 @@ impl World {
         if !self.may_fork && !self.has_other_copy(node) {
             return Ok(());
         }
+
         self.crash(node);
         if self.may_fork {
             // Nobody notices the old copy, and it is the last in sync, so it will lead.
             self.is_forked = true;
             (0..self.nodes.len()).filter(|it| *it != node).for_each(|it| self.controller.fence(it));
         }
+
         let it = &mut self.nodes[node];
         it.log = copy;
         it.saved = saved;

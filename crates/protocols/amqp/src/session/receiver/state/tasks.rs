@@ -28,6 +28,7 @@ impl State {
         // The new dispatcher delivers these again.
         tap.mailbox.retain(|it| it.0 != number);
         tap.mailbox_bytes = tap.mailbox.iter().map(|it| it.2.record.len()).sum();
+
         let old = std::mem::take(&mut tap.lanes[number]);
         let mut settlements =
             old.sending.as_ref().map_or_else(Vec::new, |it| it.settlements.clone());
@@ -36,12 +37,14 @@ impl State {
             // The position says all. An old release would send the new member back.
             settlements.clear();
         }
+
         let held = self
             .unsettled
             .values()
             .chain(self.unsent.iter().map(|it| &it.held))
             .filter(|it| (it.tap, it.lane) == (id, number))
             .map(|it| &it.tickets);
+
         let mut claims = Vec::from_iter(held.chain(settlements.iter().map(|it| &it.0)).cloned());
         claims.dedup_by(|next, last| last.absorb(next));
         let wants_sync = old.wants_sync || old.sending.is_some_and(|it| it.syncs);

@@ -45,10 +45,12 @@ fn settlements_are_joined_and_raise_the_limit() {
     arrive(&mut state, place, 10..13);
     assert_eq!(handed_out(&mut state, 9), 3);
     assert!(update(&mut state, place).is_none());
+
     state.settle(0..=2, Outcome::Accept, None);
     let sent = update(&mut state, place).unwrap();
     assert_eq!((sent.limit, &sent.settlements), (5, &vec![(tickets(10..12), Outcome::Accept)]));
     assert!(!state.is_flushed());
+
     state.updated(place, 3, 0);
     assert!(state.is_flushed());
 }
@@ -58,6 +60,7 @@ fn a_new_dispatcher_gets_the_claims_and_the_unanswered_settlements() {
     let (mut state, place) = subscribed(Allowance::Prefetch(4));
     arrive(&mut state, place, 10..14);
     assert_eq!(handed_out(&mut state, 3), 3);
+
     state.settle(1..=1, Outcome::Accept, None);
     update(&mut state, place).unwrap();
     state.settle(3..=3, Outcome::Reject, None);
@@ -65,6 +68,7 @@ fn a_new_dispatcher_gets_the_claims_and_the_unanswered_settlements() {
         state.begin_member(place).unwrap().1,
         [tickets(11..12), tickets(10..11), tickets(12..13)]
     );
+
     let sent = update(&mut state, place).unwrap();
     assert_eq!(
         (sent.limit, &sent.settlements),
@@ -96,12 +100,14 @@ fn a_stalled_subscription_gives_all_back_before_it_asks_again() {
         (sent.limit, sent.drains, &sent.settlements),
         (2, true, &vec![(tickets(10..12), Outcome::Release)])
     );
+
     state.updated(place, 3, 0);
     assert_eq!(
         (handed_out(&mut state, 9), update(&mut state, place).is_none()),
         (0, true),
         "a third is on its way"
     );
+
     arrive(&mut state, place, 12..13);
     assert_eq!(handed_out(&mut state, 9), 0);
     let sent = update(&mut state, place).unwrap();
@@ -150,12 +156,15 @@ fn an_acknowledgement_that_no_dispatcher_takes_is_reported() {
         let (mut state, place) = subscribed(Allowance::Prefetch(1));
         arrive(&mut state, place, 0..1);
         assert_eq!(handed_out(&mut state, 1), 1);
+
         if settles_first {
             state.settle(1..=1, outcome, None);
         }
+
         state.abandon(place, kind.because("planted"));
         state.remove(place.0);
         assert_eq!(state.is_abandoned(&(0..=1), None), is_lost && !settles_first);
+
         state.settle(1..=1, outcome, None);
         assert_eq!(state.require_settlements(0).is_err(), is_lost, "{kind:?}, {outcome:?}");
     }
@@ -181,11 +190,13 @@ fn a_consumer_that_holds_the_shared_prefetch_starves_no_other() {
     state.share_prefetch(5_000);
     arrive(&mut state, one, 0..6_000);
     assert_eq!(handed_out(&mut state, 6_000), 5_000);
+
     let mut tap = Tap::new(None, Terms::default(), Allowance::Prefetch(0));
     tap.lanes.push(Lane::default());
     let other = (state.add(tap), 0);
     state.attached(other);
     assert!(state.attachment(other.0).is_some());
+
     arrive(&mut state, other, 6_000..6_100);
     for tag in 1..=64 {
         state.settle(tag..=tag, Outcome::Accept, None);

@@ -158,6 +158,7 @@ mod tests {
             let (inside, outside): (Vec<_>, Vec<_>) =
                 (1..).zip(offsets).partition(|it| (first..=last).contains(&it.0));
             assert_eq!(taken, Vec::from_iter(inside.iter().map(|it| it.1)), "{first}..={last}");
+
             let left = Vec::from_iter(unsettled.iter().flat_map(|(tags, it)| tags.zip(each(it))));
             assert_eq!((&left, unsettled.len()), (&outside, outside.len()), "{first}..={last}");
             assert!(
