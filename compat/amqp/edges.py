@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from pika.spec import Channel as ChannelMethods
 from pika.spec import Queue
 from scene import Channel, Consumer, Scene, closes, scenario
 
@@ -176,3 +177,33 @@ def double_ack_in_transaction(scene: Scene) -> None:
         channel.basic_ack(tag)
         channel.basic_qos()
     scene.holds(queue, "a")
+
+
+@scenario
+def full_global_prefetch(scene: Scene) -> None:
+    """A channel whose global prefetch is used up leaves the messages of its other queues to other channels."""
+    first = scene.filled("a")
+    second = scene.queue("second")
+    scene.send(second, "b")
+    channel = scene.channel()
+    channel.basic_qos(prefetch_count=1, global_qos=True)
+    Consumer(channel, first).gets("a")
+    Consumer(channel, second).is_quiet()
+
+    expect("the ready messages and the consumers", scene.counts(second), (1, 1))
+
+
+@scenario
+def fetched_message_keeps_its_place(scene: Scene) -> None:
+    """The next single active consumer gets a fetched message before the later ones of the same connection."""
+    queue = scene.filled("a b c", single_active_consumer=True)
+    channel = scene.channel()
+    scene.get(channel, queue)
+    channel.basic_qos(prefetch_count=1)
+    Consumer(channel, queue).gets("b")
+    standby = scene.consumer(queue, 10)
+
+    # pika's own close would cancel the consumer first.
+    channel._impl._send_method(ChannelMethods.Close(200, "", 0, 0))
+    channel.connection.process_data_events()
+    standby.gets("a b c")

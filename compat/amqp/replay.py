@@ -64,6 +64,25 @@ def failover(lab: Lab, scene: Scene) -> None:
     behind.is_quiet()
 
 
+def displaced_consumer(lab: Lab, scene: Scene) -> None:
+    """After a failover, the single active consumer stays active. One that it has displaced earlier gets nothing."""
+    queue = scene.queue(queue_type="quorum", single_active_consumer=True)
+    doomed = leader(lab, queue)
+    avoid(lab, scene, doomed)
+    displaced = scene.consumer(queue, 10)
+    scene.send(queue, "a")
+    displaced.channel.basic_ack(displaced.gets("a")[0].tag)
+    active = scene.consumer(queue, 10, arguments={"x-priority": 10})
+    scene.send(queue, "b")
+    active.gets("b")
+
+    doomed.kill()
+    scene.send(queue, "c")
+
+    active.gets("c")
+    displaced.is_quiet()
+
+
 def stalled(_: Lab, scene: Scene) -> None:
     """A consumer that reads nothing for a while keeps its place, and holds up no other."""
     queue, count = scene.queue(queue_type="stream"), 300
@@ -154,4 +173,4 @@ def replay(lab: Lab) -> None:
 def replay_failover(lab: Lab) -> None:
     """It needs three nodes."""
     lab.start()
-    take(lab, failover)
+    take(lab, failover, displaced_consumer)

@@ -3,11 +3,13 @@
 import base64
 import hashlib
 import time
+from urllib.parse import quote
 
 from paho.mqtt import client as paho
+from pika.exceptions import ConnectionClosedByBroker
 from servers import Lab, depth, drain, send, settles, take
 
-from harness.lab import PASSWORD, expect, until
+from harness.lab import PASSWORD, PATIENCE_SECONDS, expect, until
 
 EVERYTHING = {"vhost": "/", "configure": ".*", "write": ".*", "read": ".*"}
 
@@ -113,4 +115,64 @@ def many_copies(lab: Lab) -> None:
     client.disconnect()
 
 
-ALL = (taken_names, scopes, waiting_letters, many_copies)
+def limited_keys(lab: Lab) -> None:
+    """Neither MQTT, a policy nor the deletion of the user gives a way round a topic permission."""
+    server = lab.open(is_secured=True)
+    login = ("ann", PASSWORD)
+    user = {"password": PASSWORD, "tags": "policymaker"}
+    lab.walser("amqp", "import", lab.save({
+        "users": [user | {"name": "ann"}],
+        "permissions": [EVERYTHING | {"user": "ann"}],
+        "exchanges": [{"vhost": "/", "name": "closed", "type": "topic", "durable": True}],
+        "topic_permissions": [{"user": "ann", "vhost": "/", "exchange": "amq.topic", "write": "^plant\\.own", "read": ".*"},
+                              {"user": "ann", "vhost": "/", "exchange": "closed", "write": "^$", "read": ".*"}]}))
+    lab.walser("config", "set", "mqtt.amq.topic.filters=plant/#")
+    lab.walser("acl", "allow", "ann", "--read", "--write", "--topic=*", "--group=*")
+    channel = server.channel()
+    channel.queue_declare("all", durable=True)
+    channel.queue_bind("all", "amq.topic", "#")
+    time.sleep(1)
+
+    device = paho.Client(paho.CallbackAPIVersion.VERSION2, "sensor")
+    device.tls_set_context(server.tls)
+    device.username_pw_set(*login)
+    device.connect("127.0.0.1", lab.ports["mqtt"][0])
+    device.loop_start()
+    lab.cleanup.callback(device.loop_stop)
+    for name in ("plant/other", "plant/own"):
+        device.publish(name, name, 1).wait_for_publish(PATIENCE_SECONDS)
+    expect("the first copy of an MQTT message", take(channel, "all")[2], "plant/own")
+    device.disconnect()
+
+    def policy_status(key: str) -> int:
+        return server.ask("PUT policies/%2F/keys", {"pattern": "^none$", "definition": {"dead-letter-routing-key": key}}, login).status
+
+    expect("a policy with a denied key for dead letters", policy_status("plant.other"), 401)
+    expect("publishing where no key is allowed", server.attempt(lambda it: send(it, "closed", "", "forged"), login), "403")
+    expect("the denials of the import", [it["name"] for it in lab.walser("acl", "list", "ann") if "closed" in it["name"]] != [], True)
+
+    # The ACL on all topics would apply to a new user of this name.
+    server.api("DELETE users/ann")
+    server.api("PUT users/ann", user)
+    expect("the topic permissions of the new user", len(server.api("GET topic-permissions/%2F/ann")), 2)
+
+
+def operator_closes(lab: Lab) -> None:
+    """A client learns that an operator has closed its connection. The end of its exclusive queue is no reason for a warning."""
+    server = lab.open()
+    channel = server.channel()
+    send(channel, "", channel.queue_declare("", exclusive=True).method.queue, "news")
+    [connection] = until("the connection", lambda: server.api("GET connections"))
+
+    server.api(f"DELETE connections/{quote(connection['name'], safe='')}")
+
+    try:
+        channel.connection.sleep(PATIENCE_SECONDS)
+        code = None
+    except ConnectionClosedByBroker as error:
+        code = error.reply_code
+    expect("the code of the close", code, 320)
+    settles("the reasons of the drops", lambda: [it["reason"] for it in lab.walser("message", "drops")["items"]], ["queue_ended"])
+
+
+ALL = (taken_names, scopes, waiting_letters, many_copies, limited_keys, operator_closes)

@@ -248,8 +248,6 @@ class Player:
             frame_bytes = client.frame_max + excess
             if is_accepted("amqp-properties-size"):
                 frame_bytes = min(frame_bytes, PROPERTIES_BYTES_MAX)
-            if is_accepted("amqp-id-passes-frame"):
-                properties.message_id = "id"
             properties.headers = {"padding": ""}
             properties.headers["padding"] = "p" * (frame_bytes - len(frame.Header(1, 0, properties).marshal()))
         elif part:
@@ -290,6 +288,8 @@ class Player:
             accept("amqp-requeue-limit")
             return
         if client.shared_prefetch and self.queues[queue].is_quorum and is_accepted("amqp-quorum-shared"):
+            return
+        if client.shared_prefetch and is_settled and is_accepted("amqp-shared-no-ack"):
             return
 
         if not self.may_take(client, queue):
@@ -336,6 +336,8 @@ class Player:
         client.line()
         unsettled = client.held + client.uncommitted
         if is_accepted("amqp-shared-after-get") and any(it.taker == "get" for it in unsettled):
+            return
+        if is_accepted("amqp-shared-no-ack") and client.no_ack_takers & client.consumers.keys():
             return
         queues = [*client.consumers.values(), *(it.queue for it in unsettled)]
         if is_accepted("amqp-quorum-shared") and any(self.queues[it].is_quorum for it in queues):
@@ -445,7 +447,7 @@ class Player:
 
     def leave(self, client: Client, how: str, queue: str) -> None:
         """Ends the channel or the connection."""
-        if (how == "silence" and not client.heartbeat) or (how == "operator" and is_accepted("amqp-operator-close")):
+        if how == "silence" and not client.heartbeat:
             return
         wire = client.line()
         self.prepare_end(client)

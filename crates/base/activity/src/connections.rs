@@ -5,9 +5,11 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use env::net::Socket;
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
 use tokio::task::futures::TaskLocalFuture;
 
 use crate::text::cut;
@@ -15,6 +17,8 @@ use crate::text::cut;
 /// A connection remembers so many names that it reads, and as many that it writes.
 pub const READS_MAX: usize = 8;
 const COUNT_AGE_MS: u64 = 5_000;
+/// The time that a protocol has to tell its client that an operator closes the connection.
+const CLOSE_GRACE: Duration = Duration::from_secs(2);
 
 tokio::task_local! {
     pub(crate) static CURRENT: Option<Arc<Connection>>;
@@ -50,6 +54,8 @@ pub struct Connection {
     pub since_ms: i64,
     socket: Option<Arc<Socket>>,
     notes: Mutex<Notes>,
+    /// Set if its protocol tells a client why the connection ends.
+    close_request: Mutex<Option<oneshot::Sender<()>>>,
 }
 
 /// What a connection has said about itself.
@@ -114,7 +120,15 @@ impl Connections {
         table.last_number += 1;
         let number = table.last_number;
         let notes = Mutex::default();
-        let connection = Arc::new(Connection { number, protocol, peer, since_ms, socket, notes });
+        let connection = Arc::new(Connection {
+            number,
+            protocol,
+            peer,
+            since_ms,
+            socket,
+            notes,
+            close_request: Mutex::default(),
+        });
         table.open.insert(number, connection.clone());
         table.ended.entry(protocol).or_default();
         Registration(self.clone(), connection)
@@ -143,6 +157,26 @@ impl Connections {
     pub fn close(&self, number: u64) -> Option<Arc<Connection>> {
         let connection = self.get(number)?;
         connection.socket.as_ref()?.shut_down();
+        Some(connection)
+    }
+
+    /// Closes a connection for an operator. A protocol that awaits [`close_requested`] may tell its client first.
+    /// Returns the connection, if it was open.
+    #[must_use]
+    pub fn close_with_notice(&self, number: u64) -> Option<Arc<Connection>> {
+        let connection = self.get(number)?;
+        let request = connection.close_request.lock().take();
+        if request.is_none_or(|it| it.send(()).is_err()) {
+            return self.close(number);
+        }
+
+        let socket = Arc::downgrade(connection.socket.as_ref()?);
+        env::spawn(async move {
+            env::clock::sleep(CLOSE_GRACE).await;
+            if let Some(socket) = socket.upgrade() {
+                socket.shut_down();
+            }
+        });
         Some(connection)
     }
 
@@ -219,6 +253,20 @@ impl Drop for Registration {
 
 fn note(change: impl FnOnce(&mut Notes)) {
     _ = CURRENT.try_with(|it| it.as_ref().map(|it| change(&mut it.notes.lock())));
+}
+
+/// Ends when an operator closes the connection of this task. Outside such a task it never ends.
+pub fn close_requested() -> impl Future<Output = ()> + Send + use<> {
+    let (sender, receiver) = oneshot::channel();
+    if let Ok(Some(connection)) = CURRENT.try_with(Clone::clone) {
+        *connection.close_request.lock() = Some(sender);
+    }
+
+    async {
+        if receiver.await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
 }
 
 /// The connection of this task has logged in.

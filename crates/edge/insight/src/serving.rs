@@ -20,7 +20,9 @@ pub(crate) async fn answer(here: Arc<Inspector>, ask: Ask) -> Result<Told> {
     Ok(match ask {
         Ask::Connections(selection) => connections(&here, &selection).await,
         Ask::Close(number) => Told::Closed(
-            here.connections.close(number).map(|it| format!("{} from {}", it.protocol, it.peer)),
+            here.connections
+                .close_with_notice(number)
+                .map(|it| format!("{} from {}", it.protocol, it.peer)),
         ),
         Ask::Readers => Told::Readers(
             here.readers(true).await.ok_or_else(|| unavailable("the node stops"))?.to_vec(),

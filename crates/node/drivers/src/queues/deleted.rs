@@ -130,18 +130,33 @@ impl Queues {
             );
         };
 
+        let is_temporary = queue
+            .as_ref()
+            .is_some_and(|it| it.declared.owner.is_some() || it.declared.is_auto_delete);
         for &(partition, start, end) in &deleted.extents {
             // Each priority passes over all offsets. One that was never opened has done nothing.
             let levels = queue.iter().flat_map(|it| progress_names(it));
             let counts = levels
                 .map(|name| deleted.waiting.remove(&(name, partition)).unwrap_or(end - start));
-            report((Reader::Queue, ""), partition, counts.max().unwrap_or(0));
+            let count = counts.max().unwrap_or(0);
+            if is_temporary {
+                note_temporary_queue(&deleted.name, count);
+            } else {
+                report((Reader::Queue, ""), partition, count);
+            }
         }
 
         for ((name, partition), count) in &deleted.waiting {
             report((reader_of(name, false), keyed::group_of(name)), *partition, *count);
         }
     }
+}
+
+/// An exclusive or auto-delete queue ends with its messages, as its client has asked. So they cause no warning and no alert.
+fn note_temporary_queue(topic: &str, messages: i64) {
+    let detail = "an exclusive or auto-delete queue has ended";
+    let about = activity::drops::About { topic: Some(topic), place: None, detail };
+    activity::drops::note("", "queue_ended", messages.try_into().unwrap_or(0), about);
 }
 
 fn held(extents: &[Extent], partition: i32) -> Option<std::ops::Range<Offset>> {

@@ -44,6 +44,17 @@ struct Inner {
     flow: Flow,
 }
 
+/// Why the broker closes a connection that has done nothing wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ForcedClose {
+    /// The node stops.
+    NodeStops,
+    /// The node has lost its cluster.
+    ClusterLost,
+    /// An operator has asked for it.
+    Operator,
+}
+
 /// A queue to declare.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NewQueue<'a> {
@@ -213,6 +224,22 @@ impl HostConnection {
     pub fn evicted(&self) -> impl Future<Output = Eviction> + Send + use<> {
         let mut evictions = self.0.evictions.clone();
         async move { evictions.changed().await.map_or(Eviction::Stopping, |()| *evictions.borrow()) }
+    }
+
+    /// Ends when the node or an operator wants the connection closed. Only the task of the connection may call this.
+    pub fn forced_close(&self) -> impl Future<Output = ForcedClose> + Send + use<> {
+        let evicted = self.evicted();
+        let requested = broker::activity::close_requested();
+        async move {
+            tokio::select! {
+                biased;
+                why = evicted => match why {
+                    Eviction::Stopping => ForcedClose::NodeStops,
+                    _ => ForcedClose::ClusterLost,
+                },
+                () = requested => ForcedClose::Operator,
+            }
+        }
     }
 
     /// Runs its last work, as [`Flow::finish`] does. Its exclusive queues do not wait for a disk to have room.

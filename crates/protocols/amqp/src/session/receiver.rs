@@ -354,6 +354,12 @@ impl Receiver {
     /// Puts back all that is not settled, and waits until the progress is stored. Before that, it waits until the written
     /// messages without acknowledgements are sent or cut off.
     pub async fn close(&mut self) -> Result<()> {
+        // The next consumer takes over as soon as those of this channel have left, and would pass these messages.
+        if self.shared.lock().requeue_without_consumer() {
+            // The last wait reports a failure.
+            let _ = self.flush().await;
+        }
+
         self.shared.lock().close();
         poll_fn(|context| {
             let mut state = self.shared.lock();

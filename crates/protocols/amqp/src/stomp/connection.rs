@@ -2,14 +2,14 @@
 //!
 //! Frames take effect in their order, also if the socket closes right after them.
 
-use crate::session::connection::HostConnection;
+use crate::session::connection::{ForcedClose, HostConnection};
 use std::task::{Context, Poll};
 
 use broker::security::Logout;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use gateway::{Eviction, Kind};
+use gateway::Kind;
 use listeners::{Duplex, Input, Mailbox, Outlet, Protocol};
 
 use super::codec::{Cutter, Version, put_error};
@@ -26,7 +26,7 @@ pub(crate) struct Conversation {
     /// `None` ends the session.
     mailbox: Mailbox<Option<Bytes>>,
     session: Option<BoxFuture<'static, Result<(), Error>>>,
-    evicted: BoxFuture<'static, Eviction>,
+    forced_close: BoxFuture<'static, ForcedClose>,
     logout: Logout,
 }
 
@@ -43,7 +43,7 @@ impl Conversation {
         );
         Conversation {
             logout: connection.agent().logout(),
-            evicted: connection.evicted().boxed(),
+            forced_close: connection.forced_close().boxed(),
             connection,
             outlet,
             version,
@@ -106,11 +106,11 @@ impl Protocol for Conversation {
     }
 
     fn work(&mut self, context: &mut Context<'_>) -> Result<(), Option<Error>> {
-        if let Poll::Ready(why) = self.evicted.poll_unpin(context) {
-            let why = if why == Eviction::Stopping {
-                "The node stops."
-            } else {
-                "The node has lost its cluster."
+        if let Poll::Ready(why) = self.forced_close.poll_unpin(context) {
+            let why = match why {
+                ForcedClose::NodeStops => "The node stops.",
+                ForcedClose::ClusterLost => "The node has lost its cluster.",
+                ForcedClose::Operator => "An operator has closed the connection.",
             };
             return Err(Some(error("connection_forced", why)));
         }

@@ -346,6 +346,11 @@ pub(super) fn put_close(
     );
 }
 
+/// The size of the frame that has a message's properties.
+pub(super) fn header_frame_bytes(properties: &[u8]) -> usize {
+    OVERHEAD + 12 + properties.len()
+}
+
 /// `body` lies in `owner`.
 pub(super) fn put_content(
     output: &mut Output,

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use gateway::{Eviction, Kind};
+use gateway::Kind;
 use listeners::{Duplex, Input, Mailbox, Protocol};
 
 use super::channel::{Channel, Command};
@@ -22,13 +22,14 @@ use super::codec::{
 use super::exception::{Code, Exception};
 use super::terms::Terms;
 use crate::limits::{CLOSING_TIME, INCOMPLETE_BYTES_MAX};
+use crate::session::connection::ForcedClose;
 
 pub(super) struct Conversation {
     terms: Arc<Terms>,
     slots: HashMap<u16, Slot>,
     /// They end with an error that closes the connection.
     channels: FuturesUnordered<BoxFuture<'static, Result<(), Exception>>>,
-    evicted: BoxFuture<'static, Eviction>,
+    forced_close: BoxFuture<'static, ForcedClose>,
     logout: Logout,
     /// Checks the token of `update-secret`.
     renewal: Option<BoxFuture<'static, Option<Logout>>>,
@@ -76,13 +77,13 @@ fn unexpected(text: &str) -> Exception {
 
 impl Conversation {
     pub(super) fn new(terms: Terms) -> Conversation {
-        let evicted = terms.connection.evicted().boxed();
+        let forced_close = terms.connection.forced_close().boxed();
         Conversation {
             logout: terms.connection.agent().logout(),
             terms: Arc::new(terms),
             slots: HashMap::new(),
             channels: FuturesUnordered::new(),
-            evicted,
+            forced_close,
             renewal: None,
             incomplete: (0, 0),
             is_unread: false,
@@ -332,11 +333,11 @@ impl Protocol for Conversation {
     }
 
     fn work(&mut self, context: &mut Context<'_>) -> Result<(), End> {
-        if let Poll::Ready(why) = self.evicted.poll_unpin(context) {
-            let why = if why == Eviction::Stopping {
-                "broker forced connection closure with reason 'shutdown'"
-            } else {
-                "the node has lost its cluster"
+        if let Poll::Ready(why) = self.forced_close.poll_unpin(context) {
+            let why = match why {
+                ForcedClose::NodeStops => "broker forced connection closure with reason 'shutdown'",
+                ForcedClose::ClusterLost => "the node has lost its cluster",
+                ForcedClose::Operator => "Closed via management plugin",
             };
             return Err(Code::CONNECTION_FORCED.because(why).into());
         }

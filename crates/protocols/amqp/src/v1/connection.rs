@@ -10,7 +10,7 @@ use fields::Reader;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use gateway::{Eviction, Kind};
+use gateway::Kind;
 use listeners::{Duplex, Input, Mailbox, Protocol};
 
 use super::failure::{
@@ -22,6 +22,7 @@ use super::session::Session;
 use super::terms::Terms;
 use super::types::{Value, descriptor};
 use crate::limits::{CHANNELS_MAX, CLOSING_TIME, FRAME_BYTES_MAX};
+use crate::session::connection::ForcedClose;
 
 pub(super) struct Conversation {
     terms: Arc<Terms>,
@@ -29,19 +30,19 @@ pub(super) struct Conversation {
     mailboxes: HashMap<u16, Mailbox<Option<Bytes>>>,
     /// Any failure of a session ends the connection.
     sessions: FuturesUnordered<BoxFuture<'static, Result<(), Failure>>>,
-    evicted: BoxFuture<'static, Eviction>,
+    forced_close: BoxFuture<'static, ForcedClose>,
     logout: Logout,
 }
 
 impl Conversation {
     pub(super) fn new(terms: Terms) -> Conversation {
-        let evicted = terms.connection.evicted().boxed();
+        let forced_close = terms.connection.forced_close().boxed();
         Conversation {
             logout: terms.connection.agent().logout(),
             terms: Arc::new(terms),
             mailboxes: HashMap::new(),
             sessions: FuturesUnordered::new(),
-            evicted,
+            forced_close,
         }
     }
 
@@ -148,13 +149,13 @@ impl Protocol for Conversation {
     }
 
     fn work(&mut self, context: &mut Context<'_>) -> Result<(), Option<Failure>> {
-        if let Poll::Ready(why) = self.evicted.poll_unpin(context) {
+        if let Poll::Ready(why) = self.forced_close.poll_unpin(context) {
             return Err(Some(failure(
                 FORCED,
-                if why == Eviction::Stopping {
-                    "the node stops"
-                } else {
-                    "the node has lost its cluster"
+                match why {
+                    ForcedClose::NodeStops => "the node stops",
+                    ForcedClose::ClusterLost => "the node has lost its cluster",
+                    ForcedClose::Operator => "an operator has closed the connection",
                 },
             )));
         }

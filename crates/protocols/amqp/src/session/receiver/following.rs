@@ -15,7 +15,7 @@ use gateway::limits::WAITING_DELIVERY_BYTES_MAX;
 use gateway::{Kind, PartitionId, Position, Result, incomplete};
 
 use super::events::Subscription;
-use super::state::{Shared, StreamPosition, Tap};
+use super::state::{Shared, SharedPrefetch, StreamPosition, Tap};
 use crate::driver::rpc::{Answer, Ask, ConsumerView, Origin, StreamReading, StreamStart};
 use crate::limits::TAKE_WAIT;
 use crate::session::connection::HostConnection;
@@ -129,7 +129,10 @@ impl Follower<'_> {
     }
 
     /// Waits until the tap gives something.
-    async fn until<T>(&self, mut probe: impl FnMut(&mut Tap, u32) -> Option<T>) -> Result<T> {
+    async fn until<T>(
+        &self,
+        mut probe: impl FnMut(&mut Tap, SharedPrefetch) -> Option<T>,
+    ) -> Result<T> {
         poll_fn(|context| match self.shared.lock().tap(self.place.0) {
             Some((tap, shared_prefetch)) => probe(tap, shared_prefetch)
                 .map_or_else(|| tap.wait(self.place.1, context), |it| Poll::Ready(Ok(it))),

@@ -48,8 +48,18 @@ pub(super) struct State {
     /// How often a message that the client has settled was bound to come again.
     pub lost_settlements: usize,
     pub shared_prefetch: u32,
+    /// The lanes were told that the shared prefetch is used up. They must be woken when it has room again.
+    was_prefetch_full: bool,
     channel: Option<Waker>,
     traffic: Arc<HostTraffic>,
+}
+
+/// The prefetch that all consumers of a channel share.
+#[derive(Clone, Copy, Default)]
+pub(super) struct SharedPrefetch {
+    /// Zero means no limit.
+    count: u32,
+    is_full: bool,
 }
 
 /// A message without an acknowledgement that the socket does not have yet.
@@ -284,7 +294,7 @@ impl Tap {
     }
 
     /// The update that a lane has to send next.
-    pub(super) fn update(&mut self, lane: usize, shared_prefetch: u32) -> Option<Arc<Update>> {
+    pub(super) fn update(&mut self, lane: usize, shared: SharedPrefetch) -> Option<Arc<Update>> {
         let leaves = self.is_leaving();
         let lane = &mut self.lanes[lane];
         let window = DELIVERY_WINDOW.saturating_sub(lane.waiting);
@@ -292,11 +302,11 @@ impl Tap {
             _ if self.is_parked => 0,
             Allowance::Credit(_) if lane.last.is_some() => 0,
             Allowance::Credit(credit) => credit.saturating_sub(lane.waiting),
+            Allowance::Prefetch(_) if self.terms.is_settled => window,
+            // A message that waited here would be hidden from the consumers of other channels.
+            Allowance::Prefetch(_) if shared.is_full && !self.terms.is_browser => 0,
             Allowance::Prefetch(own) => {
-                let most = [own, shared_prefetch]
-                    .into_iter()
-                    .filter(|it| *it > 0 && !self.terms.is_settled)
-                    .min();
+                let most = [own, shared.count].into_iter().filter(|it| *it > 0).min();
                 most.map_or(window, |it| it.saturating_sub(lane.waiting + lane.unsettled))
             }
         };
@@ -406,6 +416,22 @@ impl State {
         }
     }
 
+    /// Requeues the messages that came by `basic.get` or to a cancelled consumer, if the channel has a consumer.
+    /// Returns whether there were any.
+    pub(super) fn requeue_without_consumer(&mut self) -> bool {
+        let is_consumer = |tap: &Tap| !tap.is_getter && !tap.is_stopped;
+        if !self.taps.values().any(is_consumer) {
+            return false;
+        }
+
+        let others = self.taps.iter().filter(|(_, tap)| !is_consumer(tap) && tap.unsettled > 0);
+        let others = Vec::from_iter(others.map(|(id, _)| *id));
+        for &id in &others {
+            self.settle(0..=u64::MAX, Outcome::Requeue, Some(id));
+        }
+        !others.is_empty()
+    }
+
     pub(super) fn close(&mut self) {
         self.drop_unfinished();
         self.settle(0..=u64::MAX, Outcome::Requeue, None);
@@ -424,7 +450,21 @@ impl State {
 
     pub(super) fn share_prefetch(&mut self, count: u32) {
         self.shared_prefetch = count;
+        self.was_prefetch_full = self.is_prefetch_full();
         self.taps.values_mut().for_each(Tap::wake);
+    }
+
+    fn is_prefetch_full(&self) -> bool {
+        self.shared_prefetch > 0 && self.unsettled.consumed() >= self.shared_prefetch as usize
+    }
+
+    /// Wakes all lanes if the shared prefetch has filled up, or has got room.
+    fn announce_prefetch(&mut self) {
+        let is_full = self.is_prefetch_full();
+        if is_full != self.was_prefetch_full {
+            self.was_prefetch_full = is_full;
+            self.taps.values_mut().for_each(Tap::wake);
+        }
     }
 
     pub(super) fn begin_get(&mut self, id: Subscription) {
@@ -500,8 +540,7 @@ impl State {
             return Some(Event::Ended(id, error));
         }
 
-        let is_full =
-            self.shared_prefetch > 0 && self.unsettled.consumed() >= self.shared_prefetch as usize;
+        let is_full = self.is_prefetch_full();
         for _ in 0..self.due.len() {
             let id = self.due.pop_front()?;
             let Some(tap) = self.taps.get_mut(&id) else { continue };
@@ -513,7 +552,12 @@ impl State {
                 if is_full && !tap.terms.is_settled && !tap.terms.is_browser {
                     continue;
                 }
-                return self.hand_out(id, now).map(Event::Delivery);
+
+                let delivery = self.hand_out(id, now);
+                if self.is_prefetch_full() {
+                    self.announce_prefetch();
+                }
+                return delivery.map(Event::Delivery);
             }
 
             tap.is_due = false;
@@ -552,6 +596,7 @@ impl State {
                 None => true,
             };
         self.parked.retain(|it| !goes_on(it));
+        self.announce_prefetch();
         None
     }
 

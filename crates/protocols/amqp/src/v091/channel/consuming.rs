@@ -1,5 +1,6 @@
 //! The consumers of a channel: deliveries, and what the client says about them.
 
+use std::borrow::Cow;
 use std::task::{Context, Poll};
 
 use broker::topology::QueueType;
@@ -11,7 +12,7 @@ use crate::driver::rpc::{Outcome, Terms};
 use crate::message::Message;
 use crate::naming::REPLY_QUEUE;
 use crate::session::receiver::{Allowance, Delivery, Event, Settlement, Subscription};
-use crate::v091::codec::{Field, Id, Method, put_content, put_method};
+use crate::v091::codec::{Field, Id, Method, header_frame_bytes, put_content, put_method};
 use crate::v091::exception::{Code, Exception};
 
 impl Channel {
@@ -203,9 +204,17 @@ impl Channel {
             last.unwrap_or(tag),
         ];
 
-        let counted = (delivery.failures() > 0
-            && delivery.queue.as_ref().is_some_and(|it| it.rules.kind == QueueType::Quorum))
-        .then(|| with_count(&message, delivery));
+        let is_quorum =
+            delivery.queue.as_ref().is_some_and(|it| it.rules.kind == QueueType::Quorum);
+        let mut properties = Cow::Borrowed(&*message.properties);
+        if is_quorum && delivery.failures() > 0 {
+            properties = with_count(&message, delivery).into();
+        }
+        // A client may close its connection because of a frame above the negotiated size.
+        if message.has_derived_id && header_frame_bytes(&properties) > self.terms.frame_bytes_max {
+            properties = without_id(&properties).into();
+        }
+
         self.terms.outlet.write(|output| {
             put_method(
                 output,
@@ -213,12 +222,11 @@ impl Channel {
                 id,
                 if first.is_some() { &fields[..5] } else { &fields[1..] },
             );
-            let properties = counted.as_deref().unwrap_or(&message.properties);
             put_content(
                 output,
                 self.number,
                 self.terms.frame_bytes_max,
-                properties,
+                &properties,
                 message.body,
                 Some(delivery.bytes()),
             );
@@ -235,4 +243,8 @@ fn with_count(message: &Message<'_>, delivery: &Delivery) -> Vec<u8> {
     let headers: TableBuilder =
         others.chain([(NAME, Value::long(delivery.failures().into()))]).collect();
     Properties { headers: Some(headers.table()), ..properties }.encode()
+}
+
+fn without_id(properties: &[u8]) -> Vec<u8> {
+    Properties { message_id: None, ..Properties::parse(properties).unwrap_or_default() }.encode()
 }

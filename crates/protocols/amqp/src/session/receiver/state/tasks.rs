@@ -4,7 +4,7 @@ use std::task::Waker;
 
 use gateway::{Error, Kind};
 
-use super::{Lane, State, Tap};
+use super::{Lane, SharedPrefetch, State, Tap};
 use crate::driver::rpc::{Dealt, Terms, Tickets};
 use crate::session::receiver::events::Subscription;
 
@@ -15,8 +15,10 @@ impl State {
     }
 
     /// A tap exists as long as its task runs. Also returns the shared prefetch.
-    pub fn tap(&mut self, id: Subscription) -> Option<(&mut Tap, u32)> {
-        Some((self.taps.get_mut(&id)?, self.shared_prefetch))
+    pub fn tap(&mut self, id: Subscription) -> Option<(&mut Tap, SharedPrefetch)> {
+        let shared =
+            SharedPrefetch { count: self.shared_prefetch, is_full: self.is_prefetch_full() };
+        Some((self.taps.get_mut(&id)?, shared))
     }
 
     /// Prepares a lane for a new member. Returns its terms, and what it claims.

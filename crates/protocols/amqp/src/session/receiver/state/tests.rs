@@ -26,7 +26,8 @@ fn arrive(state: &mut State, place: (Subscription, usize), offsets: std::ops::Ra
 }
 
 fn update(state: &mut State, place: (Subscription, usize)) -> Option<Arc<Update>> {
-    state.tap(place.0).unwrap().0.update(0, 0)
+    let (tap, shared) = state.tap(place.0).unwrap();
+    tap.update(0, shared)
 }
 
 fn tickets(offsets: std::ops::Range<i64>) -> Tickets {
@@ -203,4 +204,48 @@ fn a_consumer_that_holds_the_shared_prefetch_starves_no_other() {
         assert_eq!(handed_out(&mut state, 9), 1);
     }
     assert!(!state.tags_of(other.0).is_empty());
+}
+
+fn another_consumer(state: &mut State) -> (Subscription, usize) {
+    let mut tap = Tap::new(None, Terms::default(), Allowance::Prefetch(0));
+    tap.lanes.push(Lane::default());
+    let place = (state.add(tap), 0);
+    state.attached(place);
+    assert!(state.attachment(place.0).is_some());
+    place
+}
+
+#[test]
+fn a_full_shared_prefetch_asks_for_no_message() {
+    let (mut state, one) = subscribed(Allowance::Prefetch(0));
+    state.share_prefetch(1);
+    let other = another_consumer(&mut state);
+    assert_eq!(update(&mut state, other).unwrap().limit, 1);
+    state.updated(other, 0, 0);
+
+    arrive(&mut state, one, 0..1);
+    assert_eq!(handed_out(&mut state, 9), 1);
+    assert_eq!(update(&mut state, other).unwrap().limit, 0);
+    state.updated(other, 0, 0);
+
+    let _ = state.tap(other.0).unwrap().0.wait::<()>(0, &Context::from_waker(Waker::noop()));
+    state.settle(1..=1, Outcome::Accept, None);
+    assert_eq!(handed_out(&mut state, 9), 0);
+    assert!(state.tap(other.0).unwrap().0.lanes[0].task.is_none(), "the lane was not woken");
+    assert_eq!(update(&mut state, other).unwrap().limit, 1);
+}
+
+#[test]
+fn the_messages_of_a_cancelled_consumer_go_back_before_the_others_leave() {
+    let (mut state, cancelled) = subscribed(Allowance::Prefetch(0));
+    let active = another_consumer(&mut state);
+    arrive(&mut state, cancelled, 0..1);
+    arrive(&mut state, active, 1..2);
+    assert_eq!(handed_out(&mut state, 9), 2);
+    state.stop(cancelled.0);
+
+    assert!(state.requeue_without_consumer());
+    let sent = update(&mut state, cancelled).unwrap();
+    assert_eq!(sent.settlements, [(tickets(0..1), Outcome::Requeue)]);
+    assert_eq!(state.tags_of(active.0), [2]);
 }
