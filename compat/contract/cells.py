@@ -12,6 +12,7 @@ NO_RIGHTS = "The event denies nothing."
 NO_LIFETIME = "The way gives a waiting message no lifetime, and the event drops none that it has to count."
 NOT_QUIET = "The event has no quiet moment with a backlog."
 NO_BACKLOG = {
+    "amqp-stream": "A consumer of a stream queue keeps its own position, so the broker has no backlog for it.",
     "http": "An HTTP reader keeps its own position, so the broker has no backlog for it.",
     "retained": "A retained message waits for no particular reader.",
     "stored-event": "A NATS subscription keeps no progress, and ends with its connection.",

@@ -95,6 +95,8 @@ def _provide(node: Machine, way: Way, lane: str) -> None:
     elif way.name == "amqp-commit":
         queue(f"{name}-copies", {"x-max-length-bytes": 1, "x-overflow": "reject-publish"})
         queue(name, {})
+    elif way.name == "amqp-stream":
+        node.web("POST amqp/queues", {"vhost": "/", "name": name, "arguments": {"x-queue-type": "stream"}})
     elif way.store == table.QUEUE:
         queue(name, {})
     if way.store != table.INTERNAL:

@@ -23,13 +23,14 @@ def connected(host: str) -> Iterator[Any]:
             connection.close()
 
 
-def deliveries(host: str, queue: str, inbox: Inbox, opened: Callable[[], None] = lambda: None) -> Iterator[tuple[Any, Any, bytes]]:
+def deliveries(host: str, queue: str, inbox: Inbox, opened: Callable[[], None] = lambda: None,
+               arguments: dict[str, str] | None = None) -> Iterator[tuple[Any, Any, bytes]]:
     """The channel, with each delivery. The delivery is `None` while nothing comes."""
     with connected(host) as connection:
         channel = connection.channel()
         channel.basic_qos(prefetch_count=10)
         opened()
-        for delivery, properties, body in channel.consume(queue, inactivity_timeout=POLL_SECONDS):
+        for delivery, properties, body in channel.consume(queue, arguments=arguments, inactivity_timeout=POLL_SECONDS):
             if delivery:
                 inbox.identified(body, properties.message_id)
             yield channel, delivery, body
@@ -65,6 +66,27 @@ class Amqp(Adapter):
                 self.inbox.settled(body)
             if not self.inbox.stays(host):
                 return
+
+
+class Stream(Amqp):
+    """Reads a stream queue. Each connection starts at the first message, and passes over what earlier connections have got."""
+
+    known: frozenset[bytes] = frozenset()
+
+    def read(self, host: str) -> None:
+        got = set()
+        try:
+            for channel, delivery, body in deliveries(host, self.name, self.inbox, self.inbox.opened, {"x-stream-offset": "first"}):
+                if delivery:
+                    if body not in self.known:
+                        got.add(body)
+                        self.inbox.got(body)
+                        self.inbox.settled(body)
+                    channel.basic_ack(delivery.delivery_tag)
+                if not self.inbox.stays(host):
+                    return
+        finally:
+            self.known |= got
 
 
 class Commit(Amqp):

@@ -89,6 +89,7 @@ WAYS = {it.name: it for it in [
     _mqtt("retained", "mqtt.Retained")._replace(settle_seconds=0, messages_in=(SESSIONS,)),
     _queue("amqp091", "amqp", "pika", "queues.Amqp", "rolled back"),
     _queue("amqp-commit", "amqp", "pika", "queues.Commit", "in a refused commit")._replace(messages_in=(TRANSACTIONS,)),
+    _queue("amqp-stream", "amqp", "pika", "queues.Stream", "rolled back")._replace(progress_in=(), has_lifetime=False, drops=""),
     _queue("imported-hash", "amqp", "pika", "queues.Amqp", "rolled back")._replace(needs_logins=True, user_prefix=IMPORTED),
     _queue("management", "amqp-management", "http.client", "web.Management", "too large")._replace(needs_logins=True),
     _queue("amqp10", "amqp", "Proton", "proton.Amqp10", "too large"),
