@@ -61,7 +61,7 @@ impl AmqpAgent {
         })
     }
 
-    /// The same without the rate of new messages.
+    /// The activity of a queue, without the rate of new messages.
     pub(crate) async fn activity_of_consumers(&self, queue: &Queue) -> Result<Activity> {
         let is_upgraded = self.gateway().image().knows(Level::FRAMES);
         Kind::Unavailable

@@ -34,7 +34,7 @@ pub(crate) enum Cause {
 
 /// A record that a dispatcher has given up.
 #[derive(Debug)]
-pub(crate) struct Dead {
+pub(crate) struct DeadLetter {
     pub offset: Offset,
     pub level: usize,
     pub cause: Cause,
@@ -75,13 +75,13 @@ enum Outcome {
 /// What an attempt has made of some records.
 #[derive(Default)]
 pub(crate) struct Attempt {
-    pub done: Vec<Dead>,
+    pub done: Vec<DeadLetter>,
     /// In their order.
-    pub left: Vec<Dead>,
+    pub left: Vec<DeadLetter>,
     /// Their letters pass only after a change of a setting, an ACL or a policy.
-    pub refused: Vec<Dead>,
+    pub refused: Vec<DeadLetter>,
     /// No queue is bound for their letters. Only a last attempt tells them from those that are left.
-    pub unroutable: Vec<Dead>,
+    pub unroutable: Vec<DeadLetter>,
     /// Some of the refused ones are denied, or kept after the end of a policy.
     pub has_protected: bool,
     pub has_failed: bool,
@@ -93,7 +93,7 @@ pub(crate) struct Attempt {
 pub(crate) async fn write(
     routing: Arc<Routing>,
     (queue, partition): (Arc<Queue>, Arc<Partition>),
-    mut dead: Vec<Dead>,
+    mut dead: Vec<DeadLetter>,
     is_last: bool,
 ) -> Attempt {
     let mut round = Round::default();
@@ -284,7 +284,7 @@ fn add(
         return Outcome::Denied;
     }
 
-    targets.retain(|it| !is_circle(headers.table(), own_deaths, &it.declared.name.local));
+    targets.retain(|it| !forms_cycle(headers.table(), own_deaths, &it.declared.name.local));
     // If the queues that it has waited for are gone, all that are bound now get it. Some may have it already.
     if targets.iter().any(|it| owed.contains(&it.id)) {
         targets.retain(|it| owed.contains(&it.id));
@@ -364,7 +364,7 @@ fn deaths_after(message: &Message<'_>, death: (&Queue, Cause)) -> usize {
 }
 
 /// Whether a message was in a queue before, and no client has published or rejected it since.
-fn is_circle(headers: Table<'_>, own: usize, queue: &str) -> bool {
+fn forms_cycle(headers: Table<'_>, own: usize, queue: &str) -> bool {
     let mut by_itself = deaths(headers)
         .take(own)
         .take_while(|it| it.get("reason") != Some(Value::text(Cause::Rejected.name())));

@@ -29,12 +29,12 @@ use records::{LeaderEpoch, Offset};
 use tokio::sync::mpsc;
 
 use self::backlog::Backlog;
-use self::letters::Letters;
+use self::letters::PendingDeadLetters;
 use self::members::Members;
-use super::dead_letters::{self, Attempt, Dead};
+use super::dead_letters::{self, Attempt, DeadLetter};
 use super::routing::Routing;
 use super::rpc::{Answer, Ask};
-use super::slots::{Key, Reply, Request, Rest, is_eager};
+use super::slots::{IdleSummary, Key, Reply, Request, is_eager};
 use crate::limits::{CLAIM_WAIT, CONSUMERS_WAIT};
 
 /// How often a dispatcher with members looks for silent ones and trims its log. One without any ends after two such periods.
@@ -70,7 +70,7 @@ struct Dispatcher {
     later: Vec<(Ask, Reply)>,
     /// Holds the records that wait for their dead letters.
     letter_holder: Holder,
-    letters: Letters,
+    letters: PendingDeadLetters,
     /// The queue goes once its partitions have stored their dead letters.
     is_ending: bool,
     /// The ticks since `is_ending` was set. The second shows that a queue for those letters is unavailable.
@@ -131,7 +131,7 @@ pub(crate) async fn run(
     routing: Arc<Routing>,
     key: Key,
     place: (Arc<Queue>, Arc<Partition>),
-    rest: Option<Rest>,
+    rest: Option<IdleSummary>,
     mut requests: mpsc::UnboundedReceiver<Request>,
 ) {
     let name = place.1.id().topic.clone();
@@ -156,7 +156,7 @@ impl Dispatcher {
     async fn open(
         routing: Arc<Routing>,
         (queue, partition): (Arc<Queue>, Arc<Partition>),
-        rest: Option<Rest>,
+        rest: Option<IdleSummary>,
     ) -> Result<Box<Dispatcher>> {
         let remote = &routing.remote;
         let epoch = partition.leader_epoch();
@@ -188,7 +188,7 @@ impl Dispatcher {
             opens_at: if may_be_claimed { now + CLAIM_WAIT } else { now },
             later: Vec::new(),
             letter_holder: "dead".into(),
-            letters: Letters::default(),
+            letters: PendingDeadLetters::default(),
             is_ending: false,
             ending_ticks: 0,
             is_revived: false,
@@ -277,7 +277,7 @@ impl Dispatcher {
             }
 
             if is_complete && now >= self.ticks_at && self.tick(now) {
-                let rest = Rest {
+                let rest = IdleSummary {
                     epoch: self.epoch,
                     end: seen[0].1,
                     ready: self.ready(),
@@ -493,7 +493,7 @@ impl Dispatcher {
             && self.start() > self.trimmed_to
     }
 
-    fn attempt_letters(&self, dead: Vec<Dead>, is_last: bool) -> BoxFuture<'static, Attempt> {
+    fn attempt_letters(&self, dead: Vec<DeadLetter>, is_last: bool) -> BoxFuture<'static, Attempt> {
         let place = (self.queue.clone(), self.partition.clone());
         let pause = self.letters.pause();
         let writing = dead_letters::write(self.routing.clone(), place, dead, is_last);
@@ -509,7 +509,7 @@ impl Dispatcher {
 
     fn note_attempt(&mut self, attempt: Attempt) {
         let (done, begin_to_wait) = self.letters.finish(attempt);
-        for Dead { level, offset, .. } in done {
+        for DeadLetter { level, offset, .. } in done {
             self.levels[level].progress.with(|it| it.finish(offset..offset.next()));
         }
         if begin_to_wait {

@@ -24,7 +24,7 @@ use records::Offset;
 use records::delivery::QueueId;
 
 use crate::agent::AmqpAgent;
-use crate::driver::round::{Vacancy, check_keys, route};
+use crate::driver::round::{FreeCapacity, check_keys, route};
 use crate::driver::routing::Routing;
 use crate::driver::rpc::{Answer, Ask, ConsumerView, Depth};
 use crate::driver::slots::Slot;
@@ -175,8 +175,9 @@ impl Queues {
 
         let mut level = 0;
         if spot.offset.is_none()
-            && let Some(Ok(Some(vacancy))) = timeout(COUNT_WAIT, Vacancy::of(&self.0, queue)).await
-            && vacancy.is_full()
+            && let Some(Ok(Some(capacity))) =
+                timeout(COUNT_WAIT, FreeCapacity::of(&self.0, queue)).await
+            && capacity.is_full()
         {
             return Some(Standing::new(reader, State::Skipped, "it is full, and refuses messages"));
         }

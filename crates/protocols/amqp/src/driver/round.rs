@@ -359,21 +359,24 @@ impl<'a> Records<'a> {
 }
 
 /// Counts the messages of a queue that refuses more at its limit. Publishers that ask at the same moment can each fill it.
-pub(crate) struct Vacancy<'a> {
+pub(crate) struct FreeCapacity<'a> {
     rules: &'a Rules,
     ready: i64,
     bytes: i64,
 }
 
-impl<'a> Vacancy<'a> {
+impl<'a> FreeCapacity<'a> {
     /// `None` if the queue refuses nothing.
-    pub(crate) async fn of(routing: &Routing, queue: &'a Queue) -> Result<Option<Vacancy<'a>>> {
+    pub(crate) async fn of(
+        routing: &Routing,
+        queue: &'a Queue,
+    ) -> Result<Option<FreeCapacity<'a>>> {
         let rules = &queue.rules;
         if rules.overflow == Overflow::DropHead || !rules.is_limited() {
             return Ok(None);
         }
         let depth = Box::pin(routing.depth(queue, Ask::Count { is_use: false })).await?;
-        Ok(Some(Vacancy { rules, ready: depth.ready, bytes: depth.bytes }))
+        Ok(Some(FreeCapacity { rules, ready: depth.ready, bytes: depth.bytes }))
     }
 
     /// Whether no record fits.
@@ -403,8 +406,8 @@ async fn refuse_overflow(
     all: &Records<'_>,
     numbers: &mut Vec<i32>,
 ) -> Result<Vec<i32>> {
-    let Some(mut vacancy) = Vacancy::of(routing, queue).await? else { return Ok(Vec::new()) };
-    Ok(numbers.extract_if(.., |it| !vacancy.take(all, *it)).collect())
+    let Some(mut capacity) = FreeCapacity::of(routing, queue).await? else { return Ok(Vec::new()) };
+    Ok(numbers.extract_if(.., |it| !capacity.take(all, *it)).collect())
 }
 
 /// Returns the records that are not stored, with the reasons. None follows one whose outcome is unknown.

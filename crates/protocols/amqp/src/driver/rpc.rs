@@ -157,13 +157,13 @@ pub(crate) fn keeps_turn(held: i64, deliveries: u64) -> bool {
 /// What becomes of a delivered message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// It is done.
+    /// The message is done.
     Accept,
-    /// It comes again, in its old place.
+    /// The message comes again, in its old place.
     Requeue,
-    /// The same, and the delivery does not count.
+    /// The message comes again in its old place, and this delivery does not count.
     Release,
-    /// It becomes a dead letter, if its queue has an exchange for those.
+    /// The message becomes a dead letter, if its queue has a dead-letter exchange.
     Reject,
 }
 
@@ -177,24 +177,24 @@ impl Outcome {
 /// How a consumer reads a queue.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Terms {
-    /// Its name for people.
+    /// The consumer tag.
     pub tag: String,
-    /// Consumers with a higher one get messages first.
+    /// Consumers with a higher priority get messages first.
     pub priority: i64,
     /// No other consumer may read the queue.
     pub is_exclusive: bool,
     /// A message is done once the socket has it.
     pub is_settled: bool,
-    /// It gets copies, and the messages stay.
+    /// The consumer gets copies, and the messages stay.
     pub is_browser: bool,
-    /// It does not count as a consumer of the queue.
+    /// The subscription does not count as a consumer of the queue.
     pub is_passing: bool,
-    /// It gets only the messages that pass this selector of JMS.
+    /// The consumer gets only the messages that pass this JMS selector.
     pub selector: Option<String>,
-    /// Where it begins in a stream queue. Its own node turns that into an offset. Other queues refuse it.
+    /// Where the consumer begins in a stream queue. Its own node turns that into an offset. Other queues refuse it.
     #[serde(skip)]
     pub start: Option<StreamStart>,
-    /// Which messages of a stream queue it wants.
+    /// Which messages of a stream queue the consumer wants.
     #[serde(skip)]
     pub stream_filter: Option<StreamFilter>,
 }
@@ -238,7 +238,7 @@ pub enum Answer {
     /// The deliveries that follow those that were confirmed.
     Taken {
         epoch: i32,
-        messages: Vec<Dealt>,
+        messages: Vec<DispatchedRecord>,
     },
     /// How many deliveries the member has got in all, and how many messages wait.
     Updated {
@@ -255,7 +255,7 @@ pub enum Answer {
 
 /// A record for a member.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Dealt {
+pub struct DispatchedRecord {
     pub offset: i64,
     pub timestamp: i64,
     pub level: u8,

@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::dispatcher::run;
 use super::routing::Routing;
 use super::rpc::{Answer, Ask, Depth};
-use super::slots::{Key, Request, Rest, Slot, is_eager};
+use super::slots::{IdleSummary, Key, Request, Slot, is_eager};
 use crate::limits::TAKE_WAIT;
 
 /// The longest and the shortest time between two patrols.
@@ -235,11 +235,15 @@ fn review(routing: &Arc<Routing>, image: &Image, wakes_all: bool) {
 }
 
 /// How many messages wait in a partition, if that is known without a dispatcher.
-fn resting_depth(routing: &Routing, partition: &Partition, rest: Option<&Rest>) -> Option<i64> {
+fn resting_depth(
+    routing: &Routing,
+    partition: &Partition,
+    rest: Option<&IdleSummary>,
+) -> Option<i64> {
     if partition.at_rest().is_some_and(|(start, end)| start == end) {
         return Some(0);
     }
-    let is_valid = |it: &&Rest| {
+    let is_valid = |it: &&IdleSummary| {
         it.end == partition.high_watermark()
             && it.expires_ms.is_none_or(|it| it > routing.remote.now_ms())
     };

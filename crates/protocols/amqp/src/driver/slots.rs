@@ -22,12 +22,12 @@ pub(crate) struct Dispatchers(Mutex<HashMap<Key, Slot>>);
 
 pub(crate) enum Slot {
     Running(mpsc::UnboundedSender<Request>),
-    Resting(Rest),
+    Resting(IdleSummary),
 }
 
 /// What a dispatcher knew when it ended.
 #[derive(Clone)]
-pub(crate) struct Rest {
+pub(crate) struct IdleSummary {
     pub epoch: LeaderEpoch,
     /// The high watermark.
     pub end: Offset,
@@ -61,7 +61,12 @@ impl Dispatchers {
     }
 
     /// Returns false if a request has come.
-    pub(crate) fn rest(&self, key: Key, rest: Rest, has_no_request: impl FnOnce() -> bool) -> bool {
+    pub(crate) fn rest(
+        &self,
+        key: Key,
+        rest: IdleSummary,
+        has_no_request: impl FnOnce() -> bool,
+    ) -> bool {
         let mut slots = self.0.lock();
         has_no_request() && slots.insert(key, Slot::Resting(rest)).is_some()
     }

@@ -28,7 +28,7 @@ use records::sequence;
 use super::connection::HostConnection;
 use super::publisher::{Publisher, route_into};
 use super::receiver::{Receiver, Settlement};
-use crate::driver::round::{Miss, Records, Round, Vacancy, exists, reply};
+use crate::driver::round::{FreeCapacity, Miss, Records, Round, exists, reply};
 use crate::driver::routing::Routing;
 use crate::limits::{
     COMMIT_ATTEMPTS_MAX, COMMIT_BYTES_PER_SECOND, COMMIT_PARTITIONS_PER_SECOND, COMMIT_TIMEOUT_MAX,
@@ -316,7 +316,7 @@ impl<'a> Plan<'a> {
     async fn admit_to_queue(&self, targets: &[Target<'a>]) -> Result<()> {
         let Target { queue, topic, batch_bytes_max, .. } = &targets[0];
         let name = &queue.declared.name;
-        let mut vacancy = Vacancy::of(self.routing, queue).await?;
+        let mut capacity = FreeCapacity::of(self.routing, queue).await?;
         let mut has_delay = false;
         let mut refused = 0;
         for share in targets.iter().flat_map(|it| &it.shares) {
@@ -324,8 +324,9 @@ impl<'a> Plan<'a> {
                 share.numbers.iter().all(|it| share.all.size_of(*it) <= *batch_bytes_max),
                 format_args!("a message is larger than max.message.bytes of queue {name}"),
             )?;
-            if let Some(vacancy) = &mut vacancy {
-                refused += share.numbers.iter().filter(|it| !vacancy.take(share.all, **it)).count();
+            if let Some(capacity) = &mut capacity {
+                refused +=
+                    share.numbers.iter().filter(|it| !capacity.take(share.all, **it)).count();
             }
             has_delay |= share.has_delay(&share.numbers);
         }

@@ -1,7 +1,7 @@
 //! The subscriptions of one channel, and the messages that its client has not settled.
 //!
 //! Each subscription has a task, which is a member at the dispatchers of its queue. Those tasks and the channel share one
-//! [`State`] behind a lock that is never held across a wait.
+//! [`ChannelState`] behind a lock that is never held across a wait.
 //!
 //! A message without an acknowledgement is done exactly when the socket has its last byte. So a receiver follows the output of
 //! its connection, also while it waits for something else.
@@ -9,6 +9,7 @@
 mod events;
 mod following;
 mod state;
+mod subscription;
 
 use std::future::poll_fn;
 use std::ops::RangeInclusive;
@@ -22,7 +23,8 @@ use env::clock::{Deadline, Timer, timeout};
 use listeners::Outlet;
 
 pub use self::events::{Allowance, Delivery, Event, Subscription};
-use self::state::{Shared, State, Tap};
+use self::state::{ChannelState, Shared};
+use self::subscription::SubscriptionState;
 use super::connection::HostConnection;
 use crate::driver::rpc::{Outcome, Terms};
 use crate::driver::traffic::Event as Counted;
@@ -37,11 +39,11 @@ use gateway::{Kind, Result};
 /// A client's outcome for some of its messages.
 #[derive(Clone, Debug)]
 pub struct Settlement {
-    /// Their tags.
+    /// The delivery tags of the messages.
     pub tags: RangeInclusive<u64>,
-    /// What becomes of them.
+    /// What becomes of the messages.
     pub outcome: Outcome,
-    /// It leaves the messages of other subscriptions alone.
+    /// If set, only the messages of this subscription are settled.
     pub only: Option<Subscription>,
 }
 
@@ -51,13 +53,19 @@ pub struct Receiver {
     outlet: Outlet,
     shared: Arc<Shared>,
     /// The subscriptions behind [`Receiver::get`], the last used one last.
-    getters: Vec<(u64, Subscription)>,
+    getters: Vec<Getter>,
     /// Runs while messages wait or are not settled.
     timer: Option<Timer>,
 }
 
+/// The subscription that serves `basic.get` for one queue.
+struct Getter {
+    queue_id: u64,
+    subscription: Subscription,
+}
+
 impl Receiver {
-    /// It has no subscription. Its deliveries are written to `outlet`.
+    /// A receiver without subscriptions. Its deliveries are written to `outlet`.
     #[must_use]
     pub fn new(connection: HostConnection, outlet: Outlet) -> Receiver {
         let shared = Arc::new(Shared::new(connection.traffic().clone()));
@@ -74,7 +82,10 @@ impl Receiver {
     }
 
     /// Waits until a condition holds.
-    async fn until<T>(&self, mut probe: impl FnMut(&mut State) -> Option<T> + Send) -> Result<T> {
+    async fn until<T>(
+        &self,
+        mut probe: impl FnMut(&mut ChannelState) -> Option<T> + Send,
+    ) -> Result<T> {
         let waiting = poll_fn(|context| {
             let mut state = self.shared.lock();
             self.follow_output(&mut state, context);
@@ -85,7 +96,8 @@ impl Receiver {
             .ok_or_else(|| Kind::TimedOut.because("the leader of the queue does not answer"))
     }
 
-    fn follow_output(&self, state: &mut State, context: &Context<'_>) {
+    /// Settles the deliveries that the socket has got, and watches the output while others wait for it.
+    fn follow_output(&self, state: &mut ChannelState, context: &Context<'_>) {
         if state.has_unsent() {
             state.follow_output(self.outlet.handed());
         }
@@ -103,7 +115,9 @@ impl Receiver {
     ) -> Result<Subscription> {
         let queue = self.connection.queue(name, Action::Read)?;
         let routing = self.connection.routing().clone();
-        terms.selector.as_deref().map_or(Ok(()), check_selector)?;
+        if let Some(selector) = &terms.selector {
+            check_selector(selector)?;
+        }
 
         // The consumer would remove the messages that it means to replay.
         Kind::Invalid.unless(
@@ -117,7 +131,7 @@ impl Receiver {
         self.note_read(&queue);
 
         let is_consumer = !terms.is_passing;
-        let id = self.add(Tap::new(Some(queue.clone()), terms, allowance))?;
+        let id = self.add(SubscriptionState::new(Some(queue.clone()), terms, allowance))?;
         routing.remote.spawn(following::run(
             self.connection.clone(),
             self.shared.clone(),
@@ -136,23 +150,26 @@ impl Receiver {
         Ok(id)
     }
 
-    fn add(&mut self, mut tap: Tap) -> Result<Subscription> {
+    /// Registers a subscription, unless the channel has too many.
+    fn add(&mut self, mut subscription: SubscriptionState) -> Result<Subscription> {
         let image = self.connection.routing().node().image();
-        tap.topic =
-            tap.queue.as_ref().and_then(|it| Some(image.topic_by_id(it.topic)?.name.clone()));
+        subscription.topic = subscription
+            .queue
+            .as_ref()
+            .and_then(|it| Some(image.topic_by_id(it.topic)?.name.clone()));
         let mut state = self.shared.lock();
         Kind::Busy.unless(
-            state.len() < SUBSCRIPTIONS_MAX,
+            state.subscription_count() < SUBSCRIPTIONS_MAX,
             format_args!("a channel has at most {SUBSCRIPTIONS_MAX} consumers"),
         )?;
-        Ok(state.add(tap))
+        Ok(state.add(subscription))
     }
 
     /// Begins to consume direct replies. Also returns the routing key for them.
     pub fn subscribe_to_replies(&mut self) -> Result<(Subscription, String)> {
         let routing = self.connection.routing().clone();
         let token = u128::from_le_bytes(routing.node().env.random.id());
-        let id = self.add(Tap::for_replies(token, routing.clone()))?;
+        let id = self.add(SubscriptionState::for_replies(token, routing.clone()))?;
         routing.repliers.lock().insert(token, Arc::<Shared>::downgrade(&self.shared));
         Ok((id, format!("{REPLY_QUEUE}.{}.{token:032x}", routing.node().id)))
     }
@@ -179,6 +196,7 @@ impl Receiver {
         self.shared.lock().shared_prefetch
     }
 
+    /// Records activity on the queue's topic.
     fn note_read(&self, queue: &broker::topology::Queue) {
         if let Some(topic) = self.connection.agent().gateway().image().topic_by_id(queue.topic) {
             broker::activity::note_topic(&topic.name);
@@ -194,8 +212,8 @@ impl Receiver {
         )?;
         self.note_read(&queue);
 
-        let id = match self.getters.iter().position(|it| it.0 == queue.id) {
-            Some(place) => self.getters.remove(place).1,
+        let id = match self.getters.iter().position(|getter| getter.queue_id == queue.id) {
+            Some(index) => self.getters.remove(index).subscription,
             None => {
                 self.subscribe(
                     name,
@@ -206,14 +224,14 @@ impl Receiver {
             }
         };
         if self.getters.len() >= GETTERS_MAX {
-            self.shared.lock().stop(self.getters.remove(0).1);
+            self.shared.lock().stop(self.getters.remove(0).subscription);
         }
 
         self.shared.lock().begin_get(id);
         let now = self.connection.routing().now();
         let got = self.until(|state| state.end_get(id, now)).await.and_then(|it| it);
         match &got {
-            Ok(_) => self.getters.push((queue.id, id)),
+            Ok(_) => self.getters.push(Getter { queue_id: queue.id, subscription: id }),
             Err(_) => self.shared.lock().stop(id),
         }
 
@@ -245,7 +263,7 @@ impl Receiver {
         Poll::Ready(event)
     }
 
-    /// The last frame of the last delivery is written. Callers say so before they write anything else.
+    /// Records that the last frame of the last delivery is written. Callers do so before they write anything else.
     pub fn note_written(&self) {
         self.shared.lock().note_written(|| self.outlet.mark(&self.connection.routing().sockets));
     }
@@ -261,19 +279,15 @@ impl Receiver {
         self.shared.lock().has_copies
     }
 
-    /// Follows the output and runs the timers, also for a client that takes nothing. Fails once that has kept a message for too long.
+    /// Follows the output and runs the timers, also for a client that takes nothing. Fails once the client has held a message for too long.
     pub fn keep_time(&mut self, context: &mut Context<'_>) -> Result<()> {
         let mut state = self.shared.lock();
         let gateway = self.connection.agent().gateway();
         let _ = state.wait::<()>(context);
         self.follow_output(&mut state, context);
         while state.has_mail || state.has_unsettled() {
-            if self
-                .timer
-                .get_or_insert_with(|| Timer::at(Deadline::after(STALL_TIME)))
-                .poll(context)
-                .is_pending()
-            {
+            let timer = self.timer.get_or_insert_with(|| Timer::at(Deadline::after(STALL_TIME)));
+            if timer.poll(context).is_pending() {
                 break;
             }
 
@@ -281,7 +295,7 @@ impl Receiver {
             state.park_stalled();
             let now = self.connection.routing().now();
             let usual = gateway.config().amqp.consumer_timeout;
-            if let Some(ms) = state.broken_timeout(now, usual).map(|it| it.as_millis()) {
+            if let Some(ms) = state.exceeded_timeout(now, usual).map(|it| it.as_millis()) {
                 return Err(Kind::Conflict.because(format_args!("delivery acknowledgement timed out. Timeout value used: {ms} ms. The settings are x-consumer-timeout and amqp.consumer.timeout.ms")));
             }
         }
@@ -294,13 +308,13 @@ impl Receiver {
         self.shared.lock().subscription_of(tag).is_some()
     }
 
-    /// The subscription of such a message.
+    /// The subscription of an unsettled message.
     #[must_use]
     pub fn subscription_of(&self, tag: u64) -> Option<Subscription> {
         self.shared.lock().subscription_of(tag)
     }
 
-    /// The tags of all such messages of a subscription.
+    /// The tags of all unsettled messages of a subscription.
     #[must_use]
     pub fn tags_of(&self, id: Subscription) -> Vec<u64> {
         self.shared.lock().tags_of(id)
@@ -330,10 +344,12 @@ impl Receiver {
     /// Settles messages, and waits until that is stored.
     pub(crate) async fn settle_durably(&mut self, settlements: &[Settlement]) -> Result<()> {
         let known = {
-            // One lock puts both into one update. A leader that dies between two would take the settlements with it.
+            // One lock puts the settlements and the sync into one update. A leader that dies between two updates would take the settlements with it.
             let mut state = self.shared.lock();
             let known = state.lost_settlements;
-            settlements.iter().for_each(|it| state.settle(it.tags.clone(), it.outcome, it.only));
+            for settlement in settlements {
+                state.settle(settlement.tags.clone(), settlement.outcome, settlement.only);
+            }
             state.sync();
             known
         };
@@ -367,7 +383,8 @@ impl Receiver {
             if state.has_unsent() { Poll::Pending } else { Poll::Ready(()) }
         })
         .await;
-        self.until(|state| (state.len() == 0).then(|| state.require_settlements(0))).await?
+        self.until(|state| (state.subscription_count() == 0).then(|| state.require_settlements(0)))
+            .await?
     }
 }
 

@@ -33,7 +33,7 @@ pub struct Frame<'a> {
 
 /// Finds the ends of frames, and looks at no byte twice.
 #[derive(Debug, Default)]
-pub struct Cutter {
+pub struct FrameSplitter {
     /// The bytes that hold no end of the head, or of the body.
     searched: usize,
     /// The length of the head, and that of the body if a header gives it.
@@ -68,7 +68,7 @@ fn lines(head: &[u8]) -> Result<impl Iterator<Item = &str>, Error> {
         .filter(|it| !it.is_empty()))
 }
 
-impl Cutter {
+impl FrameSplitter {
     /// Takes the next frame out of the input. Line ends between frames are heartbeats.
     pub fn cut(
         &mut self,
@@ -126,7 +126,7 @@ impl Cutter {
         };
 
         require(*last == 0, MALFORMED, "The body is longer than its content-length.")?;
-        *self = Cutter::default();
+        *self = FrameSplitter::default();
         Ok(Some(end + 1))
     }
 
@@ -163,7 +163,7 @@ fn unescaped(text: &str, version: Version) -> Result<Cow<'_, str>, Error> {
 }
 
 impl<'a> Frame<'a> {
-    /// Reads what a [`Cutter`] has cut.
+    /// Reads what a [`FrameSplitter`] has cut.
     pub fn parse(bytes: &'a [u8], version: Version) -> Result<Frame<'a>, Error> {
         let (head, rest) =
             head_len(bytes, 0).and_then(|it| bytes.split_at_checked(it)).unwrap_or_default();
@@ -286,10 +286,10 @@ mod tests {
             (b"A\n\n\0", b""),
         ] {
             let bytes = [frame, b"\nNEXT\n\n\0"].concat();
-            let mut cutter = Cutter::default();
-            assert_eq!(Cutter::default().frame_len(&bytes, 3).unwrap(), Some(frame.len()));
+            let mut splitter = FrameSplitter::default();
+            assert_eq!(FrameSplitter::default().frame_len(&bytes, 3).unwrap(), Some(frame.len()));
             assert_eq!(
-                (1..).find_map(|len| cutter
+                (1..).find_map(|len| splitter
                     .frame_len(&bytes[..len], 3)
                     .unwrap()
                     .map(|it| (len, it))),
@@ -309,7 +309,7 @@ mod tests {
             &[b'a'; HEAD_BYTES_MAX + 1],
         ] {
             assert!(
-                Cutter::default().frame_len(bytes, 3).is_err(),
+                FrameSplitter::default().frame_len(bytes, 3).is_err(),
                 "{:.40}",
                 bytes.escape_ascii().to_string()
             );

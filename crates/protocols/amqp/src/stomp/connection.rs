@@ -12,16 +12,16 @@ use futures_util::future::BoxFuture;
 use gateway::Kind;
 use listeners::{Duplex, Input, Mailbox, Outlet, Protocol};
 
-use super::codec::{Cutter, Version, put_error};
+use super::codec::{FrameSplitter, Version, put_error};
 use super::error::{Error, error, require};
 use super::limits::CLOSING_TIME;
 use super::session::Session;
 
-pub(crate) struct Conversation {
+pub(crate) struct Connection {
     pub connection: HostConnection,
     outlet: Outlet,
     version: Version,
-    cutter: Cutter,
+    splitter: FrameSplitter,
     body_bytes_max: usize,
     /// `None` ends the session.
     mailbox: Mailbox<Option<Bytes>>,
@@ -30,24 +30,20 @@ pub(crate) struct Conversation {
     logout: Logout,
 }
 
-impl Conversation {
-    pub(crate) fn new(
-        connection: HostConnection,
-        outlet: Outlet,
-        version: Version,
-    ) -> Conversation {
+impl Connection {
+    pub(crate) fn new(connection: HostConnection, outlet: Outlet, version: Version) -> Connection {
         let mailbox = Mailbox::default();
         let body_bytes_max = connection.agent().gateway().config().amqp.message_bytes_max;
         let session = Some(
             Session::new(connection.clone(), outlet.clone(), version).run(mailbox.clone()).boxed(),
         );
-        Conversation {
+        Connection {
             logout: connection.agent().logout(),
             forced_close: connection.forced_close().boxed(),
             connection,
             outlet,
             version,
-            cutter: Cutter::default(),
+            splitter: FrameSplitter::default(),
             body_bytes_max,
             mailbox,
             session,
@@ -81,7 +77,7 @@ impl Conversation {
     }
 }
 
-impl Protocol for Conversation {
+impl Protocol for Connection {
     /// `None` after DISCONNECT.
     type End = Option<Error>;
     const NAME: &'static str = "stomp";
@@ -95,14 +91,14 @@ impl Protocol for Conversation {
     }
 
     fn take(&mut self, input: &mut Input) -> Result<bool, Option<Error>> {
-        let Some(frame) = self.cutter.cut(input, self.body_bytes_max)? else { return Ok(false) };
+        let Some(frame) = self.splitter.cut(input, self.body_bytes_max)? else { return Ok(false) };
         let bytes = frame.len();
         self.mailbox.push(Some(frame), &self.outlet, bytes);
         Ok(true)
     }
 
     fn incomplete(&self, _: &Input) -> (usize, usize) {
-        (0, self.cutter.expected(self.body_bytes_max))
+        (0, self.splitter.expected(self.body_bytes_max))
     }
 
     fn work(&mut self, context: &mut Context<'_>) -> Result<(), Option<Error>> {

@@ -18,8 +18,8 @@ use env::net::{Listener, Stream};
 use gateway::Gateway;
 use listeners::{Counts, Duplex, Input, Limits, Service, Serving, Tls, websocket};
 
-use super::codec::{Cutter, Frame, Version, Writer, put_error};
-use super::connection::Conversation;
+use super::codec::{Frame, FrameSplitter, Version, Writer, put_error};
+use super::connection::Connection;
 use super::error::{Error, error, require};
 use super::limits::{HANDSHAKE_TIME, HEAD_BYTES_MAX, HEARTBEAT_MIN};
 use crate::driver::clients::Greeting;
@@ -77,9 +77,9 @@ async fn open(
     }
 
     let mut duplex = Duplex::new(stream, input);
-    let mut cutter = Cutter::default();
+    let mut splitter = FrameSplitter::default();
     let first = loop {
-        match cutter.cut(&mut duplex.input, HEAD_BYTES_MAX).transpose() {
+        match splitter.cut(&mut duplex.input, HEAD_BYTES_MAX).transpose() {
             Some(first) => break first,
             None => duplex.fill().await?,
         }
@@ -108,7 +108,7 @@ async fn connect(
     duplex: &mut Duplex,
     proof: (Entrance, Option<Caller>),
     bytes: &[u8],
-) -> Result<Conversation, Error> {
+) -> Result<Connection, Error> {
     let frame = Frame::parse(bytes, Version::V10)?;
     require(
         matches!(frame.command, "CONNECT" | "STOMP"),
@@ -175,5 +175,5 @@ async fn connect(
         frame.header("heart-beat", &format!("{},{}", sent.as_millis(), heard.as_millis())).end();
     });
     duplex.beat(b"\n", sent, 2 * heard);
-    Ok(Conversation::new(connection, duplex.outlet().clone(), version))
+    Ok(Connection::new(connection, duplex.outlet().clone(), version))
 }

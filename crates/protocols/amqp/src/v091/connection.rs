@@ -24,7 +24,7 @@ use super::terms::Terms;
 use crate::limits::{CLOSING_TIME, INCOMPLETE_BYTES_MAX};
 use crate::session::connection::ForcedClose;
 
-pub(super) struct Conversation {
+pub(super) struct Connection {
     terms: Arc<Terms>,
     slots: HashMap<u16, Slot>,
     /// They end with an error that closes the connection.
@@ -75,10 +75,10 @@ fn unexpected(text: &str) -> Exception {
     Code::UNEXPECTED_FRAME.because(text)
 }
 
-impl Conversation {
-    pub(super) fn new(terms: Terms) -> Conversation {
+impl Connection {
+    pub(super) fn new(terms: Terms) -> Connection {
         let forced_close = terms.connection.forced_close().boxed();
-        Conversation {
+        Connection {
             logout: terms.connection.agent().logout(),
             terms: Arc::new(terms),
             slots: HashMap::new(),
@@ -282,7 +282,7 @@ impl Conversation {
     }
 }
 
-impl Protocol for Conversation {
+impl Protocol for Connection {
     type End = End;
     const NAME: &'static str = "amqp";
 

@@ -24,7 +24,7 @@ use super::types::{Value, descriptor};
 use crate::limits::{CHANNELS_MAX, CLOSING_TIME, FRAME_BYTES_MAX};
 use crate::session::connection::ForcedClose;
 
-pub(super) struct Conversation {
+pub(super) struct Connection {
     terms: Arc<Terms>,
     /// `None` ends a session without an answer, and so does a `close`.
     mailboxes: HashMap<u16, Mailbox<Option<Bytes>>>,
@@ -34,10 +34,10 @@ pub(super) struct Conversation {
     logout: Logout,
 }
 
-impl Conversation {
-    pub(super) fn new(terms: Terms) -> Conversation {
+impl Connection {
+    pub(super) fn new(terms: Terms) -> Connection {
         let forced_close = terms.connection.forced_close().boxed();
-        Conversation {
+        Connection {
             logout: terms.connection.agent().logout(),
             terms: Arc::new(terms),
             mailboxes: HashMap::new(),
@@ -86,7 +86,7 @@ impl Conversation {
     }
 }
 
-impl Protocol for Conversation {
+impl Protocol for Connection {
     /// `None` after the client's `close`.
     type End = Option<Failure>;
     const NAME: &'static str = "amqp";

@@ -15,8 +15,8 @@ use super::backlog::Backlog;
 use super::counting::READS_MAX;
 use super::members::Members;
 use super::{Dispatcher, Level};
-use crate::driver::dead_letters::{Cause, Dead};
-use crate::driver::rpc::Dealt;
+use crate::driver::dead_letters::{Cause, DeadLetter};
+use crate::driver::rpc::DispatchedRecord;
 use crate::message::Facts;
 
 /// How long a new dispatcher of a quorum queue looks for high priorities before it delivers. A long backlog must not stop its consumers.
@@ -38,7 +38,7 @@ struct Deal<'a> {
     head: &'a mut Option<(Offset, i16, Option<i64>)>,
     members: &'a mut Members,
     backlog: &'a mut Option<Backlog>,
-    dead: (&'a Holder, &'a mut VecDeque<Dead>),
+    dead: (&'a Holder, &'a mut VecDeque<DeadLetter>),
     /// The records of the other priorities that were put back.
     others_ready: i64,
     end: Offset,
@@ -374,11 +374,11 @@ impl<'a> Deal<'a> {
             .min()
     }
 
-    fn dealt(&self, entry: &Entry, failures: i16, is_first: bool) -> Dealt {
+    fn dealt(&self, entry: &Entry, failures: i16, is_first: bool) -> DispatchedRecord {
         let offset = entry.offset.0;
         let timestamp = entry.timestamp.0;
         let level = self.level.try_into().unwrap_or(0);
-        Dealt {
+        DispatchedRecord {
             offset,
             timestamp,
             level,
@@ -412,7 +412,7 @@ impl<'a> Deal<'a> {
     ) -> bool {
         let level = self.level;
         let owed = Vec::new();
-        let dead = Dead { offset, level, cause, deliveries, owed, was_refused: false };
+        let dead = DeadLetter { offset, level, cause, deliveries, owed, was_refused: false };
         let id = self.partition.id();
         let kept_end =
             || self.routing.node().image().topology().kept_letters_end(id.topic_id, id.index);

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::driver::dead_letters::{Attempt, Dead};
+use crate::driver::dead_letters::{Attempt, DeadLetter};
 use crate::driver::rpc::Answer;
 use crate::driver::slots::Reply;
 
@@ -16,12 +16,12 @@ const ATTEMPT_RECORDS_MAX: usize = 1_024;
 const REFUSED_RETRIES_MAX: usize = 16;
 
 #[derive(Default)]
-pub(super) struct Letters {
-    pub waiting: VecDeque<Dead>,
+pub(super) struct PendingDeadLetters {
+    pub waiting: VecDeque<DeadLetter>,
     /// Those whose letters a topic has refused. They wait aside, so that they hold up no others.
-    refused: VecDeque<Dead>,
+    refused: VecDeque<DeadLetter>,
     /// Those that have to be stored before the queue goes.
-    last: VecDeque<Dead>,
+    last: VecDeque<DeadLetter>,
     /// How many the current attempt has.
     under_way: usize,
     /// Requests to store all letters: the new ones, and those that wait for `last`.
@@ -33,7 +33,7 @@ pub(super) struct Letters {
     has_protected: bool,
 }
 
-impl Letters {
+impl PendingDeadLetters {
     pub(super) fn len(&self) -> usize {
         self.waiting.len() + self.refused.len() + self.last.len() + self.under_way
     }
@@ -48,7 +48,7 @@ impl Letters {
     }
 
     /// Gives up the letters that wait aside or for their first attempt.
-    pub(super) fn purge(&mut self) -> Vec<Dead> {
+    pub(super) fn purge(&mut self) -> Vec<DeadLetter> {
         self.refused.drain(..).chain(self.waiting.drain(..)).collect()
     }
 
@@ -63,7 +63,7 @@ impl Letters {
     }
 
     /// The records for the next attempt, and whether it is their last. `None` while one is under way.
-    pub(super) fn begin(&mut self) -> Option<(Vec<Dead>, bool)> {
+    pub(super) fn begin(&mut self) -> Option<(Vec<DeadLetter>, bool)> {
         if self.under_way > 0 {
             return None;
         }
@@ -86,7 +86,7 @@ impl Letters {
     pub(super) fn clear(&mut self) {
         let asking = std::mem::take(&mut self.asking);
         let answering = std::mem::take(&mut self.answering);
-        *self = Letters { asking, answering, ..Letters::default() };
+        *self = PendingDeadLetters { asking, answering, ..PendingDeadLetters::default() };
     }
 
     /// The pause after the current attempt, if that fails.
@@ -95,7 +95,7 @@ impl Letters {
     }
 
     /// Returns the records that are done, and whether letters have just begun to wait.
-    pub(super) fn finish(&mut self, attempt: Attempt) -> (Vec<Dead>, bool) {
+    pub(super) fn finish(&mut self, attempt: Attempt) -> (Vec<DeadLetter>, bool) {
         let Attempt { done, left, refused, unroutable, has_failed, is_last, has_protected } =
             attempt;
         self.under_way = 0;
@@ -123,15 +123,15 @@ mod tests {
     use super::*;
     use crate::driver::dead_letters::Cause;
 
-    fn dead(offset: i64) -> Dead {
+    fn dead(offset: i64) -> DeadLetter {
         let offset = Offset(offset);
         let cause = Cause::Rejected;
-        Dead { offset, level: 0, cause, deliveries: 1, owed: Vec::new(), was_refused: false }
+        DeadLetter { offset, level: 0, cause, deliveries: 1, owed: Vec::new(), was_refused: false }
     }
 
     #[test]
     fn a_deletion_waits_for_the_letters_before_it_and_for_no_later_one() {
-        let mut letters = Letters::default();
+        let mut letters = PendingDeadLetters::default();
         let (reply, mut answer) = oneshot::channel();
         letters.waiting.extend([dead(0), dead(1)]);
         let (left, _) = letters.begin().unwrap();

@@ -15,7 +15,9 @@ use gateway::filter::Selector;
 use gateway::limits::WAITING_DELIVERY_BYTES_MAX;
 use records::{LeaderEpoch, Offset};
 
-use crate::driver::rpc::{Answer, ConsumerView, Dealt, Origin, StreamReading, Terms, keeps_turn};
+use crate::driver::rpc::{
+    Answer, ConsumerView, DispatchedRecord, Origin, StreamReading, Terms, keeps_turn,
+};
 use crate::driver::slots::Reply;
 use crate::limits::DELIVERY_WINDOW;
 use crate::message::Message;
@@ -43,7 +45,7 @@ pub(super) struct Member {
     /// How many of those it has settled. It is negative while the member holds records of an earlier dispatcher.
     pub settled: i64,
     /// The last deliveries, until the member confirms them.
-    pub outbox: VecDeque<Dealt>,
+    pub outbox: VecDeque<DispatchedRecord>,
     pub outbox_bytes: usize,
     /// Counts the outbox among those of the node.
     pub room: (Room, Deliveries),
@@ -76,9 +78,9 @@ pub(super) struct Members {
     is_handing_over: bool,
     /// The deliveries and settlements of the members that are gone.
     gone: [i64; 2],
-    /// Those of all members at the last measurement, with its time.
+    /// The deliveries and settlements of all members at the last measurement, with its time.
     measured: ([i64; 2], Duration),
-    /// The same for a second, between the last two measurements.
+    /// The deliveries and settlements per second, between the last two measurements.
     rates: [f64; 2],
 }
 
@@ -150,7 +152,7 @@ impl Member {
         [sent + self.sent.cast_signed(), settled + self.settled.max(0)]
     }
 
-    pub(super) fn send(&mut self, dealt: Dealt) {
+    pub(super) fn send(&mut self, dealt: DispatchedRecord) {
         self.outbox_bytes += dealt.record.len();
         self.outbox.push_back(dealt);
         self.sent += 1;

@@ -11,7 +11,7 @@ use records::{LeaderEpoch, Offset};
 use super::Dispatcher;
 use super::backlog::Backlog;
 use super::members::Member;
-use crate::driver::dead_letters::{Cause, Dead};
+use crate::driver::dead_letters::{Cause, DeadLetter};
 use crate::driver::rpc::{Answer, Ask, Depth, Origin, Outcome, StreamReading, Tickets, Update};
 use crate::driver::slots::{Reply, Request};
 use crate::limits::MEMBER_SILENCE_MAX;
@@ -154,7 +154,7 @@ impl Dispatcher {
             if purges
                 && (self.letters.has_protected() || self.queue.rules.dead_letter_exchange.is_none())
             {
-                for Dead { level, offset, .. } in self.letters.purge() {
+                for DeadLetter { level, offset, .. } in self.letters.purge() {
                     self.levels[level].progress.with(|it| it.finish(offset..offset.next()));
                 }
             }
@@ -301,7 +301,7 @@ impl Dispatcher {
                         progress.put_back(holder, offset..offset.next(), false);
                         let deliveries = progress.head(offset).1.saturating_add(1);
                         if has_letters && progress.hold(offset, letter_holder) {
-                            dead.push_back(Dead {
+                            dead.push_back(DeadLetter {
                                 offset,
                                 level,
                                 cause: Cause::Rejected,

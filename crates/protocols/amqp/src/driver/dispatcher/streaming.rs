@@ -11,7 +11,7 @@ use records::{LeaderEpoch, Offset};
 use super::Dispatcher;
 use super::dealing::record_of;
 use super::members::{KeptRead, Member};
-use crate::driver::rpc::{Dealt, StreamFilter, StreamReading};
+use crate::driver::rpc::{DispatchedRecord, StreamFilter, StreamReading};
 use crate::message::Message;
 
 impl Dispatcher {
@@ -86,7 +86,7 @@ impl Member {
                 return false;
             }
 
-            self.send(Dealt {
+            self.send(DispatchedRecord {
                 offset: entry.offset.0,
                 timestamp: entry.timestamp.0,
                 level: 0,

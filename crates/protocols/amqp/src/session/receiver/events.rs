@@ -9,7 +9,7 @@ use gateway::Error;
 use messages::full_id_of;
 use records::Timestamp;
 
-use crate::driver::rpc::Dealt;
+use crate::driver::rpc::DispatchedRecord;
 use crate::message::Message;
 use crate::naming::REPLY_QUEUE;
 
@@ -20,9 +20,9 @@ pub struct Subscription(pub(super) u64);
 /// How many messages a subscription gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Allowance {
-    /// It has no more than so many that are not settled. Zero means any number.
+    /// The subscription has at most so many unsettled messages. Zero means any number.
     Prefetch(u32),
-    /// It gets so many more.
+    /// The subscription gets so many more messages.
     Credit(u32),
 }
 
@@ -46,29 +46,29 @@ pub struct Delivery {
     pub tag: u64,
     /// `None` for a direct reply.
     pub queue: Option<Arc<Queue>>,
-    pub(super) dealt: Dealt,
+    pub(super) dispatched: DispatchedRecord,
     /// The topic and the partition of its record. `None` for a direct reply.
     pub(super) place: Option<(Arc<str>, i32)>,
 }
 
 impl Delivery {
-    /// The message. One from a queue always has an id.
+    /// The message. A message from a queue always has an id.
     #[must_use]
     pub fn message(&self) -> Message<'_> {
         let queue = self.queue.as_ref().map_or(REPLY_QUEUE, |it| &it.declared.name.local);
-        let record = gateway::stored::parse(&self.dealt.record);
-        let dealt = &self.dealt;
-        let message = Message::of(&record, Timestamp(dealt.timestamp), queue);
+        let record = gateway::stored::parse(&self.dispatched.record);
+        let dispatched = &self.dispatched;
+        let message = Message::of(&record, Timestamp(dispatched.timestamp), queue);
         let Some((topic, partition)) = &self.place else { return message };
-        let message = message
-            .named(|| full_id_of(&record, (topic, *partition), dealt.offset, dealt.timestamp));
+        let message = message.named(|| {
+            full_id_of(&record, (topic, *partition), dispatched.offset, dispatched.timestamp)
+        });
 
         match self.queue.as_ref().filter(|it| it.rules.is_stream()) {
-            Some(queue) => with_offset(
-                &message,
-                dealt.offset,
-                (*partition > 0 || !queue.owns_topic).then_some(*partition),
-            ),
+            Some(queue) => {
+                let shows_partition = *partition > 0 || !queue.owns_topic;
+                with_offset(&message, dispatched.offset, shows_partition.then_some(*partition))
+            }
             None => message,
         }
     }
@@ -76,25 +76,25 @@ impl Delivery {
     /// The bytes in which the body of the message lies.
     #[must_use]
     pub fn bytes(&self) -> &Bytes {
-        &self.dealt.record
+        &self.dispatched.record
     }
 
     /// The deliveries before this one that count.
     #[must_use]
     pub fn failures(&self) -> u32 {
-        self.dealt.failures.unsigned_abs().into()
+        self.dispatched.failures.unsigned_abs().into()
     }
 
     /// Whether no consumer has had it before, not even one that gave it back unseen.
     #[must_use]
     pub fn is_first(&self) -> bool {
-        self.dealt.is_first && !self.is_redelivered()
+        self.dispatched.is_first && !self.is_redelivered()
     }
 
     /// Whether a client may have seen it before.
     #[must_use]
     pub fn is_redelivered(&self) -> bool {
-        self.dealt.failures > 0 || self.dealt.is_inherited
+        self.dispatched.failures > 0 || self.dispatched.is_inherited
     }
 }
 
@@ -106,7 +106,7 @@ fn with_offset<'a>(message: &Message<'a>, offset: i64, partition: Option<i32>) -
     let properties = message.parsed();
     let given = properties.headers.into_iter().flatten();
     let mut headers: TableBuilder =
-        given.filter(|it| ![OFFSET, PARTITION].contains(&it.0)).collect();
+        given.filter(|(name, _)| ![OFFSET, PARTITION].contains(name)).collect();
     headers.put(OFFSET, Value::long(offset));
     if let Some(partition) = partition {
         headers.put(PARTITION, Value::long(partition.into()));

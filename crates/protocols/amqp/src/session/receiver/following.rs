@@ -15,7 +15,8 @@ use gateway::limits::WAITING_DELIVERY_BYTES_MAX;
 use gateway::{Kind, PartitionId, Position, Result, incomplete};
 
 use super::events::Subscription;
-use super::state::{Shared, SharedPrefetch, StreamPosition, Tap};
+use super::state::Shared;
+use super::subscription::{SharedPrefetch, StreamPosition, SubscribedPartition, SubscriptionState};
 use crate::driver::rpc::{Answer, Ask, ConsumerView, Origin, StreamReading, StreamStart};
 use crate::limits::TAKE_WAIT;
 use crate::session::connection::HostConnection;
@@ -31,7 +32,7 @@ struct Follower<'a> {
     connection: &'a HostConnection,
     shared: &'a Shared,
     queue: &'a Queue,
-    place: (Subscription, usize),
+    source: SubscribedPartition,
     /// See [`Origin::number`].
     number: u64,
     /// The topic has got the partition after the subscription began.
@@ -44,6 +45,7 @@ enum End {
     Forgotten,
 }
 
+/// Follows all partitions of a queue, also those that it gets later. Removes the subscription once all members have ended.
 pub(super) async fn run(
     connection: HostConnection,
     shared: Arc<Shared>,
@@ -56,23 +58,22 @@ pub(super) async fn run(
     loop {
         // A topic can get more partitions.
         let total = connection.routing().partitions_of(&queue).len().max(count);
-        shared
-            .lock()
-            .tap(id)
-            .into_iter()
-            .for_each(|it| it.0.lanes.resize_with(total, Default::default));
-        followers.extend((count..total).map(|lane| {
+        if let Some(subscription) = shared.lock().subscription(id) {
+            subscription.partitions.resize_with(total, Default::default);
+        }
+        followers.extend((count..total).map(|partition| {
             Follower {
                 connection: &connection,
                 shared: &shared,
                 queue: &queue,
-                place: (id, lane),
+                source: SubscribedPartition { subscription: id, partition },
                 number,
                 is_added: count > 0,
             }
             .run()
         }));
         count = total;
+
         if matches!(timeout(TAKE_WAIT, followers.next()).await, Some(None)) {
             return shared.lock().remove(id);
         }
@@ -80,6 +81,7 @@ pub(super) async fn run(
 }
 
 impl Follower<'_> {
+    /// Keeps a member at the partition's dispatcher, and attaches a new one whenever the dispatcher has forgotten it.
     async fn run(self) {
         let mut was_active = false;
         let mut was_attached = false;
@@ -94,7 +96,7 @@ impl Follower<'_> {
                 }
                 // Another consumer was faster after a failover. A stopped one may attach, and settle what it has.
                 Err(error) if error.is(Kind::Denied) && std::mem::take(&mut was_attached) => {
-                    self.shared.lock().fail(self.place.0, error);
+                    self.shared.lock().fail(self.source.subscription, error);
                     Ok(End::Forgotten)
                 }
                 Err(error) => Err(error),
@@ -102,55 +104,59 @@ impl Follower<'_> {
             match outcome {
                 Ok(End::Left) => return,
                 Ok(End::Forgotten) => sleep(RETRY_PAUSE).await,
-                Err(error) => return self.shared.lock().abandon(self.place, error),
+                Err(error) => return self.shared.lock().abandon(self.source, error),
             }
         }
     }
 
-    /// Waits for as long as the partition has no leader, unless the subscription has stopped.
+    /// Asks the dispatcher. Retries for as long as the partition has no leader, unless the subscription is leaving.
     async fn ask(&self, ask: Ask) -> Result<Answer> {
+        let partition = self.source.partition.try_into().unwrap_or(0);
         loop {
-            match self
-                .connection
-                .routing()
-                .ask(self.queue, self.place.1.try_into().unwrap_or(0), ask.clone())
-                .await
-            {
+            match self.connection.routing().ask(self.queue, partition, ask.clone()).await {
                 Err(error)
                     if !error.is(Kind::NotFound)
-                        && self.look(|it| !it.is_leaving()) == Some(true) => {}
+                        && self.inspect(SubscriptionState::is_leaving) == Some(false) => {}
                 outcome => return outcome,
             }
         }
     }
 
-    fn look<T>(&self, look: impl FnOnce(&Tap) -> T) -> Option<T> {
-        self.shared.lock().tap(self.place.0).map(|it| look(it.0))
+    /// Reads the subscription's state under the lock. `None` if the subscription is gone.
+    fn inspect<T>(&self, read: impl FnOnce(&SubscriptionState) -> T) -> Option<T> {
+        self.shared.lock().subscription(self.source.subscription).map(|it| read(it))
     }
 
-    /// Waits until the tap gives something.
+    /// Waits until `probe` returns a value for the subscription's state. Fails if the subscription is gone.
     async fn until<T>(
         &self,
-        mut probe: impl FnMut(&mut Tap, SharedPrefetch) -> Option<T>,
+        mut probe: impl FnMut(&mut SubscriptionState, SharedPrefetch) -> Option<T>,
     ) -> Result<T> {
-        poll_fn(|context| match self.shared.lock().tap(self.place.0) {
-            Some((tap, shared_prefetch)) => probe(tap, shared_prefetch)
-                .map_or_else(|| tap.wait(self.place.1, context), |it| Poll::Ready(Ok(it))),
-            None => Poll::Ready(Err(incomplete())),
+        poll_fn(|context| {
+            let mut state = self.shared.lock();
+            let shared_prefetch = state.prefetch();
+            let Some(subscription) = state.subscription(self.source.subscription) else {
+                return Poll::Ready(Err(incomplete()));
+            };
+
+            match probe(subscription, shared_prefetch) {
+                Some(value) => Poll::Ready(Ok(value)),
+                None => subscription.wait(self.source.partition, context),
+            }
         })
         .await
     }
 
     /// The offset of the next message of a stream queue. It is looked up once, so that a failover skips nothing.
     async fn position(&self, start: StreamStart) -> Result<StreamPosition> {
-        let (id, lane) = self.place;
-        if let Some(known) = self.look(|tap| tap.lanes[lane].position).flatten() {
+        let SubscribedPartition { subscription: id, partition: index } = self.source;
+        if let Some(known) = self.inspect(|it| it.partitions[index].position).flatten() {
             return Ok(known);
         }
 
         let remote = &self.connection.routing().remote;
         let topic = self.connection.agent().gateway().current(self.queue.topic)?;
-        let partition = PartitionId::of(&topic, lane.try_into().unwrap_or(0));
+        let partition = PartitionId::of(&topic, index.try_into().unwrap_or(0));
         let locate = |at| remote.locate(partition, at);
         let start = if self.is_added { StreamStart::First } else { start };
         let offset = match start {
@@ -165,14 +171,16 @@ impl Follower<'_> {
         let is_named = matches!(start, StreamStart::Offset(_));
         let position =
             StreamPosition { offset, epoch: (!is_named).then(|| remote.epoch(partition)) };
-        if let Some((tap, _)) = self.shared.lock().tap(id) {
-            tap.lanes[lane].position = Some(position);
+        if let Some(subscription) = self.shared.lock().subscription(id) {
+            subscription.partitions[index].position = Some(position);
         }
         Ok(position)
     }
 
+    /// Attaches a new member to the dispatcher, and returns its id. The member claims the messages that the client holds.
     async fn attach(&self, was_active: bool) -> Result<u64> {
-        let (terms, claims) = self.shared.lock().begin_member(self.place).ok_or_else(incomplete)?;
+        let (terms, claims) =
+            self.shared.lock().begin_member(self.source).ok_or_else(incomplete)?;
         let caller = self.connection.agent().caller();
         let owner = self.connection.owner();
         let who = ConsumerView {
@@ -184,18 +192,17 @@ impl Follower<'_> {
 
         let member = self.connection.routing().node().env.random.next_u64();
         let is_settled = terms.is_settled;
-        let stream = match self.queue.rules.is_stream() {
-            true => {
-                let usual = if terms.is_browser { StreamStart::First } else { StreamStart::Next };
-                let StreamPosition { offset, epoch } =
-                    Box::pin(self.position(terms.start.unwrap_or(usual))).await?;
-                Some(Box::new(StreamReading {
-                    position: offset,
-                    epoch,
-                    filter: terms.stream_filter.clone(),
-                }))
-            }
-            false => None,
+        let stream = if self.queue.rules.is_stream() {
+            let usual = if terms.is_browser { StreamStart::First } else { StreamStart::Next };
+            let StreamPosition { offset, epoch } =
+                Box::pin(self.position(terms.start.unwrap_or(usual))).await?;
+            Some(Box::new(StreamReading {
+                position: offset,
+                epoch,
+                filter: terms.stream_filter.clone(),
+            }))
+        } else {
+            None
         };
 
         let mut attach = Ask::Attach {
@@ -208,7 +215,7 @@ impl Follower<'_> {
         };
 
         if self.connection.agent().gateway().image().knows(broker::Level::FRAMES) {
-            let prefetch = self.look(Tap::prefetch).flatten();
+            let prefetch = self.inspect(SubscriptionState::prefetch).flatten();
             let origin = Origin {
                 connection: self.connection.id(),
                 number: self.number,
@@ -226,10 +233,11 @@ impl Follower<'_> {
             is_attached,
             format_args!("queue {} in exclusive use", self.queue.declared.name),
         )?;
-        self.shared.lock().attached(self.place);
+        self.shared.lock().attached(self.source);
         Ok(member)
     }
 
+    /// Fetches the member's deliveries into the mailbox, within the memory budget and the fetch quota.
     async fn take(&self, member: u64, was_active: &mut bool) -> Result<End> {
         let agent = self.connection.agent();
         let mut received = 0;
@@ -237,9 +245,9 @@ impl Follower<'_> {
         let mut pause = None::<Timer>;
         let mut patience = TAKE_WAIT;
         loop {
-            let has_room = |tap: &mut Tap, _| {
+            let has_room = |subscription: &mut SubscriptionState, _| {
                 let is_plentiful = || agent.gateway().budget().deliveries().is_plentiful();
-                let bytes = tap.mailbox_bytes;
+                let bytes = subscription.mailbox_bytes;
                 (bytes < FREE_BYTES || (bytes < WAITING_DELIVERY_BYTES_MAX && is_plentiful()))
                     .then_some(())
             };
@@ -259,30 +267,30 @@ impl Follower<'_> {
                 .transpose()?
                 .is_some();
 
-            // It keeps its place in line, and the line does not wait for the answer.
+            // The member keeps its place in the queue for memory, and that queue does not wait for the answer.
             let answer = tokio::select! {
                 biased;
                 answer = self.ask(Ask::Take { member, received, wants }) => answer?,
                 never = room.turn().then(|()| std::future::pending()) => never,
             };
 
-            // After the wait, during which the rules may have changed.
+            // The ACLs may have changed during the wait.
             if let Err(error) =
                 self.connection.require_on_queue(Action::Read, &self.queue.declared.name.local)
             {
-                self.shared.lock().fail(self.place.0, error);
+                self.shared.lock().fail(self.source.subscription, error);
             }
 
             let Answer::Taken { epoch, mut messages } = answer else {
                 // A member that leaves is forgotten before its last update is answered.
-                return if self.look(Tap::is_leaving) == Some(true) {
+                return if self.inspect(SubscriptionState::is_leaving) == Some(true) {
                     std::future::pending().await
                 } else {
                     Ok(End::Forgotten)
                 };
             };
 
-            // The dispatcher sends them again until they are confirmed.
+            // The dispatcher sends the messages again until they are confirmed.
             if wants && room.keep(&mut messages, |it| &mut it.record) && !messages.is_empty() {
                 let time =
                     agent.charge(QuotaKind::Fetch, messages.iter().map(|it| it.record.len()).sum());
@@ -290,15 +298,18 @@ impl Follower<'_> {
                 patience = CONFIRM_WAIT;
                 received += messages.len() as u64;
                 *was_active = true;
-                self.shared.lock().arrive(self.place, epoch, messages);
+                self.shared.lock().arrive(self.source, epoch, messages);
             }
         }
     }
 
+    /// Sends the member's settlements and delivery limits to the dispatcher, until the member leaves or is forgotten.
     async fn update(&self, member: u64) -> Result<End> {
         loop {
             let update = self
-                .until(|tap, shared_prefetch| tap.update(self.place.1, shared_prefetch))
+                .until(|subscription, shared_prefetch| {
+                    subscription.update(self.source.partition, shared_prefetch)
+                })
                 .await?;
             let leaves = update.leaves;
             let Answer::Updated { sent, ready } = self.ask(Ask::Update { member, update }).await?
@@ -306,7 +317,7 @@ impl Follower<'_> {
                 return Ok(End::Forgotten);
             };
 
-            self.shared.lock().updated(self.place, sent, ready);
+            self.shared.lock().updated(self.source, sent, ready);
             if leaves {
                 return Ok(End::Left);
             }

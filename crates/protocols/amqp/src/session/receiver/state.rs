@@ -1,7 +1,7 @@
-//! What a channel and the tasks of its subscriptions share. No I/O happens here.
+//! The state that a channel shares with the tasks of its subscriptions, behind one lock. No I/O happens here.
 //!
-//! A *tap* is a subscription, and has a *lane* for each partition of its queue. A message is first in the mailbox of its tap,
-//! then among the unsettled ones, and then among the settlements of its lane until the dispatcher has those.
+//! A message is first in the mailbox of its subscription, then among the channel's unsettled deliveries, and then among the
+//! settlements of its partition until the dispatcher confirms those. This file has the channel's side, and `tasks` the other.
 
 mod tasks;
 mod unsent;
@@ -13,131 +13,72 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use broker::topology::Queue;
 use bytes::Bytes;
 use gateway::{Error, Kind, Result};
 use parking_lot::{Mutex, MutexGuard};
 
-use self::unsettled::{Held, Unsettled};
+use self::unsettled::{HeldDeliveries, Unsettled};
 use super::events::{Allowance, Delivery, Event, Subscription};
+use super::subscription::{
+    Flow, MailboxEntry, Phase, Role, StreamPosition, SubscribedPartition, SubscriptionState,
+};
 use crate::driver::clients::{ChannelConsumer, ChannelView};
-use crate::driver::routing::{Replier, Routing};
-use crate::driver::rpc::{Dealt, Outcome, Terms, Tickets, Update, keeps_turn};
+use crate::driver::routing::Replier;
+use crate::driver::rpc::{DispatchedRecord, Outcome, keeps_turn};
 use crate::driver::traffic::{Event as Counted, HostTraffic};
-use crate::limits::{DELIVERY_WINDOW, REPLIES_BYTES_MAX};
+use crate::limits::REPLIES_BYTES_MAX;
 
-pub(super) struct Shared(Mutex<State>);
+pub(super) struct Shared(Mutex<ChannelState>);
 
 #[derive(Default)]
-pub(super) struct State {
-    taps: BTreeMap<Subscription, Tap>,
-    last_tap: u64,
+pub(super) struct ChannelState {
+    subscriptions: BTreeMap<Subscription, SubscriptionState>,
+    last_subscription: u64,
     pub last_tag: u64,
     unsettled: Unsettled,
     unsent: VecDeque<Unsent>,
-    /// Taps that may have an event, in turn.
+    /// The subscriptions that may have an event, in the order of their turns.
     due: VecDeque<Subscription>,
-    ended: Vec<(Subscription, Error)>,
+    /// The failures that the channel has not heard of yet.
+    ended: Vec<Ended>,
+    /// The subscriptions in [`Flow::Parked`].
     parked: Vec<Subscription>,
     /// A mailbox may have messages.
     pub has_mail: bool,
-    /// That of a browser had some at the last look for stalls. It cannot give them back.
+    /// A browser's mailbox had messages at the last check for stalls. A browser cannot give them back.
     pub has_copies: bool,
-    /// The taps that have lost a dispatcher while the client had their messages.
+    /// The subscriptions that have lost a dispatcher while the client had their messages.
     abandoned: Vec<Subscription>,
     /// How often a message that the client has settled was bound to come again.
     pub lost_settlements: usize,
     pub shared_prefetch: u32,
-    /// The lanes were told that the shared prefetch is used up. They must be woken when it has room again.
+    /// The partitions were told that the shared prefetch is used up. They must be woken when it has room again.
     was_prefetch_full: bool,
     channel: Option<Waker>,
     traffic: Arc<HostTraffic>,
 }
 
-/// The prefetch that all consumers of a channel share.
-#[derive(Clone, Copy, Default)]
-pub(super) struct SharedPrefetch {
-    /// Zero means no limit.
-    count: u32,
-    is_full: bool,
+/// A subscription that has failed.
+struct Ended {
+    id: Subscription,
+    error: Error,
 }
 
-/// A message without an acknowledgement that the socket does not have yet.
+/// A delivery that needs no acknowledgement, and that the socket does not have yet.
 struct Unsent {
-    held: Held,
+    held: HeldDeliveries,
     /// The position in the connection's stream at which its last frame ends, or [`UNWRITTEN`].
     end: u64,
 }
 
 const UNWRITTEN: u64 = u64::MAX;
 
-pub(super) struct Tap {
-    pub queue: Option<Arc<Queue>>,
-    /// The name of the queue's topic.
-    pub topic: Option<Arc<str>>,
-    pub terms: Terms,
-    allowance: Allowance,
-    pub lanes: Vec<Lane>,
-    mailbox: VecDeque<(usize, i32, Dealt)>,
-    pub mailbox_bytes: usize,
-    unsettled: u32,
-    /// Its messages in [`State::unsent`].
-    unsent: u32,
-    /// It is in [`State::due`].
-    is_due: bool,
-    /// The channel knows of it. An earlier end is the outcome of its beginning.
-    is_announced: bool,
-    is_draining: bool,
-    /// [`State::end_get`] takes its messages.
-    is_getter: bool,
-    /// It hands out nothing more, and ends once all is settled, sent or cut off.
-    is_stopped: bool,
-    /// It has handed nothing out since the last look for stalls, although it had messages.
-    is_stalled: bool,
-    /// It has given its messages back, and asks for none until it can hand one out.
-    is_parked: bool,
-    replies: Option<(u128, Arc<Routing>)>,
-    /// It has missed direct replies, and ends after those in its mailbox.
-    has_missed: bool,
-}
-
-#[derive(Default)]
-pub(super) struct Lane {
-    pub is_attached: bool,
-    /// The deliveries of the current member.
-    pub received: u64,
-    /// Where a new member goes on in a stream queue.
-    pub position: Option<StreamPosition>,
-    waiting: u32,
-    unsettled: u32,
-    settlements: Vec<(Tickets, Outcome)>,
-    /// The last update, until it is answered.
-    pub sending: Option<Arc<Update>>,
-    turn: u64,
-    limit: u64,
-    wants_drain: bool,
-    wants_sync: bool,
-    has_unsynced: bool,
-    /// How many deliveries there are in all, after a drain or a cancellation.
-    last: Option<u64>,
-    has_cancelled: bool,
-    ready: i64,
-    task: Option<Waker>,
-}
-
-/// See [`StreamReading`](crate::driver::rpc::StreamReading).
-#[derive(Clone, Copy)]
-pub(super) struct StreamPosition {
-    pub offset: i64,
-    pub epoch: Option<i32>,
-}
-
 impl Shared {
     pub(super) fn new(traffic: Arc<HostTraffic>) -> Shared {
-        Shared(Mutex::new(State { traffic, ..State::default() }))
+        Shared(Mutex::new(ChannelState { traffic, ..ChannelState::default() }))
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, ChannelState> {
         self.0.lock()
     }
 }
@@ -145,211 +86,48 @@ impl Shared {
 impl Replier for Shared {
     fn take_reply(&self, token: u128, record: Bytes) -> bool {
         let mut state = self.lock();
-        let found = state.taps.iter().find_map(|(id, it)| {
-            let (_, routing) = it.replies.as_ref().filter(|it| it.0 == token)?;
-            let all = routing.remote.replicas.budget.deliveries();
-            let has_room = it.mailbox_bytes < REPLIES_BYTES_MAX;
-            Some((*id, has_room.then(|| all.admit_reply(&record, it.mailbox.is_empty()))??))
-        });
+        let admitted = state.subscriptions.iter().find_map(|(&id, subscription)| {
+            let Role::DirectReplies { token: own_token, routing, .. } = &subscription.role else {
+                return None;
+            };
+            if *own_token != token || subscription.mailbox_bytes >= REPLIES_BYTES_MAX {
+                return None;
+            }
 
-        let Some((id, record)) = found else { return false };
-        let dealt = Dealt {
-            offset: Default::default(),
-            timestamp: Default::default(),
-            level: Default::default(),
-            failures: Default::default(),
-            is_inherited: Default::default(),
+            let budget = routing.remote.replicas.budget.deliveries();
+            Some((id, budget.admit_reply(&record, subscription.mailbox.is_empty())?))
+        });
+        let Some((id, record)) = admitted else { return false };
+
+        let reply = DispatchedRecord {
+            offset: 0,
+            timestamp: 0,
+            level: 0,
+            failures: 0,
+            is_inherited: false,
             is_first: true,
             record,
         };
-        state.arrive((id, 0), 0, vec![dealt]);
+        state.arrive(SubscribedPartition { subscription: id, partition: 0 }, 0, vec![reply]);
         true
     }
 
     fn note_missed(&self, token: u128) {
         let mut state = self.lock();
-        let is_meant = |tap: &Tap| tap.replies.as_ref().is_some_and(|it| it.0 == token);
-        if let Some((&id, tap)) = state.taps.iter_mut().find(|it| is_meant(it.1)) {
-            tap.has_missed = true;
-            state.wake(id);
-        }
-    }
-}
-
-impl Lane {
-    fn settle(&mut self, tickets: Tickets, outcome: Outcome) {
-        let last = self.settlements.last_mut().filter(|it| it.1 == outcome);
-        if !last.is_some_and(|it| it.0.absorb(&tickets)) {
-            self.settlements.push((tickets, outcome));
-        }
-        self.has_unsynced = true;
-    }
-
-    /// Whether all deliveries before a drain or a cancellation have come.
-    fn is_complete(&self) -> bool {
-        !self.wants_drain && self.last.is_some_and(|it| self.received >= it)
-    }
-}
-
-fn tickets_of(dealt: &Dealt, epoch: i32) -> Tickets {
-    Tickets { offsets: dealt.offset..dealt.offset + 1, level: dealt.level, epoch }
-}
-
-impl Tap {
-    pub(super) fn prefetch(&self) -> Option<u32> {
-        if let Allowance::Prefetch(most) = self.allowance { Some(most) } else { None }
-    }
-
-    pub(super) fn new(queue: Option<Arc<Queue>>, terms: Terms, allowance: Allowance) -> Tap {
-        Tap {
-            queue,
-            topic: None,
-            terms,
-            allowance,
-            lanes: Default::default(),
-            mailbox: Default::default(),
-            mailbox_bytes: Default::default(),
-            unsettled: Default::default(),
-            unsent: Default::default(),
-            is_due: false,
-            is_announced: false,
-            is_draining: false,
-            is_getter: false,
-            is_stopped: false,
-            is_stalled: false,
-            is_parked: false,
-            replies: Default::default(),
-            has_missed: false,
-        }
-    }
-
-    pub(super) fn for_replies(token: u128, routing: Arc<Routing>) -> Tap {
-        // Like those of a browser, its messages are not settled.
-        let mut tap =
-            Tap::new(None, Terms { is_browser: true, ..Terms::default() }, Allowance::Prefetch(0));
-        tap.replies = Some((token, routing));
-        tap.is_announced = true;
-        tap.lanes = vec![Lane::default()];
-        tap
-    }
-
-    pub(super) fn reads_stream(&self) -> bool {
-        self.queue.as_ref().is_some_and(|it| it.rules.is_stream())
-    }
-
-    fn wake(&mut self) {
-        self.lanes.iter_mut().filter_map(|it| it.task.take()).for_each(Waker::wake);
-    }
-
-    /// Whether its members have nothing left to do.
-    pub(super) fn is_leaving(&self) -> bool {
-        self.is_stopped && self.unsettled == 0 && self.unsent == 0
-    }
-
-    pub(super) fn wait<T>(&mut self, lane: usize, context: &Context<'_>) -> Poll<T> {
-        self.lanes[lane].task.get_or_insert_with(|| context.waker().clone());
-        Poll::Pending
-    }
-
-    fn pop(&mut self) -> Option<(usize, i32, Dealt)> {
-        let next @ (lane, ..) = self.mailbox.pop_front()?;
-        self.mailbox_bytes -= next.2.record.len();
-        self.lanes[lane].waiting -= 1;
-        if self.mailbox.is_empty() {
-            self.mailbox = VecDeque::new();
-        }
-        self.wake();
-        Some(next)
-    }
-
-    fn release_mailbox(&mut self) {
-        while let Some((lane, epoch, dealt)) = self.pop() {
-            if !self.terms.is_browser {
-                self.lanes[lane].settle(tickets_of(&dealt, epoch), Outcome::Release);
+        for (&id, subscription) in &mut state.subscriptions {
+            if let Role::DirectReplies { token: own_token, has_missed, .. } = &mut subscription.role
+                && *own_token == token
+            {
+                *has_missed = true;
+                state.wake(id);
+                return;
             }
         }
     }
-
-    fn ask_anew(&mut self) {
-        for lane in &mut self.lanes {
-            // The dispatcher may have lowered the limit.
-            lane.wants_drain = self.is_draining || self.is_parked;
-            lane.last = None;
-            lane.limit = u64::MAX;
-        }
-        self.wake();
-    }
-
-    fn may_hand_out(&self) -> bool {
-        match self.allowance {
-            Allowance::Prefetch(most) => most == 0 || self.unsettled < most,
-            Allowance::Credit(credit) => credit > 0,
-        }
-    }
-
-    fn is_drained(&self) -> bool {
-        self.is_draining
-            && !(self.is_parked && self.may_hand_out())
-            && self.lanes.iter().all(Lane::is_complete)
-    }
-
-    /// The update that a lane has to send next.
-    pub(super) fn update(&mut self, lane: usize, shared: SharedPrefetch) -> Option<Arc<Update>> {
-        let leaves = self.is_leaving();
-        let lane = &mut self.lanes[lane];
-        let window = DELIVERY_WINDOW.saturating_sub(lane.waiting);
-        let room = match self.allowance {
-            _ if self.is_parked => 0,
-            Allowance::Credit(_) if lane.last.is_some() => 0,
-            Allowance::Credit(credit) => credit.saturating_sub(lane.waiting),
-            Allowance::Prefetch(_) if self.terms.is_settled => window,
-            // A message that waited here would be hidden from the consumers of other channels.
-            Allowance::Prefetch(_) if shared.is_full && !self.terms.is_browser => 0,
-            Allowance::Prefetch(own) => {
-                let most = [own, shared.count].into_iter().filter(|it| *it > 0).min();
-                most.map_or(window, |it| it.saturating_sub(lane.waiting + lane.unsettled))
-            }
-        };
-
-        let limit = lane.received + u64::from(room.min(window));
-        let cancels = self.is_stopped && !lane.has_cancelled;
-        let moves_limit = !self.is_stopped && limit != lane.limit && lane.last.is_none();
-        if lane.sending.is_none()
-            && (moves_limit
-                || leaves
-                || cancels
-                || lane.wants_drain
-                || lane.wants_sync
-                || !lane.settlements.is_empty())
-        {
-            lane.turn += 1;
-            lane.limit = limit;
-            lane.has_cancelled = self.is_stopped;
-            let drains = std::mem::take(&mut lane.wants_drain);
-            let syncs = std::mem::take(&mut lane.wants_sync);
-            let settlements = std::mem::take(&mut lane.settlements);
-            lane.sending = Some(Arc::new(Update {
-                turn: lane.turn,
-                limit,
-                settlements,
-                drains,
-                cancels: self.is_stopped,
-                leaves,
-                syncs,
-            }));
-        }
-        lane.sending.clone()
-    }
 }
 
-impl Drop for Tap {
-    fn drop(&mut self) {
-        self.replies.iter().for_each(|(token, routing)| _ = routing.repliers.lock().remove(token));
-    }
-}
-
-/// What the channel does.
-impl State {
+impl ChannelState {
+    /// Registers the channel's task, which the next change of a subscription wakes.
     pub(super) fn wait<T>(&mut self, context: &Context<'_>) -> Poll<T> {
         if !self.channel.as_ref().is_some_and(|it| it.will_wake(context.waker())) {
             self.channel = Some(context.waker().clone());
@@ -357,93 +135,116 @@ impl State {
         Poll::Pending
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.taps.len()
+    pub(super) fn subscription_count(&self) -> usize {
+        self.subscriptions.len()
     }
 
-    /// The figures that the state has of its channel.
+    /// The channel's consumers and counts, for monitoring.
     pub(super) fn view(&self) -> ChannelView {
-        let consumers = self.taps.values().filter(|it| !it.terms.is_passing && !it.is_stopped);
+        let consumers = self
+            .subscriptions
+            .values()
+            .filter(|subscription| !subscription.terms.is_passing && !subscription.is_stopped())
+            .map(|subscription| ChannelConsumer {
+                tag: subscription.terms.tag.clone(),
+                is_exclusive: subscription.terms.is_exclusive,
+            });
         ChannelView {
             shared_prefetch: self.shared_prefetch,
             unacknowledged: self.unsettled.len(),
-            consumers: consumers
-                .map(|it| ChannelConsumer {
-                    tag: it.terms.tag.clone(),
-                    is_exclusive: it.terms.is_exclusive,
-                })
-                .collect(),
+            consumers: consumers.collect(),
             ..ChannelView::default()
         }
     }
 
-    pub(super) fn add(&mut self, tap: Tap) -> Subscription {
-        self.last_tap += 1;
-        self.taps.insert(Subscription(self.last_tap), tap);
-        Subscription(self.last_tap)
+    pub(super) fn add(&mut self, subscription: SubscriptionState) -> Subscription {
+        self.last_subscription += 1;
+        let id = Subscription(self.last_subscription);
+        self.subscriptions.insert(id, subscription);
+        id
     }
 
-    /// `None` while it is open whether a new tap gets its place.
+    /// Whether a new subscription has attached to all its dispatchers, or has failed. `None` while that is undecided.
     pub(super) fn attachment(&mut self, id: Subscription) -> Option<Result<()>> {
-        if let Some(place) = self.ended.iter().position(|it| it.0 == id) {
-            return Some(Err(self.ended.remove(place).1));
+        if let Some(index) = self.ended.iter().position(|ended| ended.id == id) {
+            return Some(Err(self.ended.remove(index).error));
         }
-        let tap = self.taps.get_mut(&id)?;
-        tap.is_announced = !tap.lanes.is_empty() && tap.lanes.iter().all(|it| it.is_attached);
-        let outcome = tap.is_announced.then_some(Ok(()));
+
+        let subscription = self.subscriptions.get_mut(&id)?;
+        let partitions = &subscription.partitions;
+        let is_attached = !partitions.is_empty() && partitions.iter().all(|it| it.is_attached);
+        subscription.is_announced = is_attached;
         self.make_due(id);
-        outcome
+        is_attached.then_some(Ok(()))
     }
 
+    /// Queues a subscription for [`ChannelState::next`], unless it is queued already or gives no events.
     fn make_due(&mut self, id: Subscription) {
-        if let Some(tap) =
-            self.taps.get_mut(&id).filter(|it| !it.is_due && it.is_announced && !it.is_getter)
-        {
-            tap.is_due = true;
+        let Some(subscription) = self.subscriptions.get_mut(&id) else { return };
+        if !subscription.is_due && subscription.is_announced && !subscription.is_getter() {
+            subscription.is_due = true;
             self.due.push_back(id);
         }
     }
 
+    /// Stops the deliveries of a subscription, and gives its mailbox back. The client keeps what it holds.
     pub(super) fn stop(&mut self, id: Subscription) {
-        self.ended.retain(|it| it.0 != id);
-        let Some(tap) = self.taps.get_mut(&id) else { return };
-        tap.is_stopped = true;
-        tap.is_draining = false;
-        tap.release_mailbox();
-        tap.wake();
-        if tap.replies.is_some() {
-            self.taps.remove(&id);
+        self.ended.retain(|ended| ended.id != id);
+        let Some(subscription) = self.subscriptions.get_mut(&id) else { return };
+        subscription.phase = Phase::Stopped;
+        subscription.release_mailbox();
+        subscription.wake();
+
+        // Direct replies have no task that would remove their subscription.
+        if matches!(subscription.role, Role::DirectReplies { .. }) {
+            self.subscriptions.remove(&id);
         }
     }
 
     /// Requeues the messages that came by `basic.get` or to a cancelled consumer, if the channel has a consumer.
     /// Returns whether there were any.
     pub(super) fn requeue_without_consumer(&mut self) -> bool {
-        let is_consumer = |tap: &Tap| !tap.is_getter && !tap.is_stopped;
-        if !self.taps.values().any(is_consumer) {
+        let is_consumer = |subscription: &SubscriptionState| {
+            !subscription.is_getter() && !subscription.is_stopped()
+        };
+        if !self.subscriptions.values().any(is_consumer) {
             return false;
         }
 
-        let others = self.taps.iter().filter(|(_, tap)| !is_consumer(tap) && tap.unsettled > 0);
-        let others = Vec::from_iter(others.map(|(id, _)| *id));
+        let others: Vec<Subscription> = self
+            .subscriptions
+            .iter()
+            .filter(|(_, subscription)| !is_consumer(subscription) && subscription.unsettled > 0)
+            .map(|(id, _)| *id)
+            .collect();
         for &id in &others {
             self.settle(0..=u64::MAX, Outcome::Requeue, Some(id));
         }
         !others.is_empty()
     }
 
+    /// Requeues all unsettled deliveries, and stops all subscriptions.
     pub(super) fn close(&mut self) {
         self.drop_unfinished();
         self.settle(0..=u64::MAX, Outcome::Requeue, None);
-        Vec::from_iter(self.taps.keys().copied()).into_iter().for_each(|it| self.stop(it));
+
+        let ids = Vec::from_iter(self.subscriptions.keys().copied());
+        for id in ids {
+            self.stop(id);
+        }
     }
 
+    /// Sets the prefetch or the credit of a subscription, and begins or ends a drain.
     pub(super) fn allow(&mut self, id: Subscription, allowance: Allowance, drains: bool) {
-        let Some(tap) = self.taps.get_mut(&id).filter(|it| !it.is_stopped) else { return };
-        tap.allowance = allowance;
-        tap.is_draining = drains;
-        if !tap.is_parked {
-            tap.ask_anew();
+        let Some(subscription) = self.subscriptions.get_mut(&id) else { return };
+        if subscription.is_stopped() {
+            return;
+        }
+
+        subscription.allowance = allowance;
+        subscription.phase = if drains { Phase::Draining } else { Phase::Active };
+        if !subscription.is_parked() {
+            subscription.resend_limits();
         }
         self.make_due(id);
     }
@@ -451,170 +252,201 @@ impl State {
     pub(super) fn share_prefetch(&mut self, count: u32) {
         self.shared_prefetch = count;
         self.was_prefetch_full = self.is_prefetch_full();
-        self.taps.values_mut().for_each(Tap::wake);
+        self.subscriptions.values_mut().for_each(SubscriptionState::wake);
     }
 
     fn is_prefetch_full(&self) -> bool {
         self.shared_prefetch > 0 && self.unsettled.consumed() >= self.shared_prefetch as usize
     }
 
-    /// Wakes all lanes if the shared prefetch has filled up, or has got room.
+    /// Wakes all partitions if the shared prefetch has filled up, or has got room.
     fn announce_prefetch(&mut self) {
         let is_full = self.is_prefetch_full();
         if is_full != self.was_prefetch_full {
             self.was_prefetch_full = is_full;
-            self.taps.values_mut().for_each(Tap::wake);
+            self.subscriptions.values_mut().for_each(SubscriptionState::wake);
         }
     }
 
+    /// Begins a `basic.get`: drains the subscription with a credit of one message.
     pub(super) fn begin_get(&mut self, id: Subscription) {
-        self.taps.get_mut(&id).into_iter().for_each(|it| it.is_getter = true);
+        if let Some(subscription) = self.subscriptions.get_mut(&id) {
+            subscription.role = Role::Getter;
+        }
         self.allow(id, Allowance::Credit(1), true);
     }
 
+    /// Ends a `basic.get` with its message, if any, and the number of messages that wait after it. `None` until the drain is complete.
     pub(super) fn end_get(
         &mut self,
         id: Subscription,
         now: Duration,
     ) -> Option<Result<Option<(Delivery, i64)>>> {
-        let Some(tap) = self.taps.get(&id).filter(|it| !it.is_stopped) else {
-            let error = self.ended.iter().find(|it| it.0 == id).map(|it| it.1.clone());
-            return Some(Err(
-                error.unwrap_or_else(|| Kind::NotFound.because("the queue was deleted"))
-            ));
+        let Some(subscription) = self.subscriptions.get(&id).filter(|it| !it.is_stopped()) else {
+            let error = match self.ended.iter().find(|ended| ended.id == id) {
+                Some(ended) => ended.error.clone(),
+                None => Kind::NotFound.because("the queue was deleted"),
+            };
+            return Some(Err(error));
         };
-
-        if !tap.is_drained() {
+        if !subscription.is_drained() {
             return None;
         }
 
-        let ready = tap.lanes.iter().map(|it| it.ready + i64::from(it.waiting)).sum::<i64>() - 1;
-        let delivery = self.hand_out(id, now);
-        let tap = self.taps.get_mut(&id)?;
-        tap.is_draining = false;
-        tap.allowance = Allowance::Credit(0);
-        tap.release_mailbox();
-        Some(Ok(delivery.map(|it| (it, ready))))
+        let partitions = subscription.partitions.iter();
+        let available: i64 =
+            partitions.map(|partition| partition.ready + i64::from(partition.waiting)).sum();
+        let delivery = self.deliver(id, now);
+
+        let subscription = self.subscriptions.get_mut(&id)?;
+        subscription.phase = Phase::Active;
+        subscription.allowance = Allowance::Credit(0);
+        subscription.release_mailbox();
+        Some(Ok(delivery.map(|delivery| (delivery, available - 1))))
     }
 
-    fn hand_out(&mut self, id: Subscription, now: Duration) -> Option<Delivery> {
-        let tap = self.taps.get_mut(&id)?;
-        let (lane, epoch, dealt) = tap.pop()?;
-        if let Allowance::Credit(credit) = &mut tap.allowance {
+    /// Takes the oldest message from a subscription's mailbox, gives it the next delivery tag, and tracks it until it is settled.
+    fn deliver(&mut self, id: Subscription, now: Duration) -> Option<Delivery> {
+        let subscription = self.subscriptions.get_mut(&id)?;
+        let entry = subscription.pop()?;
+        let tickets = entry.tickets();
+        let MailboxEntry { partition, epoch, dispatched } = entry;
+
+        if let Allowance::Credit(credit) = &mut subscription.allowance {
             *credit = credit.saturating_sub(1);
         }
+        if subscription.flow == Flow::Stalled {
+            subscription.flow = Flow::Flowing;
+        }
+        subscription.partitions[partition].position =
+            Some(StreamPosition { offset: dispatched.offset + 1, epoch: Some(epoch) });
         self.last_tag += 1;
-        tap.is_stalled = false;
-        tap.lanes[lane].position =
-            Some(StreamPosition { offset: dealt.offset + 1, epoch: Some(epoch) });
 
-        let tickets = tickets_of(&dealt, epoch);
-        let held = Held { tap: id, lane, tickets, since: now, is_fetched: tap.is_getter };
-        if tap.terms.is_browser {
-            // It has a copy, and nothing to settle.
-        } else if tap.terms.is_settled {
-            tap.unsent += 1;
+        let is_fetched = subscription.is_getter();
+        let held = HeldDeliveries { subscription: id, partition, tickets, since: now, is_fetched };
+        if subscription.terms.is_browser {
+            // A browser gets a copy, and has nothing to settle.
+        } else if subscription.terms.is_settled {
+            subscription.unsent += 1;
             self.unsent.push_back(Unsent { held, end: UNWRITTEN });
         } else {
-            tap.unsettled += 1;
-            tap.lanes[lane].unsettled += 1;
+            subscription.unsettled += 1;
+            subscription.partitions[partition].unsettled += 1;
             self.unsettled.push(self.last_tag, held);
         }
 
-        let count = |event| self.traffic.count_for(tap.queue.as_deref(), event, 1);
-        if !tap.is_getter {
-            let needs_ack = !(tap.terms.is_settled || tap.terms.is_browser);
+        let count = |event| self.traffic.count_for(subscription.queue.as_deref(), event, 1);
+        if !is_fetched {
+            let needs_ack = subscription.needs_acks();
             count(if needs_ack { Counted::Delivered } else { Counted::DeliveredWithoutAck });
         }
-        if dealt.failures > 0 || dealt.is_inherited {
+        if dispatched.failures > 0 || dispatched.is_inherited {
             count(Counted::Redelivered);
         }
 
-        let queue = tap.queue.clone();
-        let place = tap.topic.clone().zip(lane.try_into().ok());
-        Some(Delivery { subscription: id, tag: self.last_tag, queue, dealt, place })
+        let queue = subscription.queue.clone();
+        let place = subscription.topic.clone().zip(partition.try_into().ok());
+        Some(Delivery { subscription: id, tag: self.last_tag, queue, dispatched, place })
     }
 
+    /// The next event for the client. Failures come first, and then the subscriptions take turns.
     pub(super) fn next(&mut self, now: Duration) -> Option<Event> {
-        if let Some((id, error)) = self.ended.pop() {
+        if let Some(Ended { id, error }) = self.ended.pop() {
             return Some(Event::Ended(id, error));
         }
 
-        let is_full = self.is_prefetch_full();
+        let is_prefetch_full = self.is_prefetch_full();
         for _ in 0..self.due.len() {
             let id = self.due.pop_front()?;
-            let Some(tap) = self.taps.get_mut(&id) else { continue };
-            if !tap.mailbox.is_empty() && tap.may_hand_out() && !tap.is_getter {
-                match !is_full && keeps_turn(tap.unsettled.into(), self.last_tag) {
-                    true => self.due.push_front(id),
-                    false => self.due.push_back(id),
+            let Some(subscription) = self.subscriptions.get_mut(&id) else { continue };
+
+            let has_delivery = !subscription.mailbox.is_empty()
+                && subscription.may_deliver()
+                && !subscription.is_getter();
+            if has_delivery {
+                if !is_prefetch_full && keeps_turn(subscription.unsettled.into(), self.last_tag) {
+                    self.due.push_front(id);
+                } else {
+                    self.due.push_back(id);
                 }
-                if is_full && !tap.terms.is_settled && !tap.terms.is_browser {
+                if is_prefetch_full && subscription.needs_acks() {
                     continue;
                 }
 
-                let delivery = self.hand_out(id, now);
+                let delivery = self.deliver(id, now);
                 if self.is_prefetch_full() {
                     self.announce_prefetch();
                 }
                 return delivery.map(Event::Delivery);
             }
 
-            tap.is_due = false;
-            if tap.has_missed {
+            subscription.is_due = false;
+            if matches!(subscription.role, Role::DirectReplies { has_missed: true, .. }) {
                 self.stop(id);
-                let why = Kind::Busy.because("the consumer has missed direct replies");
-                return Some(Event::Ended(id, why));
+                let error = Kind::Busy.because("the consumer has missed direct replies");
+                return Some(Event::Ended(id, error));
             }
 
-            if tap.is_drained() && !tap.is_getter {
-                tap.is_draining = false;
-                tap.allowance = Allowance::Credit(0);
+            if subscription.is_drained() && !subscription.is_getter() {
+                subscription.phase = Phase::Active;
+                subscription.allowance = Allowance::Credit(0);
                 // A browser has no way to give a message back.
-                if !tap.terms.is_browser {
-                    tap.release_mailbox();
+                if !subscription.terms.is_browser {
+                    subscription.release_mailbox();
                 }
                 return Some(Event::Drained(id));
             }
         }
 
-        // All that was on its way is given back first, so the order holds.
-        let mut goes_on =
-            |id: &Subscription| match self.taps.get_mut(id).filter(|it| !it.is_stopped) {
-                Some(tap)
-                    if is_full
-                        || !tap.may_hand_out()
-                        || !tap.lanes.iter().all(Lane::is_complete) =>
-                {
-                    false
-                }
-                Some(tap) => {
-                    tap.is_parked = false;
-                    tap.ask_anew();
-                    true
-                }
-                None => true,
-            };
-        self.parked.retain(|it| !goes_on(it));
+        self.resume_parked(is_prefetch_full);
         self.announce_prefetch();
         None
     }
 
-    /// Other consumers get the messages of taps that have handed none out since the last call.
+    /// Lets the parked subscriptions that can deliver again ask for messages.
+    fn resume_parked(&mut self, is_prefetch_full: bool) {
+        self.parked.retain(|id| {
+            let Some(subscription) = self.subscriptions.get_mut(id) else { return false };
+            if subscription.is_stopped() {
+                return false;
+            }
+
+            // All messages that were on their way are given back first, so the order holds.
+            let resumes =
+                !is_prefetch_full && subscription.may_deliver() && subscription.has_received_all();
+            if resumes {
+                subscription.flow = Flow::Flowing;
+                subscription.resend_limits();
+            }
+            !resumes
+        });
+    }
+
+    /// Parks the subscriptions that have had messages since the last call, and have delivered none. Other consumers get those messages.
     pub(super) fn park_stalled(&mut self) {
-        self.has_copies =
-            self.taps.values().any(|it| it.terms.is_browser && !it.mailbox.is_empty());
+        self.has_copies = self
+            .subscriptions
+            .values()
+            .any(|subscription| subscription.terms.is_browser && !subscription.mailbox.is_empty());
         self.has_mail = self.has_copies;
-        for (id, tap) in self.taps.iter_mut().filter(|it| !it.1.terms.is_browser && !it.1.is_getter)
-        {
-            let has_mail = !tap.mailbox.is_empty();
+
+        for (&id, subscription) in &mut self.subscriptions {
+            if subscription.terms.is_browser || subscription.is_getter() {
+                continue;
+            }
+
+            let has_mail = !subscription.mailbox.is_empty();
             self.has_mail |= has_mail;
-            if std::mem::replace(&mut tap.is_stalled, has_mail) && has_mail {
-                tap.is_parked = true;
-                tap.is_stalled = false;
-                tap.release_mailbox();
-                tap.ask_anew();
-                self.parked.push(*id);
+            match subscription.flow {
+                Flow::Flowing if has_mail => subscription.flow = Flow::Stalled,
+                Flow::Stalled if has_mail => {
+                    subscription.flow = Flow::Parked;
+                    subscription.release_mailbox();
+                    subscription.resend_limits();
+                    self.parked.push(id);
+                }
+                Flow::Stalled => subscription.flow = Flow::Flowing,
+                Flow::Flowing | Flow::Parked => {}
             }
         }
     }
@@ -623,26 +455,28 @@ impl State {
         self.unsettled.len() > 0
     }
 
-    /// The timeout that a message has outlasted. `usual` holds for queues without one of their own.
-    pub(super) fn broken_timeout(&self, now: Duration, usual: Duration) -> Option<Duration> {
-        let timeout_of = |tap: &Tap| {
-            let own = tap.queue.as_ref().and_then(|it| it.rules.consumer_timeout_ms);
-            own.map_or(usual, |ms| Duration::from_millis(ms.unsigned_abs()))
-        };
-        let shortest = self.taps.values().map(timeout_of).min()?;
-        self.unsettled.values().take_while(|it| it.since + shortest <= now).find_map(|held| {
-            self.taps.get(&held.tap).map(timeout_of).filter(|it| held.since + *it <= now)
+    /// The acknowledgement timeout that an unsettled delivery has exceeded. `default` applies to queues that set none.
+    pub(super) fn exceeded_timeout(&self, now: Duration, default: Duration) -> Option<Duration> {
+        let shortest = self.subscriptions.values().map(|it| it.ack_timeout(default)).min()?;
+        let mut candidates = self.unsettled.values().take_while(|it| it.since + shortest <= now);
+        candidates.find_map(|held| {
+            let timeout = self.subscriptions.get(&held.subscription)?.ack_timeout(default);
+            (held.since + timeout <= now).then_some(timeout)
         })
     }
 
+    /// The tags of a subscription's unsettled deliveries.
     pub(super) fn tags_of(&self, id: Subscription) -> Vec<u64> {
-        self.unsettled.iter().filter(|it| it.1.tap == id).flat_map(|it| it.0).collect()
+        let own = self.unsettled.iter().filter(|(_, held)| held.subscription == id);
+        own.flat_map(|(tags, _)| tags).collect()
     }
 
+    /// The subscription of an unsettled delivery.
     pub(super) fn subscription_of(&self, tag: u64) -> Option<Subscription> {
-        self.unsettled.get(tag).map(|it| it.tap)
+        self.unsettled.get(tag).map(|held| held.subscription)
     }
 
+    /// Settles the deliveries with these tags, of the subscription `only` or of all. The next updates tell the dispatchers.
     pub(super) fn settle(
         &mut self,
         tags: RangeInclusive<u64>,
@@ -652,55 +486,64 @@ impl State {
         if tags.is_empty() {
             return;
         }
-        for held in self.unsettled.extract(tags, |it| only.is_none_or(|only| only == it.tap)) {
-            let len = held.len();
-            let Held { tap: id, lane, tickets, .. } = held;
-            self.lost_settlements +=
-                usize::from(outcome.is_final() && self.abandoned.contains(&id));
+
+        let is_selected = |held: &HeldDeliveries| only.is_none_or(|id| id == held.subscription);
+        for held in self.unsettled.extract(tags, is_selected) {
+            let count = held.len();
+            let HeldDeliveries { subscription: id, partition, tickets, .. } = held;
+            if outcome.is_final() && self.abandoned.contains(&id) {
+                self.lost_settlements += 1;
+            }
 
             // The queue may be gone.
-            let Some(tap) = self.taps.get_mut(&id) else { continue };
-            tap.unsettled -= len;
-            tap.lanes[lane].unsettled -= len;
+            let Some(subscription) = self.subscriptions.get_mut(&id) else { continue };
+            subscription.unsettled -= count;
+            subscription.partitions[partition].unsettled -= count;
             if outcome == Outcome::Accept {
-                self.traffic.count_for(tap.queue.as_deref(), Counted::Acknowledged, len.into());
+                let queue = subscription.queue.as_deref();
+                self.traffic.count_for(queue, Counted::Acknowledged, count.into());
             }
 
             // In a stream queue, every outcome only makes room for the next message.
-            let outcome = if tap.reads_stream() { Outcome::Accept } else { outcome };
-            tap.lanes[lane].settle(tickets, outcome);
-            tap.wake();
-            if !tap.mailbox.is_empty() && !std::mem::replace(&mut tap.is_due, true) {
+            let outcome = if subscription.reads_stream() { Outcome::Accept } else { outcome };
+            subscription.partitions[partition].settle(tickets, outcome);
+            subscription.wake();
+
+            if !subscription.mailbox.is_empty() && !subscription.is_due {
+                subscription.is_due = true;
                 self.due.push_back(id);
             }
         }
     }
 
+    /// Asks the dispatchers to make all settlements so far durable.
     pub(super) fn sync(&mut self) {
-        for tap in self.taps.values_mut() {
-            tap.lanes
-                .iter_mut()
-                .for_each(|it| it.wants_sync |= std::mem::take(&mut it.has_unsynced));
-            tap.wake();
+        for subscription in self.subscriptions.values_mut() {
+            for partition in &mut subscription.partitions {
+                partition.wants_sync |= std::mem::take(&mut partition.has_unsynced);
+            }
+            subscription.wake();
         }
     }
 
-    /// Whether one of these messages has no dispatcher any more.
+    /// Whether a delivery with one of these tags, of the subscription `only` or of any, has lost its dispatcher for good.
     pub(super) fn is_abandoned(
         &self,
         tags: &RangeInclusive<u64>,
         only: Option<Subscription>,
     ) -> bool {
-        let is_meant = |(own, held): (RangeInclusive<u64>, &Held)| {
-            own.start() <= tags.end()
-                && tags.start() <= own.end()
-                && only.is_none_or(|it| it == held.tap)
-                && self.abandoned.contains(&held.tap)
-        };
-        !self.abandoned.is_empty() && self.unsettled.iter().any(is_meant)
+        if self.abandoned.is_empty() {
+            return false;
+        }
+
+        self.unsettled.iter().any(|(held_tags, held)| {
+            let overlaps = held_tags.start() <= tags.end() && tags.start() <= held_tags.end();
+            let is_selected = only.is_none_or(|id| id == held.subscription);
+            overlaps && is_selected && self.abandoned.contains(&held.subscription)
+        })
     }
 
-    /// Fails if more than so many settlements cannot be stored.
+    /// Fails if a settlement was lost since `lost_settlements` had the value `known`.
     pub(super) fn require_settlements(&self, known: usize) -> Result<()> {
         Kind::TimedOut.unless(
             self.lost_settlements == known,
@@ -708,17 +551,9 @@ impl State {
         )
     }
 
+    /// Whether the dispatchers have confirmed all settlements and cancellations.
     pub(super) fn is_flushed(&self) -> bool {
-        self.taps.values().all(|tap| {
-            let is_quiet = |it: &Lane| {
-                it.settlements.is_empty()
-                    && !it.wants_sync
-                    && it.sending.as_ref().is_none_or(|it| it.settlements.is_empty() && !it.syncs)
-            };
-            tap.lanes.iter().all(is_quiet)
-                && (!tap.is_stopped
-                    || (!tap.is_leaving() && tap.lanes.iter().all(Lane::is_complete)))
-        })
+        self.subscriptions.values().all(SubscriptionState::is_flushed)
     }
 }
 

@@ -1,130 +1,161 @@
-//! What the tasks of subscriptions do to the state: they attach lanes, bring messages, and end.
-
-use std::task::Waker;
+//! What the tasks of subscriptions do to the channel's state: they attach to partitions, bring messages, and end.
 
 use gateway::{Error, Kind};
 
-use super::{Lane, SharedPrefetch, State, Tap};
-use crate::driver::rpc::{Dealt, Terms, Tickets};
+use super::{ChannelState, Ended};
+use crate::driver::rpc::{DispatchedRecord, Terms, Tickets};
 use crate::session::receiver::events::Subscription;
+use crate::session::receiver::subscription::{
+    MailboxEntry, PartitionState, Phase, SharedPrefetch, SubscribedPartition, SubscriptionState,
+};
 
-impl State {
+impl ChannelState {
+    /// Tells the channel that a subscription may have an event.
     pub(super) fn wake(&mut self, id: Subscription) {
         self.make_due(id);
-        self.channel.take().into_iter().for_each(Waker::wake);
+        if let Some(channel) = self.channel.take() {
+            channel.wake();
+        }
     }
 
-    /// A tap exists as long as its task runs. Also returns the shared prefetch.
-    pub fn tap(&mut self, id: Subscription) -> Option<(&mut Tap, SharedPrefetch)> {
-        let shared =
-            SharedPrefetch { count: self.shared_prefetch, is_full: self.is_prefetch_full() };
-        Some((self.taps.get_mut(&id)?, shared))
+    /// The state of a subscription, which exists as long as its task runs.
+    pub fn subscription(&mut self, id: Subscription) -> Option<&mut SubscriptionState> {
+        self.subscriptions.get_mut(&id)
     }
 
-    /// Prepares a lane for a new member. Returns its terms, and what it claims.
-    pub fn begin_member(
-        &mut self,
-        (id, number): (Subscription, usize),
-    ) -> Option<(Terms, Vec<Tickets>)> {
-        let tap = self.taps.get_mut(&id)?;
-        // The new dispatcher delivers these again.
-        tap.mailbox.retain(|it| it.0 != number);
-        tap.mailbox_bytes = tap.mailbox.iter().map(|it| it.2.record.len()).sum();
+    pub fn prefetch(&self) -> SharedPrefetch {
+        SharedPrefetch { count: self.shared_prefetch, is_full: self.is_prefetch_full() }
+    }
 
-        let old = std::mem::take(&mut tap.lanes[number]);
-        let mut settlements =
-            old.sending.as_ref().map_or_else(Vec::new, |it| it.settlements.clone());
-        settlements.extend(old.settlements);
-        if tap.reads_stream() {
-            // The position says all. An old release would send the new member back.
+    /// Resets a partition for a new member. Returns the member's terms, and the messages that it claims from the dispatcher.
+    pub fn begin_member(&mut self, source: SubscribedPartition) -> Option<(Terms, Vec<Tickets>)> {
+        let SubscribedPartition { subscription: id, partition } = source;
+        let subscription = self.subscriptions.get_mut(&id)?;
+
+        // The new dispatcher delivers the partition's waiting messages again.
+        subscription.mailbox.retain(|entry| entry.partition != partition);
+        subscription.mailbox_bytes =
+            subscription.mailbox.iter().map(|entry| entry.dispatched.record.len()).sum();
+
+        let old = std::mem::take(&mut subscription.partitions[partition]);
+        let mut settlements = Vec::from_iter(old.unconfirmed_settlements().cloned());
+        if subscription.reads_stream() {
+            // The position is all that a stream needs. An old release would send the new member back.
             settlements.clear();
         }
 
         let held = self
             .unsettled
             .values()
-            .chain(self.unsent.iter().map(|it| &it.held))
-            .filter(|it| (it.tap, it.lane) == (id, number))
-            .map(|it| &it.tickets);
-
-        let mut claims = Vec::from_iter(held.chain(settlements.iter().map(|it| &it.0)).cloned());
+            .chain(self.unsent.iter().map(|unsent| &unsent.held))
+            .filter(|held| held.subscription == id && held.partition == partition)
+            .map(|held| &held.tickets);
+        let settled = settlements.iter().map(|(tickets, _)| tickets);
+        let mut claims = Vec::from_iter(held.chain(settled).cloned());
         claims.dedup_by(|next, last| last.absorb(next));
-        let wants_sync = old.wants_sync || old.sending.is_some_and(|it| it.syncs);
-        tap.lanes[number] = Lane {
+
+        subscription.partitions[partition] = PartitionState {
             settlements,
-            wants_sync,
-            wants_drain: tap.is_draining || tap.is_parked,
+            wants_sync: old.awaits_sync(),
+            wants_drain: subscription.needs_drain(),
             unsettled: old.unsettled,
             position: old.position,
             has_unsynced: true,
-            ..Lane::default()
+            ..PartitionState::default()
         };
-        Some((
-            Terms { is_passing: tap.terms.is_passing || tap.is_stopped, ..tap.terms.clone() },
-            claims,
-        ))
+
+        let is_passing = subscription.terms.is_passing || subscription.is_stopped();
+        Some((Terms { is_passing, ..subscription.terms.clone() }, claims))
     }
 
-    pub fn attached(&mut self, (id, lane): (Subscription, usize)) {
-        self.taps.get_mut(&id).into_iter().for_each(|it| it.lanes[lane].is_attached = true);
-        self.wake(id);
+    /// Records that the dispatcher of a partition has accepted the member.
+    pub fn attached(&mut self, source: SubscribedPartition) {
+        if let Some(subscription) = self.subscriptions.get_mut(&source.subscription) {
+            subscription.partitions[source.partition].is_attached = true;
+        }
+        self.wake(source.subscription);
     }
 
-    pub fn arrive(&mut self, (id, lane): (Subscription, usize), epoch: i32, messages: Vec<Dealt>) {
-        let Some(tap) = self.taps.get_mut(&id) else { return };
-        tap.lanes[lane].received += messages.len() as u64;
-        tap.lanes[lane].waiting += u32::try_from(messages.len()).unwrap_or(0);
-        tap.mailbox_bytes += messages.iter().map(|it| it.record.len()).sum::<usize>();
-        tap.mailbox.extend(messages.into_iter().map(|it| (lane, epoch, it)));
+    /// Puts a dispatcher's messages into the mailbox. A stopped or parked subscription gives them back at once.
+    pub fn arrive(
+        &mut self,
+        source: SubscribedPartition,
+        epoch: i32,
+        messages: Vec<DispatchedRecord>,
+    ) {
+        let SubscribedPartition { subscription: id, partition } = source;
+        let Some(subscription) = self.subscriptions.get_mut(&id) else { return };
+
+        subscription.partitions[partition].received += messages.len() as u64;
+        subscription.partitions[partition].waiting += u32::try_from(messages.len()).unwrap_or(0);
+        subscription.mailbox_bytes += messages.iter().map(|it| it.record.len()).sum::<usize>();
+        let entry = |dispatched| MailboxEntry { partition, epoch, dispatched };
+        subscription.mailbox.extend(messages.into_iter().map(entry));
         self.has_mail = true;
-        if tap.is_stopped || tap.is_parked {
-            tap.release_mailbox();
+
+        if subscription.is_stopped() || subscription.is_parked() {
+            subscription.release_mailbox();
         }
         self.wake(id);
     }
 
-    pub fn updated(&mut self, (id, lane): (Subscription, usize), sent: u64, ready: i64) {
-        let Some(tap) = self.taps.get_mut(&id) else { return };
-        let lane = &mut tap.lanes[lane];
-        let Some(update) = lane.sending.take() else { return };
-        if update.cancels
-            || (update.drains && (tap.is_draining || tap.is_parked) && !lane.wants_drain)
-        {
-            lane.last = Some(sent);
-            lane.ready = ready;
-            lane.wants_drain = false;
+    /// Takes the answer to an update: the dispatcher has `sent` so many deliveries in all, and has so many messages `ready`.
+    pub fn updated(&mut self, source: SubscribedPartition, sent: u64, ready: i64) {
+        let Some(subscription) = self.subscriptions.get_mut(&source.subscription) else { return };
+        let needs_drain = subscription.needs_drain();
+        let partition = &mut subscription.partitions[source.partition];
+        let Some(update) = partition.sending.take() else { return };
+
+        let completes_drain = update.drains && needs_drain && !partition.wants_drain;
+        if update.cancels || completes_drain {
+            partition.final_count = Some(sent);
+            partition.ready = ready;
+            partition.wants_drain = false;
         } else if update.drains {
-            lane.limit = u64::MAX;
+            partition.limit = u64::MAX;
+        }
+        self.wake(source.subscription);
+    }
+
+    /// Stops a subscription that cannot go on, and tells the channel. Its members stay until the client has settled their messages.
+    pub fn fail(&mut self, id: Subscription, error: Error) {
+        let Some(subscription) = self.subscriptions.get(&id) else { return };
+        if subscription.is_stopped() {
+            return;
+        }
+
+        // Nobody listens to a getter between two `basic.get`.
+        let is_reported = !subscription.is_getter() || subscription.phase == Phase::Draining;
+        self.stop(id);
+        if is_reported {
+            self.ended.push(Ended { id, error });
         }
         self.wake(id);
     }
 
-    /// The subscription cannot go on. Its members stay until the client has settled their messages.
-    pub fn fail(&mut self, id: Subscription, error: Error) {
-        let Some(tap) = self.taps.get(&id).filter(|it| !it.is_stopped) else { return };
-        let is_told = !tap.is_getter || tap.is_draining;
-        self.stop(id);
-        self.ended.extend(is_told.then_some((id, error)));
-        self.wake(id);
-    }
-
-    /// A lane has lost its dispatcher for good. Unless its queue is deleted, what it has not stored will come again.
-    pub fn abandon(&mut self, (id, lane): (Subscription, usize), error: Error) {
-        if let Some(tap) = self.taps.get(&id).filter(|_| !error.is(Kind::NotFound)) {
-            let lane = &tap.lanes[lane];
-            let sending = lane.sending.iter().flat_map(|it| &it.settlements);
-            let is_lost = lane.wants_sync
-                || lane.sending.as_ref().is_some_and(|it| it.syncs)
-                || sending.chain(&lane.settlements).any(|it| it.1.is_final());
-            self.lost_settlements += usize::from(is_lost);
-            self.abandoned.extend((lane.unsettled > 0).then_some(id));
+    /// Fails a subscription that has lost a dispatcher for good. Unless the queue is deleted, a message whose settlement is not
+    /// stored will come again.
+    pub fn abandon(&mut self, source: SubscribedPartition, error: Error) {
+        let id = source.subscription;
+        if let Some(subscription) = self.subscriptions.get(&id)
+            && !error.is(Kind::NotFound)
+        {
+            let partition = &subscription.partitions[source.partition];
+            let loses_settlement = partition.awaits_sync()
+                || partition.unconfirmed_settlements().any(|(_, outcome)| outcome.is_final());
+            if loses_settlement {
+                self.lost_settlements += 1;
+            }
+            if partition.unsettled > 0 {
+                self.abandoned.push(id);
+            }
         }
         self.fail(id, error);
     }
 
-    /// The task of a tap has ended.
+    /// Forgets a subscription whose task has ended.
     pub fn remove(&mut self, id: Subscription) {
-        self.taps.remove(&id);
+        self.subscriptions.remove(&id);
         self.wake(id);
     }
 }

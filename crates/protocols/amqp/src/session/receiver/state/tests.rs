@@ -1,19 +1,22 @@
 //! What a subscription tells its dispatcher, also a new one.
 
 use super::*;
+use crate::driver::rpc::{Terms, Tickets, Update};
+use crate::limits::DELIVERY_WINDOW;
+use crate::session::receiver::subscription::PartitionState;
 
-fn subscribed(allowance: Allowance) -> (State, (Subscription, usize)) {
-    let mut state = State::default();
-    let mut tap = Tap::new(None, Terms::default(), allowance);
-    tap.lanes.push(Lane::default());
-    let place = (state.add(tap), 0);
+fn subscribed(allowance: Allowance) -> (ChannelState, SubscribedPartition) {
+    let mut state = ChannelState::default();
+    let mut subscription = SubscriptionState::new(None, Terms::default(), allowance);
+    subscription.partitions.push(PartitionState::default());
+    let place = SubscribedPartition { subscription: state.add(subscription), partition: 0 };
     state.attached(place);
-    assert!(matches!(state.attachment(place.0), Some(Ok(()))));
+    assert!(matches!(state.attachment(place.subscription), Some(Ok(()))));
     (state, place)
 }
 
-fn arrive(state: &mut State, place: (Subscription, usize), offsets: std::ops::Range<i64>) {
-    let dealt = |offset| Dealt {
+fn arrive(state: &mut ChannelState, place: SubscribedPartition, offsets: std::ops::Range<i64>) {
+    let record = |offset| DispatchedRecord {
         offset,
         timestamp: 0,
         level: 0,
@@ -22,19 +25,19 @@ fn arrive(state: &mut State, place: (Subscription, usize), offsets: std::ops::Ra
         is_first: true,
         record: Bytes::new(),
     };
-    state.arrive(place, 7, offsets.map(dealt).collect());
+    state.arrive(place, 7, offsets.map(record).collect());
 }
 
-fn update(state: &mut State, place: (Subscription, usize)) -> Option<Arc<Update>> {
-    let (tap, shared) = state.tap(place.0).unwrap();
-    tap.update(0, shared)
+fn update(state: &mut ChannelState, place: SubscribedPartition) -> Option<Arc<Update>> {
+    let shared = state.prefetch();
+    state.subscription(place.subscription).unwrap().update(0, shared)
 }
 
 fn tickets(offsets: std::ops::Range<i64>) -> Tickets {
     Tickets { offsets, level: 0, epoch: 7 }
 }
 
-fn handed_out(state: &mut State, most: usize) -> usize {
+fn handed_out(state: &mut ChannelState, most: usize) -> usize {
     std::iter::from_fn(|| state.next(Duration::ZERO)).take(most).count()
 }
 
@@ -121,13 +124,13 @@ fn a_stalled_subscription_gives_all_back_before_it_asks_again() {
 #[test]
 fn a_stopped_subscription_stays_until_its_output_is_sent_or_cut() {
     let (mut state, place) = subscribed(Allowance::Prefetch(0));
-    state.tap(place.0).unwrap().0.terms.is_settled = true;
+    state.subscription(place.subscription).unwrap().terms.is_settled = true;
     arrive(&mut state, place, 10..14);
     for end in [100, 200, 300] {
         assert_eq!(handed_out(&mut state, 1), 1);
         state.note_written(|| end);
     }
-    state.stop(place.0);
+    state.stop(place.subscription);
     state.follow_output(listeners::Handed { end: 199, is_cut: false });
     let sent = update(&mut state, place).unwrap();
     assert_eq!(
@@ -163,7 +166,7 @@ fn an_acknowledgement_that_no_dispatcher_takes_is_reported() {
         }
 
         state.abandon(place, kind.because("planted"));
-        state.remove(place.0);
+        state.remove(place.subscription);
         assert_eq!(state.is_abandoned(&(0..=1), None), is_lost && !settles_first);
 
         state.settle(1..=1, outcome, None);
@@ -174,11 +177,11 @@ fn an_acknowledgement_that_no_dispatcher_takes_is_reported() {
 #[test]
 fn consumers_that_hold_many_messages_share_their_entries() {
     let (mut state, one) = subscribed(Allowance::Prefetch(0));
-    let mut tap = Tap::new(None, Terms::default(), Allowance::Prefetch(0));
-    tap.lanes.push(Lane::default());
-    let other = (state.add(tap), 0);
+    let mut subscription = SubscriptionState::new(None, Terms::default(), Allowance::Prefetch(0));
+    subscription.partitions.push(PartitionState::default());
+    let other = SubscribedPartition { subscription: state.add(subscription), partition: 0 };
     state.attached(other);
-    assert!(state.attachment(other.0).is_some());
+    assert!(state.attachment(other.subscription).is_some());
     arrive(&mut state, one, 0..50_000);
     arrive(&mut state, other, 50_000..100_000);
     assert_eq!(handed_out(&mut state, 100_000), 100_000);
@@ -192,26 +195,26 @@ fn a_consumer_that_holds_the_shared_prefetch_starves_no_other() {
     arrive(&mut state, one, 0..6_000);
     assert_eq!(handed_out(&mut state, 6_000), 5_000);
 
-    let mut tap = Tap::new(None, Terms::default(), Allowance::Prefetch(0));
-    tap.lanes.push(Lane::default());
-    let other = (state.add(tap), 0);
+    let mut subscription = SubscriptionState::new(None, Terms::default(), Allowance::Prefetch(0));
+    subscription.partitions.push(PartitionState::default());
+    let other = SubscribedPartition { subscription: state.add(subscription), partition: 0 };
     state.attached(other);
-    assert!(state.attachment(other.0).is_some());
+    assert!(state.attachment(other.subscription).is_some());
 
     arrive(&mut state, other, 6_000..6_100);
     for tag in 1..=64 {
         state.settle(tag..=tag, Outcome::Accept, None);
         assert_eq!(handed_out(&mut state, 9), 1);
     }
-    assert!(!state.tags_of(other.0).is_empty());
+    assert!(!state.tags_of(other.subscription).is_empty());
 }
 
-fn another_consumer(state: &mut State) -> (Subscription, usize) {
-    let mut tap = Tap::new(None, Terms::default(), Allowance::Prefetch(0));
-    tap.lanes.push(Lane::default());
-    let place = (state.add(tap), 0);
+fn another_consumer(state: &mut ChannelState) -> SubscribedPartition {
+    let mut subscription = SubscriptionState::new(None, Terms::default(), Allowance::Prefetch(0));
+    subscription.partitions.push(PartitionState::default());
+    let place = SubscribedPartition { subscription: state.add(subscription), partition: 0 };
     state.attached(place);
-    assert!(state.attachment(place.0).is_some());
+    assert!(state.attachment(place.subscription).is_some());
     place
 }
 
@@ -228,10 +231,16 @@ fn a_full_shared_prefetch_asks_for_no_message() {
     assert_eq!(update(&mut state, other).unwrap().limit, 0);
     state.updated(other, 0, 0);
 
-    let _ = state.tap(other.0).unwrap().0.wait::<()>(0, &Context::from_waker(Waker::noop()));
+    let _ = state
+        .subscription(other.subscription)
+        .unwrap()
+        .wait::<()>(0, &Context::from_waker(Waker::noop()));
     state.settle(1..=1, Outcome::Accept, None);
     assert_eq!(handed_out(&mut state, 9), 0);
-    assert!(state.tap(other.0).unwrap().0.lanes[0].task.is_none(), "the lane was not woken");
+    assert!(
+        state.subscription(other.subscription).unwrap().partitions[0].task.is_none(),
+        "the partition was not woken"
+    );
     assert_eq!(update(&mut state, other).unwrap().limit, 1);
 }
 
@@ -242,10 +251,10 @@ fn the_messages_of_a_cancelled_consumer_go_back_before_the_others_leave() {
     arrive(&mut state, cancelled, 0..1);
     arrive(&mut state, active, 1..2);
     assert_eq!(handed_out(&mut state, 9), 2);
-    state.stop(cancelled.0);
+    state.stop(cancelled.subscription);
 
     assert!(state.requeue_without_consumer());
     let sent = update(&mut state, cancelled).unwrap();
     assert_eq!(sent.settlements, [(tickets(0..1), Outcome::Requeue)]);
-    assert_eq!(state.tags_of(active.0), [2]);
+    assert_eq!(state.tags_of(active.subscription), [2]);
 }

@@ -12,38 +12,39 @@ use crate::session::receiver::events::Subscription;
 /// Deliveries share an entry only within this time. Their timeout may begin so much later.
 const SHARING_TIME_MAX: Duration = Duration::from_millis(100);
 
-/// Deliveries of one lane.
+/// Consecutive deliveries from one partition of one subscription.
 #[derive(Clone)]
-pub(super) struct Held {
-    pub tap: Subscription,
-    pub lane: usize,
+pub(super) struct HeldDeliveries {
+    pub subscription: Subscription,
+    pub partition: usize,
     pub tickets: Tickets,
     pub since: Duration,
-    /// It came by `basic.get`.
+    /// The deliveries came by `basic.get`.
     pub is_fetched: bool,
 }
 
 #[derive(Default)]
 pub(super) struct Unsettled {
     /// By the last tag. An entry has one tag for each of its offsets, and the time of its last delivery.
-    entries: BTreeMap<u64, Held>,
+    entries: BTreeMap<u64, HeldDeliveries>,
     len: usize,
     fetched: usize,
     /// When the newest entry began.
     began_at: Duration,
 }
 
-impl Held {
+impl HeldDeliveries {
     pub(super) fn len(&self) -> u32 {
         self.tickets.len().try_into().unwrap_or(u32::MAX)
     }
 
+    /// The tags of the deliveries, given the last one.
     fn tags(&self, last: u64) -> RangeInclusive<u64> {
         last + 1 - u64::from(self.len())..=last
     }
 
     /// Keeps the deliveries before a tag, and returns the others.
-    fn split_off(&mut self, last: u64, tag: u64) -> Held {
+    fn split_off(&mut self, last: u64, tag: u64) -> HeldDeliveries {
         let mut rest = self.clone();
         self.tickets.offsets.end -= (last + 1 - tag).cast_signed();
         rest.tickets.offsets.start = self.tickets.offsets.end;
@@ -56,33 +57,35 @@ impl Unsettled {
         self.len
     }
 
-    /// How many went to consumers. Only those count against a prefetch.
+    /// How many deliveries went to consumers, not to `basic.get`. Only those count against a prefetch.
     pub(super) fn consumed(&self) -> usize {
         self.len - self.fetched
     }
 
     /// The entries, the oldest first.
-    pub(super) fn values(&self) -> impl Iterator<Item = &Held> {
+    pub(super) fn values(&self) -> impl Iterator<Item = &HeldDeliveries> {
         self.entries.values()
     }
 
     /// The entries with their tags.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (RangeInclusive<u64>, &Held)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (RangeInclusive<u64>, &HeldDeliveries)> {
         self.entries.iter().map(|(last, held)| (held.tags(*last), held))
     }
 
     /// The entry that has a tag.
-    pub(super) fn get(&self, tag: u64) -> Option<&Held> {
+    pub(super) fn get(&self, tag: u64) -> Option<&HeldDeliveries> {
         let (last, held) = self.entries.range(tag..).next()?;
         held.tags(*last).contains(&tag).then_some(held)
     }
 
     /// Adds one delivery, whose tag is the highest so far.
-    pub(super) fn push(&mut self, tag: u64, mut held: Held) {
+    pub(super) fn push(&mut self, tag: u64, mut held: HeldDeliveries) {
         self.len += 1;
         self.fetched += usize::from(held.is_fetched);
         if let Some(mut last) = self.entries.last_entry()
-            && (*last.key() + 1, last.get().tap, last.get().lane) == (tag, held.tap, held.lane)
+            && *last.key() + 1 == tag
+            && last.get().subscription == held.subscription
+            && last.get().partition == held.partition
             && held.since < self.began_at + SHARING_TIME_MAX
             && last.get_mut().tickets.absorb(&held.tickets)
         {
@@ -97,14 +100,19 @@ impl Unsettled {
     pub(super) fn extract(
         &mut self,
         tags: RangeInclusive<u64>,
-        which: impl Fn(&Held) -> bool,
-    ) -> impl Iterator<Item = Held> {
+        which: impl Fn(&HeldDeliveries) -> bool,
+    ) -> impl Iterator<Item = HeldDeliveries> {
         self.split_before(*tags.start());
-        tags.end().checked_add(1).into_iter().for_each(|it| self.split_before(it));
-        let taken = self.entries.extract_if(tags, move |_, it| which(it)).map(|it| it.1);
-        taken.inspect(|it| {
-            self.len -= it.len() as usize;
-            self.fetched -= if it.is_fetched { it.len() as usize } else { 0 };
+        if let Some(next) = tags.end().checked_add(1) {
+            self.split_before(next);
+        }
+
+        let taken = self.entries.extract_if(tags, move |_, held| which(held)).map(|(_, held)| held);
+        taken.inspect(|held| {
+            self.len -= held.len() as usize;
+            if held.is_fetched {
+                self.fetched -= held.len() as usize;
+            }
         })
     }
 
@@ -129,9 +137,9 @@ mod tests {
             let tickets = Tickets { offsets: offset..offset + 1, level: 0, epoch: 0 };
             unsettled.push(
                 tag,
-                Held {
-                    tap: Subscription(1),
-                    lane: 0,
+                HeldDeliveries {
+                    subscription: Subscription(1),
+                    partition: 0,
                     tickets,
                     since: Duration::ZERO,
                     is_fetched: false,
@@ -150,7 +158,7 @@ mod tests {
     #[test]
     fn every_range_of_tags_gives_its_own_offsets_and_leaves_the_others() {
         let offsets = [10, 11, 12, 13, 20, 5, 6];
-        let each = |it: &Held| it.tickets.offsets.clone();
+        let each = |it: &HeldDeliveries| it.tickets.offsets.clone();
         for (first, last) in (0..9).flat_map(|first| (first..9).map(move |last| (first, last))) {
             let mut unsettled = holding(offsets);
             let taken =
