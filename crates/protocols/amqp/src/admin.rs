@@ -74,11 +74,11 @@ impl AmqpAgent {
     }
 
     pub(crate) fn sees_queue(&self, host: &str, name: &str) -> bool {
-        self.may_use(Action::Describe, (host, name), topic_of)
+        self.may_use(Action::Describe, host, name, topic_of)
     }
 
     pub(crate) fn sees_exchange(&self, host: &str, name: &str) -> bool {
-        self.may_use(Action::Describe, (host, name), exchange_resource)
+        self.may_use(Action::Describe, host, name, exchange_resource)
     }
 
     pub(crate) fn require_host(&self, host: Option<&str>) -> Result<()> {

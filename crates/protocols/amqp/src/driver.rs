@@ -1,6 +1,6 @@
 //! What every node runs for its queues, with a node's rights, also if it has no listener.
 //!
-//! At the leader of each partition, a dispatcher deals the records out. A round appends the copies of some messages to their queues.
+//! At the leader of each partition, a dispatcher dispatches the records. A round appends the copies of some messages to their queues.
 //! Each node also lists its `clients` and counts their `traffic`. The `census` adds those up for limits and monitors.
 
 pub(crate) mod census;

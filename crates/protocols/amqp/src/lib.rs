@@ -1,7 +1,7 @@
 //! AMQP 0-9-1 and 1.0 on one port, and STOMP. They share exchanges, bindings and queues, and a queue is a topic.
 //!
 //! `v091`, `v1` and `stomp` own the frames of a connection, which one task serves. `session` publishes and receives for it.
-//! The `driver` runs on every node, and deals out the messages of the queues that it leads. docs/design/amqp.md has the reasons.
+//! The `driver` runs on every node, and dispatches the messages of the queues that it leads. docs/design/amqp.md has the reasons.
 //!
 //! Absent: RabbitMQ's stream protocol, shovels and federation, and distributed transactions.
 

@@ -76,12 +76,13 @@ impl AmqpAgent {
     /// A policy can redirect the messages of all queues in its virtual host.
     fn require_policymaker(&self, host: &str) -> Result<()> {
         let is_member =
-            self.may_by_pattern(Action::Describe, (host, ""), &exchange_resource(host, ""));
-        match is_member && self.may(Action::Alter, Resource::topic(MANAGEMENT)) {
-            true => Ok(()),
-            false => self.require(Action::Alter, Resource::CLUSTER).map_err(|it| {
+            self.may_by_pattern(Action::Describe, host, "", &exchange_resource(host, ""));
+        if is_member && self.may(Action::Alter, Resource::topic(MANAGEMENT)) {
+            Ok(())
+        } else {
+            self.require(Action::Alter, Resource::CLUSTER).map_err(|it| {
                 it.kind.because("Policies need the tag policymaker and a permission in the virtual host, or an administrator.")
-            }),
+            })
         }
     }
 

@@ -1,4 +1,4 @@
-//! Publishes the messages that a queue gives up to its dead-letter exchange, with RabbitMQ's headers.
+//! Publishes the messages that a queue discards to its dead-letter exchange, with RabbitMQ's headers.
 //!
 //! A record is done only after its letter is in all its queues. So a failover can repeat a letter, and loses none.
 
@@ -16,14 +16,14 @@ use messages::{FIRST_ID, full_id_of};
 use records::{Offset, Timestamp};
 
 use super::delays::Delay;
-use super::denials::Passage;
-use super::round::{Miss, Report, Round, check_keys, keys_of, route};
+use super::denials::RouteCheck;
+use super::round::{Miss, MissedCopy, Report, Round, check_keys, keys_of, route};
 use super::routing::Routing;
 use crate::message::Message;
 use crate::metrics::Dropped;
 use crate::naming::topic_of;
 
-/// Why a queue gives a message up.
+/// Why a queue discards a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
     Rejected,
@@ -32,7 +32,7 @@ pub(crate) enum Cause {
     DeliveryLimit,
 }
 
-/// A record that a dispatcher has given up.
+/// A record that a dispatcher has discarded, and whose dead letter is not stored yet.
 #[derive(Debug)]
 pub(crate) struct DeadLetter {
     pub offset: Offset,
@@ -68,7 +68,7 @@ enum Outcome {
     Unroutable,
     /// An ACL stops it on its way.
     Denied,
-    /// It would go in a circle, or its record is gone.
+    /// It would go in a cycle, or its record is gone.
     Dropped,
 }
 
@@ -76,11 +76,11 @@ enum Outcome {
 #[derive(Default)]
 pub(crate) struct Attempt {
     pub done: Vec<DeadLetter>,
-    /// In their order.
+    /// The dead letters for the next attempt, in their order.
     pub left: Vec<DeadLetter>,
-    /// Their letters pass only after a change of a setting, an ACL or a policy.
+    /// The dead letters that pass only after a change of a setting, an ACL or a policy.
     pub refused: Vec<DeadLetter>,
-    /// No queue is bound for their letters. Only a last attempt tells them from those that are left.
+    /// The dead letters for which no queue is bound. Only a last attempt tells them from those that are left.
     pub unroutable: Vec<DeadLetter>,
     /// Some of the refused ones are denied, or kept after the end of a policy.
     pub has_protected: bool,
@@ -92,7 +92,8 @@ pub(crate) struct Attempt {
 /// before the deletion of its own queue.
 pub(crate) async fn write(
     routing: Arc<Routing>,
-    (queue, partition): (Arc<Queue>, Arc<Partition>),
+    queue: Arc<Queue>,
+    partition: Arc<Partition>,
     mut dead: Vec<DeadLetter>,
     is_last: bool,
 ) -> Attempt {
@@ -100,14 +101,14 @@ pub(crate) async fn write(
     let mut window = Window::default();
     let mut outcomes = Vec::new();
     round.exceeds_limits = is_last;
-    for it in &dead {
-        if !window.offsets.contains(&it.offset) {
+    for letter in &dead {
+        if !window.offsets.contains(&letter.offset) {
             let read = routing
                 .remote
                 .replicas
-                .read_entries(&partition, it.offset, Isolation::Committed)
+                .read_entries(&partition, letter.offset, Isolation::Committed)
                 .await;
-            let Some(read) = read.ok().filter(|read| read.offsets.contains(&it.offset)) else {
+            let Some(read) = read.ok().filter(|read| read.offsets.contains(&letter.offset)) else {
                 break;
             };
             window = read;
@@ -117,17 +118,17 @@ pub(crate) async fn write(
         let origin = [
             ("__dlq.errors.topic", partition.id().topic.to_string()),
             ("__dlq.errors.partition", partition.id().index.to_string()),
-            ("__dlq.errors.offset", it.offset.to_string()),
-            ("__dlq.errors.delivery.count", it.deliveries.to_string()),
-            ("__dlq.errors.message", it.cause.name().to_owned()),
+            ("__dlq.errors.offset", letter.offset.to_string()),
+            ("__dlq.errors.delivery.count", letter.deliveries.to_string()),
+            ("__dlq.errors.message", letter.cause.name().to_owned()),
         ];
 
-        let entry = window.since(it.offset).filter(|entry| entry.offset == it.offset);
+        let entry = window.since(letter.offset).filter(|entry| entry.offset == letter.offset);
         outcomes.push(entry.map_or(Outcome::Dropped, |entry| {
             let place = (&*partition.id().topic, partition.id().index);
             let id = full_id_of(&entry.record(), place, entry.offset.0, entry.timestamp.0);
             let origin = [&origin[..], &[(FIRST_ID, id.into_owned())]].concat();
-            add(&routing, &mut round, &queue, entry, it.cause, &it.owed, &origin)
+            add(&routing, &mut round, &queue, entry, letter.cause, &letter.owed, &origin)
         }));
         if round.bytes() >= PACKED_BYTES_MAX {
             break;
@@ -143,52 +144,65 @@ pub(crate) async fn write(
     let kept_end =
         routing.node().image().topology().kept_letters_end(queue.topic, partition.id().index);
     let Report { mut missed, error, .. } = round.store(routing.clone()).await.confirm(&routing);
-    missed.sort_unstable_by_key(|it| it.0);
+    missed.sort_unstable_by_key(|copy| copy.number);
 
     let waits = |it: &Outcome| *it == Outcome::Unroutable && queue.rules.keeps_unroutable_letters;
-    let has_failed = missed.iter().any(|it| it.2 != Miss::Refused)
+    let has_failed = missed.iter().any(|copy| copy.cause != Miss::Refused)
         || outcomes.is_empty()
         || (!is_last && outcomes.iter().any(waits));
     let mut attempt = Attempt { has_failed, is_last, ..Attempt::default() };
-    for (mut it, outcome) in dead.into_iter().zip(outcomes) {
-        let is_kept = outcome == Outcome::Unroutable && !waits(&outcome) && it.offset.0 < kept_end;
+    for (mut letter, outcome) in dead.into_iter().zip(outcomes) {
+        let awaits_binding = waits(&outcome);
+        let is_kept =
+            outcome == Outcome::Unroutable && !awaits_binding && letter.offset.0 < kept_end;
         if is_kept || outcome == Outcome::Denied {
-            it.was_refused = true;
+            letter.was_refused = true;
             attempt.has_protected = true;
-            attempt.refused.push(it);
+            attempt.refused.push(letter);
             continue;
         }
 
-        let number = if let Outcome::Added(number) = outcome { Some(number) } else { None };
-        if number.is_none() && !waits(&outcome) {
-            it.cause.count_dropped(&partition, it.offset);
-        }
-        let own = missed[missed.partition_point(|it| Some(it.0) < number)..]
-            .iter()
-            .take_while(|it| Some(it.0) == number);
-        let is_refused = own.clone().all(|it| it.2 == Miss::Refused);
-        it.owed = own.map(|it| it.1).collect();
-        if it.owed.is_empty() && !waits(&outcome) {
-            attempt.done.push(it);
-        } else if is_refused && !it.owed.is_empty() {
-            if !std::mem::replace(&mut it.was_refused, true) {
+        let own_misses = match outcome {
+            Outcome::Added(number) => misses_of(&missed, number),
+            _ if awaits_binding => &[],
+            _ => {
+                letter.cause.count_dropped(&partition, letter.offset);
+                &[]
+            }
+        };
+        letter.owed = own_misses.iter().map(|copy| copy.queue_id).collect();
+        let is_refused =
+            !own_misses.is_empty() && own_misses.iter().all(|copy| copy.cause == Miss::Refused);
+
+        if own_misses.is_empty() && !awaits_binding {
+            attempt.done.push(letter);
+        } else if is_refused {
+            if !letter.was_refused {
+                letter.was_refused = true;
                 tracing::warn!(
                     topic = &*partition.id().topic,
-                    offset = it.offset.0,
+                    offset = letter.offset.0,
                     error = error.as_ref().map(|it| &*it.message),
                     "a topic refuses a dead letter; its message waits, and counts as unacknowledged"
                 );
             }
-            attempt.refused.push(it);
-        } else if is_last && waits(&outcome) {
-            attempt.unroutable.push(it);
+            attempt.refused.push(letter);
+        } else if is_last && awaits_binding {
+            attempt.unroutable.push(letter);
         } else {
-            attempt.left.push(it);
+            attempt.left.push(letter);
         }
     }
 
     attempt.left.extend(untried);
     attempt
+}
+
+/// The missing copies of one message. `missed` is sorted by number.
+fn misses_of(missed: &[MissedCopy], number: i32) -> &[MissedCopy] {
+    let start = missed.partition_point(|copy| copy.number < number);
+    let end = missed.partition_point(|copy| copy.number <= number);
+    &missed[start..end]
 }
 
 /// Applies the read denials of a queue to the queues that get its letters.
@@ -228,6 +242,7 @@ pub(crate) async fn of_overflow(routing: &Arc<Routing>, refused: Vec<(Arc<Queue>
     }
 }
 
+/// Routes the dead letter of a record, and adds it to a round. `owed` names the queues that an earlier attempt has missed.
 fn add(
     routing: &Routing,
     round: &mut Round,
@@ -250,7 +265,7 @@ fn add(
     };
 
     let old = Message::of(&entry.record(), entry.timestamp, &name.local);
-    let own_deaths = deaths_after(&old, (queue, cause));
+    let own_deaths = deaths_after(&old, queue, cause);
     let headers = headers_after(&old, queue, cause, now);
     let key = queue.rules.dead_letter_key.as_deref().unwrap_or(old.key);
     let properties =
@@ -262,12 +277,12 @@ fn add(
     let keys = Some([&keys_of(key, &properties)[..], &keys_of(key, &blind)[1..]].concat())
         .filter(|it| check_keys(it).is_ok())
         .unwrap_or_else(|| vec![key]);
-    let mut targets = route(image.topology(), exchange, &keys, (&properties, old.jms));
+    let mut targets = route(image.topology(), exchange, &keys, &properties, old.jms);
     if targets.is_empty() {
         return Outcome::Unroutable;
     }
 
-    let passage = Passage {
+    let route_check = RouteCheck {
         routing,
         topology: image.topology(),
         exchange,
@@ -276,7 +291,7 @@ fn add(
         jms: old.jms,
     };
 
-    if let Err(denial) = passage.check_letter(queue) {
+    if let Err(denial) = route_check.check_letter(queue) {
         broker::refusals::note(
             "amqp",
             &format_args!("a dead letter of queue {name} waits, because of the rule '{denial}'"),
@@ -284,7 +299,8 @@ fn add(
         return Outcome::Denied;
     }
 
-    targets.retain(|it| !forms_cycle(headers.table(), own_deaths, &it.declared.name.local));
+    let history = DeathHistory { headers: headers.table(), added_by_broker: own_deaths };
+    targets.retain(|target| !history.forms_cycle_with(&target.declared.name.local));
     // If the queues that it has waited for are gone, all that are bound now get it. Some may have it already.
     if targets.iter().any(|it| owed.contains(&it.id)) {
         targets.retain(|it| owed.contains(&it.id));
@@ -304,21 +320,15 @@ fn add(
 
     // A letter has one number. So it is delayed only if that holds for all its queues.
     let mut prompt = targets.clone();
-    let number = match Delay::split(
-        image.topology(),
-        (exchange, &keys),
-        &letter,
-        &properties,
-        &mut prompt,
-    ) {
-        Some(delay) if prompt.is_empty() => delay.add(round, &letter, now, origin),
-        _ => round.add(&letter, now, &properties, origin),
-    };
+    let number =
+        match Delay::split(image.topology(), exchange, &keys, &letter, &properties, &mut prompt) {
+            Some(delay) if prompt.is_empty() => delay.add(round, &letter, now, origin),
+            _ => round.add(&letter, now, &properties, origin),
+        };
 
     round.send_to(number, &image, &targets, key);
-    let first_visits = targets
-        .iter()
-        .filter(|target| !is_return(&image, deaths(headers.table()).take(own_deaths), target));
+    let first_visits =
+        targets.iter().filter(|target| !is_return(&image, history.added_by_broker(), target));
     round.first_visits.extend(first_visits.map(|&target| (target.id, target.clone())));
     crate::metrics::DEAD_LETTERS
         .fetch_add(owed.is_empty().into(), std::sync::atomic::Ordering::Relaxed);
@@ -352,25 +362,43 @@ fn deaths(headers: Table<'_>) -> impl Iterator<Item = Table<'_>> {
         .filter_map(|it| if let Value::Table(it) = it { Some(it) } else { None })
 }
 
-fn is_death_in(death: &Table<'_>, (queue, cause): (&Queue, Cause)) -> bool {
+/// Whether an entry of `x-death` is for this queue and this cause.
+fn is_death_in(death: &Table<'_>, queue: &Queue, cause: Cause) -> bool {
     death.get("queue") == Some(Value::text(&queue.declared.name.local))
         && death.get("reason") == Some(Value::text(cause.name()))
 }
 
-/// [`Message::deaths`] after one more.
-fn deaths_after(message: &Message<'_>, death: (&Queue, Cause)) -> usize {
-    let mut own = deaths(message.parsed().headers.unwrap_or_default()).take(message.deaths);
-    message.deaths.saturating_add((!own.any(|it| is_death_in(&it, death))).into())
+/// The value of [`Message::deaths`] once `queue` has dead-lettered the message. A repeated death adds no entry.
+fn deaths_after(message: &Message<'_>, queue: &Queue, cause: Cause) -> usize {
+    let headers = message.parsed().headers.unwrap_or_default();
+    let history = DeathHistory { headers, added_by_broker: message.deaths };
+    let is_repeated = history.added_by_broker().any(|death| is_death_in(&death, queue, cause));
+    if is_repeated { message.deaths } else { message.deaths.saturating_add(1) }
 }
 
-/// Whether a message was in a queue before, and no client has published or rejected it since.
-fn forms_cycle(headers: Table<'_>, own: usize, queue: &str) -> bool {
-    let mut by_itself = deaths(headers)
-        .take(own)
-        .take_while(|it| it.get("reason") != Some(Value::text(Cause::Rejected.name())));
-    by_itself.any(|it| it.get("queue") == Some(Value::text(queue)))
+/// The `x-death` header of a message.
+#[derive(Clone, Copy)]
+struct DeathHistory<'a> {
+    headers: Table<'a>,
+    /// How many of the newest entries the broker has added since a client last published the message.
+    added_by_broker: usize,
 }
 
+impl<'a> DeathHistory<'a> {
+    fn added_by_broker(self) -> impl Iterator<Item = Table<'a>> {
+        deaths(self.headers).take(self.added_by_broker)
+    }
+
+    /// Whether dead-lettering to `queue` would loop without a client ever rejecting the message.
+    fn forms_cycle_with(self, queue: &str) -> bool {
+        let rejected = Some(Value::text(Cause::Rejected.name()));
+        self.added_by_broker()
+            .take_while(|death| death.get("reason") != rejected)
+            .any(|death| death.get("queue") == Some(Value::text(queue)))
+    }
+}
+
+/// The headers of a message's dead letter, with RabbitMQ's `x-death`, `x-first-death-*` and `x-last-death-*`.
 fn headers_after(
     message: &Message<'_>,
     queue: &Queue,
@@ -381,7 +409,7 @@ fn headers_after(
     let old = properties.headers.unwrap_or_default();
     let name = Value::text(&queue.declared.name.local);
     let reason = Value::text(cause.name());
-    let is_same = |it: &Table<'_>| is_death_in(it, (queue, cause));
+    let is_same = |it: &Table<'_>| is_death_in(it, queue, cause);
 
     let mut death = TableBuilder::default();
     let mut keys = TableBuilder::default();
@@ -389,27 +417,28 @@ fn headers_after(
     if let Some(earlier) = deaths(old).find(is_same) {
         let count = earlier.get("count").and_then(Value::as_integer).unwrap_or(0).saturating_add(1);
         death = earlier
-            .filter(|it| it.0 != b"count")
+            .filter(|(field, _)| *field != b"count")
             .chain([(&b"count"[..], Value::long(count))])
             .collect();
     } else {
-        keys_of(message.key, &properties).into_iter().for_each(|it| _ = keys.push(Value::text(it)));
+        for key in keys_of(message.key, &properties) {
+            keys.push(Value::text(key));
+        }
         death
             .put("count", Value::long(1))
             .put("reason", reason)
             .put("queue", name)
             .put("time", Value::Time((now.0 / 1_000).unsigned_abs()));
         death.put("exchange", Value::text(message.exchange)).put("routing-keys", keys.array());
-        properties
-            .expiration
-            .into_iter()
-            .for_each(|it| _ = death.put("original-expiration", Value::Text(it)));
+        if let Some(expiration) = properties.expiration {
+            death.put("original-expiration", Value::Text(expiration));
+        }
     }
 
-    [death.table()]
-        .into_iter()
-        .chain(deaths(old).filter(|it| !is_same(it)))
-        .for_each(|it| _ = all.push(Value::Table(it)));
+    all.push(Value::Table(death.table()));
+    for other in deaths(old).filter(|it| !is_same(it)) {
+        all.push(Value::Table(other));
+    }
 
     let is_replaced = |header: &[u8]| {
         header == b"x-death"
@@ -418,7 +447,7 @@ fn headers_after(
             || (header == b"CC" && queue.rules.dead_letter_key.is_some())
     };
 
-    let mut headers: TableBuilder = old.filter(|it| !is_replaced(it.0)).collect();
+    let mut headers: TableBuilder = old.filter(|(header, _)| !is_replaced(header)).collect();
     headers.put("x-death", all.array());
     for (field, value) in
         [("exchange", Value::text(message.exchange)), ("queue", name), ("reason", reason)]

@@ -24,7 +24,8 @@ impl<'a> Delay<'a> {
     /// 32 bits is none.
     pub(crate) fn split(
         topology: &'a Topology,
-        place @ (exchange, _): (&'a Exchange, &[&str]),
+        exchange: &'a Exchange,
+        keys: &[&str],
         message: &Message<'_>,
         properties: &Properties<'_>,
         queues: &mut Vec<&'a Arc<Queue>>,
@@ -39,7 +40,7 @@ impl<'a> Delay<'a> {
         };
         let prompt = match exchange.kind {
             Kind::Delayed => Vec::new(),
-            _ => route_over(topology, place, (properties, message.jms), &|hop| match hop {
+            _ => route_over(topology, exchange, keys, properties, message.jms, &|hop| match hop {
                 Hop::Binding(binding) => is_prompt(binding),
                 Hop::Named(_) | Hop::Alternate(_) => true,
             }),
@@ -65,8 +66,9 @@ impl<'a> Delay<'a> {
             Value::Integer(-self.ms, if i32::try_from(self.ms).is_ok() { b'I' } else { b'l' });
         let old = message.parsed();
         let headers = old.headers.into_iter().flatten();
-        let headers: TableBuilder =
-            headers.map(|it| if it.0 == HEADER.as_bytes() { (it.0, spent) } else { it }).collect();
+        let headers: TableBuilder = headers
+            .map(|(name, value)| (name, if name == HEADER.as_bytes() { spent } else { value }))
+            .collect();
         let properties = Properties { headers: Some(headers.table()), ..old };
         let due_ms = Some(now.plus_ms(self.ms).0);
         round.add(

@@ -17,8 +17,8 @@ use super::routing::Routing;
 use crate::message::Jms;
 use crate::naming::{exchange_resource, topic_of};
 
-/// A message at the exchange where its way begins.
-pub(crate) struct Passage<'a> {
+/// Checks the route of a message against the ACLs, from its first exchange on.
+pub(crate) struct RouteCheck<'a> {
     pub routing: &'a Routing,
     pub topology: &'a Topology,
     pub exchange: &'a Exchange,
@@ -27,8 +27,8 @@ pub(crate) struct Passage<'a> {
     pub jms: Jms<'a>,
 }
 
-impl<'a> Passage<'a> {
-    /// Checks the way of a new message. That goes on through queues whose dead letters keep the publisher's keys.
+impl<'a> RouteCheck<'a> {
+    /// Checks the route of a new message. The route goes on through queues whose dead letters keep the publisher's keys.
     pub(crate) fn check_publisher(&self, publisher: (&str, IpAddr)) -> Result<(), Acl> {
         let guard = &self.routing.remote.guard;
         let (principal, _) = publisher;
@@ -54,7 +54,7 @@ impl<'a> Passage<'a> {
         Ok(())
     }
 
-    /// Checks the way of a dead letter of `queue`, for those who have set that way up or may have chosen its keys.
+    /// Checks the route of a dead letter of `queue`, for those who have set that route up or may have chosen its keys.
     pub(crate) fn check_letter(&self, queue: &Queue) -> Result<(), Acl> {
         let guard = &self.routing.remote.guard;
         if guard.is_open() {
@@ -115,7 +115,7 @@ impl<'a> Passage<'a> {
         };
 
         let queues =
-            route_over(self.topology, (exchange, self.keys), (self.properties, self.jms), &admits);
+            route_over(self.topology, exchange, self.keys, self.properties, self.jms, &admits);
         first.into_inner().map_or(Ok(queues), Err)
     }
 }

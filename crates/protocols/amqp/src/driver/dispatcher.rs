@@ -1,12 +1,12 @@
-//! Deals out the records of one partition of a queue, at its leader. One task owns all of that state.
+//! Dispatches the records of one partition of a queue, at its leader. One task owns all of that state.
 //!
 //! Progress is stored by the queue engine, once for each priority. Members and what they hold are not stored: after a
-//! failover they attach again, and claim it. A dispatcher without work ends, and leaves a note of a few bytes.
+//! failover they attach again, and claim it. A dispatcher without work ends, and leaves an `IdleSummary` of a few bytes.
 //! A stream queue has no progress: each member has its own position (`streaming`).
 
 mod backlog;
 mod counting;
-mod dealing;
+mod dispatching;
 mod letters;
 mod members;
 mod requests;
@@ -41,9 +41,11 @@ use crate::limits::{CLAIM_WAIT, CONSUMERS_WAIT};
 const TICK: Duration = Duration::from_secs(5);
 /// How long a count waits for records in the bucket.
 const STALL_WAIT: Duration = Duration::from_secs(1);
+/// How often a new dispatcher checks whether it may begin to dispatch.
+const OPENING_PAUSE: Duration = Duration::from_millis(10);
 /// The pause after a failure.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// Requests that are taken before records are dealt out.
+/// Requests that are taken before records are dispatched.
 const REQUESTS_MAX: usize = 256;
 
 struct Dispatcher {
@@ -53,7 +55,7 @@ struct Dispatcher {
     epoch: LeaderEpoch,
     /// Earlier leaders have appended the records below this offset.
     inherited_end: Offset,
-    /// Their epochs, each with its end. An idle log is closed, and cannot tell them.
+    /// The epochs of earlier leaders, each with its end. An idle log is closed, and cannot tell them.
     earlier_epochs: Vec<(Option<LeaderEpoch>, Offset)>,
     /// By priority. A stream queue has none.
     levels: Vec<Level>,
@@ -62,11 +64,11 @@ struct Dispatcher {
     /// The end of the log at the last look for delays and transactions.
     plain_until: Offset,
     members: Members,
-    /// The end of the log at the last complete deal, or a record without a lifetime that waits for a member since.
-    dealt_end: Offset,
-    /// Nothing is dealt out before this time, so that members of the last leader can claim their records.
+    /// The end of the log at the last complete dispatch pass, or a record with a TTL of zero that waits for a member since.
+    dispatched_end: Offset,
+    /// Nothing is dispatched before this time, so that members of the last leader can claim their records.
     opens_at: Duration,
-    /// Requests that are answered after the next complete deal.
+    /// Requests that are answered after the next complete dispatch pass.
     later: Vec<(Ask, Reply)>,
     /// Holds the records that wait for their dead letters.
     letter_holder: Holder,
@@ -86,22 +88,31 @@ struct Dispatcher {
     ticks_at: Duration,
     /// When [`Dispatcher::limit_kept_letters`] looks again.
     limits_kept_at: Duration,
-    /// The log start that the last trim has asked for, or a later one that the last deal has seen.
+    /// The log start that the last trim has asked for, or a later one that the last dispatch pass has seen.
     trimmed_to: Offset,
-    /// Set if the last deal has stopped at records in the bucket. The dispatcher must not end for that, which would count as
+    /// Set if the last dispatch pass has stopped at records in the bucket. The dispatcher must not end for that, which would count as
     /// a failed delivery of all that its members hold.
     stall: Option<ReadRefusal>,
     /// A member of a stream queue can take the records of another read at once.
     has_more_to_stream: bool,
 }
 
+/// The state of one priority.
 struct Level {
     progress: DirectQueue,
     window: Window,
     /// Counts the window in the read-ahead of the node.
     permit: Option<tokio::sync::OwnedSemaphorePermit>,
-    /// The first ready record with its failures and its expiry, while nobody takes it.
-    head: Option<(Offset, i16, Option<i64>)>,
+    head: Option<WaitingHead>,
+}
+
+/// The first ready record of a priority, while no member takes it.
+#[derive(Clone, Copy)]
+struct WaitingHead {
+    offset: Offset,
+    failures: i16,
+    /// When the dispatcher has to look at the record again.
+    expires_ms: Option<i64>,
 }
 
 /// Reads the records of a queue, and notes in `stall` if they wait in the bucket.
@@ -111,12 +122,8 @@ async fn read(
     from: Offset,
     stall: &mut Option<ReadRefusal>,
 ) -> Result<Window> {
-    match routing
-        .remote
-        .replicas
-        .try_entries(partition, from, broker::read::Isolation::Committed)
-        .await
-    {
+    let replicas = &routing.remote.replicas;
+    match replicas.try_entries(partition, from, broker::read::Isolation::Committed).await {
         Err(refusal)
             if refusal.awaits_bucket() || matches!(refusal, ReadRefusal::LostInBucket(_)) =>
         {
@@ -126,16 +133,18 @@ async fn read(
     }
 }
 
-/// The task of a dispatcher. `rest` is the note of the last one in this leader epoch.
+/// The task of a dispatcher. `summary` is what the last dispatcher in this leader epoch has left.
 pub(crate) async fn run(
     routing: Arc<Routing>,
     key: Key,
-    place: (Arc<Queue>, Arc<Partition>),
-    rest: Option<IdleSummary>,
+    queue: Arc<Queue>,
+    partition: Arc<Partition>,
+    summary: Option<IdleSummary>,
     mut requests: mpsc::UnboundedReceiver<Request>,
 ) {
-    let name = place.1.id().topic.clone();
-    let outcome = match Box::pin(Dispatcher::open(routing.clone(), place, rest)).await {
+    let name = partition.id().topic.clone();
+    let outcome = match Box::pin(Dispatcher::open(routing.clone(), queue, partition, summary)).await
+    {
         Ok(mut dispatcher) => dispatcher.serve(key, &mut requests).await,
         Err(error) => Err(error),
     };
@@ -153,23 +162,27 @@ pub(crate) async fn run(
 }
 
 impl Dispatcher {
+    /// Loads the progress of each priority. After a failover, the dispatcher first waits for the claims of earlier members.
     async fn open(
         routing: Arc<Routing>,
-        (queue, partition): (Arc<Queue>, Arc<Partition>),
-        rest: Option<IdleSummary>,
+        queue: Arc<Queue>,
+        partition: Arc<Partition>,
+        summary: Option<IdleSummary>,
     ) -> Result<Box<Dispatcher>> {
         let remote = &routing.remote;
         let epoch = partition.leader_epoch();
         let open = |name| DirectQueue::open(remote.drivers.queues.clone(), name, &partition);
         let levels = future::try_join_all(Vec::from_iter(progress_names(&queue).map(open))).await?;
+
         let earlier_epochs =
             remote.replicas.earlier_epochs(&partition, epoch).await.map_err(unavailable)?;
-        let inherited_end = earlier_epochs.last().map_or(Offset::ZERO, |it| it.1);
+        let inherited_end = earlier_epochs.last().map_or(Offset::ZERO, |(_, end)| *end);
         let start = levels.iter().map(|it| it.with(|it| it.start())).min().unwrap_or_default();
-        let may_be_claimed = rest.is_none()
+        let may_be_claimed = summary.is_none()
             && !queue.rules.is_stream()
             && start.max(partition.log_start()) < inherited_end
             && routing.node().image().brokers().count() > 1;
+
         let now = routing.now();
         let mut dispatcher = Box::new(Dispatcher {
             backlog: (levels.len() > 1 || queue.rules.is_limited()).then(Backlog::default),
@@ -184,7 +197,7 @@ impl Dispatcher {
                 .collect(),
             plain_until: Offset::ZERO,
             members: Members::default(),
-            dealt_end: Offset::MAX,
+            dispatched_end: Offset::MAX,
             opens_at: if may_be_claimed { now + CLAIM_WAIT } else { now },
             later: Vec::new(),
             letter_holder: "dead".into(),
@@ -208,8 +221,11 @@ impl Dispatcher {
             inherited_end,
             earlier_epochs,
         });
+
         dispatcher.widen();
-        rest.and_then(|it| it.tally).into_iter().for_each(|it| dispatcher.resume(*it));
+        if let Some(tally) = summary.and_then(|it| it.tally) {
+            dispatcher.resume(*tally);
+        }
         Ok(dispatcher)
     }
 
@@ -219,43 +235,43 @@ impl Dispatcher {
         }
     }
 
-    /// Returns once the dispatcher rests.
+    /// Takes requests, dispatches records and stores dead letters, in a loop. Returns once the dispatcher is idle.
     async fn serve(
         &mut self,
         key: Key,
         requests: &mut mpsc::UnboundedReceiver<Request>,
     ) -> Result<()> {
         let mut taken = Vec::new();
+        // The current attempt to publish dead letters.
         let mut storing = None::<BoxFuture<'static, Attempt>>;
+        // Waits for the dead letters of all partitions, before the queue is deleted.
         let mut ending = None::<BoxFuture<'static, Result<()>>>;
         let mut stalled_at = None;
         loop {
             let seen = [(self.partition.clone(), self.partition.high_watermark())];
             let before = self.queue.clone();
             self.check_lead()?;
-
-            // The messages go back into the queue, because nothing else has them.
             if self.has_orphaned_letters(&before.rules) {
                 storing = None;
-                self.letters.clear();
-                self.put_back(&self.letter_holder.clone(), false);
+                self.requeue_dead_letters();
             }
 
-            taken.drain(..).for_each(|it| self.take(it));
+            for request in taken.drain(..) {
+                self.take(request);
+            }
             self.revive_if_declared();
+
             let now = self.routing.now();
-            let is_open = now >= self.opens_at
-                && (self.partition.at_rest().is_some() || self.partition.knows_high_watermark());
+            let is_open = self.is_open(now);
             if is_open {
                 self.limit_kept_letters(now);
             }
             if self.queue.rules.has_single_consumer {
                 self.members.promote(self.queue.rules.kind == QueueType::Quorum);
             }
+            let is_complete = is_open && self.dispatch().await?;
 
-            let is_complete = is_open && self.deal().await?;
-            self.is_ending = now >= self.ends_at()
-                && (is_complete || self.is_ending || !self.deferred.is_empty());
+            self.update_ending(now, is_complete);
             if self.is_ending {
                 ending.get_or_insert_with(|| self.store_letters());
             } else {
@@ -265,50 +281,39 @@ impl Dispatcher {
             }
 
             // Publishers wait for some of these answers, and must not wait for a bucket that fails or hangs.
-            stalled_at = self.stall.as_ref().map(|_| stalled_at.unwrap_or(now));
-            if is_complete || stalled_at.is_some_and(|it| now >= it + STALL_WAIT) {
+            stalled_at = if self.stall.is_some() { stalled_at.or(Some(now)) } else { None };
+            if is_complete || stalled_at.is_some_and(|since| now >= since + STALL_WAIT) {
                 self.answer_later();
             }
-
             self.members.flush(self.epoch);
+
             let stall = self.stall.take();
             if stall.is_some() && now >= self.ticks_at {
                 self.tick(now);
             }
-
             if is_complete && now >= self.ticks_at && self.tick(now) {
-                let rest = IdleSummary {
-                    epoch: self.epoch,
-                    end: seen[0].1,
-                    ready: self.ready(),
-                    start: self
-                        .levels
-                        .iter()
-                        .map(|it| it.progress.with(|it| it.start()))
-                        .min()
-                        .unwrap_or_default(),
-                    expires_ms: self.next_expiry(),
-                    tally: self.tally(),
-                };
-                if self.routing.dispatchers.rest(key, rest, || requests.is_empty()) {
+                let [(_, high_watermark)] = &seen;
+                let summary = self.idle_summary(*high_watermark);
+                if self.routing.dispatchers.mark_idle(key, summary, || requests.is_empty()) {
                     return Ok(());
                 }
             }
 
-            if let Some((dead, is_last)) = self.letters.begin() {
-                storing = Some(self.attempt_letters(dead, is_last));
+            if let Some((letters, is_last)) = self.letters.begin() {
+                storing = Some(self.attempt_letters(letters, is_last));
             }
 
-            let pause = match is_open {
-                false => Duration::from_millis(10),
-                _ if stall.is_some() && !self.has_more_to_stream => STALL_WAIT,
-                _ if !is_complete || self.has_more_to_stream => {
-                    tokio::task::yield_now().await;
-                    taken
-                        .extend(std::iter::from_fn(|| requests.try_recv().ok()).take(REQUESTS_MAX));
-                    continue;
-                }
-                _ => self.pause(now),
+            let pause = if !is_open {
+                OPENING_PAUSE
+            } else if stall.is_some() && !self.has_more_to_stream {
+                STALL_WAIT
+            } else if is_complete && !self.has_more_to_stream {
+                self.pause(now)
+            } else {
+                // More records can be dispatched at once, so only other tasks and new requests come first.
+                tokio::task::yield_now().await;
+                taken.extend(std::iter::from_fn(|| requests.try_recv().ok()).take(REQUESTS_MAX));
+                continue;
             };
 
             tokio::select! {
@@ -332,14 +337,47 @@ impl Dispatcher {
         }
     }
 
+    /// Whether records may be dispatched: the time for claims is over, and the high watermark is known.
+    fn is_open(&self, now: Duration) -> bool {
+        now >= self.opens_at
+            && (self.partition.at_rest().is_some() || self.partition.knows_high_watermark())
+    }
+
+    /// Decides whether the queue is being deleted. That begins only after a complete pass, or when its last consumer leaves.
+    fn update_ending(&mut self, now: Duration, is_complete: bool) {
+        let may_end = is_complete || self.is_ending || !self.deferred.is_empty();
+        self.is_ending = now >= self.ends_at() && may_end;
+    }
+
+    /// Puts the messages that wait to be dead-lettered back into the queue, because nothing else has them.
+    fn requeue_dead_letters(&mut self) {
+        self.letters.clear();
+        self.put_back(&self.letter_holder.clone(), false);
+    }
+
+    /// What the node keeps of this dispatcher while it is idle.
+    fn idle_summary(&self, high_watermark: Offset) -> IdleSummary {
+        IdleSummary {
+            epoch: self.epoch,
+            end: high_watermark,
+            ready: self.ready(),
+            start: self.start(),
+            expires_ms: self.next_expiry(),
+            tally: self.tally(),
+        }
+    }
+
+    /// Reloads the queue from the metadata. Fails if the queue is deleted, or if its partition has a new leader.
     fn check_lead(&mut self) -> Result<()> {
         let image = self.routing.node().image();
         let queue = image.topology().queue_of(self.queue.topic).filter(|it| it.id == self.queue.id);
         let queue = queue.ok_or_else(|| unavailable("the queue was deleted"))?.clone();
+
         let before = std::mem::replace(&mut self.queue, queue);
         if !Arc::ptr_eq(&before, &self.queue) && before.rules != self.queue.rules {
             self.follow_policy(&before.rules);
         }
+
         let leads = self.partition.leader_epoch() == self.epoch
             && self.levels.iter().all(|it| it.progress.is_current());
         Kind::Unavailable.unless(leads, "the queue has a new leader")
@@ -361,14 +399,14 @@ impl Dispatcher {
         }
     }
 
-    /// Whether letters wait although a policy has just taken their exchange away.
+    /// Whether dead letters wait although a policy has just taken their exchange away.
     fn has_orphaned_letters(&self, before: &Rules) -> bool {
         self.queue.rules.dead_letter_exchange.is_none()
             && before.dead_letter_exchange.is_some()
             && self.letters.len() > 0
     }
 
-    /// A policy has changed the rules. So the counts and the expiries may be wrong.
+    /// Forgets the counts and the expiries, which may be wrong after a policy has changed the rules.
     fn follow_policy(&mut self, before: &Rules) {
         let rules = &self.queue.rules;
         self.backlog = (self.backlog.is_some() || rules.is_limited()).then(Backlog::default);
@@ -380,26 +418,31 @@ impl Dispatcher {
     }
 
     fn next_expiry(&self) -> Option<i64> {
-        self.levels.iter().filter_map(|it| it.head?.2).min()
+        self.levels.iter().filter_map(|it| it.head?.expires_ms).min()
     }
 
     /// The time until something is due. An idle queue with timers of its own has no ticks.
     fn pause(&self, now: Duration) -> Duration {
-        let expiry = self.next_expiry().map(|it| {
-            Duration::from_millis(
-                it.saturating_sub(self.routing.remote.now_ms()).max(1).unsigned_abs(),
-            )
-        });
-        let is_tidy = self.members.is_empty()
-            && !self.letters.has_refused()
-            && self.levels.iter().all(|it| it.window.entries.is_empty())
-            && !self.may_trim();
-        let due = match self.is_ending {
-            true => self.ticks_at,
-            false if is_tidy && is_eager(&self.queue) => self.ends_at(),
-            false => self.ticks_at.min(self.ends_at()),
+        let until_expiry = match self.next_expiry() {
+            Some(expires_ms) => {
+                let left_ms = expires_ms.saturating_sub(self.routing.remote.now_ms()).max(1);
+                Duration::from_millis(left_ms.unsigned_abs())
+            }
+            None => Duration::MAX,
         };
-        due.saturating_sub(now).min(expiry.unwrap_or(Duration::MAX)).min(Duration::from_secs(3_600))
+
+        let needs_no_tick = self.members.is_empty()
+            && !self.letters.has_refused()
+            && self.levels.iter().all(|level| level.window.entries.is_empty())
+            && !self.may_trim();
+        let due = if self.is_ending {
+            self.ticks_at
+        } else if needs_no_tick && is_eager(&self.queue) {
+            self.ends_at()
+        } else {
+            self.ticks_at.min(self.ends_at())
+        };
+        due.saturating_sub(now).min(until_expiry).min(Duration::from_secs(3_600))
     }
 
     /// When the queue is deleted, unless it is used before. The first partition decides that.
@@ -411,34 +454,33 @@ impl Dispatcher {
             return Duration::MAX;
         }
 
-        let expires_at = self
-            .queue
-            .rules
-            .expires_ms
-            .map(|ms| self.used_at + Duration::from_millis(ms.unsigned_abs()));
+        let expires_at = match self.queue.rules.expires_ms {
+            Some(ms) => {
+                (self.used_at + Duration::from_millis(ms.unsigned_abs())).max(self.opens_at)
+            }
+            None => Duration::MAX,
+        };
+
         let was_consumed = self.queue.was_consumed && !self.is_revived;
-        let abandoned_at = (was_consumed || self.is_abandoned()).then(|| {
-            if self.members.had_consumer { self.used_at } else { self.began_at + CONSUMERS_WAIT }
-        });
-        expires_at
-            .map(|it| it.max(self.opens_at))
-            .into_iter()
-            .chain(abandoned_at)
-            .min()
-            .unwrap_or(Duration::MAX)
+        if !was_consumed && !self.is_abandoned() {
+            return expires_at;
+        }
+        let abandoned_at =
+            if self.members.had_consumer { self.used_at } else { self.began_at + CONSUMERS_WAIT };
+        expires_at.min(abandoned_at)
     }
 
-    /// This dispatcher is among those that are asked, so it has to go on meanwhile.
+    /// Asks all partitions to store their dead letters. This dispatcher is asked too, so it has to go on serving meanwhile.
     fn store_letters(&self) -> BoxFuture<'static, Result<()>> {
         let routing = self.routing.clone();
         let queue = self.queue.clone();
         async move { routing.store_letters(&queue).await }.boxed()
     }
 
-    /// A declaration waits for the end of the queue only while that is near.
+    /// Keeps an ending queue that a client declares. The declaration waits for the deletion only while that is near.
     fn revive_if_declared(&mut self) {
         let is_declared =
-            || self.later.iter().any(|it| matches!(it.0, Ask::Count { is_use: true }));
+            || self.later.iter().any(|(ask, _)| matches!(ask, Ask::Count { is_use: true }));
         if self.ending_ticks >= 2 && is_declared() {
             self.is_revived = true;
             self.members.had_consumer = false;
@@ -452,14 +494,17 @@ impl Dispatcher {
         }
     }
 
-    /// Always fails, because the dispatcher ends.
+    /// Deletes the queue, and answers its last consumers. Always fails, because the dispatcher ends.
     async fn delete(&mut self) -> Result<()> {
         let outcome = self.routing.delete(&self.queue).await;
-        self.deferred.drain(..).for_each(|(reply, answer)| drop(reply.send(answer)));
+        for (reply, answer) in self.deferred.drain(..) {
+            drop(reply.send(answer));
+        }
         outcome.and(Err(unavailable("the queue was deleted")))
     }
 
-    /// Returns whether the dispatcher may rest.
+    /// Does the periodic work: drops lost members and cached reads, retries dead letters, and trims the log.
+    /// Returns whether the dispatcher is idle and may end.
     fn tick(&mut self, now: Duration) -> bool {
         self.members.measure(self.began_at, now);
         self.ticks_at = now + TICK;
@@ -468,8 +513,13 @@ impl Dispatcher {
         self.letters.retry_refused();
         self.ending_ticks = self.ending_ticks.saturating_add(self.is_ending.into());
         self.answer_deferred();
-        self.levels.iter_mut().for_each(|it| (it.window, it.permit) = Default::default());
+
+        for level in &mut self.levels {
+            level.window = Window::default();
+            level.permit = None;
+        }
         self.members.all_mut().for_each(|member| member.read = None);
+
         if self.may_trim() {
             self.trimmed_to = self.start();
             self.routing.remote.drivers.trim(self.partition.clone(), self.trimmed_to);
@@ -485,7 +535,7 @@ impl Dispatcher {
         self.levels.iter().map(|it| it.progress.with(|it| it.start())).min().unwrap_or_default()
     }
 
-    /// With a retention of its own, a topic keeps acknowledged records for other readers.
+    /// Whether the log has finished records to delete. A topic with a retention of its own keeps them for other readers.
     fn may_trim(&self) -> bool {
         let config = self.partition.config();
         self.queue.owns_topic
@@ -493,10 +543,16 @@ impl Dispatcher {
             && self.start() > self.trimmed_to
     }
 
-    fn attempt_letters(&self, dead: Vec<DeadLetter>, is_last: bool) -> BoxFuture<'static, Attempt> {
-        let place = (self.queue.clone(), self.partition.clone());
+    /// Returns a future that tries once to publish these dead letters, and pauses after a failure.
+    fn attempt_letters(
+        &self,
+        letters: Vec<DeadLetter>,
+        is_last: bool,
+    ) -> BoxFuture<'static, Attempt> {
+        let queue = self.queue.clone();
+        let partition = self.partition.clone();
         let pause = self.letters.pause();
-        let writing = dead_letters::write(self.routing.clone(), place, dead, is_last);
+        let writing = dead_letters::write(self.routing.clone(), queue, partition, letters, is_last);
         async move {
             let attempt = writing.await;
             if attempt.has_failed {
@@ -507,6 +563,7 @@ impl Dispatcher {
         .boxed()
     }
 
+    /// Finishes the records whose dead letters an attempt has stored or dropped.
     fn note_attempt(&mut self, attempt: Attempt) {
         let (done, begin_to_wait) = self.letters.finish(attempt);
         for DeadLetter { level, offset, .. } in done {
@@ -520,17 +577,19 @@ impl Dispatcher {
         }
     }
 
-    /// Frees all records of a holder.
+    /// Makes all records of a holder ready again. With `counts`, that counts as a failed delivery of each.
     fn put_back(&mut self, holder: &Holder, counts: bool) {
-        self.levels.iter().for_each(|it| {
-            it.progress.with(|it| it.put_back(holder, Offset::ZERO..Offset::MAX, counts));
-        });
+        for level in &self.levels {
+            level.progress.with(|it| it.put_back(holder, Offset::ZERO..Offset::MAX, counts));
+        }
         self.members.rewind(Offset::ZERO);
-        self.backlog.iter_mut().for_each(|it| it.note_returned(Offset::ZERO..Offset::MAX));
+        if let Some(backlog) = &mut self.backlog {
+            backlog.note_returned(Offset::ZERO..Offset::MAX);
+        }
     }
 }
 
-/// The engine outlives the dispatcher.
+/// Frees all held records, because the queue engine outlives the dispatcher.
 impl Drop for Dispatcher {
     fn drop(&mut self) {
         for holder in self.members.remove_where(|_| true) {

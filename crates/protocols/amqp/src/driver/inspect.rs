@@ -111,12 +111,8 @@ impl Inspect for Queues {
 }
 
 impl Queues {
-    async fn ask(
-        &self,
-        (queue, number): (&Queue, i32),
-        ask: Ask,
-        until: Duration,
-    ) -> Option<Depth> {
+    /// Asks the dispatcher of a partition for its counts. `None` without an answer by `until`.
+    async fn ask(&self, queue: &Queue, number: i32, ask: Ask, until: Duration) -> Option<Depth> {
         let left = until.checked_sub(self.0.now())?;
         match timeout(left, Box::pin(self.0.ask(queue, number, ask))).await? {
             Ok(Answer::Counted(depth)) => Some(depth),
@@ -135,9 +131,8 @@ impl Queues {
         let mut reader =
             Reader::new("queue", &shown(&queue.declared.name), Some(&topic.name), Need::Topic);
         reader.letter_topics = letter_topics(image.topology(), queue);
-        let depth = self
-            .ask((queue, number), Ask::Count { is_use: false }, until.unwrap_or_default())
-            .await;
+        let depth =
+            self.ask(queue, number, Ask::Count { is_use: false }, until.unwrap_or_default()).await;
         reader.backlog.waiting = depth.as_ref().map(|it| it.ready);
         reader.backlog.in_flight = depth.as_ref().map(|it| it.unacknowledged);
 
@@ -152,7 +147,7 @@ impl Queues {
 
     /// The first offset that is not done.
     fn start(&self, queue: &Queue, partition: i32) -> Offset {
-        if let Some(Slot::Resting(rest)) =
+        if let Some(Slot::Idle(rest)) =
             self.0.dispatchers.lock().get(&(queue.topic, queue.id, partition))
         {
             return rest.start;
@@ -206,7 +201,7 @@ impl Queues {
                 ));
             };
             let who = self
-                .ask((queue, number), Ask::Describe(member), until)
+                .ask(queue, number, Ask::Describe(member), until)
                 .await
                 .and_then(|mut it| it.consumers.pop());
             standing.holder = who.map(|ConsumerView { tag, user, address, .. }| {
@@ -232,8 +227,7 @@ fn letter_topics(topology: &Topology, Queue { declared, rules, .. }: &Queue) -> 
 
     let names: BTreeSet<&str> = match rules.dead_letter_key.as_deref() {
         Some(key) => {
-            let queues =
-                route(topology, exchange, &[key], (&Properties::default(), Jms::default()));
+            let queues = route(topology, exchange, &[key], &Properties::default(), Jms::default());
             queues.into_iter().take(LETTER_QUEUES_MAX).map(|it| &*it.declared.name.local).collect()
         }
         None => {
@@ -298,7 +292,7 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
     });
 
     let matched = matched.into_inner();
-    let queues = route(topology, &first, &[key], (&properties, Jms::default()));
+    let queues = route(topology, &first, &[key], &properties, Jms::default());
     let sees = |resource: String| agent.may(Action::Describe, Resource::topic(&resource));
     let mut steps = Vec::new();
     let mut reached = vec![&*first];

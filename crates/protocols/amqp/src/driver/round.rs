@@ -27,7 +27,7 @@ pub(crate) struct Round {
     pub batch: BatchBuilder,
     /// The numbers of the records for each partition of each queue.
     pub parts: BTreeMap<(u64, i32), (Arc<Queue>, Vec<i32>)>,
-    pub replies: BTreeMap<(NodeId, u128), Vec<i32>>,
+    pub replies: BTreeMap<ReplyAddress, Vec<i32>>,
     pub copies: usize,
     /// The records with a delay, in order.
     pub delayed: Vec<i32>,
@@ -42,15 +42,23 @@ pub(crate) struct Round {
 /// The copies that are missing. All others are stored.
 #[derive(Default)]
 pub(crate) struct Report {
-    /// Each with the number of its message and the id of its queue.
-    pub missed: Vec<(i32, u64, Miss)>,
-    /// Those that full queues want as dead letters.
+    pub missed: Vec<MissedCopy>,
+    /// The refused messages that full queues want as dead letters.
     pub overflow: Vec<(Arc<Queue>, Bytes)>,
     /// The full queues, each with the number of messages that it has refused.
     pub full: Vec<(Arc<Queue>, usize)>,
     /// The cause of the worst miss.
     pub error: Option<Error>,
     pub parts: Vec<Part>,
+}
+
+/// A copy of a message that a queue lacks.
+pub(crate) struct MissedCopy {
+    /// The number of the message in its round.
+    pub number: i32,
+    /// Zero for a direct reply.
+    pub queue_id: u64,
+    pub cause: Miss,
 }
 
 /// The messages that went to one partition of a queue.
@@ -92,8 +100,10 @@ impl Report {
         self
     }
 
-    fn note(&mut self, queue: u64, numbers: &[i32], error: Error) {
-        self.missed.extend(numbers.iter().map(|it| (*it, queue, Miss::of(&error))));
+    /// Records that an error has kept these messages out of a queue.
+    fn note(&mut self, queue_id: u64, numbers: &[i32], error: Error) {
+        let missed = |&number| MissedCopy { number, queue_id, cause: Miss::of(&error) };
+        self.missed.extend(numbers.iter().map(missed));
         if self.error.is_none() || Miss::of(&error) == Miss::Unknown {
             self.error = Some(error);
         }
@@ -124,16 +134,19 @@ pub(crate) fn route<'a>(
     topology: &'a Topology,
     exchange: &'a Exchange,
     keys: &[&str],
-    message: (&Properties<'_>, Jms<'_>),
+    properties: &Properties<'_>,
+    jms: Jms<'_>,
 ) -> Vec<&'a Arc<Queue>> {
-    route_over(topology, (exchange, keys), message, &|_| true)
+    route_over(topology, exchange, keys, properties, jms, &|_| true)
 }
 
 /// The queues that get a message over the wanted steps.
 pub(crate) fn route_over<'a>(
     topology: &'a Topology,
-    (exchange, keys): (&'a Exchange, &[&str]),
-    (properties, jms): (&Properties<'_>, Jms<'_>),
+    exchange: &'a Exchange,
+    keys: &[&str],
+    properties: &Properties<'_>,
+    jms: Jms<'_>,
     is_wanted: &dyn Fn(Hop<'_>) -> bool,
 ) -> Vec<&'a Arc<Queue>> {
     let admits = |hop: Hop<'_>| {
@@ -148,16 +161,27 @@ pub(crate) fn route_over<'a>(
 
 /// Whether a target of a round still exists. One without a name stands for the topic of an MQTT rule.
 pub(crate) fn exists(image: &Image, queue: &Queue) -> bool {
-    match queue.declared.name.local.is_empty() {
-        true => image.topic_by_id(queue.topic).is_some(),
-        false => image.topology().has_queue(queue),
+    if queue.declared.name.local.is_empty() {
+        image.topic_by_id(queue.topic).is_some()
+    } else {
+        image.topology().has_queue(queue)
     }
 }
 
-/// The node and the token in the address of a direct reply.
-pub(crate) fn replier(key: &str) -> Option<(NodeId, u128)> {
+/// Where a direct reply goes: the node of its consumer, and the secret token of the subscription.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ReplyAddress {
+    pub node: NodeId,
+    pub token: u128,
+}
+
+/// Parses the routing key of a direct reply.
+pub(crate) fn replier(key: &str) -> Option<ReplyAddress> {
     let (node, token) = key.strip_prefix(REPLY_QUEUE)?.strip_prefix('.')?.split_once('.')?;
-    Some((NodeId(node.parse().ok()?), u128::from_str_radix(token, 16).ok()?))
+    Some(ReplyAddress {
+        node: NodeId(node.parse().ok()?),
+        token: u128::from_str_radix(token, 16).ok()?,
+    })
 }
 
 impl Default for Round {
@@ -197,10 +221,14 @@ impl Round {
         more: &[(&str, String)],
     ) -> i32 {
         message.push(&mut self.batch, now, properties, more);
-        self.delayed.extend(message.due_ms.map(|_| self.batch.record_count() - 1));
-        self.batch.record_count() - 1
+        let number = self.batch.record_count() - 1;
+        if message.due_ms.is_some() {
+            self.delayed.push(number);
+        }
+        number
     }
 
+    /// Addresses the message with this number to queues. The routing key picks the partition of each.
     pub(crate) fn send_to(
         &mut self,
         number: i32,
@@ -215,12 +243,13 @@ impl Round {
                 Some(count) => client::partition_for_key(key.as_bytes(), count),
             };
             let part = self.parts.entry((queue.id, partition));
-            part.or_insert_with(|| (queue.clone(), Vec::new())).1.push(number);
+            let (_, numbers) = part.or_insert_with(|| (queue.clone(), Vec::new()));
+            numbers.push(number);
             self.copies += 1;
         }
     }
 
-    pub(crate) fn reply_to(&mut self, number: i32, replier: (NodeId, u128)) {
+    pub(crate) fn reply_to(&mut self, number: i32, replier: ReplyAddress) {
         self.replies.entry(replier).or_default().push(number);
     }
 
@@ -231,9 +260,9 @@ impl Round {
         let bytes = match { batch }.build() {
             Ok(bytes) => bytes,
             Err(error) => {
-                parts.values().for_each(|(queue, numbers)| {
+                for (queue, numbers) in parts.values() {
                     report.note(queue.id, numbers, Kind::Failed.because(&error));
-                });
+                }
                 return report;
             }
         };
@@ -243,9 +272,10 @@ impl Round {
         let delayed = &delayed[..];
         let flow = flow.as_ref();
         let storing = parts.into_iter().map(|((_, partition), (queue, mut numbers))| async move {
-            let refused = match exceeds_limits {
-                true => Ok(Vec::new()),
-                false => refuse_overflow(routing, &queue, all, &mut numbers).await,
+            let refused = if exceeds_limits {
+                Ok(Vec::new())
+            } else {
+                refuse_overflow(routing, &queue, all, &mut numbers).await
             };
             let (failures, refused) = match refused {
                 Ok(refused) => (
@@ -264,26 +294,31 @@ impl Round {
             let queue = part.queue.clone();
             report.parts.push(part);
             // A queue that is deleted meanwhile takes its messages with it.
-            for (numbers, error) in
-                failures.into_iter().filter(|_| exists(&routing.node().image(), &queue))
-            {
-                report.note(queue.id, &numbers, error);
+            for (numbers, error) in failures {
+                if exists(&routing.node().image(), &queue) {
+                    report.note(queue.id, &numbers, error);
+                }
             }
 
             if queue.rules.overflow == Overflow::RejectAndDeadLetter {
                 report.overflow.extend(refused.iter().map(|it| (queue.clone(), all.bytes_of(*it))));
             }
 
-            report.full.extend((!refused.is_empty()).then(|| (queue.clone(), refused.len())));
-            report.missed.extend(refused.into_iter().map(|it| (it, queue.id, Miss::Full)));
+            if !refused.is_empty() {
+                report.full.push((queue.clone(), refused.len()));
+            }
+            let missed = |number| MissedCopy { number, queue_id: queue.id, cause: Miss::Full };
+            report.missed.extend(refused.into_iter().map(missed));
         }
 
-        let replying = replies.into_iter().filter(|it| routing.node().image().is_alive(it.0.0));
+        let replying =
+            replies.into_iter().filter(|(to, _)| routing.node().image().is_alive(to.node));
         let replying = replying.map(|(to, numbers)| async move {
             reply(routing, to, all, &numbers).await.unwrap_or(numbers)
         });
         let refused = futures_util::future::join_all(Vec::from_iter(replying)).await;
-        report.missed.extend(refused.into_iter().flatten().map(|it| (it, 0, Miss::Full)));
+        let missed = |number| MissedCopy { number, queue_id: 0, cause: Miss::Full };
+        report.missed.extend(refused.into_iter().flatten().map(missed));
         report
     }
 }
@@ -291,12 +326,12 @@ impl Round {
 /// Returns the direct replies for which their consumer has no room. `None` if its node does not answer.
 pub(crate) async fn reply(
     routing: &Routing,
-    (node, token): (NodeId, u128),
+    to: ReplyAddress,
     all: &Records<'_>,
     numbers: &[i32],
 ) -> Option<Vec<i32>> {
-    let task = DirectReplies(token, numbers.iter().map(|it| all.bytes_of(*it)).collect());
-    let asking = routing.remote.router.at_node(node, &task);
+    let task = DirectReplies(to.token, numbers.iter().map(|it| all.bytes_of(*it)).collect());
+    let asking = routing.remote.router.at_node(to.node, &task);
     let Answer::Updated { sent, .. } = env::clock::timeout(NODE_WAIT, asking).await?.ok()? else {
         return Some(Vec::new());
     };
@@ -306,7 +341,14 @@ pub(crate) async fn reply(
 /// The batch of a round, and where each record lies in it.
 pub(crate) struct Records<'a> {
     batch: &'a Bytes,
-    each: Vec<(Record<'a>, Timestamp, &'a [u8])>,
+    each: Vec<RoundRecord<'a>>,
+}
+
+struct RoundRecord<'a> {
+    record: Record<'a>,
+    timestamp: Timestamp,
+    /// The record's encoding within the batch.
+    bytes: &'a [u8],
 }
 
 impl<'a> Records<'a> {
@@ -315,26 +357,24 @@ impl<'a> Records<'a> {
         if let Ok(batch) = Batch::parse(bytes) {
             let mut records = batch.records(batch.record_section());
             while let (rest, Some(Ok(record))) = (records.rest(), records.next()) {
-                each.push((
-                    record,
-                    record.timestamp(&batch.header),
-                    &rest[..rest.len() - records.rest().len()],
-                ));
+                let timestamp = record.timestamp(&batch.header);
+                let bytes = &rest[..rest.len() - records.rest().len()];
+                each.push(RoundRecord { record, timestamp, bytes });
             }
         }
         Records { batch: bytes, each }
     }
 
-    fn get(&self, number: i32) -> &(Record<'a>, Timestamp, &'a [u8]) {
+    fn get(&self, number: i32) -> &RoundRecord<'a> {
         &self.each[number.unsigned_abs() as usize]
     }
 
     pub(crate) fn size_of(&self, number: i32) -> usize {
-        self.get(number).2.len()
+        self.get(number).bytes.len()
     }
 
     fn bytes_of(&self, number: i32) -> Bytes {
-        self.batch.slice_ref(self.get(number).2)
+        self.batch.slice_ref(self.get(number).bytes)
     }
 
     /// A batch of the first of these records that fit, and how many those are.
@@ -345,7 +385,7 @@ impl<'a> Records<'a> {
 
         let mut batch = BatchBuilder::new(Codec::None);
         let mut count = 0;
-        for (offset_delta, (record, timestamp, bytes)) in
+        for (offset_delta, RoundRecord { record, timestamp, bytes }) in
             (0..).zip(numbers.iter().map(|it| self.get(*it)))
         {
             if count > 0 && batch.size_estimate() + bytes.len() > bytes_max {
@@ -388,7 +428,7 @@ impl<'a> FreeCapacity<'a> {
     /// Counts a record. Returns false if it does not fit.
     pub(crate) fn take(&mut self, all: &Records<'_>, number: i32) -> bool {
         let ready = self.ready + 1;
-        let bytes = self.bytes + Facts::of(&all.get(number).0).bytes;
+        let bytes = self.bytes + Facts::of(&all.get(number).record).bytes;
         let fits = self.rules.length_max.is_none_or(|it| ready <= it)
             && self.rules.bytes_max.is_none_or(|it| bytes <= it);
         if fits {

@@ -60,11 +60,12 @@ impl Routing {
         };
 
         send(&self, (topic, id, number), Some((ask, reply)))?;
-        let answer = match is_take {
-            true => timeout(TAKE_WAIT, answer)
+        let answer = if is_take {
+            timeout(TAKE_WAIT, answer)
                 .await
-                .unwrap_or(Ok(Answer::Taken { epoch: 0, messages: Vec::new() })),
-            false => answer.await,
+                .unwrap_or(Ok(Answer::Taken { epoch: 0, messages: Vec::new() }))
+        } else {
+            answer.await
         };
 
         let mut answer = answer.map_err(|_| unavailable("the queue is changing its leader"))?;
@@ -93,7 +94,8 @@ impl Routing {
         Ok((waiting.count, if queue.rules.is_limited() { waiting.bytes } else { 0 }))
     }
 
-    /// Runs as long as the gateway does. It sleeps while there is neither a queue nor a connection.
+    /// Follows the metadata: evicts connections if the node has lost its cluster, starts dispatchers, and deletes the exclusive queues of lost owners.
+    /// Runs as long as the gateway does, and sleeps while there is neither a queue nor a connection.
     pub(crate) async fn patrol(self: Arc<Routing>) {
         let mut applied = self.node().applied.subscribe();
         let mut served_at = self.now();
@@ -146,11 +148,12 @@ impl Routing {
 
     /// Whether it is this node's task to delete the queues of an owner.
     fn has_lost(&self, image: &Image, owner: Owner) -> bool {
-        match image.broker(owner.node).is_some_and(|it| it.epoch == owner.epoch && !it.fenced) {
-            true => {
-                owner.node == self.node().id && !self.connections.lock().contains_key(&owner.token)
-            }
-            false => image.controller() == Some(self.node().id),
+        let is_registered =
+            image.broker(owner.node).is_some_and(|it| it.epoch == owner.epoch && !it.fenced);
+        if is_registered {
+            owner.node == self.node().id && !self.connections.lock().contains_key(&owner.token)
+        } else {
+            image.controller() == Some(self.node().id)
         }
     }
 }
@@ -166,11 +169,11 @@ async fn until_stable(partition: &Partition) {
 /// Passes a request on, and starts the dispatcher if necessary.
 fn send(routing: &Arc<Routing>, key @ (topic, id, number): Key, request: Request) -> Result<()> {
     let mut slots = routing.dispatchers.lock();
-    let rest = match slots.get(&key) {
+    let summary = match slots.get(&key) {
         Some(Slot::Running(requests)) => {
             return requests.send(request).map_err(|_| unavailable("the node stops"));
         }
-        Some(Slot::Resting(rest)) => Some(rest.clone()),
+        Some(Slot::Idle(summary)) => Some(summary.clone()),
         None => None,
     };
     if let Some((Ask::Activity, reply)) = request {
@@ -181,12 +184,12 @@ fn send(routing: &Arc<Routing>, key @ (topic, id, number): Key, request: Request
     let queue = routing.node().image().topology().queue_of(topic).filter(|it| it.id == id).cloned();
     let queue = queue.ok_or_else(|| unavailable("the leader does not know the queue"))?;
     let partition = routing.led(topic, number)?;
-    let rest = rest.filter(|it| it.epoch == partition.leader_epoch());
+    let summary = summary.filter(|it| it.epoch == partition.leader_epoch());
 
     // A queue on an existing topic has to store where it begins, so that it can count what is deleted from there on.
-    let may_rest =
-        !is_eager(&queue) && (queue.owns_topic || queue.rules.is_stream() || rest.is_some());
-    match (request, resting_depth(routing, &partition, rest.as_ref()).filter(|_| may_rest)) {
+    let may_stay_idle =
+        !is_eager(&queue) && (queue.owns_topic || queue.rules.is_stream() || summary.is_some());
+    match (request, idle_depth(routing, &partition, summary.as_ref()).filter(|_| may_stay_idle)) {
         (Some((Ask::Count { .. }, reply)), Some(ready)) => {
             drop(reply.send(Answer::Counted(Depth { ready, ..Depth::default() })));
         }
@@ -194,7 +197,7 @@ fn send(routing: &Arc<Routing>, key @ (topic, id, number): Key, request: Request
             let (requests, inbox) = mpsc::unbounded_channel();
             let _ = requests.send(request);
             slots.insert(key, Slot::Running(requests));
-            routing.remote.spawn(run(routing.clone(), key, (queue, partition), rest, inbox));
+            routing.remote.spawn(run(routing.clone(), key, queue, partition, summary, inbox));
         }
     }
     Ok(())
@@ -211,12 +214,12 @@ fn review(routing: &Arc<Routing>, image: &Image, wakes_all: bool) {
         match slot {
             Slot::Running(requests) if wakes_all || !exists => drop(requests.send(None)),
             Slot::Running(_) => {}
-            Slot::Resting(rest) if rest.expires_ms.is_some_and(|it| it <= now_ms) => {
-                rest.end = Offset::MAX;
-                rest.expires_ms = None;
+            Slot::Idle(summary) if summary.expires_ms.is_some_and(|it| it <= now_ms) => {
+                summary.end = Offset::MAX;
+                summary.expires_ms = None;
                 due.push(*key);
             }
-            Slot::Resting(_) => return exists,
+            Slot::Idle(_) => return exists,
         }
         true
     });
@@ -225,20 +228,22 @@ fn review(routing: &Arc<Routing>, image: &Image, wakes_all: bool) {
         let partitions =
             (0..).zip(image.topic_by_id(queue.topic).into_iter().flat_map(|it| &it.partitions));
         let led = partitions
-            .filter(|it| it.1.leader == Some(routing.node().id))
-            .map(|it| (queue.topic, queue.id, it.0));
+            .filter(|(_, partition)| partition.leader == Some(routing.node().id))
+            .map(|(number, _)| (queue.topic, queue.id, number));
         due.extend(led.filter(|it| !matches!(slots.get(it), Some(Slot::Running(_)))));
     }
 
     drop(slots);
-    due.into_iter().for_each(|key| drop(send(routing, key, None)));
+    for key in due {
+        drop(send(routing, key, None));
+    }
 }
 
 /// How many messages wait in a partition, if that is known without a dispatcher.
-fn resting_depth(
+fn idle_depth(
     routing: &Routing,
     partition: &Partition,
-    rest: Option<&IdleSummary>,
+    summary: Option<&IdleSummary>,
 ) -> Option<i64> {
     if partition.at_rest().is_some_and(|(start, end)| start == end) {
         return Some(0);
@@ -247,5 +252,5 @@ fn resting_depth(
         it.end == partition.high_watermark()
             && it.expires_ms.is_none_or(|it| it > routing.remote.now_ms())
     };
-    rest.filter(is_valid).map(|it| it.ready.min(it.end - partition.log_start()))
+    summary.filter(is_valid).map(|it| it.ready.min(it.end - partition.log_start()))
 }

@@ -1,4 +1,4 @@
-//! The dispatchers of a node, and the notes of those that rest.
+//! The dispatchers of a node, and the summaries of those that are idle.
 
 use std::collections::HashMap;
 
@@ -22,7 +22,7 @@ pub(crate) struct Dispatchers(Mutex<HashMap<Key, Slot>>);
 
 pub(crate) enum Slot {
     Running(mpsc::UnboundedSender<Request>),
-    Resting(IdleSummary),
+    Idle(IdleSummary),
 }
 
 /// What a dispatcher knew when it ended.
@@ -36,7 +36,7 @@ pub(crate) struct IdleSummary {
     pub start: Offset,
     /// When the first message expires.
     pub expires_ms: Option<i64>,
-    /// It saves the next dispatcher from reading the backlog again.
+    /// The tally saves the next dispatcher from reading the backlog again.
     pub tally: Option<Box<Tally>>,
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct Tally {
     pub ends: Vec<Offset>,
     /// The records and the bytes of each priority from there on.
     pub sums: Vec<(i64, i64)>,
-    /// They are counted up to this offset.
+    /// The records are counted up to this offset.
     pub end: Offset,
 }
 
@@ -60,15 +60,15 @@ impl Dispatchers {
         self.0.lock().remove(&key);
     }
 
-    /// Returns false if a request has come.
-    pub(crate) fn rest(
+    /// Replaces a running dispatcher with its summary. Returns false if a request has come.
+    pub(crate) fn mark_idle(
         &self,
         key: Key,
-        rest: IdleSummary,
+        summary: IdleSummary,
         has_no_request: impl FnOnce() -> bool,
     ) -> bool {
         let mut slots = self.0.lock();
-        has_no_request() && slots.insert(key, Slot::Resting(rest)).is_some()
+        has_no_request() && slots.insert(key, Slot::Idle(summary)).is_some()
     }
 }
 

@@ -14,7 +14,7 @@ use broker::access::QuotaKind;
 use broker::activity::drops::About;
 use broker::topology::Queue;
 use broker::transactions::TRANSACTION_STATE_TOPIC;
-use broker::{Level, NodeId, TopicImage};
+use broker::{Level, TopicImage};
 use bytes::Bytes;
 use env::clock::{Deadline, sleep};
 use futures_util::future::{OptionFuture, join, join_all};
@@ -28,7 +28,7 @@ use records::sequence;
 use super::connection::HostConnection;
 use super::publisher::{Publisher, route_into};
 use super::receiver::{Receiver, Settlement};
-use crate::driver::round::{FreeCapacity, Miss, Records, Round, exists, reply};
+use crate::driver::round::{FreeCapacity, Miss, Records, ReplyAddress, Round, exists, reply};
 use crate::driver::routing::Routing;
 use crate::limits::{
     COMMIT_ATTEMPTS_MAX, COMMIT_BYTES_PER_SECOND, COMMIT_PARTITIONS_PER_SECOND, COMMIT_TIMEOUT_MAX,
@@ -60,11 +60,11 @@ struct Target<'a> {
     topic: Arc<TopicImage>,
     partition: i32,
     batch_bytes_max: usize,
-    shares: Vec<Share<'a>>,
+    rounds: Vec<RoundRecords<'a>>,
 }
 
 /// The records of one round for a partition.
-struct Share<'a> {
+struct RoundRecords<'a> {
     all: &'a Records<'a>,
     numbers: Vec<i32>,
     delayed: &'a [i32],
@@ -88,7 +88,7 @@ struct Stored<'a> {
     appends: Vec<Appended>,
 }
 
-/// Front ends close the connection for this kind.
+/// The error of a commit whose outcome is unknown. Each protocol closes the connection for it.
 fn in_doubt(cause: &Error) -> Error {
     Kind::TimedOut.because(format_args!("the outcome of the commit is unknown: {}", cause.message))
 }
@@ -148,25 +148,31 @@ impl Commit {
         if !rounds.is_empty() {
             connection.agent().pay(QuotaKind::Produce, rounds.iter().map(Round::bytes).sum()).await;
         }
-        let (mut batches, mut delayed, mut parts, mut replies) =
-            <(Vec<_>, Vec<_>, Vec<_>, Vec<_>)>::default();
+
+        // Each list has one entry for each round.
+        let mut batches = Vec::new();
+        let mut delayed = Vec::new();
+        let mut parts = Vec::new();
+        let mut replies = Vec::new();
         for round in rounds {
             batches.push(round.batch.build().map_err(|it| Kind::TooLarge.because(it))?);
             delayed.push(round.delayed);
             parts.push(round.parts);
             replies.push(round.replies);
         }
+
         let records = Vec::from_iter(batches.iter().map(Records::of));
         let mut targets = BTreeMap::new();
         for ((all, delayed), parts) in records.iter().zip(&delayed).zip(parts) {
-            for (key, (queue, numbers)) in parts {
+            for (key @ (_, partition), (queue, numbers)) in parts {
                 let target =
-                    targets.entry(key).or_insert_with(|| Target::of(routing, queue, key.1));
+                    targets.entry(key).or_insert_with(|| Target::of(routing, queue, partition));
                 if let Some(target) = target {
-                    target.shares.push(Share { all, numbers, delayed });
+                    target.rounds.push(RoundRecords { all, numbers, delayed });
                 }
             }
         }
+
         let largest = batches.iter().map(Bytes::len).max().unwrap_or(1);
         let plan = Plan {
             routing,
@@ -174,6 +180,7 @@ impl Commit {
             targets: targets.into_values().flatten().collect(),
             parallel: (ROUND_COPIES_BYTES_MAX / largest).clamp(2, ROUND_COPIES_MAX),
         };
+
         plan.admit()
             .await
             .and_then(|()| receiver.check(settlements))
@@ -181,6 +188,7 @@ impl Commit {
         let Stored { transaction, appends } = plan.store().await?;
         PUBLISHED.fetch_add(routed, Relaxed);
         Dropped::Unroutable.count(unroutable, About::detail("in a transaction"));
+
         // A program may look into a queue as soon as it has the answer, so that waits for the markers.
         let closing = OptionFuture::from(transaction.map(Transaction::close));
         let settling = async {
@@ -203,13 +211,13 @@ impl Commit {
 /// Direct replies are not stored, so they follow the outcome and cannot change it. A requester that may miss one is cancelled.
 async fn reply_or_cancel(
     routing: &Arc<Routing>,
-    to: (NodeId, u128),
+    to: ReplyAddress,
     all: &Records<'_>,
     mut numbers: Vec<i32>,
 ) {
     let mut end = Deadline::after(NODE_WAIT);
-    // Without an answer, the requester may have them, so they are not sent again.
-    while routing.node().image().is_alive(to.0)
+    // Without an answer, the requester may have the replies, so they are not sent again.
+    while routing.node().image().is_alive(to.node)
         && !end.has_passed()
         && let Some(refused) = reply(routing, to, all, &numbers).await
     {
@@ -226,17 +234,17 @@ async fn reply_or_cancel(
     routing.remote.spawn(cancel_requester(routing.clone(), to));
 }
 
-/// A node that the cluster has given up closes its connections by itself.
-async fn cancel_requester(routing: Arc<Routing>, to: (NodeId, u128)) {
+/// Tells a requester's node that it has missed replies, until that node answers. A node that the cluster has fenced closes its connections by itself.
+async fn cancel_requester(routing: Arc<Routing>, to: ReplyAddress) {
     let none = Bytes::new();
-    while routing.node().image().is_alive(to.0)
+    while routing.node().image().is_alive(to.node)
         && reply(&routing, to, &Records::of(&none), &[]).await.is_none()
     {
         sleep(CANCEL_PAUSE).await;
     }
 }
 
-impl Share<'_> {
+impl RoundRecords<'_> {
     fn has_delay(&self, numbers: &[i32]) -> bool {
         !self.delayed.is_empty() && numbers.iter().any(|it| self.delayed.binary_search(it).is_ok())
     }
@@ -247,7 +255,7 @@ impl<'a> Target<'a> {
     fn of(routing: &Routing, queue: Arc<Queue>, partition: i32) -> Option<Target<'a>> {
         let topic = routing.node().image().topic_by_id(queue.topic)?.clone();
         let batch_bytes_max = routing.batch_bytes_max(&topic);
-        Some(Target { queue, topic, partition, batch_bytes_max, shares: Vec::new() })
+        Some(Target { queue, topic, partition, batch_bytes_max, rounds: Vec::new() })
     }
 
     fn place(&self) -> Place {
@@ -255,10 +263,10 @@ impl<'a> Target<'a> {
     }
 
     fn bytes(&self) -> usize {
-        let bytes = |share: &Share<'_>| -> usize {
-            share.numbers.iter().map(|it| share.all.size_of(*it)).sum()
+        let bytes = |round: &RoundRecords<'_>| -> usize {
+            round.numbers.iter().map(|it| round.all.size_of(*it)).sum()
         };
-        self.shares.iter().map(bytes).sum()
+        self.rounds.iter().map(bytes).sum()
     }
 
     /// Appends its batches in order. `append` also learns whether a batch has delayed records, and its sequence number.
@@ -267,11 +275,11 @@ impl<'a> Target<'a> {
         append: impl Fn((Bytes, bool), i32) -> F,
     ) -> Result<()> {
         let mut written = 0;
-        for share in &self.shares {
-            let mut numbers = &share.numbers[..];
+        for round in &self.rounds {
+            let mut numbers = &round.numbers[..];
             while !numbers.is_empty() {
-                let (batch, count) = share.all.pack(numbers, self.batch_bytes_max)?;
-                append((batch, share.has_delay(&numbers[..count])), written).await?;
+                let (batch, count) = round.all.pack(numbers, self.batch_bytes_max)?;
+                append((batch, round.has_delay(&numbers[..count])), written).await?;
                 written = sequence::add(written, count.try_into().unwrap_or(i32::MAX));
                 numbers = &numbers[count..];
             }
@@ -280,8 +288,8 @@ impl<'a> Target<'a> {
     }
 
     fn is_one_batch(&self) -> bool {
-        let [Share { all, numbers, .. }] = &self.shares[..] else { return false };
-        all.pack(numbers, self.batch_bytes_max).is_ok_and(|it| it.1 == numbers.len())
+        let [RoundRecords { all, numbers, .. }] = &self.rounds[..] else { return false };
+        all.pack(numbers, self.batch_bytes_max).is_ok_and(|(_, count)| count == numbers.len())
     }
 }
 
@@ -312,23 +320,23 @@ impl<'a> Plan<'a> {
         self.each(work).await
     }
 
-    /// `targets` are the partitions of one queue.
+    /// Checks the size and length limits of one queue, and prepares its topic for delays. `targets` are its partitions.
     async fn admit_to_queue(&self, targets: &[Target<'a>]) -> Result<()> {
         let Target { queue, topic, batch_bytes_max, .. } = &targets[0];
         let name = &queue.declared.name;
         let mut capacity = FreeCapacity::of(self.routing, queue).await?;
         let mut has_delay = false;
         let mut refused = 0;
-        for share in targets.iter().flat_map(|it| &it.shares) {
+        for round in targets.iter().flat_map(|it| &it.rounds) {
             Kind::TooLarge.unless(
-                share.numbers.iter().all(|it| share.all.size_of(*it) <= *batch_bytes_max),
+                round.numbers.iter().all(|it| round.all.size_of(*it) <= *batch_bytes_max),
                 format_args!("a message is larger than max.message.bytes of queue {name}"),
             )?;
             if let Some(capacity) = &mut capacity {
                 refused +=
-                    share.numbers.iter().filter(|it| !capacity.take(share.all, **it)).count();
+                    round.numbers.iter().filter(|it| !capacity.take(round.all, **it)).count();
             }
-            has_delay |= share.has_delay(&share.numbers);
+            has_delay |= round.has_delay(&round.numbers);
         }
 
         Dropped::count_refused(refused, name);
@@ -353,6 +361,7 @@ impl<'a> Plan<'a> {
         appends
     }
 
+    /// Appends the messages to all targets, in a transaction of the log unless they are one batch.
     async fn store(&self) -> Result<Stored<'a>> {
         let is_one_batch = match &self.targets[..] {
             [] => return Ok(Stored::default()),
@@ -378,13 +387,17 @@ impl<'a> Plan<'a> {
             );
         }
 
-        self.each(work).await.map_err(|error| match is_one_batch && Miss::is_refusal(&error) {
-            true => rolled_back(&error),
-            false => in_doubt(&error),
+        self.each(work).await.map_err(|error| {
+            if is_one_batch && Miss::is_refusal(&error) {
+                rolled_back(&error)
+            } else {
+                in_doubt(&error)
+            }
         })?;
         Ok(Stored { transaction: None, appends: self.appends() })
     }
 
+    /// Appends the messages in a transaction of the log. Retries if that is aborted through no fault of the messages.
     async fn transact(&self) -> Result<Stored<'a>> {
         let transactor = &self.routing.transactor;
         let mut attempt = 0;
@@ -428,11 +441,11 @@ impl<'a> Plan<'a> {
         COMMIT_TIMEOUT + Duration::from_secs(seconds as u64)
     }
 
-    /// Waits for the partitions that may lack room, or with `is_wary` for all.
-    async fn await_writable(&self, is_wary: bool) -> Result<()> {
+    /// Waits for the partitions that may lack room, or with `waits_for_all` for all.
+    async fn await_writable(&self, waits_for_all: bool) -> Result<()> {
         let mut work = Vec::new();
         for target in &self.targets {
-            if is_wary || self.flow.lacks_room((&target.topic.name, target.partition)) {
+            if waits_for_all || self.flow.lacks_room((&target.topic.name, target.partition)) {
                 work.push(async move {
                     let place = target.place();
                     let outcome = self.routing.transactor.await_writable(self.flow, &place).await;

@@ -1,11 +1,10 @@
 //! A client in one virtual host: its declarations and its exclusive queues.
 
-use crate::agent::AmqpAgent;
-use broker::Level;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
+use broker::Level;
 use broker::access::{Action, QuotaKind, Resource};
 use broker::topology::{
     Binding, Declaration, Exchange, Kind as ExchangeKind, Limit, Name, Objection, Owner, Queue,
@@ -16,6 +15,7 @@ use gateway::limits::HELD_AFTER;
 use gateway::{Eviction, Flow, Kind, Result};
 use tokio::sync::watch;
 
+use crate::agent::AmqpAgent;
 use crate::driver::clients::{Client, Greeting};
 use crate::driver::routing::Routing;
 use crate::driver::rpc::{Ask, Depth};
@@ -36,9 +36,9 @@ struct Inner {
     traffic: Arc<HostTraffic>,
     owner: Owner,
     has_queues: AtomicBool,
-    /// The checksum of the name that it has last published to.
+    /// The checksum of the name that the client has last published to.
     last_target: AtomicU32,
-    /// It may look at the exclusive queues of others. With the right to alter the cluster, it may change them.
+    /// An operator may look at the exclusive queues of others. With permission to alter the cluster, it may change them.
     is_operator: bool,
     evictions: watch::Receiver<Eviction>,
     flow: Flow,
@@ -62,9 +62,9 @@ pub struct NewQueue<'a> {
     pub name: &'a str,
     /// See [`Declaration::is_durable`].
     pub is_durable: bool,
-    /// It belongs to the connection.
+    /// The queue belongs to the connection.
     pub is_exclusive: bool,
-    /// It goes with its last consumer.
+    /// The queue is deleted when its last consumer leaves.
     pub is_auto_delete: bool,
     /// See [`Rules`].
     pub arguments: Table<'a>,
@@ -79,7 +79,7 @@ pub struct NewExchange<'a> {
     pub kind: &'a str,
     /// See [`Exchange::is_durable`].
     pub is_durable: bool,
-    /// It goes with its last binding.
+    /// The exchange is deleted with its last binding.
     pub is_auto_delete: bool,
     /// Only other exchanges send to it.
     pub is_internal: bool,
@@ -98,6 +98,7 @@ impl AmqpAgent {
         self.connect_as(host, false).inspect(|it| broker::activity::note_host(it.host()))
     }
 
+    /// Registers a connection to a virtual host, without checking that the user may enter it.
     pub(crate) fn connect_as(self, host: &str, is_operator: bool) -> Result<HostConnection> {
         let evictions = self.routing.evictions.subscribe();
         self.require_service()?;
@@ -160,7 +161,7 @@ impl HostConnection {
         &self.0.traffic
     }
 
-    /// Lists it among the connections of clients. Fails if its virtual host or its user has too many of those.
+    /// Adds the connection to the list of clients. Fails if its virtual host or its user has too many connections.
     pub(crate) async fn admit(&self, greeting: Greeting) -> Result<()> {
         let host = self.host();
         let user = &self.0.client.greeting.get_or_init(|| greeting).user;
@@ -203,7 +204,7 @@ impl HostConnection {
         self.0.client.number.map(|number| format!("{}-{number}", self.0.owner.node))
     }
 
-    /// Shows operators the exchange that it publishes to, or the queue behind the default exchange.
+    /// Shows operators the exchange that the client publishes to, or the queue behind the default exchange.
     pub(crate) fn note_target(&self, exchange: &str, key: &str) {
         let (name, resource): (_, fn(&str, &str) -> String) = match exchange {
             "" => (key, topic_of),
@@ -242,7 +243,7 @@ impl HostConnection {
         }
     }
 
-    /// Runs its last work, as [`Flow::finish`] does. Its exclusive queues do not wait for a disk to have room.
+    /// Runs the connection's last work, as [`Flow::finish`] does. Its exclusive queues do not wait for a disk to have room.
     pub async fn finish<T>(&self, time: Duration, work: impl Future<Output = T>) -> Option<T> {
         let releasing = async {
             while !self.flow().is_held() {
@@ -252,12 +253,12 @@ impl HostConnection {
             std::future::pending().await
         };
         tokio::select! {
-        outcome = self.flow().finish(time, work) => outcome,
-        never = releasing => never,
+            outcome = self.flow().finish(time, work) => outcome,
+            never = releasing => never,
         }
     }
 
-    /// Deletes its exclusive queues.
+    /// Deletes the connection's exclusive queues.
     pub async fn close(&self) {
         if self.0.has_queues.load(Ordering::Relaxed) {
             let image = self.agent().gateway().image();
@@ -283,9 +284,10 @@ impl HostConnection {
                 && (action == Action::Describe
                     || self.agent().may(Action::Alter, Resource::CLUSTER))
         };
-        match queue.declared.owner.is_none_or(|it| it == self.0.owner) || may_intrude() {
-            true => Ok(queue),
-            false => Err(Objection::locked(&queue.declared.name).into()),
+        if queue.declared.owner.is_none_or(|it| it == self.0.owner) || may_intrude() {
+            Ok(queue)
+        } else {
+            Err(Objection::locked(&queue.declared.name).into())
         }
     }
 
@@ -297,7 +299,7 @@ impl HostConnection {
         Ok(exchange.ok_or_else(|| Objection::no("exchange", &self.name(name)))?)
     }
 
-    /// Returns whether anything has changed.
+    /// Applies a change of the topology within the user's limits, and audits it as `what`. Returns whether anything has changed.
     async fn change(&self, what: &str, name: &str, wish: Wish) -> Result<bool> {
         self.agent().require_share(&wish)?;
         let outcome = self.routing().grant_to(Some(self.agent()), wish).await;
@@ -351,16 +353,7 @@ impl HostConnection {
             if !(new.name.is_empty() && new.is_exclusive) {
                 self.require_on_queue(Action::Read, &name)?;
             }
-            self.agent().require_passing_on(
-                self.user(),
-                &self.name(&exchange),
-                dead_letter_key.as_deref(),
-            )?;
-            // Without a key of their own, dead letters can reach any queue through the default exchange.
-            match dead_letter_key.filter(|_| exchange.is_empty()) {
-                Some(queue) => self.require_sending_to(&queue)?,
-                None => self.require_detour(&exchange)?,
-            }
+            self.require_dead_letter_route(&exchange, dead_letter_key.as_deref())?;
         }
 
         self.0.has_queues.fetch_or(new.is_exclusive, Ordering::Relaxed);
@@ -371,6 +364,16 @@ impl HostConnection {
             .await?;
         let queue = self.queue(&name, Action::Create)?;
         Ok((queue.clone(), queue.id == id))
+    }
+
+    /// Checks that the client may send dead letters to an exchange, with this routing key or with their own.
+    fn require_dead_letter_route(&self, exchange: &str, key: Option<&str>) -> Result<()> {
+        self.agent().require_passing_on(self.user(), &self.name(exchange), key)?;
+        match key {
+            Some(queue) if exchange.is_empty() => self.require_sending_to(queue),
+            // Without a key of their own, dead letters can reach any queue through the default exchange.
+            _ => self.require_detour(exchange),
+        }
     }
 
     /// Counts the messages and the consumers of a queue. That is a use of it, unless an operator asks.
@@ -427,17 +430,19 @@ impl HostConnection {
         if_empty: bool,
     ) -> Result<Depth> {
         let has_leaders = self.routing().partitions_of(queue).all(|it| self.has_leader(queue, it));
-        let ask = match if_empty && self.agent().gateway().image().knows(Level::FRAMES) {
-            true => Ask::CountAll,
-            false => Ask::Count { is_use: false },
+        let ask = if if_empty && self.agent().gateway().image().knows(Level::FRAMES) {
+            Ask::CountAll
+        } else {
+            Ask::Count { is_use: false }
         };
-        let depth =
-            match has_leaders || if_unused || if_empty {
-                true => self.routing().depth(queue, ask).await.or_else(|it| {
-                    if it.is(Kind::NotFound) { Ok(Depth::default()) } else { Err(it) }
-                })?,
-                false => Depth::default(),
-            };
+        let depth = if has_leaders || if_unused || if_empty {
+            self.routing()
+                .depth(queue, ask)
+                .await
+                .or_else(|it| if it.is(Kind::NotFound) { Ok(Depth::default()) } else { Err(it) })?
+        } else {
+            Depth::default()
+        };
 
         Kind::Conflict.unless(
             !if_unused || depth.consumers.is_empty(),
@@ -452,12 +457,11 @@ impl HostConnection {
 
     /// Deletes a queue that a front end has declared for a subscription of this client. The right to create it is enough.
     pub async fn discard(&self, queue: &Queue) -> Result<()> {
-        match queue.declared.owner == Some(self.0.owner) {
-            true => {
-                Box::pin(self.routing().store_letters(queue)).await?;
-                self.routing().delete(queue).await
-            }
-            false => self.delete_queue(&queue.declared.name.local, false, false).await.map(drop),
+        if queue.declared.owner == Some(self.0.owner) {
+            Box::pin(self.routing().store_letters(queue)).await?;
+            self.routing().delete(queue).await
+        } else {
+            self.delete_queue(&queue.declared.name.local, false, false).await.map(drop)
         }
     }
 
@@ -499,7 +503,7 @@ impl HostConnection {
         .map(drop)
     }
 
-    /// Adds a binding, or removes it if it exists. Returns whether anything has changed.
+    /// Adds a binding if it `is_wanted`, and removes it otherwise. Returns whether anything has changed.
     pub async fn set_binding(
         &self,
         source: &str,
@@ -524,9 +528,9 @@ impl HostConnection {
             self.agent().require_passing_on(self.user(), &self.name(name), None)?;
         }
 
-        arguments
-            .get(SELECTOR)
-            .map_or(Ok(()), |it| check_selector(it.as_text().unwrap_or_default()))?;
+        if let Some(selector) = arguments.get(SELECTOR) {
+            check_selector(selector.as_text().unwrap_or_default())?;
+        }
         let binding = Binding {
             source: self.name(source),
             key: key.into(),
@@ -534,9 +538,10 @@ impl HostConnection {
             arguments: arguments.normalized().into(),
         };
 
-        match is_wanted {
-            true => self.change("Bind", source, Wish::Bind(binding)).await,
-            false => self.change("Unbind", source, Wish::Unbind(binding)).await,
+        if is_wanted {
+            self.change("Bind", source, Wish::Bind(binding)).await
+        } else {
+            self.change("Unbind", source, Wish::Unbind(binding)).await
         }
     }
 

@@ -24,7 +24,7 @@ use records::Timestamp;
 use super::connection::HostConnection;
 use crate::driver::dead_letters;
 use crate::driver::delays::Delay;
-use crate::driver::denials::Passage;
+use crate::driver::denials::RouteCheck;
 use crate::driver::round::{Miss, Report, Round, check_keys, keys_of, replier, route};
 use crate::driver::traffic::Event;
 use crate::limits::{PROPERTIES_BYTES_MAX, PUBLISHER_BYTES_MAX};
@@ -36,28 +36,41 @@ pub struct Publisher {
     pub(crate) connection: HostConnection,
     pub(crate) flow: Flow,
     last: u64,
-    waiting: VecDeque<(Round, Numbers)>,
-    /// The lock is never taken. It lets the owner's futures hold references to the publisher.
-    storing: Option<(Mutex<BoxFuture<'static, Report>>, Numbers, usize)>,
+    waiting: VecDeque<WaitingRound>,
+    storing: Option<StoringRound>,
+    /// The number of the last message whose outcome is reported.
     reported: u64,
 }
 
-/// The number of each record of a round.
-type Numbers = Vec<u64>;
+/// A round that still collects messages, or waits for its turn.
+struct WaitingRound {
+    round: Round,
+    /// The publisher's number for each record of the round.
+    numbers: Vec<u64>,
+}
+
+/// The round that is being stored.
+struct StoringRound {
+    /// The lock is never taken. It lets the owner's futures hold references to the publisher.
+    report: Mutex<BoxFuture<'static, Report>>,
+    /// The publisher's number for each record of the round.
+    numbers: Vec<u64>,
+    bytes: usize,
+}
 
 /// What became of the messages up to a number.
 #[derive(Debug)]
 pub struct Progress {
-    /// All up to this one are in their queues, except those that follow.
+    /// All messages up to this number are in their queues, except those in `refused`.
     pub through: u64,
-    /// A queue has refused these, or may not have them. They are in order.
+    /// A queue has refused these messages, or may not have them. They are in order.
     pub refused: Vec<u64>,
-    /// Why some may be missing. A full queue is no error.
+    /// Why some messages may be missing. A full queue is no error.
     pub error: Option<Error>,
 }
 
 impl Publisher {
-    /// It has published nothing.
+    /// A publisher that has published nothing.
     #[must_use]
     pub fn new(connection: HostConnection) -> Publisher {
         let flow = connection.flow().part();
@@ -80,7 +93,8 @@ impl Publisher {
     /// The memory of the messages that are not stored yet.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.waiting.iter().map(|it| it.0.bytes()).chain(self.storing.as_ref().map(|it| it.2)).sum()
+        let waiting: usize = self.waiting.iter().map(|it| it.round.bytes()).sum();
+        waiting + self.storing.as_ref().map_or(0, |it| it.bytes)
     }
 
     /// Whether further messages should wait until some are stored.
@@ -107,11 +121,14 @@ impl Publisher {
         let flow = &self.flow;
         let number = self.last + 1;
         let is_routed = route_into(&self.connection, flow, message, move |records| {
-            if waiting.back().is_none_or(|it| !it.0.has_room_for(message)) {
-                waiting.push_back((Round::of(flow.clone()), Numbers::new()));
+            if waiting.back().is_none_or(|it| !it.round.has_room_for(message)) {
+                waiting.push_back(WaitingRound {
+                    round: Round::of(flow.clone()),
+                    numbers: Vec::new(),
+                });
             }
             let last = waiting.len() - 1;
-            let (round, numbers) = &mut waiting[last];
+            let WaitingRound { round, numbers } = &mut waiting[last];
             numbers.extend(std::iter::repeat_n(number, records));
             round
         })?;
@@ -132,28 +149,33 @@ impl Publisher {
 
     /// Stores the messages. It is pending while there is nothing to report.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<Progress> {
-        if self.storing.is_none() {
-            self.storing = self.waiting.pop_front().map(|(round, numbers)| {
-                let bytes = round.bytes();
-                (store(self.connection.clone(), round, bytes).boxed().into(), numbers, bytes)
-            });
+        if self.storing.is_none()
+            && let Some(WaitingRound { round, numbers }) = self.waiting.pop_front()
+        {
+            let bytes = round.bytes();
+            let report = Mutex::new(store(self.connection.clone(), round, bytes).boxed());
+            self.storing = Some(StoringRound { report, numbers, bytes });
         }
 
         let mut refused = Vec::new();
         let mut error = None;
-        if let Some((storing, numbers, _)) = &mut self.storing {
-            let report = ready!(storing.get_mut().poll_unpin(context));
+        if let Some(StoringRound { report, numbers, .. }) = &mut self.storing {
+            let report = ready!(report.get_mut().poll_unpin(context));
             refused.extend(
-                report.missed.iter().filter_map(|it| numbers.get(it.0.unsigned_abs() as usize)),
+                report
+                    .missed
+                    .iter()
+                    .filter_map(|copy| numbers.get(copy.number.unsigned_abs() as usize)),
             );
 
-            let mut replies = report.missed.iter().filter(|it| it.2 == Miss::Full).count();
+            // The misses that no full queue explains are direct replies.
+            let mut replies = report.missed.iter().filter(|it| it.cause == Miss::Full).count();
             for (queue, messages) in &report.full {
                 Dropped::count_refused(*messages, &queue.declared.name);
                 replies = replies.saturating_sub(*messages);
             }
-
             Dropped::Full.count(replies, About::detail(FULL));
+
             refused.sort_unstable();
             refused.dedup();
             numbers.dedup();
@@ -164,8 +186,11 @@ impl Publisher {
             return Poll::Pending;
         }
 
-        self.reported =
-            self.waiting.front().and_then(|it| it.1.first()).map_or(self.last, |next| next - 1);
+        self.reported = self
+            .waiting
+            .front()
+            .and_then(|it| it.numbers.first())
+            .map_or(self.last, |next| next - 1);
         Poll::Ready(Progress { through: self.reported, refused, error })
     }
 }
@@ -184,7 +209,7 @@ pub(crate) fn route_into<'a>(
     let image = gateway.image();
     let (exchange, keys) = admit(connection, &image, message, &properties)?;
 
-    // Its bindings may be out of date.
+    // The bindings of a node that is cut off may be out of date.
     Kind::Unavailable.unless(
         !connection.routing().node().is_cut_off(),
         "the node cannot reach a majority of the cluster",
@@ -192,27 +217,30 @@ pub(crate) fn route_into<'a>(
     flow.require_tenure()?;
 
     let reply = replier(message.key).filter(|_| message.exchange.is_empty());
-    let mut queues = route(image.topology(), exchange, &keys, (&properties, message.jms));
-    if let Some(queue) = queues.iter().find(|it| {
-        message.exchange.is_empty()
-            && !it.owns_topic
-            && gateway.topic_config(it.topic).is_some_and(|it| it.log.cleanup.compact)
-    }) {
+    let mut queues = route(image.topology(), exchange, &keys, &properties, message.jms);
+    let is_on_compacted_topic = |queue: &Queue| {
+        !queue.owns_topic
+            && gateway.topic_config(queue.topic).is_some_and(|it| it.log.cleanup.compact)
+    };
+    if message.exchange.is_empty()
+        && let Some(queue) = queues.iter().find(|it| is_on_compacted_topic(it))
+    {
         let name = &queue.declared.name;
         return Err(Kind::Conflict.because(format_args!("the topic of queue {name} is compacted, and would keep only one message of the default exchange")));
     }
 
-    let named = named_copy(connection, &image, message);
+    let for_mqtt = mqtt_copy(connection, &image, message);
     connection.traffic().count_message(exchange, &queues);
     // The address of a direct reply is a secret.
     if reply.is_none() {
         connection.note_target(message.exchange, message.key);
-        if queues.is_empty() && named.is_none() {
+        if queues.is_empty() && for_mqtt.is_none() {
             connection.traffic().count(Event::Unroutable, 1);
             return Ok(false);
         }
     }
 
+    // Consumers must not see BCC. Its keys stay with the message only if a dead letter may need them.
     let routes_letter =
         |it: &Rules| it.dead_letter_exchange.is_some() && it.dead_letter_key.is_none();
     let (shown, blind, without_blind);
@@ -221,7 +249,7 @@ pub(crate) fn route_into<'a>(
         Some(_) => {
             let headers = |is_blind: bool| -> TableBuilder {
                 let all = properties.headers.into_iter().flatten();
-                all.filter(|it| (it.0 == b"BCC") == is_blind).collect()
+                all.filter(|(name, _)| (*name == b"BCC") == is_blind).collect()
             };
             shown = headers(false);
             blind = Properties { headers: Some(headers(true).table()), ..Properties::default() }
@@ -235,16 +263,18 @@ pub(crate) fn route_into<'a>(
         }
     };
 
-    let delay =
-        Delay::split(image.topology(), (exchange, &keys), message, &properties, &mut queues);
+    let delay = Delay::split(image.topology(), exchange, &keys, message, &properties, &mut queues);
     let is_prompt = !queues.is_empty() || reply.is_some();
-    let round =
-        round(usize::from(is_prompt) + usize::from(delay.is_some()) + usize::from(named.is_some()));
+    let round = round(
+        usize::from(is_prompt) + usize::from(delay.is_some()) + usize::from(for_mqtt.is_some()),
+    );
     let now = Timestamp(gateway.env().clock.latest_ms());
 
     if is_prompt {
         let number = round.add(message, now, &properties, &[]);
-        reply.into_iter().for_each(|it| round.reply_to(number, it));
+        if let Some(address) = reply {
+            round.reply_to(number, address);
+        }
         round.send_to(number, &image, &queues, message.key);
     }
 
@@ -253,7 +283,7 @@ pub(crate) fn route_into<'a>(
         round.send_to(number, &image, &delay.queues, message.key);
     }
 
-    if let Some((target, key)) = named {
+    if let Some((target, key)) = for_mqtt {
         let number = round.add(
             &Message { key: &key, due_ms: None, ..message.clone() },
             now,
@@ -266,7 +296,7 @@ pub(crate) fn route_into<'a>(
 }
 
 /// The topic and the key under which MQTT's subscribers get a message of `amq.topic`. Without the topic, nobody has subscribed yet.
-fn named_copy(
+fn mqtt_copy(
     connection: &HostConnection,
     image: &Image,
     message: &Message<'_>,
@@ -283,20 +313,18 @@ fn named_copy(
     let found = agent.gateway().guard().explain_names(who, Action::Write, (&name, &rule.topic));
     let topic =
         image.topic(&rule.topic).filter(|_| !matches!(found, Decision::Rule(it) if !it.allows))?;
-    let is_durable = true;
-    let is_auto_delete = false;
-    let arguments = Vec::new();
+
     let declared = Declaration {
         name: connection.name(""),
-        is_durable,
-        is_auto_delete,
+        is_durable: true,
+        is_auto_delete: false,
         owner: None,
-        arguments,
+        arguments: Vec::new(),
     };
     Some((Arc::new(Queue::on(topic.id, declared)), name.strip_prefix(&*rule.prefix)?.to_owned()))
 }
 
-/// Returns the exchange and the routing keys.
+/// Validates a message, and checks that the client may publish it. Returns its exchange and its routing keys.
 fn admit<'a, 'b>(
     connection: &HostConnection,
     image: &'b Image,
@@ -348,7 +376,7 @@ fn admit<'a, 'b>(
 
     if let Some(caller) = connection.agent().sender() {
         let routing = connection.routing();
-        let passage = Passage {
+        let route_check = RouteCheck {
             routing,
             topology: image.topology(),
             exchange,
@@ -356,7 +384,7 @@ fn admit<'a, 'b>(
             properties,
             jms: message.jms,
         };
-        if let Err(denial) = passage.check_publisher(caller.who()) {
+        if let Err(denial) = route_check.check_publisher(caller.who()) {
             routing.remote.guard.denied(
                 caller,
                 "write",
@@ -369,6 +397,7 @@ fn admit<'a, 'b>(
     expiration_ms(properties).map(|_| (&**exchange, keys))
 }
 
+/// Pays the produce quota, stores a round, and dead-letters the messages that full queues have refused.
 async fn store(connection: HostConnection, round: Round, bytes: usize) -> Report {
     connection.agent().pay(QuotaKind::Produce, bytes).await;
     let mut report = round.store(connection.routing().clone()).await;

@@ -35,7 +35,8 @@ impl AmqpAgent {
     pub(crate) fn may_by_pattern(
         &self,
         action: Action,
-        (host, name): (&str, &str),
+        host: &str,
+        name: &str,
         resource: &str,
     ) -> bool {
         let guard = self.gateway().guard();
@@ -60,7 +61,7 @@ impl AmqpAgent {
         };
 
         policy.acls().amqp_of(principal).next().is_none()
-            || self.may_by_pattern(Action::Describe, (host, ""), &exchange_resource(host, ""))
+            || self.may_by_pattern(Action::Describe, host, "", &exchange_resource(host, ""))
             || self.is_super_user(self.caller().name())
             || self.gateway().guard().is_open()
             || policy.acls().iter().any(is_other)
@@ -101,17 +102,18 @@ impl AmqpAgent {
         guarded.try_for_each(|it| self.require(Action::Write, Resource::topic(it)))
     }
 
-    /// Whether a rule of either kind allows it.
+    /// Whether an ACL on the resource, or one with a pattern, allows an action on a queue or an exchange.
     pub(crate) fn may_use(
         &self,
         action: Action,
-        name: (&str, &str),
+        host: &str,
+        name: &str,
         resource: fn(&str, &str) -> String,
     ) -> bool {
         self.gateway().guard().is_open() || {
-            let resource = resource(name.0, name.1);
+            let resource = resource(host, name);
             self.may(action, Resource::topic(&resource))
-                || self.may_by_pattern(action, name, &resource)
+                || self.may_by_pattern(action, host, name, &resource)
         }
     }
 }
@@ -136,7 +138,7 @@ impl HostConnection {
         let is_allowed = agent.may(action, Resource::topic(&resource))
             || (action == Action::Create && agent.may(action, Resource::CLUSTER))
             || (action == Action::Describe && agent.may(Action::Create, Resource::topic(&resource)))
-            || agent.may_by_pattern(action, (self.host(), matched), &resource)
+            || agent.may_by_pattern(action, self.host(), matched, &resource)
             // This writes the refusal to the audit log.
             || agent.gateway().guard().allows(caller, action, Resource::topic(&resource));
 
@@ -196,9 +198,10 @@ impl HostConnection {
 
     /// Fails unless the client may publish to a queue through the default exchange. For patterns, that exchange counts.
     pub fn require_sending_to(&self, queue: &str) -> Result<()> {
-        match self.has_generated(queue) {
-            true => Ok(()),
-            false => self.require(Action::Write, "queue", queue, DEFAULT_EXCHANGE, topic_of),
+        if self.has_generated(queue) {
+            Ok(())
+        } else {
+            self.require(Action::Write, "queue", queue, DEFAULT_EXCHANGE, topic_of)
         }
     }
 

@@ -27,9 +27,10 @@ impl AmqpAgent {
             return Ok(());
         };
 
-        match key.map_or_else(|| permission.may_write_all(), |key| permission.may_write(key)) {
-            true => Ok(()),
-            false => Err(self.refuse_key(user, "write", key.unwrap_or("#"), exchange)),
+        if key.map_or_else(|| permission.may_write_all(), |key| permission.may_write(key)) {
+            Ok(())
+        } else {
+            Err(self.refuse_key(user, "write", key.unwrap_or("#"), exchange))
         }
     }
 }

@@ -21,14 +21,14 @@ impl AmqpAgent {
         let [queues, exchanges, bindings] = image.topology().usage();
         let creates_all = self.may(Action::Create, Resource::CLUSTER);
         let creates = |it: &Name, resource: fn(&str, &str) -> String| {
-            creates_all || self.may_use(Action::Create, (&it.host, &it.local), resource)
+            creates_all || self.may_use(Action::Create, &it.host, &it.local, resource)
         };
         let binds = |it: &Binding| match &it.target {
             Target::Queue(name) => [Action::Write, Action::Create]
                 .into_iter()
-                .any(|action| self.may_use(action, (&it.source.host, name), topic_of)),
+                .any(|action| self.may_use(action, &it.source.host, name, topic_of)),
             Target::Exchange(name) => {
-                self.may_use(Action::Write, (&it.source.host, name), exchange_resource)
+                self.may_use(Action::Write, &it.source.host, name, exchange_resource)
             }
         };
 

@@ -266,7 +266,9 @@ pub(crate) fn put_error(
 ) {
     let mut frame = Writer::new(output, version, "ERROR");
     let body = Bytes::from(details + "\n");
-    receipt.into_iter().for_each(|it| _ = frame.header("receipt-id", &it));
+    if let Some(id) = receipt {
+        frame.header("receipt-id", &id);
+    }
     frame
         .header("message", summary)
         .header("content-type", "text/plain")

@@ -1,8 +1,7 @@
-//! A connection after CONNECTED: it cuts frames, and passes them to its session.
+//! A connection after CONNECTED: it splits the input into frames, and passes them to its session.
 //!
 //! Frames take effect in their order, also if the socket closes right after them.
 
-use crate::session::connection::{ForcedClose, HostConnection};
 use std::task::{Context, Poll};
 
 use broker::security::Logout;
@@ -16,6 +15,7 @@ use super::codec::{FrameSplitter, Version, put_error};
 use super::error::{Error, error, require};
 use super::limits::CLOSING_TIME;
 use super::session::Session;
+use crate::session::connection::{ForcedClose, HostConnection};
 
 pub(crate) struct Connection {
     pub connection: HostConnection,
@@ -50,19 +50,20 @@ impl Connection {
         }
     }
 
+    /// Serves the connection until it ends. Then lets the session finish its frames, reports a failure, and closes the socket.
     pub(crate) async fn run(mut self, mut duplex: Duplex) {
         let gateway = self.connection.agent().gateway().clone();
         duplex.input.charge_to(gateway.budget().payer(self.connection.agent().caller(), "stomp"));
         let mut failure = duplex.run(gateway.budget(), &mut self).await.flatten();
+
         if let Some(session) = self.session.take() {
             self.mailbox.push(None, &self.outlet, 0);
             // Without its cluster, the node can only say goodbye.
             let patience = gateway.obstacle().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
-            failure = duplex
-                .finish(self.connection.finish(patience, session))
-                .await
-                .and_then(Result::err)
-                .or(failure);
+            let finished = duplex.finish(self.connection.finish(patience, session)).await;
+            if let Some(Err(error)) = finished {
+                failure = Some(error);
+            }
         }
 
         if let Some(error) = failure {

@@ -137,11 +137,15 @@ pub(crate) fn put_properties(frame: &mut Writer<'_>, properties: &Properties<'_>
 pub(crate) fn arguments_of(frame: &Frame<'_>) -> Result<TableBuilder, Error> {
     let mut table = TableBuilder::default();
     for name in NUMBER_ARGUMENTS {
-        frame.number(name)?.into_iter().for_each(|it| _ = table.put(name, Value::long(it)));
+        if let Some(number) = frame.number(name)? {
+            table.put(name, Value::long(number));
+        }
     }
 
     for name in TEXT_ARGUMENTS {
-        frame.get(name).into_iter().for_each(|it| _ = table.put(name, Value::text(it)));
+        if let Some(text) = frame.get(name) {
+            table.put(name, Value::text(text));
+        }
     }
 
     frame

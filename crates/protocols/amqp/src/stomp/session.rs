@@ -30,25 +30,39 @@ pub(crate) struct Session {
     publisher: Publisher,
     /// The memory of the publisher.
     load: Load,
-    /// Each waits for the message with its number.
-    receipts: VecDeque<(u64, String, Load)>,
+    receipts: VecDeque<PendingReceipt>,
     /// The queues whose arguments were checked.
     declared: HashSet<String>,
     /// The queue of each temporary destination.
     reply_queues: HashMap<String, Arc<str>>,
     receiver: Receiver,
-    /// The id of a message is this and its tag.
+    /// The id of a message is this prefix and its delivery tag.
     id_prefix: String,
     subscribers: BTreeMap<Subscription, Subscriber>,
     /// Ended subscriptions with cumulative acknowledgements, whose messages the client may still settle.
     ended: Vec<Subscription>,
-    transactions: HashMap<String, (Vec<Deferred>, Reservation)>,
+    transactions: HashMap<String, Transaction>,
+}
+
+/// A receipt that is sent once the messages before it are stored.
+struct PendingReceipt {
+    /// The publisher's number of the last of those messages.
+    after: u64,
+    id: String,
+    /// Counts the receipt in the connection's memory.
+    _load: Load,
+}
+
+/// An open transaction.
+struct Transaction {
+    frames: Vec<Deferred>,
+    memory: Reservation,
 }
 
 /// A frame of an open transaction.
 enum Deferred {
     Send(Bytes),
-    /// It is read when it arrives, because its subscription may end before the commit.
+    /// An ACK or NACK is read when it arrives, because its subscription may end before the commit.
     Settle(Result<Settlement, Box<Error>>),
 }
 
@@ -65,13 +79,13 @@ impl Session {
             version,
             publisher,
             load,
-            receipts: Default::default(),
-            declared: Default::default(),
-            reply_queues: Default::default(),
+            receipts: VecDeque::new(),
+            declared: HashSet::new(),
+            reply_queues: HashMap::new(),
             receiver,
-            subscribers: Default::default(),
+            subscribers: BTreeMap::new(),
             ended: Vec::new(),
-            transactions: Default::default(),
+            transactions: HashMap::new(),
         }
     }
 
@@ -97,30 +111,35 @@ impl Session {
             match (outcome, receipt()) {
                 (Err(error), receipt) => break Err(Error { receipt, ..error }),
                 (Ok(()), Some(id)) if self.publisher.is_idle() => self.send_receipt(&id),
-                (Ok(()), Some(id)) => self.receipts.push_back((
-                    self.publisher.last(),
-                    id,
-                    self.outlet.load(bytes.len() - frame.body.len()),
-                )),
+                (Ok(()), Some(id)) => {
+                    let after = self.publisher.last();
+                    let load = self.outlet.load(bytes.len() - frame.body.len());
+                    self.receipts.push_back(PendingReceipt { after, id, _load: load });
+                }
                 (Ok(()), None) => {}
             }
         };
         Box::pin(self.close(end)).await
     }
 
-    /// `end` has the receipt of a DISCONNECT.
+    /// Stores the sent messages, and puts back the unsettled ones. Then sends the receipt of a DISCONNECT, which `end` has.
     async fn close(mut self, end: Result<Option<String>, Error>) -> Result<(), Error> {
         self.outlet.close();
         let stored = self.store_unless_held().await;
         let settled = self.receiver.close().await;
         let stored = if stored.is_ok() { self.store_all().await } else { stored };
         self.connection.close().await;
+
         let receipt = end?;
-        stored
-            .and(settled.map_err(Error::from))
-            .map(|()| receipt.into_iter().for_each(|it| self.send_receipt(&it)))
+        stored?;
+        settled?;
+        if let Some(id) = receipt {
+            self.send_receipt(&id);
+        }
+        Ok(())
     }
 
+    /// Returns the next frame, unless the publisher is full. Meanwhile sends receipts, and delivers.
     fn poll(
         &mut self,
         context: &mut Context<'_>,
@@ -147,7 +166,7 @@ impl Session {
             .write(|it| Writer::new(it, self.version, "RECEIPT").header("receipt-id", id).end());
     }
 
-    /// Returns false if the frame has to wait for something.
+    /// Carries out a frame that needs no waiting. Returns false for any other frame.
     fn try_at_once(&mut self, frame: &Frame<'_>, bytes: &[u8]) -> Result<bool, Error> {
         match (frame.command, frame.get("transaction")) {
             ("SEND" | "ACK" | "NACK", Some(id)) => {
@@ -156,7 +175,7 @@ impl Session {
                     "SEND" => Deferred::Send(Bytes::copy_from_slice(bytes)),
                     _ => Deferred::Settle(self.settlement_of(frame).map_err(Box::new)),
                 };
-                let (frames, memory) =
+                let Transaction { frames, memory } =
                     self.transactions.get_mut(id).ok_or_else(|| unknown_transaction(id))?;
                 limit(
                     memory.grow(bytes.len()),
@@ -176,6 +195,7 @@ impl Session {
         }
     }
 
+    /// Carries out a frame that may have to wait, after the messages before it are stored.
     async fn perform(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
         self.store_unless_held().await?;
         let transaction = || {
@@ -202,13 +222,14 @@ impl Session {
                 )?;
                 let agent = self.connection.agent();
                 let memory = Reservation::new(agent.gateway().budget(), agent.caller(), "stomp");
-                let earlier =
-                    self.transactions.insert(transaction()?.to_owned(), (Vec::new(), memory));
+                let earlier = self
+                    .transactions
+                    .insert(transaction()?.to_owned(), Transaction { frames: Vec::new(), memory });
                 require(earlier.is_none(), "Bad transaction", "The transaction has begun already.")
             }
             "COMMIT" | "ABORT" => {
                 let id = transaction()?;
-                let (frames, memory) =
+                let Transaction { frames, memory } =
                     self.transactions.remove(id).ok_or_else(|| unknown_transaction(id))?;
                 if frame.command == "COMMIT" { self.commit(frames, memory).await } else { Ok(()) }
             }
@@ -222,7 +243,7 @@ impl Session {
         }
     }
 
-    /// A faulty frame fails the commit before any other takes effect.
+    /// Commits the frames of a transaction. A faulty frame fails the commit before any other takes effect.
     async fn commit(&mut self, frames: Vec<Deferred>, memory: Reservation) -> Result<(), Error> {
         self.store_all().await?;
         let mut commit = Commit::new(&self.publisher, memory);

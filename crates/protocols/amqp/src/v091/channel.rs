@@ -29,6 +29,14 @@ use super::terms::Terms;
 use crate::session::publisher::Publisher;
 use crate::session::receiver::{Receiver, Subscription};
 
+const CHANNEL_OPEN_OK: Id = (20, 11);
+const EXCHANGE_UNBIND: Id = (40, 40);
+const EXCHANGE_UNBIND_OK: Id = (40, 51);
+const BASIC_ACK: Id = (60, 80);
+const BASIC_REJECT: Id = (60, 90);
+const BASIC_NACK: Id = (60, 120);
+
+/// What the connection passes to a channel.
 pub(super) enum Command {
     Method(Id, Bytes),
     Publish {
@@ -36,8 +44,11 @@ pub(super) enum Command {
         properties: Bytes,
         body: Bytes,
     },
-    /// A message of this size is above this limit.
-    TooLarge(u64, usize),
+    /// A message is larger than the limit.
+    TooLarge {
+        size: u64,
+        size_max: usize,
+    },
     /// The client has sent `channel.close`.
     Close,
     /// The channel ends without an answer.
@@ -55,7 +66,7 @@ pub(super) struct Channel {
     receiver: Receiver,
     /// The tag of each consumer.
     consumers: BTreeMap<Subscription, Box<str>>,
-    /// For new consumers.
+    /// The prefetch count for new consumers.
     prefetch: u16,
     /// The consumer of direct replies, with its address.
     replies: Option<(Subscription, String)>,
@@ -104,20 +115,19 @@ impl Channel {
             ),
         )?;
 
-        self.send((20, 11), &[Field::Bytes(b"")]);
+        self.send(CHANNEL_OPEN_OK, &[Field::Bytes(b"")]);
         Ok(())
     }
 
-    /// Fails with an error that closes the connection.
+    /// Serves the channel until it closes. Fails with an error that closes the connection.
     pub(super) async fn run(mut self) -> Result<(), Exception> {
         Box::pin(self.open()).await.map_err(|it| it.caused_by(CHANNEL_OPEN))?;
 
         let end = loop {
             match poll_fn(|context| self.poll(context)).await {
                 Ok(Command::Method(id, arguments)) => {
-                    match Box::pin(self.perform(id, &arguments)).await {
-                        Ok(()) => {}
-                        Err(exception) => break Err(exception.caused_by(id)),
+                    if let Err(exception) = Box::pin(self.perform(id, &arguments)).await {
+                        break Err(exception.caused_by(id));
                     }
                 }
                 end => break end,
@@ -126,6 +136,7 @@ impl Channel {
         Box::pin(self.close(end)).await
     }
 
+    /// Stores the published messages, requeues the unsettled ones, and completes the close handshake. `end` is the last command, or the failure.
     async fn close(mut self, end: Result<Command, Exception>) -> Result<(), Exception> {
         if end.as_ref().is_err_and(Exception::closes_connection) {
             self.terms.outlet.close();
@@ -134,9 +145,12 @@ impl Channel {
         let stored = self.store_unless_held().await;
         let settled = self.receiver.close().await.map_err(Exception::from);
         let stored = if stored.is_ok() { self.store_all().await } else { stored };
-        let mut last = match end.and_then(|it| {
-            stored.and(settled).map(|()| it).map_err(|it| Code::CONNECTION_FORCED.because(it.text))
-        }) {
+
+        let end = end.and_then(|command| match stored.and(settled) {
+            Ok(()) => Ok(command),
+            Err(failure) => Err(Code::CONNECTION_FORCED.because(failure.text)),
+        });
+        let mut last = match end {
             Ok(last) => Some(last),
             Err(exception) if exception.closes_connection() => return Err(exception),
             Err(exception) => {
@@ -145,6 +159,7 @@ impl Channel {
             }
         };
 
+        // After the broker's `channel.close`, commands are ignored until the client closes too.
         self.mode = Mode::Plain;
         loop {
             match last {
@@ -156,7 +171,7 @@ impl Channel {
         Ok(())
     }
 
-    /// Returns a command that has to wait for something.
+    /// Publishes, settles, confirms and delivers. Returns the first command that cannot be done without waiting.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<Command, Exception>> {
         while !self.publisher.is_full()
             && let Poll::Ready(command) = self.mailbox.poll(context)
@@ -165,18 +180,18 @@ impl Channel {
                 Command::Publish { method, properties, body } => self
                     .take_message(method, properties, body)
                     .map_err(|it| it.caused_by(PUBLISH))?,
-                Command::TooLarge(size, most) => {
+                Command::TooLarge { size, size_max } => {
                     let text = format_args!(
-                        "message size {size} is larger than configured max size {most}"
+                        "message size {size} is larger than configured max size {size_max}"
                     );
                     broker::refusals::note("amqp", &"a body is larger than amqp.max.message.bytes");
                     return Poll::Ready(Err(Code::PRECONDITION_FAILED
                         .because(text)
                         .caused_by(PUBLISH)));
                 }
-                Command::Method(id @ (60, 80 | 90 | 120), arguments) => {
+                Command::Method(id @ (BASIC_ACK | BASIC_REJECT | BASIC_NACK), arguments) => {
                     codec::method(id, &arguments)
-                        .and_then(|it| self.settle(&it.0))
+                        .and_then(|(method, _)| self.settle(&method))
                         .map_err(|it| it.caused_by(id))?;
                 }
                 command => return Poll::Ready(Ok(command)),
@@ -193,6 +208,7 @@ impl Channel {
         Poll::Pending
     }
 
+    /// Performs a method that may have to wait, and answers it.
     async fn perform(&mut self, id: Id, arguments: &[u8]) -> Result<(), Exception> {
         let (method, no_wait) = codec::method(id, arguments)?;
         if !matches!(method, Method::Qos { .. }) {
@@ -200,8 +216,7 @@ impl Channel {
             self.receiver.flush().await?;
         }
 
-        // The answer of exchange.unbind is out of line.
-        let answer = (!no_wait).then_some(if id == (40, 40) { (40, 51) } else { (id.0, id.1 + 1) });
+        let answer = if no_wait { None } else { Some(answer_to(id)) };
         match method {
             Method::AccessRequest => self.answer(answer, &[Field::Short(1)]),
             Method::Flow { is_active } => {
@@ -228,6 +243,7 @@ impl Channel {
         Ok(())
     }
 
+    /// Copies the channel's settings to where monitoring reads them.
     fn show_settings(&self) {
         *self.probe.settings.lock() = Settings {
             number: self.number,
@@ -237,10 +253,14 @@ impl Channel {
         };
     }
 
+    /// Sends the answer to a method. `id` is `None` if the client has set `no-wait`.
     fn answer(&self, id: Option<Id>, fields: &[Field<'_>]) {
-        id.into_iter().for_each(|id| self.send(id, fields));
+        if let Some(id) = id {
+            self.send(id, fields);
+        }
     }
 
+    /// Resolves an empty queue name to the queue that was declared last.
     fn queue_named(&self, name: &str) -> Result<Arc<str>, Exception> {
         match name {
             "" => self
@@ -250,4 +270,10 @@ impl Channel {
             name => Ok(name.into()),
         }
     }
+}
+
+/// The method that answers a request. It has the next number in its class, except for `exchange.unbind`.
+fn answer_to(request: Id) -> Id {
+    let (class, method) = request;
+    if request == EXCHANGE_UNBIND { EXCHANGE_UNBIND_OK } else { (class, method + 1) }
 }

@@ -24,28 +24,44 @@ use super::terms::Terms;
 use crate::limits::{CLOSING_TIME, INCOMPLETE_BYTES_MAX};
 use crate::session::connection::ForcedClose;
 
+const CONNECTION_BLOCKED: codec::Id = (10, 60);
+const CONNECTION_UNBLOCKED: codec::Id = (10, 61);
+
+const EXPECTED_HEADER: &str =
+    "expected content header for class 60, got non content header frame instead";
+const EXPECTED_BODY: &str = "expected content body, got non content body frame instead";
+
 pub(super) struct Connection {
     terms: Arc<Terms>,
-    slots: HashMap<u16, Slot>,
-    /// They end with an error that closes the connection.
+    open_channels: HashMap<u16, OpenChannel>,
+    /// The futures of the channels. An error of one closes the connection.
     channels: FuturesUnordered<BoxFuture<'static, Result<(), Exception>>>,
     forced_close: BoxFuture<'static, ForcedClose>,
     logout: Logout,
     /// Checks the token of `update-secret`.
     renewal: Option<BoxFuture<'static, Option<Logout>>>,
-    /// The bytes of bodies that have arrived, and those that are announced.
-    incomplete: (usize, usize),
-    /// Whether the connection is not read, and whether the client was told that it is blocked.
+    incomplete: IncompleteBytes,
+    /// The connection's socket is not being read.
     is_unread: bool,
+    /// The client was told that it is blocked.
     is_blocked: bool,
 }
 
-struct Slot {
+/// The bytes of the messages whose bodies are still arriving, over all channels.
+#[derive(Clone, Copy, Default)]
+struct IncompleteBytes {
+    arrived: usize,
+    /// What their content headers have announced, including what has arrived.
+    announced: usize,
+}
+
+/// The connection's end of a channel.
+struct OpenChannel {
     mailbox: Mailbox<Command>,
     content: Content,
 }
 
-/// What is there of the message that a channel publishes.
+/// What has arrived of the message that a channel publishes.
 enum Content {
     None,
     Method(Bytes),
@@ -81,11 +97,11 @@ impl Connection {
         Connection {
             logout: terms.connection.agent().logout(),
             terms: Arc::new(terms),
-            slots: HashMap::new(),
+            open_channels: HashMap::new(),
             channels: FuturesUnordered::new(),
             forced_close,
             renewal: None,
-            incomplete: (0, 0),
+            incomplete: IncompleteBytes::default(),
             is_unread: false,
             is_blocked: false,
         }
@@ -100,9 +116,13 @@ impl Connection {
         Box::pin(self.close(duplex, end)).await;
     }
 
+    /// Lets the channels finish their commands, sends `close` or `close-ok`, and closes the socket. `end` is `None` if the socket has ended.
     async fn close(mut self, mut duplex: Duplex, mut end: Option<End>) {
         let Terms { connection, outlet, .. } = &*self.terms;
-        self.slots.drain().for_each(|(_, it)| it.mailbox.push(Command::End, outlet, 0));
+        for (_, channel) in self.open_channels.drain() {
+            channel.mailbox.push(Command::End, outlet, 0);
+        }
+
         let finishing = async {
             while let Some(outcome) = self.channels.next().await {
                 if let (Err(exception), Some(End::Asked)) = (outcome, &end) {
@@ -150,6 +170,28 @@ impl Connection {
         }));
     }
 
+    /// Takes a method for a channel that is not open, which has to be `channel.open`.
+    fn open_channel(&mut self, number: u16, id: codec::Id) -> Result<(), Exception> {
+        // Both sides have closed the channel at once.
+        if id == CHANNEL_CLOSE_OK {
+            return Ok(());
+        }
+        Code::CHANNEL_ERROR.unless(id == CHANNEL_OPEN, "expected 'channel.open'")?;
+
+        // A channel that closes counts until its work is done.
+        let count = self.channels.len();
+        let most = self.terms.channels_max;
+        let has_room = number <= most && count < 2 * usize::from(most);
+        Code::NOT_ALLOWED.limit(has_room, format_args!("number of channels opened ({count}) has reached the negotiated channel_max ({most})"))?;
+
+        let mailbox = Mailbox::default();
+        let channel = Channel::new(self.terms.clone(), number, mailbox.clone());
+        self.channels.push(channel.run().boxed());
+        self.open_channels.insert(number, OpenChannel { mailbox, content: Content::None });
+        Ok(())
+    }
+
+    /// Passes a method frame to its channel. `basic.publish` waits here for its content.
     fn take_method(
         &mut self,
         number: u16,
@@ -157,70 +199,47 @@ impl Connection {
         arguments: Bytes,
     ) -> Result<(), Exception> {
         let outlet = &self.terms.outlet;
-        let Some(slot) = self.slots.get_mut(&number) else {
-            // Both sides have closed the channel at once.
-            if id == CHANNEL_CLOSE_OK {
-                return Ok(());
-            }
-
-            Code::CHANNEL_ERROR.unless(id == CHANNEL_OPEN, "expected 'channel.open'")?;
-            let count = self.channels.len();
-            let most = self.terms.channels_max;
-
-            // A channel that closes counts until its work is done.
-            let has_room = number <= most && count < 2 * usize::from(most);
-            Code::NOT_ALLOWED.limit(has_room, format_args!("number of channels opened ({count}) has reached the negotiated channel_max ({most})"))?;
-            let mailbox = Mailbox::default();
-            self.channels
-                .push(Channel::new(self.terms.clone(), number, mailbox.clone()).run().boxed());
-            self.slots.insert(number, Slot { mailbox, content: Content::None });
-            return Ok(());
+        let Some(channel) = self.open_channels.get_mut(&number) else {
+            return self.open_channel(number, id);
         };
 
-        match (&slot.content, id) {
-            (Content::Method(_), _) => {
-                return Err(unexpected(
-                    "expected content header for class 60, got non content header frame instead",
-                ));
-            }
+        match (&channel.content, id) {
+            (Content::Method(_), _) => return Err(unexpected(EXPECTED_HEADER)),
             (Content::Body { .. } | Content::Refused(_), _) => {
-                return Err(unexpected(
-                    "expected content body, got non content body frame instead",
-                ));
+                return Err(unexpected(EXPECTED_BODY));
             }
             (Content::None, CHANNEL_OPEN) => {
                 return Err(Code::CHANNEL_ERROR.because("second 'channel.open' seen"));
             }
-            (Content::None, PUBLISH) => slot.content = Content::Method(arguments),
+            (Content::None, PUBLISH) => channel.content = Content::Method(arguments),
             (Content::None, CHANNEL_CLOSE | CHANNEL_CLOSE_OK) => {
-                slot.mailbox.push(
-                    if id == CHANNEL_CLOSE { Command::Close } else { Command::End },
-                    outlet,
-                    0,
-                );
-                self.slots.remove(&number);
+                let command = if id == CHANNEL_CLOSE { Command::Close } else { Command::End };
+                channel.mailbox.push(command, outlet, 0);
+                self.open_channels.remove(&number);
             }
             (Content::None, _) => {
                 let bytes = arguments.len();
-                slot.mailbox.push(Command::Method(id, arguments), outlet, bytes);
+                channel.mailbox.push(Command::Method(id, arguments), outlet, bytes);
             }
         }
         Ok(())
     }
 
+    /// Adds a content header or a body frame to a channel's message, and passes the message on once it is complete.
     fn take_content(&mut self, number: u16, frame: Frame) -> Result<(), Exception> {
-        let slot = self
-            .slots
+        let channel = self
+            .open_channels
             .get_mut(&number)
             .ok_or_else(|| Code::CHANNEL_ERROR.because("expected 'channel.open'"))?;
         let outlet = &self.terms.outlet;
-        let (arrived, announced) = &mut self.incomplete;
+        let IncompleteBytes { arrived, announced } = &mut self.incomplete;
         let publish = |method: Bytes, properties: Bytes, body: Bytes| {
             let bytes = method.len() + properties.len() + body.len();
-            slot.mailbox.push(Command::Publish { method, properties, body }, outlet, bytes);
+            channel.mailbox.push(Command::Publish { method, properties, body }, outlet, bytes);
             Content::None
         };
-        slot.content = match (std::mem::replace(&mut slot.content, Content::None), frame) {
+
+        channel.content = match (std::mem::replace(&mut channel.content, Content::None), frame) {
             (Content::Method(method), Frame::Header(0, properties)) => {
                 publish(method, properties, Bytes::new())
             }
@@ -237,7 +256,7 @@ impl Connection {
                         Content::Body { method, properties, size, body: Vec::new() }
                     }
                     None => {
-                        slot.mailbox.push(Command::TooLarge(size, most), outlet, 0);
+                        channel.mailbox.push(Command::TooLarge { size, size_max: most }, outlet, 0);
                         Content::Refused(size)
                     }
                 }
@@ -248,6 +267,7 @@ impl Connection {
                     "the body is longer than its header has announced",
                 )?;
                 *arrived += part.len();
+                // A body that comes in one frame is not copied.
                 if part.len() < size {
                     body.extend_from_slice(&part);
                 }
@@ -260,23 +280,17 @@ impl Connection {
                     publish(method, properties, if body.is_empty() { part } else { body.into() })
                 }
             }
-            (Content::Refused(left), Frame::Body(part)) => left
-                .checked_sub(part.len() as u64)
-                .filter(|it| *it > 0)
-                .map_or(Content::None, Content::Refused),
+            (Content::Refused(left), Frame::Body(part)) => {
+                match left.saturating_sub(part.len() as u64) {
+                    0 => Content::None,
+                    left => Content::Refused(left),
+                }
+            }
             (Content::None, _) => {
                 return Err(unexpected("expected method frame, got non method frame instead"));
             }
-            (Content::Method(_), _) => {
-                return Err(unexpected(
-                    "expected content header for class 60, got non content header frame instead",
-                ));
-            }
-            _ => {
-                return Err(unexpected(
-                    "expected content body, got non content body frame instead",
-                ));
-            }
+            (Content::Method(_), _) => return Err(unexpected(EXPECTED_HEADER)),
+            _ => return Err(unexpected(EXPECTED_BODY)),
         };
         Ok(())
     }
@@ -328,7 +342,7 @@ impl Protocol for Connection {
     }
 
     fn incomplete(&self, input: &Input) -> (usize, usize) {
-        let (arrived, announced) = self.incomplete;
+        let IncompleteBytes { arrived, announced } = self.incomplete;
         (arrived, announced - arrived + codec::frame_len(input.bytes()).unwrap_or(0))
     }
 
@@ -369,10 +383,15 @@ impl Protocol for Connection {
 
         let why =
             if is_held { "low on disk" } else { "low on memory, or a queue cannot store messages" };
-        self.terms.outlet.write(|output| match is_blocked {
-            _ if !self.terms.knows_blocked => {}
-            true => put_method(output, 0, (10, 60), &[Field::Text(why)]),
-            false => put_method(output, 0, (10, 61), &[]),
+        self.terms.outlet.write(|output| {
+            if !self.terms.knows_blocked {
+                return;
+            }
+            if is_blocked {
+                put_method(output, 0, CONNECTION_BLOCKED, &[Field::Text(why)]);
+            } else {
+                put_method(output, 0, CONNECTION_UNBLOCKED, &[]);
+            }
         });
     }
 }

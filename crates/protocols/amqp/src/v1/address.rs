@@ -33,9 +33,10 @@ fn decoded(text: &str) -> Option<String> {
 /// Writes all bytes as `%XX` but letters, digits and those in `plain`.
 pub(super) fn encoded(text: &str, plain: &[u8]) -> String {
     text.bytes().fold(String::new(), |mut text, byte| {
-        match byte.is_ascii_alphanumeric() || plain.contains(&byte) {
-            true => text.push(byte.into()),
-            false => _ = write!(text, "%{byte:02X}"),
+        if byte.is_ascii_alphanumeric() || plain.contains(&byte) {
+            text.push(byte.into());
+        } else {
+            _ = write!(text, "%{byte:02X}");
         }
         text
     })

@@ -55,11 +55,14 @@ impl Connection {
         Box::pin(self.close(duplex, end)).await;
     }
 
+    /// Lets the sessions finish, sends `close` with the first failure, and closes the socket. `end` is `None` if the socket has ended.
     async fn close(mut self, mut duplex: Duplex, end: Option<Option<Failure>>) {
         let Terms { connection, outlet, .. } = &*self.terms;
-        let is_there = end.is_some();
+        let is_connected = end.is_some();
         let mut cause = end.flatten();
-        self.mailboxes.drain().for_each(|(_, it)| it.push(None, outlet, 0));
+        for (_, mailbox) in self.mailboxes.drain() {
+            mailbox.push(None, outlet, 0);
+        }
 
         let finishing = async {
             while let Some(outcome) = self.sessions.next().await {
@@ -75,7 +78,7 @@ impl Connection {
             cause = cause.or(Some(failure(FORCED, "the cluster does not answer")));
         }
 
-        if is_there {
+        if is_connected {
             let close =
                 Value::composite(CLOSE, [cause.as_ref().map(Failure::value).unwrap_or_default()]);
             duplex.finish(async { outlet.write(|it| put_frame(it, 0, &close, 0)) }).await;
@@ -83,6 +86,23 @@ impl Connection {
 
         drop(self);
         duplex.close().await;
+    }
+
+    /// Starts a session on a channel, unless the channel is in use or above the limit.
+    fn begin_session(&mut self, channel: u16) -> Result<(), Failure> {
+        // A session that ends counts until its work is done.
+        let is_free = channel <= CHANNELS_MAX
+            && self.sessions.len() <= 2 * usize::from(CHANNELS_MAX)
+            && !self.mailboxes.contains_key(&channel);
+        require(
+            is_free,
+            NOT_ALLOWED,
+            format_args!("channel {channel} is in use, or above the limit"),
+        )?;
+
+        let mailbox = self.mailboxes.entry(channel).or_default().clone();
+        self.sessions.push(Session::new(self.terms.clone(), channel).run(mailbox).boxed());
+        Ok(())
     }
 }
 
@@ -105,33 +125,21 @@ impl Protocol for Connection {
 
         let Some(bytes) = input.take(len) else { return Ok(false) };
         let (channel, body) = frames::frame(&bytes).map_err(Failure::from)?;
-        let Some(code) = (!body.is_empty())
-            .then(|| descriptor(&mut Reader(body)))
-            .transpose()
-            .map_err(Failure::from)?
-        else {
+        // An empty frame is a heartbeat.
+        if body.is_empty() {
             return Ok(true);
-        };
+        }
+        let code = descriptor(&mut Reader(body)).map_err(Failure::from)?;
 
         if code == CLOSE {
-            self.mailboxes
-                .drain()
-                .for_each(|(_, it)| it.push(Some(bytes.slice_ref(body)), &self.terms.outlet, 0));
+            for (_, mailbox) in self.mailboxes.drain() {
+                mailbox.push(Some(bytes.slice_ref(body)), &self.terms.outlet, 0);
+            }
             return Err(None);
         }
 
         if code == BEGIN {
-            // A session that ends counts until its work is done.
-            let is_free = channel <= CHANNELS_MAX
-                && self.sessions.len() <= 2 * usize::from(CHANNELS_MAX)
-                && !self.mailboxes.contains_key(&channel);
-            require(
-                is_free,
-                NOT_ALLOWED,
-                format_args!("channel {channel} is in use, or above the limit"),
-            )?;
-            let mailbox = self.mailboxes.entry(channel).or_default().clone();
-            self.sessions.push(Session::new(self.terms.clone(), channel).run(mailbox).boxed());
+            self.begin_session(channel)?;
         }
 
         let mailbox = self.mailboxes.get(&channel).ok_or_else(|| {
@@ -150,15 +158,14 @@ impl Protocol for Connection {
 
     fn work(&mut self, context: &mut Context<'_>) -> Result<(), Option<Failure>> {
         if let Poll::Ready(why) = self.forced_close.poll_unpin(context) {
-            return Err(Some(failure(
-                FORCED,
-                match why {
-                    ForcedClose::NodeStops => "the node stops",
-                    ForcedClose::ClusterLost => "the node has lost its cluster",
-                    ForcedClose::Operator => "an operator has closed the connection",
-                },
-            )));
+            let why = match why {
+                ForcedClose::NodeStops => "the node stops",
+                ForcedClose::ClusterLost => "the node has lost its cluster",
+                ForcedClose::Operator => "an operator has closed the connection",
+            };
+            return Err(Some(failure(FORCED, why)));
         }
+
         while let Poll::Ready(Some(outcome)) = self.sessions.poll_next_unpin(context) {
             outcome?;
         }

@@ -107,20 +107,22 @@ impl<'a> Received<'a> {
     #[must_use]
     pub fn routed<'b>(
         &'b self,
-        (exchange, key): (&'b str, &'b str),
+        exchange: &'b str,
+        key: &'b str,
         origin: Option<&str>,
         now_ms: i64,
     ) -> Message<'b> {
         let header = &self.header;
         let own = &self.properties;
         let mut table = TableBuilder::default();
-        origin.into_iter().for_each(|it| _ = table.put(ORIGIN, fields::Value::text(it)));
+        if let Some(origin) = origin {
+            table.put(ORIGIN, fields::Value::text(origin));
+        }
         for [name, value] in self.application.entries() {
-            name.text()
-                .filter(|it| it.len() <= u8::MAX.into())
-                .zip(field_of(value))
-                .into_iter()
-                .for_each(|(name, value)| _ = table.put(name, value));
+            let name = name.text().filter(|it| it.len() <= u8::MAX.into());
+            if let Some((name, value)) = name.zip(field_of(value)) {
+                table.put(name, value);
+            }
         }
 
         let id = id_of(own.at(0));

@@ -38,7 +38,7 @@ pub(super) struct Session {
     channel: u16,
     next_incoming: u32,
     next_outgoing: u32,
-    /// The frames that the client takes.
+    /// How many more transfer frames the client takes.
     window: u32,
     links: HashMap<u32, Link>,
     publisher: Publisher,
@@ -61,7 +61,7 @@ struct Link {
     /// The standard's `delivery-count` and `link-credit`.
     count: u32,
     credit: u32,
-    /// It is deleted with the link.
+    /// A temporary queue, which is deleted with the link.
     temporary: Option<Arc<Queue>>,
     /// The queue of a durable subscription. It is deleted if the link is closed, and stays if that is only detached.
     durable: Option<Arc<str>>,
@@ -69,7 +69,7 @@ struct Link {
 
 #[derive(Default)]
 enum Role {
-    /// The node has detached it, and waits for the client to do the same.
+    /// The node has detached the link, and waits for the client to do the same.
     #[default]
     Detached,
     /// The client sends. Without an address, each message has its own.
@@ -82,6 +82,7 @@ enum Role {
     Delivering { subscription: Option<Subscription>, is_settled: bool },
 }
 
+/// Reads a mandatory numeric field of a frame.
 fn required(frame: &Value<'_>, place: usize) -> Result<u32, Failure> {
     frame
         .at(place)
@@ -97,19 +98,19 @@ impl Session {
         Session {
             terms,
             channel,
-            next_incoming: Default::default(),
-            next_outgoing: Default::default(),
-            window: Default::default(),
-            links: Default::default(),
+            next_incoming: 0,
+            next_outgoing: 0,
+            window: 0,
+            links: HashMap::new(),
             publisher,
             load,
-            pending: Default::default(),
+            pending: VecDeque::new(),
             receiver,
-            handles: Default::default(),
-            sending: Default::default(),
+            handles: BTreeMap::new(),
+            sending: None,
             withheld: None,
-            transactions: Default::default(),
-            last_transaction: Default::default(),
+            transactions: HashMap::new(),
+            last_transaction: 0,
         }
     }
 
@@ -124,27 +125,13 @@ impl Session {
         Box::pin(self.close(end)).await
     }
 
-    /// Returns whether the client has sent `end`.
+    /// Takes frames until the session or its connection ends. Returns whether the client has sent `end`.
     async fn serve(&mut self, mailbox: &Mailbox<Option<Bytes>>) -> Result<bool, Failure> {
         while let Some(body) = poll_fn(|context| self.poll(context, mailbox)).await? {
             let mut reader = Reader(&body);
             let frame = Value::read(&mut reader)?;
             match frame.code().unwrap_or_default() {
-                BEGIN => {
-                    (self.next_incoming, self.window) =
-                        (required(&frame, 1)?, required(&frame, 2)?);
-                    let window = Value::uint(WINDOW);
-                    self.send(
-                        BEGIN,
-                        [
-                            Value::Unsigned(self.channel.into(), 2),
-                            Value::uint(0),
-                            window.clone(),
-                            window,
-                            Value::uint(LINKS_MAX - 1),
-                        ],
-                    );
-                }
+                BEGIN => self.begin(&frame)?,
                 TRANSFER => {
                     if let Some((arrival, payload)) =
                         self.assemble(&frame, body.slice_ref(reader.0))?
@@ -158,9 +145,9 @@ impl Session {
                 ATTACH => Box::pin(self.attach(&frame)).await?,
                 DETACH => Box::pin(self.detach(&frame)).await?,
                 code @ (END | CLOSE) => {
-                    std::mem::take(&mut self.transactions)
-                        .into_values()
-                        .for_each(|it| self.roll_back(it));
+                    for transaction in std::mem::take(&mut self.transactions).into_values() {
+                        self.roll_back(transaction);
+                    }
                     self.receiver.settle(0..=u64::MAX, self.outcome_at_close(), None);
                     return Ok(code == END);
                 }
@@ -175,6 +162,22 @@ impl Session {
         Ok(false)
     }
 
+    /// Takes the client's `begin`, and answers it.
+    fn begin(&mut self, frame: &Value<'_>) -> Result<(), Failure> {
+        let next_outgoing_id = required(frame, 1)?;
+        let incoming_window = required(frame, 2)?;
+        self.next_incoming = next_outgoing_id;
+        self.window = incoming_window;
+
+        let remote_channel = Value::Unsigned(self.channel.into(), 2);
+        let first_id = Value::uint(0);
+        let window = Value::uint(WINDOW);
+        let handle_max = Value::uint(LINKS_MAX - 1);
+        self.send(BEGIN, [remote_channel, first_id, window.clone(), window, handle_max]);
+        Ok(())
+    }
+
+    /// Stores the published messages, puts back the unsettled ones, and deletes temporary queues. Answers the client's `end`.
     async fn close(mut self, end: Result<bool, Failure>) -> Result<(), Failure> {
         if end.is_err() {
             self.terms.outlet.close();
@@ -187,12 +190,16 @@ impl Session {
             self.terms.connection.discard(&queue).await?;
         }
 
-        if end.and_then(|is_asked| stored.and(settled.map_err(Failure::from)).map(|()| is_asked))? {
+        let is_asked = end?;
+        stored?;
+        settled?;
+        if is_asked {
             self.send(END, []);
         }
         Ok(())
     }
 
+    /// Returns the next frame, unless the publisher is full. Meanwhile reports stored messages, and delivers.
     fn poll(
         &mut self,
         context: &mut Context<'_>,

@@ -53,7 +53,10 @@ impl Backlog {
 
     /// The progress of a priority has passed a record.
     pub(super) fn remove(&mut self, level: usize, facts: Facts) {
-        self.sums.get_mut(level).into_iter().for_each(|it| *it = (it.0 - 1, it.1 - facts.bytes));
+        if let Some((count, bytes)) = self.sums.get_mut(level) {
+            *count -= 1;
+            *bytes -= facts.bytes;
+        }
     }
 
     /// Some of these records may be ready again.

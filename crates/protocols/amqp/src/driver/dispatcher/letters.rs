@@ -18,11 +18,11 @@ const REFUSED_RETRIES_MAX: usize = 16;
 #[derive(Default)]
 pub(super) struct PendingDeadLetters {
     pub waiting: VecDeque<DeadLetter>,
-    /// Those whose letters a topic has refused. They wait aside, so that they hold up no others.
+    /// The dead letters that a topic has refused. They wait apart, so that they hold up no others.
     refused: VecDeque<DeadLetter>,
-    /// Those that have to be stored before the queue goes.
+    /// The dead letters that have to be stored before the queue is deleted.
     last: VecDeque<DeadLetter>,
-    /// How many the current attempt has.
+    /// How many dead letters the current attempt has.
     under_way: usize,
     /// Requests to store all letters: the new ones, and those that wait for `last`.
     asking: Vec<Reply>,
@@ -47,11 +47,12 @@ impl PendingDeadLetters {
         self.has_protected && self.len() > 0
     }
 
-    /// Gives up the letters that wait aside or for their first attempt.
+    /// Removes the dead letters that were refused, or that wait for their first attempt.
     pub(super) fn purge(&mut self) -> Vec<DeadLetter> {
         self.refused.drain(..).chain(self.waiting.drain(..)).collect()
     }
 
+    /// Queues some of the refused dead letters for another attempt.
     pub(super) fn retry_refused(&mut self) {
         self.waiting.extend(self.refused.drain(..self.refused.len().min(REFUSED_RETRIES_MAX)));
     }
@@ -74,7 +75,9 @@ impl PendingDeadLetters {
 
         let is_last = !self.last.is_empty();
         if !is_last {
-            self.answering.drain(..).for_each(|it| drop(it.send(Answer::Stored)));
+            for reply in self.answering.drain(..) {
+                drop(reply.send(Answer::Stored));
+            }
         }
 
         let source = if is_last { &mut self.last } else { &mut self.waiting };
@@ -109,9 +112,14 @@ impl PendingDeadLetters {
         self.refused.extend(refused);
         self.waiting.extend(unroutable);
         let source = if is_last { &mut self.last } else { &mut self.waiting };
-        left.into_iter().rev().for_each(|it| source.push_front(it));
+        for letter in left.into_iter().rev() {
+            source.push_front(letter);
+        }
+
         self.failures = if done.is_empty() { self.failures.saturating_add(1) } else { 0 };
-        (done, !std::mem::replace(&mut self.is_hindered, has_failed) && has_failed)
+        let begins_to_wait = has_failed && !self.is_hindered;
+        self.is_hindered = has_failed;
+        (done, begins_to_wait)
     }
 }
 

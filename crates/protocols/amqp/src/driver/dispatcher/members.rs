@@ -152,9 +152,9 @@ impl Member {
         [sent + self.sent.cast_signed(), settled + self.settled.max(0)]
     }
 
-    pub(super) fn send(&mut self, dealt: DispatchedRecord) {
-        self.outbox_bytes += dealt.record.len();
-        self.outbox.push_back(dealt);
+    pub(super) fn send(&mut self, dispatched: DispatchedRecord) {
+        self.outbox_bytes += dispatched.record.len();
+        self.outbox.push_back(dispatched);
         self.sent += 1;
     }
 
@@ -225,7 +225,9 @@ impl Members {
         let gone = &mut self.gone;
         let cancelled = |it: Member| {
             *gone = it.added_to(*gone);
-            it.parked.into_iter().for_each(|reply| drop(reply.send(Answer::Unknown)));
+            if let Some(reply) = it.parked {
+                drop(reply.send(Answer::Unknown));
+            }
             it.holder
         };
         self.all.extract_if(.., |it| which(it)).map(cancelled).collect()

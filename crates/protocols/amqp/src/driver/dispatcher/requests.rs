@@ -17,6 +17,7 @@ use crate::driver::slots::{Reply, Request};
 use crate::limits::MEMBER_SILENCE_MAX;
 
 impl Dispatcher {
+    /// Answers a request, or keeps it for after the next dispatch pass.
     pub(super) fn take(&mut self, request: Request) {
         let Some((ask, reply)) = request else { return self.drop_lost_members() };
         let now = self.routing.now();
@@ -49,11 +50,12 @@ impl Dispatcher {
                 Some(member) => {
                     member.confirm(received);
                     member.heard_at = now;
-                    match wants {
-                        true => member.parked = Some(reply),
-                        false => drop(
+                    if wants {
+                        member.parked = Some(reply);
+                    } else {
+                        drop(
                             reply.send(Answer::Taken { epoch: self.epoch.0, messages: Vec::new() }),
-                        ),
+                        );
                     }
                 }
                 None => drop(reply.send(Answer::Unknown)),
@@ -84,6 +86,7 @@ impl Dispatcher {
         }
     }
 
+    /// Whether an auto-delete queue has lost its last consumer. Only the first partition decides that.
     pub(super) fn is_abandoned(&self) -> bool {
         self.queue.declared.is_auto_delete
             && self.partition.id().index == 0
@@ -106,12 +109,14 @@ impl Dispatcher {
 
     /// Whether records for a member have yet to be read.
     fn awaits_read(&mut self, member: u64) -> bool {
-        match self.queue.rules.is_stream() {
-            true => self.members.find(member).is_some_and(|it| it.awaits_read),
-            false => self.stall.is_some(),
+        if self.queue.rules.is_stream() {
+            self.members.find(member).is_some_and(|it| it.awaits_read)
+        } else {
+            self.stall.is_some()
         }
     }
 
+    /// Answers the drains, counts and purges that have waited for a complete dispatch pass.
     pub(super) fn answer_later(&mut self) {
         for (ask, reply) in std::mem::take(&mut self.later) {
             // A declaration must not find a queue that is about to go, nor a drain an empty one while its head is in the bucket.
@@ -151,26 +156,39 @@ impl Dispatcher {
             };
 
             let purges = matches!(ask, Ask::Purge);
-            if purges
-                && (self.letters.has_protected() || self.queue.rules.dead_letter_exchange.is_none())
-            {
-                for DeadLetter { level, offset, .. } in self.letters.purge() {
-                    self.levels[level].progress.with(|it| it.finish(offset..offset.next()));
-                }
-            }
-
             if purges {
-                let counted = self.backlog.as_ref().filter(|_| self.stall.is_none());
-                let end = counted.map_or_else(|| self.partition.last_stable(), |it| it.end);
-                self.levels
-                    .iter()
-                    .for_each(|it| it.progress.with(|it| _ = it.skip(Offset::ZERO..end)));
-                self.backlog.iter_mut().for_each(|it| *it = Backlog::default());
+                self.purge_ready();
             }
             self.reply(reply, Answer::Counted(depth), purges);
         }
     }
 
+    /// Drops all ready messages. Pending dead letters go too, if some are protected or the queue has no dead-letter exchange.
+    fn purge_ready(&mut self) {
+        if self.letters.has_protected() || self.queue.rules.dead_letter_exchange.is_none() {
+            for DeadLetter { level, offset, .. } in self.letters.purge() {
+                self.levels[level].progress.with(|it| it.finish(offset..offset.next()));
+            }
+        }
+
+        let end = match &self.backlog {
+            Some(backlog) if self.stall.is_none() => backlog.end,
+            _ => self.partition.last_stable(),
+        };
+        for level in &self.levels {
+            level.progress.with(|it| _ = it.skip(Offset::ZERO..end));
+        }
+        self.reset_backlog();
+    }
+
+    /// Forgets the counts of the backlog, so that the next pass counts it again.
+    pub(super) fn reset_backlog(&mut self) {
+        if let Some(backlog) = &mut self.backlog {
+            *backlog = Backlog::default();
+        }
+    }
+
+    /// Adds a member, and gives it the records that it claims from an earlier dispatcher.
     fn attach(&mut self, ask: Ask, origin: Origin, stream: StreamReading) -> Answer {
         let Ask::Attach { member: id, node, terms, who, was_active, claims } = ask else {
             return Answer::Unknown;
@@ -191,19 +209,18 @@ impl Dispatcher {
             self.levels[level].progress.with(|it| {
                 (offsets.start.0..offsets.end.0).for_each(|at| _ = it.hold(Offset(at), &holder));
             });
-            self.backlog.iter_mut().for_each(|it| *it = Backlog::default());
+            self.reset_backlog();
         }
 
         let filter = terms.selector.as_deref().and_then(|it| Selector::parse(it).ok());
         let outboxes = self.routing.remote.replicas.budget.outboxes();
+        let reads_past_head = filter.is_some() || terms.is_browser;
+        let cursor_count = if reads_past_head { self.levels.len() } else { 0 };
         let member = Member {
             id,
             holder,
             node,
-            cursors: vec![
-                Offset::ZERO;
-                if filter.is_some() || terms.is_browser { self.levels.len() } else { 0 }
-            ],
+            cursors: vec![Offset::ZERO; cursor_count],
             stream: self.after_cut(stream),
             read: None,
             awaits_read: false,
@@ -226,7 +243,7 @@ impl Dispatcher {
         Answer::Attached
     }
 
-    /// `None` if an unclean election has given the offsets to other records.
+    /// The priority and the offsets that tickets name. `None` if an unclean election has given the offsets to other records.
     fn place_of(
         &self,
         Tickets { offsets, level, epoch }: &Tickets,
@@ -234,14 +251,14 @@ impl Dispatcher {
         let level = usize::from(*level);
         let offsets = Offset(offsets.start)..Offset(offsets.end);
         let was_there = || {
-            let written_in = self.earlier_epochs.iter().find(|it| offsets.end <= it.1);
-            written_in.is_some_and(|it| it.0 <= Some(LeaderEpoch(*epoch)))
+            let written_in = self.earlier_epochs.iter().find(|(_, end)| offsets.end <= *end);
+            written_in.is_some_and(|(written, _)| *written <= Some(LeaderEpoch(*epoch)))
         };
         (level < self.levels.len() && (*epoch == self.epoch.0 || was_there()))
             .then_some((level, offsets))
     }
 
-    /// Returns how many deliveries the member has got.
+    /// Applies a member's limit and settlements, unless the update is a repeat. Returns how many deliveries the member has got.
     fn update(&mut self, id: u64, update: &Update) -> Option<u64> {
         let member = self.members.find(id)?;
         let holder = member.holder.clone();
@@ -253,7 +270,7 @@ impl Dispatcher {
         member.limit = if update.cancels { sent } else { update.limit };
         member.heard_at = self.asked_at;
         member.is_draining = update.drains;
-        member.settled += update.settlements.iter().map(|it| it.0.len()).sum::<i64>();
+        member.settled += update.settlements.iter().map(|(tickets, _)| tickets.len()).sum::<i64>();
         if update.drains {
             member.room.0.give_up();
         }
@@ -261,14 +278,17 @@ impl Dispatcher {
         member.terms.is_passing |= update.cancels;
         if self.queue.rules.is_stream() {
             // Its node gives back only records that the client has not seen, and then all later ones too.
-            let unseen = update.settlements.iter().filter(|it| it.1 == Outcome::Release);
-            unseen.for_each(|it| member.go_back(it.0.offsets.start));
+            for (tickets, outcome) in &update.settlements {
+                if *outcome == Outcome::Release {
+                    member.go_back(tickets.offsets.start);
+                }
+            }
         }
 
         for (tickets, outcome) in &update.settlements {
-            self.place_of(tickets)
-                .into_iter()
-                .for_each(|(level, offsets)| self.settle(&holder, level, offsets, *outcome));
+            if let Some((level, offsets)) = self.place_of(tickets) {
+                self.settle(&holder, level, offsets, *outcome);
+            }
         }
 
         if update.leaves {
@@ -279,7 +299,7 @@ impl Dispatcher {
         Some(sent)
     }
 
-    /// An acknowledgement counts even if another member holds the record by now.
+    /// Applies an outcome to records of a holder. An acknowledgement counts even if another member holds the record by now.
     fn settle(&mut self, holder: &Holder, level: usize, offsets: Range<Offset>, outcome: Outcome) {
         let has_letters = self.queue.rules.dead_letter_exchange.is_some();
         let letter_holder = &self.letter_holder;
@@ -319,14 +339,20 @@ impl Dispatcher {
             progress.end() > end
         });
 
-        self.backlog.iter_mut().filter(|_| moves_end).for_each(|it| *it = Backlog::default());
+        if moves_end {
+            self.reset_backlog();
+        }
         match outcome {
             Outcome::Requeue | Outcome::Release => {
                 self.members.rewind(offsets.start);
-                self.backlog.iter_mut().for_each(|it| it.note_returned(offsets.clone()));
+                if let Some(backlog) = &mut self.backlog {
+                    backlog.note_returned(offsets);
+                }
             }
             Outcome::Accept => {
-                self.backlog.iter_mut().for_each(|it| it.remove_returned(offsets.clone()));
+                if let Some(backlog) = &mut self.backlog {
+                    backlog.remove_returned(offsets);
+                }
             }
             Outcome::Reject => {}
         }

@@ -9,7 +9,7 @@ use gateway::Result;
 use records::{LeaderEpoch, Offset};
 
 use super::Dispatcher;
-use super::dealing::record_of;
+use super::dispatching::record_of;
 use super::members::{KeptRead, Member};
 use crate::driver::rpc::{DispatchedRecord, StreamFilter, StreamReading};
 use crate::message::Message;
@@ -25,7 +25,7 @@ impl Dispatcher {
     }
 
     /// Reads at most once for each member, so that one who replays the log holds up no other.
-    pub(super) async fn deal_stream(&mut self) -> Result<()> {
+    pub(super) async fn dispatch_stream(&mut self) -> Result<()> {
         let start = self.partition.log_start();
         let end = self.partition.last_stable();
         self.has_more_to_stream = false;

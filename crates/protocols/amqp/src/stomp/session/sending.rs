@@ -3,8 +3,8 @@
 use std::future::poll_fn;
 use std::task::{Context, Poll};
 
-use super::Session;
 use super::subscriber::{Subscriber, destination_of};
+use super::{PendingReceipt, Session};
 use crate::driver::rpc::Terms;
 use crate::message::Message;
 use crate::session::connection::NewQueue;
@@ -115,10 +115,11 @@ impl Session {
             self.publisher.poll(context)
         {
             let first_refused = refused.first().copied();
-            while let Some((_, id, _)) = self.receipts.pop_front_if(|it| {
-                it.0 <= through && first_refused.is_none_or(|first| it.0 < first)
-            }) {
-                self.send_receipt(&id);
+            let is_due = |receipt: &mut PendingReceipt| {
+                receipt.after <= through && first_refused.is_none_or(|first| receipt.after < first)
+            };
+            while let Some(receipt) = self.receipts.pop_front_if(is_due) {
+                self.send_receipt(&receipt.id);
             }
             if let Some(number) = first_refused {
                 let failure = cause.map_or_else(
@@ -127,8 +128,8 @@ impl Session {
                 );
                 let receipt = std::mem::take(&mut self.receipts)
                     .pop_front()
-                    .filter(|it| it.0 == number)
-                    .map(|it| it.1);
+                    .filter(|receipt| receipt.after == number)
+                    .map(|receipt| receipt.id);
                 return Poll::Ready(Err(Error { receipt, ..failure }));
             }
         }

@@ -86,12 +86,15 @@ impl Session {
                 self.declare(queue, frame).await.map(|()| queue.as_str().into())?
             }
             Destination::Existing(queue) => queue.as_str().into(),
-            Destination::Exchange(..) => self.bind(frame, destination.route()).await?,
+            Destination::Exchange(..) => {
+                let (exchange, key) = destination.route();
+                self.bind(frame, exchange, key).await?
+            }
         };
 
         let subscription = self.receiver.subscribe(&queue, terms, allowance).await?;
-        let durable = Some(queue)
-            .filter(|_| is_durable(frame) && matches!(destination, Destination::Exchange(..)));
+        let is_to_exchange = matches!(destination, Destination::Exchange(..));
+        let durable = (is_durable(frame) && is_to_exchange).then_some(queue);
         self.subscribers.insert(
             subscription,
             Subscriber { name: name.to_owned(), has_id: id.is_some(), acks, durable },
@@ -100,11 +103,7 @@ impl Session {
     }
 
     /// Declares and binds the queue of a subscription to an exchange.
-    async fn bind(
-        &self,
-        frame: &Frame<'_>,
-        (exchange, key): (&str, &str),
-    ) -> Result<Arc<str>, Error> {
+    async fn bind(&self, frame: &Frame<'_>, exchange: &str, key: &str) -> Result<Arc<str>, Error> {
         let is_durable = is_durable(frame);
         let arguments = arguments_of(frame)?;
         require(
@@ -119,7 +118,7 @@ impl Session {
         let name = frame.get("x-queue-name").or(made_up.as_deref()).unwrap_or_default();
         let is_exclusive = name.is_empty() || frame.flag("exclusive") == Some(true);
         let is_auto_delete = frame.flag("auto-delete").unwrap_or(!is_durable);
-        let queue = self
+        let (queue, _) = self
             .connection
             .declare_queue(NewQueue {
                 name,
@@ -128,8 +127,7 @@ impl Session {
                 is_auto_delete,
                 arguments: arguments.table(),
             })
-            .await?
-            .0;
+            .await?;
 
         let name = &queue.declared.name.local;
         self.connection

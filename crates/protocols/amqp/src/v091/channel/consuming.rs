@@ -15,7 +15,13 @@ use crate::session::receiver::{Allowance, Delivery, Event, Settlement, Subscript
 use crate::v091::codec::{Field, Id, Method, header_frame_bytes, put_content, put_method};
 use crate::v091::exception::{Code, Exception};
 
+const BASIC_CANCEL: Id = (60, 30);
+const BASIC_DELIVER: Id = (60, 60);
+const BASIC_GET_OK: Id = (60, 71);
+const BASIC_GET_EMPTY: Id = (60, 72);
+
 impl Channel {
+    /// Performs `basic.qos`, `consume`, `cancel`, `get` or `recover`. `answer` is `None` with `no-wait`.
     pub(super) async fn consume(
         &mut self,
         method: Method<'_>,
@@ -30,16 +36,7 @@ impl Channel {
                 self.answer(answer, &[]);
             }
             Method::Consume { queue, tag, no_ack, is_exclusive, arguments } => {
-                let made_up = || {
-                    format!(
-                        "amq.ctag-{}",
-                        broker::security::random_text(
-                            self.terms.connection.agent().gateway().env()
-                        )
-                    )
-                };
-
-                let tag = if tag.is_empty() { made_up() } else { tag.to_owned() };
+                let tag = if tag.is_empty() { self.generate_tag() } else { tag.to_owned() };
                 Code::NOT_ALLOWED.unless(
                     self.consumers.values().all(|it| **it != tag),
                     format_args!("attempt to reuse consumer tag '{tag}'"),
@@ -56,9 +53,9 @@ impl Channel {
                 self.consumers.insert(id, tag.into());
             }
             Method::Cancel { tag } => {
-                if let Some(id) = self.consumers.iter().find(|it| **it.1 == *tag).map(|it| *it.0) {
+                if let Some((&id, _)) = self.consumers.iter().find(|(_, own)| own.as_ref() == tag) {
                     self.consumers.remove(&id);
-                    self.replies.take_if(|it| it.0 == id);
+                    self.replies.take_if(|(consumer, _)| *consumer == id);
                     self.receiver.cancel(id).await?;
                 }
                 self.answer(answer, &[Field::Text(tag)]);
@@ -69,11 +66,11 @@ impl Channel {
                 match self.receiver.get(&queue, no_ack).await? {
                     Some((delivery, ready)) => self.send_delivery(
                         &delivery,
-                        (60, 71),
+                        BASIC_GET_OK,
                         None,
                         Some(Field::count(ready.max(0))),
                     ),
-                    None => self.send((60, 72), &[Field::Text("")]),
+                    None => self.send(BASIC_GET_EMPTY, &[Field::Text("")]),
                 }
             }
             Method::Recover { requeues } => {
@@ -84,6 +81,11 @@ impl Channel {
             _ => {}
         }
         Ok(())
+    }
+
+    fn generate_tag(&self) -> String {
+        let env = self.terms.connection.agent().gateway().env();
+        format!("amq.ctag-{}", broker::security::random_text(env))
     }
 
     /// Requeues all messages but those that the open transaction has settled.
@@ -107,11 +109,14 @@ impl Channel {
             return self.receiver.share_prefetch(count.into());
         }
         self.prefetch = count;
-        for id in self.consumers.keys().filter(|_| self.terms.changes_prefetch) {
-            self.receiver.allow(*id, Allowance::Prefetch(count.into()), false);
+        if self.terms.changes_prefetch {
+            for id in self.consumers.keys() {
+                self.receiver.allow(*id, Allowance::Prefetch(count.into()), false);
+            }
         }
     }
 
+    /// Subscribes to a queue or to direct replies, with the arguments of `basic.consume`.
     async fn subscribe(
         &mut self,
         queue: &str,
@@ -123,7 +128,9 @@ impl Channel {
                 .unless(self.replies.is_none(), "reply consumer already set")?;
             Code::PRECONDITION_FAILED
                 .unless(terms.is_settled, "reply consumer cannot acknowledge")?;
-            return Ok(self.replies.insert(self.receiver.subscribe_to_replies()?).0);
+            let (id, address) = self.receiver.subscribe_to_replies()?;
+            self.replies = Some((id, address));
+            return Ok(id);
         }
 
         let invalid = || {
@@ -136,6 +143,7 @@ impl Channel {
         Ok(self.receiver.subscribe(queue, terms, Allowance::Prefetch(self.prefetch.into())).await?)
     }
 
+    /// Takes `basic.ack`, `reject` or `nack`. In a transaction, the settlement waits for the commit.
     pub(super) fn settle(&mut self, method: &Method<'_>) -> Result<(), Exception> {
         let (tag, is_multiple, outcome) = match *method {
             Method::Ack { tag, is_multiple } => (tag, is_multiple, Outcome::Accept),
@@ -152,8 +160,9 @@ impl Channel {
             format_args!("unknown delivery tag {tag}"),
         )?;
 
-        let tags =
-            if is_multiple { 0 } else { tag }..=if is_all { self.receiver.last_tag() } else { tag };
+        let first = if is_multiple { 0 } else { tag };
+        let last = if is_all { self.receiver.last_tag() } else { tag };
+        let tags = first..=last;
         match &mut self.mode {
             Mode::Transactions(transaction) => {
                 transaction.settle(Settlement { tags, outcome, only: None })?;
@@ -163,6 +172,7 @@ impl Channel {
         Ok(())
     }
 
+    /// Writes deliveries and consumer cancellations while the output has room.
     pub(super) fn deliver(&mut self, context: &mut Context<'_>) -> Result<(), Exception> {
         while self.terms.outlet.has_room(context)
             && let Poll::Ready(event) = self.receiver.poll(context)
@@ -170,13 +180,15 @@ impl Channel {
             match event {
                 Event::Delivery(delivery) => {
                     let tag = self.consumers.get(&delivery.subscription).map_or("", |it| it);
-                    self.send_delivery(&delivery, (60, 60), Some(Field::Text(tag)), None);
+                    self.send_delivery(&delivery, BASIC_DELIVER, Some(Field::Text(tag)), None);
                 }
                 Event::Ended(id, _) => {
-                    self.replies.take_if(|it| it.0 == id);
-                    let tag = self.consumers.remove(&id).filter(|_| self.terms.knows_cancel);
-                    tag.into_iter()
-                        .for_each(|tag| self.send((60, 30), &[Field::Text(&tag), Field::Byte(1)]));
+                    self.replies.take_if(|(consumer, _)| *consumer == id);
+                    if let Some(tag) = self.consumers.remove(&id)
+                        && self.terms.knows_cancel
+                    {
+                        self.send(BASIC_CANCEL, &[Field::Text(&tag), Field::Byte(1)]);
+                    }
                 }
                 Event::Drained(_) => {}
             }
@@ -184,7 +196,7 @@ impl Channel {
         Ok(self.receiver.keep_time(context)?)
     }
 
-    /// `basic.deliver` and `basic.get-ok` differ in their first and last fields.
+    /// Writes a message as `basic.deliver`, whose `first` field is the consumer tag, or as `basic.get-ok`, whose `last` is the message count.
     fn send_delivery(
         &self,
         delivery: &Delivery,
@@ -194,11 +206,11 @@ impl Channel {
     ) {
         let message = delivery.message();
         let tag = Field::Tag(delivery.tag);
-        let again = Field::Byte(delivery.is_redelivered().into());
+        let redelivered = Field::Byte(delivery.is_redelivered().into());
         let fields = [
             first.unwrap_or(tag),
             tag,
-            again,
+            redelivered,
             Field::Text(message.exchange),
             Field::Text(message.key),
             last.unwrap_or(tag),
@@ -235,11 +247,11 @@ impl Channel {
     }
 }
 
-/// Quorum queues say how often a message came back.
+/// The properties with `x-delivery-count`, by which quorum queues say how often a message came back.
 fn with_count(message: &Message<'_>, delivery: &Delivery) -> Vec<u8> {
     const NAME: &[u8] = b"x-delivery-count";
     let properties = message.parsed();
-    let others = properties.headers.into_iter().flatten().filter(|it| it.0 != NAME);
+    let others = properties.headers.into_iter().flatten().filter(|(name, _)| *name != NAME);
     let headers: TableBuilder =
         others.chain([(NAME, Value::long(delivery.failures().into()))]).collect();
     Properties { headers: Some(headers.table()), ..properties }.encode()

@@ -14,9 +14,10 @@ use crate::v091::exception::Exception;
 
 /// RabbitMQ takes line breaks out of the names in these methods. An earlier release has kept them, so such a name may exist.
 fn without_line_breaks(name: &str, exists: impl FnOnce() -> bool) -> Cow<'_, str> {
-    match name.contains(['\r', '\n']) && !exists() {
-        true => name.replace(['\r', '\n'], "").into(),
-        false => name.into(),
+    if name.contains(['\r', '\n']) && !exists() {
+        name.replace(['\r', '\n'], "").into()
+    } else {
+        name.into()
     }
 }
 
@@ -112,9 +113,10 @@ impl Channel {
         }
 
         let connection = &self.terms.connection;
-        let (queue, is_new) = match is_passive {
-            true => (connection.queue(&self.queue_named(new.name)?, Action::Describe)?, false),
-            false => connection.declare_queue(new).await?,
+        let (queue, is_new) = if is_passive {
+            (connection.queue(&self.queue_named(new.name)?, Action::Describe)?, false)
+        } else {
+            connection.declare_queue(new).await?
         };
         let depth = if is_new && queue.owns_topic {
             Depth::default()

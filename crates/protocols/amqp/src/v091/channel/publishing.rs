@@ -7,8 +7,8 @@ use bytes::Bytes;
 use fields::Properties;
 use listeners::Reservation;
 
-use super::Channel;
 use super::mode::{Mode, Transaction};
+use super::{BASIC_ACK, BASIC_NACK, Channel};
 use crate::driver::traffic::Event;
 use crate::message::Message;
 use crate::naming::REPLY_QUEUE;
@@ -17,10 +17,14 @@ use crate::session::publisher::Progress;
 use crate::v091::codec::{self, Field, Method, PUBLISH, put_content, put_method};
 use crate::v091::exception::{Code, Exception};
 
+const BASIC_RETURN: codec::Id = (60, 50);
+const NO_ROUTE: u16 = 312;
+
 /// The flags of `reply-to` and `user-id`, which the channel has to look at.
 const CHECKED_PROPERTIES: u16 = 0x0210;
 
 impl Channel {
+    /// Publishes a message, or adds it to the open transaction. A mandatory message that no queue gets is returned.
     pub(super) fn take_message(
         &mut self,
         method: Bytes,
@@ -42,7 +46,7 @@ impl Channel {
         Ok(())
     }
 
-    /// Also returns whether the message is mandatory.
+    /// Parses and checks the frames of `basic.publish`. Returns the message, and whether it is mandatory.
     fn message_of<'a>(
         &self,
         [method, properties, body]: &'a [Bytes; 3],
@@ -92,9 +96,9 @@ impl Channel {
             put_method(
                 output,
                 self.number,
-                (60, 50),
+                BASIC_RETURN,
                 &[
-                    Field::Short(312),
+                    Field::Short(NO_ROUTE),
                     Field::Text("NO_ROUTE"),
                     Field::Text(message.exchange),
                     Field::Text(message.key),
@@ -134,40 +138,48 @@ impl Channel {
         poll_fn(|context| self.poll_stored(context)).await
     }
 
-    fn report(&mut self, Progress { through, refused, error }: Progress) -> Result<(), Exception> {
+    /// Confirms stored messages with `basic.ack`, and refused ones with `basic.nack`. Without confirms, an error ends the channel or the connection.
+    fn report(&mut self, progress: Progress) -> Result<(), Exception> {
+        let Progress { through, refused, error } = progress;
         let (base, confirmed) = match &mut self.mode {
             Mode::Confirms { base, confirmed } => (*base, std::mem::replace(confirmed, through)),
             // The client must not believe that all is well.
             _ => return error.map_or(Ok(()), |it| Err(Exception::from(it).caused_by(PUBLISH))),
         };
-        error.inspect(|it| tracing::debug!(error = it.message, "AMQP messages are not confirmed"));
+
+        if let Some(error) = error {
+            tracing::debug!(error = error.message, "AMQP messages are not confirmed");
+        }
         self.terms
             .connection
             .traffic()
             .count(Event::Confirmed, through.saturating_sub(confirmed + refused.len() as u64));
 
+        // One `basic.ack` covers each run of stored messages between two refused ones.
         let mut next = confirmed + 1;
         for number in refused.into_iter().chain([through + 1]) {
             if number > next {
                 self.send(
-                    (60, 80),
+                    BASIC_ACK,
                     &[Field::Tag(number - 1 - base), Field::Byte((number > next + 1).into())],
                 );
             }
             if number <= through {
-                self.send((60, 120), &[Field::Tag(number - base), Field::Byte(0)]);
+                self.send(BASIC_NACK, &[Field::Tag(number - base), Field::Byte(0)]);
             }
             next = number + 1;
         }
         Ok(())
     }
 
+    /// Opens a new transaction, and returns the mode before it.
     fn begin(&mut self) -> Mode {
         let agent = self.terms.connection.agent();
         let memory = Reservation::new(agent.gateway().budget(), agent.caller(), "amqp");
         std::mem::replace(&mut self.mode, Mode::Transactions(Box::new(Transaction::new(memory))))
     }
 
+    /// Performs `confirm.select`, `tx.select`, `tx.commit` or `tx.rollback`, once all earlier messages are stored.
     pub(super) async fn change_mode(&mut self, method: &Method<'_>) -> Result<(), Exception> {
         self.store_all().await?;
         let refuse = |text| Err(Code::PRECONDITION_FAILED.because(text));
@@ -193,6 +205,7 @@ impl Channel {
         Ok(())
     }
 
+    /// Commits the open transaction and opens the next. Then returns the mandatory messages that no queue has got.
     async fn commit(&mut self) -> Result<(), Exception> {
         let Mode::Transactions(done) = self.begin() else { return Ok(()) };
         let Transaction { messages, settlements, memory, .. } = *done;
@@ -212,7 +225,8 @@ impl Channel {
                 self.terms.outlet.room().await,
                 "the connection ends before the returns of a commit",
             )?;
-            self.send_back(&self.message_of(frames)?.0);
+            let (message, _) = self.message_of(frames)?;
+            self.send_back(&message);
         }
         Ok(())
     }

@@ -85,9 +85,10 @@ impl Session {
         self.receiver.flush().await?;
 
         let mut link = Link::default();
-        let outcome = match receives {
-            true => self.attach_source(frame, &mut link).await,
-            false => self.attach_target(frame, &mut link).await,
+        let outcome = if receives {
+            self.attach_source(frame, &mut link).await
+        } else {
+            self.attach_target(frame, &mut link).await
         };
         let (address, refusal) = match outcome {
             Ok(address) => (address, None),
@@ -109,23 +110,24 @@ impl Session {
         };
 
         let theirs = |code, terminus: &'_ Value<'_>| terminus.code() == Some(code);
-        let (source, target) = match receives {
-            true => (
+        let (source, target) = if receives {
+            (
                 ours,
                 if theirs(TARGET, target) {
                     echo(TARGET, target, target.at(0).text())
                 } else {
                     Value::Null
                 },
-            ),
-            false => (
+            )
+        } else {
+            (
                 if theirs(SOURCE, source) {
                     echo(SOURCE, source, source.at(0).text())
                 } else {
                     Value::Null
                 },
                 ours,
-            ),
+            )
         };
 
         let bytes_max =
@@ -285,7 +287,10 @@ impl Session {
             Address::Bare(name) => {
                 self.declare_on_demand(&name).await.map(|()| (name.into(), false))?
             }
-            exchange => (self.bind(frame, exchange.route(), &mut terms, link).await?, true),
+            address => {
+                let (exchange, key) = address.route();
+                (self.bind(frame, exchange, key, &mut terms, link).await?, true)
+            }
         };
 
         terms.is_browser = is_browser && !is_new_subscription;

@@ -93,9 +93,10 @@ impl Session {
             _ => return Ok(()),
         };
 
-        match is_in_transaction {
-            true => self.retire(transaction_of(state.at(0)), tags, outcome)?,
-            false => self.receiver.settle(tags, outcome, None),
+        if is_in_transaction {
+            self.retire(transaction_of(state.at(0)), tags, outcome)?;
+        } else {
+            self.receiver.settle(tags, outcome, None);
         }
 
         if !is_settled && !is_in_transaction {

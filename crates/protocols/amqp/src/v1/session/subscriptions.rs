@@ -48,7 +48,8 @@ impl Session {
     pub(super) async fn bind(
         &self,
         frame: &Value<'_>,
-        (exchange, key): (&str, &str),
+        exchange: &str,
+        key: &str,
         terms: &mut Terms,
         link: &mut Link,
     ) -> Result<Arc<str>, Failure> {

@@ -57,7 +57,8 @@ pub(super) fn routed<'a>(
     let agent = connection.agent();
     let is_topic = matches!(address, Address::Topic(_));
     let now_ms = agent.gateway().env().clock.wall_ms();
-    Ok(message.routed(address.route(), is_topic.then(|| &**agent.client()), now_ms))
+    let (exchange, key) = address.route();
+    Ok(message.routed(exchange, key, is_topic.then(|| &**agent.client()), now_ms))
 }
 
 impl Session {
@@ -236,9 +237,10 @@ impl Session {
     /// Only the end of its link tells a sender about a message that it has settled.
     pub(super) fn reject(&mut self, arrival: &Arrival, why: &Failure) {
         self.doom(arrival.transaction, &why.text);
-        match arrival.is_settled {
-            true => self.refuse(arrival.handle, why),
-            false => self.answer(arrival, Value::composite(REJECTED, [why.value()])),
+        if arrival.is_settled {
+            self.refuse(arrival.handle, why);
+        } else {
+            self.answer(arrival, Value::composite(REJECTED, [why.value()]));
         }
     }
 

@@ -1,4 +1,4 @@
-//! Decides about the records at the head of a queue: to whom each goes, and which is given up.
+//! Decides about the records at the head of a queue: to whom each goes, and which is discarded or dead-lettered.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use records::Offset;
 use super::backlog::Backlog;
 use super::counting::READS_MAX;
 use super::members::Members;
-use super::{Dispatcher, Level};
+use super::{Dispatcher, Level, WaitingHead};
 use crate::driver::dead_letters::{Cause, DeadLetter};
 use crate::driver::rpc::DispatchedRecord;
 use crate::message::Facts;
@@ -23,28 +23,29 @@ use crate::message::Facts;
 const CLASSES_WAIT: Duration = Duration::from_secs(2);
 /// A larger read is kept only while members take record after record from it.
 const KEPT_BYTES_MAX: usize = 128 << 10;
-/// How long a record with a lifetime of zero waits for a consumer that only the way to it holds up, and how often that is checked.
+/// How long a record with a TTL of zero waits for a consumer that is held up only by deliveries in transit, and how often that is checked.
 const PASSING_MS: i64 = 2_000;
 const PASSING_CHECK_MS: i64 = 100;
 
-/// One priority, while its progress is locked.
-struct Deal<'a> {
+/// One dispatch pass over one priority, while its progress is locked.
+struct LevelPass<'a> {
     rules: &'a Rules,
     routing: &'a crate::driver::routing::Routing,
     partition: &'a broker::Partition,
     level: usize,
     queue: &'a DirectQueue,
     window: &'a Window,
-    head: &'a mut Option<(Offset, i16, Option<i64>)>,
+    head: &'a mut Option<WaitingHead>,
     members: &'a mut Members,
     backlog: &'a mut Option<Backlog>,
-    dead: (&'a Holder, &'a mut VecDeque<DeadLetter>),
+    letter_holder: &'a Holder,
+    dead_letters: &'a mut VecDeque<DeadLetter>,
     /// The records of the other priorities that were put back.
     others_ready: i64,
     end: Offset,
     /// Records from this offset on have just arrived.
     fresh_from: Offset,
-    /// They stay so from this offset on.
+    /// Records from this offset on still count as just arrived in the next pass.
     stays_fresh: &'a mut Offset,
     inherited_end: Offset,
     now_ms: i64,
@@ -60,9 +61,10 @@ enum Found<'a> {
 
 /// The bytes of a record for a member. The budget counts only those, so they must not keep a large batch alive.
 pub(super) fn record_of(window: &Window, entry: &Entry) -> Bytes {
-    match window.bytes > KEPT_BYTES_MAX.max(2 * entry.bytes.len()) {
-        true => Bytes::copy_from_slice(&entry.bytes),
-        false => entry.bytes.clone(),
+    if window.bytes > KEPT_BYTES_MAX.max(2 * entry.bytes.len()) {
+        Bytes::copy_from_slice(&entry.bytes)
+    } else {
+        entry.bytes.clone()
     }
 }
 
@@ -84,16 +86,22 @@ impl Dispatcher {
             + self.backlog.as_ref().map_or_else(undelivered, |it| it.total().0 + uncounted(it.end))
     }
 
-    /// Does all that can be done now. Returns false if it has to be called again.
-    pub(super) async fn deal(&mut self) -> Result<bool> {
+    /// Dispatches all records that can go now. Returns false if the pass is incomplete, and has to be repeated.
+    pub(super) async fn dispatch(&mut self) -> Result<bool> {
         if self.queue.rules.is_stream() {
-            return self.deal_stream().await.map(|()| true);
+            return self.dispatch_stream().await.map(|()| true);
         }
 
-        let is_complete = match self.deal_levels().await {
+        let is_complete = match self.dispatch_levels().await {
             Err(_) if self.stall.is_some() => false,
             outcome => outcome?,
         };
+        self.limit_windows(is_complete);
+        Ok(is_complete)
+    }
+
+    /// Keeps a large read window only while it is in use and the node's read-ahead budget has room for it.
+    fn limit_windows(&mut self, is_complete: bool) {
         let leases = &self.routing.remote.drivers.leases;
         for Level { window, head, permit, .. } in &mut self.levels {
             let is_used = !self.members.is_empty() && window.entries.len() > 1 && head.is_some();
@@ -106,10 +114,10 @@ impl Dispatcher {
                 }
             }
         }
-        Ok(is_complete)
     }
 
-    async fn deal_levels(&mut self) -> Result<bool> {
+    /// Dispatches each priority, the highest first. Returns false if the pass is incomplete.
+    async fn dispatch_levels(&mut self) -> Result<bool> {
         let mut reads = 0..READS_MAX;
         let start = self.partition.log_start();
         let end = self.partition.last_stable();
@@ -119,7 +127,7 @@ impl Dispatcher {
             || self.levels.iter().any(|it| it.progress.with(|it| it.head(Offset::ZERO).0 < start))
         {
             DirectQueue::pass_deleted(self.levels.iter().map(|it| &it.progress));
-            self.backlog.iter_mut().for_each(|it| *it = Backlog::default());
+            self.reset_backlog();
             self.trimmed_to = self.trimmed_to.max(start);
         }
 
@@ -143,7 +151,8 @@ impl Dispatcher {
         let mut others_ready: i64 = self.levels.iter().map(put_back).sum();
         for level in (0..self.levels.len()).rev() {
             others_ready -= put_back(&self.levels[level]);
-            while let Some(offset) = self.deal_level(level, end, others_ready, &mut stays_fresh) {
+            while let Some(offset) = self.dispatch_level(level, end, others_ready, &mut stays_fresh)
+            {
                 if reads.next().is_none() {
                     return Ok(false);
                 }
@@ -154,13 +163,13 @@ impl Dispatcher {
         }
 
         if is_counted {
-            self.dealt_end = stays_fresh;
+            self.dispatched_end = stays_fresh;
         }
         Ok(is_counted && !self.begin_backlog_for_gaps(end))
     }
 
-    /// Returns an offset that has to be read first.
-    fn deal_level(
+    /// Dispatches one priority up to `end`. Returns an offset if the log has to be read there first.
+    fn dispatch_level(
         &mut self,
         level: usize,
         end: Offset,
@@ -168,7 +177,7 @@ impl Dispatcher {
         stays_fresh: &mut Offset,
     ) -> Option<Offset> {
         let Level { progress, window, head, .. } = &mut self.levels[level];
-        let mut deal = Deal {
+        let mut pass = LevelPass {
             rules: &self.queue.rules,
             partition: &self.partition,
             level,
@@ -177,20 +186,22 @@ impl Dispatcher {
             head,
             members: &mut self.members,
             backlog: &mut self.backlog,
-            dead: (&self.letter_holder, &mut self.letters.waiting),
+            letter_holder: &self.letter_holder,
+            dead_letters: &mut self.letters.waiting,
             others_ready,
             end,
-            fresh_from: self.dealt_end,
+            fresh_from: self.dispatched_end,
             stays_fresh,
             inherited_end: self.inherited_end,
             routing: &self.routing,
             now_ms: self.routing.remote.now_ms(),
         };
-        progress.with(|it| deal.at_head(it).or_else(|| deal.further_on(it)))
+        progress.with(|it| pass.at_head(it).or_else(|| pass.past_head(it)))
     }
 }
 
-impl<'a> Deal<'a> {
+impl<'a> LevelPass<'a> {
+    /// Delivers or discards the first ready record, until one has to wait. Returns an offset if the log has to be read there first.
     fn at_head(&mut self, progress: &mut Progress) -> Option<Offset> {
         let is_single = self.rules.has_single_consumer;
         loop {
@@ -204,16 +215,18 @@ impl<'a> Deal<'a> {
                 return None;
             }
 
-            let is_over = self.is_over(progress);
-            let is_known = self.head.is_some_and(|it| {
-                (it.0, it.1) == (at, failures) && it.2.is_none_or(|it| it > self.now_ms)
+            let is_overflowing = self.is_overflowing(progress);
+            let is_known = self.head.is_some_and(|head| {
+                head.offset == at
+                    && head.failures == failures
+                    && head.expires_ms.is_none_or(|ms| ms > self.now_ms)
             });
             let has_taker = |members: &mut Members| {
                 members.served(is_single).any(|(_, it)| it.cursors.is_empty() && it.has_room())
             };
 
             if is_known
-                && !is_over
+                && !is_overflowing
                 && !self.window.offsets.contains(&at)
                 && !has_taker(self.members)
             {
@@ -228,19 +241,19 @@ impl<'a> Deal<'a> {
             let expires_ms = self.expiry(entry, facts);
             let is_new = at >= progress.end();
             let is_expired = expires_ms.is_some_and(|it| it <= self.now_ms);
-            let is_spent = self.is_spent(failures);
+            let exceeds_delivery_limit = self.exceeds_delivery_limit(failures);
 
             // A time to live of zero lets a message pass if a consumer waits for it.
-            let may_go = !is_spent
+            let may_go = !exceeds_delivery_limit
                 && (!is_expired || (is_new && at >= self.fresh_from))
                 && progress.reaches(at);
-            let dealt = self.dealt(entry, failures, is_new);
-            if let Some(member) = may_go
-                .then(|| self.members.choose(entry, facts.group, is_single, is_expired || is_over))
-                .flatten()
+            let dispatched = self.to_dispatched(entry, failures, is_new);
+            if may_go
+                && let Some(member) =
+                    self.members.choose(entry, facts.group, is_single, is_expired || is_overflowing)
             {
                 progress.hold(at, &member.holder);
-                member.send(dealt);
+                member.send(dispatched);
             } else if may_go
                 && is_expired
                 && expires_ms == Some(entry.timestamp.0)
@@ -248,17 +261,22 @@ impl<'a> Deal<'a> {
                 && self.members.await_room(entry, is_single)
             {
                 *self.stays_fresh = at.min(*self.stays_fresh);
-                *self.head = Some((at, failures, Some(self.now_ms + PASSING_CHECK_MS)));
+                let expires_ms = Some(self.now_ms + PASSING_CHECK_MS);
+                *self.head = Some(WaitingHead { offset: at, failures, expires_ms });
                 return None;
             } else {
-                let causes = [
-                    (is_spent, Cause::DeliveryLimit),
-                    (is_expired, Cause::Expired),
-                    (is_over, Cause::Full),
-                ];
-                let cause = causes.into_iter().find(|it| it.0).map(|it| it.1);
-                if !cause.is_some_and(|cause| self.give_up(progress, at, failures, cause)) {
-                    *self.head = cause.is_none().then_some((at, failures, expires_ms));
+                let cause = if exceeds_delivery_limit {
+                    Cause::DeliveryLimit
+                } else if is_expired {
+                    Cause::Expired
+                } else if is_overflowing {
+                    Cause::Full
+                } else {
+                    *self.head = Some(WaitingHead { offset: at, failures, expires_ms });
+                    return None;
+                };
+                if !self.discard(progress, at, failures, cause) {
+                    *self.head = None;
                     return None;
                 }
             }
@@ -271,15 +289,15 @@ impl<'a> Deal<'a> {
         }
     }
 
-    /// Members with a filter look past the records that they do not want, and browsers past all.
-    fn further_on(&mut self, progress: &mut Progress) -> Option<Offset> {
+    /// Serves the members that read past the head: those with a filter, and browsers. Returns an offset if the log has to be read there first.
+    fn past_head(&mut self, progress: &mut Progress) -> Option<Offset> {
         let level = self.level;
         let is_single = self.rules.has_single_consumer;
         let ids: Vec<u64> = self
             .members
             .served(is_single)
-            .filter(|it| !it.1.cursors.is_empty())
-            .map(|it| it.1.id)
+            .filter(|(_, member)| !member.cursors.is_empty())
+            .map(|(_, member)| member.id)
             .collect();
 
         for id in ids {
@@ -296,11 +314,13 @@ impl<'a> Deal<'a> {
                     Found::Unread => return Some(at),
                 };
 
-                if found.is_some() && !is_browser && self.is_spent(failures) {
-                    if !self.give_up(progress, at, failures, Cause::DeliveryLimit) {
+                if found.is_some() && !is_browser && self.exceeds_delivery_limit(failures) {
+                    if !self.discard(progress, at, failures, Cause::DeliveryLimit) {
                         break;
                     }
-                    self.backlog.iter_mut().for_each(|it| it.remove_returned(at..at.next()));
+                    if let Some(backlog) = &mut self.backlog {
+                        backlog.remove_returned(at..at.next());
+                    }
                     continue;
                 }
 
@@ -308,16 +328,19 @@ impl<'a> Deal<'a> {
                     self.expiry(entry, facts).is_none_or(|it| it > self.now_ms)
                 });
                 let owner = found.and_then(|(entry, facts)| self.members.owner(entry, facts.group));
-                let dealt = found.map(|it| self.dealt(it.0, failures, at >= progress.end()));
+                let dispatched = found
+                    .map(|(entry, _)| self.to_dispatched(entry, failures, at >= progress.end()));
                 let member = self.members.find(id)?;
-                let is_wanted = is_alive && found.is_some_and(|it| member.wants(it.0));
+                let is_wanted = is_alive && found.is_some_and(|(entry, _)| member.wants(entry));
                 let is_for_other = !is_browser && owner.is_some_and(|it| it != id);
-                if is_wanted && (is_for_other || found.is_some_and(|it| !member.makes_room(it.0))) {
+                if is_wanted
+                    && (is_for_other || found.is_some_and(|(entry, _)| !member.makes_room(entry)))
+                {
                     break;
                 }
 
                 member.cursors[level] = at.next();
-                let Some(((_, facts), dealt)) = found.zip(dealt) else { continue };
+                let Some(((_, facts), dispatched)) = found.zip(dispatched) else { continue };
                 if !is_browser && at >= progress.end() {
                     progress.open_until(at.next());
                     if let Some(backlog) = &mut self.backlog {
@@ -327,16 +350,18 @@ impl<'a> Deal<'a> {
                 }
 
                 if is_wanted && (is_browser || progress.hold(at, &member.holder)) {
-                    member.send(dealt);
+                    member.send(dispatched);
                     self.members.note_taker(facts.group.filter(|_| !is_browser), id);
-                    let taken = self.backlog.iter_mut().filter(|_| !is_browser);
-                    taken.for_each(|it| it.remove_returned(at..at.next()));
+                    if !is_browser && let Some(backlog) = &mut self.backlog {
+                        backlog.remove_returned(at..at.next());
+                    }
                 }
             }
         }
         None
     }
 
+    /// Looks up the record at an offset in the read window. Moves the progress past a gap, or past a record of another priority.
     fn find(&self, progress: &mut Progress, at: Offset) -> Found<'a> {
         if !self.window.offsets.contains(&at) {
             return Found::Unread;
@@ -361,10 +386,11 @@ impl<'a> Deal<'a> {
         Found::Gap
     }
 
-    fn is_spent(&self, failures: i16) -> bool {
+    fn exceeds_delivery_limit(&self, failures: i16) -> bool {
         self.rules.delivery_limit.is_some_and(|it| i64::from(failures) > it)
     }
 
+    /// When a record expires: by the queue's TTL or by its own, whichever comes first.
     fn expiry(&self, entry: &Entry, facts: Facts) -> Option<i64> {
         self.rules
             .message_ttl_ms
@@ -374,7 +400,7 @@ impl<'a> Deal<'a> {
             .min()
     }
 
-    fn dealt(&self, entry: &Entry, failures: i16, is_first: bool) -> DispatchedRecord {
+    fn to_dispatched(&self, entry: &Entry, failures: i16, is_first: bool) -> DispatchedRecord {
         let offset = entry.offset.0;
         let timestamp = entry.timestamp.0;
         let level = self.level.try_into().unwrap_or(0);
@@ -389,8 +415,8 @@ impl<'a> Deal<'a> {
         }
     }
 
-    /// Whether the queue has to give up its head to keep its limits.
-    fn is_over(&self, progress: &Progress) -> bool {
+    /// Whether the queue has to drop its head to keep its limits.
+    fn is_overflowing(&self, progress: &Progress) -> bool {
         let backlog = self
             .backlog
             .as_ref()
@@ -402,8 +428,8 @@ impl<'a> Deal<'a> {
         })
     }
 
-    /// Returns false if too many records are open.
-    fn give_up(
+    /// Drops a record, or holds it until its dead letter is stored. Returns false if too many records are open.
+    fn discard(
         &mut self,
         progress: &mut Progress,
         offset: Offset,
@@ -423,8 +449,10 @@ impl<'a> Deal<'a> {
             return true;
         }
 
-        let is_held = progress.hold(dead.offset, self.dead.0);
-        self.dead.1.extend(is_held.then_some(dead));
+        let is_held = progress.hold(dead.offset, self.letter_holder);
+        if is_held {
+            self.dead_letters.push_back(dead);
+        }
         is_held
     }
 }
