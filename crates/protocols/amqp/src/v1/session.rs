@@ -17,9 +17,9 @@ use std::task::{Context, Poll};
 use broker::topology::Queue;
 use bytes::Bytes;
 use fields::Reader;
-use listeners::{Load, Mailbox, Reservation};
+use listeners::{Load, Mailbox};
 
-use self::transfers::{Arrival, Pending, Sending, Transaction};
+use self::transfers::{PartialMessage, Pending, Sending, Transaction};
 use super::address::Address;
 use super::failure::{Failure, INVALID_FIELD, NOT_ALLOWED, failure};
 use super::frames::{ATTACH, BEGIN, CLOSE, DETACH, DISPOSITION, END, FLOW, TRANSFER, put_frame};
@@ -76,7 +76,7 @@ enum Role {
     Taking {
         address: Option<Arc<Address>>,
         is_coordinator: bool,
-        arrival: Option<Box<(Arrival, Vec<u8>, Reservation)>>,
+        arrival: Option<Box<PartialMessage>>,
     },
     /// The client receives. A link without a subscription only ends a durable one.
     Delivering { subscription: Option<Subscription>, is_settled: bool },

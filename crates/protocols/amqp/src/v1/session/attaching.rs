@@ -312,7 +312,7 @@ impl Session {
         let link = std::mem::take(self.link(handle)?);
         self.links.remove(&handle);
         if let Role::Taking { arrival: Some(partial), .. } = &link.role {
-            self.doom(partial.0.transaction, "a message of the transaction is incomplete");
+            self.doom(partial.arrival.transaction, "a message of the transaction is incomplete");
         }
         if self.sending.take_if(|it| it.handle == handle).is_some() {
             self.receiver.drop_unfinished();
@@ -327,13 +327,16 @@ impl Session {
                 .into_iter()
                 .filter(|it| !is_retired(*it))
                 .collect();
-            tags.into_iter()
-                .for_each(|tag| self.receiver.settle(tag..=tag, self.outcome_at_close(), None));
+            for tag in tags {
+                self.receiver.settle(tag..=tag, self.outcome_at_close(), None);
+            }
             self.receiver.cancel(subscription).await?;
         }
 
         if matches!(link.role, Role::Taking { is_coordinator: true, .. }) {
-            std::mem::take(&mut self.transactions).into_values().for_each(|it| self.roll_back(it));
+            for transaction in std::mem::take(&mut self.transactions).into_values() {
+                self.roll_back(transaction);
+            }
         }
 
         let deleted = match (&link.temporary, link.durable.filter(|_| is_closed)) {

@@ -31,6 +31,7 @@ fn left(base: u32, allowed: u32, count: u32) -> u32 {
 }
 
 impl Session {
+    /// Takes a `flow` frame: the client's session window, and perhaps the credit of a link.
     pub(super) fn flow(&mut self, frame: &Value<'_>) -> Result<(), Failure> {
         self.window =
             left(frame.at(0).number().unwrap_or(0), required(frame, 1)?, self.next_outgoing);
@@ -39,32 +40,34 @@ impl Session {
         if let Some(link) = handle.map(|it| self.link(it)).transpose()?
             && let Role::Delivering { subscription, .. } = link.role
         {
-            link.credit = left(
-                frame.at(5).number().unwrap_or(0),
-                frame.at(6).number().unwrap_or(0),
-                link.count,
-            );
+            let delivery_count = frame.at(5).number().unwrap_or(0);
+            let link_credit = frame.at(6).number().unwrap_or(0);
+            link.credit = left(delivery_count, link_credit, link.count);
             let allowance = Allowance::Credit(link.credit);
-            match subscription {
-                Some(subscription) => self.receiver.allow(subscription, allowance, drains),
-                None => handle.into_iter().filter(|_| drains).for_each(|it| self.end_drain(it)),
+            if let Some(subscription) = subscription {
+                self.receiver.allow(subscription, allowance, drains);
+            } else if drains && let Some(handle) = handle {
+                self.end_drain(handle);
             }
         }
 
-        if frame.at(9).is_true() && !drains {
+        let wants_echo = frame.at(9).is_true();
+        if wants_echo && !drains {
             self.send_flow(handle, false);
         }
         Ok(())
     }
 
+    /// Uses up a link's credit, and tells the client that its drain is complete.
     fn end_drain(&mut self, handle: u32) {
-        self.links
-            .get_mut(&handle)
-            .into_iter()
-            .for_each(|it| it.count = it.count.wrapping_add(std::mem::take(&mut it.credit)));
+        if let Some(link) = self.links.get_mut(&handle) {
+            link.count = link.count.wrapping_add(link.credit);
+            link.credit = 0;
+        }
         self.send_flow(Some(handle), true);
     }
 
+    /// Takes a `disposition` frame, which settles a range of deliveries.
     pub(super) fn settle(&mut self, frame: &Value<'_>) -> Result<(), Failure> {
         // A sender only confirms what the node has settled.
         if !frame.at(0).is_true() {
@@ -82,12 +85,12 @@ impl Session {
 
         let tags = from..=newest.min(from + u64::from(last.wrapping_sub(first)));
         let is_in_transaction = state.code() == Some(TRANSACTIONAL);
-        let said = if is_in_transaction { state.at(1) } else { state };
-        let outcome = match said.code() {
+        let outcome_state = if is_in_transaction { state.at(1) } else { state };
+        let outcome = match outcome_state.code() {
             Some(ACCEPTED) => Outcome::Accept,
             Some(REJECTED) => Outcome::Reject,
-            Some(MODIFIED) if said.at(1).is_true() => Outcome::Reject,
-            Some(MODIFIED) if said.at(0).is_true() => Outcome::Requeue,
+            Some(MODIFIED) if outcome_state.at(1).is_true() => Outcome::Reject,
+            Some(MODIFIED) if outcome_state.at(0).is_true() => Outcome::Requeue,
             Some(MODIFIED | RELEASED) => Outcome::Release,
             _ if is_settled => Outcome::Requeue,
             _ => return Ok(()),
@@ -107,13 +110,14 @@ impl Session {
                     Value::uint(first),
                     Value::uint(last),
                     Value::Bool(true),
-                    Value::composite(said.code().unwrap_or(RELEASED), []),
+                    Value::composite(outcome_state.code().unwrap_or(RELEASED), []),
                 ],
             );
         }
         Ok(())
     }
 
+    /// Writes transfer frames while the client's window and the output have room.
     pub(super) fn deliver(&mut self, context: &mut Context<'_>) -> Result<(), Failure> {
         while self.window > 0 && self.terms.outlet.has_room(context) {
             if self.sending.is_some() {
@@ -123,23 +127,20 @@ impl Session {
             let Poll::Ready(event) = self.receiver.poll(context) else { break };
             match event {
                 Event::Delivery(delivery) => self.begin_sending(&delivery),
-                Event::Drained(subscription) => self
-                    .handles
-                    .get(&subscription)
-                    .copied()
-                    .into_iter()
-                    .for_each(|it| self.end_drain(it)),
+                Event::Drained(subscription) => {
+                    if let Some(&handle) = self.handles.get(&subscription) {
+                        self.end_drain(handle);
+                    }
+                }
                 Event::Ended(subscription, error) => {
                     let why = if error.is(Kind::NotFound) {
                         failure("amqp:resource-deleted", error.message)
                     } else {
                         Failure::from(error).unless_forced()?
                     };
-                    self.handles
-                        .get(&subscription)
-                        .copied()
-                        .into_iter()
-                        .for_each(|it| self.refuse(it, &why));
+                    if let Some(&handle) = self.handles.get(&subscription) {
+                        self.refuse(handle, &why);
+                    }
                 }
             }
         }
@@ -150,16 +151,13 @@ impl Session {
         Ok(())
     }
 
+    /// Charges a delivery to its link's credit, and encodes it for [`Session::send_frame`].
     fn begin_sending(&mut self, delivery: &Delivery) {
-        let Some((&handle, link)) = self
-            .handles
-            .get(&delivery.subscription)
-            .and_then(|it| Some((it, self.links.get_mut(it)?)))
-        else {
-            return;
-        };
+        let Some(&handle) = self.handles.get(&delivery.subscription) else { return };
+        let Some(link) = self.links.get_mut(&handle) else { return };
+        link.count = link.count.wrapping_add(1);
+        link.credit = link.credit.saturating_sub(1);
 
-        (link.count, link.credit) = (link.count.wrapping_add(1), link.credit.saturating_sub(1));
         let message = delivery.message();
         let is_settled = matches!(link.role, Role::Delivering { is_settled: true, .. });
         let head = head_of(
@@ -175,6 +173,7 @@ impl Session {
         });
     }
 
+    /// Writes the next transfer frame of the message that is being sent.
     fn send_frame(&mut self) {
         let Some(Sending { handle, tag, is_settled, parts }) = &mut self.sending else {
             return;
@@ -210,6 +209,7 @@ impl Session {
             self.sending = None;
             self.receiver.note_written();
         }
-        (self.window, self.next_outgoing) = (self.window - 1, self.next_outgoing.wrapping_add(1));
+        self.window -= 1;
+        self.next_outgoing = self.next_outgoing.wrapping_add(1);
     }
 }

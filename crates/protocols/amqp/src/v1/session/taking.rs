@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use listeners::Reservation;
 
-use super::transfers::{Arrival, Pending};
+use super::transfers::{Arrival, PartialMessage, Pending};
 use super::{Role, Session, required};
 use crate::limits::{LINK_CREDIT, SECTIONS_BYTES_MAX};
 use crate::message::Message;
@@ -62,7 +62,7 @@ pub(super) fn routed<'a>(
 }
 
 impl Session {
-    /// Takes a frame. Returns a message once it is whole.
+    /// Takes a transfer frame. Returns a message once it is whole.
     pub(super) fn assemble(
         &mut self,
         frame: &Value<'_>,
@@ -90,7 +90,8 @@ impl Session {
 
         let has_more = frame.at(5).is_true();
         let mut first = || {
-            (link.count, link.credit) = (link.count.wrapping_add(1), link.credit.saturating_sub(1));
+            link.count = link.count.wrapping_add(1);
+            link.credit = link.credit.saturating_sub(1);
             Ok::<_, Failure>(Arrival {
                 handle,
                 id: required(frame, 1)?,
@@ -107,31 +108,35 @@ impl Session {
         match partial.take() {
             None if !has_more => whole = Some((first()?, part)),
             earlier => {
-                let mut next = earlier.map_or_else(
-                    || {
-                        first().map(|it| {
-                            let caller = terms.connection.agent().caller();
-                            let memory = Reservation::new(gateway.budget(), caller, "amqp");
-                            Box::new((it, Vec::new(), memory))
-                        })
-                    },
-                    Ok,
-                )?;
+                let mut message = match earlier {
+                    Some(message) => message,
+                    None => {
+                        let arrival = first()?;
+                        let caller = terms.connection.agent().caller();
+                        let memory = Reservation::new(gateway.budget(), caller, "amqp");
+                        Box::new(PartialMessage { arrival, payload: Vec::new(), memory })
+                    }
+                };
 
-                next.0.is_settled |= frame.at(4).is_true();
-                next.1.extend_from_slice(&part);
-                len = next.1.len();
-                has_room = next.2.grow(part.len());
-                if has_more { *partial = Some(next) } else { whole = Some((next.0, next.1.into())) }
+                message.arrival.is_settled |= frame.at(4).is_true();
+                message.payload.extend_from_slice(&part);
+                len = message.payload.len();
+                has_room = message.memory.grow(part.len());
+                if has_more {
+                    *partial = Some(message);
+                } else {
+                    whole = Some((message.arrival, message.payload.into()));
+                }
             }
         }
 
         let transaction = partial
             .as_ref()
-            .map(|it| &it.0)
-            .or(whole.as_ref().map(|it| &it.0))
+            .map(|message| &message.arrival)
+            .or(whole.as_ref().map(|(arrival, _)| arrival))
             .and_then(|it| it.transaction);
-        if frame.at(9).is_true() {
+        let is_aborted = frame.at(9).is_true();
+        if is_aborted {
             *partial = None;
             whole = None;
         }

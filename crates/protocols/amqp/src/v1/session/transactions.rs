@@ -56,9 +56,9 @@ impl Session {
 
     /// A message of a transaction is lost. Clients need not wait for its outcome, so the commit has to tell them.
     pub(super) fn doom(&mut self, id: Option<u64>, why: &str) {
-        id.and_then(|it| self.transactions.get_mut(&it))
-            .into_iter()
-            .for_each(|it| _ = it.doom.get_or_insert_with(|| why.to_owned()));
+        if let Some(transaction) = id.and_then(|it| self.transactions.get_mut(&it)) {
+            transaction.doom.get_or_insert_with(|| why.to_owned());
+        }
     }
 
     /// Carries out a message to the coordinator.
@@ -117,9 +117,9 @@ impl Session {
     }
 
     fn requeue(&mut self, settlements: Vec<Settlement>) {
-        settlements
-            .into_iter()
-            .for_each(|it| self.receiver.settle(it.tags, Outcome::Requeue, None));
+        for settlement in settlements {
+            self.receiver.settle(settlement.tags, Outcome::Requeue, None);
+        }
     }
 
     /// An unknown outcome ends the connection, because a coordinator can only answer with a commit or a rollback.
@@ -127,7 +127,7 @@ impl Session {
         let Transaction { messages, settlements, memory, doom } =
             self.transactions.remove(&id).ok_or_else(unknown)?;
         let is_unfinished = self.links.values().any(|link| {
-            matches!(&link.role, Role::Taking { arrival: Some(it), .. } if it.0.transaction == Some(id))
+            matches!(&link.role, Role::Taking { arrival: Some(it), .. } if it.arrival.transaction == Some(id))
         });
         let committing = async {
             require(!is_unfinished, ROLLBACK, "a message of the transaction is incomplete")?;

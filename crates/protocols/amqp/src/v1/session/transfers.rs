@@ -23,9 +23,16 @@ pub(super) struct Arrival {
     pub id: u32,
     pub is_settled: bool,
     pub transaction: Option<u64>,
-    /// That of its link.
+    /// The address of the message's link.
     pub address: Option<Arc<Address>>,
     pub(super) is_for_coordinator: bool,
+}
+
+/// A message whose last frame has not come yet.
+pub(super) struct PartialMessage {
+    pub arrival: Arrival,
+    pub payload: Vec<u8>,
+    pub memory: Reservation,
 }
 
 /// A message that the client has not settled.
@@ -38,7 +45,7 @@ pub(super) struct Transaction {
     pub(super) messages: Vec<(Arc<Address>, Vec<u8>)>,
     pub(super) settlements: Vec<Settlement>,
     pub(super) memory: Reservation,
-    /// Why it can only be rolled back.
+    /// Why the transaction can only be rolled back.
     pub(super) doom: Option<String>,
 }
 
