@@ -94,7 +94,8 @@ impl Routing {
         Ok((waiting.count, if queue.rules.is_limited() { waiting.bytes } else { 0 }))
     }
 
-    /// Follows the metadata: evicts connections if the node has lost its cluster, starts dispatchers, and deletes the exclusive queues of lost owners.
+    /// Follows the metadata: evicts connections if the node has lost its cluster, starts dispatchers,
+    /// and deletes the exclusive queues of lost owners.
     /// Runs as long as the gateway does, and sleeps while there is neither a queue nor a connection.
     pub(crate) async fn patrol(self: Arc<Routing>) {
         let mut applied = self.node().applied.subscribe();

@@ -234,7 +234,8 @@ async fn reply_or_cancel(
     routing.remote.spawn(cancel_requester(routing.clone(), to));
 }
 
-/// Tells a requester's node that it has missed replies, until that node answers. A node that the cluster has fenced closes its connections by itself.
+/// Tells a requester's node that it has missed replies, until that node answers.
+/// A node that the cluster has fenced closes its connections by itself.
 async fn cancel_requester(routing: Arc<Routing>, to: ReplyAddress) {
     let none = Bytes::new();
     while routing.node().image().is_alive(to.node)

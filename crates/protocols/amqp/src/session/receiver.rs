@@ -344,7 +344,8 @@ impl Receiver {
     /// Settles messages, and waits until that is stored.
     pub(crate) async fn settle_durably(&mut self, settlements: &[Settlement]) -> Result<()> {
         let known = {
-            // One lock puts the settlements and the sync into one update. A leader that dies between two updates would take the settlements with it.
+            // One lock puts the settlements and the sync into one update.
+            // A leader that dies between two updates would take the settlements with it.
             let mut state = self.shared.lock();
             let known = state.lost_settlements;
             for settlement in settlements {

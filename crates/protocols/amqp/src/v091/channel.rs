@@ -136,7 +136,8 @@ impl Channel {
         Box::pin(self.close(end)).await
     }
 
-    /// Stores the published messages, requeues the unsettled ones, and completes the close handshake. `end` is the last command, or the failure.
+    /// Stores the published messages, requeues the unsettled ones, and completes the close handshake.
+    /// `end` is the last command, or the failure.
     async fn close(mut self, end: Result<Command, Exception>) -> Result<(), Exception> {
         if end.as_ref().is_err_and(Exception::closes_connection) {
             self.terms.outlet.close();

@@ -289,7 +289,8 @@ impl<'a> LevelPass<'a> {
         }
     }
 
-    /// Serves the members that read past the head: those with a filter, and browsers. Returns an offset if the log has to be read there first.
+    /// Serves the members that read past the head: those with a filter, and browsers.
+    /// Returns an offset if the log has to be read there first.
     fn past_head(&mut self, progress: &mut Progress) -> Option<Offset> {
         let level = self.level;
         let is_single = self.rules.has_single_consumer;

@@ -196,7 +196,8 @@ impl Channel {
         Ok(self.receiver.keep_time(context)?)
     }
 
-    /// Writes a message as `basic.deliver`, whose `first` field is the consumer tag, or as `basic.get-ok`, whose `last` is the message count.
+    /// Writes a message as `basic.deliver`, whose `first` field is the consumer tag, or as `basic.get-ok`,
+    /// whose `last` is the message count.
     fn send_delivery(
         &self,
         delivery: &Delivery,

@@ -138,7 +138,8 @@ impl Channel {
         poll_fn(|context| self.poll_stored(context)).await
     }
 
-    /// Confirms stored messages with `basic.ack`, and refused ones with `basic.nack`. Without confirms, an error ends the channel or the connection.
+    /// Confirms stored messages with `basic.ack`, and refused ones with `basic.nack`.
+    /// Without confirms, an error ends the channel or the connection.
     fn report(&mut self, progress: Progress) -> Result<(), Exception> {
         let Progress { through, refused, error } = progress;
         let (base, confirmed) = match &mut self.mode {
