@@ -1,8 +1,7 @@
-//! A connection after CONNECTED: it cuts frames, and passes them to its session.
+//! A connection after CONNECTED: it splits the input into frames, and passes them to its session.
 //!
 //! Frames take effect in their order, also if the socket closes right after them.
 
-use crate::session::connection::{ForcedClose, HostConnection};
 use std::task::{Context, Poll};
 
 use broker::security::Logout;
@@ -12,16 +11,17 @@ use futures_util::future::BoxFuture;
 use gateway::Kind;
 use listeners::{Duplex, Input, Mailbox, Outlet, Protocol};
 
-use super::codec::{Cutter, Version, put_error};
+use super::codec::{FrameSplitter, Version, put_error};
 use super::error::{Error, error, require};
 use super::limits::CLOSING_TIME;
 use super::session::Session;
+use crate::session::connection::{ForcedClose, HostConnection};
 
-pub(crate) struct Conversation {
+pub(crate) struct Connection {
     pub connection: HostConnection,
     outlet: Outlet,
     version: Version,
-    cutter: Cutter,
+    splitter: FrameSplitter,
     body_bytes_max: usize,
     /// `None` ends the session.
     mailbox: Mailbox<Option<Bytes>>,
@@ -30,43 +30,40 @@ pub(crate) struct Conversation {
     logout: Logout,
 }
 
-impl Conversation {
-    pub(crate) fn new(
-        connection: HostConnection,
-        outlet: Outlet,
-        version: Version,
-    ) -> Conversation {
+impl Connection {
+    pub(crate) fn new(connection: HostConnection, outlet: Outlet, version: Version) -> Connection {
         let mailbox = Mailbox::default();
         let body_bytes_max = connection.agent().gateway().config().amqp.message_bytes_max;
         let session = Some(
             Session::new(connection.clone(), outlet.clone(), version).run(mailbox.clone()).boxed(),
         );
-        Conversation {
+        Connection {
             logout: connection.agent().logout(),
             forced_close: connection.forced_close().boxed(),
             connection,
             outlet,
             version,
-            cutter: Cutter::default(),
+            splitter: FrameSplitter::default(),
             body_bytes_max,
             mailbox,
             session,
         }
     }
 
+    /// Serves the connection until it ends. Then lets the session finish its frames, reports a failure, and closes the socket.
     pub(crate) async fn run(mut self, mut duplex: Duplex) {
         let gateway = self.connection.agent().gateway().clone();
         duplex.input.charge_to(gateway.budget().payer(self.connection.agent().caller(), "stomp"));
         let mut failure = duplex.run(gateway.budget(), &mut self).await.flatten();
+
         if let Some(session) = self.session.take() {
             self.mailbox.push(None, &self.outlet, 0);
             // Without its cluster, the node can only say goodbye.
             let patience = gateway.obstacle().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
-            failure = duplex
-                .finish(self.connection.finish(patience, session))
-                .await
-                .and_then(Result::err)
-                .or(failure);
+            let finished = duplex.finish(self.connection.finish(patience, session)).await;
+            if let Some(Err(error)) = finished {
+                failure = Some(error);
+            }
         }
 
         if let Some(error) = failure {
@@ -81,7 +78,7 @@ impl Conversation {
     }
 }
 
-impl Protocol for Conversation {
+impl Protocol for Connection {
     /// `None` after DISCONNECT.
     type End = Option<Error>;
     const NAME: &'static str = "stomp";
@@ -95,14 +92,14 @@ impl Protocol for Conversation {
     }
 
     fn take(&mut self, input: &mut Input) -> Result<bool, Option<Error>> {
-        let Some(frame) = self.cutter.cut(input, self.body_bytes_max)? else { return Ok(false) };
+        let Some(frame) = self.splitter.cut(input, self.body_bytes_max)? else { return Ok(false) };
         let bytes = frame.len();
         self.mailbox.push(Some(frame), &self.outlet, bytes);
         Ok(true)
     }
 
     fn incomplete(&self, _: &Input) -> (usize, usize) {
-        (0, self.cutter.expected(self.body_bytes_max))
+        (0, self.splitter.expected(self.body_bytes_max))
     }
 
     fn work(&mut self, context: &mut Context<'_>) -> Result<(), Option<Error>> {

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::driver::dead_letters::{Attempt, Dead};
+use crate::driver::dead_letters::{Attempt, DeadLetter};
 use crate::driver::rpc::Answer;
 use crate::driver::slots::Reply;
 
@@ -16,13 +16,13 @@ const ATTEMPT_RECORDS_MAX: usize = 1_024;
 const REFUSED_RETRIES_MAX: usize = 16;
 
 #[derive(Default)]
-pub(super) struct Letters {
-    pub waiting: VecDeque<Dead>,
-    /// Those whose letters a topic has refused. They wait aside, so that they hold up no others.
-    refused: VecDeque<Dead>,
-    /// Those that have to be stored before the queue goes.
-    last: VecDeque<Dead>,
-    /// How many the current attempt has.
+pub(super) struct PendingDeadLetters {
+    pub waiting: VecDeque<DeadLetter>,
+    /// The dead letters that a topic has refused. They wait apart, so that they hold up no others.
+    refused: VecDeque<DeadLetter>,
+    /// The dead letters that have to be stored before the queue is deleted.
+    last: VecDeque<DeadLetter>,
+    /// How many dead letters the current attempt has.
     under_way: usize,
     /// Requests to store all letters: the new ones, and those that wait for `last`.
     asking: Vec<Reply>,
@@ -33,7 +33,7 @@ pub(super) struct Letters {
     has_protected: bool,
 }
 
-impl Letters {
+impl PendingDeadLetters {
     pub(super) fn len(&self) -> usize {
         self.waiting.len() + self.refused.len() + self.last.len() + self.under_way
     }
@@ -47,11 +47,12 @@ impl Letters {
         self.has_protected && self.len() > 0
     }
 
-    /// Gives up the letters that wait aside or for their first attempt.
-    pub(super) fn purge(&mut self) -> Vec<Dead> {
+    /// Removes the dead letters that were refused, or that wait for their first attempt.
+    pub(super) fn purge(&mut self) -> Vec<DeadLetter> {
         self.refused.drain(..).chain(self.waiting.drain(..)).collect()
     }
 
+    /// Queues some of the refused dead letters for another attempt.
     pub(super) fn retry_refused(&mut self) {
         self.waiting.extend(self.refused.drain(..self.refused.len().min(REFUSED_RETRIES_MAX)));
     }
@@ -63,7 +64,7 @@ impl Letters {
     }
 
     /// The records for the next attempt, and whether it is their last. `None` while one is under way.
-    pub(super) fn begin(&mut self) -> Option<(Vec<Dead>, bool)> {
+    pub(super) fn begin(&mut self) -> Option<(Vec<DeadLetter>, bool)> {
         if self.under_way > 0 {
             return None;
         }
@@ -74,7 +75,9 @@ impl Letters {
 
         let is_last = !self.last.is_empty();
         if !is_last {
-            self.answering.drain(..).for_each(|it| drop(it.send(Answer::Stored)));
+            for reply in self.answering.drain(..) {
+                drop(reply.send(Answer::Stored));
+            }
         }
 
         let source = if is_last { &mut self.last } else { &mut self.waiting };
@@ -86,7 +89,7 @@ impl Letters {
     pub(super) fn clear(&mut self) {
         let asking = std::mem::take(&mut self.asking);
         let answering = std::mem::take(&mut self.answering);
-        *self = Letters { asking, answering, ..Letters::default() };
+        *self = PendingDeadLetters { asking, answering, ..PendingDeadLetters::default() };
     }
 
     /// The pause after the current attempt, if that fails.
@@ -95,7 +98,7 @@ impl Letters {
     }
 
     /// Returns the records that are done, and whether letters have just begun to wait.
-    pub(super) fn finish(&mut self, attempt: Attempt) -> (Vec<Dead>, bool) {
+    pub(super) fn finish(&mut self, attempt: Attempt) -> (Vec<DeadLetter>, bool) {
         let Attempt { done, left, refused, unroutable, has_failed, is_last, has_protected } =
             attempt;
         self.under_way = 0;
@@ -109,9 +112,14 @@ impl Letters {
         self.refused.extend(refused);
         self.waiting.extend(unroutable);
         let source = if is_last { &mut self.last } else { &mut self.waiting };
-        left.into_iter().rev().for_each(|it| source.push_front(it));
+        for letter in left.into_iter().rev() {
+            source.push_front(letter);
+        }
+
         self.failures = if done.is_empty() { self.failures.saturating_add(1) } else { 0 };
-        (done, !std::mem::replace(&mut self.is_hindered, has_failed) && has_failed)
+        let begins_to_wait = has_failed && !self.is_hindered;
+        self.is_hindered = has_failed;
+        (done, begins_to_wait)
     }
 }
 
@@ -123,15 +131,15 @@ mod tests {
     use super::*;
     use crate::driver::dead_letters::Cause;
 
-    fn dead(offset: i64) -> Dead {
+    fn dead(offset: i64) -> DeadLetter {
         let offset = Offset(offset);
         let cause = Cause::Rejected;
-        Dead { offset, level: 0, cause, deliveries: 1, owed: Vec::new(), was_refused: false }
+        DeadLetter { offset, level: 0, cause, deliveries: 1, owed: Vec::new(), was_refused: false }
     }
 
     #[test]
     fn a_deletion_waits_for_the_letters_before_it_and_for_no_later_one() {
-        let mut letters = Letters::default();
+        let mut letters = PendingDeadLetters::default();
         let (reply, mut answer) = oneshot::channel();
         letters.waiting.extend([dead(0), dead(1)]);
         let (left, _) = letters.begin().unwrap();

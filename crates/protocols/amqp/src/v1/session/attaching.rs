@@ -85,9 +85,10 @@ impl Session {
         self.receiver.flush().await?;
 
         let mut link = Link::default();
-        let outcome = match receives {
-            true => self.attach_source(frame, &mut link).await,
-            false => self.attach_target(frame, &mut link).await,
+        let outcome = if receives {
+            self.attach_source(frame, &mut link).await
+        } else {
+            self.attach_target(frame, &mut link).await
         };
         let (address, refusal) = match outcome {
             Ok(address) => (address, None),
@@ -109,23 +110,24 @@ impl Session {
         };
 
         let theirs = |code, terminus: &'_ Value<'_>| terminus.code() == Some(code);
-        let (source, target) = match receives {
-            true => (
+        let (source, target) = if receives {
+            (
                 ours,
                 if theirs(TARGET, target) {
                     echo(TARGET, target, target.at(0).text())
                 } else {
                     Value::Null
                 },
-            ),
-            false => (
+            )
+        } else {
+            (
                 if theirs(SOURCE, source) {
                     echo(SOURCE, source, source.at(0).text())
                 } else {
                     Value::Null
                 },
                 ours,
-            ),
+            )
         };
 
         let bytes_max =
@@ -285,7 +287,10 @@ impl Session {
             Address::Bare(name) => {
                 self.declare_on_demand(&name).await.map(|()| (name.into(), false))?
             }
-            exchange => (self.bind(frame, exchange.route(), &mut terms, link).await?, true),
+            address => {
+                let (exchange, key) = address.route();
+                (self.bind(frame, exchange, key, &mut terms, link).await?, true)
+            }
         };
 
         terms.is_browser = is_browser && !is_new_subscription;
@@ -307,7 +312,7 @@ impl Session {
         let link = std::mem::take(self.link(handle)?);
         self.links.remove(&handle);
         if let Role::Taking { arrival: Some(partial), .. } = &link.role {
-            self.doom(partial.0.transaction, "a message of the transaction is incomplete");
+            self.doom(partial.arrival.transaction, "a message of the transaction is incomplete");
         }
         if self.sending.take_if(|it| it.handle == handle).is_some() {
             self.receiver.drop_unfinished();
@@ -322,13 +327,16 @@ impl Session {
                 .into_iter()
                 .filter(|it| !is_retired(*it))
                 .collect();
-            tags.into_iter()
-                .for_each(|tag| self.receiver.settle(tag..=tag, self.outcome_at_close(), None));
+            for tag in tags {
+                self.receiver.settle(tag..=tag, self.outcome_at_close(), None);
+            }
             self.receiver.cancel(subscription).await?;
         }
 
         if matches!(link.role, Role::Taking { is_coordinator: true, .. }) {
-            std::mem::take(&mut self.transactions).into_values().for_each(|it| self.roll_back(it));
+            for transaction in std::mem::take(&mut self.transactions).into_values() {
+                self.roll_back(transaction);
+            }
         }
 
         let deleted = match (&link.temporary, link.durable.filter(|_| is_closed)) {
