@@ -80,15 +80,8 @@ impl Log {
         origin: Origin,
         version: i8,
     ) -> Result<AppendInfo, AppendError> {
-        let offered = u64::try_from(batches.len()).unwrap_or(u64::MAX);
-        match (&self.room, origin) {
-            (Some(room), Origin::Client | Origin::Transaction(_)) => room.admit(offered)?,
-            (Some(room), Origin::Coordinator | Origin::TransactionOffsets(_) | Origin::Delay) => {
-                room.admit_own(offered)?;
-            }
-            (Some(room), Origin::Internal) => room.take(offered),
-            (None, _) => {}
-        }
+        self.take_room(batches.len(), origin)?;
+
         let config = self.config.load();
         let now = Timestamp(self.env.clock.latest_ms());
         let limits_age = config.timestamp_before_max_ms < i64::MAX.unsigned_abs();
@@ -96,14 +89,7 @@ impl Log {
         let mut prepared =
             validate::prepare(batches, origin, &config, validate::Now { earliest, latest: now })?;
         let marker = sole_marker(batches, &prepared);
-        let size: usize = prepared.iter().map(validate::Prepared::len).sum();
-        let size = match u32::try_from(size) {
-            Ok(size) if size <= segment_bytes_max(&config) || origin == Origin::Delay => size,
-            Ok(_) | Err(_) => {
-                let max = segment_bytes_max(&config);
-                return Err(AppendError::LargerThanSegment { size, max });
-            }
-        };
+        let size = block_size(&prepared, origin, &config)?;
 
         let mut writer = self.writer.lock();
         self.check_open()?;
@@ -117,7 +103,7 @@ impl Log {
                 Admission::Duplicate(known) => {
                     let first = known.first_offset();
                     let last = known.last_offset;
-                    let append_time = stamp(&config, known.timestamp);
+                    let append_time = reported_append_time(&config, known.timestamp);
                     return Ok(self.duplicate(first, last, append_time));
                 }
                 Admission::Repeated => {
@@ -126,6 +112,7 @@ impl Log {
                 }
             }
         }
+
         if let Some(latest) = self.latest_epoch()
             && epoch < latest
         {
@@ -143,30 +130,47 @@ impl Log {
             parts: prepared.iter().flat_map(validate::Prepared::parts).collect(),
             batches: prepared.iter().map(|batch| Written::of(&batch.header)).collect(),
         };
+
         if self.roll_is_due(&writer, &config, &block) {
             self.roll(&mut writer, first)?;
         }
         let is_journaled = self.write(&mut writer, &config, &block)?;
+
         self.epochs.assign(epoch, first);
-        let producers = writer.producers.count();
+        let producers_before = writer.producers.count();
         for batch in &prepared {
             if let Some(change) = writer.producers.enter(&batch.header, marker, now.0) {
                 self.transactions.note(&writer.active, change);
             }
         }
         self.log_end.store(next.0, Ordering::Release);
+
         Ok(AppendInfo {
             first,
             last: next - 1,
-            append_time: stamp(&config, now),
+            append_time: reported_append_time(&config, now),
             log_start: self.log_start(),
             duplicate: false,
-            has_new_producer: writer.producers.count() > producers,
+            has_new_producer: writer.producers.count() > producers_before,
             log_end: next,
             records: u64::try_from(next - first).unwrap_or(0),
             bytes: u64::from(size),
             is_journaled,
         })
+    }
+
+    /// Counts `len` bytes against the free space of the disk. Whether a full disk refuses them depends on their origin.
+    fn take_room(&self, len: usize, origin: Origin) -> Result<(), AppendError> {
+        let Some(room) = &self.room else { return Ok(()) };
+        let bytes = u64::try_from(len).unwrap_or(u64::MAX);
+        match origin {
+            Origin::Client | Origin::Transaction(_) => room.admit(bytes)?,
+            Origin::Coordinator | Origin::TransactionOffsets(_) | Origin::Delay => {
+                room.admit_own(bytes)?;
+            }
+            Origin::Internal => room.take(bytes),
+        }
+        Ok(())
     }
 
     /// The result for a batch that was appended before.
@@ -205,6 +209,7 @@ impl Log {
         let position = writer.active.extent().size;
         self.reserve(writer, config, position, block.size)?;
         let journal = self.journal_for(writer, config);
+
         self.write_to_segment(writer, position, block)?;
         writer.unsynced.active = true;
         if position == 0 {
@@ -212,6 +217,7 @@ impl Log {
             writer.opened_ms = self.env.clock.wall_ms();
         }
         writer.active.publish(&block.batches, config.index_interval_bytes);
+
         let is_journaled = journal.is_some_and(|Joined { journal, member }| {
             // The journal refuses what is too large for it. The segment has to be synced then.
             journal.write(member, writer.active.base, position, &block.parts, end)
@@ -224,15 +230,25 @@ impl Log {
             unjournaled.bytes += u64::from(block.size);
             unjournaled.unmarked_bytes += u64::from(block.size);
         }
-        // Counted in whole mebibytes, so that most appends touch nothing that other logs share.
-        let passed = (position.saturating_add(block.size) >> 20) - (position >> 20);
-        if passed > 0
-            && config.durability == Durability::Relaxed
-            && let Some(joined) = &self.journal
-        {
-            joined.journal.budget.note_relaxed(u64::from(passed) << 20, self.env.clock.monotonic());
+
+        if config.durability == Durability::Relaxed {
+            self.note_relaxed_write(position, block.size);
         }
         Ok(is_journaled)
+    }
+
+    /// Counts a write of a relaxed topic in the disk's budget. Counts whole mebibytes, so that most appends touch nothing
+    /// that other logs share.
+    fn note_relaxed_write(&self, position: u32, size: u32) {
+        let mebibytes = (position.saturating_add(size) >> 20) - (position >> 20);
+        if mebibytes > 0
+            && let Some(joined) = &self.journal
+        {
+            joined
+                .journal
+                .budget
+                .note_relaxed(u64::from(mebibytes) << 20, self.env.clock.monotonic());
+        }
     }
 
     fn write_to_segment(
@@ -277,20 +293,26 @@ impl Log {
     /// the records of a relaxed topic; records after one that is not in the journal have to be
     /// synced together with it; and a log that receives a lot has its segment synced instead.
     fn journal_for(&self, writer: &Writer, config: &LogConfig) -> Option<&Joined> {
-        let may = config.durability == Durability::Fsync
+        let may_use_journal = config.durability == Durability::Fsync
             && config.uses_journal
             && writer.unsynced.unjournaled.end <= self.durable_end()
             && !writer.unsynced.unjournaled.is_busy;
-        self.journal.as_ref().filter(|_| may)
+        if may_use_journal { self.journal.as_ref() } else { None }
     }
 
+    /// Whether `block` has to go into a new segment. An empty segment takes any block.
     fn roll_is_due(&self, writer: &Writer, config: &LogConfig, block: &Block<'_>) -> bool {
         let extent = writer.active.extent();
-        let Some(last) = block.batches.last().filter(|_| extent.size > 0) else { return false };
+        let Some(last) = block.batches.last() else { return false };
+        if extent.size == 0 {
+            return false;
+        }
+
         let latest = block.batches.iter().map(|batch| batch.max_timestamp).max();
-        let full = extent.size.saturating_add(block.size) > segment_bytes_max(config);
-        let far = last.last - writer.active.base > i64::from(i32::MAX);
-        full || far
+        let is_full = extent.size.saturating_add(block.size) > segment_bytes_max(config);
+        let overflows_relative_offset = last.last - writer.active.base > i64::from(i32::MAX);
+        is_full
+            || overflows_relative_offset
             || writer.active.index_is_full(config.segment_index_bytes)
             || self.is_old(writer, config, latest)
     }
@@ -332,11 +354,9 @@ impl Log {
         if writer.reserved > 0 {
             // Frees reserved blocks that were not used.
             let size = u64::from(writer.active.extent().size);
+            let trimmed = writer.file.set_len(size);
             self.fencing(
-                writer
-                    .file
-                    .set_len(size)
-                    .map_err(|error| LogError::io(&writer.active.path(), "trim", error)),
+                trimmed.map_err(|error| LogError::io(&writer.active.path(), "trim", error)),
             )?;
         }
 
@@ -410,7 +430,22 @@ pub(crate) fn segment_bytes_max(config: &LogConfig) -> u32 {
     config.segment_bytes.min(i32::MAX.unsigned_abs())
 }
 
-fn stamp(config: &LogConfig, now: Timestamp) -> Option<Timestamp> {
+/// The size of the batches as they are written. They have to fit into one segment, unless they are delayed records.
+fn block_size(
+    prepared: &PreparedBatches<'_>,
+    origin: Origin,
+    config: &LogConfig,
+) -> Result<u32, AppendError> {
+    let size: usize = prepared.iter().map(validate::Prepared::len).sum();
+    let max = segment_bytes_max(config);
+    match u32::try_from(size) {
+        Ok(size) if size <= max || origin == Origin::Delay => Ok(size),
+        Ok(_) | Err(_) => Err(AppendError::LargerThanSegment { size, max }),
+    }
+}
+
+/// The timestamp to report to the producer, if the topic uses log append time.
+fn reported_append_time(config: &LogConfig, now: Timestamp) -> Option<Timestamp> {
     (config.timestamp_type == TimestampType::LogAppendTime).then_some(now)
 }
 

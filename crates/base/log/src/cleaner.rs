@@ -26,7 +26,7 @@ use uuid::Uuid;
 use self::quiet::QuietRuns;
 use crate::checkpoint::{self, Key};
 use crate::compact::plan::Cleanable;
-use crate::compact::{Compacted, CompactionConfig, Occasion};
+use crate::compact::{Compacted, CompactionConfig, Trigger};
 use crate::error::{CompactionError, LogError};
 use crate::files;
 use crate::log::Log;
@@ -67,14 +67,14 @@ impl Candidate {
 
     fn compact(
         &self,
-        occasion: Occasion,
+        trigger: Trigger,
         config: &CompactionConfig,
         pace: &dyn Pace,
     ) -> Result<Option<Compacted>, CompactionError> {
-        if occasion == Occasion::QuietLog {
+        if trigger == Trigger::QuietLog {
             self.log.seal_if_cleanable(&self.log.cleanable(self.limit)?)?;
         }
-        self.log.compact_for(occasion, self.limit, config, pace)
+        self.log.compact_for(trigger, self.limit, config, pace)
     }
 }
 
@@ -102,7 +102,7 @@ struct State {
 struct Due {
     key: Key,
     candidate: Candidate,
-    occasion: Occasion,
+    trigger: Trigger,
     dirty_ratio: f64,
 }
 
@@ -155,10 +155,10 @@ impl Cleaner {
         config: &CompactionConfig,
         pace: &dyn Pace,
     ) -> Round {
-        let Some(Due { key, candidate: chosen, occasion, .. }) = self.choose(candidates) else {
+        let Some(Due { key, candidate: chosen, trigger, .. }) = self.choose(candidates) else {
             return Round::Nothing;
         };
-        let result = chosen.compact(occasion, config, pace);
+        let result = chosen.compact(trigger, config, pace);
         let is_skippable =
             result.as_ref().is_err_and(|error| is_quarantined(&chosen.log, error, pace));
         // A topic that was deleted meanwhile must leave nothing behind. A fenced log directory has
@@ -171,7 +171,7 @@ impl Cleaner {
                 chosen.log.cleaned_end().unwrap_or_default().max(chosen.log.log_start())
                     >= chosen.log.log_end();
             quiet.note_run(
-                occasion == Occasion::QuietLog && result.is_ok() && is_through,
+                trigger == Trigger::QuietLog && result.is_ok() && is_through,
                 self.env.clock.monotonic(),
             );
         }
@@ -252,14 +252,14 @@ impl Cleaner {
             };
 
             let is_quiet = candidate.is_sealed_early && self.is_due_as_quiet(&key, &candidate.log);
-            let occasion = match plan.is_due(candidate.log.dirty_ratio_min()) {
-                true => Occasion::NewRecords,
-                false if is_quiet => Occasion::QuietLog,
+            let trigger = match plan.is_due(candidate.log.dirty_ratio_min()) {
+                true => Trigger::NewRecords,
+                false if is_quiet => Trigger::QuietLog,
                 false => continue,
             };
             let dirty_ratio = plan.dirty_ratio();
             if best.as_ref().is_none_or(|known| dirty_ratio > known.dirty_ratio) {
-                best = Some(Due { key, candidate, occasion, dirty_ratio });
+                best = Some(Due { key, candidate, trigger, dirty_ratio });
             }
         }
         // Another thread may have chosen it meanwhile.

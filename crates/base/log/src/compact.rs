@@ -69,7 +69,7 @@ impl Default for CompactionConfig {
 
 /// Why a run takes place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Occasion {
+pub(crate) enum Trigger {
     NewRecords,
     /// Such a run needs no dirty part, because tombstones may have expired.
     QuietLog,
@@ -133,19 +133,19 @@ impl Log {
         config: &CompactionConfig,
         pace: &dyn Pace,
     ) -> Result<Option<Compacted>, CompactionError> {
-        self.compact_for(Occasion::NewRecords, limit, config, pace)
+        self.compact_for(Trigger::NewRecords, limit, config, pace)
     }
 
     pub(crate) fn compact_for(
         &self,
-        occasion: Occasion,
+        trigger: Trigger,
         limit: Offset,
         config: &CompactionConfig,
         pace: &dyn Pace,
     ) -> Result<Option<Compacted>, CompactionError> {
         let _one_at_a_time = self.compaction.running.lock();
         self.check_open()?;
-        let compacted = self.compact_locked(occasion, limit, config, pace);
+        let compacted = self.compact_locked(trigger, limit, config, pace);
         // By now nothing holds on to the replaced segments.
         self.fencing(self.remove_due())?;
         compacted
@@ -153,7 +153,7 @@ impl Log {
 
     fn compact_locked(
         &self,
-        occasion: Occasion,
+        trigger: Trigger,
         limit: Offset,
         config: &CompactionConfig,
         pace: &dyn Pace,
@@ -161,9 +161,9 @@ impl Log {
         let limit = limit.min(self.durable_end());
         let mut plan = self.cleanable(limit)?;
         let first_dirty = plan.first_dirty;
-        let is_needless = |end: Offset| match occasion {
-            Occasion::NewRecords => end <= first_dirty,
-            Occasion::QuietLog => end < first_dirty || end > limit,
+        let is_needless = |end: Offset| match trigger {
+            Trigger::NewRecords => end <= first_dirty,
+            Trigger::QuietLog => end < first_dirty || end > limit,
         };
         if is_needless(plan.first_uncleanable) {
             return Ok(None);

@@ -35,11 +35,12 @@ pub struct DiskBudget {
     pause: AtomicU64,
     pause_max: AtomicU64,
     /// The appends of the last two seconds. Even seconds are in the first place.
-    seconds: [Second; 2],
+    seconds: [SecondCounters; 2],
 }
 
+/// The syncs and bytes of one second.
 #[derive(Debug, Default)]
-struct Second {
+struct SecondCounters {
     number: AtomicU64,
     syncs: AtomicU64,
     bytes: AtomicU64,
@@ -65,7 +66,7 @@ impl DiskBudget {
         self.second(now).bytes.fetch_add(bytes, Relaxed);
     }
 
-    fn second(&self, now: Duration) -> &Second {
+    fn second(&self, now: Duration) -> &SecondCounters {
         let [even, odd] = &self.seconds;
         let second = if now.as_secs().is_multiple_of(2) { even } else { odd };
         if second.number.swap(now.as_secs(), Relaxed) != now.as_secs() {
@@ -111,7 +112,7 @@ impl DiskBudget {
         wanted.min(self.longest_pause(bytes, worked, now))
     }
 
-    /// The same for a step whose main cost comes later, as an upload's does. Such steps are spread as far as they still keep up.
+    /// Like [`DiskBudget::pause_after`], for a step whose main cost comes later, as an upload's does. Such steps are spread as far as they still keep up.
     #[must_use]
     pub fn longest_pause(&self, bytes: u64, worked: Duration, now: Duration) -> Duration {
         if !self.is_busy(now) || self.pause_max.load(Relaxed) == 0 {
@@ -123,8 +124,8 @@ impl DiskBudget {
     }
 
     /// The higher count of this second and the one before.
-    fn recent(&self, now: Duration, count: fn(&Second) -> &AtomicU64) -> u64 {
-        let is_recent = |second: &&Second| second.number.load(Relaxed) + 1 >= now.as_secs();
+    fn recent(&self, now: Duration, count: fn(&SecondCounters) -> &AtomicU64) -> u64 {
+        let is_recent = |second: &&SecondCounters| second.number.load(Relaxed) + 1 >= now.as_secs();
         self.seconds.iter().filter(is_recent).map(|it| count(it).load(Relaxed)).max().unwrap_or(0)
     }
 }

@@ -30,7 +30,7 @@ impl Epochs {
     /// Converts the list in the catalogue. Returns `None` if epochs or offsets do not increase.
     pub(crate) fn of_list(entries: &[(LeaderEpoch, Offset)]) -> Option<Epochs> {
         let mut epochs = Epochs::default();
-        entries.iter().all(|entry| epochs.push(*entry)).then_some(epochs)
+        entries.iter().all(|&(epoch, start)| epochs.push(epoch, start)).then_some(epochs)
     }
 
     /// Removes the epochs that start at or after `end`.
@@ -48,7 +48,7 @@ impl Epochs {
     }
 
     /// Adds an epoch at the end. Returns false if it or its offset is not above the last one.
-    fn push(&mut self, (epoch, start): (LeaderEpoch, Offset)) -> bool {
+    fn push(&mut self, epoch: LeaderEpoch, start: Offset) -> bool {
         let last = self.entries.last();
         let rises = last.is_none_or(|(before, from)| epoch > *before && start > *from);
         if rises {
@@ -160,7 +160,7 @@ impl Epochs {
             let (epoch, start) = line.split_once(' ')?;
             let epoch = LeaderEpoch(epoch.parse().ok()?);
             let start = Offset(start.parse().ok()?);
-            if !epochs.push((epoch, start)) {
+            if !epochs.push(epoch, start) {
                 return None;
             }
         }

@@ -35,7 +35,7 @@ const MAGIC_AT: usize = 16;
 const TRIES: u32 = 10_000;
 
 /// The segment to check.
-pub(crate) struct Plot<'a> {
+pub(crate) struct SegmentToCheck<'a> {
     pub file: &'a dyn File,
     /// Base offset of the segment.
     pub base: Offset,
@@ -54,7 +54,7 @@ pub(crate) struct Plot<'a> {
 
 /// A damaged part of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Flaw {
+pub(crate) struct DamagedPart {
     pub position: u32,
     pub end_position: u32,
     pub first: Offset,
@@ -80,9 +80,9 @@ impl From<io::Error> for Unexamined {
 /// Finds all damaged parts of a segment, in order. Calls `spent` with the number of bytes after
 /// each read. If that returns false, the check ends.
 pub(crate) fn examine(
-    plot: &Plot<'_>,
+    plot: &SegmentToCheck<'_>,
     spent: &mut dyn FnMut(usize) -> bool,
-) -> Result<Vec<Flaw>, Unexamined> {
+) -> Result<Vec<DamagedPart>, Unexamined> {
     let mut window = Window { plot, spent, bytes: Vec::new(), at: 0 };
     let mut progress = Progress::new(plot);
     let mut tries = TRIES;
@@ -143,7 +143,7 @@ struct Fault {
 
 /// A view of the segment through a window of the file.
 struct Window<'a, 'b> {
-    plot: &'a Plot<'a>,
+    plot: &'a SegmentToCheck<'a>,
     spent: &'b mut dyn FnMut(usize) -> bool,
     bytes: Vec<u8>,
     at: u32,
@@ -324,8 +324,8 @@ struct OpenFlaw {
 /// The result for the batches checked so far. Everything before `end` is either valid or part of a
 /// flaw.
 struct Progress<'a> {
-    plot: &'a Plot<'a>,
-    flaws: Vec<Flaw>,
+    plot: &'a SegmentToCheck<'a>,
+    flaws: Vec<DamagedPart>,
     end: Offset,
     open: Option<OpenFlaw>,
     /// A batch with a valid checksum whose base offset is not confirmed yet.
@@ -335,7 +335,7 @@ struct Progress<'a> {
 }
 
 impl<'a> Progress<'a> {
-    fn new(plot: &'a Plot<'a>) -> Progress<'a> {
+    fn new(plot: &'a SegmentToCheck<'a>) -> Progress<'a> {
         let flaws = Vec::new();
         let end = plot.base;
         Progress { plot, flaws, end, open: None, unconfirmed: None, is_searched: false }
@@ -437,7 +437,7 @@ impl<'a> Progress<'a> {
     /// Accepts the batch as valid, which ends the damage before it.
     fn accept(&mut self, batch: ValidBatch) {
         if let Some(open) = self.open.take() {
-            self.flaws.push(Flaw {
+            self.flaws.push(DamagedPart {
                 position: open.position,
                 end_position: batch.position,
                 first: open.first,
@@ -449,8 +449,8 @@ impl<'a> Progress<'a> {
         self.end = batch.next;
     }
 
-    fn finish(mut self) -> Vec<Flaw> {
-        let Plot { size, end, is_exact, .. } = *self.plot;
+    fn finish(mut self) -> Vec<DamagedPart> {
+        let SegmentToCheck { size, end, is_exact, .. } = *self.plot;
         if let Some(last) = self.unconfirmed.take() {
             let is_disputed = self.open.as_ref().is_some_and(|open| open.disputed.is_some());
             if if is_exact { last.next == end } else { !is_disputed } {
@@ -467,7 +467,7 @@ impl<'a> Progress<'a> {
         }
         if let Some(open) = self.open {
             let OpenFlaw { position, first, what, .. } = open;
-            self.flaws.push(Flaw { position, end_position: size, first, end, what });
+            self.flaws.push(DamagedPart { position, end_position: size, first, end, what });
         }
         self.flaws
     }

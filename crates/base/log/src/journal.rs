@@ -121,8 +121,10 @@ struct Writer {
     next: u64,
     /// See [`JournalLevel::written`].
     written: u64,
-    /// The file that is being written, as its turn in the ring, and the partitions defined in it.
-    defined: (u64, BTreeSet<u32>),
+    /// The file that `defined` is about, as its turn in the ring.
+    defined_in_turn: u64,
+    /// The numbers of the partitions that are defined in that file.
+    defined: BTreeSet<u32>,
     /// Zeros are being written ahead of the entries.
     is_filling: bool,
     /// The entries before `next` that do not count yet. Each is `None` until the disk has finished it.
@@ -196,19 +198,20 @@ impl Journal {
 
         // A process that was killed may have created a file without syncing the directory.
         files::sync_dir(disk, &journal_dir)?;
-        let began = env.clock.monotonic();
-        let chain = Chain::read(disk, &journal_dir, directory, catalogue.journal_start)?;
-        let looked = env.clock.monotonic();
-        chain.sync(disk)?;
 
-        let synced = env.clock.monotonic();
+        let began_at = env.clock.monotonic();
+        let chain = Chain::read(disk, &journal_dir, directory, catalogue.journal_start)?;
+        let read_at = env.clock.monotonic();
+        chain.sync(disk)?;
+        let synced_at = env.clock.monotonic();
+
         if room.is_used_up() {
             chain.shrink_files(disk, &journal_dir)?;
         }
-
         let mut replayed = replay::replay(disk, dir, &chain, catalogue)?;
-        let wrote = env.clock.monotonic();
-        replayed.took = [looked - began, synced - looked, wrote - synced];
+        let replayed_at = env.clock.monotonic();
+        replayed.took = [read_at - began_at, synced_at - read_at, replayed_at - synced_at];
+
         if !replayed.unsynced {
             catalogue.journal_start = chain.next;
         }
@@ -218,13 +221,14 @@ impl Journal {
             ring: Ring::open(disk, &journal_dir, config.file_bytes, start, &chain.last_entries())?,
             next: chain.next,
             written: 0,
-            defined: (0, BTreeSet::new()),
+            defined_in_turn: 0,
+            defined: BTreeSet::new(),
             is_filling: false,
             under_way: VecDeque::new(),
             is_growing: false,
             draining: 0,
             durable_group: 0,
-            times: Default::default(),
+            times: [Duration::ZERO; 8],
             spares: Vec::new(),
             stuck: VecDeque::new(),
         };
@@ -259,6 +263,7 @@ impl Journal {
         if !disk.exists(&journal_dir) {
             return Ok(0);
         }
+
         let chain = Chain::read(disk, &journal_dir, directory, 0)?;
         let last_gap = chain.damage.iter().rfind(|damage| damage.position == 0);
         Ok(last_gap.map_or(0, |gap| gap.entries.1 + 1))
@@ -308,6 +313,7 @@ impl Journal {
         pending.add_member(member);
         member.bytes.fetch_add(len, Ordering::Relaxed);
         pending.needs_proof = true;
+
         let body = pending.body.records();
         entry::put_write(body, member.number, base, position, len);
         for part in parts {
@@ -321,10 +327,10 @@ impl Journal {
     /// Durably records that nothing the journal has so far about segments of these partitions with
     /// base offsets below `below` may be replayed.
     pub(crate) fn forget(&self, partitions: &[Key], below: Offset) -> Result<(), LogError> {
-        for some in partitions.chunks(FORGOTTEN_AT_ONCE_MAX) {
+        for chunk in partitions.chunks(FORGOTTEN_AT_ONCE_MAX) {
             self.commit_stuck()?;
             let mut pending = self.pending.lock();
-            for &(topic_id, partition) in some {
+            for &(topic_id, partition) in chunk {
                 Record::Forget { topic_id, partition, below }.put(pending.body.records());
             }
             pending.needs_proof = true;
@@ -344,11 +350,13 @@ impl Journal {
         pending.needs_proof = true;
     }
 
+    /// Adds a partition's marks to the next commit. For a truncation, also forgets the partition's earlier entries.
     fn put_marks(&self, member: &Arc<Member>, marks: Marks, reason: Reason) {
         let mut pending = self.pending.lock();
         pending.add_member(member);
         pending.is_proof |= reason == Reason::Proof;
         pending.needs_proof |= reason != Reason::Proof;
+
         if reason == Reason::Truncated {
             let topic_id = member.topic_id;
             let partition = member.partition;
@@ -361,6 +369,7 @@ impl Journal {
         Record::Marks { log: member.number, marks }.put(pending.body.records());
     }
 
+    /// The most bytes of batches and definitions in one entry.
     fn entry_bytes_max(&self) -> usize {
         let batches = ENTRY_MAX - UNCOUNTED_MAX;
         batches.min(usize::try_from(self.config.file_bytes).unwrap_or(batches)) - HEADER_LEN
@@ -384,7 +393,9 @@ impl Journal {
         let Some(proven) = self.proof.due(&mut state) else { return Ok(()) };
         let members = self.proof.take_unmarked();
         if let Err(error) = self.write_proofs(&members, mark) {
-            members.iter().for_each(|member| self.proof.add_member(member));
+            for member in &members {
+                self.proof.add_member(member);
+            }
             return Err(error);
         }
 
@@ -404,11 +415,12 @@ impl Journal {
         }
     }
 
+    /// Commits proof entries with the marks of `members`. Commits one even if there are no members.
     fn write_proofs(&self, members: &[Arc<Member>], mark: impl Fn(&[Key])) -> Result<(), LogError> {
         let key = |member: &Arc<Member>| (member.topic_id, member.partition);
         let (first, others) = members.split_at(members.len().min(PROVEN_AT_ONCE_MAX));
-        for some in std::iter::once(first).chain(others.chunks(PROVEN_AT_ONCE_MAX)) {
-            mark(&some.iter().map(key).collect::<Vec<_>>());
+        for chunk in std::iter::once(first).chain(others.chunks(PROVEN_AT_ONCE_MAX)) {
+            mark(&chunk.iter().map(key).collect::<Vec<_>>());
             self.pending.lock().is_proof = true;
             self.commit()?;
         }
@@ -449,7 +461,7 @@ impl Journal {
         writer.draining -= 1;
         self.changed.notify_all();
 
-        writer.defined.1.clear();
+        writer.defined.clear();
         // Entries that failed for good are still listed.
         writer.next - writer.under_way.len() as u64
     }

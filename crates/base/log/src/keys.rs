@@ -143,13 +143,19 @@ impl LogDir {
     /// Whether a partition at rest has to be opened, to build its index of keys or to remove it.
     /// This looks only at the names of its files.
     #[must_use]
-    pub fn are_keys_due(&self, topic: &str, key: (Uuid, i32), is_indexed: bool) -> bool {
+    pub fn are_keys_due(
+        &self,
+        topic: &str,
+        topic_id: Uuid,
+        partition: i32,
+        is_indexed: bool,
+    ) -> bool {
         let tail = u64::from(TAIL_BYTES);
-        let Some(log) = self.resting(key.0, key.1).filter(|log| log.bytes >= tail) else {
+        let Some(log) = self.resting(topic_id, partition).filter(|log| log.bytes >= tail) else {
             return false;
         };
 
-        let dir = self.path().join(names::partition_dir(topic, key.1));
+        let dir = self.path().join(names::partition_dir(topic, partition));
         let names = self.disk().read_dir(&dir).unwrap_or_default();
         if !is_indexed {
             return files_in(&names).next().is_some();

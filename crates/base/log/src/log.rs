@@ -86,7 +86,7 @@ pub(crate) struct Writer {
 
 /// Deleted segments whose files are removed after a delay.
 #[derive(Debug)]
-pub(crate) struct Doomed {
+pub(crate) struct DeletedSegments {
     pub due: std::time::Duration,
     pub segments: Vec<(Arc<Segment>, Vec<PathBuf>)>,
 }
@@ -120,7 +120,7 @@ pub struct Log {
     pub(crate) writer: Mutex<Writer>,
     pub(crate) syncing: Mutex<()>,
     pub(crate) warm: Mutex<Warm>,
-    pub(crate) doomed: Mutex<Vec<Doomed>>,
+    pub(crate) doomed: Mutex<Vec<DeletedSegments>>,
     /// The error that fenced the log directory. Shared by all its logs.
     pub(crate) fence: Arc<OnceLock<LogError>>,
     pub(crate) journal: Option<Joined>,

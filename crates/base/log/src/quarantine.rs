@@ -18,7 +18,7 @@ use records::{Offset, crc};
 
 use crate::damage::{Damage, Hole};
 use crate::error::LogError;
-use crate::examine::Flaw;
+use crate::examine::DamagedPart;
 use crate::files;
 use crate::names;
 
@@ -26,8 +26,8 @@ use crate::names;
 const FILE_MAX: u64 = 16 << 20;
 
 impl Damage {
-    pub(crate) fn of(flaw: Flaw, segment: Offset, found_ms: i64) -> Damage {
-        let Flaw { position, end_position, first, end, what } = flaw;
+    pub(crate) fn of(flaw: DamagedPart, segment: Offset, found_ms: i64) -> Damage {
+        let DamagedPart { position, end_position, first, end, what } = flaw;
         Damage { segment, position, end_position, first, end, found_ms, what }
     }
 }

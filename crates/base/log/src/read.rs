@@ -59,18 +59,18 @@ impl Log {
         self.try_read(from..end, (bytes_max, at_least_one), Wait::Never, false)
     }
 
-    /// Like [`Log::read`]. Returns `None` if it would have to wait and must not. With `is_checked`, it returns no damaged batch, and may return fewer batches than fit.
+    /// Like [`Log::read`], with `bytes_max` and `at_least_one` in `size`. Returns `None` if it would have to wait and must not.
+    /// With `is_checked`, it returns no damaged batch, and may return fewer batches than fit.
     pub fn try_read(
         &self,
         offsets: std::ops::Range<Offset>,
-        (bytes_max, at_least_one): (usize, bool),
+        size: (usize, bool),
         wait: Wait,
         is_checked: bool,
     ) -> Result<Option<Slice>, ReadError> {
-        match self.read_within(
-            offsets.start,
-            Limits { end: offsets.end, bytes_max, at_least_one, wait, is_checked },
-        ) {
+        let (bytes_max, at_least_one) = size;
+        let limits = Limits { end: offsets.end, bytes_max, at_least_one, wait, is_checked };
+        match self.read_within(offsets.start, limits) {
             Ok(slice) => Ok(Some(slice)),
             Err(ReadError::Storage(LogError::NotInMemory)) => Ok(None),
             Err(error) => Err(error),
@@ -130,9 +130,10 @@ impl Log {
             }
 
             let limits = Limits { bytes_max: left, at_least_one, ..limits };
-            let found = match limits.is_checked {
-                true => self.read_checked(segment, slice.next, limits)?,
-                false => self.read_segment(segment, slice.next, limits)?,
+            let found = if limits.is_checked {
+                self.read_checked(segment, slice.next, limits)?
+            } else {
+                self.read_segment(segment, slice.next, limits)?
             };
             let Some((part, to_its_end)) = found else { continue };
             if first && !part.regions.is_empty() {

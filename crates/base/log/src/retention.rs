@@ -15,7 +15,7 @@ use records::{Offset, Timestamp};
 use crate::config::{Durability, LogConfig};
 use crate::error::LogError;
 use crate::files;
-use crate::log::{Doomed, Log};
+use crate::log::{DeletedSegments, Log};
 use crate::names;
 use crate::segment::{Segment, Warm};
 
@@ -55,7 +55,8 @@ impl Log {
         self.apply_retention_beside(limit, None)
     }
 
-    /// The same for a log whose records below `uploaded_end` are in a bucket. A tiered log deletes no others.
+    /// Like [`Log::apply_retention_up_to`], for a log whose records below `uploaded_end` are in a bucket.
+    /// A tiered log deletes no others.
     pub fn apply_retention_beside(
         &self,
         limit: Offset,
@@ -252,7 +253,7 @@ impl Log {
 
         self.retain_damage(|damage| damage.end > start)?;
         let due = self.env.clock.monotonic() + Duration::from_millis(config.file_delete_delay_ms);
-        self.doomed.lock().push(Doomed { due, segments });
+        self.doomed.lock().push(DeletedSegments { due, segments });
         report.files_removed += self.remove_due()?;
         Ok(())
     }

@@ -75,19 +75,19 @@ struct Shared {
     syncs: Queue,
     /// Additional threads that sync segments. One is started when more logs wait than threads are
     /// idle.
-    helpers: Mutex<Vec<Thread>>,
+    extra_threads: Mutex<Vec<Thread>>,
     background: Background,
     /// Logs whose sync has to wait for disk space or a file descriptor. The key is the log's
     /// address, so that each is listed once.
-    starved: Mutex<BTreeMap<usize, Starved>>,
+    starved: Mutex<BTreeMap<usize, StarvedSync>>,
 }
 
 /// A log whose sync lacks a resource.
 #[derive(Debug)]
-struct Starved {
+struct StarvedSync {
     log: Arc<Log>,
-    /// It lacks disk space. Otherwise, it lacks a file descriptor.
-    of_room: bool,
+    /// True if the sync lacks disk space, false if it lacks a file descriptor.
+    lacks_space: bool,
 }
 
 /// What a thread of the syncer runs until it is stopped.
@@ -136,7 +136,7 @@ impl Syncer {
             commits: Commits::default(),
             piece: Mutex::default(),
             syncs: Queue::default(),
-            helpers: Mutex::default(),
+            extra_threads: Mutex::default(),
             background: Background::default(),
             starved: Mutex::default(),
         });
@@ -145,7 +145,7 @@ impl Syncer {
         let syncer = Syncer { shared, threads: Mutex::default() };
         let committing: Work = Box::new(|shared| shared.run_committers());
         let background: Work = Box::new(|shared| shared.background.run(&shared.dir));
-        let syncing: Work = Box::new(|shared| shared.sync());
+        let syncing: Work = Box::new(|shared| shared.run_segment_syncs());
         for (name, work) in
             [("commit", committing), ("checkpoint", background), ("sync-0", syncing)]
         {
@@ -202,7 +202,7 @@ impl Syncer {
         starved.sort_by(|one, other| one.log.dir().cmp(other.log.dir()));
 
         for starved in starved {
-            if full && starved.of_room {
+            if full && starved.lacks_space {
                 self.shared.keep_starved(starved);
             } else {
                 self.request(&starved.log);
@@ -215,9 +215,9 @@ impl Syncer {
         self.shared.commits.stop();
         self.shared.background.stop();
 
-        // The committer starts helpers, so it is joined first. A helper that an append starts after
+        // The committer starts the extra threads, so it is joined first. A thread that an append starts after
         // this point ends by itself.
-        for threads in [&self.threads, &self.shared.helpers] {
+        for threads in [&self.threads, &self.shared.extra_threads] {
             loop {
                 let thread = threads.lock().pop();
                 let Some(thread) = thread else { break };
@@ -248,10 +248,12 @@ impl Shared {
         let _stop_syncs = StopSyncs(self);
         let mut others = None;
         self.run_committer(|| _ = others.get_or_insert_with(|| self.start_committers()));
-        others.into_iter().flatten().for_each(Thread::join);
+        for thread in others.unwrap_or_default() {
+            thread.join();
+        }
     }
 
-    /// If a thread cannot be started, fewer commits overlap.
+    /// Starts the other committers. If a thread cannot be started, fewer commits overlap.
     fn start_committers(self: &Arc<Shared>) -> Vec<Thread> {
         let start = |number| {
             let shared = self.clone();
@@ -261,6 +263,7 @@ impl Shared {
         (1..COMMITS_AT_ONCE).filter_map(start).collect()
     }
 
+    /// Commits until the syncer stops. Calls `on_slow_disk` after each commit that was slow enough for commits to overlap.
     fn run_committer(self: &Arc<Shared>, mut on_slow_disk: impl FnMut()) {
         while let Some(logs) = self.commits.begin(&*self.dir.env().clock) {
             self.commit(logs);
@@ -270,6 +273,7 @@ impl Shared {
         }
     }
 
+    /// Commits the journal once for `logs`, and passes on the results. Queues the logs that also need a sync of their segments.
     fn commit(self: &Arc<Shared>, logs: Vec<Arc<Log>>) {
         // Cleared before the commit begins, so that a later append queues its log again.
         for log in &logs {
@@ -279,34 +283,37 @@ impl Shared {
         let committed = self.dir.commit();
         // Nothing is lost if the journal has no room, or no descriptor for its next file. The
         // segments are synced instead.
-        let passing = committed.as_ref().is_err_and(LogError::is_passing);
-        let failed = committed.as_ref().err().filter(|_| !passing);
+        let is_passing = committed.as_ref().is_err_and(LogError::is_passing);
+        let failure = if is_passing { None } else { committed.as_ref().err() };
 
         let mut piece = self.piece.lock();
         let mut results = Vec::with_capacity(logs.len());
         for log in logs {
-            let more = failed.is_none() && {
+            if failure.is_none() {
                 let is_unjournaled = log.take_committed();
-                is_unjournaled || (passing && log.log_end() > log.durable_end())
-            };
-            if more && !log.queued.swap(true, Ordering::AcqRel) {
-                self.sync_segments_of(log.clone());
+                let needs_sync =
+                    is_unjournaled || (is_passing && log.log_end() > log.durable_end());
+                if needs_sync && !log.queued.swap(true, Ordering::AcqRel) {
+                    self.sync_segments_of(log.clone());
+                }
             }
+
             piece.add(&log);
-            results.push((log, failed.map_or(Ok(()), |error| Err(error.clone()))));
+            results.push((log, failure.map_or(Ok(()), |error| Err(error.clone()))));
         }
 
         self.notifier.notify(SyncResults(results));
         self.background.note_commit(&self.dir, &mut piece);
     }
 
-    fn sync(&self) {
+    /// Syncs the segments of queued logs until the syncer stops.
+    fn run_segment_syncs(&self) {
         while let Some(log) = self.syncs.next() {
             log.queued.store(false, Ordering::Release);
             match log.sync_unjournaled() {
                 Err(error) if error.is_passing() => {
-                    let of_room = error.is_full();
-                    self.keep_starved(Starved { log, of_room });
+                    let lacks_space = error.is_full();
+                    self.keep_starved(StarvedSync { log, lacks_space });
                 }
                 synced => self.notifier.notify(SyncResults(vec![(log, synced.map(|_| ()))])),
             }
@@ -316,33 +323,36 @@ impl Shared {
     /// Queues a log for the threads that sync segments.
     fn sync_segments_of(self: &Arc<Shared>, log: Arc<Log>) {
         if self.syncs.push(log) {
-            self.add_helper();
+            self.add_sync_thread();
         }
     }
 
     /// Starts another thread that syncs segments, unless there are enough. If that fails, the
     /// existing threads do the work.
-    fn add_helper(self: &Arc<Shared>) {
-        let mut helpers = self.helpers.lock();
-        let number = helpers.len() + 1;
+    fn add_sync_thread(self: &Arc<Shared>) {
+        let mut extra_threads = self.extra_threads.lock();
+        let number = extra_threads.len() + 1;
         if number >= SYNCS_AT_ONCE {
             return;
         }
 
         let shared = self.clone();
-        let thread =
-            self.dir.env().supervisor.spawn_thread(format!("sync-{number}"), move || shared.sync());
+        let thread = self
+            .dir
+            .env()
+            .supervisor
+            .spawn_thread(format!("sync-{number}"), move || shared.run_segment_syncs());
         match thread {
-            Ok(thread) => helpers.push(thread),
+            Ok(thread) => extra_threads.push(thread),
             Err(error) => tracing::debug!(%error, "cannot start another sync thread"),
         }
     }
 
     /// Keeps a log until its sync can succeed. The log may already be there, because each append
     /// tries again.
-    fn keep_starved(&self, starved: Starved) {
-        let place = Arc::as_ptr(&starved.log).addr();
-        self.starved.lock().insert(place, starved);
+    fn keep_starved(&self, starved: StarvedSync) {
+        let address = Arc::as_ptr(&starved.log).addr();
+        self.starved.lock().insert(address, starved);
     }
 }
 

@@ -18,7 +18,7 @@ pub(crate) fn timed<T>(env: &Env, name: &'static str, work: impl FnOnce() -> T) 
     (done, timing.took)
 }
 
-/// The same for work that counts towards the latency of its disk.
+/// Does the work, and returns its timing. Given a disk's latency, the work also counts towards that.
 pub(crate) fn watched<T>(
     env: &Env,
     name: &'static str,

@@ -48,7 +48,7 @@ pub use group::options::GroupOptions;
 pub use group::{GroupConsumer, Subscriber, range_assignment};
 pub use metadata::{Broker, ClusterInfo, Partition, Topic, TopicPartition};
 pub use node::{
-    ReplicaFault, ReplicaFetch, ReplicaFetchError, ReplicaFetched, ReplicaPart, ReplicaPlace,
+    ReplicaFault, ReplicaFetch, ReplicaFetchError, ReplicaFetched, ReplicaPart, ReplicaPosition,
     ReplicaRecords, open_node_stream,
 };
 pub use offsets::{Isolation, ListedOffset, OffsetSpec};

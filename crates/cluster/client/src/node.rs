@@ -47,14 +47,14 @@ pub struct ReplicaFetch {
     /// Soft limit for the response.
     pub bytes_max: i32,
     /// Partitions that are new in the session, or have another position.
-    pub places: Vec<ReplicaPlace>,
+    pub positions: Vec<ReplicaPosition>,
     /// Partitions that leave the session.
     pub forgotten: Vec<(Uuid, i32)>,
 }
 
 /// Where a follower is in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReplicaPlace {
+pub struct ReplicaPosition {
     /// The topic.
     pub topic_id: Uuid,
     /// The partition.
@@ -200,20 +200,20 @@ pub async fn open_node_stream(
 
 fn request(fetch: &ReplicaFetch) -> FetchRequest {
     let mut topics: Vec<FetchTopic> = Vec::new();
-    for place in &fetch.places {
+    for position in &fetch.positions {
         let partition = FetchPartition {
-            partition: place.partition,
-            current_leader_epoch: place.leader_epoch.0,
-            fetch_offset: place.offset.0,
-            last_fetched_epoch: place.last_epoch.0,
-            log_start_offset: place.log_start.0,
-            partition_max_bytes: place.bytes_max,
+            partition: position.partition,
+            current_leader_epoch: position.leader_epoch.0,
+            fetch_offset: position.offset.0,
+            last_fetched_epoch: position.last_epoch.0,
+            log_start_offset: position.log_start.0,
+            partition_max_bytes: position.bytes_max,
             ..FetchPartition::default()
         };
-        match topics.last_mut().filter(|topic| topic.topic_id == place.topic_id) {
+        match topics.last_mut().filter(|topic| topic.topic_id == position.topic_id) {
             Some(topic) => topic.partitions.push(partition),
             None => topics.push(FetchTopic {
-                topic_id: place.topic_id,
+                topic_id: position.topic_id,
                 partitions: vec![partition],
                 ..FetchTopic::default()
             }),

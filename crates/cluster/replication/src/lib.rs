@@ -16,7 +16,7 @@ mod replicator;
 mod throttle;
 mod waiters;
 
-pub use client::{NoMember, ReplicaFetch, ReplicaPlace, TransactionMember};
+pub use client::{NoMember, ReplicaFetch, ReplicaPosition, TransactionMember};
 pub use partition::context::{Context, Peer};
 pub use partition::session::{AnswerFault, AnswerPart, AnswerRecords, Find};
 pub use partition::traffic::Traffic;
@@ -28,4 +28,4 @@ pub use replicator::{
     FollowerAnswer, FollowerRefusal, FollowerStream, OPEN_STREAM, Replicator, Reports, answer_head,
 };
 pub use throttle::Throttled;
-pub use waiters::{Place, Ticket, Waiters};
+pub use waiters::{Ticket, WaiterKey, Waiters};

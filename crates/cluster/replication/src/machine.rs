@@ -26,7 +26,7 @@ use records::{LeaderEpoch, Offset};
 
 use self::mutant::{Mutant, is_planted};
 pub use ends::Ends;
-pub use follower::{Follower, LeaderState, Step};
+pub use follower::{FetchPosition, Follower, LeaderState, Step};
 pub use history::{History, Standing, stand};
 pub use leader::{Fetched, Leader, Members};
 
@@ -74,7 +74,7 @@ impl Replica {
         }
     }
 
-    /// The same replica, whose last process knew that the records below `high_watermark` are committed.
+    /// Tells a new replica that its last process knew that the records below `high_watermark` are committed.
     #[must_use]
     pub fn remembering(self, high_watermark: Offset) -> Replica {
         let remembered = if is_planted(Mutant::RestartForgetsHighWatermark) {
@@ -215,11 +215,11 @@ impl Replica {
     }
 
     /// What a follower has to do with the answer to a fetch, and the high watermark if it moved. `asked` is
-    /// the log end that the follower named, and the epoch of its last record.
+    /// the position that the follower reported in that fetch.
     pub fn answered(
         &mut self,
         log: &impl History,
-        asked: (Offset, LeaderEpoch),
+        asked: FetchPosition,
         leader: &LeaderState,
         may_lose_committed: bool,
     ) -> (Step, Option<Offset>) {

@@ -53,9 +53,9 @@ use self::opening::Opening;
 use crate::machine::ends::Ends;
 use crate::machine::{self, History as _, Replica, Role};
 use crate::throttle::Throttled;
-use crate::waiters::Waiters;
+use crate::waiters::{Waiters, Woken};
 
-pub(crate) use self::following::{Copied, Naming};
+pub(crate) use self::following::{Copied, NextPosition};
 
 pub use self::safety::Holding;
 
@@ -114,25 +114,27 @@ pub struct Partition {
     marks_kept_from: AtomicI64,
     /// See [`metadata::Safety::compared_epoch`].
     compared_epoch: AtomicI32,
-    /// Valid while the log is not open. The epoch is that of the last record, [`UNKNOWN_EPOCH`] or
-    /// [`NO_LOG`].
+    /// The log's first offset. Valid while the log is not open.
     log_start: AtomicI64,
-    /// The part in the bucket.
+    /// The part of the log that is in the bucket.
     remote: ArcSwapOption<metadata::Remote>,
-    /// Its start, or -1 without one. Each read needs it.
+    /// The first offset of `remote`, or -1 without a remote part. Every read needs it.
     remote_start: AtomicI64,
-    /// Set while a new leader has not compared its log with that part: the epoch for its markers, and whether the log may have other records there.
-    owed_comparison: Mutex<Option<(Option<LeaderEpoch>, bool)>>,
+    /// Set while a new leader has not compared its log with `remote`.
+    owed_comparison: Mutex<Option<tiers::Comparison>>,
     /// See [`Partition::source_start`].
     source_start: AtomicI64,
     /// [`Log::is_start_decided`], while the log is closed.
     is_start_decided: AtomicBool,
     /// [`Log::has_ended_transactions`], when the log was last closed.
     had_ended_transactions: AtomicBool,
+    /// The epoch of the last record, [`UNKNOWN_EPOCH`] or [`NO_LOG`]. Valid while the log is not open.
     last_epoch: AtomicI32,
     high_watermark: AtomicI64,
     state: Mutex<State>,
+    /// The tasks that wait for the high watermark.
     waiters: Waiters,
+    /// The tasks that wait only for this replica to store their records (acks=1).
     own_waiters: Waiters,
     replica_count: AtomicUsize,
     min_in_sync: AtomicUsize,
@@ -163,6 +165,21 @@ struct Leading {
     is_held_up: bool,
     is_replicated: bool,
     writer: Writer,
+}
+
+impl Leading {
+    /// `None` unless the replica leads.
+    fn of(replica: &Replica, image: &PartitionImage) -> Option<Leading> {
+        let Role::Leader(leader) = replica.role() else { return None };
+        let is_mirrored = image.mirror.as_ref().is_some_and(|it| it.is_read_only());
+        Some(Leading {
+            epoch: replica.epoch(),
+            in_sync: leader.in_sync(),
+            is_held_up: leader.is_held_up(),
+            is_replicated: leader.is_replicated(),
+            writer: if is_mirrored { Writer::Mirror } else { Writer::Anybody },
+        })
+    }
 }
 
 /// The writer that may append to a partition.
@@ -246,13 +263,14 @@ impl Partition {
     pub fn new(
         id: PartitionId,
         storage: Arc<Storage>,
-        (config, delays_delivery): (Arc<LogConfig>, bool),
+        config: Arc<LogConfig>,
+        delays_delivery: bool,
         image: &PartitionImage,
         context: &Arc<Context>,
     ) -> Arc<Partition> {
         let resting = storage.dir.resting(id.topic_id.0, id.index);
-        let (start, end) =
-            resting.map_or((Offset::ZERO, Offset::ZERO), |log| (log.log_start, log.log_end));
+        let start = resting.map_or(Offset::ZERO, |log| log.log_start);
+        let end = resting.map_or(Offset::ZERO, |log| log.log_end);
         let remembered = storage.dir.saved_high_watermark(id.topic_id.0, id.index);
         // Without other replicas, everything that is durable is committed.
         let high_watermark =
@@ -303,6 +321,7 @@ impl Partition {
             id,
             storage,
         });
+
         partition.waiters.reached(high_watermark);
         partition.storage.partitions.fetch_add(1, Ordering::Relaxed);
         // Only beginning an epoch in an open log can fail.
@@ -339,19 +358,7 @@ impl Partition {
             assert!(epoch >= before, "the leader epoch of {:?} would fall", self.id);
 
             self.leader_epoch.store(epoch.0, Ordering::Release);
-            *leading = match state.replica.role() {
-                Role::Leader(leader) => Some(Leading {
-                    epoch,
-                    in_sync: leader.in_sync(),
-                    is_held_up: leader.is_held_up(),
-                    is_replicated: leader.is_replicated(),
-                    writer: match &image.mirror {
-                        Some(it) if it.is_read_only() => Writer::Mirror,
-                        _ => Writer::Anybody,
-                    },
-                }),
-                Role::Follower(_) | Role::None => None,
-            };
+            *leading = Leading::of(&state.replica, image);
 
             let woken = self.publish(&mut state, moved);
             self.review(&mut state);
@@ -399,6 +406,7 @@ impl Partition {
         self.append_by(Writer::Anybody, replicas_min, write)
     }
 
+    /// Appends on behalf of `writer`. Opens the log if it is closed, as often as needed.
     fn append_by(
         self: &Arc<Partition>,
         writer: Writer,
@@ -413,6 +421,7 @@ impl Partition {
                 appended => return appended,
             }
         }
+
         // If many logs share few file handles, this log may be closed again before the append.
         loop {
             Partition::admit(*self.leading.read(), replicas_min)?;
@@ -424,18 +433,20 @@ impl Partition {
         }
     }
 
+    /// Checks that this node leads, with at least `needed` replicas in sync.
     fn admit(leading: Option<Leading>, needed: usize) -> Result<Leading, AppendRefusal> {
         let leading = leading.ok_or(AppendRefusal::NotLeader)?;
-        match leading.in_sync {
-            in_sync if in_sync < needed => {
-                Err(AppendRefusal::NotEnoughReplicas { in_sync, needed })
-            }
-            in_sync if leading.is_held_up && needed > 0 => {
-                Err(AppendRefusal::NotEnoughReplicas { in_sync, needed: in_sync + 1 })
-            }
-            _ => Ok(leading),
+        let in_sync = leading.in_sync;
+        if in_sync < needed {
+            return Err(AppendRefusal::NotEnoughReplicas { in_sync, needed });
         }
+        if leading.is_held_up && needed > 0 {
+            return Err(AppendRefusal::NotEnoughReplicas { in_sync, needed: in_sync + 1 });
+        }
+        Ok(leading)
     }
+
+    /// Appends to an open log while the role cannot change. Then requests the sync, and tells the followers.
 
     fn append_to(
         self: &Arc<Partition>,
@@ -605,7 +616,7 @@ impl Partition {
         &self.waiters
     }
 
-    /// This replica holds everything below an offset. Reads it under the lock: a log is not truncated
+    /// Tells the rules that this replica holds everything below `end()`. Calls `end` under the lock: a log is not truncated
     /// while its replica is the leader, so a leader never takes an end that was cut off since.
     fn hold(&self, end: impl FnOnce() -> Offset) {
         self.change(|replica| replica.held(end()));
@@ -616,7 +627,7 @@ impl Partition {
         tracing::trace!(target: "timeline", %step, topic = %self.id.topic, partition = self.id.index, %end);
     }
 
-    /// Applies an event to the rules.
+    /// Applies an event to the rules. If `event` returns a new high watermark, publishes it and wakes the waiting tasks.
     fn change(&self, event: impl FnOnce(&mut Replica) -> Option<Offset>) {
         let mut state = self.state.lock();
         let moved = event(&mut state.replica);
@@ -626,12 +637,15 @@ impl Partition {
     }
 
     /// Publishes a new high watermark, to be called under the lock. The caller wakes the tasks.
-    fn publish(&self, state: &mut State, moved: Option<Offset>) -> crate::waiters::Woken {
-        let Some(high_watermark) = moved else { return crate::waiters::Woken::default() };
+    fn publish(&self, state: &mut State, moved: Option<Offset>) -> Woken {
+        let Some(high_watermark) = moved else { return Woken::default() };
         self.trace("committed", high_watermark);
         self.high_watermark.store(high_watermark.0, Ordering::Release);
+
         let is_urgent = state.is_read_elsewhere;
-        state.attached.iter_mut().for_each(|it| it.note_offsets(is_urgent));
+        for follower in &mut state.attached {
+            follower.note_offsets(is_urgent);
+        }
         if self.replica_count() > 1 {
             self.context.note_committed();
         }
@@ -648,6 +662,7 @@ impl Partition {
     }
 }
 
+/// The end of the log, and the end of what counts as stored under the topic's durability.
 fn ends_of(log: &Log) -> Ends {
     let log_end = log.log_end();
     let held = if log.acknowledges_synced() { log.durable_end() } else { log_end };

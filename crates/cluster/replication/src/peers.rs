@@ -99,7 +99,7 @@ impl Peers {
             version: marker.version,
         };
         let needs = partitions.iter().map(|(topic, index)| Need::Partition(topic.clone(), *index));
-        self.ask((node, Lane::Markers), needs.collect(), |connection| async move {
+        self.ask(node, Lane::Markers, needs.collect(), |connection| async move {
             connection.write_markers(&end, partitions, ANSWER_TIMEOUT).await
         })
         .await
@@ -114,7 +114,7 @@ impl Peers {
         partitions: &[(Arc<str>, i32)],
     ) -> Result<Vec<Result<(), NoMember>>, ClientError> {
         let needs = [Need::Transaction(member.transactional_id.clone())];
-        self.ask((node, Lane::Verifications), needs.into(), |connection| async move {
+        self.ask(node, Lane::Verifications, needs.into(), |connection| async move {
             connection.join_transaction(member, partitions, ANSWER_TIMEOUT).await
         })
         .await
@@ -130,7 +130,7 @@ impl Peers {
         queues: &[QueueState],
     ) -> Result<Vec<StateOutcome>, ClientError> {
         let needs = [Need::QueueShard(shard)];
-        self.ask((node, Lane::QueueState), needs.into(), |connection| async move {
+        self.ask(node, Lane::QueueState, needs.into(), |connection| async move {
             connection.queue_state(group, operation, queues, ANSWER_TIMEOUT).await
         })
         .await
@@ -146,7 +146,7 @@ impl Peers {
         batch: Bytes,
     ) -> Result<Result<(), String>, ClientError> {
         let needs = [Need::Partition(topic.0.into(), partition)];
-        self.ask((node, Lane::Appends), needs.into(), |connection| async move {
+        self.ask(node, Lane::Appends, needs.into(), |connection| async move {
             connection.append(topic, partition, batch, ANSWER_TIMEOUT).await
         })
         .await
@@ -160,7 +160,7 @@ impl Peers {
         partitions: &[(Arc<str>, i32)],
     ) -> Result<Vec<Option<std::ops::Range<Offset>>>, ClientError> {
         // The answer waits for no replica, so these requests share one connection.
-        self.ask((node, Lane::Offsets), BTreeSet::new(), |connection| async move {
+        self.ask(node, Lane::Offsets, BTreeSet::new(), |connection| async move {
             connection.held_offsets(partitions, ANSWER_TIMEOUT).await
         })
         .await
@@ -169,7 +169,7 @@ impl Peers {
     /// See [`Connection::ask_node`]. For frequent questions whose answers wait for no replica.
     #[env::boxed]
     pub async fn question(&self, node: NodeId, question: Vec<u8>) -> Result<Bytes, ClientError> {
-        self.ask((node, Lane::Questions), BTreeSet::new(), |connection| async move {
+        self.ask(node, Lane::Questions, BTreeSet::new(), |connection| async move {
             connection.ask_node(question, ANSWER_TIMEOUT).await
         })
         .await
@@ -178,17 +178,19 @@ impl Peers {
     /// Runs a request on a connection where it waits for nothing but its `needs`.
     async fn ask<T, Answer: Future<Output = Result<T, ClientError>>>(
         &self,
-        route @ (_, lane): Route,
+        node: NodeId,
+        lane: Lane,
         needs: BTreeSet<Need>,
         request: impl FnOnce(Connection) -> Answer,
     ) -> Result<T, ClientError> {
-        let pool = self.pool(route)?;
+        let pool = self.pool(node, lane)?;
         let claim = env::clock::timeout(POOL_TIMEOUT, pool.claim(needs)).await;
         let claim = claim.ok_or_else(|| ClientError::Timeout {
             address: pool.address.clone(),
             api: lane.api(),
             after: POOL_TIMEOUT,
         })?;
+
         let connect = || Connection::connect(&self.env, &pool.address, &self.options);
         let connection = claim.link.get_or_init(connect).await.clone()?;
         let answer = request(connection).await?;
@@ -197,12 +199,14 @@ impl Peers {
     }
 
     /// The pool for the address that the node has now.
-    fn pool(&self, route @ (node, _): Route) -> Result<Arc<Pool>, ClientError> {
+    fn pool(&self, node: NodeId, lane: Lane) -> Result<Arc<Pool>, ClientError> {
         let address = self
             .replicator
             .context
             .address_of(node)
             .ok_or(ClientError::UnknownNode { node: node.0 })?;
+
+        let route: Route = (node, lane);
         let mut pools = self.pools.lock();
         if let Some(pool) = pools.get(&route).filter(|pool| pool.address == address) {
             return Ok(pool.clone());

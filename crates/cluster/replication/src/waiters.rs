@@ -19,17 +19,19 @@ pub struct Waiters(Mutex<List>);
 
 #[derive(Debug, Default)]
 struct List {
+    /// The high watermark that the tasks were last woken for.
     reached: Offset,
+    /// The number of the next entry.
     next: u64,
     waiting: Entries,
 }
 
-/// Sorted by place.
-type Entries = SmallVec<[(Place, Waker); 1]>;
+/// Sorted by key.
+type Entries = SmallVec<[(WaiterKey, Waker); 1]>;
 
 /// Identifies an entry of the list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct WaiterKey {
     offset: Offset,
     number: u64,
 }
@@ -38,45 +40,50 @@ pub struct Place {
 #[derive(Debug)]
 pub struct Ticket<'a> {
     waiters: &'a Waiters,
-    place: Place,
+    key: WaiterKey,
 }
 
 impl Waiters {
     /// Wakes the task once the high watermark has reached `offset`; `None` if it already has.
     pub fn wait(&self, offset: Offset, waker: &Waker) -> Option<Ticket<'_>> {
-        let place = self.register(None, offset, waker)?;
-        Some(Ticket { waiters: self, place })
+        let key = self.register(None, offset, waker)?;
+        Some(Ticket { waiters: self, key })
     }
 
-    /// The same for a caller that deregisters through [`Waiters::deregister`]. Updates the waker of the
-    /// entry at `before` if the list still has it, else adds an entry.
-    pub fn register(&self, before: Option<Place>, offset: Offset, waker: &Waker) -> Option<Place> {
+    /// Like [`Waiters::wait`], for a caller that deregisters through [`Waiters::deregister`]. Updates the waker of the
+    /// entry `before` if the list still has it, and adds an entry otherwise.
+    pub fn register(
+        &self,
+        before: Option<WaiterKey>,
+        offset: Offset,
+        waker: &Waker,
+    ) -> Option<WaiterKey> {
         let mut list = self.0.lock();
         if list.reached >= offset {
             return None;
         }
 
-        if let Some(place) = before
-            && let Some((_, known)) = list.find(place).ok().and_then(|at| list.waiting.get_mut(at))
+        if let Some(key) = before
+            && let Some((_, known)) = list.find(key).ok().and_then(|at| list.waiting.get_mut(at))
         {
             known.clone_from(waker);
             return before;
         }
 
-        let place = Place { offset, number: list.next };
+        let key = WaiterKey { offset, number: list.next };
         list.next += 1;
         let at = match list.waiting.last() {
-            Some((last, _)) if *last > place => list.find(place).unwrap_or_else(|at| at),
+            Some((last, _)) if *last > key => list.find(key).unwrap_or_else(|at| at),
             Some(_) | None => list.waiting.len(),
         };
-        list.waiting.insert(at, (place, waker.clone()));
-        Some(place)
+        list.waiting.insert(at, (key, waker.clone()));
+        Some(key)
     }
 
     /// Removes an entry. Does nothing if its task was woken already.
-    pub fn deregister(&self, place: Place) {
+    pub fn deregister(&self, key: WaiterKey) {
         let mut list = self.0.lock();
-        if let Ok(at) = list.find(place) {
+        if let Ok(at) = list.find(key) {
             list.waiting.remove(at);
         }
     }
@@ -93,11 +100,11 @@ impl Waiters {
             return Woken::default();
         }
         list.reached = offset;
-        let count = list.waiting.partition_point(|(place, _)| place.offset <= offset);
+        let count = list.waiting.partition_point(|(key, _)| key.offset <= offset);
         Woken(list.take_first(count))
     }
 
-    /// The high watermark may have gone back, because committed records were given up.
+    /// Like [`Waiters::take_reached`], when the high watermark may have gone back because committed records were given up.
     pub(crate) fn reset(&self, offset: Offset) -> Woken {
         let mut list = self.0.lock();
         list.reached = list.reached.min(offset);
@@ -129,8 +136,8 @@ impl Waiters {
 }
 
 impl List {
-    fn find(&self, place: Place) -> Result<usize, usize> {
-        self.waiting.binary_search_by_key(&place, |(place, _)| *place)
+    fn find(&self, key: WaiterKey) -> Result<usize, usize> {
+        self.waiting.binary_search_by_key(&key, |(key, _)| *key)
     }
 
     fn take_first(&mut self, count: usize) -> Entries {
@@ -156,7 +163,7 @@ impl Woken {
 
 impl Drop for Ticket<'_> {
     fn drop(&mut self) {
-        self.waiters.deregister(self.place);
+        self.waiters.deregister(self.key);
     }
 }
 

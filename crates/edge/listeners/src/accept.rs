@@ -18,8 +18,9 @@ use crate::proxy;
 /// The pause after running out of file descriptors.
 const NO_DESCRIPTORS_PAUSE: Duration = Duration::from_millis(100);
 
-/// The connections of load balancers whose PROXY header has not come yet, and the time for it.
+/// How many connections of load balancers may wait for their PROXY header at once.
 const HEADERS_MAX: usize = 4_096;
+/// How long a load balancer may take to send the PROXY header.
 const HEADER_WAIT: Duration = Duration::from_secs(5);
 
 /// Serves each connection in a task of its own. Dropping the future ends them all, so they need not look for a stop.
@@ -53,17 +54,17 @@ pub async fn accept<F: Future<Output = ()> + Send + 'static>(
                 }
             },
         };
-        if let Some(mut place) = counts.take(peer) {
-            let entry = table.map(|it| it.register(counts.protocol, peer, stream.socket()));
-            connections.spawn(Registration::scope(entry, |entry| {
-                place.registration = entry;
-                serve(stream, peer, place)
-            }));
-        }
+
+        let Some(mut place) = counts.take(peer) else { continue };
+        let registration = table.map(|it| it.register(counts.protocol, peer, stream.socket()));
+        connections.spawn(Registration::scope(registration, |registration| {
+            place.registration = registration;
+            serve(stream, peer, place)
+        }));
     }
 }
 
-/// The connection of a load balancer, with the address of its client.
+/// Reads the PROXY header of a load balancer. Returns the connection with the address of the client behind it.
 async fn read_header(
     protocol: &'static str,
     mut stream: Stream,

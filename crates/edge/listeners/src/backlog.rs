@@ -6,17 +6,17 @@ use std::time::Duration;
 use broker::budget::{Budget, Room};
 use env::clock::{Deadline, Timer};
 
-/// How often a full socket is looked at.
+/// How often a full socket is checked.
 const PERIOD: Duration = Duration::from_secs(1);
-/// While memory is short, a client has to take so much within so long. Its kernel asks for more only in large steps.
+/// While memory is short, a client has to read this many bytes within [`STALL_MAX`]. Its kernel asks for more only in large steps.
 const PROGRESS_BYTES: u64 = 64 << 10;
-const PATIENCE: Duration = Duration::from_secs(5);
-/// The same for a worker of a queue, while some room is left. RabbitMQ's sockets have this send timeout.
-const BUSY_PATIENCE: Duration = Duration::from_secs(30);
+const STALL_MAX: Duration = Duration::from_secs(5);
+/// Replaces [`STALL_MAX`] for a worker of a queue, while some room is left. RabbitMQ's sockets have this send timeout.
+const BUSY_STALL_MAX: Duration = Duration::from_secs(30);
 
 const LIMIT: &str = "a connection was closed: it does not read its messages, and others wait for room in queued.max.request.bytes";
 
-/// It takes no memory while the socket takes everything.
+/// Watches a connection whose socket is full. Allocates nothing while the socket accepts every write.
 #[derive(Default)]
 pub struct Backlog(Option<Box<Stuck>>);
 
@@ -25,10 +25,16 @@ struct Stuck {
     timer: Timer,
     /// What the connection had sent at the beginning of the period.
     sent: u64,
-    /// For how long it has sent nothing.
+    /// For how long the connection has sent nothing.
     silence: Duration,
-    /// What it has sent in how much time, since it last reached [`PROGRESS_BYTES`].
-    lag: (u64, Duration),
+    lag: Lag,
+}
+
+/// What a connection has sent in how much time, since it last reached [`PROGRESS_BYTES`].
+#[derive(Default)]
+struct Lag {
+    bytes: u64,
+    time: Duration,
 }
 
 /// A connection whose socket is full.
@@ -36,17 +42,17 @@ struct Stuck {
 pub struct Unsent {
     /// The bytes that nothing else counts.
     pub own: usize,
-    /// All that it has ever sent.
+    /// How many bytes the connection has sent in total.
     pub sent: u64,
 }
 
 impl Backlog {
-    /// Prepares a listener whose connections have one. Otherwise a socket takes nothing until megabytes of it have been read.
+    /// Limits the unsent bytes of a listener's sockets. Otherwise a full socket accepts nothing until the peer has read megabytes.
     pub fn prepare(listener: &env::net::Listener) {
         listener.limit_unsent(2 * PROGRESS_BYTES as u32);
     }
 
-    /// Whether the connection has to end, which is logged and counted. Otherwise the task is woken for the next look.
+    /// Whether the connection has to end, which is logged and counted. Otherwise the task is woken for the next check.
     #[inline]
     pub fn is_in_the_way(
         &mut self,
@@ -54,14 +60,17 @@ impl Backlog {
         of: (&Budget, &'static str),
         unsent: Option<Unsent>,
     ) -> bool {
-        self.look(context, of, unsent, false)
+        let (budget, protocol) = of;
+        self.must_close(context, budget, protocol, unsent, false)
     }
 
+    /// Like [`Backlog::is_in_the_way`]. With `may_be_busy`, the client is a worker of a queue and may stall for longer.
     #[inline]
-    pub(crate) fn look(
+    pub(crate) fn must_close(
         &mut self,
         context: &mut Context<'_>,
-        (budget, protocol): (&Budget, &'static str),
+        budget: &Budget,
+        protocol: &'static str,
         unsent: Option<Unsent>,
         may_be_busy: bool,
     ) -> bool {
@@ -77,24 +86,22 @@ impl Backlog {
                 timer,
                 sent,
                 silence: Duration::ZERO,
-                lag: Default::default(),
+                lag: Lag::default(),
             })
         });
 
         stuck.room.count(own);
         while stuck.timer.poll(context).is_ready() {
             let progress = sent.wrapping_sub(std::mem::replace(&mut stuck.sent, sent));
-            let bytes = stuck.lag.0.saturating_add(progress);
-            stuck.lag = if bytes < PROGRESS_BYTES {
-                (bytes, stuck.lag.1 + PERIOD)
-            } else {
-                Default::default()
-            };
+            stuck.lag.bytes = stuck.lag.bytes.saturating_add(progress);
+            stuck.lag.time += PERIOD;
+            if stuck.lag.bytes >= PROGRESS_BYTES {
+                stuck.lag = Lag::default();
+            }
 
-            let is_patient = may_be_busy && !budget.deliveries().is_full();
-            if stuck.lag.1 >= if is_patient { BUSY_PATIENCE } else { PATIENCE }
-                && budget.deliveries().is_short()
-            {
+            let may_stall_longer = may_be_busy && !budget.deliveries().is_full();
+            let stall_max = if may_stall_longer { BUSY_STALL_MAX } else { STALL_MAX };
+            if stuck.lag.time >= stall_max && budget.deliveries().is_short() {
                 broker::refusals::note(protocol, &LIMIT);
                 self.0 = None;
                 return true;

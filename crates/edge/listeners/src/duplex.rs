@@ -273,7 +273,7 @@ pub struct Duplex {
     /// What has arrived.
     pub input: Input,
     outlet: Outlet,
-    beats: Option<Beats>,
+    beats: Option<Heartbeats>,
     backlog: Backlog,
     /// Runs while a large message is incomplete.
     arrival: Option<Timer>,
@@ -284,13 +284,21 @@ pub struct Duplex {
     is_blocked: bool,
 }
 
-struct Beats {
+struct Heartbeats {
     timer: Timer,
     period: Duration,
     frame: &'static [u8],
-    /// For each direction, the longest silence and the silence so far. Zero means no limit.
-    sent: (Duration, Duration),
-    heard: (Duration, Duration),
+    /// For how long this side has sent nothing.
+    sent: Silence,
+    /// For how long the peer has sent nothing.
+    heard: Silence,
+}
+
+/// The silence in one direction of a connection.
+struct Silence {
+    /// Zero means no limit.
+    max: Duration,
+    elapsed: Duration,
 }
 
 impl Duplex {
@@ -333,12 +341,12 @@ impl Duplex {
     /// switches either off.
     pub fn beat(&mut self, frame: &'static [u8], sent: Duration, heard: Duration) {
         let period = [sent / 2, heard / 4].into_iter().filter(|it| !it.is_zero()).min();
-        self.beats = period.map(|it| it.max(Duration::from_millis(50))).map(|period| Beats {
+        self.beats = period.map(|it| it.max(Duration::from_millis(50))).map(|period| Heartbeats {
             timer: Timer::at(Deadline::after(period)),
             period,
             frame,
-            sent: (sent, Duration::ZERO),
-            heard: (heard, Duration::ZERO),
+            sent: Silence { max: sent, elapsed: Duration::ZERO },
+            heard: Silence { max: heard, elapsed: Duration::ZERO },
         });
     }
 
@@ -439,7 +447,7 @@ impl Duplex {
         }
 
         let unsent = self.send(context);
-        if self.backlog.look(context, (budget, P::NAME), unsent, P::HAS_BUSY_CLIENTS)
+        if self.backlog.must_close(context, budget, P::NAME, unsent, P::HAS_BUSY_CLIENTS)
             || self.backlog.silence() >= P::UNREAD_TIME_MAX
         {
             self.outlet.cut();
@@ -467,14 +475,18 @@ impl Duplex {
             while protocol.take(&mut self.input)? {}
             let queued = self.outlet.0.queued.load(Relaxed);
             let (incomplete, missing) = protocol.incomplete(&self.input);
-            self.arrival.take_if(|_| queued > before);
+            if queued > before {
+                self.arrival = None;
+            }
             if self.input.poll_room(context, budget, queued + incomplete, missing).is_pending() {
                 return Ok(());
             }
 
             match self.input.poll_fill(context, &mut self.stream) {
                 Poll::Ready(Ok(())) => {
-                    self.beats.iter_mut().for_each(|it| it.heard.1 = Duration::ZERO);
+                    if let Some(beats) = &mut self.beats {
+                        beats.heard.elapsed = Duration::ZERO;
+                    }
                 }
                 Poll::Ready(Err(_)) => return Err(None),
                 Poll::Pending => return Ok(()),
@@ -484,26 +496,34 @@ impl Duplex {
         Ok(())
     }
 
+    /// Sends the heartbeats that are due. Returns whether the peer has been silent for too long.
     fn is_silent(&mut self, context: &mut Context<'_>, is_paused: bool) -> bool {
-        let Some(Beats { timer, period, frame, sent, heard }) = &mut self.beats else {
+        let Some(Heartbeats { timer, period, frame, sent, heard }) = &mut self.beats else {
             return false;
         };
+
         while timer.poll(context).is_ready() {
             timer.set(Deadline::after(*period));
-            sent.1 += *period;
-            heard.1 = if is_paused { Duration::ZERO } else { heard.1 + *period };
-            if !sent.0.is_zero() && sent.1 >= sent.0 {
-                self.outlet.write(|it| (it.len() == 0).then(|| it.tail().extend_from_slice(frame)));
+            sent.elapsed += *period;
+            heard.elapsed = if is_paused { Duration::ZERO } else { heard.elapsed + *period };
+            if !sent.max.is_zero() && sent.elapsed >= sent.max {
+                self.outlet.write(|output| {
+                    if output.len() == 0 {
+                        output.tail().extend_from_slice(frame);
+                    }
+                });
             }
         }
-        !heard.0.is_zero() && heard.1 > heard.0
+        !heard.max.is_zero() && heard.elapsed > heard.max
     }
 
-    /// After a failed write, what the peer has sent before may still be readable.
+    /// Sends what is written, and returns what the backlog has to count. A failed write only cuts the output, because what the peer has sent before may still be readable.
     fn send(&mut self, context: &mut Context<'_>) -> Option<Unsent> {
         let mut state = self.outlet.0.state.lock();
-        if state.output.len() > 0 {
-            self.beats.iter_mut().for_each(|it| it.sent.1 = Duration::ZERO);
+        if state.output.len() > 0
+            && let Some(beats) = &mut self.beats
+        {
+            beats.sent.elapsed = Duration::ZERO;
         }
 
         let before = state.output.handed;
@@ -534,15 +554,18 @@ impl Duplex {
     }
 }
 
-/// Whether a state has lasted for some time.
+/// Whether a condition has held for `time` without a break. `holds` is its current value, and `timer` runs while it holds.
 pub fn is_due(
     timer: &mut Option<Timer>,
     holds: bool,
     time: Duration,
     context: &mut Context<'_>,
 ) -> bool {
-    timer.take_if(|_| !holds);
-    holds && timer.get_or_insert_with(|| Timer::at(Deadline::after(time))).poll(context).is_ready()
+    if !holds {
+        *timer = None;
+        return false;
+    }
+    timer.get_or_insert_with(|| Timer::at(Deadline::after(time))).poll(context).is_ready()
 }
 
 #[cfg(test)]

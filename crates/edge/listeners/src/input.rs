@@ -27,24 +27,24 @@ pub struct Input {
 }
 
 impl Input {
-    /// Counts its memory for a user, from the next read on.
+    /// Charges the buffer's memory to `payer`, from the next read on.
     pub fn charge_to(&mut self, payer: Payer) {
         self.grant = None;
         self.payer = payer;
     }
 
-    /// What has arrived, and is no frame yet.
+    /// The bytes that have arrived and have not been taken yet.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.buffer
     }
 
-    /// Takes all of it.
+    /// Takes all buffered bytes.
     pub fn take_all(&mut self) -> Bytes {
         std::mem::take(&mut self.buffer).freeze()
     }
 
-    /// Takes the first bytes, if there are so many.
+    /// Takes the first `len` bytes. `None` if fewer have arrived.
     pub fn take(&mut self, len: usize) -> Option<Bytes> {
         match len.cmp(&self.buffer.len()) {
             std::cmp::Ordering::Less => Some(self.buffer.split_to(len).freeze()),
@@ -62,53 +62,59 @@ impl Input {
         let mut space = [MaybeUninit::uninit(); READ_BYTES];
         let mut read = ReadBuf::uninit(&mut space);
         ready!(Pin::new(stream).poll_read(context, &mut read))?;
+        if read.filled().is_empty() {
+            return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
+        }
+
         self.buffer.extend_from_slice(read.filled());
-        Poll::Ready(if read.filled().is_empty() {
-            Err(io::ErrorKind::UnexpectedEof.into())
-        } else {
-            Ok(())
-        })
+        Poll::Ready(Ok(()))
     }
 
-    /// Waits until the budget covers the buffer and `requests` more bytes. With `rest` instead of the buffer, the next
-    /// request is whole.
+    /// Waits until the budget covers the buffer and `request_bytes`, the memory of the requests decoded so far.
+    /// `complete_bytes` is the most that the buffer has to hold until the next request is complete.
     pub fn poll_room(
         &mut self,
         context: &mut Context<'_>,
         budget: &Budget,
-        requests: usize,
-        rest: usize,
+        request_bytes: usize,
+        complete_bytes: usize,
     ) -> Poll<()> {
-        let held = self.buffer.len() + requests;
+        let held = self.buffer.len() + request_bytes;
         if held <= UNCOUNTED_BYTES {
             self.grant = None;
             return Poll::Ready(());
         }
 
-        let whole = requests + rest;
+        let held_when_complete = request_bytes + complete_bytes;
         let grant =
             self.grant.get_or_insert_with(|| Box::new(budget.grant_for(self.payer.clone())));
-        ready!(grant.poll_hold(context, held, whole));
+        ready!(grant.poll_hold(context, held, held_when_complete));
 
-        // It needs less than it has queued for.
-        self.grant.take_if(|it| it.is_waiting());
+        if grant.is_waiting() {
+            // The connection now needs less than the grant has queued for.
+            self.grant = None;
+        }
         Poll::Ready(())
     }
 
-    /// Whether it is queued for the budget.
+    /// Whether the connection waits in the budget's queue.
     #[must_use]
     pub fn waits_for_memory(&self) -> bool {
         self.grant.as_ref().is_some_and(|it| it.is_waiting())
     }
 
-    /// Gives back what is no longer needed. A connection that does not read must not hold up the queue for memory.
-    pub fn settle(&mut self, requests: usize, is_reading: bool) {
-        let held = self.buffer.len() + requests;
-        self.grant.take_if(|it| held <= UNCOUNTED_BYTES || (it.is_waiting() && !is_reading));
-        // What is borrowed lets the frame finish.
-        if let Some(grant) =
-            self.grant.as_mut().filter(|it| !it.borrows() || self.buffer.len() <= UNCOUNTED_BYTES)
-        {
+    /// Returns unneeded memory to the budget. A connection that does not read must not hold up the budget's queue.
+    pub fn settle(&mut self, request_bytes: usize, is_reading: bool) {
+        let Some(grant) = &mut self.grant else { return };
+        let held = self.buffer.len() + request_bytes;
+        if held <= UNCOUNTED_BYTES || (grant.is_waiting() && !is_reading) {
+            self.grant = None;
+            return;
+        }
+
+        // A partial frame keeps the memory that it has borrowed, so that it can finish.
+        let needs_borrowed = grant.borrows() && self.buffer.len() > UNCOUNTED_BYTES;
+        if !needs_borrowed {
             grant.shrink(held);
         }
     }

@@ -17,11 +17,11 @@ use tokio::io::AsyncWrite;
 use crate::backlog::Unsent;
 use crate::input::Input;
 
-/// Connections share a larger payload instead of copying it.
+/// A payload up to this size is copied. Connections share a larger one.
 const COPIED_BYTES_MAX: usize = 8 << 10;
 /// How long the last frames of a connection may take.
 pub(crate) const LINGER_TIME: Duration = Duration::from_secs(2);
-/// Parts in one write.
+/// The most parts in one vectored write.
 const PARTS_MAX: usize = 16;
 /// The first size of the buffer. It spares the smallest steps of its growth.
 const FIRST_BYTES: usize = 512;
@@ -30,25 +30,27 @@ const FIRST_BYTES: usize = 512;
 #[derive(Default)]
 pub struct Output {
     parts: VecDeque<Part>,
-    /// Follows the parts.
+    /// The buffer for new frames. It is sent after `parts`.
     tail: Vec<u8>,
     /// The number of the save that the tail waits for.
-    tail_after: u64,
+    tail_awaited_save: u64,
+    /// The unsent bytes in `parts`.
     part_bytes: usize,
-    /// Those of the parts that other connections have too.
+    /// How many of `part_bytes` are shared with other connections.
     shared_bytes: usize,
     needs_flush: bool,
-    /// All that the stream has taken.
+    /// How many bytes the stream has accepted in total.
     pub(crate) sent: u64,
-    /// As much of that as the socket has for certain. TLS and WebSocket may still hold the rest.
+    /// How many of the `sent` bytes have certainly reached the socket. TLS and WebSocket may still buffer the rest.
     pub(crate) handed: u64,
-    /// Such a layer gets one unit at a time, so the peer can read nothing after `handed`.
+    /// Whether TLS and WebSocket get one unit at a time, so that the peer can read nothing after `handed`.
     pub(crate) is_exact: bool,
 }
 
 struct Part {
     bytes: Bytes,
-    after: u64,
+    /// The number of the save that has to finish before the part is sent.
+    awaited_save: u64,
     is_shared: bool,
 }
 
@@ -60,13 +62,13 @@ impl Output {
         self.part_bytes + self.tail.len()
     }
 
-    /// Those that no other connection has.
+    /// The unsent bytes that are not shared with other connections.
     #[must_use]
     pub fn own_len(&self) -> usize {
         self.len() - self.shared_bytes
     }
 
-    /// For the [`Backlog`](crate::Backlog), after a send that was pending. Shared payloads count where they were read.
+    /// What the [`Backlog`](crate::Backlog) counts after a pending send. Shared payloads count where they were read.
     #[must_use]
     pub fn unsent(&self) -> Option<Unsent> {
         (self.len() > 0).then(|| Unsent { own: self.own_len(), sent: self.sent })
@@ -85,45 +87,46 @@ impl Output {
         self.put_part(payload, payload);
     }
 
-    /// The same for a part of some bytes.
+    /// Adds a payload that is a slice of `owner`. A large one is not copied.
     pub fn put_part(&mut self, payload: &[u8], owner: &Bytes) {
         if payload.len() <= COPIED_BYTES_MAX {
-            return self.tail.extend_from_slice(payload);
+            self.tail.extend_from_slice(payload);
+            return;
         }
 
-        self.seal();
+        self.seal_tail();
         self.part_bytes += payload.len();
         self.shared_bytes += payload.len();
         self.parts.push_back(Part {
             bytes: owner.slice_ref(payload),
-            after: self.tail_after,
+            awaited_save: self.tail_awaited_save,
             is_shared: true,
         });
     }
 
     /// All further frames wait for the save with this number.
     pub fn hold(&mut self, save: u64) {
-        if save > self.tail_after {
-            self.seal();
-            self.tail_after = save;
+        if save > self.tail_awaited_save {
+            self.seal_tail();
+            self.tail_awaited_save = save;
         }
     }
 
-    /// Drops the frames that wait for a save. Further ones wait for none.
+    /// Drops the frames that wait for a save after number `saved`. Frames that are added later wait for no save.
     pub fn drop_held(&mut self, saved: u64) {
-        self.seal();
-        while let Some(part) = self.parts.pop_back_if(|it| it.after > saved) {
-            self.forget(&part, part.bytes.len());
+        self.seal_tail();
+        while let Some(part) = self.parts.pop_back_if(|it| it.awaited_save > saved) {
+            self.uncount(&part, part.bytes.len());
         }
-        self.tail_after = 0;
+        self.tail_awaited_save = 0;
     }
 
-    /// Drops all frames. The positions stay.
+    /// Drops all frames, but keeps the counters `sent` and `handed`.
     pub(crate) fn clear(&mut self) {
         *self = Output { sent: self.sent, handed: self.handed, ..Output::default() };
     }
 
-    /// Ready once all is sent that does not wait for a save after number `saved`.
+    /// Sends and flushes every frame that does not wait for a save after number `saved`.
     pub fn poll_send(
         &mut self,
         context: &mut Context<'_>,
@@ -133,19 +136,20 @@ impl Output {
         let unit = stream.unit_bytes();
         loop {
             let mut room = usize::MAX;
-            if let Some(unit) = unit.filter(|_| self.is_exact) {
+            if self.is_exact
+                && let Some(unit) = unit
+            {
                 ready!(self.poll_flush(context, stream))?;
                 room = unit;
             }
-            if self.parts.is_empty() && self.tail_after <= saved {
-                self.seal();
+            if self.parts.is_empty() && self.tail_awaited_save <= saved {
+                self.seal_tail();
             }
 
             let mut slices = [IoSlice::new(&[]); PARTS_MAX];
             let mut count = 0;
-            for (slice, part) in
-                slices.iter_mut().zip(self.parts.iter().take_while(|it| it.after <= saved))
-            {
+            let sendable = self.parts.iter().take_while(|part| part.awaited_save <= saved);
+            for (slice, part) in slices.iter_mut().zip(sendable) {
                 let len = part.bytes.len().min(room);
                 *slice = IoSlice::new(&part.bytes[..len]);
                 count += 1;
@@ -174,7 +178,9 @@ impl Output {
         }
 
         if self.len() == 0 {
-            (self.parts, self.tail) = Default::default();
+            // An idle connection keeps no buffers.
+            self.parts = VecDeque::new();
+            self.tail = Vec::new();
         }
         self.poll_flush(context, stream)
     }
@@ -192,6 +198,7 @@ impl Output {
         Poll::Ready(Ok(()))
     }
 
+    /// Removes the bytes that the stream has accepted from the front of the queue.
     fn advance(&mut self, mut written: usize) {
         self.needs_flush = true;
         self.sent += written as u64;
@@ -200,7 +207,7 @@ impl Output {
         {
             let count = written.min(part.bytes.len());
             part.bytes.advance(count);
-            self.forget(&part, count);
+            self.uncount(&part, count);
             written -= count;
             if !part.bytes.is_empty() {
                 self.parts.push_front(part);
@@ -208,17 +215,21 @@ impl Output {
         }
     }
 
-    fn forget(&mut self, part: &Part, count: usize) {
+    /// Subtracts `count` bytes of `part` from the counters of unsent bytes.
+    fn uncount(&mut self, part: &Part, count: usize) {
         self.part_bytes -= count;
-        self.shared_bytes -= if part.is_shared { count } else { 0 };
+        if part.is_shared {
+            self.shared_bytes -= count;
+        }
     }
 
-    fn seal(&mut self) {
+    /// Moves the tail to the end of `parts`.
+    fn seal_tail(&mut self) {
         if !self.tail.is_empty() {
             self.part_bytes += self.tail.len();
             self.parts.push_back(Part {
                 bytes: std::mem::take(&mut self.tail).into(),
-                after: self.tail_after,
+                awaited_save: self.tail_awaited_save,
                 is_shared: false,
             });
         }
@@ -235,11 +246,13 @@ pub async fn linger(mut stream: Stream, mut output: Output) {
     timeout(LINGER_TIME, closing).await;
 }
 
-/// Ends the output, and drops all input up to its end.
+/// Shuts down the sending side, and discards input until the peer closes its side.
 pub(crate) async fn until_peer_closes(stream: &mut Stream) {
     let mut is_shut = false;
     let closing = poll_fn(|context| {
-        is_shut = is_shut || Pin::new(&mut *stream).poll_shutdown(context)?.is_ready();
+        if !is_shut {
+            is_shut = Pin::new(&mut *stream).poll_shutdown(context)?.is_ready();
+        }
         while ready!(Input::default().poll_fill(context, stream)).is_ok() {}
         if is_shut { Poll::Ready(Ok(())) } else { Poll::Pending }
     });

@@ -26,7 +26,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// It does not listen yet.
+    /// Creates a service that does not listen yet.
     #[must_use]
     pub fn new(counts: Arc<Counts>, table: &Arc<Connections>) -> Service {
         Service {
@@ -44,7 +44,7 @@ impl Service {
         Service { supervisor, ..self }
     }
 
-    /// Its open connections.
+    /// The counts of the service's open connections.
     #[must_use]
     pub fn counts(&self) -> Arc<Counts> {
         self.counts.clone()
@@ -61,12 +61,13 @@ impl Service {
         let counts = self.counts.clone();
         let is_closed = self.is_closed.clone();
         let serve = move |stream, peer, mut place: Place| {
-            let opening =
-                (!is_closed.load(Ordering::Acquire)).then(|| Box::pin(open(stream, peer)));
+            let is_open = !is_closed.load(Ordering::Acquire);
+            let opening = is_open.then(|| Box::pin(open(stream, peer)));
             async move {
                 let Some(opening) = opening else { return };
                 let Some((serving, caller)) = opening.await else { return };
-                if caller.is_none_or(|it| place.assign(&it)) {
+                let is_within_limit = caller.is_none_or(|caller| place.assign(&caller));
+                if is_within_limit {
                     serving.await;
                 }
                 drop(place);

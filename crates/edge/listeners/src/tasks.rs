@@ -42,7 +42,7 @@ impl Tasks {
         });
     }
 
-    /// A stop waits until this is dropped. For tasks that end with one of these.
+    /// Returns a guard that [`Tasks::stop`] waits for. A child task holds one if it ends with a task that was spawned here.
     #[must_use]
     pub fn hold(&self) -> impl Send + use<> {
         self.0.subscribe()

@@ -31,9 +31,10 @@ pub async fn secure(
     }
     // Boxed, so that an idle connection does not keep the memory of a handshake.
     let handshake = Box::pin(async {
-        match tls == Tls::Required || stream.starts_with_tls().await {
-            true => guard.accept_tls(stream, protocols, entrance).await,
-            false => Ok(stream),
+        if tls == Tls::Required || stream.starts_with_tls().await {
+            guard.accept_tls(stream, protocols, entrance).await
+        } else {
+            Ok(stream)
         }
     });
     env::clock::timeout(within, handshake).await.ok_or(io::ErrorKind::TimedOut)?

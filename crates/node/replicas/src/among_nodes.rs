@@ -41,9 +41,9 @@ pub(crate) enum Request {
 pub struct NodeUsage {
     /// Its disks, and the sizes of its replicas if they were asked for.
     pub usage: Usage,
-    /// See [`crate::replicas::Mended`].
+    /// How many repairs the node has made. See [`crate::replicas::RepairCounts`].
     pub repaired: u64,
-    /// The same.
+    /// How many of its replicas are damaged now. See [`crate::replicas::RepairCounts`].
     pub damaged: u64,
 }
 

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 pub use log::Durability;
 use log::{AppendError, Origin, RecordFault, Verification};
 use records::{LeaderEpoch, Offset};
-use replication::{AppendRefusal, Partition, Place};
+use replication::{AppendRefusal, Partition, WaiterKey, Waiters};
 pub use replication::{Appended, Unacknowledged};
 
 /// Permission for the first records of a transaction in a partition. `None` if the transaction is open there.
@@ -39,14 +39,14 @@ pub fn append(
         Acks::All => partition.min_in_sync(),
     };
     let origin = admission.map_or(Origin::Client, Origin::Transaction);
-    let count = |appended: &Appended| partition.count_in(&appended.info);
+    let count_traffic = |appended: &Appended| partition.count_in(&appended.info);
 
     if partition.delays_delivery()
         && let Some(held) = hide_delayed(partition, batches)?
     {
-        return partition.append(&held, origin, replicas_min).inspect(count);
+        return partition.append(&held, origin, replicas_min).inspect(count_traffic);
     }
-    partition.append(batches, origin, replicas_min).inspect(count)
+    partition.append(batches, origin, replicas_min).inspect(count_traffic)
 }
 
 /// The batch with its delayed records hidden; `None` if it has none.
@@ -97,11 +97,12 @@ pub struct Acknowledgement {
     epoch: LeaderEpoch,
     /// The leader's own copy is enough.
     is_leader_enough: bool,
-    place: Option<Place>,
+    /// The entry in the partition's waiters, while the task is registered.
+    waiter_key: Option<WaiterKey>,
 }
 
 impl Acknowledgement {
-    /// Does not register yet.
+    /// Creates the wait. It registers with the partition when it is first polled.
     #[must_use]
     pub fn of(
         partition: Arc<Partition>,
@@ -109,11 +110,11 @@ impl Acknowledgement {
         epoch: LeaderEpoch,
         acks: Acks,
     ) -> Acknowledgement {
-        // With one replica, both ways mean the same, and the high watermark wakes fewer tasks.
-        // A move may drop the leader's copy.
+        // With one replica, acks=1 and acks=all mean the same, and waiting for the high watermark wakes fewer tasks.
+        // During a move, the leader's copy is not enough, because the move may drop it.
         let is_leader_enough =
             acks != Acks::All && partition.replica_count() > 1 && !partition.is_moving();
-        Acknowledgement { partition, offset, epoch, is_leader_enough, place: None }
+        Acknowledgement { partition, offset, epoch, is_leader_enough, waiter_key: None }
     }
 
     /// Whether followers have to store the records as well.
@@ -128,7 +129,7 @@ impl Acknowledgement {
         self.partition.own_end() >= self.offset
     }
 
-    /// Why the wait is given up.
+    /// The reason to report when the wait times out.
     #[must_use]
     pub fn too_late(&self) -> TooLate {
         let in_sync = self.partition.in_sync_count();
@@ -138,38 +139,41 @@ impl Acknowledgement {
 
     /// The outcome. If it is not decided yet, registers the task to be woken.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Unacknowledged>> {
-        let Acknowledgement { partition, offset, epoch, is_leader_enough, place } = self;
-        let (decide, waiters): (fn(&Partition, Offset, LeaderEpoch) -> Outcome, _) =
-            match *is_leader_enough {
-                true => (Partition::outcome_here, partition.own_waiters()),
-                false => (Partition::outcome, partition.waiters()),
-            };
-
-        if let Some(outcome) = decide(partition, *offset, *epoch) {
+        if let Some(outcome) = self.outcome() {
             if outcome.is_ok() {
                 // The partition removed the entry when it moved the high watermark.
-                *place = None;
+                self.waiter_key = None;
             }
             return Poll::Ready(outcome);
         }
 
         // Registers before it checks again: tasks are woken when the log directory fails, the topic is
         // deleted or another broker leads.
-        *place = waiters.register(*place, *offset, context.waker());
-        match decide(partition, *offset, *epoch) {
+        self.waiter_key = self.waiters().register(self.waiter_key, self.offset, context.waker());
+        match self.outcome() {
             Some(outcome) => Poll::Ready(outcome),
             None => Poll::Pending,
         }
+    }
+
+    fn outcome(&self) -> Outcome {
+        if self.is_leader_enough {
+            self.partition.outcome_here(self.offset, self.epoch)
+        } else {
+            self.partition.outcome(self.offset, self.epoch)
+        }
+    }
+
+    /// The list that wakes the task when [`Acknowledgement::outcome`] may have changed.
+    fn waiters(&self) -> &Waiters {
+        if self.is_leader_enough { self.partition.own_waiters() } else { self.partition.waiters() }
     }
 }
 
 impl Drop for Acknowledgement {
     fn drop(&mut self) {
-        if let Some(place) = self.place {
-            match self.is_leader_enough {
-                true => self.partition.own_waiters().deregister(place),
-                false => self.partition.waiters().deregister(place),
-            }
+        if let Some(key) = self.waiter_key {
+            self.waiters().deregister(key);
         }
     }
 }

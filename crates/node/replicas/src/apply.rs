@@ -17,7 +17,7 @@ use crate::moves::Moves;
 use crate::node::Node;
 use crate::observer::Observer;
 use crate::replicas::Replicas;
-use crate::topic_table::{Place, Topic, TopicRef};
+use crate::topic_table::{Placement, Topic, TopicRef};
 use crate::upkeep::Wanted;
 use config::TopicConfig;
 use tokio::sync::Notify;
@@ -176,7 +176,7 @@ impl Applier {
 
     fn grow_topic(&self, image: &TopicImage) {
         let Some(topic) = self.replicas.topics.topic(TopicRef::Id(image.id)) else { return };
-        let mut partitions = topic.places();
+        let mut partitions = topic.placements();
         let added = self.open_partitions(image, &topic.config(), partitions.len());
         partitions.extend(added);
         topic.set_partitions(partitions);
@@ -232,10 +232,17 @@ impl Applier {
         TopicConfig::in_force(&config, overrides)
     }
 
-    fn open_partitions(&self, topic: &TopicImage, config: &TopicConfig, from: usize) -> Vec<Place> {
+    fn open_partitions(
+        &self,
+        topic: &TopicImage,
+        config: &TopicConfig,
+        from: usize,
+    ) -> Vec<Placement> {
         let log = Arc::new(config.log.clone());
         let numbered = (0..).zip(&topic.partitions).skip(from);
-        numbered.map(|partition| self.open_partition(topic, config, &log, partition)).collect()
+        numbered
+            .map(|(index, image)| self.open_partition(topic, config, &log, index, image))
+            .collect()
     }
 
     fn open_partition(
@@ -243,25 +250,26 @@ impl Applier {
         topic: &TopicImage,
         config: &TopicConfig,
         log: &Arc<LogConfig>,
-        (index, image): (i32, &PartitionImage),
-    ) -> Place {
+        index: i32,
+        image: &PartitionImage,
+    ) -> Placement {
         if !image.replicas.contains(&self.node.id) {
-            return Place::Elsewhere;
+            return Placement::Elsewhere;
         }
 
         let id = PartitionId { topic_id: topic.id, topic: topic.name.clone(), index };
         let Some(storage) = self.replicas.log_dirs.of(topic, index).cloned() else {
-            return Place::Offline;
+            return Placement::Offline;
         };
 
-        let settings = (log.clone(), config.delivery_delay);
+        let context = &self.replicas.replicator.context;
         let partition =
-            Partition::new(id, storage, settings, image, &self.replicas.replicator.context);
+            Partition::new(id, storage, log.clone(), config.delivery_delay, image, context);
         partition.set_min_in_sync(config.min_in_sync(topic.factor(index)));
         partition.set_moving(topic.reassignments.contains_key(&index));
         partition.set_throttled(self.throttled(topic, index, config));
         partition.set_unclean_allowed(config.unclean_leader_election_enable);
-        Place::Here(partition)
+        Placement::Here(partition)
     }
 
     /// Tells replication where the other nodes are, and in which epoch this one is registered.

@@ -39,7 +39,7 @@ use security::Caller;
 
 pub use self::deliveries::{Deliveries, FREE_BYTES, Room};
 pub use self::users::Payer;
-use self::users::{Lines, Users, Wish};
+use self::users::{Lines, Users, WaitingRequest};
 
 /// So many lines are looked at whenever bytes return. The others wait until they have moved up.
 const LINES_AHEAD_MAX: usize = 16;
@@ -70,12 +70,12 @@ struct Pool {
     tickets: u64,
     lines: Lines,
     /// Connections waiting for replies to leave.
-    gates: Gates,
+    blocked: BlockedConnections,
 }
 
-/// Connections without unsent replies, and connections with some.
+/// The connections that wait for replies to free memory: those without unsent replies, and those with some.
 #[derive(Debug, Default)]
-struct Gates {
+struct BlockedConnections {
     without: BTreeMap<u64, Waker>,
     with: BTreeMap<u64, Waker>,
 }
@@ -123,7 +123,7 @@ impl Budget {
             deliveries: deliveries.clone(),
             tickets: 0,
             lines: Lines::default(),
-            gates: Gates::default(),
+            blocked: BlockedConnections::default(),
         };
 
         let replies = AtomicI64::new(0);
@@ -233,7 +233,7 @@ impl Pool {
         let at = |gate: &BTreeMap<u64, Waker>, with: bool| {
             gate.values().next().filter(|_| budget.has_room_for_replies(with)).cloned()
         };
-        let Gates { without, with } = &self.gates;
+        let BlockedConnections { without, with } = &self.blocked;
         [served, at(without, false), at(with, true)]
     }
 
@@ -299,7 +299,7 @@ impl Grant {
                     has_share = ticket.is_none() && free >= more && !payer.may_take(more, free);
                     let ticket = *ticket.get_or_insert_with(|| pool.ticket());
                     let waker = context.waker().clone();
-                    pool.lines.join(payer, ticket, Wish { whole, waker });
+                    pool.lines.join(payer, ticket, WaitingRequest { whole, waker });
                     return Poll::Pending;
                 }
             }
@@ -321,12 +321,13 @@ impl Grant {
         self.try_leaving(bytes, 2, false)
     }
 
-    /// The same for memory that a client needs, and keeps as long as it likes. A user may take half of what others leave.
+    /// Like [`Grant::try_hold`], for memory that a client needs and keeps as long as it likes. A user may take half of what others leave.
     pub fn try_keep(&mut self, bytes: usize) -> bool {
         self.try_leaving(bytes, 2, true)
     }
 
-    /// The same for a request that cannot wait. It leaves only an eighth, so that those buffers do not shut it out.
+    /// Like [`Grant::try_keep`], for a request that cannot wait. Only an eighth of the open part has to stay free, so that
+    /// optional buffers do not shut the request out.
     pub fn try_hold_request(&mut self, bytes: usize) -> bool {
         self.try_leaving(bytes, 8, true)
     }
@@ -423,14 +424,14 @@ impl Tally {
         budget.change(|pool, _| {
             let number = match ticket.take() {
                 Some(number) => {
-                    pool.gates.leave(number);
+                    pool.blocked.leave(number);
                     number
                 }
                 None => pool.ticket(),
             };
 
             let with = *bytes > 0 || has_share;
-            let gate = if with { &mut pool.gates.with } else { &mut pool.gates.without };
+            let gate = if with { &mut pool.blocked.with } else { &mut pool.blocked.without };
             let is_first = gate.keys().next().is_none_or(|first| *first > number);
             if is_first && budget.has_room_for_replies(with) {
                 return Poll::Ready(());
@@ -443,7 +444,7 @@ impl Tally {
     }
 }
 
-impl Gates {
+impl BlockedConnections {
     fn leave(&mut self, ticket: u64) {
         self.without.remove(&ticket);
         self.with.remove(&ticket);
@@ -471,7 +472,7 @@ impl Drop for Tally {
     fn drop(&mut self) {
         self.count(0);
         if let Some(ticket) = self.ticket {
-            self.budget.change(|pool, _| pool.gates.leave(ticket));
+            self.budget.change(|pool, _| pool.blocked.leave(ticket));
         }
     }
 }

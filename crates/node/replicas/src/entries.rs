@@ -119,7 +119,7 @@ impl Replicas {
         self.entries_within(partition, from, isolation, BUCKET_WAIT).await
     }
 
-    /// The same without a wait for the bucket, for a reader that holds records of others.
+    /// Like [`Replicas::read_entries`], but does not wait for the bucket. For a reader that holds records of others.
     #[env::boxed]
     pub async fn try_entries(
         &self,

@@ -5,7 +5,7 @@
 //! deleted segments leave the disk soon. When the disk becomes full, upkeep also opens all compacted
 //! logs once, so that the cleaner considers them.
 //!
-//! The same loop does two more things that have to happen within about a second. It retries syncs
+//! This file's loop does two more things that have to happen within about a second. It retries syncs
 //! that failed for lack of space or file descriptors ([`log::Syncer::retry_starved`]), and it proves
 //! the last entry of an idle journal ([`LogDir::prove`]).
 

@@ -48,7 +48,7 @@ impl Indexer {
 pub(crate) fn is_due(partition: &Partition) -> bool {
     let id = partition.id();
     let is_indexed = partition.config().key_index.is_some();
-    partition.storage().dir.are_keys_due(&id.topic, (id.topic_id.0, id.index), is_indexed)
+    partition.storage().dir.are_keys_due(&id.topic, id.topic_id.0, id.index, is_indexed)
 }
 
 fn run(stop: &Stop, replicas: &Weak<Replicas>) {

@@ -14,10 +14,10 @@ use replication::{Partition, PartitionId};
 
 use crate::replicas::Replicas;
 
-/// The pause between two looks at the followers, at most.
+/// The longest pause between two checks of the followers.
 const LOOK_EVERY: Duration = Duration::from_secs(15);
 
-/// The same while a follower waits to join an in-sync set, or is known to lack records.
+/// The pause between two checks while a follower waits to join an in-sync set, or is known to lack records.
 const LOOK_SOON: Duration = Duration::from_millis(300);
 
 /// Runs until the task is aborted. A node that is alone has no timer.

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use replication::Storage;
 use uuid::Uuid;
 
-use crate::notifier::ToWorkers;
+use crate::notifier::WorkerNotifier;
 use crate::start_error::{OfflineLogDir, StartError};
 use config::BrokerConfig;
 
@@ -300,7 +300,7 @@ fn count(image: &Image, node: NodeId, directory: Uuid, is_home: bool) -> usize {
 fn storage(node: NodeId, dir: LogDir) -> Result<Arc<Storage>, StartError> {
     dir.keep_ballast();
     let dir = Arc::new(dir);
-    let syncer = Syncer::start(dir.clone(), ToWorkers::start(dir.env()))?;
+    let syncer = Syncer::start(dir.clone(), WorkerNotifier::start(dir.env()))?;
     let partitions = AtomicUsize::new(0);
     Ok(Arc::new(Storage {
         node,

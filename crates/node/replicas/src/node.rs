@@ -110,7 +110,7 @@ impl Node {
         partition.is_mirror() && self.image().is_restoring(partition.id().topic_id)
     }
 
-    /// The same for segments that the bucket has. `log.retention.hold` does not keep those.
+    /// Whether this node may now delete local segments that the bucket has. `log.retention.hold` does not keep those.
     pub(crate) fn may_delete_segments(&self, partition: &replication::Partition) -> bool {
         // A node that may have been replaced can have old settings. One that waits for a second clock must not fill its disk.
         let knows_time = !self.quorum.doubts_time() || partition.storage().dir.is_full();

@@ -12,19 +12,19 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, error::SendError, un
 /// Sends the results of syncs to the task. The queue stays short: commits follow from appends, which the
 /// same threads make.
 #[derive(Debug)]
-pub(crate) struct ToWorkers {
+pub(crate) struct WorkerNotifier {
     /// `None` ends the task.
     queue: UnboundedSender<Option<SyncResults>>,
     sent: Arc<Event>,
 }
 
-impl ToWorkers {
+impl WorkerNotifier {
     /// Starts the task on the current runtime.
-    pub fn start(env: &Env) -> ToWorkers {
+    pub fn start(env: &Env) -> WorkerNotifier {
         let (queue, inbox) = unbounded_channel();
         let sent = Arc::new(Event::new(&env.net));
         env.supervisor.spawn(tell(inbox, sent.clone()));
-        ToWorkers { queue, sent }
+        WorkerNotifier { queue, sent }
     }
 
     fn send(&self, results: Option<SyncResults>) {
@@ -36,13 +36,13 @@ impl ToWorkers {
     }
 }
 
-impl Notifier for ToWorkers {
+impl Notifier for WorkerNotifier {
     fn notify(&self, results: SyncResults) {
         self.send(Some(results));
     }
 }
 
-impl Drop for ToWorkers {
+impl Drop for WorkerNotifier {
     fn drop(&mut self) {
         self.send(None);
     }

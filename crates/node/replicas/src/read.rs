@@ -1,25 +1,26 @@
 //! Reading batches below the high watermark, and waiting for more.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::task::{Wake, Waker};
 
-use log::{AbortedTransaction, ReadError, Slice, Wait};
-use records::{LeaderEpoch, Offset};
+pub use archive::Cache;
+use archive::Object;
+use bytes::Bytes;
+pub use coordinators::delay::has_hidden;
+use log::{AbortedTransaction, Log, ReadError, Region, Slice, Wait};
+use records::{BatchHeader, LeaderEpoch, Offset};
 use replication::Partition;
 use tokio::sync::Notify;
 
 use crate::error::{PartitionError, ReadRefusal};
+use crate::tiers;
 pub use crate::tiers::reads::{BUCKET_WAIT, downloaded};
-use crate::{tiers, visible};
-pub use archive::Cache;
-use bytes::Bytes;
-pub use coordinators::delay::has_hidden;
-use log::Region;
-use records::BatchHeader;
+use crate::visible::{self, Visible};
 
 /// The isolation level of a Fetch that stands for [`Isolation::Stored`].
 pub const STORED_LEVEL: i8 = 87;
-/// The level of the feature `walser` from which a node knows it.
+/// The level of the feature `walser` from which a node knows [`STORED_LEVEL`].
 pub const STORED_SINCE: i16 = 2;
 
 /// What a reader may see of transactions.
@@ -157,17 +158,19 @@ pub fn read(
         Wait::Never if may_hide => Ok(None),
         _ => log.try_read(offset..end, (bytes_max, at_least_one), wait, is_checked),
     };
-    let (slice, is_stand_in, remote) = match found {
+
+    // The object in the bucket, if the batches come from there.
+    let mut remote = None;
+    let Visible { slice, is_stand_in } = match found {
         Ok(Some(slice)) if may_hide => {
             let read_on = |at| {
                 log.try_read(at..end, (bytes_max, at_least_one), Wait::ForDisk, is_checked)
                     .ok()
                     .flatten()
             };
-            let (slice, is_stand_in) = visible::only(slice, offset, read_on)?;
-            (slice, is_stand_in, None)
+            visible::only(slice, offset, read_on)?
         }
-        Ok(Some(slice)) => (slice, false, None),
+        Ok(Some(slice)) => Visible::all_of(slice),
         Ok(None) => return Err(ReadRefusal::NotInMemory),
         Err(ReadError::OutOfRange { log_start: local_start, .. }) => {
             let start = partition.start_beside(local_start);
@@ -180,10 +183,9 @@ pub fn read(
             }
 
             let (slice, object) =
-                tiers::reads::read(downloads, partition, offset..end, (bytes_max, at_least_one))?;
-            let (slice, is_stand_in) =
-                if may_hide { visible::only(slice, offset, |_| None)? } else { (slice, false) };
-            (slice, is_stand_in, Some(object))
+                tiers::reads::read(downloads, partition, offset..end, bytes_max, at_least_one)?;
+            remote = Some(object);
+            if may_hide { visible::only(slice, offset, |_| None)? } else { Visible::all_of(slice) }
         }
         Err(error) if partition.awaits_repair(&error) => {
             return Err(ReadRefusal::Repairing);
@@ -191,14 +193,9 @@ pub fn read(
         Err(error) => return Err(refusal(&error)),
     };
 
-    let aborted = match (isolation, remote, wait) {
-        (Isolation::Uncommitted | Isolation::Stored, ..) => Ok(Some(Vec::new())),
-        (Isolation::Committed, Some(object), _) => Ok(Some(object.aborted(offset, slice.next))),
-        (Isolation::Committed, None, Wait::ForDisk) => log.aborted(offset, slice.next).map(Some),
-        (Isolation::Committed, None, Wait::Never) => log.aborted_in_memory(offset, slice.next),
-    };
-    let Some(aborted) = aborted.map_err(|error| ReadRefusal::Storage(error.to_string()))? else {
-        return Err(ReadRefusal::NotInMemory);
+    let aborted = match isolation {
+        Isolation::Uncommitted | Isolation::Stored => Vec::new(),
+        Isolation::Committed => aborted_within(&log, remote.as_deref(), offset..slice.next, wait)?,
     };
 
     let is_cut = slice.next < end;
@@ -216,24 +213,44 @@ pub fn read(
     })
 }
 
+/// The aborted transactions among `offsets`: from the object in the bucket that has these records, or else from the log.
+fn aborted_within(
+    log: &Log,
+    remote: Option<&Object>,
+    offsets: Range<Offset>,
+    wait: Wait,
+) -> Result<Vec<AbortedTransaction>, ReadRefusal> {
+    if let Some(object) = remote {
+        return Ok(object.aborted(offsets.start, offsets.end));
+    }
+
+    let aborted = match wait {
+        Wait::ForDisk => log.aborted(offsets.start, offsets.end).map(Some),
+        Wait::Never => log.aborted_in_memory(offsets.start, offsets.end),
+    };
+    aborted
+        .map_err(|error| ReadRefusal::Storage(error.to_string()))?
+        .ok_or(ReadRefusal::NotInMemory)
+}
+
 /// Reads for the broker itself, up to the log end, and checks what can be repaired. Waits for the disk.
 pub fn read_own(
     partition: &Partition,
-    log: &log::Log,
-    offsets: std::ops::Range<Offset>,
+    log: &Log,
+    offsets: Range<Offset>,
     bytes_max: usize,
 ) -> Result<Slice, ReadError> {
     let from = offsets.start;
-    let is_checked = partition.is_read_checked(offsets.start);
-    Ok(log
-        .try_read(offsets, (bytes_max, true), Wait::ForDisk, is_checked)?
-        .unwrap_or_else(|| Slice::empty(from)))
+    let is_checked = partition.is_read_checked(from);
+    let slice = log.try_read(offsets, (bytes_max, true), Wait::ForDisk, is_checked)?;
+    Ok(slice.unwrap_or_else(|| Slice::empty(from)))
 }
 
 pub(crate) fn refusal(error: &ReadError) -> ReadRefusal {
-    match error.is_damage() {
-        true => ReadRefusal::Damaged(error.to_string()),
-        false => ReadRefusal::Storage(error.to_string()),
+    if error.is_damage() {
+        ReadRefusal::Damaged(error.to_string())
+    } else {
+        ReadRefusal::Storage(error.to_string())
     }
 }
 
@@ -252,8 +269,8 @@ pub fn check_epoch(
 
 /// Waits until the high watermark of one of the partitions has passed its offset.
 pub async fn wait_for_more(partitions: &[(Arc<Partition>, Offset)]) {
-    let woken = Arc::new(Woken::default());
-    let waker = Waker::from(woken.clone());
+    let long_poll = Arc::new(LongPollWaker::default());
+    let waker = Waker::from(long_poll.clone());
     let mut tickets = Vec::with_capacity(partitions.len());
     for (partition, beyond) in partitions {
         match partition.waiters().wait(beyond.next(), &waker) {
@@ -261,31 +278,31 @@ pub async fn wait_for_more(partitions: &[(Arc<Partition>, Offset)]) {
             None => return,
         }
     }
-    woken.0.notified().await;
+    long_poll.0.notified().await;
 }
 
-/// Registered with each partition once. The task may be woken for other reasons meanwhile, and then need
+/// The waker that a long poll registers with each partition once. The task may be woken for other reasons meanwhile, and then need
 /// not register again.
 #[derive(Debug, Default)]
-struct Woken(Notify);
+struct LongPollWaker(Notify);
 
-impl Wake for Woken {
-    fn wake(self: Arc<Woken>) {
+impl Wake for LongPollWaker {
+    fn wake(self: Arc<LongPollWaker>) {
         self.0.notify_one();
     }
 }
 
-/// `aborted` is sorted by producer and offset.
+/// Whether the batch belongs to one of the `aborted` transactions, which are sorted by producer and offset.
 #[must_use]
 pub fn is_aborted(header: &BatchHeader, aborted: &[AbortedTransaction]) -> bool {
-    let producer = header.producer_id.filter(|_| header.attributes.is_transactional());
-    producer.is_some_and(|producer| {
-        let at = aborted
-            .partition_point(|it| (it.producer_id, it.last) < (producer, header.base_offset));
-        aborted
-            .get(at)
-            .is_some_and(|it| it.producer_id == producer && it.first <= header.base_offset)
-    })
+    let Some(producer) = header.producer_id else { return false };
+    if !header.attributes.is_transactional() {
+        return false;
+    }
+
+    let offset = header.base_offset;
+    let at = aborted.partition_point(|it| (it.producer_id, it.last) < (producer, offset));
+    aborted.get(at).is_some_and(|next| next.producer_id == producer && next.first <= offset)
 }
 
 /// Reads a region into memory.

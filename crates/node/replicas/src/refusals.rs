@@ -68,7 +68,7 @@ pub fn note(protocol: &'static str, limit: &dyn Display) {
     }
 }
 
-/// The same for a refusal that has a log line of its own.
+/// Counts a refusal without logging it, for a caller that writes its own log line.
 pub fn count(protocol: &'static str, limit: &str) {
     activity::drops::note(protocol, "limit", 1, About::detail(limit));
     BY_PROTOCOL.lock().entry(protocol).or_default().count += 1;

@@ -35,7 +35,7 @@ const AT_ONCE: usize = 4;
 
 /// How an attempt has ended, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Ending {
+enum Outcome {
     Whole,
     /// Only a new copy can help.
     NeedsCopy,
@@ -55,9 +55,9 @@ pub async fn run(replicas: Arc<Replicas>) {
             damaged = replicas.replicator.context.damaged() => for replica in damaged {
                 let id = replica.id().clone();
                 busy.entry(id.clone()).and_modify(|again| again.notify_one()).or_insert_with(|| {
-                    let mender = Mender { replicas: replicas.clone(), replica, again: Arc::default() };
-                    let (again, turns) = (mender.again.clone(), turns.clone());
-                    tasks.spawn(async move { Box::pin(mender.run(&turns)).await; id });
+                    let repairer = Repairer { replicas: replicas.clone(), replica, again: Arc::default() };
+                    let (again, turns) = (repairer.again.clone(), turns.clone());
+                    tasks.spawn(async move { Box::pin(repairer.run(&turns)).await; id });
                     again
                 });
             },
@@ -81,14 +81,14 @@ impl Replicas {
 }
 
 /// The repair of one replica.
-struct Mender {
+struct Repairer {
     replicas: Arc<Replicas>,
     replica: Arc<Partition>,
     /// A reader has met damage again.
     again: Arc<Notify>,
 }
 
-impl Mender {
+impl Repairer {
     async fn run(self, turns: &Semaphore) {
         let mut pause = PAUSE_MIN;
         let mut copy_at = Duration::ZERO;
@@ -100,27 +100,27 @@ impl Mender {
         while !self.replica.is_retired() {
             // Damage that is found during this attempt gets another.
             let tried = self.replica.damage_digest();
-            let mut ending = {
+            let mut outcome = {
                 let _turn = turns.acquire().await;
                 self.overwrite_all().await
             };
-            if ending != Ending::Whole {
+            if outcome != Outcome::Whole {
                 unrepaired.lock().insert(key);
             }
 
             // An attempt at a copy makes another node read its whole replica.
-            if ending == Ending::NeedsCopy && clock.monotonic() >= copy_at {
-                ending = self.copy_anew().await;
+            if outcome == Outcome::NeedsCopy && clock.monotonic() >= copy_at {
+                outcome = self.copy_anew().await;
                 copy_at = clock.monotonic() + pause * 4;
             }
-            if ending == Ending::Whole {
+            if outcome == Outcome::Whole {
                 break;
             }
-            if ending == Ending::Hopeless && pause == PAUSE_MIN {
+            if outcome == Outcome::Hopeless && pause == PAUSE_MIN {
                 tracing::error!(topic = %id.topic, partition = id.index, "no other replica has the damaged records intact");
             }
-            if ending != Ending::NeedsCopy {
-                self.replica.set_beyond_repair((ending == Ending::Hopeless).then_some(tried));
+            if outcome != Outcome::NeedsCopy {
+                self.replica.set_beyond_repair((outcome == Outcome::Hopeless).then_some(tried));
             }
 
             env::clock::sleep(PAUSE_MIN).await;
@@ -150,7 +150,7 @@ impl Mender {
     }
 
     /// Steps 1 and 2.
-    async fn overwrite_all(&self) -> Ending {
+    async fn overwrite_all(&self) -> Outcome {
         let replica = self.replica.clone();
         let examine = move || {
             let log = replica.log()?;
@@ -162,38 +162,38 @@ impl Mender {
 
         let log = match env::blocking(examine).await {
             _ if !self.replicas.node.image().is_upgraded() || self.others().is_empty() => {
-                return Ending::Hopeless;
+                return Outcome::Hopeless;
             }
             // Nothing is written to that disk any more, and the replica does not lead.
-            _ if self.replica.fenced().is_some() => return Ending::Hopeless,
+            _ if self.replica.fenced().is_some() => return Outcome::Hopeless,
             Ok(Ok(log)) => log,
             Ok(Err(LogError::Io { .. } | LogError::Full { .. } | LogError::Closed)) | Err(_) => {
-                return Ending::Later;
+                return Outcome::Later;
             }
-            Ok(Err(_)) => return Ending::NeedsCopy,
+            Ok(Err(_)) => return Outcome::NeedsCopy,
         };
 
-        let mut worst = Ending::Whole;
+        let mut worst = Outcome::Whole;
         let mut has_hope = false;
         let mut hopeless = Vec::new();
         for damage in Vec::from_iter(unreadable(&log)) {
             let offsets = damage.first..damage.end;
-            let ending = self.overwrite(&log, damage).await;
-            hopeless.extend((ending == Ending::Hopeless).then_some(offsets));
-            worst = worst.max(ending);
-            has_hope = has_hope || ending == Ending::Later;
+            let outcome = self.overwrite(&log, damage).await;
+            hopeless.extend((outcome == Outcome::Hopeless).then_some(offsets));
+            worst = worst.max(outcome);
+            has_hope = has_hope || outcome == Outcome::Later;
         }
 
         self.replica.set_lost(hopeless);
-        if has_hope { Ending::Later } else { worst }
+        if has_hope { Outcome::Later } else { worst }
     }
 
-    async fn overwrite(&self, log: &Arc<Log>, damage: Damage) -> Ending {
+    async fn overwrite(&self, log: &Arc<Log>, damage: Damage) -> Outcome {
         let id = self.replica.id();
         let mut repair = Repair::of(damage.clone());
         'pieces: loop {
             let missing = repair.missing();
-            let mut best = Ending::Hopeless;
+            let mut best = Outcome::Hopeless;
             let request = Request::Batches {
                 topic: id.topic_id,
                 partition: id.index,
@@ -210,9 +210,9 @@ impl Mender {
                     // A replica whose log begins later is of use for a new copy.
                     let is_trimmed = missing.start < log.log_start();
                     best = best.min(if answer.is_none() {
-                        Ending::Later
+                        Outcome::Later
                     } else if is_trimmed {
-                        Ending::NeedsCopy
+                        Outcome::NeedsCopy
                     } else {
                         best
                     });
@@ -223,21 +223,21 @@ impl Mender {
                 let Ok((Ok(repaired), rest)) =
                     env::blocking(move || (log.repair(&mut repair, &bytes), repair)).await
                 else {
-                    return Ending::Later;
+                    return Outcome::Later;
                 };
 
                 repair = rest;
                 match repaired {
                     Repaired::Partly => continue 'pieces,
-                    Repaired::Misfit => best = Ending::NeedsCopy,
-                    Repaired::Gone => return Ending::Later,
+                    Repaired::Misfit => best = Outcome::NeedsCopy,
+                    Repaired::Gone => return Outcome::Later,
                     Repaired::Wholly => {
                         self.replicas.mended.repaired.fetch_add(1, Ordering::Relaxed);
                         tracing::warn!(
                             topic = %id.topic, partition = id.index, first_offset = %damage.first, end_offset = %damage.end, from = %node,
                             "repaired damaged records from another replica; check the disk"
                         );
-                        return Ending::Whole;
+                        return Outcome::Whole;
                     }
                 }
             }
@@ -246,9 +246,9 @@ impl Mender {
     }
 
     /// Step 3.
-    async fn copy_anew(&self) -> Ending {
+    async fn copy_anew(&self) -> Outcome {
         let id = self.replica.id();
-        let mut best = Ending::Hopeless;
+        let mut best = Outcome::Hopeless;
         let topic = id.topic_id;
         let partition = id.index;
         for node in self.others() {
@@ -265,7 +265,7 @@ impl Mender {
             };
 
             match answer {
-                None => best = Ending::Later,
+                None => best = Outcome::Later,
                 Some((Some(end), epoch)) if end >= committed.0 => {
                     if self.replica.is_retired()
                         || !self
@@ -273,13 +273,13 @@ impl Mender {
                             .report(Trouble::Damaged { topic, partition, intact: (node, epoch) })
                             .await
                     {
-                        return Ending::Later;
+                        return Outcome::Later;
                     }
 
                     self.replicas.mended.repaired.fetch_add(1, Ordering::Relaxed);
                     tracing::warn!(topic = %id.topic, partition, from = %node, "this replica is damaged, and copies the partition anew; check the disk");
                     // The replica is retired by now, unless the controller has added it again in the same step.
-                    return Ending::Later;
+                    return Outcome::Later;
                 }
                 Some(_) => {}
             }

@@ -38,7 +38,7 @@ pub struct Replicas {
     /// The memory for requests and replies in flight.
     pub budget: Budget,
     /// What became of damaged replicas.
-    pub mended: Mended,
+    pub mended: RepairCounts,
     /// The ids that topics with a demand for schemas take.
     pub schema_gate: SchemaGate,
     /// A monotonic time; see [`Replicas::hold_trims`].
@@ -48,7 +48,7 @@ pub struct Replicas {
 
 /// The damage on this node, since its process started.
 #[derive(Debug, Default)]
-pub struct Mended {
+pub struct RepairCounts {
     /// Ranges that were overwritten, and replicas that were copied anew.
     pub repaired: AtomicU64,
     /// Damaged offsets that readers have passed over.
@@ -73,7 +73,7 @@ impl Replicas {
             downloads: bucket
                 .map(|it| Cache::new(&node.env, it, config.remote.cache_bytes))
                 .unwrap_or_default(),
-            mended: Mended::default(),
+            mended: RepairCounts::default(),
             trims_held_until: Duration::ZERO.into(),
             pause: parking_lot::Mutex::default(),
             schema_gate: SchemaGate::new(node.clone()),

@@ -87,17 +87,19 @@ impl SchemaGate {
     /// Whether batches may be appended without [`SchemaGate::check`].
     #[must_use]
     pub fn knows(&self, topic: &Topic, batches: &[u8]) -> bool {
-        foreign_names::find(
-            &self.node.config(),
-            (&topic.name, topic.config().log.decompressed_bytes_max),
-            batches,
-        )
-        .is_none()
+        self.foreign_name(topic, batches).is_none()
             && demanded(topic).all(|side| {
                 let known = self.known(&side.subject(&topic.name));
                 self.node.env.clock.monotonic() < known.until
                     && check(topic, side, &known, batches).is_ok()
             })
+    }
+
+    /// See [`foreign_names::find`].
+    fn foreign_name(&self, topic: &Topic, batches: &[u8]) -> Option<RecordFault> {
+        let config = self.node.config();
+        let unpacked_bytes_max = topic.config().log.decompressed_bytes_max;
+        foreign_names::find(&config, &topic.name, unpacked_bytes_max, batches)
     }
 
     /// Asks the registry, and decides. While it does not answer, the ids that it has confirmed before still pass.
@@ -106,11 +108,7 @@ impl SchemaGate {
             return Ok(());
         }
 
-        if let Some(fault) = foreign_names::find(
-            &self.node.config(),
-            (&topic.name, topic.config().log.decompressed_bytes_max),
-            batches,
-        ) {
+        if let Some(fault) = self.foreign_name(topic, batches) {
             return Err(Barred::refused(fault));
         }
 

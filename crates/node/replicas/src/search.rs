@@ -246,7 +246,7 @@ impl Search<'_> {
                         continue;
                     }
                     let (slice, object) =
-                        tiers::reads::read(downloads, partition, from..end, (bytes_max, true))?;
+                        tiers::reads::read(downloads, partition, from..end, bytes_max, true)?;
                     (slice, Some(object))
                 }
                 Err(error) if partition.awaits_repair(&error) => {

@@ -154,7 +154,7 @@ fn read(
                 return Err(PartitionError::EndUnknown.into());
             }
             Err(ReadError::OutOfRange { .. }) => {
-                Some(tiers::reads::read(downloads, partition, at..end, (bytes_max, true))?.0)
+                Some(tiers::reads::read(downloads, partition, at..end, bytes_max, true)?.0)
             }
             Err(error) if partition.awaits_repair(&error) => return Err(ReadRefusal::Repairing),
             slice => slice.map_err(|error| refusal(&error))?,

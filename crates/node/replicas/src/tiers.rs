@@ -66,7 +66,7 @@ struct Job {
 
 /// Why a round has not done its work on a partition.
 #[derive(Debug, thiserror::Error)]
-enum Setback {
+enum RoundError {
     #[error(transparent)]
     Bucket(#[from] BucketError),
     #[error("records cannot be read for their upload: {0}")]
@@ -150,7 +150,7 @@ impl Tiers {
     }
 
     /// Returns its worst setback.
-    async fn round(&self, bucket: &Bucket, jobs: &mut [Job]) -> Option<Setback> {
+    async fn round(&self, bucket: &Bucket, jobs: &mut [Job]) -> Option<RoundError> {
         let mut outcomes = Vec::new();
         for job in &mut *jobs {
             outcomes.push(self.measure(job).await);
@@ -182,7 +182,7 @@ impl Tiers {
         outcomes
             .into_iter()
             .filter_map(Result::err)
-            .max_by_key(|it| !matches!(it, Setback::Passing(_)))
+            .max_by_key(|it| !matches!(it, RoundError::Passing(_)))
     }
 
     /// The cluster's folder, once its marker shows that this node has the right bucket. Makes both if they are `wanted`.
@@ -190,12 +190,12 @@ impl Tiers {
         &self,
         bucket: &Bucket,
         is_wanted: bool,
-    ) -> Result<Option<Uuid>, Setback> {
+    ) -> Result<Option<Uuid>, RoundError> {
         let node = self.node();
         if node.image().bucket_folder().is_none() && is_wanted {
             let id = Uuid::from_bytes(node.env.random.id());
             bucket.put_verified(&marker_of(&id.to_string()), Bytes::new()).await?;
-            submit(node, Tier::Claim(id)).await.map_err(Setback::Passing)?;
+            submit(node, Tier::Claim(id)).await.map_err(RoundError::Passing)?;
             if node.image().bucket_folder().is_some_and(|it| it != id) {
                 bucket.delete(&[marker_of(&id.to_string())]).await?;
             }
@@ -215,7 +215,7 @@ impl Tiers {
 
     /// Does the work of one partition.
     #[env::boxed]
-    async fn step(&self, cluster: Uuid, job: &mut Job) -> Result<(), Setback> {
+    async fn step(&self, cluster: Uuid, job: &mut Job) -> Result<(), RoundError> {
         let generation = Generation { topic: job.led.topic, number: job.generation };
         let name = format!("{}/{}", folder_of(cluster, generation), job.led.partition);
         let folder = self.replicas.downloads.folder(&name)?;
@@ -230,7 +230,7 @@ impl Tiers {
         job.has_more = match self.upload(job, &folder).await {
             // The next leader deletes what this one has stored too late.
             Err(error) if self.node().may_be_deposed() || led(&job.partition) != job.led => {
-                return Err(Setback::Passing(error.to_string()));
+                return Err(RoundError::Passing(error.to_string()));
             }
             outcome => outcome?,
         };
@@ -243,13 +243,13 @@ impl Tiers {
         job: &Job,
         previous: Option<&Remote>,
         remote: Remote,
-    ) -> Result<(), Setback> {
+    ) -> Result<(), RoundError> {
         let of = job.led;
         let generation = job.generation;
         let previous = previous.map(|it| it.revision);
         submit(self.node(), Tier::Commit { of, generation, previous, remote: Box::new(remote) })
             .await
-            .map_err(Setback::Passing)
+            .map_err(RoundError::Passing)
     }
 
     /// Runs `work` with a partition's log, on a thread that may wait for the disk.
@@ -262,17 +262,17 @@ impl Tiers {
         ) -> Result<T, Box<dyn std::error::Error + Send + Sync>>
         + Send
         + 'static,
-    ) -> Result<T, Setback> {
+    ) -> Result<T, RoundError> {
         let partition = job.partition.clone();
         // A look at an open log is no use of it, which would keep it open.
         let working = self.replicas.cold_reads.run(move || {
             work(&partition, &*partition.open_log().map_or_else(|| partition.log(), Ok)?)
         });
-        match working.await.map_err(|error| Setback::Passing(error.to_string()))? {
+        match working.await.map_err(|error| RoundError::Passing(error.to_string()))? {
             Err(error) if led(&job.partition) != job.led || job.partition.open_log().is_none() => {
-                Err(Setback::Passing(error.to_string()))
+                Err(RoundError::Passing(error.to_string()))
             }
-            outcome => outcome.map_err(|error| Setback::Log(error.to_string())),
+            outcome => outcome.map_err(|error| RoundError::Log(error.to_string())),
         }
     }
 }

@@ -26,7 +26,11 @@ pub enum TopicRef<'a> {
 
 /// All topics of the cluster, with the partitions that this broker has.
 #[derive(Debug, Default)]
-pub struct TopicTable(RwLock<Maps>, AtomicBool);
+pub struct TopicTable {
+    maps: RwLock<Maps>,
+    /// See [`TopicTable::may_demand_schemas`].
+    may_demand_schemas: AtomicBool,
+}
 
 #[derive(Debug, Default)]
 struct Maps {
@@ -46,12 +50,12 @@ pub struct Topic {
     config: ArcSwap<TopicConfig>,
     /// The settings of its closed logs have changed since the last upkeep.
     due: AtomicBool,
-    partitions: ArcSwap<Vec<Place>>,
+    partitions: ArcSwap<Vec<Placement>>,
 }
 
 /// Where this broker has a partition.
 #[derive(Clone, Debug)]
-pub(crate) enum Place {
+pub(crate) enum Placement {
     /// It has a replica, as leader or follower.
     Here(Arc<Partition>),
     /// It has a replica in a log directory that could not be opened.
@@ -60,11 +64,11 @@ pub(crate) enum Place {
     Elsewhere,
 }
 
-impl Place {
+impl Placement {
     pub(crate) fn partition(&self) -> Option<&Arc<Partition>> {
         match self {
-            Place::Here(partition) => Some(partition),
-            Place::Offline | Place::Elsewhere => None,
+            Placement::Here(partition) => Some(partition),
+            Placement::Offline | Placement::Elsewhere => None,
         }
     }
 }
@@ -73,7 +77,7 @@ impl TopicTable {
     /// The topic, if there is one.
     #[must_use]
     pub fn topic(&self, topic: TopicRef<'_>) -> Option<Arc<Topic>> {
-        let maps = self.0.read();
+        let maps = self.maps.read();
         match topic {
             TopicRef::Name(name) => maps.by_name.get(name).cloned(),
             TopicRef::Id(id) => maps.by_id.get(&id).cloned(),
@@ -83,34 +87,36 @@ impl TopicTable {
     /// Every topic, in no order.
     #[must_use]
     pub fn topics(&self) -> Vec<Arc<Topic>> {
-        self.0.read().by_id.values().cloned().collect()
+        self.maps.read().by_id.values().cloned().collect()
     }
 
     /// Whether any topic has demanded schemas since the start. Until then, a producer pays nothing for that check.
     #[must_use]
     pub fn may_demand_schemas(&self) -> bool {
-        self.1.load(Ordering::Acquire)
+        self.may_demand_schemas.load(Ordering::Acquire)
     }
 
-    /// To be called before a topic gets these settings.
+    /// Switches the producers' schema check on if `config` needs it. To be called before a topic gets these settings.
     pub(crate) fn expect(&self, config: &TopicConfig) {
-        self.1.fetch_or(config.demands_key_schema || config.demands_value_schema, Ordering::AcqRel);
+        self.may_demand_schemas
+            .fetch_or(config.demands_key_schema || config.demands_value_schema, Ordering::AcqRel);
     }
 
-    /// The same for the broker's settings.
+    /// Switches the producers' schema check on if the broker's MQTT rules need it. To be called before the broker gets these settings.
     pub(crate) fn expect_of_broker(&self, config: &config::BrokerConfig) {
-        self.1.fetch_or(crate::foreign_names::are_possible(config), Ordering::AcqRel);
+        self.may_demand_schemas
+            .fetch_or(crate::foreign_names::are_possible(config), Ordering::AcqRel);
     }
 
     pub(crate) fn insert(&self, topic: Arc<Topic>) {
         self.expect(&topic.config());
-        let mut maps = self.0.write();
+        let mut maps = self.maps.write();
         maps.by_id.insert(topic.id, topic.clone());
         maps.by_name.insert(topic.name.clone(), topic);
     }
 
     pub(crate) fn remove(&self, id: TopicId) -> Option<Arc<Topic>> {
-        let mut maps = self.0.write();
+        let mut maps = self.maps.write();
         let topic = maps.by_id.remove(&id)?;
         // A new topic may have taken the name meanwhile.
         if maps.by_name.get(&topic.name).is_some_and(|named| named.id == id) {
@@ -126,7 +132,7 @@ impl Topic {
         name: Arc<str>,
         internal: bool,
         config: TopicConfig,
-        partitions: Vec<Place>,
+        partitions: Vec<Placement>,
     ) -> Topic {
         let config = ArcSwap::from_pointee(config);
         let partitions = ArcSwap::from_pointee(partitions);
@@ -137,9 +143,9 @@ impl Topic {
     pub fn partition(&self, index: i32) -> Result<Arc<Partition>, PartitionError> {
         let partitions = self.partitions.load();
         match usize::try_from(index).ok().and_then(|index| partitions.get(index)) {
-            Some(Place::Here(partition)) if partition.is_leader() => Ok(partition.clone()),
-            Some(Place::Here(_) | Place::Elsewhere) => Err(PartitionError::NotLeader),
-            Some(Place::Offline) => Err(PartitionError::Offline),
+            Some(Placement::Here(partition)) if partition.is_leader() => Ok(partition.clone()),
+            Some(Placement::Here(_) | Placement::Elsewhere) => Err(PartitionError::NotLeader),
+            Some(Placement::Offline) => Err(PartitionError::Offline),
             None => Err(PartitionError::UnknownPartition),
         }
     }
@@ -154,11 +160,11 @@ impl Topic {
     /// Every partition of which this broker has a replica, by number.
     #[must_use]
     pub fn partitions(&self) -> Vec<Arc<Partition>> {
-        self.partitions.load().iter().filter_map(Place::partition).cloned().collect()
+        self.partitions.load().iter().filter_map(Placement::partition).cloned().collect()
     }
 
     /// Where each partition is.
-    pub(crate) fn places(&self) -> Vec<Place> {
+    pub(crate) fn placements(&self) -> Vec<Placement> {
         self.partitions.load().as_ref().clone()
     }
 
@@ -202,7 +208,7 @@ impl Topic {
         self.due.swap(false, Ordering::AcqRel)
     }
 
-    pub(crate) fn set_partitions(&self, partitions: Vec<Place>) {
+    pub(crate) fn set_partitions(&self, partitions: Vec<Placement>) {
         self.partitions.store(Arc::new(partitions));
     }
 }

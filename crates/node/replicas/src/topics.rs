@@ -137,7 +137,7 @@ impl Replicas {
         }
     }
 
-    /// The same for several topics; the answers are in order.
+    /// Like [`Replicas::auto_create`], for several topics. The answers are in the order of the names.
     #[env::boxed]
     pub async fn auto_create_all(
         &self,

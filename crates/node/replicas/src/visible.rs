@@ -14,27 +14,40 @@ pub(crate) const READ_BYTES_MAX: usize = 1 << 20;
 /// A read ends once it has unpacked this much.
 const UNPACKED_BYTES_MAX: usize = 8 << 20;
 
+/// What a consumer gets of a slice.
+pub(crate) struct Visible {
+    pub slice: Slice,
+    /// No record is visible, and the slice holds only a [`stand_in`].
+    pub is_stand_in: bool,
+}
+
+impl Visible {
+    /// A slice that has no hidden records.
+    pub fn all_of(slice: Slice) -> Visible {
+        Visible { slice, is_stand_in: false }
+    }
+}
+
 /// The first visible records of a slice that was read at `from`. Waits for the disk.
 ///
-/// While all records are hidden, `read_on` supplies the next ones. If none is visible in the end, the result
-/// holds only a [`stand_in`], and the flag is set.
+/// While all records are hidden, `read_on` supplies the next ones.
 pub(crate) fn only(
     mut slice: Slice,
     from: Offset,
     read_on: impl Fn(Offset) -> Option<Slice>,
-) -> Result<(Slice, bool), ReadRefusal> {
+) -> Result<Visible, ReadRefusal> {
     let damaged = |error| ReadRefusal::Damaged(format!("a batch from offset {from} on: {error}"));
     let mut found = Found::default();
     loop {
         let stored = slice.load().map_err(|error| ReadRefusal::Storage(error.to_string()))?;
         if batches(&stored).all(|batch| batch.is_ok_and(|batch| !has_hidden(&batch.header))) {
-            return Ok((slice, false));
+            return Ok(Visible::all_of(slice));
         }
 
         let copied = batches(&stored).try_for_each(|batch| found.add(&batch?, from));
         if let Some((start, next)) = found.offsets {
             // The next read reports damage after these records.
-            return Ok((in_memory(found.visible, start, next), false));
+            return Ok(Visible::all_of(in_memory(found.visible, start, next)));
         }
 
         copied.map_err(damaged)?;
@@ -43,9 +56,10 @@ pub(crate) fn only(
         slice = more;
     }
 
-    let Some(last) = found.last else { return Ok((Slice::empty(from), false)) };
+    let Some(last) = found.last else { return Ok(Visible::all_of(Slice::empty(from))) };
     let marker = stand_in(&last).map_err(damaged)?;
-    Ok((in_memory(marker, last.last_offset(), last.next_offset()), true))
+    let slice = in_memory(marker, last.last_offset(), last.next_offset());
+    Ok(Visible { slice, is_stand_in: true })
 }
 
 #[derive(Default)]

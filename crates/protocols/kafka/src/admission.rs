@@ -17,10 +17,10 @@ use crate::answer::Reply;
 use crate::dispatch::dispatch;
 use crate::handlers::sasl_authenticate;
 use crate::output::Piece;
-use crate::session::{Session, Standing};
+use crate::session::{LoginState, Session};
 use crate::shared::Shared;
 
-/// The connection and its session, once it may send any request. `None` if it is over.
+/// Runs TLS and the login. Returns the stream and its session, or `None` if the client is refused or too slow.
 pub(crate) async fn admit(
     shared: &Arc<Shared>,
     stream: Stream,
@@ -35,13 +35,14 @@ pub(crate) async fn admit(
         if needs_login {
             log_in(shared, &mut stream, &mut session).await?;
         } else if !guard.is_open() {
-            *session.peer(&shared.broker).standing.lock() = Standing::Known(caller);
+            *session.peer(&shared.broker).login_state.lock() = LoginState::Known(caller);
         }
         Some((stream, session))
     };
     env::clock::timeout(LOGIN_WITHIN, admitted).await?
 }
 
+/// Answers requests until the SASL exchange has succeeded. `None` if it fails or takes too many requests.
 async fn log_in(shared: &Arc<Shared>, stream: &mut Stream, session: &mut Session) -> Option<()> {
     let peer = session.peer(&shared.broker).clone();
     // After version 0 of the handshake, the messages of SASL are frames of their own.
@@ -54,31 +55,33 @@ async fn log_in(shared: &Arc<Shared>, stream: &mut Stream, session: &mut Session
             stream.write_all(&[&len, answer.as_bytes()].concat()).await.ok()?;
         } else {
             let header = wire::frame::decode_request_header(&mut frame.clone()).ok()?;
-            is_bare = (header.api_key, header.api_version) == (ApiKey::SaslHandshake, 0);
-            write(stream, dispatch(shared, session, frame).ok()?).await?;
+            is_bare = header.api_key == ApiKey::SaslHandshake && header.api_version == 0;
+            write_reply(stream, dispatch(shared, session, frame).ok()?).await?;
         }
 
         stream.flush().await.ok()?;
-        match *peer.standing.lock() {
-            Standing::Stranger => {}
-            Standing::Known(_) => return Some(()),
-            Standing::Refused => return None,
+        match *peer.login_state.lock() {
+            LoginState::Stranger => {}
+            LoginState::Known(_) => return Some(()),
+            LoginState::Refused => return None,
         }
     }
     None
 }
 
-/// The buffer grows with the bytes that arrive, not with the length that they declare.
+/// Reads exactly one frame. The buffer grows with the bytes that arrive, not with the length that they declare.
 async fn read_frame(stream: &mut Stream) -> Option<Bytes> {
-    let len = usize::try_from(stream.read_u32().await.ok()?)
-        .ok()
-        .filter(|len| *len <= LOGIN_REQUEST_BYTES_MAX)?;
+    let len = usize::try_from(stream.read_u32().await.ok()?).ok()?;
+    if len > LOGIN_REQUEST_BYTES_MAX {
+        return None;
+    }
+
     let mut frame = Vec::new();
     let read = stream.take(len as u64).read_to_end(&mut frame).await.ok()?;
     (read == len).then(|| frame.into())
 }
 
-async fn write(stream: &mut Stream, reply: Reply) -> Option<()> {
+async fn write_reply(stream: &mut Stream, reply: Reply) -> Option<()> {
     let answer = match reply {
         Reply::Now(answer) => answer,
         Reply::Later(parked) => parked.future.await,

@@ -19,6 +19,7 @@ pub(crate) struct Answer {
 pub(crate) enum Closing {
     /// The request cannot be answered.
     Broken,
+    /// The node cannot reach its cluster.
     Isolated,
     /// The client has lost a right while its request waited.
     Denied,
@@ -40,7 +41,13 @@ pub(crate) enum Reply {
     /// The client expects no reply (acks=0).
     Nothing,
     /// After this reply, the connection is a stream to a follower.
-    Upgrade(Box<(Answer, broker::FollowerStream)>),
+    Upgrade(Box<Upgrade>),
+}
+
+/// The last reply on a connection, and the stream that takes the connection over.
+pub(crate) struct Upgrade {
+    pub(crate) answer: Answer,
+    pub(crate) follower: broker::FollowerStream,
 }
 
 impl Answer {
@@ -72,7 +79,9 @@ impl Answer {
     /// Makes this the last answer if the node is isolated. A client that stays connected asks only this node for the leaders,
     /// and would never learn of the new ones.
     pub(crate) fn last_if_isolated(mut self, broker: &Broker) -> Answer {
-        self.closing = self.closing.or(broker.member().is_isolated().then_some(Closing::Isolated));
+        if broker.member().is_isolated() && self.closing.is_none() {
+            self.closing = Some(Closing::Isolated);
+        }
         self
     }
 }

@@ -7,7 +7,7 @@ use broker::Broker;
 use broker::security::Caller;
 use wire::{ApiKey, Response, Str, frame};
 
-use crate::answer::Answer;
+use crate::answer::{Answer, Closing};
 use crate::output::FilePiece;
 use crate::rights::Rights;
 
@@ -26,7 +26,7 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// Whose shares it takes. `None` without a login.
+    /// The user whose per-user limits the request counts against. `None` without a login.
     pub(crate) fn user(&self) -> Option<&Arc<str>> {
         self.rights.as_ref()?.caller.user()
     }
@@ -42,10 +42,7 @@ impl Call {
             None => None,
             // The client's next fetch gets the error.
             Some(rights) if rights.has_lost(response) => {
-                return Answer {
-                    closing: Some(crate::answer::Closing::Denied),
-                    ..Answer::broken()
-                };
+                return Answer { closing: Some(Closing::Denied), ..Answer::broken() };
             }
             Some(rights) => rights.finish(response),
         };
@@ -68,9 +65,10 @@ impl Call {
 
     /// The user that sent the request.
     pub(crate) fn caller(&self, broker: &Broker) -> Caller {
-        self.rights
-            .as_ref()
-            .map_or_else(|| broker.guard().anonymous(self.peer.ip()), |it| it.caller.clone())
+        match &self.rights {
+            Some(rights) => rights.caller.clone(),
+            None => broker.guard().anonymous(self.peer.ip()),
+        }
     }
 
     /// A copy of the client id.

@@ -26,7 +26,7 @@ use env::net::Stream;
 use self::ended::Ended;
 use self::pipeline::Pipeline;
 use self::watch::{Situation, WaitsFor, Watch};
-use crate::answer::{Answer, Closing, Reply};
+use crate::answer::{Answer, Closing, Reply, Upgrade};
 use crate::dispatch::dispatch;
 use crate::follower_stream;
 use crate::input::{BadLength, Input};
@@ -45,7 +45,7 @@ pub(crate) struct Connection {
     /// Counts the memory of this connection's replies.
     tally: Tally,
     watch: Watch,
-    /// For the next check of `watch`. `None` until the first one.
+    /// Fires when the next check of `watch` is due. `None` until the first check.
     timer: Option<Timer>,
     closing: Option<Ended>,
 }
@@ -54,6 +54,7 @@ impl Connection {
     pub(crate) fn new(shared: Arc<Shared>, stream: Stream, session: Session) -> Connection {
         let budget = shared.broker.budget();
         let payer = session.caller().map(|it| budget.payer(&it, "kafka")).unwrap_or_default();
+
         Connection {
             input: Input::new(
                 budget.grant_for(payer.clone()),
@@ -90,16 +91,19 @@ impl Connection {
         served.map_or_else(Ended::Io, |()| Ended::LoggedOut)
     }
 
+    /// Dispatches requests, sends replies and reads from the socket, until the connection has to wait or ends.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Ended> {
         while self.timer.as_mut().is_none_or(|timer| timer.poll(context).is_ready()) {
-            match self.check() {
+            match self.check_timeouts() {
                 Ok(next) => self.set_timer(Deadline::after(next)),
                 Err(ended) => return Poll::Ready(ended),
             }
         }
+
         loop {
             self.collect_answers(context);
-            let held_up = self.dispatch_frames(context);
+            let is_throttled = self.dispatch_frames(context);
+
             let mut sent = 0;
             let cold_reads = self.shared.broker.cold_reads();
             let flushed = self.output.poll_flush(context, &mut self.stream, cold_reads, &mut sent);
@@ -116,12 +120,12 @@ impl Connection {
                 Poll::Ready(Ok(())) | Poll::Pending => {}
             }
 
-            if held_up && sent > 0 && self.answers_cost() == 0 {
-                // All replies of this connection are sent, so it may pass after all.
+            if is_throttled && sent > 0 && self.answers_cost() == 0 {
+                // All replies of this connection are sent, so the limit on the memory of replies no longer stops it.
                 continue;
             }
 
-            if held_up || !self.may_dispatch() {
+            if is_throttled || !self.may_dispatch() {
                 // Woken when other replies free memory, when a parked request is answered, or when the
                 // peer reads.
                 self.input.shrink();
@@ -168,7 +172,7 @@ impl Connection {
                 Ok(Reply::Now(answer)) => self.pipeline.push(answer),
                 Ok(Reply::Nothing) => {}
                 Ok(Reply::Upgrade(upgrade)) => {
-                    let (answer, follower) = *upgrade;
+                    let Upgrade { answer, follower } = *upgrade;
                     self.queue(answer);
                     self.closing = Some(Ended::Upgraded(Box::new(follower)));
                 }
@@ -194,6 +198,7 @@ impl Connection {
         }
     }
 
+    /// Puts a reply into the send queue, and notes if the connection has to end after it.
     fn queue(&mut self, answer: Answer) {
         if let Some(closing) = answer.closing {
             self.closing = Some(match closing {
@@ -213,20 +218,23 @@ impl Connection {
             && self.pipeline.admits(self.input.next_api_key())
     }
 
+    /// The memory of all unsent replies, in bytes.
     fn answers_cost(&self) -> usize {
         self.pipeline.cost() + self.output.cost()
     }
 
-    /// Sets the timer. The caller has registered with everything else that can wake the task.
-    fn sleep(&mut self, context: &mut Context<'_>, listening: bool) -> Poll<Ended> {
-        let awaits_own_change = || self.session.is_changing_users && !self.pipeline.is_empty();
-        if !awaits_own_change() && self.session.is_logged_out(context) {
+    /// Prepares the task to sleep: ends the connection if its login has ended, and brings the timer forward if needed.
+    /// The caller has registered with everything else that can wake the task.
+    fn sleep(&mut self, context: &mut Context<'_>, is_reading: bool) -> Poll<Ended> {
+        // A client that changes its own credentials still gets the reply.
+        let awaits_own_change = self.session.is_changing_users && !self.pipeline.is_empty();
+        if !awaits_own_change && self.session.is_logged_out(context) {
             return Poll::Ready(Ended::LoggedOut);
         }
 
         let clock = &self.shared.broker.env().clock;
         let waits = WaitsFor {
-            frame: listening && self.input.is_partial(),
+            frame: is_reading && self.input.is_partial(),
             reader: !self.output.is_empty() && !self.output.waits_for_disk(),
             holds_memory: self.input.held() > 0 || self.answers_cost() > FREE_OUTPUT_BYTES,
         };
@@ -251,8 +259,8 @@ impl Connection {
         }
     }
 
-    /// The check that the timer makes. Returns the time until the next one, or why the connection ends.
-    fn check(&mut self) -> Result<Duration, Ended> {
+    /// Checks whether the connection is idle or stalled. Returns the time until the next check, or why the connection ends.
+    fn check_timeouts(&mut self) -> Result<Duration, Ended> {
         let budget = self.shared.broker.budget();
         let config = self.shared.broker.config();
         self.watch.check(&Situation {

@@ -156,13 +156,7 @@ pub(crate) fn dispatch(
 
     let guard = shared.broker.guard();
     if !guard.is_open() || guard.has_quotas() {
-        call.rights = Rights::of(
-            &shared.broker,
-            session,
-            (header.api_key, call.version),
-            (call.peer, call.client_id.as_ref()),
-        )
-        .map_err(Ended::Malformed)?;
+        call.rights = Rights::of(&shared.broker, session, &call).map_err(Ended::Malformed)?;
     }
 
     // After the login, so that a stranger cannot put findings into health.
@@ -175,6 +169,7 @@ pub(crate) fn dispatch(
     route(shared, header.api_key, call, frame).map_err(Ended::Malformed)
 }
 
+/// Reports a client whose version of an API is too old, in the log and in health.
 #[cold]
 fn refuse_outdated(call: &Call) -> Ended {
     let what = format!(
@@ -197,12 +192,15 @@ fn run<R: Row>(
 ) -> Result<Reply, String> {
     let mut request = decode::<R>(&call, body)?;
     let Some(rights) = call.rights.clone() else { return Ok(handle(shared, call, request)) };
+
     match request.screen(&rights) {
         Ok(None) => {}
         Ok(Some(amend)) => {
             rights.amendment.get_or_init(|| {
-                Box::new(move |may, response| {
-                    response.downcast_mut().into_iter().for_each(|response| amend(may, response));
+                Box::new(move |rights, response| {
+                    if let Some(response) = response.downcast_mut() {
+                        amend(rights, response);
+                    }
                 })
             });
         }

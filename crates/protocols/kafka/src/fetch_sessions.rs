@@ -10,6 +10,7 @@
 //! refused. This detects lost replies; the client then starts a new session.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,9 +53,10 @@ struct Session {
     epoch_next: i32,
     used_at: Duration,
     by_id: bool,
-    partitions: Vec<Wanted>,
-    places: HashMap<(TopicKey, i32), usize>,
-    /// The partition to read first. It changes, as a reply may not have room for all partitions.
+    partitions: Vec<RequestedPartition>,
+    /// The index in `partitions`, by topic and partition number.
+    indexes: HashMap<(TopicKey, i32), usize>,
+    /// The index of the partition to read first. It rotates, as a reply may not have room for all partitions.
     first: usize,
 }
 
@@ -67,7 +69,7 @@ pub(crate) struct TopicKey {
 
 /// A partition that a client reads, with what the last reply said of it.
 #[derive(Clone, Debug)]
-pub(crate) struct Wanted {
+pub(crate) struct RequestedPartition {
     pub(crate) topic: TopicKey,
     pub(crate) partition: i32,
     pub(crate) fetch_offset: i64,
@@ -87,7 +89,7 @@ struct Reported {
 
 /// The partitions of a request, completed from its session.
 pub(crate) struct Plan {
-    pub(crate) wanted: Vec<Wanted>,
+    pub(crate) requested: Vec<RequestedPartition>,
     /// The consumer's rack, if it may read from followers.
     pub(crate) rack: Option<Box<str>>,
     /// The session id for the reply; 0 without a session.
@@ -111,26 +113,27 @@ impl FetchSessions {
         now: Duration,
     ) -> Result<Plan, ErrorCode> {
         if version < SESSIONS_SINCE {
-            return Ok(Plan::without_session(wanted(request)));
+            return Ok(Plan::without_session(requested_partitions(request)));
         }
         match request.session_epoch {
             EPOCH_FINAL => {
                 self.cache.lock().close(owner, request.session_id);
-                Ok(Plan::without_session(wanted(request)))
+                Ok(Plan::without_session(requested_partitions(request)))
             }
             EPOCH_INITIAL => {
                 let mut cache = self.cache.lock();
                 cache.close(owner, request.session_id);
-                let wanted = wanted(request);
-                if wanted.is_empty() || !cache.make_room(owner, self.slots, now) {
-                    return Ok(Plan::without_session(wanted));
+                let requested = requested_partitions(request);
+                if requested.is_empty() || !cache.make_room(owner, self.slots, now) {
+                    return Ok(Plan::without_session(requested));
                 }
-                Ok(cache.open(owner, version >= IDS_SINCE, wanted, now))
+                Ok(cache.open(owner, version >= IDS_SINCE, requested, now))
             }
             _ => self.resume(owner, version, request, now),
         }
     }
 
+    /// Applies an incremental request to its session, and returns all partitions of the session.
     fn resume(
         &self,
         owner: &str,
@@ -147,7 +150,7 @@ impl FetchSessions {
             .cloned()
             .ok_or(ErrorCode::FetchSessionIdNotFound)?;
 
-        let wanted = {
+        let requested = {
             let mut session = session.lock();
             if *session.owner != *owner {
                 return Err(ErrorCode::FetchSessionIdNotFound);
@@ -162,16 +165,16 @@ impl FetchSessions {
             session.epoch_next = following(session.epoch_next);
             session.used_at = now;
             session.forget(&request.forgotten_topics_data);
-            for changed in wanted(request) {
+            for changed in requested_partitions(request) {
                 session.put(changed);
             }
 
-            let mut wanted = session.partitions.clone();
-            let first = session.first.checked_rem(wanted.len()).unwrap_or(0);
-            wanted.rotate_left(first);
-            wanted
+            let mut requested = session.partitions.clone();
+            let first = session.first.checked_rem(requested.len()).unwrap_or(0);
+            requested.rotate_left(first);
+            requested
         };
-        Ok(Plan { wanted, rack: None, session_id, session: Some(session), incremental: true })
+        Ok(Plan { requested, rack: None, session_id, session: Some(session), incremental: true })
     }
 }
 
@@ -182,23 +185,24 @@ impl Cache {
         }
     }
 
+    /// Whether `owner` may open a session. Evicts the longest idle session if that is needed and allowed.
     fn make_room(&mut self, owner: &str, slots: usize, now: Duration) -> bool {
-        let own = || match owner {
+        let owned_count = || match owner {
             "" | ANONYMOUS => 0,
             _ => self.sessions.values().filter(|it| *it.lock().owner == *owner).count(),
         };
-        if share::admits((self.sessions.len(), slots), 1, own) {
+        if share::admits((self.sessions.len(), slots), 1, owned_count) {
             return true;
         }
 
-        let idle = self
+        let evictable = self
             .sessions
             .iter()
             .map(|(id, session)| (session.lock().used_at, *id))
             .min()
             .filter(|(used_at, _)| now.saturating_sub(*used_at) >= EVICTABLE_AFTER);
 
-        let has_room = idle.is_some_and(|(_, id)| self.sessions.remove(&id).is_some());
+        let has_room = evictable.is_some_and(|(_, id)| self.sessions.remove(&id).is_some());
         if !has_room && self.sessions.len() < slots {
             let limit = "max.incremental.fetch.session.cache.slots";
             broker::refusals::note("kafka", &format_args!("{owner} has its share of {limit}"));
@@ -206,7 +210,14 @@ impl Cache {
         has_room
     }
 
-    fn open(&mut self, owner: &str, by_id: bool, wanted: Vec<Wanted>, now: Duration) -> Plan {
+    /// Opens a session under an unused id. Its first reply names all partitions.
+    fn open(
+        &mut self,
+        owner: &str,
+        by_id: bool,
+        requested: Vec<RequestedPartition>,
+        now: Duration,
+    ) -> Plan {
         self.id_last = following(self.id_last);
         while self.sessions.contains_key(&self.id_last) {
             self.id_last = following(self.id_last);
@@ -217,20 +228,20 @@ impl Cache {
             epoch_next: 1,
             used_at: now,
             by_id,
-            partitions: Vec::with_capacity(wanted.len()),
-            places: HashMap::with_capacity(wanted.len()),
+            partitions: Vec::with_capacity(requested.len()),
+            indexes: HashMap::with_capacity(requested.len()),
             first: 0,
         };
 
-        for partition in wanted {
+        for partition in requested {
             session.put(partition);
         }
 
-        let wanted = session.partitions.clone();
+        let requested = session.partitions.clone();
         let session = Arc::new(Mutex::new(session));
         self.sessions.insert(self.id_last, session.clone());
         Plan {
-            wanted,
+            requested,
             rack: None,
             session_id: self.id_last,
             session: Some(session),
@@ -240,16 +251,17 @@ impl Cache {
 }
 
 impl Session {
-    fn put(&mut self, wanted: Wanted) {
-        match self.places.entry((wanted.topic.clone(), wanted.partition)) {
-            std::collections::hash_map::Entry::Occupied(place) => {
-                if let Some(known) = self.partitions.get_mut(*place.get()) {
-                    *known = Wanted { reported: known.reported, ..wanted };
+    /// Adds a partition, or updates its fetch position and keeps what the last reply said of it.
+    fn put(&mut self, requested: RequestedPartition) {
+        match self.indexes.entry((requested.topic.clone(), requested.partition)) {
+            Entry::Occupied(entry) => {
+                if let Some(known) = self.partitions.get_mut(*entry.get()) {
+                    *known = RequestedPartition { reported: known.reported, ..requested };
                 }
             }
-            std::collections::hash_map::Entry::Vacant(place) => {
-                place.insert(self.partitions.len());
-                self.partitions.push(wanted);
+            Entry::Vacant(entry) => {
+                entry.insert(self.partitions.len());
+                self.partitions.push(requested);
             }
         }
     }
@@ -262,56 +274,54 @@ impl Session {
         for topic in forgotten {
             let key = TopicKey { name: topic.topic.clone(), id: topic.topic_id };
             for partition in &topic.partitions {
-                self.places.remove(&(key.clone(), *partition));
+                self.indexes.remove(&(key.clone(), *partition));
             }
         }
 
-        let places = &self.places;
+        let indexes = &self.indexes;
         self.partitions
-            .retain(|known| places.contains_key(&(known.topic.clone(), known.partition)));
+            .retain(|known| indexes.contains_key(&(known.topic.clone(), known.partition)));
         for (at, known) in self.partitions.iter().enumerate() {
-            self.places.insert((known.topic.clone(), known.partition), at);
+            self.indexes.insert((known.topic.clone(), known.partition), at);
         }
     }
 
     /// Records what the reply says of a partition. Returns whether that is news.
-    fn record(&mut self, topic: &TopicKey, said: &PartitionData) -> bool {
-        let Some(place) = self.places.get(&(topic.clone(), said.partition_index)) else {
+    fn record(&mut self, topic: &TopicKey, response: &PartitionData) -> bool {
+        let Some(&index) = self.indexes.get(&(topic.clone(), response.partition_index)) else {
             return true;
         };
-
-        let place = *place;
-        let Some(known) = self.partitions.get_mut(place) else { return true };
+        let Some(known) = self.partitions.get_mut(index) else { return true };
         let reported = Reported {
-            high_watermark: said.high_watermark,
-            log_start: said.log_start_offset,
-            error: said.error_code,
+            high_watermark: response.high_watermark,
+            log_start: response.log_start_offset,
+            error: response.error_code,
         };
-        let has_records = said.records.as_ref().is_some_and(|records| !records.is_empty());
+        let has_records = response.records.as_ref().is_some_and(|records| !records.is_empty());
         if has_records {
-            self.first = place + 1;
+            self.first = index + 1;
         }
 
         let news = has_records
-            || said.error_code != 0
-            || said.preferred_read_replica >= 0
+            || response.error_code != 0
+            || response.preferred_read_replica >= 0
             || known.reported != Some(reported);
 
         // As in Kafka, errors are repeated in every reply.
-        known.reported = (said.error_code == 0).then_some(reported);
+        known.reported = (response.error_code == 0).then_some(reported);
         news
     }
 }
 
 impl Plan {
-    fn without_session(wanted: Vec<Wanted>) -> Plan {
-        Plan { wanted, rack: None, session_id: 0, session: None, incremental: false }
+    fn without_session(requested: Vec<RequestedPartition>) -> Plan {
+        Plan { requested, rack: None, session_id: 0, session: None, incremental: false }
     }
 
-    /// Whether the reply has to contain `said`.
-    pub(crate) fn record(&self, topic: &TopicKey, said: &PartitionData) -> bool {
+    /// Records a partition's response in the session. Returns whether the reply has to contain it.
+    pub(crate) fn record(&self, topic: &TopicKey, response: &PartitionData) -> bool {
         match &self.session {
-            Some(session) => session.lock().record(topic, said) || !self.incremental,
+            Some(session) => session.lock().record(topic, response) || !self.incremental,
             None => true,
         }
     }
@@ -323,19 +333,21 @@ fn following(number: i32) -> i32 {
 }
 
 /// The partitions that a request names. Copies topic names, as they outlive the receive buffer.
-fn wanted(request: FetchRequest) -> Vec<Wanted> {
+fn requested_partitions(request: FetchRequest) -> Vec<RequestedPartition> {
     let partitions = request.topics.iter().map(|topic| topic.partitions.len()).sum();
     let mut all = Vec::with_capacity(partitions);
     for topic in request.topics {
         let key = TopicKey { name: topic.topic.detach(), id: topic.topic_id };
-        all.extend(topic.partitions.iter().map(|partition| Wanted::new(&key, partition)));
+        all.extend(
+            topic.partitions.iter().map(|partition| RequestedPartition::new(&key, partition)),
+        );
     }
     all
 }
 
-impl Wanted {
-    fn new(topic: &TopicKey, partition: &FetchPartition) -> Wanted {
-        Wanted {
+impl RequestedPartition {
+    fn new(topic: &TopicKey, partition: &FetchPartition) -> RequestedPartition {
+        RequestedPartition {
             topic: topic.clone(),
             partition: partition.partition,
             fetch_offset: partition.fetch_offset,

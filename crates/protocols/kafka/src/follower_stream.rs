@@ -36,10 +36,9 @@ pub(crate) async fn serve(
             answer.set(follower.next_answer(&find));
             output.push(Piece::Bytes(answer_head(&parts)?.into()));
             let copy_max = copy_max(broker);
-            parts
-                .iter()
-                .flat_map(|part| pieces_of(part, copy_max))
-                .for_each(|piece| output.push(piece));
+            for piece in parts.iter().flat_map(|part| pieces_of(part, copy_max)) {
+                output.push(piece);
+            }
         }
         Poll::Ready(Ok(()))
     })

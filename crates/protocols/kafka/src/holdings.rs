@@ -1,6 +1,7 @@
-//! Frees the transaction and the place in a classic group of a user whose login a person has ended.
+//! When an operator ends a user's login, aborts the user's transactions and removes the user's members from classic groups.
 //!
-//! Their clients choose timeouts of many minutes. The members of newer groups have the broker's short one.
+//! Both would otherwise last until a timeout that the client chooses, often many minutes. Members of newer groups have the
+//! broker's short timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,7 @@ const MEMBER_TIME: Duration = Duration::from_secs(3_600);
 const PRODUCER_TIME: Duration = Duration::from_secs(24 * 3_600);
 
 impl Call {
-    /// Its user is a member of a classic group.
+    /// Notes that the caller is a member of a classic group. The member leaves the group if the login is ended.
     pub(crate) fn holds_membership(&self, broker: &Arc<Broker>, group: &str, member: &str) {
         let Some(rights) = &self.rights else { return };
         broker.guard().hold(&rights.caller, ("member", group, member), MEMBER_TIME, || {
@@ -32,23 +33,23 @@ impl Call {
         });
     }
 
-    /// Such a member has left.
+    /// Notes that the caller's member has left its classic group.
     pub(crate) fn ends_membership(&self, broker: &Broker, group: &str, member: &str) {
-        self.rights
-            .iter()
-            .for_each(|it| broker.guard().let_go(&it.caller, ("member", group, member)));
+        if let Some(rights) = &self.rights {
+            broker.guard().let_go(&rights.caller, ("member", group, member));
+        }
     }
 
-    /// Its user is this producer of a transactional id. A new epoch aborts its transaction, and is refused if a successor has the id.
+    /// Notes that the caller is the producer of a transactional id. If the login is ended, a new epoch aborts the transaction.
+    /// The coordinator refuses that epoch if a successor has the id by then.
     pub(crate) fn holds_producer(&self, broker: &Arc<Broker>, id: &str, producer: Producer) {
         let Some(rights) = &self.rights else { return };
         broker.guard().hold(&rights.caller, ("producer", id), PRODUCER_TIME, || {
             let broker = Arc::downgrade(broker);
-            let known = Some(producer);
             let init = InitRequest {
                 transactional_id: id.to_owned(),
                 timeout_ms: 1_000,
-                known,
+                known: Some(producer),
                 fresh: None,
             };
 

@@ -59,7 +59,7 @@ impl Input {
 
     /// The next whole frame, without its length.
     pub(crate) fn next_frame(&mut self) -> Result<Option<Bytes>, BadLength> {
-        let Some(len) = self.declared()? else { return Ok(None) };
+        let Some(len) = self.declared_len()? else { return Ok(None) };
         if self.buffer.len() < LENGTH_BYTES + len {
             return Ok(None);
         }
@@ -75,7 +75,7 @@ impl Input {
 
     /// Whether [`Input::next_frame`] returns a frame or an error.
     pub(crate) fn has_frame(&self) -> bool {
-        match self.declared() {
+        match self.declared_len() {
             Ok(Some(len)) => self.buffer.len() >= LENGTH_BYTES + len,
             Ok(None) => false,
             Err(BadLength(_)) => true,
@@ -132,8 +132,11 @@ impl Input {
     ) -> Poll<io::Result<usize>> {
         ready!(stream.poll_readable(context))?;
         ready!(self.poll_room(context));
+
         let room = self.buffer.capacity() - self.buffer.len();
         let received = ready!(pin!(stream.read_buf(&mut self.buffer)).poll(context))?;
+
+        // Adapts the size of the next read to the traffic.
         if received == room {
             self.read_bytes = (self.read_bytes.max(FIRST_BYTES) * 2).min(READ_BYTES_MAX);
         } else if received < self.read_bytes / 4 {
@@ -145,7 +148,7 @@ impl Input {
     /// Makes room for the next read, once the budget allows it.
     fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let held = self.buffer.len();
-        let rest = match self.declared() {
+        let rest = match self.declared_len() {
             Ok(Some(len)) => (LENGTH_BYTES + len).saturating_sub(held),
             Ok(None) | Err(BadLength(_)) => 0,
         };
@@ -158,8 +161,11 @@ impl Input {
 
         // Reuse the space of earlier frames: cheaper than a new buffer.
         let is_fitting = self.allocated <= self.read_bytes.max(FREE_INPUT_BYTES);
-        let whole = self.allocated.saturating_sub(held);
-        if is_fitting && whole >= ROOM_BYTES_MIN && self.buffer.try_reclaim(wanted.min(whole)) {
+        let reclaimable = self.allocated.saturating_sub(held);
+        if is_fitting
+            && reclaimable >= ROOM_BYTES_MIN
+            && self.buffer.try_reclaim(wanted.min(reclaimable))
+        {
             return Poll::Ready(());
         }
         if room >= ROOM_BYTES_MIN || (rest > 0 && room >= rest) {
@@ -189,7 +195,8 @@ impl Input {
         self.buffer = buffer;
     }
 
-    fn declared(&self) -> Result<Option<usize>, BadLength> {
+    /// The length that the next frame declares. `None` until its length prefix has arrived.
+    fn declared_len(&self) -> Result<Option<usize>, BadLength> {
         let Some(prefix) = self.buffer.first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
         let declared = i32::from_be_bytes(*prefix);
         match usize::try_from(declared) {

@@ -10,7 +10,6 @@ mod answer;
 mod call;
 mod connection;
 mod dispatch;
-mod door;
 mod errors;
 mod fetch_sessions;
 mod follower_stream;
@@ -25,7 +24,9 @@ mod rights;
 mod session;
 mod share_sessions;
 mod shared;
+mod startup_server;
 mod table;
 
-pub use door::Door;
 pub use listener::Server;
+pub use startup_server::StartupServer as Door;
+pub use startup_server::StartupServer;

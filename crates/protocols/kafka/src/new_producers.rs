@@ -19,13 +19,13 @@ use records::BatchHeader;
 
 use crate::call::Call;
 
-/// The producers of so many parts of the expiration time are forgotten together.
+/// The expiration time is divided into this many periods. The producers of one period expire together.
 const PERIODS: u32 = 24;
 
 /// The new producers of all partitions that this node leads.
 #[derive(Default)]
 pub(crate) struct NewProducers {
-    /// Whether any user may have its share.
+    /// Whether the total is so near the limit that some user may have used up its share.
     is_near: AtomicBool,
     counts: Mutex<Counts>,
 }
@@ -33,8 +33,13 @@ pub(crate) struct NewProducers {
 #[derive(Default)]
 struct Counts {
     all: Holdings,
-    /// The same by the beginning of a period, the oldest first.
-    periods: VecDeque<(Duration, HashMap<Arc<str>, usize>)>,
+    /// The counts of `all`, split by the period in which the producers began. The oldest period is first.
+    periods: VecDeque<Period>,
+}
+
+struct Period {
+    start: Duration,
+    producers_by_user: HashMap<Arc<str>, usize>,
 }
 
 impl NewProducers {
@@ -62,6 +67,7 @@ impl NewProducers {
         let id = BatchHeader::parse(batch).ok()?.producer_id?;
         let log = partition.log().ok().filter(|it| !it.knows_producer(id))?;
         let expiration = Duration::from_millis(log.config().producer_id_expiration_ms);
+
         if self.change(broker, expiration, |counts, _, max| counts.all.admit(Some(user), 1, max)) {
             return None;
         }
@@ -70,16 +76,16 @@ impl NewProducers {
         Some(AppendError::InvalidRecord { message, records: Vec::new() }.into())
     }
 
-    /// A partition has begun to remember a producer.
+    /// Counts a producer that the partition has begun to remember, against the caller's share.
     #[cold]
-    pub(crate) fn add(&self, (broker, call): (&Broker, &Call), partition: &Arc<Partition>) {
+    pub(crate) fn add(&self, broker: &Broker, call: &Call, partition: &Arc<Partition>) {
         let Some(user) = call.user() else { return };
         let Ok(log) = partition.log() else { return };
         let expiration = Duration::from_millis(log.config().producer_id_expiration_ms);
         self.change(broker, expiration, |counts, now, _| counts.add(user, now, expiration));
     }
 
-    /// `change` gets the time and the limit.
+    /// Expires old counts, calls `change` with the current time and the limit, and updates `is_near`.
     fn change<T>(
         &self,
         broker: &Broker,
@@ -99,19 +105,21 @@ impl NewProducers {
 
 impl Counts {
     fn add(&mut self, user: &Arc<str>, now: Duration, expiration: Duration) {
-        if self.periods.back().is_none_or(|it| now.saturating_sub(it.0) > expiration / PERIODS) {
-            self.periods.push_back((now, HashMap::new()));
+        let is_over = |period: &Period| now.saturating_sub(period.start) > expiration / PERIODS;
+        if self.periods.back().is_none_or(is_over) {
+            self.periods.push_back(Period { start: now, producers_by_user: HashMap::new() });
         }
-        if let Some((_, by_user)) = self.periods.back_mut() {
-            *by_user.entry(user.clone()).or_default() += 1;
+
+        if let Some(period) = self.periods.back_mut() {
+            *period.producers_by_user.entry(user.clone()).or_default() += 1;
             self.all.add(Some(user), 1);
         }
     }
 
     fn expire(&mut self, now: Duration, expiration: Duration) {
-        let is_over = |it: &mut (Duration, _)| now.saturating_sub(it.0) >= expiration;
-        while let Some((_, by_user)) = self.periods.pop_front_if(is_over) {
-            for (user, count) in by_user {
+        let has_expired = |period: &mut Period| now.saturating_sub(period.start) >= expiration;
+        while let Some(period) = self.periods.pop_front_if(has_expired) {
+            for (user, count) in period.producers_by_user {
                 self.all.remove(Some(&user), count);
             }
         }

@@ -125,13 +125,14 @@ impl FilePiece {
         stream: &mut Stream,
     ) -> Poll<io::Result<usize>> {
         if !self.read.is_empty() {
-            let some = self.read.len().min(YIELD_BYTES);
-            return Pin::new(stream).poll_write(context, self.read.get(..some).unwrap_or_default());
+            let count = self.read.len().min(YIELD_BYTES);
+            return Pin::new(stream)
+                .poll_write(context, self.read.get(..count).unwrap_or_default());
         }
 
         let Region { file, position, len } = &self.region;
-        let some = self.in_memory.min(*len).min(YIELD_BYTES);
-        match stream.poll_send_file(context, &**file, *position, some)? {
+        let count = self.in_memory.min(*len).min(YIELD_BYTES);
+        match stream.poll_send_file(context, &**file, *position, count)? {
             // The file is shorter than expected, so the reply cannot be completed.
             Poll::Ready(0) => Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into())),
             Poll::Ready(sent) => Poll::Ready(Ok(sent)),
@@ -144,13 +145,19 @@ impl FilePiece {
     }
 }
 
-/// The send queue of one connection. No piece is empty. Each is stored with its cost.
+/// The send queue of one connection. No piece is empty.
 #[derive(Default)]
 pub(crate) struct Output {
-    pieces: VecDeque<(Piece, usize)>,
+    pieces: VecDeque<Queued>,
     cost: usize,
     /// The read of the next part of the first region, while it runs.
     cold_read: Option<ColdRead>,
+}
+
+struct Queued {
+    piece: Piece,
+    /// What the piece has added to the cost of the queue.
+    cost: usize,
 }
 
 type ColdRead = Pin<Box<dyn Future<Output = io::Result<io::Result<Bytes>>> + Send>>;
@@ -163,7 +170,7 @@ impl Output {
         }
         let cost = piece.cost();
         self.cost += cost;
-        self.pieces.push_back((piece, cost));
+        self.pieces.push_back(Queued { piece, cost });
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -191,13 +198,13 @@ impl Output {
     ) -> Poll<io::Result<()>> {
         let mut yielded_at = *sent;
         while !self.pieces.is_empty() {
-            let some = ready!(self.poll_write_once(context, stream, cold_reads))?;
-            if some == 0 {
+            let written = ready!(self.poll_write_once(context, stream, cold_reads))?;
+            if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
 
-            *sent += some;
-            self.advance(some);
+            *sent += written;
+            self.advance(written);
             if *sent - yielded_at >= YIELD_BYTES {
                 env::thread::yield_now();
                 yielded_at = *sent;
@@ -221,13 +228,14 @@ impl Output {
         }
     }
 
+    /// Makes one write: of the region at the front of the queue, or of the consecutive buffers there.
     fn poll_write_once(
         &mut self,
         context: &mut Context<'_>,
         stream: &mut Stream,
         cold_reads: &ColdReads,
     ) -> Poll<io::Result<usize>> {
-        if let Some((Piece::File(piece), cost)) = self.pieces.front_mut() {
+        if let Some(Queued { piece: Piece::File(piece), cost }) = self.pieces.front_mut() {
             ready!(piece.poll_load(context, &mut self.cold_read, cold_reads))?;
             // A region costs as much as its largest part so far, until it is sent.
             let more = (piece.read.len() + PIECE_BYTES).saturating_sub(*cost);
@@ -235,16 +243,17 @@ impl Output {
             self.cost += more;
             return piece.poll_send(context, stream);
         }
-        match self.pieces.front() {
-            None | Some((Piece::File(_), _)) => Poll::Ready(Ok(0)),
-            Some((Piece::Bytes(only), _)) if self.pieces.len() == 1 => {
+
+        match self.pieces.front().map(|queued| &queued.piece) {
+            None | Some(Piece::File(_)) => Poll::Ready(Ok(0)),
+            Some(Piece::Bytes(only)) if self.pieces.len() == 1 => {
                 Pin::new(stream).poll_write(context, only)
             }
-            Some((Piece::Bytes(_), _)) => {
+            Some(Piece::Bytes(_)) => {
                 let mut slices = [IoSlice::new(&[]); SLICES_MAX];
                 let mut count = 0;
-                for (slice, (piece, _)) in slices.iter_mut().zip(&self.pieces) {
-                    let Piece::Bytes(bytes) = piece else { break };
+                for (slice, queued) in slices.iter_mut().zip(&self.pieces) {
+                    let Piece::Bytes(bytes) = &queued.piece else { break };
                     *slice = IoSlice::new(bytes);
                     count += 1;
                 }
@@ -259,9 +268,10 @@ impl Output {
         }
     }
 
+    /// Removes `sent` bytes from the front of the queue.
     fn advance(&mut self, mut sent: usize) {
         while sent > 0 {
-            let Some((piece, cost)) = self.pieces.front_mut() else { return };
+            let Some(Queued { piece, cost }) = self.pieces.front_mut() else { return };
             sent -= piece.advance(sent);
             if piece.is_empty() {
                 self.cost -= *cost;

@@ -7,7 +7,7 @@ use env::net::Stream;
 
 use crate::connection::Connection;
 use crate::listener::Server;
-use crate::session::{Session, Standing};
+use crate::session::{LoginState, Session};
 
 /// What a pipe holds in each direction: two of the parts in which files are copied.
 const PIPE_BYTES: usize = 128 << 10;
@@ -22,8 +22,8 @@ impl Server {
         move || {
             let (near, far) = tokio::io::duplex(PIPE_BYTES);
             let mut session = Session::new((Ipv4Addr::LOCALHOST, 0).into());
-            *session.peer(&shared.broker).standing.lock() =
-                Standing::Known(shared.broker.guard().own_node());
+            *session.peer(&shared.broker).login_state.lock() =
+                LoginState::Known(shared.broker.guard().own_node());
             let connection = Connection::new(shared.clone(), Stream::Simulated(far), session);
             tasks.spawn(connection.serve());
             Stream::Simulated(near)

@@ -4,7 +4,6 @@
 //! [`Rights`] are dropped, so also if the client leaves before the answer.
 
 use std::any::Any;
-use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -17,7 +16,8 @@ use wire::messages::fetch::FetchResponse;
 use wire::messages::share_fetch::ShareFetchResponse;
 use wire::{ApiKey, ErrorCode, Response, Str};
 
-use crate::session::{Peer, Session, Standing};
+use crate::call::Call;
+use crate::session::{LoginState, Peer, Session};
 
 /// Yes, or the error for the client.
 pub(crate) type Allowed = Result<(), ErrorCode>;
@@ -40,41 +40,45 @@ pub(crate) struct Rights {
     client_id: Str,
     /// When a thread began to work on the request, until that time is charged.
     began: Mutex<Option<Duration>>,
-    /// What the request changes, and how that ended.
-    changes: Mutex<(Vec<String>, Option<ErrorCode>)>,
+    changes: Mutex<Changes>,
+}
+
+/// What a request changes, for the audit log.
+#[derive(Default)]
+struct Changes {
+    resources: Vec<String>,
+    /// The first error of the response. `None` until there is a response.
+    result: Option<ErrorCode>,
 }
 
 impl Rights {
-    /// `None` if nothing limits the request. `Err` says why the connection has to end.
+    /// The rights of the sender of `call`, or `None` if nothing limits the request. `Err` says why the connection has to end.
     pub(crate) fn of(
         broker: &Arc<Broker>,
         session: &mut Session,
-        (key, version): (ApiKey, i16),
-        (address, client_id): (SocketAddr, Option<&Str>),
+        call: &Call,
     ) -> Result<Option<Arc<Rights>>, String> {
         let guard = broker.guard();
-        let client_id = client_id.cloned().unwrap_or_default();
+        let client_id = call.client_id.clone().unwrap_or_default();
         if guard.is_open() && NODE_CLIENT_IDS.iter().any(|it| client_id.starts_with(it)) {
             return Ok(None);
         }
 
+        let key = call.api;
         let peer = session.peer(broker).clone();
         session.is_changing_users = key == ApiKey::AlterUserScramCredentials;
+
         let is_login = matches!(key, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate);
-        let standing = peer.standing.lock().clone();
-        let caller = match standing {
-            Standing::Known(caller) if is_login || guard.is_valid(&caller) => caller,
-            Standing::Stranger if is_login => guard.anonymous(address.ip()),
-            Standing::Known(caller) => {
-                return Err(end(guard, &caller, key, "the login has expired"));
+        let login_state = peer.login_state.lock().clone();
+        let caller = match login_state {
+            LoginState::Known(caller) if is_login || guard.is_valid(&caller) => caller,
+            LoginState::Stranger if is_login => guard.anonymous(call.peer.ip()),
+            LoginState::Known(caller) => {
+                return Err(deny_connection(guard, &caller, key, "the login has expired"));
             }
-            Standing::Stranger | Standing::Refused => {
-                return Err(end(
-                    guard,
-                    &guard.anonymous(address.ip()),
-                    key,
-                    "the client has not logged in",
-                ));
+            LoginState::Stranger | LoginState::Refused => {
+                let stranger = guard.anonymous(call.peer.ip());
+                return Err(deny_connection(guard, &stranger, key, "the client has not logged in"));
             }
         };
 
@@ -82,7 +86,7 @@ impl Rights {
         Ok(Some(Arc::new(Rights {
             peer,
             caller,
-            version,
+            version: call.version,
             amendment: OnceLock::new(),
             key,
             policy: matches!(key, ApiKey::Fetch | ApiKey::ShareFetch).then(|| guard.policy()),
@@ -195,13 +199,13 @@ impl Rights {
 
     fn note_change(&self, resource: Resource<'_>) {
         if !self.caller.is_node() {
-            self.changes.lock().0.push(resource.to_string());
+            self.changes.lock().resources.push(resource.to_string());
         }
     }
 
-    /// The request only asks whether it would succeed.
+    /// Keeps a request out of the audit log, because it only asks whether it would succeed.
     pub(crate) fn forget_changes(&self) {
-        self.changes.lock().0.clear();
+        self.changes.lock().resources.clear();
     }
 
     /// The most bytes for one fetch, so that its pause is about a second.
@@ -253,44 +257,47 @@ impl Rights {
     pub(crate) fn finish<R: Response>(&self, response: &R) -> Option<R> {
         self.stop_clock();
         if matches!(R::KEY, ApiKey::Fetch | ApiKey::ShareFetch) && self.guard().has_quotas() {
-            self.charge(
-                QuotaKind::Fetch,
-                response.measure(self.version).map_or(0, |size| size.total()) as f64,
-            );
+            let bytes = response.measure(self.version).map_or(0, |size| size.total());
+            self.charge(QuotaKind::Fetch, bytes as f64);
         }
 
-        if let (subjects, result) = &mut *self.changes.lock()
-            && !subjects.is_empty()
+        if let Changes { resources, result } = &mut *self.changes.lock()
+            && !resources.is_empty()
         {
             *result = Some(ErrorCode::from_wire(response.first_error().unwrap_or(0)));
         }
 
         let pause = self.peer.pause_left();
-        (self.amendment.get().is_some() || !pause.is_zero()).then(|| {
-            let mut response = response.clone();
-            self.amendment.get().inspect(|amend| amend(self, &mut response));
-            response.set_throttle(self.version, pause.as_millis().try_into().unwrap_or(i32::MAX));
-            response
-        })
+        if self.amendment.get().is_none() && pause.is_zero() {
+            return None;
+        }
+
+        let mut response = response.clone();
+        if let Some(amend) = self.amendment.get() {
+            amend(self, &mut response);
+        }
+        response.set_throttle(self.version, pause.as_millis().try_into().unwrap_or(i32::MAX));
+        Some(response)
     }
 }
 
 impl Drop for Rights {
     fn drop(&mut self) {
-        let (subjects, result) = std::mem::take(self.changes.get_mut());
-        for subject in &subjects {
+        let Changes { resources, result } = std::mem::take(self.changes.get_mut());
+        for resource in &resources {
             let result = match result {
                 None => "unknown".to_owned(),
                 Some(ErrorCode::None) => "done".to_owned(),
-                Some(error) if subjects.len() == 1 => error.name().to_owned(),
+                Some(error) if resources.len() == 1 => error.name().to_owned(),
                 Some(error) => format!("{} for some part of the request", error.name()),
             };
-            self.guard().changed(&self.caller, self.key.name(), subject, &result);
+            self.guard().changed(&self.caller, self.key.name(), resource, &result);
         }
     }
 }
 
-fn end(guard: &Guard, caller: &Caller, key: ApiKey, reason: &str) -> String {
+/// Writes the denial to the audit log, and returns the reason.
+fn deny_connection(guard: &Guard, caller: &Caller, key: ApiKey, reason: &str) -> String {
     guard.denied(caller, key.name(), "the connection", reason);
     reason.to_owned()
 }

@@ -31,15 +31,15 @@ pub(crate) struct Session {
 #[derive(Debug)]
 pub(crate) struct Peer {
     pub(crate) broker: Arc<Broker>,
-    pub(crate) standing: Mutex<Standing>,
+    pub(crate) login_state: Mutex<LoginState>,
     /// A login that is under way.
     pub(crate) login: Mutex<Option<Box<Login>>>,
     paused_until: Mutex<Option<Duration>>,
 }
 
-/// How far a peer has got.
+/// Whether a peer has logged in.
 #[derive(Clone, Debug)]
-pub(crate) enum Standing {
+pub(crate) enum LoginState {
     /// It has to log in.
     Stranger,
     /// It may send requests.
@@ -76,13 +76,13 @@ impl Session {
     /// The peer. It begins as a stranger, unless the broker is open.
     pub(crate) fn peer(&mut self, broker: &Arc<Broker>) -> &Arc<Peer> {
         self.peer.get_or_insert_with(|| {
-            let standing = match broker.guard().is_open() {
-                true => Standing::Known(broker.guard().anonymous(self.address.ip())),
-                false => Standing::Stranger,
+            let login_state = match broker.guard().is_open() {
+                true => LoginState::Known(broker.guard().anonymous(self.address.ip())),
+                false => LoginState::Stranger,
             };
             Arc::new(Peer {
                 broker: broker.clone(),
-                standing: Mutex::new(standing),
+                login_state: Mutex::new(login_state),
                 login: Mutex::default(),
                 paused_until: Mutex::default(),
             })
@@ -90,9 +90,9 @@ impl Session {
     }
 
     pub(crate) fn caller(&self) -> Option<Caller> {
-        match &*self.peer.as_ref()?.standing.lock() {
-            Standing::Known(caller) => Some(caller.clone()),
-            Standing::Stranger | Standing::Refused => None,
+        match &*self.peer.as_ref()?.login_state.lock() {
+            LoginState::Known(caller) => Some(caller.clone()),
+            LoginState::Stranger | LoginState::Refused => None,
         }
     }
 
@@ -100,7 +100,7 @@ impl Session {
     #[inline]
     pub(crate) fn is_logged_out(&mut self, context: &mut Context<'_>) -> bool {
         let Some(peer) = &self.peer else { return false };
-        if let Standing::Known(caller) = &*peer.standing.lock()
+        if let LoginState::Known(caller) = &*peer.login_state.lock()
             && !self.logout.covers(caller)
         {
             self.logout = Logout::of(peer.broker.guard(), caller);

@@ -44,7 +44,8 @@ impl ShareSessions {
     pub(crate) fn advance(
         &self,
         broker: &Arc<Broker>,
-        (group, member): (Option<&str>, Option<&str>),
+        group: Option<&str>,
+        member: Option<&str>,
         epoch: i32,
         call: &Call,
     ) -> Result<Arc<Consumer>, Fault> {

@@ -31,7 +31,7 @@ use super::rewrite::Cleaned;
 use crate::config::LogConfig;
 use crate::error::{CompactionError, LogError};
 use crate::files;
-use crate::log::{Doomed, Log};
+use crate::log::{DeletedSegments, Log};
 use crate::names;
 use crate::segment::{Segment, Written};
 use crate::walk::{HeaderWalk, to_usize};
@@ -140,7 +140,7 @@ impl Log {
         new.rename(disk, &self.dir.join(names::segment_file(cleaned.base, names::LOG)))?;
         self.sync_names()?;
         let due = self.env.clock.monotonic() + Duration::from_millis(config.file_delete_delay_ms);
-        self.doomed.lock().push(Doomed { due, segments });
+        self.doomed.lock().push(DeletedSegments { due, segments });
         Ok(())
     }
 }

@@ -45,13 +45,13 @@ impl TestSegment {
         self.bytes[self.places[batch] + byte] ^= 1 << bit;
     }
 
-    fn flaws(&self, is_exact: bool) -> Vec<Flaw> {
+    fn flaws(&self, is_exact: bool) -> Vec<DamagedPart> {
         let sim = Sim::new(1);
         let disk = sim.disk as Arc<dyn env::Disk>;
         let file = disk.open(Path::new("/segment"), OpenMode::Create).unwrap();
         file.write_all_at(&[IoSlice::new(&self.bytes)], 0).unwrap();
 
-        let plot = Plot {
+        let plot = SegmentToCheck {
             file: &*file,
             base: self.base,
             size: u32::try_from(self.bytes.len()).unwrap(),
@@ -237,7 +237,7 @@ fn the_caller_can_stop_an_examination() {
     let file = disk.open(Path::new("/segment"), OpenMode::Create).unwrap();
     file.write_all_at(&[IoSlice::new(&segment.bytes)], 0).unwrap();
 
-    let plot = Plot {
+    let plot = SegmentToCheck {
         file: &*file,
         base: segment.base,
         size: u32::try_from(segment.bytes.len()).unwrap(),

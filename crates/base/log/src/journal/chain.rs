@@ -315,11 +315,13 @@ impl Chain {
                     None => match find_later(file, position, next, life, directory)? {
                         None => break,
                         // A file is begun only when all earlier entries are durable.
-                        Some(Later { is_proof: false, .. }) if next_file_begins.is_none() => {
+                        Some(NextWholeEntry { is_proof: false, .. })
+                            if next_file_begins.is_none() =>
+                        {
                             self.orphans_from = Some(position);
                             break;
                         }
-                        Some(Later { at, header, .. }) => {
+                        Some(NextWholeEntry { at, header, .. }) => {
                             self.damage.push(JournalDamage {
                                 path: file.path.clone(),
                                 position,
@@ -450,7 +452,7 @@ pub(crate) fn describe(
             position += header.footprint();
             next += 1;
             life = header.life;
-        } else if let Some(Later { at, header, is_proof: true }) =
+        } else if let Some(NextWholeEntry { at, header, is_proof: true }) =
             find_later(&file, position, next, life, first.directory)?
         {
             let what = format!("entries {next} to {} are not whole", header.sequence - 1);
@@ -499,7 +501,7 @@ fn check_owner(file: &JournalFile, directory: Uuid) -> Result<(), LogError> {
 }
 
 /// The first whole entry after one that is not whole.
-struct Later {
+struct NextWholeEntry {
     at: u64,
     header: Header,
     /// It or a later one proves that the other entry was durable.
@@ -513,14 +515,14 @@ fn find_later(
     expected: u64,
     life: u64,
     directory: Uuid,
-) -> Result<Option<Later>, LogError> {
+) -> Result<Option<NextWholeEntry>, LogError> {
     let mut at = position + ALIGNMENT;
     let mut next = None;
     while at < file.len {
         file.prefetch(at);
         let wanted = |header: &Header| header.sequence > expected && header.life == life;
         if let Some((header, _)) = file.entry(at, directory, wanted)? {
-            let first = next.get_or_insert(Later { at, header, is_proof: false });
+            let first = next.get_or_insert(NextWholeEntry { at, header, is_proof: false });
             if header.proves(expected) {
                 first.is_proof = true;
                 break;

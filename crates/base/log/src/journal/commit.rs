@@ -56,6 +56,7 @@ impl Journal {
         pending.number - u64::from(pending.body.is_empty() && !pending.is_proof)
     }
 
+    /// Writes entries, or waits for the threads that do, until the group with this number is durable.
     fn commit_through(&self, group: u64) -> Result<(), LogError> {
         let mut writer = self.writer.lock();
         loop {
@@ -87,11 +88,10 @@ impl Journal {
                 self.note_failure(&error);
                 writer.stuck.push_front(group);
                 let frees_descriptor = writer.is_filling || !writer.under_way.is_empty();
-                return if error.is_too_many_open() && frees_descriptor {
-                    Ok(None)
-                } else {
-                    Err(error)
-                };
+                if error.is_too_many_open() && frees_descriptor {
+                    return Ok(None);
+                }
+                return Err(error);
             }
         };
 
@@ -112,6 +112,7 @@ impl Journal {
         Ok(Some(Commit { header, definitions, group, place }))
     }
 
+    /// Takes the oldest group, a stuck one before the pending one. `None` if it comes after `last_group` or has to wait.
     fn take_group(&self, writer: &mut Writer, last_group: u64) -> Option<Group> {
         let may_begin = |next: &Pending| next.number <= last_group && writer.has_room_for(next);
         if let Some(stuck) = writer.stuck.front() {
@@ -122,6 +123,7 @@ impl Journal {
         if !may_begin(&pending) {
             return None;
         }
+
         let fresh = Pending::empty(pending.number + 1, writer.spares.pop().unwrap_or_default());
         let taken = std::mem::replace(&mut *pending, fresh);
         let end = |member: &Arc<Member>| member.written.load(Ordering::Acquire);
@@ -129,6 +131,7 @@ impl Journal {
         Some(Group { pending: taken, ends })
     }
 
+    /// Writes and syncs the entry. The caller holds no lock.
     fn write_entry(&self, mut commit: Commit) -> Written {
         let (grown, timing) = watched(&self.env, "commit", Some(&self.latency.syncs), || {
             let body = &mut commit.group.pending.body;
@@ -138,9 +141,10 @@ impl Journal {
         Written { commit, grown, timing }
     }
 
-    /// Counts the entries that no longer wait for an earlier one. Returns the result of this write.
+    /// Ends a commit, and counts every written entry that no longer waits for an earlier one. Returns the result of this write.
     fn end(&self, writer: &mut Writer, written: Written) -> Result<(), LogError> {
         let result = written.grown.clone().map(drop).inspect_err(|error| self.note_failure(error));
+
         let later = usize::try_from(writer.next - 1 - written.commit.header.sequence).unwrap_or(0);
         if let Some(slot) = writer.under_way.iter_mut().nth_back(later) {
             *slot = Some(written);
@@ -151,7 +155,7 @@ impl Journal {
         while let Some(&Some(Written { grown: Ok(grown), .. })) = writer.under_way.front()
             && let Some(Some(first)) = writer.under_way.pop_front()
         {
-            self.count(writer, first, grown);
+            self.count_durable(writer, first, grown);
         }
         if writer.under_way.iter().all(Option::is_some) && self.fence.get().is_none() {
             writer.rewind();
@@ -159,7 +163,8 @@ impl Journal {
         result
     }
 
-    fn count(&self, writer: &mut Writer, written: Written, grown: u64) {
+    /// Counts an entry as durable, once all entries before it are. Its file has grown by `grown` bytes.
+    fn count_durable(&self, writer: &mut Writer, written: Written, grown: u64) {
         let Commit { header, group, place, .. } = written.commit;
         writer.ring.note_written(&place, header, grown);
         writer.durable_group = group.pending.number;
@@ -182,9 +187,10 @@ impl Journal {
         *newest = took;
         self.budget.note_synced(bytes, took, ended_at);
         self.budget.note_commit(took);
-        writer.keep(group.pending.body);
+        writer.keep_spare(group.pending.body);
     }
 
+    /// Notes a full disk. Fences the log directory for any error that will not pass.
     fn note_failure(&self, error: &LogError) {
         if error.is_full() {
             self.room.note_exhausted(error);
@@ -231,15 +237,16 @@ impl Writer {
 
     /// Encodes the definitions that an entry needs at this place.
     fn define(&mut self, pending: &Pending, place: &Place) -> Vec<u8> {
-        if self.defined.0 != place.turn {
-            self.defined = (place.turn, BTreeSet::new());
+        if self.defined_in_turn != place.turn {
+            self.defined_in_turn = place.turn;
+            self.defined = BTreeSet::new();
         }
 
         let mut definitions = Vec::new();
         for member in &pending.members {
             // A proof entry defines all of its partitions, so that it can be read alone. Later
             // entries do not rely on these definitions, so that damage to it costs nothing.
-            if pending.is_proof || self.defined.1.insert(member.number) {
+            if pending.is_proof || self.defined.insert(member.number) {
                 member.definition().put(&mut definitions);
             }
         }
@@ -251,7 +258,7 @@ impl Writer {
         let Some(Some(failed)) = self.under_way.front() else { return };
         self.next = failed.commit.header.sequence;
         // The definitions in these entries may not have been written. Defining a partition twice does no harm.
-        self.defined.1.clear();
+        self.defined.clear();
         self.ring.rewind(&failed.commit.place, self.under_way.len() > 1);
 
         for written in self.under_way.drain(..).flatten().rev() {
@@ -260,7 +267,7 @@ impl Writer {
     }
 
     /// Keeps the buffer for a later commit, unless it is too large.
-    fn keep(&mut self, mut body: Buffer) {
+    fn keep_spare(&mut self, mut body: Buffer) {
         if body.capacity() <= SPARE_BYTES_MAX.max(body.len().saturating_mul(SPARE_PART)) {
             body.clear();
             self.spares.push(body);

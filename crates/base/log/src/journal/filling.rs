@@ -13,7 +13,8 @@ impl Journal {
     /// Fills the next gap, if there is one. A lack of disk space or file descriptors is no error.
     pub(crate) fn fill_ahead(&self) -> Result<(), LogError> {
         let Some(gap) = self.begin_filling()? else { return Ok(()) };
-        self.end_filling(timed(&self.env, "filling", || gap.fill()).0).map(drop)
+        let (filled, _) = timed(&self.env, "filling", || gap.fill());
+        self.end_filling(filled).map(drop)
     }
 
     /// Begins to fill the next gap, if there is one. The caller fills it and then calls

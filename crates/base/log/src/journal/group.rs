@@ -79,8 +79,9 @@ impl Pending {
         u64::try_from(HEADER_LEN + self.definitions + self.body.len()).unwrap_or(u64::MAX)
     }
 
-    pub(super) fn has_room(&self, most: usize, len: usize, member: &Member) -> bool {
+    /// Whether the group stays within `bytes_max` with `len` more bytes of `member`, and with that member's definition.
+    pub(super) fn has_room(&self, bytes_max: usize, len: usize, member: &Member) -> bool {
         let definitions = self.definitions + DEFINITION_LEN + member.topic.len();
-        self.body.len() + len + definitions <= most
+        self.body.len() + len + definitions <= bytes_max
     }
 }

@@ -94,7 +94,7 @@ pub(super) struct Place {
 }
 
 /// How far the files are filled ahead of the entries.
-struct Lead {
+struct FillProgress {
     /// The file to fill, or `None` if it does not exist yet.
     slot: Option<usize>,
     /// How many filled bytes are left for entries, and how many there should be.
@@ -245,7 +245,8 @@ impl Ring {
 
     /// Returns the next range to fill. If the current file will soon be full, creates the next one.
     pub fn gap(&mut self, disk: &dyn Disk) -> Result<Option<Gap>, LogError> {
-        let Some(Lead { slot, left, ahead }) = self.lead().filter(|lead| lead.left < lead.ahead)
+        let Some(FillProgress { slot, left, ahead }) =
+            self.lead().filter(|lead| lead.left < lead.ahead)
         else {
             return Ok(None);
         };
@@ -270,17 +271,17 @@ impl Ring {
     }
 
     /// How far the files are filled ahead. There is nothing to fill before the first entry.
-    fn lead(&self) -> Option<Lead> {
+    fn lead(&self) -> Option<FillProgress> {
         let current = self.slots.get(self.current?)?;
         if current.filled + ALIGNMENT <= self.file_bytes {
             let left = current.filled.saturating_sub(self.position);
             let ahead = current.filled.clamp(AHEAD_MIN, AHEAD_MAX);
-            return Some(Lead { slot: self.current, left, ahead });
+            return Some(FillProgress { slot: self.current, left, ahead });
         }
         let slot = self.reusable();
         let next = slot.and_then(|next| self.slots.get(next)).map_or(0, |next| next.filled);
         let left = self.file_bytes.saturating_sub(self.position) + next;
-        Some(Lead { slot, left, ahead: AHEAD_MAX.min(self.file_bytes / 4) })
+        Some(FillProgress { slot, left, ahead: AHEAD_MAX.min(self.file_bytes / 4) })
     }
 
     fn reusable(&self) -> Option<usize> {

@@ -203,7 +203,7 @@ fn a_log_at_rest_is_opened_only_to_build_or_remove_its_index() {
     let mut bench = filled();
     let due = |bench: &Bench| {
         bench.dir.rest_again(&bench.log);
-        [true, false].map(|is_indexed| bench.dir.are_keys_due("t", (TOPIC, 0), is_indexed))
+        [true, false].map(|is_indexed| bench.dir.are_keys_due("t", TOPIC, 0, is_indexed))
     };
     assert_eq!(due(&bench), [true, false]);
 

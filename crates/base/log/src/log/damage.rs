@@ -21,7 +21,7 @@ use super::Log;
 use crate::damage::{Damage, Hole};
 use crate::epochs::Epochs;
 use crate::error::{LogError, ReadError};
-use crate::examine::{Flaw, Plot, Unexamined, examine};
+use crate::examine::{DamagedPart, SegmentToCheck, Unexamined, examine};
 use crate::pace::Pace;
 use crate::quarantine::Quarantine;
 use crate::segment::{Extent, Segment};
@@ -128,13 +128,13 @@ impl Log {
         extent: Extent,
         epochs: &Epochs,
         pace: &dyn Pace,
-    ) -> Result<Option<Vec<Flaw>>, LogError> {
+    ) -> Result<Option<Vec<DamagedPart>>, LogError> {
         let path = segment.path();
         let failed = |error| LogError::io(&path, "read", error);
         // Open the file separately, so that the examined data does not stay in the page cache.
         let file = match self.env.disk.open(&path, OpenMode::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Ok(Some(vec![Flaw {
+                return Ok(Some(vec![DamagedPart {
                     position: 0,
                     end_position: extent.size,
                     first: segment.base,
@@ -147,7 +147,7 @@ impl Log {
 
         let len = file.len().map_err(failed)?;
         let size = u32::try_from(len).unwrap_or(u32::MAX).min(extent.size);
-        let plot = Plot {
+        let plot = SegmentToCheck {
             file: &*file,
             base: segment.base,
             size,
@@ -177,7 +177,11 @@ impl Log {
     }
 
     /// Quarantines damaged parts of a segment. Returns how many were not known before.
-    fn quarantine_flaws(&self, segment: &Arc<Segment>, flaws: Vec<Flaw>) -> Result<u64, LogError> {
+    fn quarantine_flaws(
+        &self,
+        segment: &Arc<Segment>,
+        flaws: Vec<DamagedPart>,
+    ) -> Result<u64, LogError> {
         let _one_at_a_time = self.syncing.lock();
         if !self.has_segment(segment) {
             return Ok(0);

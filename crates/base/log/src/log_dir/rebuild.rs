@@ -12,7 +12,7 @@ use records::Offset;
 
 use crate::catalogue::{Catalogue, Marks};
 use crate::error::LogError;
-use crate::examine::{Plot, Unexamined, examine};
+use crate::examine::{SegmentToCheck, Unexamined, examine};
 use crate::names;
 use crate::partition_metadata::parse_metadata;
 use crate::walk::HeaderWalk;
@@ -76,8 +76,15 @@ fn end_of(file: &dyn File, path: &Path, base: Offset) -> Result<Offset, LogError
     let size = u32::try_from(file.len().map_err(failed)?).unwrap_or(u32::MAX);
     let end = Offset::MAX;
     let contiguous_from = Offset::MAX;
-    let plot =
-        Plot { file, base, size, end, is_exact: false, contiguous_from, epoch_of: &|_| None };
+    let plot = SegmentToCheck {
+        file,
+        base,
+        size,
+        end,
+        is_exact: false,
+        contiguous_from,
+        epoch_of: &|_| None,
+    };
     let flaws = match examine(&plot, &mut |_| true) {
         Ok(flaws) => flaws,
         Err(Unexamined::Io(error)) => return Err(failed(error)),

@@ -18,7 +18,7 @@ pub struct Verification {
 }
 
 impl Verification {
-    /// The same for a client with this version of transactions.
+    /// This verification, for a client with the given version of transactions.
     #[must_use]
     pub fn of_version(self, version: i8) -> Verification {
         Verification { version, ..self }

@@ -18,7 +18,7 @@ use super::opening::Opening;
 use super::segments::Found;
 use crate::damage::Damage;
 use crate::error::LogError;
-use crate::examine::{Flaw, Plot, Unexamined, examine};
+use crate::examine::{DamagedPart, SegmentToCheck, Unexamined, examine};
 use crate::log::Log;
 use crate::log::damage::ScrubError;
 use crate::names;
@@ -151,7 +151,7 @@ impl Opening<'_> {
         // The contents after the durable end are unknown.
         let exact = next_base.or(self.clean.then(|| self.known_end()));
         let exact = exact.filter(|end| *end <= self.durable);
-        let plot = Plot {
+        let plot = SegmentToCheck {
             file: &*file,
             base: found.base,
             size: found.size,
@@ -215,10 +215,10 @@ impl Opening<'_> {
         end: Offset,
         what: String,
     ) {
-        self.add_flaw(segment, Flaw { position, end_position: position, first, end, what });
+        self.add_flaw(segment, DamagedPart { position, end_position: position, first, end, what });
     }
 
-    fn add_flaw(&mut self, segment: Offset, flaw: Flaw) {
+    fn add_flaw(&mut self, segment: Offset, flaw: DamagedPart) {
         let damage = Damage::of(flaw, segment, self.env.clock.wall_ms());
         self.found.extend(self.quarantine.add(&damage).cloned());
     }

@@ -69,8 +69,9 @@ struct Tasks {
 pub(super) struct Piece {
     /// The value of [`JournalLevel::written`] when the piece began.
     from: u64,
-    /// The log with the most bytes that only the journal has made durable.
-    fullest: (u64, Weak<Log>),
+    /// The log with the most bytes that only the journal has made durable, and how many those are.
+    fullest_log: Weak<Log>,
+    fullest_bytes: u64,
     /// The bytes of earlier pieces that had no log to write back, since the file system was synced.
     spread: u64,
 }
@@ -79,28 +80,32 @@ impl Piece {
     /// Notes a log of the last commit.
     pub fn add(&mut self, log: &Arc<Log>) {
         let bytes = log.journaled_bytes();
-        if bytes > self.fullest.0 {
-            self.fullest = (bytes, Arc::downgrade(log));
+        if bytes > self.fullest_bytes {
+            self.fullest_bytes = bytes;
+            self.fullest_log = Arc::downgrade(log);
         }
     }
 
     /// Begins the next piece if this one is complete. Returns the tasks that this makes due.
     fn complete(&mut self, dir: &LogDir, level: JournalLevel) -> Tasks {
         let mut tasks = Tasks { fill: level.is_short, ..Tasks::default() };
-        let least = limit(CHECKPOINT_AT_BYTES_MIN, PIECE_BYTES);
-        if level.written - self.from < PIECE_BYTES && level.held <= least {
+        let checkpoint_bytes_min = limit(CHECKPOINT_AT_BYTES_MIN, PIECE_BYTES);
+        if level.written - self.from < PIECE_BYTES && level.held <= checkpoint_bytes_min {
             return tasks;
         }
 
         let logs = dir.open_count() as u64;
         let catalogue = dir.catalogue_len() as u64;
         let worthwhile = (logs * PIECE_BYTES).max(catalogue * CHECKPOINT_AT_CATALOGUES);
-        tasks.checkpoint =
-            level.held > worthwhile.clamp(least, limit(CHECKPOINT_AT_BYTES_MAX, least));
+        tasks.checkpoint = level.held
+            > worthwhile
+                .clamp(checkpoint_bytes_min, limit(CHECKPOINT_AT_BYTES_MAX, checkpoint_bytes_min));
 
         if level.written - self.from >= PIECE_BYTES {
             let bytes = level.written - std::mem::replace(&mut self.from, level.written);
-            let (fullest, log) = std::mem::take(&mut self.fullest);
+            let fullest = std::mem::take(&mut self.fullest_bytes);
+            let log = std::mem::take(&mut self.fullest_log);
+
             // Many logs that grow evenly are all worth a sync in the end, but it would write far less than the journal has got.
             let keeps_up = 2 * fullest >= bytes || dir.open_count() <= WRITTEN_BACK_LOGS_MAX;
             if fullest >= WRITTEN_BACK_BYTES_MIN && keeps_up {
@@ -129,7 +134,7 @@ impl Tasks {
 }
 
 impl Background {
-    /// The committer calls this after each commit.
+    /// Makes the tasks due that the last commit calls for. Makes a checkpoint on the caller's thread if the journal is at its limit.
     pub fn note_commit(&self, dir: &LogDir, piece: &mut Piece) {
         let level = dir.journal_level();
         if level.held > JOURNAL_BYTES_MAX {
@@ -164,6 +169,7 @@ impl Background {
             let tasks = std::mem::take(&mut due.tasks);
             due.is_checkpointing = tasks.checkpoint;
             drop(due);
+
             if tasks.fill {
                 // If this fails, the log directory is fenced, which was logged.
                 let _ = dir.fill_journal_ahead();

@@ -88,16 +88,16 @@ fn a_full_disk_delays_only_syncs_that_lacked_room() {
     let (bench, recorder, syncer) = starved(|disk| disk.limit_space(0));
     assert!(bench.dir.is_full());
     syncer.retry_starved();
-    let lacking = |of_room| {
+    let lacking = |lacks_space| {
         let starved = syncer.shared.starved.lock();
-        starved.values().filter(|starved| starved.of_room == of_room).count()
+        starved.values().filter(|starved| starved.lacks_space == lacks_space).count()
     };
     assert_eq!((lacking(true), lacking(false)), (1, 0), "tried although there is no room");
 
     // There is room for this sync, but not for producers.
     bench.sim.disk.limit_space(1 << 20);
     for starved in syncer.shared.starved.lock().values_mut() {
-        starved.of_room = false;
+        starved.lacks_space = false;
     }
     assert!(bench.dir.is_full());
     syncer.retry_starved();
@@ -206,7 +206,7 @@ fn many_segments_are_synced_at_the_same_time() {
         })
         .collect();
 
-    let helpers = syncer.shared.helpers.lock().len();
+    let helpers = syncer.shared.extra_threads.lock().len();
     bench.sim.disk.stall_syncs(false);
     syncer.stop();
     assert_eq!(helpers, SYNCS_AT_ONCE - 1, "threads in addition to the first");

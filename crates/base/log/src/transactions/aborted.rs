@@ -136,7 +136,7 @@ pub(crate) struct Aborted(RwLock<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    place: Place,
+    place: Location,
     /// The list lacks the markers before this offset, and is in no file.
     unlisted: Option<Offset>,
     /// The first offset of the earliest transaction that was open at the segment's base offset, once
@@ -144,8 +144,9 @@ struct State {
     first_open: Option<Offset>,
 }
 
+/// Where the list of a segment's aborted transactions is kept.
 #[derive(Debug, Default)]
-enum Place {
+enum Location {
     #[default]
     Nowhere,
     /// The list of the active segment grows with it.
@@ -173,9 +174,9 @@ impl Aborted {
     pub fn push(&self, entry: Entry) {
         let place = &mut self.0.write().place;
         match place {
-            Place::InMemory(list) => Arc::make_mut(list).push(entry),
-            Place::Nowhere | Place::InFile { .. } => {
-                *place = Place::InMemory(Arc::new(vec![entry]));
+            Location::InMemory(list) => Arc::make_mut(list).push(entry),
+            Location::Nowhere | Location::InFile { .. } => {
+                *place = Location::InMemory(Arc::new(vec![entry]));
             }
         }
     }
@@ -183,7 +184,7 @@ impl Aborted {
     /// Keeps a list in memory. It lacks the markers before `unlisted`.
     pub fn set(&self, list: Arc<Vec<Entry>>, unlisted: Option<Offset>) {
         let mut state = self.0.write();
-        state.place = if list.is_empty() { Place::Nowhere } else { Place::InMemory(list) };
+        state.place = if list.is_empty() { Location::Nowhere } else { Location::InMemory(list) };
         state.unlisted = unlisted;
     }
 
@@ -192,23 +193,23 @@ impl Aborted {
         let first = list.iter().map(|entry| entry.transaction.first).min();
         let mut state = self.0.write();
         state.place = match first {
-            None => Place::Nowhere,
-            first => Place::InFile { list: Arc::downgrade(list), first },
+            None => Location::Nowhere,
+            first => Location::InFile { list: Arc::downgrade(list), first },
         };
         state.unlisted = None;
     }
 
     /// There is a file, and nobody has read it yet.
     pub fn set_unread(&self) {
-        self.0.write().place = Place::InFile { list: Weak::new(), first: None };
+        self.0.write().place = Location::InFile { list: Weak::new(), first: None };
     }
 
     /// The list that is not in a file, and the offset before which it lacks markers.
     pub fn in_memory(&self) -> (Arc<Vec<Entry>>, Option<Offset>) {
         let state = self.0.read();
         match &state.place {
-            Place::InMemory(list) => (list.clone(), state.unlisted),
-            Place::Nowhere | Place::InFile { .. } => (Arc::default(), state.unlisted),
+            Location::InMemory(list) => (list.clone(), state.unlisted),
+            Location::Nowhere | Location::InFile { .. } => (Arc::default(), state.unlisted),
         }
     }
 
@@ -223,10 +224,10 @@ impl Aborted {
         let state = self.0.read();
         match (&state.place, state.unlisted) {
             (_, Some(end)) if end > from => Known::Unlisted(end),
-            (Place::Nowhere, _) => Known::Nothing,
-            (Place::InFile { first: Some(first), .. }, _) if *first >= to => Known::Nothing,
-            (Place::InMemory(list), _) => Known::List(list.clone()),
-            (Place::InFile { list, .. }, _) => list.upgrade().map_or(Known::OnDisk, Known::List),
+            (Location::Nowhere, _) => Known::Nothing,
+            (Location::InFile { first: Some(first), .. }, _) if *first >= to => Known::Nothing,
+            (Location::InMemory(list), _) => Known::List(list.clone()),
+            (Location::InFile { list, .. }, _) => list.upgrade().map_or(Known::OnDisk, Known::List),
         }
     }
 

@@ -22,6 +22,15 @@ pub struct Follower {
     settled: Offset,
 }
 
+/// The end of a follower's log, as the follower reports it in a fetch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FetchPosition {
+    /// The offset after the last record.
+    pub log_end: Offset,
+    /// The leader epoch of the last record.
+    pub last_epoch: LeaderEpoch,
+}
+
 /// What a leader says about its log in an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaderState {
@@ -45,7 +54,8 @@ pub enum Step {
     /// The leader does not have committed records, which end at this offset there. Keep them, stop
     /// following, and tell the controller: only a person can decide to give them up.
     KeepCommitted(Offset),
-    /// The same after a person has decided. Set the records aside, cut the log to this offset and ask again.
+    /// The leader lacks committed records, and a person has decided to give them up.
+    /// Set the records aside, cut the log to this offset and ask again.
     GiveUp(Offset),
     /// The answer belongs to another state of the log.
     Ignore,
@@ -79,17 +89,18 @@ impl Follower {
         self.leader
     }
 
+    /// Decides what to do with the leader's answer to the fetch from `asked`.
     pub(super) fn answered(
         &mut self,
         log: &impl History,
-        asked: (Offset, LeaderEpoch),
+        asked: FetchPosition,
         leader: &LeaderState,
         high_watermark: Offset,
         may_lose_committed: bool,
     ) -> Step {
         // Logs with the same end and the same last epoch are the same. The end alone does not tell: the log
         // may have been truncated and have grown again since.
-        if asked != (log.log_end(), log.last_epoch()) {
+        if asked != (FetchPosition { log_end: log.log_end(), last_epoch: log.last_epoch() }) {
             return Step::Ignore;
         }
 

@@ -229,7 +229,7 @@ impl Leader {
         is_eligible: impl Fn(NodeId, i64) -> bool,
     ) -> Option<Members> {
         if let Some(asked) = &mut self.asked {
-            // The same again, as the controller may have made the change.
+            // An unanswered request is repeated unchanged, as the controller may have made the change.
             return std::mem::take(&mut asked.unanswered).then(|| asked.members.clone());
         }
 

@@ -6,7 +6,7 @@ use metadata::{NodeId, PartitionImage};
 use records::{LeaderEpoch, Offset};
 
 use super::ends::Ends;
-use super::{Fetched, History, LeaderState, Replica, Standing, Step, stand};
+use super::{FetchPosition, Fetched, History, LeaderState, Replica, Standing, Step, stand};
 
 const LAG_MAX: Duration = Duration::from_secs(30);
 
@@ -225,7 +225,8 @@ fn a_follower_truncates_but_not_what_is_committed() {
     let answered = |high_watermark, log: &Log, may_lose_committed| {
         let mut replica = Replica::new(NodeId(2), Offset(high_watermark));
         replica.assign(&image(1, 2, 0, &[1]), None);
-        replica.answered(log, (Offset(9), LeaderEpoch(1)), &state, may_lose_committed).0
+        let asked = FetchPosition { log_end: Offset(9), last_epoch: LeaderEpoch(1) };
+        replica.answered(log, asked, &state, may_lose_committed).0
     };
     assert_eq!(answered(5, &follower, false), Step::Truncate(Offset(5)));
     assert_eq!(answered(6, &follower, false), Step::KeepCommitted(Offset(5)));

@@ -1,11 +1,11 @@
-//! The follower's side: names this replica's position, and does what the leader's answer demands.
+//! The follower's side: reports this replica's position, and does what the leader's answer demands.
 //!
-//! A position is named only once everything below it is held. So it is also an acknowledgement.
+//! A position is reported only once everything below it is held. So it is also an acknowledgement.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use client::{ReplicaPlace, ReplicaRecords};
+use client::{ReplicaPosition, ReplicaRecords};
 use log::{AppendError, Log, LogError, Wait};
 use metadata::{Led, NodeId};
 use records::{LeaderEpoch, Offset};
@@ -13,7 +13,7 @@ use records::{LeaderEpoch, Offset};
 use super::opening::Tail;
 use super::{Partition, ends_of};
 use crate::machine::Role;
-use crate::machine::follower::{LeaderState, Step};
+use crate::machine::follower::{FetchPosition, LeaderState, Step};
 use crate::machine::history::History;
 
 /// Soft limit for one partition in an answer, as in Kafka (`replica.fetch.max.bytes`).
@@ -22,18 +22,18 @@ const PARTITION_BYTES_MAX: i32 = 1024 * 1024;
 /// As the high watermark of an answer that makes a follower start anew: the leader's log start is not decided.
 pub(super) const KEEP_A_COPY: Offset = Offset(-1);
 
-/// Where a replica continues to copy.
+/// The position from which a replica continues to copy, or why it has none now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Naming {
-    /// Here.
-    At(ReplicaPlace),
-    /// Not before a sync is done. The fetcher will be woken.
+pub(crate) enum NextPosition {
+    /// The position to report to the leader.
+    At(ReplicaPosition),
+    /// The replica has to finish a sync first. The fetcher will be woken.
     Syncing,
     /// Ask again from a thread that may wait for the disk.
     NeedsDisk,
     /// The log cannot be opened or written at the moment.
     Later,
-    /// Another leader, or none.
+    /// The replica follows another leader, or none.
     Gone,
 }
 
@@ -42,7 +42,7 @@ pub(crate) enum Naming {
 pub(crate) enum Copied {
     /// The batches were appended, and end here. [`Partition::sync_copied`] has to follow.
     Appended { end: Offset, last_epoch: LeaderEpoch },
-    /// The position has changed and has to be named.
+    /// The position has changed and has to be reported.
     Moved,
     /// The position is the same.
     Same,
@@ -55,27 +55,28 @@ pub(crate) enum Copied {
 }
 
 impl Partition {
-    /// Has the fetcher for the current leader copy it, and tells the one for the leader before.
+    /// Hands the partition to the fetcher for its current leader, and tells the previous fetcher to drop it.
     pub(super) fn follow_leader(self: &Arc<Partition>) {
-        let (before, now) = {
-            let mut state = self.state.lock();
-            let leader = match state.replica.role() {
-                Role::Follower(follower) if !self.is_retired() => Some(follower.leader()),
-                Role::Leader(_) | Role::Follower(_) | Role::None => None,
-            };
-            if leader.is_none() && state.fetcher.is_none() {
-                return;
-            }
-            let now = leader.map(|leader| self.context.fetcher(leader));
-            (std::mem::replace(&mut state.fetcher, now.clone()), now)
+        let mut state = self.state.lock();
+        let leader = match state.replica.role() {
+            Role::Follower(follower) if !self.is_retired() => Some(follower.leader()),
+            Role::Leader(_) | Role::Follower(_) | Role::None => None,
         };
-        for fetcher in
-            before.iter().filter(|it| now.as_ref().is_none_or(|now| !Arc::ptr_eq(now, it)))
-        {
-            fetcher.add(self.clone());
+        if leader.is_none() && state.fetcher.is_none() {
+            return;
         }
-        if let Some(fetcher) = now {
-            fetcher.add(self.clone());
+
+        let current = leader.map(|leader| self.context.fetcher(leader));
+        let previous = std::mem::replace(&mut state.fetcher, current.clone());
+        drop(state);
+
+        if let Some(previous) = &previous
+            && current.as_ref().is_none_or(|current| !Arc::ptr_eq(current, previous))
+        {
+            previous.add(self.clone());
+        }
+        if let Some(current) = current {
+            current.add(self.clone());
         }
     }
 
@@ -98,12 +99,12 @@ impl Partition {
             && matches!(state.replica.role(), Role::Follower(it) if it.leader() == leader)
     }
 
-    /// Where this replica continues to copy `leader`.
-    pub(crate) fn name_place(self: &Arc<Partition>, leader: NodeId, wait: Wait) -> Naming {
+    /// The position from which this replica continues to copy `leader`. Requests a sync if some records are not held yet.
+    pub(crate) fn next_position(self: &Arc<Partition>, leader: NodeId, wait: Wait) -> NextPosition {
         // Read before the log. If the role changes meanwhile, the leader or `copy` refuses this epoch.
         let epoch = self.leader_epoch();
         if !self.follows(leader) {
-            return Naming::Gone;
+            return NextPosition::Gone;
         }
 
         let tail = match (self.open_log(), self.tail()) {
@@ -112,10 +113,10 @@ impl Partition {
                 if ends.held < ends.log_end {
                     self.storage.syncer.request(&log);
                     if self.fenced().is_none() {
-                        return Naming::Syncing;
+                        return NextPosition::Syncing;
                     }
                     self.report_stuck();
-                    return Naming::Later;
+                    return NextPosition::Later;
                 }
 
                 // Another sync, such as a checkpoint, may have included the records. It notifies nobody.
@@ -123,17 +124,17 @@ impl Partition {
                 tail_of(&log)
             }
             (None, Some(tail)) => tail,
-            (None, None) if wait == Wait::Never => return Naming::NeedsDisk,
+            (None, None) if wait == Wait::Never => return NextPosition::NeedsDisk,
             (None, None) => match self.log() {
                 Ok(log) => tail_of(&log),
                 Err(_) => {
                     self.report_stuck();
-                    return Naming::Later;
+                    return NextPosition::Later;
                 }
             },
         };
 
-        Naming::At(ReplicaPlace {
+        NextPosition::At(ReplicaPosition {
             topic_id: self.id.topic_id.0,
             partition: self.id.index,
             leader_epoch: epoch,
@@ -145,15 +146,15 @@ impl Partition {
         })
     }
 
-    /// Does what the leader's answer to `place` demands.
+    /// Does what the leader's answer to `position` demands.
     pub(crate) fn copy(
         self: &Arc<Partition>,
-        place: &ReplicaPlace,
+        position: &ReplicaPosition,
         answer: &ReplicaRecords,
         wait: Wait,
     ) -> Copied {
         loop {
-            match self.try_copy(place, answer, wait) {
+            match self.try_copy(position, answer, wait) {
                 // Closed because it was idle, or because too many logs are open.
                 Err(LogError::Closed) if !self.is_retired() && wait == Wait::ForDisk => {
                     if let Err(error) = self.log() {
@@ -167,9 +168,10 @@ impl Partition {
         }
     }
 
+    /// Appends the batches of an answer, or cuts the log as the rules demand. Fails with [`LogError::Closed`] if the log has to be opened.
     fn try_copy(
         self: &Arc<Partition>,
-        place: &ReplicaPlace,
+        position: &ReplicaPosition,
         answer: &ReplicaRecords,
         wait: Wait,
     ) -> Result<Copied, LogError> {
@@ -186,14 +188,14 @@ impl Partition {
 
         // The role cannot change until the batches are in the log.
         let leading = self.leading.read();
-        if self.leader_epoch() != place.leader_epoch {
+        if self.leader_epoch() != position.leader_epoch {
             return Ok(Copied::Stopped);
         }
 
         let step = match (&log, tail) {
-            (Some(log), _) => self.answered(&**log, place, &leader),
+            (Some(log), _) => self.answered(&**log, position, &leader),
             (None, Some(tail)) if !has_batches && leader.diverging.is_none() => {
-                self.answered(&tail, place, &leader)
+                self.answered(&tail, position, &leader)
             }
             (None, _) => return Err(LogError::Closed),
         };
@@ -202,22 +204,14 @@ impl Partition {
         let needs_disk = match step {
             Step::Ignore => return Ok(Copied::Moved),
             Step::KeepCommitted(end) => {
-                tracing::error!(
-                    topic = %self.id.topic, partition = self.id.index, leader_end = %end,
-                    high_watermark = %self.high_watermark(),
-                    "the leader lacks records that were acknowledged. This replica keeps them, and asks for another \
-                     leader. If the partition gets none, run 'walser topic recover'"
-                );
-                let topic = self.id.topic_id;
-                let partition = self.id.index;
-                self.context.dispute(Led { topic, partition, leader_epoch: place.leader_epoch.0 });
+                self.dispute_leader(position.leader_epoch, end);
                 return Ok(Copied::Stopped);
             }
             // The first batch may begin before the start of an empty log, which then starts anew.
             Step::Append => {
                 let is_empty = |log: &Log| log.log_start() == log.log_end();
                 let starts_anew = has_batches
-                    && place.offset > Offset::ZERO
+                    && position.offset > Offset::ZERO
                     && log.as_deref().is_some_and(is_empty);
                 log_start > self.local_start() || starts_anew
             }
@@ -236,7 +230,7 @@ impl Partition {
         // Also if this fails, the log start follows the leader's: that is how a full disk gets room.
         let copied = match step {
             Step::Append if has_batches => {
-                self.append_copy(&log, &answer.batches, place.leader_epoch)
+                self.append_copy(&log, &answer.batches, position.leader_epoch)
             }
             _ => Ok(Copied::Same),
         };
@@ -247,19 +241,10 @@ impl Partition {
             return copied;
         }
 
-        let was_away = self.compared_epoch.load(Ordering::Acquire) > place.last_epoch.0.max(0);
-        match step {
-            Step::GiveUp(from) => self.set_aside(&log, from)?,
-            // The leader may be an old snapshot that only this replica could have shown up.
-            Step::Truncate(from) if was_away => self.set_aside(&log, from)?,
-            Step::Restart(_) if answer.high_watermark == KEEP_A_COPY => {
-                self.set_aside(&log, log.log_start())?;
-            }
-            _ => {}
-        }
+        self.set_aside_before_cut(&log, step, position, answer)?;
 
         let _cutting = self.cutting.lock();
-        if self.leader_epoch() != place.leader_epoch {
+        if self.leader_epoch() != position.leader_epoch {
             return Ok(Copied::Stopped);
         }
 
@@ -283,20 +268,54 @@ impl Partition {
             }
         }
 
-        let what = match log.log_end() < place.offset {
-            true => "removed records that the leader does not have",
-            false => "this replica begins again at the leader's log start",
+        let what = if log.log_end() < position.offset {
+            "removed records that the leader does not have"
+        } else {
+            "this replica begins again at the leader's log start"
         };
         tracing::info!(
-            topic = %self.id.topic, partition = self.id.index, from = %place.offset,
+            topic = %self.id.topic, partition = self.id.index, from = %position.offset,
             to = %log.log_end(),
             "{what}"
         );
+
         self.note_cut(&log)?;
         if matches!(step, Step::Restart(at) if at == answer.log_start) {
             log.inherit_producers(&answer.batches)?;
         }
         Ok(Copied::Moved)
+    }
+
+    /// Asks for another leader, because the log of the one in `epoch` ends at `leader_end` and lacks committed records.
+    fn dispute_leader(&self, epoch: LeaderEpoch, leader_end: Offset) {
+        tracing::error!(
+            topic = %self.id.topic, partition = self.id.index, %leader_end,
+            high_watermark = %self.high_watermark(),
+            "the leader lacks records that were acknowledged. This replica keeps them, and asks for another \
+             leader. If the partition gets none, run 'walser topic recover'"
+        );
+        let topic = self.id.topic_id;
+        self.context.dispute(Led { topic, partition: self.id.index, leader_epoch: epoch.0 });
+    }
+
+    /// Keeps a copy of the records that `step` will remove, if they may have been committed.
+    fn set_aside_before_cut(
+        &self,
+        log: &Log,
+        step: Step,
+        position: &ReplicaPosition,
+        answer: &ReplicaRecords,
+    ) -> Result<(), LogError> {
+        let was_away = self.compared_epoch.load(Ordering::Acquire) > position.last_epoch.0.max(0);
+        match step {
+            Step::GiveUp(from) => self.set_aside(log, from),
+            // The leader may be an old snapshot that only this replica could have shown up.
+            Step::Truncate(from) if was_away => self.set_aside(log, from),
+            Step::Restart(_) if answer.high_watermark == KEEP_A_COPY => {
+                self.set_aside(log, log.log_start())
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Moves the high watermark into a log that was truncated or has started anew.
@@ -317,11 +336,16 @@ impl Partition {
     }
 
     /// Asks the rules what to do with an answer.
-    fn answered(&self, log: &impl History, place: &ReplicaPlace, leader: &LeaderState) -> Step {
+    fn answered(
+        &self,
+        log: &impl History,
+        position: &ReplicaPosition,
+        leader: &LeaderState,
+    ) -> Step {
         let may_lose = self.may_give_up();
         let mut state = self.state.lock();
-        let (step, moved) =
-            state.replica.answered(log, (place.offset, place.last_epoch), leader, may_lose);
+        let asked = FetchPosition { log_end: position.offset, last_epoch: position.last_epoch };
+        let (step, moved) = state.replica.answered(log, asked, leader, may_lose);
         if let Step::Truncate(to) = step {
             assert!(
                 to >= state.replica.high_watermark(),
@@ -336,6 +360,7 @@ impl Partition {
         step
     }
 
+    /// Appends those of the leader's batches that the log lacks, and queues their sync.
     fn append_copy(
         &self,
         log: &Arc<Log>,
@@ -354,8 +379,10 @@ impl Partition {
 
         // A deposed leader may have replaced the end of its file while it sent it. Its own records, followed by
         // those of its successor, would hide from the successor that this log diverges.
-        if records::batches(batches).map_while(Result::ok).any(|it| it.header.leader_epoch > epoch)
-        {
+        let has_later_epoch = records::batches(batches)
+            .map_while(Result::ok)
+            .any(|batch| batch.header.leader_epoch > epoch);
+        if has_later_epoch {
             return Ok(Copied::Later);
         }
 

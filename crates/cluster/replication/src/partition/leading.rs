@@ -1,13 +1,13 @@
 //! The leader's side: what each follower has, and what it gets.
 //!
-//! A follower's session names the partition once, with the follower's position. Then the partition waits
+//! A follower's session reports the partition once, with the follower's position. Then the partition waits
 //! until it has more, and puts itself on the list of that session. An idle partition is on no list.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use client::ReplicaPlace;
+use client::ReplicaPosition;
 use log::{Log, LogError, ReadError, Region, Slice, Wait};
 use metadata::{IsrChange, NodeId, Refusal};
 use records::{LeaderEpoch, Offset};
@@ -27,8 +27,8 @@ use crate::waiters::Woken;
 pub(super) struct Attached {
     pub session: Arc<Session>,
     /// Where the next batches for the follower begin.
-    pub place: ReplicaPlace,
-    /// The follower holds everything below this offset. Only a [window](super::window) lets `place` pass it.
+    pub position: ReplicaPosition,
+    /// The follower holds everything below this offset. Only a [window](super::window) lets `position` pass it.
     pub held: Offset,
     /// What was sent since the follower last acknowledged anything.
     pub sent_bytes: usize,
@@ -36,13 +36,23 @@ pub(super) struct Attached {
     is_counted: bool,
     /// The follower has everything, and gets the next records as soon as there are any.
     pub is_waiting: bool,
-    /// The partition is on the session's list of small news.
-    is_quiet_news: bool,
-    /// The high watermark and log start that the follower knows.
-    pub told: (Offset, Offset),
-    /// For the list of small news.
+    /// The partition is on the session's list of offset updates.
+    has_offset_update: bool,
+    /// The offsets that the follower was last told.
+    pub told: LeaderOffsets,
+    /// For the session's list of offset updates.
     partition: std::sync::Weak<Partition>,
 }
+
+/// The offsets of a leader that its followers learn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LeaderOffsets {
+    pub high_watermark: Offset,
+    pub log_start: Offset,
+}
+
+/// Stands in [`Attached::told`] for an offset that the follower has not been told.
+const UNTOLD: Offset = Offset(-1);
 
 /// What a follower gets of one partition.
 #[derive(Debug)]
@@ -61,18 +71,36 @@ pub(crate) enum Reply {
 
 /// The bytes that a follower may get of one partition.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Share {
-    /// Limit for all batches.
+pub(crate) struct ReadLimit {
+    /// The limit for all batches together.
     pub bytes_max: usize,
     /// The first batch may be larger.
     pub at_least_one: bool,
 }
 
+/// The leader's offsets at the moment when it counted a follower's position.
+#[derive(Clone, Copy, Debug)]
+struct Counted {
+    log_end: Offset,
+    high_watermark: Offset,
+}
+
+/// What the leader has found out about a follower before it reads batches for it.
+#[derive(Clone, Copy, Debug)]
+struct FollowerRead {
+    position: ReplicaPosition,
+    counted: Counted,
+    /// The first offset of the leader's log.
+    log_start: Offset,
+    /// See [`Partition::throttled_since`].
+    throttled: Option<Offset>,
+}
+
 impl Attached {
     /// The high watermark or the log start has moved. The follower learns it with the next answer, or at once if it `is_urgent`.
     pub(super) fn note_offsets(&mut self, is_urgent: bool) {
-        if !self.is_quiet_news && self.is_waiting {
-            self.is_quiet_news = self.session.add_quiet(&self.partition);
+        if !self.has_offset_update && self.is_waiting {
+            X = self.session.add_offset_update(&self.partition);
         }
         if is_urgent && self.is_waiting {
             self.session.hurry();
@@ -85,6 +113,12 @@ impl State {
         matches!(self.replica.role(), Role::Leader(it) if it.has_in_sync(node))
     }
 
+    /// The follower that reads in `session`.
+    fn follower(&self, session: &Arc<Session>) -> Option<&Attached> {
+        self.attached.iter().find(|it| Arc::ptr_eq(&it.session, session))
+    }
+
+    /// The followers that cannot join the in-sync set because their logs begin too late.
     fn kept_out_by_start(&self) -> Vec<NodeId> {
         let Role::Leader(leader) = self.replica.role() else { return Vec::new() };
         leader.kept_out_by_start().collect()
@@ -92,12 +126,14 @@ impl State {
 }
 
 impl Partition {
-    /// A follower named its position.
-    pub(crate) fn attach(self: &Arc<Partition>, session: &Arc<Session>, place: ReplicaPlace) {
+    /// Records the position that a follower has reported, and makes an answer to it due.
+    pub(crate) fn attach(self: &Arc<Partition>, session: &Arc<Session>, position: ReplicaPosition) {
         let mut state = self.state.lock();
         if self.is_retired() {
-            return session.refuse(place);
-        } // A late report of a session that was replaced must not detach its successor.
+            session.refuse(position);
+            return;
+        }
+        // A late report of a session that was replaced must not detach its successor.
         if session.is_over() {
             return;
         }
@@ -106,13 +142,13 @@ impl Partition {
         let before = state.attached.iter().position(|it| it.session.node() == node);
         let attached = Attached {
             session: session.clone(),
-            place,
-            held: place.offset,
+            position,
+            held: position.offset,
             sent_bytes: 0,
             is_counted: false,
             is_waiting: false,
-            is_quiet_news: false,
-            told: (Offset(-1), Offset(-1)),
+            has_offset_update: false,
+            told: LeaderOffsets { high_watermark: UNTOLD, log_start: UNTOLD },
             partition: Arc::downgrade(self),
         };
 
@@ -120,8 +156,8 @@ impl Partition {
             // Two fetches of a session can overtake each other.
             Some(known)
                 if Arc::ptr_eq(&known.session, session)
-                    && (known.place.leader_epoch > place.leader_epoch
-                        || known.place.serial > place.serial) =>
+                    && (known.position.leader_epoch > position.leader_epoch
+                        || known.position.serial > position.serial) =>
             {
                 return;
             }
@@ -129,9 +165,9 @@ impl Partition {
                 let mut told = known.told;
                 if session.transport == Transport::Stream {
                     // The follower drops late answers to its last position, so it has to hear the offsets again.
-                    told.1 = Offset(-1);
+                    told.log_start = UNTOLD;
                 }
-                *known = Attached { told, is_quiet_news: known.is_quiet_news, ..attached };
+                *known = Attached { told, has_offset_update: known.has_offset_update, ..attached };
             }
             Some(known) => *known = attached,
             None => state.attached.push(attached),
@@ -144,7 +180,9 @@ impl Partition {
     /// Tells the followers about a new log start. To be called after records were deleted from the front of
     /// the log.
     pub fn announce_log_start(&self) {
-        self.state.lock().attached.iter_mut().for_each(|it| it.note_offsets(false));
+        for follower in &mut self.state.lock().attached {
+            follower.note_offsets(false);
+        }
     }
 
     /// The followers whose logs begin after this leader's, or did so at their last fetch. Each has its first offset, and whether
@@ -154,12 +192,12 @@ impl Partition {
         let own = self.local_start();
         let state = self.state.lock();
         let kept_out = state.kept_out_by_start();
-        let starts = state.attached.iter().map(|it| (it.session.node(), it.place.log_start));
+        let starts = state.attached.iter().map(|it| (it.session.node(), it.position.log_start));
         let starts = starts.map(|(node, start)| (node, start, kept_out.contains(&node)));
         starts.filter(|&(_, start, is_out)| start > own || is_out).collect()
     }
 
-    /// Sets whether one of those lacks records that it should have. It is out of sync for that long.
+    /// Sets whether a follower's log begins so late that it lacks records it should have. It is out of sync for that long.
     pub fn set_starts_late(self: &Arc<Partition>, node: NodeId, is_late: bool) {
         let mut state = self.state.lock();
         state.replica.set_starts_late(node, is_late);
@@ -174,25 +212,36 @@ impl Partition {
     /// Puts the partition on the lists of the followers that lack records.
     pub(super) fn remind_followers(self: &Arc<Partition>) {
         let state = self.state.lock();
-        let is_held = |it: &&Attached| !it.is_waiting && !it.is_counted;
-        state.attached.iter().filter(is_held).for_each(|it| it.session.add_due(self));
+        for follower in &state.attached {
+            if !follower.is_waiting && !follower.is_counted {
+                follower.session.add_due(self);
+            }
+        }
     }
 
     /// If the follower is throttled and far behind, the high watermark that it knows.
-    fn throttled_since(&self, session: &Arc<Session>, place: &ReplicaPlace) -> Option<Offset> {
-        self.throttled.load().as_ref().filter(|it| it.sent.contains(&session.node()))?;
-        let told =
-            self.state.lock().attached.iter().find(|it| Arc::ptr_eq(&it.session, session))?.told.0;
-        Some(if told < Offset::ZERO { self.high_watermark() } else { told })
-            .filter(|known| place.offset < *known)
+    fn throttled_since(
+        &self,
+        session: &Arc<Session>,
+        position: &ReplicaPosition,
+    ) -> Option<Offset> {
+        let is_throttled =
+            self.throttled.load().as_ref().is_some_and(|it| it.sent.contains(&session.node()));
+        if !is_throttled {
+            return None;
+        }
+
+        let told = self.state.lock().follower(session)?.told.high_watermark;
+        let known = if told < Offset::ZERO { self.high_watermark() } else { told };
+        (position.offset < known).then_some(known)
     }
 
-    /// Forgets a follower, unless it has named a position after `serial`.
+    /// Forgets a follower, unless it has reported a position after `serial`.
     pub(crate) fn detach(&self, session: &Arc<Session>, serial: u64) {
         self.state
             .lock()
             .attached
-            .retain(|it| !Arc::ptr_eq(&it.session, session) || it.place.serial > serial);
+            .retain(|it| !Arc::ptr_eq(&it.session, session) || it.position.serial > serial);
     }
 
     /// Puts the partition on the lists of followers that knew a change before this node: a new epoch, or
@@ -200,8 +249,8 @@ impl Partition {
     pub(super) fn readmit_followers(self: &Arc<Partition>, has_new_epoch: bool) {
         let mut state = self.state.lock();
         let epoch = state.replica.epoch();
-        state.attached.retain(|it| it.place.leader_epoch >= epoch || !has_new_epoch);
-        for attached in state.attached.iter_mut().filter(|it| it.place.leader_epoch == epoch) {
+        state.attached.retain(|it| it.position.leader_epoch >= epoch || !has_new_epoch);
+        for attached in state.attached.iter_mut().filter(|it| it.position.leader_epoch == epoch) {
             // A follower that does not wait reports its next position anyway.
             if has_new_epoch || attached.is_waiting {
                 attached.is_counted = false;
@@ -210,7 +259,7 @@ impl Partition {
         }
     }
 
-    /// There are new records: followers that have everything else get them.
+    /// Offers new records to the followers that have everything else, and has the replicator watch for lagging ones.
     pub(super) fn offer(self: &Arc<Partition>) {
         let mut state = self.state.lock();
         for attached in state.attached.iter_mut().filter(|it| it.is_waiting) {
@@ -227,38 +276,34 @@ impl Partition {
     pub(crate) fn reply(
         self: &Arc<Partition>,
         session: &Arc<Session>,
-        share: Share,
+        answer_limit: ReadLimit,
         wait: Wait,
     ) -> Reply {
-        let Some(place) = self.place_of(session) else { return Reply::Nothing };
-        self.try_reply(session, place, share, wait).unwrap_or_else(|fault| {
-            self.detach(session, place.serial);
-            Reply::Part(AnswerPart { place, outcome: Err(fault) })
+        let Some(position) = self.position_of(session) else { return Reply::Nothing };
+        self.try_reply(session, position, answer_limit, wait).unwrap_or_else(|fault| {
+            self.detach(session, position.serial);
+            Reply::Part(AnswerPart { position, outcome: Err(fault) })
         })
     }
 
+    /// Compares the follower's position with the log, counts what it holds, and reads its next batches.
     fn try_reply(
         self: &Arc<Partition>,
         session: &Arc<Session>,
-        place: ReplicaPlace,
-        share: Share,
+        position: ReplicaPosition,
+        answer_limit: ReadLimit,
         wait: Wait,
     ) -> Result<Reply, AnswerFault> {
-        let throttled = self.throttled_since(session, &place);
-        let throttle = &self.context.sending;
-        let now = || self.context.env.clock.monotonic();
-        if throttled.is_some() && !throttle.wait(now()).is_zero() {
+        let throttled = self.throttled_since(session, &position);
+        if throttled.is_some()
+            && !self.context.sending.wait(self.context.env.clock.monotonic()).is_zero()
+        {
             return Ok(Reply::Throttled);
         }
 
         let log = match self.open_log() {
             Some(log) => Some(log),
-            None if self.tail().is_some_and(|tail| {
-                is_at_end(&place, &tail) && self.start_for(&place, tail.log_start) == tail.log_start
-            }) =>
-            {
-                None
-            }
+            None if self.has_all_of_closed_log(&position) => None,
             None if wait == Wait::Never => return Ok(Reply::NeedsDisk),
             None => Some(self.log().map_err(|_| AnswerFault::Storage)?),
         };
@@ -266,11 +311,11 @@ impl Partition {
         // The role cannot change while the follower is judged by this log.
         let leading = self.leading.read();
         let current = self.leader_epoch();
-        if place.leader_epoch > current {
+        if position.leader_epoch > current {
             // It comes back to the list once this node knows the epoch, too.
             return Ok(Reply::Nothing);
         }
-        if place.leader_epoch < current {
+        if position.leader_epoch < current {
             return Err(AnswerFault::FencedEpoch);
         }
 
@@ -281,86 +326,126 @@ impl Partition {
                 if log.latest_epoch() != Some(epoch) {
                     log.begin_epoch(epoch).map_err(|_| AnswerFault::Storage)?;
                 }
-                stand(&**log, epoch, place.offset, place.last_epoch)
+                stand(&**log, epoch, position.offset, position.last_epoch)
             }
         };
 
         let log_start = log.as_ref().map_or_else(|| self.local_start(), |log| log.log_start());
-        let empty = |high_watermark, diverging| {
-            let mut slice = Slice::empty(place.offset);
-            // Such a follower begins anew at the log start.
-            if let Some(log) = log.as_ref().filter(|_| place.offset <= log_start) {
+        let reply_without_batches = |high_watermark, diverging| {
+            let mut slice = Slice::empty(position.offset);
+            // A follower at or before the log start begins anew there, and needs the state of earlier producers.
+            if position.offset <= log_start
+                && let Some(log) = &log
+            {
                 slice.regions.extend(log.producers_below(log_start).map(Region::of));
             }
-            if slice.len() > share.bytes_max && !share.at_least_one {
+            if slice.len() > answer_limit.bytes_max && !answer_limit.at_least_one {
                 return Ok(Reply::NoRoom);
             }
 
             let records =
                 AnswerRecords { slice, high_watermark, log_start, diverging, continues: false };
-            Ok(Reply::Part(AnswerPart { place, outcome: Ok(records) }))
+            Ok(Reply::Part(AnswerPart { position, outcome: Ok(records) }))
         };
 
-        let has_more = || self.start_for(&place, log_start) < log_start;
-        let told =
-            || if has_more() { super::following::KEEP_A_COPY } else { self.high_watermark() };
+        // The follower has records below this leader's log start, and that start is not decided.
+        let keeps_older_records = || self.start_for(&position, log_start) < log_start;
+        let watermark_to_tell = || {
+            if keeps_older_records() {
+                super::following::KEEP_A_COPY
+            } else {
+                self.high_watermark()
+            }
+        };
         match standing {
             Standing::Matches => {}
-            Standing::BeforeStart => return empty(told(), None),
+            Standing::BeforeStart => return reply_without_batches(watermark_to_tell(), None),
             // All below the start was committed, so a follower in sync has the right records there.
             Standing::Diverges(..)
-                if place.offset == log_start && has_more() && self.has_in_sync(session.node()) => {}
-            Standing::Diverges(epoch, end) => return empty(told(), Some((epoch, end))),
+                if position.offset == log_start
+                    && keeps_older_records()
+                    && self.has_in_sync(session.node()) => {}
+            Standing::Diverges(epoch, end) => {
+                return reply_without_batches(watermark_to_tell(), Some((epoch, end)));
+            }
             Standing::Ahead => {
                 tracing::error!(
                     topic = %self.id.topic, partition = self.id.index, follower = %session.node(),
-                    at = %place.offset, last_epoch = %place.last_epoch, leader_epoch = %epoch,
+                    at = %position.offset, last_epoch = %position.last_epoch, leader_epoch = %epoch,
                     "a follower has records of this leader that the leader does not have; it keeps them"
                 );
                 return Err(AnswerFault::Storage);
             }
         }
 
-        let Some((log_end, high_watermark)) = self.count(session, &place, log.as_ref()) else {
+        let Some(counted) = self.count_position(session, &position, log.as_ref()) else {
             // The log was closed or opened meanwhile, or the follower has moved on.
             session.add_due(self);
             return Ok(Reply::Nothing);
         };
-
         drop(leading);
-        let Some(log) = log.filter(|_| place.offset < log_end) else { return Ok(Reply::Nothing) };
-        log.touch();
-        let limit = usize::try_from(place.bytes_max).unwrap_or(0).min(share.bytes_max);
-        let size = match throttled {
-            Some(_) => (limit.min(usize::try_from(throttle.piece()).unwrap_or(limit)), true),
-            None => (limit, share.at_least_one),
-        };
 
-        match log.try_read(place.offset..log_end, size, wait, self.is_read_checked(place.offset)) {
+        match log {
+            Some(log) if position.offset < counted.log_end => {
+                let read = FollowerRead { position, counted, log_start, throttled };
+                self.read_batches(session, &log, read, answer_limit, wait)
+            }
+            Some(_) | None => Ok(Reply::Nothing),
+        }
+    }
+
+    /// Whether the log is closed, and the follower has all of it and need not keep older records. The log can then stay closed.
+    fn has_all_of_closed_log(&self, position: &ReplicaPosition) -> bool {
+        self.tail().is_some_and(|tail| {
+            is_at_end(position, &tail) && self.start_for(position, tail.log_start) == tail.log_start
+        })
+    }
+
+    /// Reads the next batches for a follower whose log matches this one and ends earlier.
+    fn read_batches(
+        self: &Arc<Partition>,
+        session: &Arc<Session>,
+        log: &Arc<Log>,
+        read: FollowerRead,
+        answer_limit: ReadLimit,
+        wait: Wait,
+    ) -> Result<Reply, AnswerFault> {
+        let FollowerRead { position, counted, log_start, throttled } = read;
+        let Counted { log_end, high_watermark } = counted;
+        let throttle = &self.context.sending;
+        log.touch();
+
+        let limit = usize::try_from(position.bytes_max).unwrap_or(0).min(answer_limit.bytes_max);
+        let bytes_max = match throttled {
+            Some(_) => limit.min(usize::try_from(throttle.piece()).unwrap_or(limit)),
+            None => limit,
+        };
+        let at_least_one = throttled.is_some() || answer_limit.at_least_one;
+        let is_checked = self.is_read_checked(position.offset);
+
+        match log.try_read(position.offset..log_end, (bytes_max, at_least_one), wait, is_checked) {
             Ok(Some(slice)) if slice.is_empty() => Ok(Reply::NoRoom),
             Ok(Some(mut slice)) => {
-                // An empty follower may have missed them, or lost them in a crash.
-                if place.offset == place.log_start
+                // An empty follower may have missed the state of earlier producers, or lost it in a crash.
+                if position.offset == position.log_start
                     && !self.has_in_sync(session.node())
-                    && let Some(producers) = log.producers_below(place.offset)
+                    && let Some(producers) = log.producers_below(position.offset)
                 {
                     slice.regions.insert(0, Region::of(producers));
                 }
 
                 if let Some(known) = throttled {
-                    throttle.charge(
-                        cost(slice.len(), slice.next - place.offset, high_watermark - known),
-                        0,
-                        now(),
-                    );
+                    let bytes =
+                        cost(slice.len(), slice.next - position.offset, high_watermark - known);
+                    throttle.charge(bytes, 0, self.context.env.clock.monotonic());
                 }
 
                 let continues =
-                    throttled.is_none() && self.send_ahead(session, &place, &slice, &log);
-                let log_start = self.start_for(&place, log_start);
+                    throttled.is_none() && self.send_ahead(session, &position, &slice, log);
+                let log_start = self.start_for(&position, log_start);
                 let records =
                     AnswerRecords { slice, high_watermark, log_start, diverging: None, continues };
-                Ok(Reply::Part(AnswerPart { place, outcome: Ok(records) }))
+                Ok(Reply::Part(AnswerPart { position, outcome: Ok(records) }))
             }
             Ok(None) => Ok(Reply::NeedsDisk),
             Err(ReadError::Storage(LogError::Closed) | ReadError::OutOfRange { .. }) => {
@@ -379,17 +464,17 @@ impl Partition {
         }
     }
 
-    /// Tells the rules where the follower is. Returns the log end and the high watermark. If the follower
-    /// has everything, it waits from now on. `None` if the log is not the current one any more, or the
-    /// follower has named another place.
-    fn count(
+    /// Tells the rules where the follower is. A follower that has everything waits from now on.
+    /// `None` if `log` is not the current one any more, or if the follower has reported another position.
+    fn count_position(
         self: &Arc<Partition>,
         session: &Arc<Session>,
-        place: &ReplicaPlace,
+        position: &ReplicaPosition,
         log: Option<&Arc<Log>>,
-    ) -> Option<(Offset, Offset)> {
+    ) -> Option<Counted> {
         let mut guard = self.state.lock();
         let state = &mut *guard;
+
         // An append that this misses finds the follower waiting: it takes the lock after the record is in
         // the log.
         let current = self.log.load();
@@ -399,32 +484,37 @@ impl Partition {
             (Some(_), None) | (None, Some(_)) => false,
         };
         let at = state.attached.iter().position(|it| Arc::ptr_eq(&it.session, session))?;
-        if !is_current || state.attached.get(at).is_none_or(|it| it.place != *place) {
+        if !is_current || state.attached.get(at).is_none_or(|it| it.position != *position) {
             return None;
         }
-        let log_end = log.map_or(place.offset, |log| log.log_end());
+
+        let log_end = log.map_or(position.offset, |log| log.log_end());
         let mut woken = Woken::default();
         if state.attached.get(at).is_some_and(|it| !it.is_counted) {
-            let closed = log.is_none().then_some(Ends { log_end, held: log_end });
-            let moved = closed.and_then(|ends| state.replica.opened(ends));
+            let moved = match log {
+                Some(_) => None,
+                None => state.replica.opened(Ends { log_end, held: log_end }),
+            };
             let moved = self.count_held(state, at, log_end).or(moved);
             woken = self.publish(state, moved);
             self.review(state);
         }
 
-        let now = (state.replica.high_watermark(), self.local_start());
+        let high_watermark = state.replica.high_watermark();
+        let offsets = LeaderOffsets { high_watermark, log_start: self.local_start() };
         if let Some(attached) = state.attached.get_mut(at) {
             attached.is_counted = true;
-            attached.is_waiting = place.offset >= log_end;
+            attached.is_waiting = position.offset >= log_end;
             if !attached.is_waiting {
-                attached.told = now;
-            } else if attached.told != now {
+                attached.told = offsets;
+            } else if attached.told != offsets {
                 attached.note_offsets(state.is_read_elsewhere);
             }
         }
+
         drop(guard);
         woken.wake();
-        Some((log_end, now.0))
+        Some(Counted { log_end, high_watermark })
     }
 
     /// Tells the rules what the follower with this index holds. Returns the high watermark if it moved.
@@ -434,13 +524,13 @@ impl Partition {
         index: usize,
         log_end: Offset,
     ) -> Option<Offset> {
-        let Attached { session, place, held, .. } = state.attached.get(index)?;
+        let Attached { session, position, held, .. } = state.attached.get(index)?;
         let fetched = Fetched {
             node: session.node(),
             node_epoch: session.node_epoch(),
             offset: *held,
             is_alive: self.may_join(state)(session.node(), session.node_epoch()),
-            starts_later: place.log_start > self.local_start(),
+            starts_later: position.log_start > self.local_start(),
         };
 
         let moved = state.replica.fetched(fetched, log_end);
@@ -454,37 +544,38 @@ impl Partition {
         self.state.lock().has_in_sync(node)
     }
 
-    /// The log start that a follower hears, which deletes its records below it.
-    fn start_for(&self, place: &ReplicaPlace, own: Offset) -> Offset {
+    /// The log start to tell a follower, which then deletes its records below it. A later start of the leader, `own`, is told
+    /// only once it is decided.
+    fn start_for(&self, position: &ReplicaPosition, own: Offset) -> Offset {
         let is_decided = || match self.open_log() {
             Some(log) => log.is_start_decided(),
             None => self.is_start_decided.load(std::sync::atomic::Ordering::Acquire),
         };
-        if own <= place.log_start || is_decided() { own } else { place.log_start }
+        if own <= position.log_start || is_decided() { own } else { position.log_start }
     }
 
     /// The high watermark and the log start, if the follower does not know them yet.
-    pub(crate) fn quiet_reply(&self, session: &Arc<Session>) -> Option<AnswerPart> {
+    pub(crate) fn offset_update(&self, session: &Arc<Session>) -> Option<AnswerPart> {
         let log_start = self.local_start();
         let mut state = self.state.lock();
         let high_watermark = state.replica.high_watermark();
         let attached = state.attached.iter_mut().find(|it| Arc::ptr_eq(&it.session, session))?;
-        attached.is_quiet_news = false;
+        attached.has_offset_update = false;
 
-        let is_news = attached.is_waiting && attached.told != (high_watermark, log_start);
-        is_news.then(|| {
-            attached.told = (high_watermark, log_start);
-            let slice = Slice::empty(attached.place.offset);
-            let log_start = self.start_for(&attached.place, log_start);
-            let records = AnswerRecords {
-                slice,
-                high_watermark,
-                log_start,
-                diverging: None,
-                continues: false,
-            };
-            AnswerPart { place: attached.place, outcome: Ok(records) }
-        })
+        let offsets = LeaderOffsets { high_watermark, log_start };
+        if !attached.is_waiting || attached.told == offsets {
+            return None;
+        }
+
+        attached.told = offsets;
+        let records = AnswerRecords {
+            slice: Slice::empty(attached.position.offset),
+            high_watermark,
+            log_start: self.start_for(&attached.position, log_start),
+            diverging: None,
+            continues: false,
+        };
+        Some(AnswerPart { position: attached.position, outcome: Ok(records) })
     }
 
     /// Queues a change of the in-sync set if one is due, and lists the partition for the check of lagging
@@ -494,7 +585,7 @@ impl Partition {
         if !leader.is_replicated() {
             return;
         }
-        self.want_change_if_due(state);
+        self.queue_change_if_due(state);
         if !state.is_watched {
             state.is_watched = true;
             self.context.to_watch.add(self.clone());
@@ -508,7 +599,7 @@ impl Partition {
         takes_records && self.ends().is_some_and(|ends| ends.log_end > self.high_watermark())
     }
 
-    /// Checks for replicas that fell behind. Returns whether this has to go on.
+    /// Checks for replicas that fell behind. Returns whether the partition has to be checked again.
     pub(crate) fn check(self: &Arc<Partition>, now: Duration, lag_max: Duration) -> bool {
         // A closed log does not grow.
         let log_end = self.open_log().map(|log| log.log_end());
@@ -530,15 +621,15 @@ impl Partition {
         // Not the high watermark, which would never pass a batch that the followers refuse as damaged.
         self.fresh_from.store(log_end.0, Ordering::Relaxed);
         let woken = self.publish(&mut state, moved);
-        self.want_change_if_due(&mut state);
+        self.queue_change_if_due(&mut state);
 
         let Role::Leader(leader) = state.replica.role() else { return false };
         state.is_watched = !leader.is_settled(log_end)
             || (leader.is_replicated() && state.replica.high_watermark() < log_end);
-        let goes_on = state.is_watched;
+        let is_watched = state.is_watched;
         drop(state);
         woken.wake();
-        goes_on
+        is_watched
     }
 
     /// Tells whether a node, in a broker epoch, may join the in-sync set.
@@ -594,26 +685,25 @@ impl Partition {
         true
     }
 
-    /// Wants another in-sync set if that is due.
+    /// Queues a change of the in-sync set if one is due.
     pub(crate) fn review_in_sync(self: &Arc<Partition>) {
-        self.want_change_if_due(&mut self.state.lock());
+        self.queue_change_if_due(&mut self.state.lock());
     }
 
-    fn want_change_if_due(self: &Arc<Partition>, state: &mut State) {
+    fn queue_change_if_due(self: &Arc<Partition>, state: &mut State) {
         if !state.is_change_due && state.replica.wants_change(self.may_join(state)) {
             state.is_change_due = true;
             self.context.changes.add(self.clone());
         }
     }
 
-    fn place_of(&self, session: &Arc<Session>) -> Option<ReplicaPlace> {
-        let state = self.state.lock();
-        state.attached.iter().find(|it| Arc::ptr_eq(&it.session, session)).map(|it| it.place)
+    fn position_of(&self, session: &Arc<Session>) -> Option<ReplicaPosition> {
+        self.state.lock().follower(session).map(|it| it.position)
     }
 }
 
 /// Whether the follower has all of a closed log.
-fn is_at_end(place: &ReplicaPlace, tail: &Tail) -> bool {
-    let is_empty = place.last_epoch == LeaderEpoch::NONE;
-    place.offset == tail.log_end && (is_empty || place.last_epoch == tail.last_epoch)
+fn is_at_end(position: &ReplicaPosition, tail: &Tail) -> bool {
+    let is_empty = position.last_epoch == LeaderEpoch::NONE;
+    position.offset == tail.log_end && (is_empty || position.last_epoch == tail.last_epoch)
 }

@@ -67,7 +67,7 @@ impl Partition {
         self.retired.store(true, Ordering::Release);
         let attached = std::mem::take(&mut self.state.lock().attached);
         for follower in attached {
-            follower.session.refuse(follower.place);
+            follower.session.refuse(follower.position);
         }
 
         self.follow_leader();

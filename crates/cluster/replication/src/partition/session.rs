@@ -1,6 +1,6 @@
 //! The session in which one follower reads from all leaders on this node.
 //!
-//! The follower names a partition once, and later only if its position changed. The partitions know where each
+//! The follower reports a partition once, and later only if its position changed. The partitions know where each
 //! follower is ([`super::leading`]). The session has the list of those with news: an answer costs what has changed, and
 //! not what exists.
 //!
@@ -12,7 +12,7 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use client::ReplicaPlace;
+use client::ReplicaPosition;
 use env::clock::sleep;
 use log::{Slice, Wait};
 use metadata::{NodeId, TopicId};
@@ -24,7 +24,7 @@ use uuid::Uuid;
 
 use super::Partition;
 use super::context::Context;
-use super::leading::{Reply, Share};
+use super::leading::{ReadLimit, Reply};
 
 /// The first wait before a partition is looked up again that this node does not have yet. It doubles.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(5);
@@ -36,7 +36,7 @@ pub type Find<'a> = &'a (dyn Fn(TopicId, i32) -> Option<Arc<Partition>> + Sync);
 #[derive(Debug)]
 pub struct AnswerPart {
     /// The position that this answers.
-    pub place: ReplicaPlace,
+    pub position: ReplicaPosition,
     /// The batches from the follower's position on, or why there are none.
     pub outcome: Result<AnswerRecords, AnswerFault>,
 }
@@ -103,15 +103,15 @@ struct Lists {
     due: VecDeque<Arc<Partition>>,
     /// Partitions that wait for the throttle, in turn.
     throttled: VecDeque<Arc<Partition>>,
-    /// Some of the small news must not wait.
+    /// Some of the offset updates must not wait for the next answer.
     is_urgent: bool,
     /// Partitions whose high watermark or log start changed.
-    quiet: Vec<Weak<Partition>>,
+    offset_updates: Vec<Weak<Partition>>,
     /// Positions in partitions that this node does not have yet. The follower may be the first to know a
     /// new topic.
-    unknown: Vec<ReplicaPlace>,
+    unknown: Vec<ReplicaPosition>,
     /// Positions in partitions that this node no longer has.
-    refused: Vec<ReplicaPlace>,
+    refused: Vec<ReplicaPosition>,
 }
 
 impl Session {
@@ -128,7 +128,7 @@ impl Session {
     /// Returns whether a fetch with this number may come next.
     pub fn accept_fetch(&self, epoch: i32) -> bool {
         let mut lists = self.lists.lock();
-        // While one fetch waits, the follower names new positions in another one with the same number. The
+        // While one fetch waits, the follower reports new positions in another one with the same number. The
         // two can overtake each other.
         let is_next = epoch == lists.epoch || epoch == lists.epoch + 1;
         if is_next {
@@ -149,7 +149,7 @@ impl Session {
         self.node_epoch
     }
 
-    /// The follower gets news of this partition as soon as possible.
+    /// Makes an answer for this partition due.
     pub fn add_due(&self, partition: &Arc<Partition>) {
         let mut lists = self.lists.lock();
         if !lists.is_over {
@@ -159,22 +159,22 @@ impl Session {
         }
     }
 
-    /// The follower gets news of this partition with the next answer. Returns whether there will be one.
-    pub fn add_quiet(&self, partition: &Weak<Partition>) -> bool {
+    /// Has the next answer carry this partition's high watermark and log start. Returns false if the session is over.
+    pub fn add_offset_update(&self, partition: &Weak<Partition>) -> bool {
         let mut lists = self.lists.lock();
         if !lists.is_over {
-            lists.quiet.push(partition.clone());
+            lists.offset_updates.push(partition.clone());
         }
         !lists.is_over
     }
 
     /// The follower learns with the next answer that this replica is gone.
-    pub fn refuse(&self, place: ReplicaPlace) {
-        self.lists.lock().refused.push(place);
+    pub fn refuse(&self, position: ReplicaPosition) {
+        self.lists.lock().refused.push(position);
         self.news.notify_one();
     }
 
-    /// The follower gets the small news at once.
+    /// Sends the offset updates at once, without waiting for records.
     pub fn hurry(&self) {
         if !std::mem::replace(&mut self.lists.lock().is_urgent, true) {
             self.news.notify_one();
@@ -182,7 +182,7 @@ impl Session {
     }
 
     /// Makes the next throttled partition due, if the throttle allows it.
-    fn release(&self, context: &Context) {
+    fn release_throttled(&self, context: &Context) {
         let mut lists = self.lists.lock();
         if !lists.throttled.is_empty()
             && context.sending.wait(context.env.clock.monotonic()).is_zero()
@@ -192,31 +192,33 @@ impl Session {
         }
     }
 
-    /// Takes over the partitions that the follower has left, and its new positions.
+    /// Applies a report of the follower: detaches it from the `forgotten` partitions, and records its new positions.
     pub fn update(
         self: &Arc<Self>,
         forgotten: &[(Uuid, i32)],
-        places: Vec<ReplicaPlace>,
+        positions: Vec<ReplicaPosition>,
         find: Find<'_>,
     ) {
-        for partition in forgotten.iter().filter_map(|(topic, index)| find(TopicId(*topic), *index))
-        {
-            partition.detach(self, u64::MAX);
+        for &(topic, index) in forgotten {
+            if let Some(partition) = find(TopicId(topic), index) {
+                partition.detach(self, u64::MAX);
+            }
         }
-        if !places.is_empty() && self.attach(places, find) {
-            // The answer that waits has to look for them.
+
+        if !positions.is_empty() && self.attach(positions, find) {
+            // The answer that waits has to look up the unknown partitions again.
             self.news.notify_one();
         }
     }
 
     /// Tells the partitions where the follower is. Returns whether there are some that this node does not
     /// have yet.
-    fn attach(self: &Arc<Self>, places: Vec<ReplicaPlace>, find: Find<'_>) -> bool {
+    fn attach(self: &Arc<Self>, positions: Vec<ReplicaPosition>, find: Find<'_>) -> bool {
         let mut unknown = std::mem::take(&mut self.lists.lock().unknown);
-        unknown.extend(places);
-        unknown.retain(|place| match find(TopicId(place.topic_id), place.partition) {
+        unknown.extend(positions);
+        unknown.retain(|position| match find(TopicId(position.topic_id), position.partition) {
             Some(partition) => {
-                partition.attach(self, *place);
+                partition.attach(self, *position);
                 false
             }
             None => true,
@@ -224,8 +226,8 @@ impl Session {
         if unknown.is_empty() {
             return false;
         }
-        self.lists.lock().unknown.extend(unknown);
 
+        self.lists.lock().unknown.extend(unknown);
         true
     }
 
@@ -233,17 +235,19 @@ impl Session {
         !self.lists.lock().unknown.is_empty()
     }
 
-    /// A partition that is not known yet gets time until the answer `is_late`.
+    /// The errors for partitions that this node does not have. One that it may still get is refused only if the answer `is_late`.
     fn take_refused(&self, is_late: bool) -> Vec<AnswerPart> {
         let mut lists = self.lists.lock();
-        let mut places = std::mem::take(&mut lists.refused);
+        let mut positions = std::mem::take(&mut lists.refused);
         if is_late {
-            places.append(&mut lists.unknown);
+            positions.append(&mut lists.unknown);
         }
-        let refuse = |place| AnswerPart { place, outcome: Err(AnswerFault::UnknownPartition) };
-        places.into_iter().map(refuse).collect()
+        let refuse =
+            |position| AnswerPart { position, outcome: Err(AnswerFault::UnknownPartition) };
+        positions.into_iter().map(refuse).collect()
     }
 
+    /// Ends the session, drops its lists, and wakes the answers that wait.
     pub fn end(&self) {
         let mut lists = self.lists.lock();
         let ended = Lists { is_over: true, ..Lists::default() };
@@ -272,7 +276,7 @@ impl Session {
         let mut look_again_after = LOOK_AGAIN_AFTER;
 
         loop {
-            self.release(context);
+            self.release_throttled(context);
             let mut parts = self.take_due(bytes_max).await;
             let Lists { is_over, is_urgent, .. } = *self.lists.lock();
             if is_over {
@@ -280,7 +284,7 @@ impl Session {
             }
             parts.extend(self.take_refused(is_late));
             if !may_wait || is_late || is_urgent || !parts.is_empty() {
-                parts.extend(self.take_quiet());
+                parts.extend(self.take_offset_updates());
                 return Some(parts);
             }
 
@@ -321,7 +325,7 @@ impl Session {
 
         let session = self.clone();
         let read = env::blocking(move || {
-            // These have a share of their own, or they would starve beside a busy partition.
+            // Partitions that need the disk get a byte limit of their own, or they would starve beside a busy partition.
             let mut warm = std::mem::take(&mut answer.parts);
             answer.bytes_left = bytes_max;
             for partition in from_disk {
@@ -337,14 +341,17 @@ impl Session {
         read.await.unwrap_or_default()
     }
 
-    /// New high watermarks and log starts.
-    fn take_quiet(self: &Arc<Self>) -> Vec<AnswerPart> {
-        let quiet = {
+    /// The answer parts that only carry a new high watermark or log start.
+    fn take_offset_updates(self: &Arc<Self>) -> Vec<AnswerPart> {
+        let offset_updates = {
             let mut lists = self.lists.lock();
             lists.is_urgent = false;
-            std::mem::take(&mut lists.quiet)
+            std::mem::take(&mut lists.offset_updates)
         };
-        quiet.iter().filter_map(|partition| partition.upgrade()?.quiet_reply(self)).collect()
+        offset_updates
+            .iter()
+            .filter_map(|partition| partition.upgrade()?.offset_update(self))
+            .collect()
     }
 }
 
@@ -362,9 +369,10 @@ enum Added {
 }
 
 impl Answer {
+    /// Adds what the follower gets of one partition, if it fits.
     fn add(&mut self, session: &Arc<Session>, partition: &Arc<Partition>, wait: Wait) -> Added {
-        let share = Share { bytes_max: self.bytes_left, at_least_one: self.parts.is_empty() };
-        match partition.reply(session, share, wait) {
+        let limit = ReadLimit { bytes_max: self.bytes_left, at_least_one: self.parts.is_empty() };
+        match partition.reply(session, limit, wait) {
             Reply::Part(part) => {
                 let len = part.outcome.as_ref().map_or(0, |records| records.slice.len());
                 self.bytes_left = self.bytes_left.saturating_sub(len);

@@ -14,6 +14,15 @@ use super::Partition;
 /// Longer than a transaction lasts, and shorter than it takes a log to forget an idle producer.
 const TRANSACTION_MS_MAX: i64 = 3_600_000;
 
+/// How a new leader has to compare its log with the part in the bucket.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Comparison {
+    /// The leader epoch for the transaction markers that it writes. `None` for a mirror, which gets them from its source.
+    marker_epoch: Option<LeaderEpoch>,
+    /// The log may have other records than the bucket at the same offsets.
+    is_doubted: bool,
+}
+
 impl Partition {
     /// The part in the bucket, as the metadata has it.
     #[must_use]
@@ -27,7 +36,7 @@ impl Partition {
         self.start_beside(self.local_start())
     }
 
-    /// The same, given the local start. That has to be read first, because it moves only after an upload is known here.
+    /// [`Partition::log_start`] for a given local start. The caller has to read that first, because it moves only after an upload is known here.
     #[must_use]
     #[inline]
     pub fn start_beside(&self, local_start: Offset) -> Offset {
@@ -53,42 +62,51 @@ impl Partition {
             self.remote_start
                 .store(image.remote.as_ref().map_or(-1, |it| it.start), Ordering::Release);
         }
-        self.owe_comparison(image).then(|| self.log().ok()).flatten()
+        if self.owe_comparison(image) { self.log().ok() } else { None }
     }
 
     /// Notes whether this replica begins to lead with a log that may not fit the part in the bucket.
     fn owe_comparison(&self, image: &PartitionImage) -> bool {
-        let remote = image.remote.as_deref();
-        let Some(remote) = remote.filter(|_| image.leader == Some(self.storage.node)) else {
+        let will_lead = image.leader == Some(self.storage.node);
+        let (Some(remote), true) = (image.remote.as_deref(), will_lead) else {
             *self.owed_comparison.lock() = None;
             return false;
         };
 
         let is_doubted =
             remote.last_epoch.is_some_and(|it| image.safety.may_be_cut_after(LeaderEpoch(it)));
-        if (image.leader_epoch <= self.leader_epoch() && self.is_leader())
-            || (!is_doubted
-                && remote.crossing.is_empty()
-                && self.ends().is_some_and(|it| it.log_end.0 >= remote.end))
-        {
+        if image.leader_epoch <= self.leader_epoch() && self.is_leader() {
+            return false;
+        }
+        let fits = !is_doubted
+            && remote.crossing.is_empty()
+            && self.ends().is_some_and(|it| it.log_end.0 >= remote.end);
+        if fits {
             return false;
         }
 
-        // A mirror gets the markers from its source.
         let is_mirror = image.mirror.as_ref().is_some_and(|it| it.is_read_only());
-        let own_epoch = (!is_mirror).then_some(image.leader_epoch);
-        *self.owed_comparison.lock() = Some((own_epoch, is_doubted));
+        let marker_epoch = (!is_mirror).then_some(image.leader_epoch);
+        *self.owed_comparison.lock() = Some(Comparison { marker_epoch, is_doubted });
         true
     }
 
     /// Returns an image without a leader if this replica must not lead. The caller holds `cutting` until the role has changed,
     /// because the follower may still have a cut to make.
     pub(super) fn check_remote(&self, image: &PartitionImage) -> Option<PartitionImage> {
+        if !self.owe_comparison(image) {
+            return None;
+        }
+
         // A log that is closed now is compared when it opens.
-        let log = self.owe_comparison(image).then(|| self.open_log()).flatten()?;
-        let error =
-            self.continue_after_bucket(&log).err().filter(|it| !matches!(it, LogError::Closed))?;
-        Some(self.decline(image, &error, "the log cannot continue after the records in the bucket"))
+        let log = self.open_log()?;
+        match self.continue_after_bucket(&log) {
+            Ok(()) | Err(LogError::Closed) => None,
+            Err(error) => {
+                let why = "the log cannot continue after the records in the bucket";
+                Some(self.decline(image, &error, why))
+            }
+        }
     }
 
     /// Asks for another leader, and returns the image without one.
@@ -127,8 +145,9 @@ impl Partition {
         &self,
         log: &Log,
         remote: &Remote,
-        (epoch, is_doubted): (Option<LeaderEpoch>, bool),
+        comparison: Comparison,
     ) -> Result<(), LogError> {
+        let Comparison { marker_epoch: epoch, is_doubted } = comparison;
         let end = Offset(remote.end);
         let last_epoch = remote.last_epoch.filter(|_| is_doubted).map(LeaderEpoch);
         let has_others =
@@ -165,19 +184,21 @@ fn end_crossing(
     let producers = log.active_producers();
     let is_bare = log.log_end() == end;
     let mut has_written = false;
-    for (it, epoch) in remote.crossing.iter().zip(epoch.into_iter().cycle()) {
-        let producer_id = ProducerId(it.producer);
-        let producer_epoch = ProducerEpoch(it.epoch);
-        let open = producers.iter().find(|it| {
+    for (crossing, epoch) in remote.crossing.iter().zip(epoch.into_iter().cycle()) {
+        let producer_id = ProducerId(crossing.producer);
+        let producer_epoch = ProducerEpoch(crossing.epoch);
+        let open = producers.iter().find(|producer| {
             // A new replica may have begun inside the transaction. It has then seen no marker of that producer.
-            let goes_on = |start| {
+            let continues_crossing = |start| {
                 is_doubted
-                    && (it.epoch, it.coordinator_epoch) == (producer_epoch, None)
+                    && producer.epoch == producer_epoch
+                    && producer.coordinator_epoch.is_none()
                     && log.epoch_of(start).map(|it| it.0) == remote.last_epoch
-                    && it.last_timestamp.0.saturating_sub(remote.max_timestamp) < TRANSACTION_MS_MAX
+                    && producer.last_timestamp.0.saturating_sub(remote.max_timestamp)
+                        < TRANSACTION_MS_MAX
             };
-            it.producer_id == producer_id
-                && it.txn_start.is_some_and(|start| start < end || goes_on(start))
+            producer.producer_id == producer_id
+                && producer.txn_start.is_some_and(|start| start < end || continues_crossing(start))
         });
 
         // A new replica may have begun after the transaction's last batch.
@@ -185,7 +206,7 @@ fn end_crossing(
             let marker = Marker {
                 producer_id,
                 epoch: producer_epoch,
-                committed: it.is_committed,
+                committed: crossing.is_committed,
                 coordinator_epoch: open.and_then(|it| it.coordinator_epoch).unwrap_or(0),
                 version: 0,
             };

@@ -67,7 +67,7 @@ struct Permits {
 }
 
 /// What a request lacks to get a connection.
-enum Lack {
+enum Obstacle {
     Busy,
     Overlapping,
 }
@@ -99,8 +99,8 @@ impl Pool {
         loop {
             match self.place(&needs, &mut permits) {
                 Ok(link) => return Claim { pool: self, link, needs, is_answered: false },
-                Err(Lack::Busy) => permits.busy = self.busy.clone().acquire_owned().await.ok(),
-                Err(Lack::Overlapping) => {
+                Err(Obstacle::Busy) => permits.busy = self.busy.clone().acquire_owned().await.ok(),
+                Err(Obstacle::Overlapping) => {
                     // A request that may wait for a stalled partition must not keep others out.
                     permits.busy = None;
                     permits.overlapping = self.overlapping.clone().acquire_owned().await.ok();
@@ -110,7 +110,7 @@ impl Pool {
     }
 
     /// Adds a request to a slot. An idle or new slot takes the permits.
-    fn place(&self, needs: &Needs, permits: &mut Permits) -> Result<Link, Lack> {
+    fn place(&self, needs: &Needs, permits: &mut Permits) -> Result<Link, Obstacle> {
         let mut slots = self.slots.lock();
         slots.retain(|slot| !slot.is_idle() || slot.is_usable());
         if let Some(slot) = slots.iter_mut().find(|slot| slot.waits_only_for(needs)) {
@@ -120,10 +120,10 @@ impl Pool {
 
         let mut in_flight = slots.iter().flat_map(|slot| &slot.requests);
         if permits.overlapping.is_none() && in_flight.any(|other| !other.is_disjoint(needs)) {
-            return Err(Lack::Overlapping);
+            return Err(Obstacle::Overlapping);
         }
         if permits.busy.is_none() {
-            return Err(Lack::Busy);
+            return Err(Obstacle::Busy);
         }
 
         let idle = slots.iter().position(Slot::is_idle);

@@ -1,11 +1,10 @@
-//! The partitions that a fetcher copies, and which of their positions have to be named or acknowledged.
+//! The partitions that a fetcher copies, and which of their positions have to be reported or acknowledged.
 
-use std::collections::VecDeque;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{ReplicaFault, ReplicaFetched, ReplicaPart, ReplicaPlace, ReplicaRecords};
+use client::{ReplicaFault, ReplicaFetched, ReplicaPart, ReplicaPosition, ReplicaRecords};
 use env::clock::Deadline;
 use log::Wait;
 use metadata::NodeId;
@@ -14,13 +13,13 @@ use uuid::Uuid;
 
 use super::frames::{PartitionAck, Streamed};
 use crate::partition::context::Context;
-use crate::partition::{Copied, Naming, Partition};
+use crate::partition::{Copied, NextPosition, Partition};
 use crate::throttle::cost;
 
 /// Answers with more bytes are appended by a thread that may block. Copying and checking a megabyte takes
 /// too long for a thread that serves connections.
 const INLINE_BYTES_MAX: usize = 256 * 1024;
-/// How long to wait before a position is named again after something failed.
+/// How long to wait before a position is reported again after something failed.
 pub(super) const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 type Key = (Uuid, i32);
@@ -30,21 +29,21 @@ type Key = (Uuid, i32);
 pub(super) struct Copies {
     leader: NodeId,
     all: HashMap<Key, Copy>,
-    /// Positions to name.
-    unnamed: BTreeSet<Key>,
-    /// Positions to name once they are held.
+    /// Positions to report.
+    unreported: BTreeSet<Key>,
+    /// Positions to report once they are held.
     syncing: BTreeSet<Key>,
-    /// Positions to name after a moment, because something failed.
+    /// Positions to report after a moment, because something failed.
     postponed: BTreeSet<Key>,
     retry_at: Option<Deadline>,
-    /// Positions to name when the throttle allows it, in turn.
+    /// Positions to report when the throttle allows it, in turn.
     throttled: VecDeque<Key>,
     forgotten: Vec<Key>,
-    /// Positions that were named while a fetch waited.
-    named_meanwhile: BTreeSet<Key>,
+    /// Positions that were reported while a fetch waited.
+    reported_meanwhile: BTreeSet<Key>,
     /// Partitions with streamed batches that are not acknowledged yet.
     unacknowledged: BTreeSet<Key>,
-    /// That of the position that was named last.
+    /// The serial number of the position that was reported last.
     serial: u64,
     context: Arc<Context>,
 }
@@ -52,15 +51,15 @@ pub(super) struct Copies {
 #[derive(Debug)]
 struct Copy {
     partition: Arc<Partition>,
-    /// The position that was named last, moved past the batches that were streamed since.
-    place: Option<ReplicaPlace>,
+    /// The position that was reported last, moved past the batches that were streamed since.
+    position: Option<ReplicaPosition>,
     /// A stream's answers to that position still apply.
     is_receiving: bool,
     /// The leader knows that everything below this offset is held.
     acknowledged: Offset,
-    /// It began empty, and has not caught up yet.
+    /// The replica began empty, and has not caught up yet.
     is_new: bool,
-    /// While it is throttled: the leader's high watermark in the last answer.
+    /// While the replica is throttled: the leader's high watermark in the last answer.
     behind: Option<Offset>,
     /// What the throttle has counted for the next answer.
     paid: u64,
@@ -69,14 +68,14 @@ struct Copy {
 /// What the leader has sent for one partition.
 struct Delivery {
     partition: Arc<Partition>,
-    place: ReplicaPlace,
+    position: ReplicaPosition,
     records: ReplicaRecords,
     continues: bool,
 }
 
 impl Delivery {
     fn copy(&self, wait: Wait) -> Copied {
-        self.partition.copy(&self.place, &self.records, wait)
+        self.partition.copy(&self.position, &self.records, wait)
     }
 }
 
@@ -85,12 +84,12 @@ impl Copies {
         Copies {
             leader,
             all: HashMap::new(),
-            unnamed: BTreeSet::new(),
+            unreported: BTreeSet::new(),
             syncing: BTreeSet::new(),
             postponed: BTreeSet::new(),
             retry_at: None,
             forgotten: Vec::new(),
-            named_meanwhile: BTreeSet::new(),
+            reported_meanwhile: BTreeSet::new(),
             unacknowledged: BTreeSet::new(),
             serial: 0,
             throttled: VecDeque::new(),
@@ -106,23 +105,23 @@ impl Copies {
         !self.syncing.is_empty()
     }
 
-    pub fn has_unnamed(&self) -> bool {
-        !self.unnamed.is_empty()
+    pub fn has_unreported(&self) -> bool {
+        !self.unreported.is_empty()
     }
 
     pub fn has_postponed(&self) -> bool {
         !self.postponed.is_empty()
     }
 
-    /// Takes over partitions that changed.
+    /// Begins to copy the changed partitions that follow this leader, and forgets the other changed ones.
     pub fn notice(&mut self, changed: Vec<Arc<Partition>>) {
         for partition in changed {
             let key = key_of(&partition);
             if partition.follows(self.leader) {
-                self.unnamed.insert(key);
+                self.unreported.insert(key);
                 self.all.entry(key).or_insert(Copy {
                     partition,
-                    place: None,
+                    position: None,
                     is_receiving: false,
                     acknowledged: Offset::ZERO,
                     is_new: false,
@@ -136,21 +135,21 @@ impl Copies {
     }
 
     fn forget(&mut self, key: Key) {
-        for list in [&mut self.unnamed, &mut self.syncing, &mut self.postponed] {
+        for list in [&mut self.unreported, &mut self.syncing, &mut self.postponed] {
             list.remove(&key);
         }
-        if self.all.remove(&key).is_some_and(|copy| copy.place.is_some()) {
+        if self.all.remove(&key).is_some_and(|copy| copy.position.is_some()) {
             self.forgotten.push(key);
         }
     }
 
-    /// A new session begins.
-    pub fn name_all(&mut self) {
-        self.unnamed = self.all.keys().copied().collect();
+    /// Makes the positions of all partitions due, for a new session.
+    pub fn report_all(&mut self) {
+        self.unreported = self.all.keys().copied().collect();
         self.syncing.clear();
         self.postponed.clear();
         self.forgotten.clear();
-        self.named_meanwhile.clear();
+        self.reported_meanwhile.clear();
         self.throttled.clear();
         self.unacknowledged.clear();
     }
@@ -160,7 +159,7 @@ impl Copies {
         if self.postponed.is_empty() {
             self.retry_at = None;
         } else if self.retry_at.get_or_insert_with(|| Deadline::after(RETRY_AFTER)).has_passed() {
-            self.unnamed.append(&mut self.postponed);
+            self.unreported.append(&mut self.postponed);
             self.retry_at = None;
         }
     }
@@ -177,10 +176,10 @@ impl Copies {
 
             self.throttled.pop_front();
             if let Some(copy) = self.all.get_mut(&key) {
-                // In advance, or all would go on at once.
+                // Charges the throttle in advance, or it would release all partitions at once.
                 let piece = throttle.piece();
                 throttle.charge(piece, std::mem::replace(&mut copy.paid, piece), now);
-                self.unnamed.insert(key);
+                self.unreported.insert(key);
             }
         }
         None
@@ -189,59 +188,57 @@ impl Copies {
     /// Counts an answer that was appended. Returns whether the next one has to wait for the throttle.
     fn must_wait(&mut self, key: Key, records: &ReplicaRecords) -> bool {
         let high_watermark = records.high_watermark;
-        let Some(copy @ &mut Copy { place: Some(place), .. }) = self.all.get_mut(&key) else {
-            return false;
-        };
+        let Some(copy) = self.all.get_mut(&key) else { return false };
+        let Some(position) = copy.position else { return false };
 
-        copy.is_new |= place.offset == place.log_start;
+        copy.is_new |= position.offset == position.log_start;
         if !copy.is_new && copy.paid == 0 && !copy.partition.receives_throttled(false) {
             return false;
         }
 
-        let end = copy.partition.open_log().map_or(place.offset, |log| log.log_end());
+        let end = copy.partition.open_log().map_or(position.offset, |log| log.log_end());
         let is_throttled = copy.partition.receives_throttled(copy.is_new);
+        let is_behind = end < high_watermark;
         let grown = copy.behind.map_or(0, |known| high_watermark - known);
-        let is_counted = is_throttled && (copy.behind.is_some() || end < high_watermark);
+        let is_counted = is_throttled && (copy.behind.is_some() || is_behind);
         let bytes =
-            if is_counted { cost(records.batches.len(), end - place.offset, grown) } else { 0 };
-        self.context.receiving.charge(
-            bytes,
-            std::mem::take(&mut copy.paid),
-            self.context.env.clock.monotonic(),
-        );
-        copy.is_new &= end < high_watermark;
-        copy.behind = Some(high_watermark).filter(|_| is_throttled && end < high_watermark);
+            if is_counted { cost(records.batches.len(), end - position.offset, grown) } else { 0 };
+        let paid = std::mem::take(&mut copy.paid);
+        self.context.receiving.charge(bytes, paid, self.context.env.clock.monotonic());
+
+        copy.is_new &= is_behind;
+        copy.behind = (is_throttled && is_behind).then_some(high_watermark);
         copy.behind.is_some()
     }
 
-    /// The positions to name now, and the partitions that left.
-    pub async fn take_places(&mut self) -> (Vec<ReplicaPlace>, Vec<Key>) {
-        self.unnamed.append(&mut self.syncing);
-        let mut places = Vec::new();
+    /// The positions to report now, and the partitions that left.
+    pub async fn take_positions(&mut self) -> (Vec<ReplicaPosition>, Vec<Key>) {
+        self.unreported.append(&mut self.syncing);
+        let mut positions = Vec::new();
         let mut from_disk = Vec::new();
-        for key in std::mem::take(&mut self.unnamed) {
+        for key in std::mem::take(&mut self.unreported) {
             let Some(copy) = self.all.get_mut(&key) else { continue };
             copy.is_receiving = false;
-            match copy.partition.name_place(self.leader, Wait::Never) {
-                Naming::NeedsDisk => from_disk.push((key, copy.partition.clone())),
-                naming => self.note_naming(key, naming, &mut places),
+            match copy.partition.next_position(self.leader, Wait::Never) {
+                NextPosition::NeedsDisk => from_disk.push((key, copy.partition.clone())),
+                next => self.note_position(key, next, &mut positions),
             }
         }
 
         if !from_disk.is_empty() {
             let leader = self.leader;
             let read = env::blocking(move || {
-                let name = |(key, partition): (Key, Arc<Partition>)| {
-                    (key, partition.name_place(leader, Wait::ForDisk))
-                };
-                from_disk.into_iter().map(name).collect::<Vec<_>>()
+                from_disk
+                    .into_iter()
+                    .map(|(key, partition)| (key, partition.next_position(leader, Wait::ForDisk)))
+                    .collect::<Vec<_>>()
             });
 
-            for (key, naming) in self.results_of(read).await {
-                self.note_naming(key, naming, &mut places);
+            for (key, next) in self.results_of(read).await {
+                self.note_position(key, next, &mut positions);
             }
         }
-        (places, std::mem::take(&mut self.forgotten))
+        (positions, std::mem::take(&mut self.forgotten))
     }
 
     /// What has become durable of the streamed batches.
@@ -251,74 +248,81 @@ impl Copies {
             let Some(copy) = self.all.get_mut(key).filter(|it| it.is_receiving) else {
                 return false;
             };
-            let Some(place) = copy.place else { return false };
-            let Some(ack) = copy.partition.ack(&place) else {
-                self.unnamed.insert(*key);
+            let Some(position) = copy.position else { return false };
+            let Some(ack) = copy.partition.ack(&position) else {
+                self.unreported.insert(*key);
                 return false;
             };
 
             if ack.held > copy.acknowledged {
                 copy.acknowledged = ack.held;
-                acks.push(PartitionAck::new(&place, ack));
+                acks.push(PartitionAck::new(&position, ack));
             }
-            ack.held < place.offset
+            ack.held < position.offset
         });
         acks
     }
 
-    /// Requests a sync of those batches. Nobody has if their topic was relaxed when they arrived.
+    /// Requests a sync of the unacknowledged batches. None was requested if their topic was relaxed when they arrived.
     pub fn flush_unacknowledged(&self) {
-        self.unacknowledged
-            .iter()
-            .filter_map(|key| self.all.get(key))
-            .for_each(|copy| copy.partition.flush());
+        for copy in self.unacknowledged.iter().filter_map(|key| self.all.get(key)) {
+            copy.partition.flush();
+        }
     }
 
     /// Keeps positions that were taken for a later fetch.
-    pub fn put_back(&mut self, places: Vec<ReplicaPlace>) {
-        self.unnamed.extend(places.into_iter().map(|place| (place.topic_id, place.partition)));
+    pub fn put_back(&mut self, positions: Vec<ReplicaPosition>) {
+        self.unreported
+            .extend(positions.into_iter().map(|position| (position.topic_id, position.partition)));
     }
 
-    fn note_naming(&mut self, key: Key, naming: Naming, places: &mut Vec<ReplicaPlace>) {
-        match naming {
-            Naming::At(mut place) => {
+    /// Numbers a partition's position and adds it to `positions`. A partition without one goes to the list that it has to wait on.
+    fn note_position(
+        &mut self,
+        key: Key,
+        next: NextPosition,
+        positions: &mut Vec<ReplicaPosition>,
+    ) {
+        match next {
+            NextPosition::At(mut position) => {
                 if let Some(copy) = self.all.get_mut(&key) {
                     if copy.behind.is_some() {
-                        place.bytes_max = i32::try_from(self.context.receiving.piece())
-                            .unwrap_or(place.bytes_max);
+                        position.bytes_max = i32::try_from(self.context.receiving.piece())
+                            .unwrap_or(position.bytes_max);
                     }
                     self.serial += 1;
-                    place.serial = self.serial;
-                    copy.place = Some(place);
+                    position.serial = self.serial;
+                    copy.position = Some(position);
                     copy.is_receiving = true;
-                    copy.acknowledged = place.offset;
+                    copy.acknowledged = position.offset;
                 }
-                places.push(place);
+                positions.push(position);
             }
-            Naming::Syncing => {
+            NextPosition::Syncing => {
                 self.syncing.insert(key);
             }
-            Naming::Later | Naming::NeedsDisk => {
+            NextPosition::Later | NextPosition::NeedsDisk => {
                 self.postponed.insert(key);
             }
-            Naming::Gone => self.forget(key),
+            NextPosition::Gone => self.forget(key),
         }
     }
 
     /// Notes positions that go over the second connection.
-    pub fn name_meanwhile(&mut self, places: &[ReplicaPlace]) {
-        self.named_meanwhile.extend(places.iter().map(|place| (place.topic_id, place.partition)));
+    pub fn note_reported_meanwhile(&mut self, positions: &[ReplicaPosition]) {
+        self.reported_meanwhile
+            .extend(positions.iter().map(|position| (position.topic_id, position.partition)));
     }
 
-    /// Applies the answer to the fetch that has waited. If a position was named meanwhile, a divergence may be that of
+    /// Applies the answer to the fetch that has waited. If a position was reported meanwhile, a divergence may be that of
     /// the earlier one. The leader is then asked again.
     pub async fn apply_awaited(&mut self, mut answer: ReplicaFetched) {
-        let named_meanwhile = std::mem::take(&mut self.named_meanwhile);
+        let reported_meanwhile = std::mem::take(&mut self.reported_meanwhile);
         let outdated = answer.parts.extract_if(.., |part| {
             part.outcome.as_ref().is_ok_and(|records| records.diverging.is_some())
-                && named_meanwhile.contains(&(part.topic_id, part.partition))
+                && reported_meanwhile.contains(&(part.topic_id, part.partition))
         });
-        self.unnamed.extend(outdated.map(|part| (part.topic_id, part.partition)));
+        self.unreported.extend(outdated.map(|part| (part.topic_id, part.partition)));
 
         self.apply(answer).await;
     }
@@ -338,16 +342,20 @@ impl Copies {
         for (part, streamed) in parts {
             let key = (part.topic_id, part.partition);
             if blocking.contains_key(&key) {
-                inline.drain(..).for_each(|partition| partition.sync_copied());
+                // An earlier part of this partition has to be copied first.
+                for partition in inline.drain(..) {
+                    partition.sync_copied();
+                }
                 self.copy_blocking(std::mem::take(&mut blocking)).await;
             }
             let Some(delivery) = self.admit(part, streamed) else { continue };
 
-            match if bytes > INLINE_BYTES_MAX {
+            let copied = if bytes > INLINE_BYTES_MAX {
                 Copied::NeedsDisk
             } else {
                 delivery.copy(Wait::Never)
-            } {
+            };
+            match copied {
                 Copied::NeedsDisk => _ = blocking.insert(key, delivery),
                 Copied::Same => {}
                 copied => {
@@ -357,32 +365,34 @@ impl Copies {
             }
         }
 
-        inline.iter().for_each(|partition| partition.sync_copied());
+        for partition in &inline {
+            partition.sync_copied();
+        }
         if !blocking.is_empty() {
             self.copy_blocking(blocking).await;
         }
     }
 
-    /// Returns `None` for a part that is outdated, or reports a fault.
+    /// Pairs a part of an answer with its partition and position. `None` if the part is outdated or carries a fault.
     fn admit(&mut self, part: ReplicaPart, streamed: Option<Streamed>) -> Option<Delivery> {
         let key = (part.topic_id, part.partition);
         let copy = self.all.get_mut(&key)?;
-        let place = copy.place?;
-        if streamed.is_some_and(|it| !copy.is_receiving || it.serial != place.serial) {
+        let position = copy.position?;
+        if streamed.is_some_and(|it| !copy.is_receiving || it.serial != position.serial) {
             return None;
         }
 
         match part.outcome {
-            Ok(records) if streamed.is_none_or(|it| it.from == place.offset) => {
+            Ok(records) if streamed.is_none_or(|it| it.from == position.offset) => {
                 let continues = streamed.is_some_and(|it| it.continues);
                 return Some(Delivery {
                     partition: copy.partition.clone(),
-                    place,
+                    position,
                     records,
                     continues,
                 });
             }
-            Ok(_) => _ = self.unnamed.insert(key),
+            Ok(_) => _ = self.unreported.insert(key),
             // One of the two nodes does not have the newest metadata yet.
             Err(ReplicaFault::NotLeader) => _ = self.postponed.insert(key),
             Err(fault) => {
@@ -397,11 +407,14 @@ impl Copies {
         None
     }
 
+    /// Copies on a thread that may wait for the disk.
     async fn copy_blocking(&mut self, deliveries: BTreeMap<Key, Delivery>) {
         let copying = env::blocking(move || {
             let done =
                 Vec::from_iter(deliveries.into_values().map(|it| (it.copy(Wait::ForDisk), it)));
-            done.iter().for_each(|(_, delivery)| delivery.partition.sync_copied());
+            for (_, delivery) in &done {
+                delivery.partition.sync_copied();
+            }
             done
         });
         for (copied, delivery) in self.results_of(copying).await {
@@ -409,7 +422,7 @@ impl Copies {
         }
     }
 
-    /// Empty if the runtime is stopping, or if the work has panicked, which stops the node.
+    /// Waits for blocking work. The result is empty if the runtime is stopping, or if the work has panicked, which stops the node.
     async fn results_of<T: 'static>(&self, work: env::Blocking<Vec<T>>) -> Vec<T> {
         work.await.unwrap_or_else(|error| {
             if error.is_panic() {
@@ -422,6 +435,7 @@ impl Copies {
         })
     }
 
+    /// Decides from the result of a copy when the partition reports its next position.
     fn note_copied(&mut self, delivery: &Delivery, copied: Copied) {
         let key = key_of(&delivery.partition);
         let has_moved = matches!(copied, Copied::Appended { .. } | Copied::Moved);
@@ -431,12 +445,13 @@ impl Copies {
         match copied {
             _ if is_throttled => self.throttled.push_back(key),
             Copied::Appended { end, last_epoch } if delivery.continues => {
-                copy.place = Some(ReplicaPlace { offset: end, last_epoch, ..delivery.place });
+                copy.position =
+                    Some(ReplicaPosition { offset: end, last_epoch, ..delivery.position });
                 self.unacknowledged.insert(key);
                 return;
             }
             Copied::Same => return,
-            Copied::Appended { .. } | Copied::Moved => _ = self.unnamed.insert(key),
+            Copied::Appended { .. } | Copied::Moved => _ = self.unreported.insert(key),
             Copied::Later | Copied::NeedsDisk => _ = self.postponed.insert(key),
             Copied::Stopped => {}
         }

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use client::{ReplicaFault, ReplicaPart, ReplicaPlace, ReplicaRecords};
+use client::{ReplicaFault, ReplicaPart, ReplicaPosition, ReplicaRecords};
 use env::net::Stream;
 use records::{LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
@@ -54,7 +54,7 @@ pub(super) struct PartitionAck {
     log_start: i64,
 }
 
-/// A [`ReplicaPlace`].
+/// A [`ReplicaPosition`].
 #[derive(Serialize, Deserialize)]
 pub(super) struct Position {
     topic: Uuid,
@@ -112,10 +112,10 @@ impl Report {
 }
 
 impl PartitionAck {
-    pub fn new(place: &ReplicaPlace, ack: Ack) -> PartitionAck {
+    pub fn new(position: &ReplicaPosition, ack: Ack) -> PartitionAck {
         PartitionAck {
-            topic: place.topic_id,
-            partition: place.partition,
+            topic: position.topic_id,
+            partition: position.partition,
             serial: ack.serial,
             held: ack.held.0,
             log_start: ack.log_start.0,
@@ -128,21 +128,21 @@ impl PartitionAck {
 }
 
 impl Position {
-    pub fn of(place: &ReplicaPlace) -> Position {
+    pub fn of(position: &ReplicaPosition) -> Position {
         Position {
-            topic: place.topic_id,
-            partition: place.partition,
-            serial: place.serial,
-            leader_epoch: place.leader_epoch.0,
-            offset: place.offset.0,
-            last_epoch: place.last_epoch.0,
-            log_start: place.log_start.0,
-            bytes_max: place.bytes_max,
+            topic: position.topic_id,
+            partition: position.partition,
+            serial: position.serial,
+            leader_epoch: position.leader_epoch.0,
+            offset: position.offset.0,
+            last_epoch: position.last_epoch.0,
+            log_start: position.log_start.0,
+            bytes_max: position.bytes_max,
         }
     }
 
-    pub fn place(&self) -> ReplicaPlace {
-        ReplicaPlace {
+    pub fn to_replica_position(&self) -> ReplicaPosition {
+        ReplicaPosition {
             topic_id: self.topic,
             partition: self.partition,
             serial: self.serial,
@@ -156,7 +156,7 @@ impl Position {
 }
 
 impl Head {
-    fn of(AnswerPart { place, outcome }: &AnswerPart) -> Head {
+    fn of(AnswerPart { position, outcome }: &AnswerPart) -> Head {
         let outcome = outcome.as_ref().map_err(|fault| *fault).map(|records| Batches {
             high_watermark: records.high_watermark.0,
             log_start: records.log_start.0,
@@ -165,10 +165,10 @@ impl Head {
             len: records.slice.len(),
         });
         Head {
-            topic: place.topic_id,
-            partition: place.partition,
-            serial: place.serial,
-            from: place.offset.0,
+            topic: position.topic_id,
+            partition: position.partition,
+            serial: position.serial,
+            from: position.offset.0,
             outcome,
         }
     }

@@ -1,7 +1,7 @@
 //! Copies with Fetch, while the cluster has nodes of a release without streams.
 //!
-//! The follower names the position of each partition, waits for news, appends what it gets, and names the new positions once
-//! everything is held. If a position has to be named while a fetch waits, that goes over a second connection at once. The
+//! The follower reports the position of each partition, waits for news, appends what it gets, and reports the new positions once
+//! everything is held. If a position has to be reported while a fetch waits, that goes over a second connection at once. The
 //! news still arrive with the fetch that waits.
 
 use std::sync::Arc;
@@ -29,14 +29,14 @@ const SYNC_WAIT: Duration = Duration::from_millis(100);
 /// the syncs and wake-ups. The limit keeps a slow disk from setting the pace of a fast one.
 const GATHER_WAIT: Duration = Duration::from_millis(3);
 
-/// A session with the leader.
-struct Dialog {
+/// The follower's end of a fetch session with the leader.
+struct FetchSession {
     address: String,
     link: Arc<dyn Link>,
     /// The second connection, once it was needed.
     second: Option<Arc<dyn Link>>,
-    session_id: i32,
-    session_epoch: i32,
+    id: i32,
+    epoch: i32,
 }
 
 type Waiting = BoxFuture<'static, Result<ReplicaFetched, ReplicaFetchError>>;
@@ -49,15 +49,10 @@ impl Fetcher {
         copies: &mut Copies,
     ) -> Result<(), ReplicaFetchError> {
         let link = self.network.connect(route.address.clone()).await?;
-        let mut dialog = Dialog {
-            address: route.address.clone(),
-            link,
-            second: None,
-            session_id: 0,
-            session_epoch: 0,
-        };
+        let mut session =
+            FetchSession { address: route.address.clone(), link, second: None, id: 0, epoch: 0 };
 
-        copies.name_all();
+        copies.report_all();
         let mut waiting: Option<Waiting> = None;
         let mut sync_until: Option<Deadline> = None;
         let mut gather_until: Option<Deadline> = None;
@@ -71,42 +66,43 @@ impl Fetcher {
                 deleted.clear();
             }
 
-            let is_back = changed.iter().any(|it| !it.is_retired() && deleted.contains(it.id()));
+            let is_recreated =
+                changed.iter().any(|it| !it.is_retired() && deleted.contains(it.id()));
             copies.notice(changed);
             copies.release_postponed();
-            if copies.is_empty() || !self.is_current(route) || is_back {
+            if copies.is_empty() || !self.is_current(route) || is_recreated {
                 return Ok(());
             }
 
             let throttled_for = copies.release_throttled();
-            let (mut places, forgotten) = copies.take_places().await;
+            let (mut positions, forgotten) = copies.take_positions().await;
             let is_gathering = waiting.is_none()
-                && dialog.session_id != 0
+                && session.id != 0
                 && forgotten.is_empty()
-                && !places.is_empty()
+                && !positions.is_empty()
                 && copies.is_syncing()
                 && !gather_until.get_or_insert_with(|| Deadline::after(GATHER_WAIT)).has_passed();
             if is_gathering {
-                copies.put_back(std::mem::take(&mut places));
+                copies.put_back(std::mem::take(&mut positions));
             }
 
-            let has_names = !places.is_empty() || !forgotten.is_empty();
+            let has_changes = !positions.is_empty() || !forgotten.is_empty();
             let fetch = ReplicaFetch {
                 node: self.context.node.0,
                 node_epoch: route.node_epoch,
-                session_id: dialog.session_id,
-                session_epoch: dialog.session_epoch,
+                session_id: session.id,
+                session_epoch: session.epoch,
                 wait: WAIT_MAX,
                 bytes_max: BYTES_MAX,
-                places,
+                positions,
                 forgotten,
             };
 
-            if dialog.session_id == 0 || (waiting.is_some() && has_names) {
+            if session.id == 0 || (waiting.is_some() && has_changes) {
                 if waiting.is_some() {
-                    copies.name_meanwhile(&fetch.places);
+                    copies.note_reported_meanwhile(&fetch.positions);
                 }
-                let answer = dialog.say(&*self.network, fetch).await?;
+                let answer = session.fetch_without_wait(&*self.network, fetch).await?;
                 self.backoff = Duration::ZERO;
                 copies.apply(answer).await;
                 continue;
@@ -116,10 +112,10 @@ impl Fetcher {
             let is_syncing = is_gathering
                 || (copies.is_syncing()
                     && !sync_until.get_or_insert_with(|| Deadline::after(SYNC_WAIT)).has_passed());
-            if waiting.is_none() && (has_names || !is_syncing) {
-                dialog.session_epoch += 1;
-                let fetch = ReplicaFetch { session_epoch: dialog.session_epoch, ..fetch };
-                waiting = Some(dialog.link.fetch(fetch));
+            if waiting.is_none() && (has_changes || !is_syncing) {
+                session.epoch += 1;
+                let fetch = ReplicaFetch { session_epoch: session.epoch, ..fetch };
+                waiting = Some(session.link.fetch(fetch));
                 sync_until = None;
                 gather_until = None;
             }
@@ -146,18 +142,18 @@ impl Fetcher {
     }
 }
 
-impl Dialog {
+impl FetchSession {
     /// Sends a fetch that does not wait: the first one, which begins the session, or one beside another
     /// that waits.
-    async fn say(
+    async fn fetch_without_wait(
         &mut self,
         network: &dyn Network,
         fetch: ReplicaFetch,
     ) -> Result<ReplicaFetched, ReplicaFetchError> {
         let fetch = ReplicaFetch { wait: Duration::ZERO, ..fetch };
-        if self.session_id == 0 {
+        if self.id == 0 {
             let answer = self.link.fetch(fetch).await?;
-            self.session_id = answer.session_id;
+            self.id = answer.session_id;
             return Ok(answer);
         }
 

@@ -51,7 +51,7 @@ impl Replicator {
 }
 
 impl FollowerStream {
-    /// The caller has to poll these, also while it waits for an answer or sends one.
+    /// The reader of the follower's reports. The caller has to poll it, also while it waits for an answer or sends one.
     #[must_use]
     pub fn reports(&self) -> Reports<'_> {
         Reports {
@@ -94,16 +94,14 @@ impl Reports<'_> {
 
         loop {
             let report = Report::decode(&ready!(self.frames.poll_next(context, socket))?)?;
-            for it in &report.acks {
-                if let Some(partition) = find(TopicId(it.topic), it.partition) {
-                    partition.count_ack(session, it.ack());
+            for acknowledged in &report.acks {
+                if let Some(partition) = find(TopicId(acknowledged.topic), acknowledged.partition) {
+                    partition.count_ack(session, acknowledged.ack());
                 }
             }
-            session.update(
-                &report.forgotten,
-                report.positions.iter().map(Position::place).collect(),
-                find,
-            );
+
+            let positions = report.positions.iter().map(Position::to_replica_position).collect();
+            session.update(&report.forgotten, positions, find);
         }
     }
 }

@@ -107,7 +107,7 @@ impl Replicator {
         } else {
             self.sessions.resume(&fetch)?
         };
-        session.update(&fetch.forgotten, fetch.places, find);
+        session.update(&fetch.forgotten, fetch.positions, find);
 
         let bytes_max = usize::try_from(fetch.bytes_max).unwrap_or(0).max(1);
         let end = (!fetch.wait.is_zero()).then(|| env::clock::sleep(fetch.wait));

@@ -24,12 +24,12 @@ impl Fetcher {
         let mut beat = Timer::at(Deadline::after(HEARTBEAT));
         let mut silent_beats = 0;
         let mut is_woken = true;
-        copies.name_all();
+        copies.report_all();
 
         while silent_beats < SILENT_BEATS_MAX {
             copies.release_postponed();
             let throttled_for = copies.release_throttled();
-            if std::mem::take(&mut is_woken) || copies.has_unnamed() {
+            if std::mem::take(&mut is_woken) || copies.has_unreported() {
                 copies.notice(self.inbox.take());
                 if copies.is_empty() || !self.is_current(route) {
                     return Ok(());
@@ -37,10 +37,8 @@ impl Fetcher {
                 report(&mut socket, copies).await?;
             }
 
-            let pause = throttled_for
-                .into_iter()
-                .chain(copies.has_postponed().then_some(RETRY_AFTER))
-                .min();
+            let retry_after = copies.has_postponed().then_some(RETRY_AFTER);
+            let pause = throttled_for.into_iter().chain(retry_after).min();
             tokio::select! {
                 () = self.inbox.woken() => is_woken = true,
                 frame = poll_fn(|context| frames.poll_next(context, &mut socket)) => {
@@ -69,12 +67,12 @@ impl Fetcher {
 /// Sends the acknowledgements and positions that are due.
 async fn report(socket: &mut Stream, copies: &mut Copies) -> io::Result<()> {
     let acks = copies.take_acks();
-    let (places, forgotten) = copies.take_places().await;
-    if acks.is_empty() && places.is_empty() && forgotten.is_empty() {
+    let (positions, forgotten) = copies.take_positions().await;
+    if acks.is_empty() && positions.is_empty() && forgotten.is_empty() {
         return Ok(());
     }
 
-    let positions = places.iter().map(Position::of).collect();
+    let positions = positions.iter().map(Position::of).collect();
     let frame = Report { acks, forgotten, positions }.encode()?;
     let sending = async {
         socket.write_all(&frame).await?;

@@ -26,7 +26,7 @@ use uuid::Uuid;
 
 use super::network::{Link, Network};
 use super::{OPEN_STREAM, Replicator, answer_head};
-use crate::partition::Naming;
+use crate::partition::NextPosition;
 use crate::{AnswerFault, Peer};
 use crate::{AppendRefusal, Appended, Partition, PartitionId, Storage, Unacknowledged};
 
@@ -51,7 +51,7 @@ struct Node {
     /// Nobody can reach the node, and it reaches nobody.
     is_cut_off: AtomicBool,
     /// Positions that followers named or acknowledged here.
-    places: AtomicUsize,
+    positions: AtomicUsize,
     /// Replaces the answer to the next fetch during which a position is named here.
     late_answer: Mutex<Option<ReplicaPart>>,
 }
@@ -108,7 +108,7 @@ impl Wire {
         let node = self.ends()?;
         let follower = node.replicator.accept_stream(hello.strip_prefix(OPEN_STREAM)?)?;
         let find = |_, index| {
-            node.places.fetch_add(1, Ordering::Relaxed);
+            node.positions.fetch_add(1, Ordering::Relaxed);
             node.partitions.lock().get(&index).cloned()
         };
 
@@ -143,22 +143,22 @@ impl Link for Wire {
         Box::pin(async move {
             let broken = || ReplicaFetchError::Client(lost("node".to_owned()));
             let node = wire.ends().ok_or_else(broken)?;
-            node.places.fetch_add(fetch.places.len(), Ordering::Relaxed);
-            let named = node.places.load(Ordering::Relaxed);
+            node.positions.fetch_add(fetch.positions.len(), Ordering::Relaxed);
+            let named = node.positions.load(Ordering::Relaxed);
             let partitions = node.partitions.lock().clone();
             let find = |topic, index| partitions.get(&index).filter(|_| topic == TOPIC).cloned();
             let answer = node.replicator.serve(fetch, &find).await;
             wire.ends().ok_or_else(broken)?;
 
             let answer = answer.map_err(|_| ReplicaFetchError::SessionLost)?;
-            let was_overtaken = node.places.load(Ordering::Relaxed) > named;
+            let was_overtaken = node.positions.load(Ordering::Relaxed) > named;
             if let Some(late) = node.late_answer.lock().take_if(|_| was_overtaken) {
                 return Ok(ReplicaFetched { session_id: answer.session_id, parts: vec![late] });
             }
 
             let parts = answer.parts.into_iter().map(|part| ReplicaPart {
-                topic_id: part.place.topic_id,
-                partition: part.place.partition,
+                topic_id: part.position.topic_id,
+                partition: part.position.partition,
                 outcome: match part.outcome {
                     Ok(records) => Ok(ReplicaRecords {
                         high_watermark: records.high_watermark,
@@ -279,7 +279,7 @@ impl Node {
             partitions: Mutex::default(),
             is_cut_off: AtomicBool::new(false),
             late_answer: Mutex::default(),
-            places: AtomicUsize::new(0),
+            positions: AtomicUsize::new(0),
         });
         wires.0.lock().insert(id.to_string(), Arc::downgrade(&node));
         node
@@ -289,8 +289,7 @@ impl Node {
         let id = PartitionId { topic_id: TOPIC, topic: "t".into(), index };
         let config = Arc::new(LogConfig { durability, ..LogConfig::default() });
         let storage = self.storage.clone();
-        let partition =
-            Partition::new(id, storage, (config, false), image, &self.replicator.context);
+        let partition = Partition::new(id, storage, config, false, image, &self.replicator.context);
         partition.set_min_in_sync(1);
         self.partitions.lock().insert(index, partition);
     }
@@ -431,7 +430,7 @@ async fn a_partition_is_watched_while_its_log_is_being_closed() {
 async fn idle_partitions_are_named_once() {
     let cluster = Cluster::new(200);
     let leader = &cluster.nodes[0];
-    let named = || leader.places.load(Ordering::Relaxed);
+    let named = || leader.positions.load(Ordering::Relaxed);
     until("all positions", || named() >= 400).await;
     env::clock::sleep(Duration::from_millis(50)).await;
 
@@ -554,8 +553,8 @@ async fn a_failed_change_comes_again_after_an_update_that_has_not_decided_it() {
 async fn a_follower_takes_no_batches_of_an_epoch_that_it_does_not_know() {
     let cluster = Cluster::new(1);
     let follower = cluster.nodes[1].partition(0);
-    let Naming::At(place) = follower.name_place(NodeId(0), Wait::ForDisk) else {
-        panic!("no place")
+    let NextPosition::At(position) = follower.next_position(NodeId(0), Wait::ForDisk) else {
+        panic!("no position")
     };
 
     let mut batch = BatchBuilder::new(Codec::None).leader_epoch(LeaderEpoch(1));
@@ -565,7 +564,7 @@ async fn a_follower_takes_no_batches_of_an_epoch_that_it_does_not_know() {
         diverging: None,
         batches: batch.push(Timestamp(0), None, None, &[]).build().unwrap(),
     };
-    follower.copy(&place, &answer, Wait::ForDisk);
+    follower.copy(&position, &answer, Wait::ForDisk);
     assert_eq!(follower.log().unwrap().log_end(), Offset::ZERO);
     cluster.stop().await;
 }

@@ -82,8 +82,8 @@ fn a_place_is_kept_and_the_last_waker_counts() {
     let waiters = Waiters::default();
     let (before, first) = Task::new();
     let (after, second) = Task::new();
-    let place = waiters.register(None, Offset(5), &first);
-    assert_eq!(waiters.register(place, Offset(5), &second), place);
+    let key = waiters.register(None, Offset(5), &first);
+    assert_eq!(waiters.register(key, Offset(5), &second), key);
     assert_eq!(waiters.len(), 1);
     waiters.reached(Offset(5));
     assert_eq!((before.woken(), after.woken()), (0, 1));
@@ -93,14 +93,14 @@ fn a_place_is_kept_and_the_last_waker_counts() {
 fn who_was_called_and_still_waits_gets_a_new_place() {
     let waiters = Waiters::default();
     let (task, waker) = Task::new();
-    let place = waiters.register(None, Offset(5), &waker);
+    let key = waiters.register(None, Offset(5), &waker);
     waiters.wake_all();
     assert_eq!(task.woken(), 1);
     assert!(waiters.is_empty());
 
-    waiters.deregister(place.expect("nothing is reached"));
-    let again = waiters.register(place, Offset(5), &waker);
-    assert!(again.is_some() && again != place);
+    waiters.deregister(key.expect("nothing is reached"));
+    let again = waiters.register(key, Offset(5), &waker);
+    assert!(again.is_some() && again != key);
 
     waiters.reached(Offset(5));
     assert_eq!(task.woken(), 2);

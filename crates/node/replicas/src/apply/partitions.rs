@@ -12,7 +12,7 @@ use replication::{Partition, Storage};
 
 use super::Applier;
 use crate::moves::Switching;
-use crate::topic_table::{Place, TopicRef};
+use crate::topic_table::{Placement, TopicRef};
 
 impl Applier {
     /// Applies changes of leaders, epochs, replicas and in-sync sets to the partitions of one topic.
@@ -23,7 +23,7 @@ impl Applier {
         switching: &mut Switching,
     ) {
         let Some(topic) = self.replicas.topics.topic(TopicRef::Id(image.id)) else { return };
-        let mut places = topic.places();
+        let mut placements = topic.placements();
         let mut have_moved = false;
         let mut unused = Vec::new();
         let config = topic.config();
@@ -31,13 +31,15 @@ impl Applier {
         for changed in changed {
             let number = changed.partition;
             let Some(partition) = changed.image() else { continue };
-            let Some(place) = usize::try_from(number).ok().and_then(|at| places.get_mut(at)) else {
+            let Some(placement) =
+                usize::try_from(number).ok().and_then(|at| placements.get_mut(at))
+            else {
                 continue;
             };
 
             let is_here = partition.replicas.contains(&self.node.id);
-            match place {
-                Place::Here(here) => {
+            match placement {
+                Placement::Here(here) => {
                     let is_this =
                         |(replica, _): &mut (Arc<Partition>, _)| Arc::ptr_eq(replica, here);
                     // A replica whose move has failed is opened again where it was; a leader only in a new epoch.
@@ -64,13 +66,13 @@ impl Applier {
                     unused.push((here.storage().clone(), number));
                     unused.extend(switching.take_if(is_this).map(|(_, second)| (second, number)));
                 }
-                Place::Elsewhere if !is_here => continue,
-                Place::Offline if is_here => continue,
-                Place::Elsewhere | Place::Offline => {}
+                Placement::Elsewhere if !is_here => continue,
+                Placement::Offline if is_here => continue,
+                Placement::Elsewhere | Placement::Offline => {}
             }
 
             let log = Arc::new(config.log.clone());
-            *place = self.open_partition(image, &config, &log, (number, partition));
+            *placement = self.open_partition(image, &config, &log, number, partition);
             have_moved = true;
         }
 
@@ -83,7 +85,7 @@ impl Applier {
                     self.delete_copy(&storage, image, number);
                 }
             }
-            topic.set_partitions(places);
+            topic.set_partitions(placements);
             self.observer.follow(&topic);
             self.replicas.remove_deleted();
         }

@@ -37,7 +37,7 @@ pub struct Deliveries(Arc<Shared>);
 struct Shared {
     total: usize,
     used: AtomicUsize,
-    /// The same with what rooms in line wait for, by the hash of a user, and by that of a user and a topic.
+    /// The bytes that are used or waited for, by the hash of a user, and by the hash of a user and a topic.
     used_by: Vec<AtomicUsize>,
     /// The length of each line. Its number is the eighths that it leaves.
     waiting: [AtomicUsize; LINES],
@@ -86,7 +86,7 @@ impl Deliveries {
         }
     }
 
-    /// The same for what a user reads from a topic.
+    /// An empty room for what a user reads from a topic.
     #[must_use]
     pub fn room_for(&self, principal: &str, topic: &str) -> Room {
         let mut room = self.room();
@@ -98,7 +98,7 @@ impl Deliveries {
         room
     }
 
-    /// The same for a read that many subscribers wait for. It never counts as large.
+    /// An empty room for a read that many subscribers wait for. It never counts as large.
     #[must_use]
     pub fn urgent_room(&self) -> Room {
         let mut room = self.room();

@@ -13,7 +13,13 @@ use std::task::Waker;
 
 /// Whom the memory of a connection is charged to. The default is a client without a login, which has no share.
 #[derive(Clone, Debug, Default)]
-pub struct Payer(Option<(Arc<User>, &'static str)>);
+pub struct Payer(Option<Login>);
+
+#[derive(Clone, Debug)]
+struct Login {
+    user: Arc<User>,
+    protocol: &'static str,
+}
 
 #[derive(Debug)]
 struct User {
@@ -36,7 +42,7 @@ pub(super) struct Users {
 
 /// A waiting request, with the bytes that it still needs until its end.
 #[derive(Debug)]
-pub(super) struct Wish {
+pub(super) struct WaitingRequest {
     pub whole: i64,
     pub waker: Waker,
 }
@@ -54,7 +60,7 @@ pub(super) struct Lines {
 struct Line {
     payer: Payer,
     /// By ticket, so in order of arrival.
-    wishes: BTreeMap<u64, Wish>,
+    requests: BTreeMap<u64, WaitingRequest>,
 }
 
 impl Users {
@@ -70,32 +76,36 @@ impl Users {
             let user = Arc::new(User {
                 principal: principal.clone(),
                 number,
-                requests: Default::default(),
-                replies: Default::default(),
+                requests: AtomicI64::new(0),
+                replies: AtomicI64::new(0),
             });
             self.by_principal.insert(principal.clone(), Arc::downgrade(&user));
             user
         });
-        Payer(Some((user, protocol)))
+        Payer(Some(Login { user, protocol }))
     }
 }
 
 impl Payer {
     fn number(&self) -> u64 {
-        self.0.as_ref().map_or(0, |it| it.0.number)
+        self.0.as_ref().map_or(0, |it| it.user.number)
     }
 
     /// What its requests hold. `None` without a login.
     pub(super) fn requests(&self) -> Option<i64> {
-        self.0.as_ref().map(|it| it.0.requests.load(Relaxed))
+        self.0.as_ref().map(|it| it.user.requests.load(Relaxed))
     }
 
     pub(super) fn add_requests(&self, bytes: i64) {
-        self.0.as_ref().inspect(|it| _ = it.0.requests.fetch_add(bytes, Relaxed));
+        if let Some(login) = &self.0 {
+            login.user.requests.fetch_add(bytes, Relaxed);
+        }
     }
 
     pub(super) fn add_replies(&self, bytes: i64) {
-        self.0.as_ref().inspect(|it| _ = it.0.replies.fetch_add(bytes, Relaxed));
+        if let Some(login) = &self.0 {
+            login.user.replies.fetch_add(bytes, Relaxed);
+        }
     }
 
     /// Whether its requests may take `more` of the `free` bytes.
@@ -105,13 +115,13 @@ impl Payer {
 
     /// Whether its replies leave room for others, if `free` bytes of the budget hold no reply.
     pub(super) fn may_reply(&self, free: i64) -> bool {
-        self.0.as_ref().is_none_or(|it| is_within_share(it.0.replies.load(Relaxed), 0, free))
+        self.0.as_ref().is_none_or(|it| is_within_share(it.user.replies.load(Relaxed), 0, free))
     }
 
-    /// Logs and counts that it has to wait because of its share.
+    /// Logs and counts that the user has to wait because of its share.
     #[cold]
     pub(super) fn note_share(&self) {
-        if let Some((user, protocol)) = &self.0 {
+        if let Some(Login { user, protocol }) = &self.0 {
             let limit =
                 format_args!("{} has its share of queued.max.request.bytes", user.principal);
             crate::refusals::note(protocol, &limit);
@@ -138,33 +148,34 @@ impl Lines {
     pub fn place_of(&self, payer: &Payer, ticket: Option<u64>) -> Option<bool> {
         let Some(first) = self.by_turn.keys().next() else { return Some(true) };
         let Some(turn) = self.turns.get(&payer.number()) else { return Some(false) };
-        (self.by_turn.get(turn)?.wishes.keys().next().copied() == ticket).then_some(turn == first)
+        (self.by_turn.get(turn)?.requests.keys().next().copied() == ticket).then_some(turn == first)
     }
 
     /// The first request of each line, in the order of their turns.
-    pub fn heads(&self) -> impl Iterator<Item = (&Payer, &Wish)> {
-        self.by_turn.values().filter_map(|it| Some((&it.payer, it.wishes.values().next()?)))
+    pub fn heads(&self) -> impl Iterator<Item = (&Payer, &WaitingRequest)> {
+        self.by_turn.values().filter_map(|it| Some((&it.payer, it.requests.values().next()?)))
     }
 
-    pub fn join(&mut self, payer: &Payer, ticket: u64, wish: Wish) {
+    /// Adds a request to the line of its payer. A new line gets the last turn.
+    pub fn join(&mut self, payer: &Payer, ticket: u64, request: WaitingRequest) {
         let turn = *self.turns.entry(payer.number()).or_insert_with(|| {
             self.last_turn += 1;
             self.last_turn
         });
-        let new = || Line { payer: payer.clone(), wishes: BTreeMap::new() };
-        self.by_turn.entry(turn).or_insert_with(new).wishes.insert(ticket, wish);
+        let new = || Line { payer: payer.clone(), requests: BTreeMap::new() };
+        self.by_turn.entry(turn).or_insert_with(new).requests.insert(ticket, request);
     }
 
-    /// With `ends_turn`, the rest of the line goes behind all others.
+    /// Removes a request from the line of its payer. With `ends_turn`, the rest of the line goes behind all others.
     pub fn leave(&mut self, payer: &Payer, ticket: u64, ends_turn: bool) {
         let Some(mut turn) = self.turns.remove(&payer.number()) else { return };
         let Some(mut line) = self.by_turn.remove(&turn) else { return };
-        line.wishes.remove(&ticket);
+        line.requests.remove(&ticket);
         if ends_turn {
             self.last_turn += 1;
             turn = self.last_turn;
         }
-        if !line.wishes.is_empty() {
+        if !line.requests.is_empty() {
             self.turns.insert(payer.number(), turn);
             self.by_turn.insert(turn, line);
         }

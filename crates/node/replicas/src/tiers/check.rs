@@ -8,11 +8,11 @@ use archive::{Folder, Lack};
 use bucket::BucketError;
 use records::Offset;
 
-use super::{Job, Setback, Tiers, folder_name};
+use super::{Job, RoundError, Tiers, folder_name};
 
 impl Tiers {
     #[env::boxed]
-    pub(super) async fn check(&self, job: &mut Job, folder: &Folder) -> Result<(), Setback> {
+    pub(super) async fn check(&self, job: &mut Job, folder: &Folder) -> Result<(), RoundError> {
         let Some(known) = job.partition.remote() else { return Ok(()) };
         let Some(name) = &known.manifest else { return Ok(()) };
         let downloads = &self.replicas.downloads;

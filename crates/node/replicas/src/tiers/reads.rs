@@ -23,7 +23,8 @@ pub(crate) fn read(
     downloads: &Cache,
     partition: &Partition,
     offsets: Range<Offset>,
-    (bytes_max, at_least_one): (usize, bool),
+    bytes_max: usize,
+    at_least_one: bool,
 ) -> Result<(Slice, Arc<Object>), ReadRefusal> {
     if !partition.is_leader() {
         // A follower may have deleted records before it has heard of their upload.

@@ -7,10 +7,14 @@ use log::LogConfig;
 use metadata::{Remote, Tier};
 use records::{Offset, Timestamp};
 
-use super::{Job, Setback, Tiers, submit};
+use super::{Job, RoundError, Tiers, submit};
 
 impl Tiers {
-    pub(super) async fn retain_objects(&self, job: &Job, folder: &Folder) -> Result<(), Setback> {
+    pub(super) async fn retain_objects(
+        &self,
+        job: &Job,
+        folder: &Folder,
+    ) -> Result<(), RoundError> {
         match job.partition.remote().filter(|it| it.manifest.is_some()) {
             Some(known) if self.node().may_apply_retention(&job.partition) => {
                 self.drop_objects(job, folder, &known, &job.partition.config()).await
@@ -20,7 +24,7 @@ impl Tiers {
     }
 
     /// This needs no bucket.
-    pub(super) async fn retain_segments(&self, job: &Job) -> Result<(), Setback> {
+    pub(super) async fn retain_segments(&self, job: &Job) -> Result<(), RoundError> {
         let partition = &job.partition;
         if self.node().may_apply_retention(partition) {
             self.drop_segments(job).await?;
@@ -40,7 +44,7 @@ impl Tiers {
         folder: &Folder,
         known: &Remote,
         config: &LogConfig,
-    ) -> Result<(), Setback> {
+    ) -> Result<(), RoundError> {
         let now_ms = self.node().env.clock.wall_ms();
         let local_bytes = job.notes.backlog.bytes_beside(known);
         // `bytes` includes the object.
@@ -86,7 +90,7 @@ impl Tiers {
     }
 
     /// Drops expired segments that are not uploaded, as when uploads are off or fail. All that the bucket has is expired then too.
-    async fn drop_segments(&self, job: &Job) -> Result<(), Setback> {
+    async fn drop_segments(&self, job: &Job) -> Result<(), RoundError> {
         // Upkeep opens a log in which something is due.
         if job.partition.open_log().is_none() {
             return Ok(());
@@ -103,14 +107,14 @@ impl Tiers {
 
         match end.await?.filter(|end| *end > job.partition.log_start()) {
             Some(end) => {
-                submit(self.node(), Tier::Trim(job.led, end.0)).await.map_err(Setback::Passing)
+                submit(self.node(), Tier::Trim(job.led, end.0)).await.map_err(RoundError::Passing)
             }
             None => Ok(()),
         }
     }
 
     /// Queues and delayed records need what lies at or after this offset.
-    async fn limit(&self, job: &Job) -> Result<Offset, Setback> {
+    async fn limit(&self, job: &Job) -> Result<Offset, RoundError> {
         let observer = self.observer.clone();
         self.with_log(job, move |partition, log| Ok(observer.retention_limit(partition, log)?))
             .await

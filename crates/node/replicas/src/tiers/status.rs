@@ -5,7 +5,7 @@ use std::time::Duration;
 use archive::Lack;
 
 use super::notes::{Failure, Status};
-use super::{Job, Setback, Tiers, folder_name};
+use super::{Job, RoundError, Tiers, folder_name};
 
 impl Tiers {
     /// The state after the last round.
@@ -14,18 +14,18 @@ impl Tiers {
         self.status.lock().clone()
     }
 
-    pub(super) async fn report(&self, jobs: &[Job], setback: Option<Setback>) {
+    pub(super) async fn report(&self, jobs: &[Job], setback: Option<RoundError>) {
         let before = self.status();
         let mut setback = setback;
         self.replicas.downloads.review_losses(|_, loss| {
-            if loss.lack == Lack::Answer && matches!(setback, None | Some(Setback::Passing(_))) {
+            if loss.lack == Lack::Answer && matches!(setback, None | Some(RoundError::Passing(_))) {
                 setback = Some(loss.error.clone().into());
             }
             true
         });
 
         let failure = match setback {
-            Some(Setback::Passing(reason)) => {
+            Some(RoundError::Passing(reason)) => {
                 tracing::debug!(%reason, "a round of tiered storage has ended early");
                 before.failure.clone()
             }

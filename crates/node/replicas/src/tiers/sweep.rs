@@ -15,7 +15,7 @@ use metadata::{Generation, Level, Tier};
 use uuid::Uuid;
 
 use super::garbage::Garbage;
-use super::{Setback, Tiers, folder_of, submit};
+use super::{RoundError, Tiers, folder_of, submit};
 
 const KIND: seal::Kind = *b"WLD1";
 const ENDING: &str = ".deletion";
@@ -84,7 +84,7 @@ impl Tiers {
             let mut failure = None;
             if !self.may_sweep() {
                 sweeper = Sweeper::default();
-            } else if let Err(Setback::Bucket(error)) = self.sweep(bucket, &mut sweeper).await {
+            } else if let Err(RoundError::Bucket(error)) = self.sweep(bucket, &mut sweeper).await {
                 failure = Some(error);
             }
             self.sweeping.lock().failure = failure;
@@ -98,7 +98,7 @@ impl Tiers {
         is_controller && self.may_write() && node.image().knows(Level::STREAMS)
     }
 
-    async fn sweep(&self, bucket: &Bucket, sweeper: &mut Sweeper) -> Result<(), Setback> {
+    async fn sweep(&self, bucket: &Bucket, sweeper: &mut Sweeper) -> Result<(), RoundError> {
         let Some(cluster) = self.cluster_folder(bucket, false).await? else { return Ok(()) };
         let mut names = bucket.list(&format!("{cluster}/deletions"), ANNOUNCEMENTS_MAX).await?;
         if sweeper.begin_round(&*self.node().env.clock) {
@@ -131,7 +131,7 @@ impl Tiers {
         cluster: Uuid,
         sweeper: &mut Sweeper,
         listed: &BTreeSet<String>,
-    ) -> Result<(), Setback> {
+    ) -> Result<(), RoundError> {
         // Another controller may have carried these out.
         let due_ms = self.due_ms(sweeper);
         sweeper.announced.retain(|name, it| listed.contains(name) || it.time_ms > due_ms);
@@ -163,7 +163,7 @@ impl Tiers {
         bucket: &Bucket,
         cluster: Uuid,
         sweeper: &mut Sweeper,
-    ) -> Result<(), Setback> {
+    ) -> Result<(), RoundError> {
         let node = self.node();
         let time_ms = sweeper.now_ms;
         let grace_ms = node.config().remote.delete_grace_ms;
@@ -190,8 +190,8 @@ impl Tiers {
         // A running cluster of release 0.4.0 writes them again.
         bucket.delete(&heartbeats(bucket, cluster).await?).await?;
 
-        let content =
-            postcard::to_stdvec(&garbage).map_err(|error| Setback::Passing(error.to_string()))?;
+        let content = postcard::to_stdvec(&garbage)
+            .map_err(|error| RoundError::Passing(error.to_string()))?;
         let (content, crc) = seal::seal(content, KIND);
         let name = format!("{cluster}/deletions/{time_ms}-{crc}{ENDING}");
         match bucket.put_verified(&name, content).await {
@@ -211,7 +211,7 @@ impl Tiers {
         bucket: &Bucket,
         cluster: Uuid,
         sweeper: &mut Sweeper,
-    ) -> Result<(), Setback> {
+    ) -> Result<(), RoundError> {
         let node = self.node();
         let due_ms = self.due_ms(sweeper);
         let due = sweeper
@@ -241,7 +241,7 @@ impl Tiers {
         cluster: Uuid,
         sweeper: &mut Sweeper,
         mut garbage: Garbage,
-    ) -> Result<bool, Setback> {
+    ) -> Result<bool, RoundError> {
         // The announcement may be a clone's, so only what this cluster has given up too may go.
         let image = self.node().image();
         garbage.subtract(&sweeper.deleted);
@@ -291,7 +291,7 @@ impl Tiers {
         cluster: Uuid,
         sweeper: &mut Sweeper,
         generation: Generation,
-    ) -> Result<(), Setback> {
+    ) -> Result<(), RoundError> {
         let now = self.node().env.clock.monotonic();
         let waited = sweeper.empty_since.get(&generation).map(|since| now.saturating_sub(*since));
         if !self.may_sweep() || waited.is_some_and(|it| it < LATE_WRITES) {
@@ -303,7 +303,7 @@ impl Tiers {
         sweeper.empty_since.remove(&generation);
         match (names.is_empty(), waited) {
             (true, Some(_)) => {
-                submit(self.node(), Tier::Forget(generation)).await.map_err(Setback::Passing)?;
+                submit(self.node(), Tier::Forget(generation)).await.map_err(RoundError::Passing)?;
             }
             (true, None) => drop(sweeper.empty_since.insert(generation, now)),
             (false, _) => {}

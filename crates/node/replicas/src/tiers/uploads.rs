@@ -15,7 +15,7 @@ use metadata::{Crossing, PartitionImage, Remote};
 use records::{LeaderEpoch, Offset, batches};
 
 use super::notes::Backlog;
-use super::{Job, Setback, Tiers, folder_name};
+use super::{Job, RoundError, Tiers, folder_name};
 
 /// Objects in one commit. Other partitions get their turn after that.
 const OBJECTS_PER_COMMIT: usize = 32;
@@ -36,7 +36,7 @@ struct Packed {
 
 impl Tiers {
     /// Finds out what waits. It opens no log that had nothing waiting and has not changed since.
-    pub(super) async fn measure(&self, job: &mut Job) -> Result<(), Setback> {
+    pub(super) async fn measure(&self, job: &mut Job) -> Result<(), RoundError> {
         let uploaded = job.partition.remote().map(|it| it.end);
         let known = std::mem::take(&mut job.notes.backlog);
         match job.partition.at_rest() {
@@ -85,14 +85,14 @@ impl Tiers {
         if job.partition.delays_delivery() && !known.is_some_and(PartitionImage::is_whole) {
             job.notes.backlog.end = Offset::ZERO;
             if job.notes.backlog.bytes >= HELD_BYTES_MAX {
-                return Err(Setback::Held);
+                return Err(RoundError::Held);
             }
         }
         Ok(())
     }
 
     /// Rebuilds the manifest if it is lost, or if the metadata has forgotten an upload, as after `cluster recover`.
-    pub(super) async fn repair(&self, job: &mut Job, folder: &Folder) -> Result<(), Setback> {
+    pub(super) async fn repair(&self, job: &mut Job, folder: &Folder) -> Result<(), RoundError> {
         let local_start = job.partition.local_start().0;
         let known = job.partition.remote();
         let lack = known.as_deref().and_then(|it| self.take_lack(it));
@@ -114,7 +114,11 @@ impl Tiers {
     }
 
     /// A read-only copy of a cluster rebuilds a manifest that the original has deleted, and stores it nowhere.
-    pub(super) async fn repair_in_memory(&self, job: &Job, folder: &Folder) -> Result<(), Setback> {
+    pub(super) async fn repair_in_memory(
+        &self,
+        job: &Job,
+        folder: &Folder,
+    ) -> Result<(), RoundError> {
         if let Some(known) = job.partition.remote()
             && let Some(name) = &known.manifest
             && self.take_lack(&known) == Some(Lack::List)
@@ -166,7 +170,7 @@ impl Tiers {
         folder: &Folder,
         known: Option<&Remote>,
         bytes_min: u64,
-    ) -> Result<(), Setback> {
+    ) -> Result<(), RoundError> {
         // Only this much is sure to be the history of this replica.
         let end = job.partition.local_start().0.max(known.map_or(0, |it| it.end));
         let mut manifest = self.list_objects(folder, known, end).await?;
@@ -191,7 +195,7 @@ impl Tiers {
     }
 
     /// Uploads the beginning of the backlog. Returns whether more of it is left.
-    pub(super) async fn upload(&self, job: &mut Job, folder: &Folder) -> Result<bool, Setback> {
+    pub(super) async fn upload(&self, job: &mut Job, folder: &Folder) -> Result<bool, RoundError> {
         let local_start = job.partition.local_start();
         let known = job.partition.remote();
         let mut next = known.as_deref().cloned().unwrap_or_else(|| Remote::empty(0, local_start));
@@ -246,7 +250,7 @@ impl Tiers {
         job: &Job,
         folder: &Folder,
         known: Option<&Remote>,
-    ) -> Result<Option<Arc<Manifest>>, Setback> {
+    ) -> Result<Option<Arc<Manifest>>, RoundError> {
         let Some((name, start)) = known.and_then(|it| Some((it.manifest.as_ref()?, it.start)))
         else {
             return Ok(None);
@@ -260,7 +264,7 @@ impl Tiers {
             Err(error @ (BucketError::Missing(_) | BucketError::Damaged(_))) => self
                 .rebuild(job, folder, known, 0)
                 .await
-                .and(Err(Setback::Passing(error.to_string()))),
+                .and(Err(RoundError::Passing(error.to_string()))),
             outcome => Ok(Some(outcome?)),
         }
     }
@@ -273,7 +277,7 @@ impl Tiers {
         manifest: &mut Manifest,
         known: Option<&Remote>,
         next: Remote,
-    ) -> Result<(), Setback> {
+    ) -> Result<(), RoundError> {
         manifest.drop_below(next.start);
         let revision = next.revision + 1;
         let name = folder.put_manifest(manifest, revision).await?;
@@ -307,7 +311,7 @@ impl Tiers {
         folder: &Folder,
         mut offsets: Range<Offset>,
         epoch: LeaderEpoch,
-    ) -> (Vec<Packed>, Result<(), Setback>) {
+    ) -> (Vec<Packed>, Result<(), RoundError>) {
         let env = &self.node().env;
         let mut uploads = Vec::new();
         let mut outcome = Ok(());
@@ -357,7 +361,7 @@ impl Tiers {
             match upload.await {
                 Ok(Ok(done)) => stored.push(done),
                 Ok(Err(error)) => return (stored, Err(error.into())),
-                Err(error) => return (stored, Err(Setback::Passing(error.to_string()))),
+                Err(error) => return (stored, Err(RoundError::Passing(error.to_string()))),
             }
         }
         (stored, outcome)
@@ -375,7 +379,7 @@ impl Tiers {
 
 /// The epoch in the names of this leader's objects, of which a rebuild prefers the highest. A data directory that has gone back in
 /// time uses its epochs again, and has to outrank the uploads that it has forgotten.
-async fn rank(job: &mut Job, folder: &Folder, known: &Remote) -> Result<LeaderEpoch, Setback> {
+async fn rank(job: &mut Job, folder: &Folder, known: &Remote) -> Result<LeaderEpoch, RoundError> {
     if job.notes.rank.is_none() {
         let found = folder.newest_from(known.revision).await?;
         // The next revision may be that of a leader which has died before its commit.

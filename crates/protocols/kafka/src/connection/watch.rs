@@ -28,7 +28,7 @@ pub(super) struct Watch {
     /// Progress of replies, while the peer does not read all of them.
     reply: Option<Progress>,
     /// The longest time until the next check.
-    within: Duration,
+    check_interval: Duration,
 }
 
 /// What a connection waits for.
@@ -68,7 +68,13 @@ pub(super) struct Situation {
 
 impl Watch {
     pub(super) fn new(now: Duration) -> Watch {
-        Watch { active: false, idle_since: now, frame: None, reply: None, within: Duration::MAX }
+        Watch {
+            active: false,
+            idle_since: now,
+            frame: None,
+            reply: None,
+            check_interval: Duration::MAX,
+        }
     }
 
     /// A request was handled or answered.
@@ -99,23 +105,24 @@ impl Watch {
         now: impl Fn() -> Duration,
         waits: WaitsFor,
     ) -> Option<Duration> {
-        let follow = |progress: &mut Option<Progress>, waits: bool| match progress {
+        let track = |progress: &mut Option<Progress>, waits: bool| match progress {
             None if waits => *progress = Some(Progress { since: now(), bytes: 0 }),
             Some(_) if !waits => *progress = None,
             Some(_) | None => {}
         };
-        follow(&mut self.frame, waits.frame);
-        follow(&mut self.reply, waits.reader);
+        track(&mut self.frame, waits.frame);
+        track(&mut self.reply, waits.reader);
 
-        let wanted = self.check_within(waits.holds_memory);
-        (wanted < self.within).then(|| {
-            self.within = wanted;
-            wanted
-        })
+        let wanted = self.required_interval(waits.holds_memory);
+        if wanted >= self.check_interval {
+            return None;
+        }
+        self.check_interval = wanted;
+        Some(wanted)
     }
 
-    /// The time until the next check.
-    fn check_within(&self, holds_memory: bool) -> Duration {
+    /// How soon the progress of a partial frame or of unread replies has to be checked.
+    fn required_interval(&self, holds_memory: bool) -> Duration {
         match (self.frame, self.reply) {
             (None, None) => Duration::MAX,
             (Some(_), _) | (_, Some(_)) if holds_memory => FRAME_PRESSED_PERIOD,
@@ -123,56 +130,68 @@ impl Watch {
         }
     }
 
-    /// The check that the timer makes. Returns the time until the next one, or why the connection ends.
-    pub(super) fn check(&mut self, around: &Situation) -> Result<Duration, Ended> {
-        let now = around.now;
-        if std::mem::take(&mut self.active) || around.has_parked {
+    /// Checks for a stalled frame, a slow reader and idleness. Returns the time until the next check, or why the connection ends.
+    pub(super) fn check(&mut self, situation: &Situation) -> Result<Duration, Ended> {
+        let now = situation.now;
+        if std::mem::take(&mut self.active) || situation.has_parked {
             self.idle_since = now;
         }
 
-        let (period, share) = if around.pressed && around.frame_bytes > 0 {
-            (FRAME_PRESSED_PERIOD, around.frame_bytes / FRAME_PRESSED_SHARE)
-        } else {
-            (FRAME_PROGRESS_PERIOD, 0)
-        };
-
-        if let Some(frame) = &mut self.frame
-            && now.saturating_sub(frame.since) >= period
-        {
-            if frame.bytes < share.max(FRAME_PROGRESS_BYTES) {
-                return Err(Ended::Stalled);
-            }
-            *frame = Progress { since: now, bytes: 0 };
-            self.idle_since = now;
-        }
-
-        let is_pressed = around.crowded && around.reply_bytes > FREE_OUTPUT_BYTES;
-        let stall_max = if is_pressed { READER_STALL_CROWDED_MAX } else { READER_STALL_MAX };
-        if let Some(reply) = &mut self.reply {
-            if reply.bytes > 0 {
-                *reply = Progress { since: now, bytes: 0 };
-                self.idle_since = now;
-            } else if now.saturating_sub(reply.since) >= stall_max {
-                return Err(Ended::SlowReader);
-            }
-        }
+        self.check_frame(situation)?;
+        self.check_replies(situation)?;
 
         let idle = now.saturating_sub(self.idle_since);
-        if idle >= around.idle_max {
+        if idle >= situation.idle_max {
             return Err(Ended::Idle);
         }
 
-        let until_idle = around.idle_max.saturating_sub(idle).min(CHECK_INTERVAL_MAX);
-        let holds_memory = around.frame_bytes > 0 || around.reply_bytes > FREE_OUTPUT_BYTES;
-        self.within = self.check_within(holds_memory);
+        let until_idle = situation.idle_max.saturating_sub(idle).min(CHECK_INTERVAL_MAX);
+        let holds_memory = situation.frame_bytes > 0 || situation.reply_bytes > FREE_OUTPUT_BYTES;
+        self.check_interval = self.required_interval(holds_memory);
         Ok(match self.frame {
             // At the end of the frame's period, if that is sooner.
             Some(frame) => {
                 let end = frame.since + FRAME_PROGRESS_PERIOD;
-                self.within.min(end.saturating_sub(now))
+                self.check_interval.min(end.saturating_sub(now))
             }
-            None => self.within.min(until_idle),
+            None => self.check_interval.min(until_idle),
         })
+    }
+
+    /// Fails if a partial frame has grown too little in its period. A large frame has to grow faster while others wait for memory.
+    fn check_frame(&mut self, situation: &Situation) -> Result<(), Ended> {
+        let Some(frame) = &mut self.frame else { return Ok(()) };
+        let now = situation.now;
+        let blocks_others = situation.pressed && situation.frame_bytes > 0;
+        let period = if blocks_others { FRAME_PRESSED_PERIOD } else { FRAME_PROGRESS_PERIOD };
+        if now.saturating_sub(frame.since) < period {
+            return Ok(());
+        }
+
+        let share = if blocks_others { situation.frame_bytes / FRAME_PRESSED_SHARE } else { 0 };
+        if frame.bytes < share.max(FRAME_PROGRESS_BYTES) {
+            return Err(Ended::Stalled);
+        }
+
+        *frame = Progress { since: now, bytes: 0 };
+        self.idle_since = now;
+        Ok(())
+    }
+
+    /// Fails if the peer has read nothing of its replies for too long.
+    fn check_replies(&mut self, situation: &Situation) -> Result<(), Ended> {
+        let Some(reply) = &mut self.reply else { return Ok(()) };
+        let now = situation.now;
+        let blocks_others = situation.crowded && situation.reply_bytes > FREE_OUTPUT_BYTES;
+        let stall_max = if blocks_others { READER_STALL_CROWDED_MAX } else { READER_STALL_MAX };
+
+        if reply.bytes > 0 {
+            *reply = Progress { since: now, bytes: 0 };
+            self.idle_since = now;
+        } else if now.saturating_sub(reply.since) >= stall_max {
+            return Err(Ended::SlowReader);
+        }
+        Ok(())
     }
 }
 

@@ -42,7 +42,7 @@ fn said(partition: i32, high_watermark: i64) -> PartitionData {
 }
 
 fn numbers(plan: &Plan) -> Vec<(u128, i32)> {
-    plan.wanted.iter().map(|wanted| (wanted.topic.id.as_u128(), wanted.partition)).collect()
+    plan.requested.iter().map(|wanted| (wanted.topic.id.as_u128(), wanted.partition)).collect()
 }
 
 #[test]
@@ -74,12 +74,12 @@ fn who_got_records_comes_last_the_next_time() {
         ..said(partition, 20)
     };
     for partition in [0, 1] {
-        assert!(opened.record(&opened.wanted[0].topic, &records(partition)));
+        assert!(opened.record(&opened.requested[0].topic, &records(partition)));
     }
 
-    opened.record(&opened.wanted[0].topic, &said(2, 20));
+    opened.record(&opened.requested[0].topic, &said(2, 20));
     assert_eq!(numbers(&next(1)), [(1, 2), (2, 5), (1, 0), (1, 1)]);
-    opened.record(&opened.wanted[3].topic, &records(5));
+    opened.record(&opened.requested[3].topic, &records(5));
     assert_eq!(numbers(&next(2)), [(1, 0), (1, 1), (1, 2), (2, 5)]);
 }
 
@@ -126,7 +126,7 @@ fn forgotten_partitions_are_read_no_more_and_can_come_back() {
     let mut moved = topic(1, &[2]);
     moved.partitions[0].fetch_offset = 77;
     let plan = sessions.begin("", LATEST, request(id, 3, vec![moved]), START).unwrap();
-    let offsets: Vec<_> = plan.wanted.iter().map(|w| (w.partition, w.fetch_offset)).collect();
+    let offsets: Vec<_> = plan.requested.iter().map(|w| (w.partition, w.fetch_offset)).collect();
     assert_eq!(offsets, [(0, 10), (2, 77), (1, 10)]);
 }
 
@@ -134,7 +134,7 @@ fn forgotten_partitions_are_read_no_more_and_can_come_back() {
 fn only_news_is_told_in_a_session() {
     let sessions = sessions(8);
     let opened = open(&sessions, vec![topic(1, &[0])]);
-    let key = opened.wanted[0].topic.clone();
+    let key = opened.requested[0].topic.clone();
     assert!(opened.record(&key, &said(0, 5)), "the first answer is full");
 
     let id = opened.session_id;
@@ -154,7 +154,7 @@ fn only_news_is_told_in_a_session() {
 fn a_full_request_is_answered_in_full() {
     let sessions = sessions(8);
     let plan = sessions.begin("", 6, request(0, 0, vec![topic(1, &[0])]), START).unwrap();
-    let key = plan.wanted[0].topic.clone();
+    let key = plan.requested[0].topic.clone();
     assert!(plan.record(&key, &said(0, 5)) && plan.record(&key, &said(0, 5)));
 }
 

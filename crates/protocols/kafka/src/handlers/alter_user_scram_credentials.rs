@@ -19,8 +19,12 @@ use crate::call::Call;
 use crate::errors::Fault;
 use crate::shared::Shared;
 
-/// A mechanism, and its new credential if it gets one.
-type Wish<'a> = (i8, Option<&'a ScramCredentialUpsertion>);
+/// An upsertion or a deletion of one credential.
+struct Alteration<'a> {
+    mechanism: i8,
+    /// `None` for a deletion.
+    upsertion: Option<&'a ScramCredentialUpsertion>,
+}
 
 pub(crate) fn handle(
     shared: &Arc<Shared>,
@@ -31,7 +35,7 @@ pub(crate) fn handle(
     let ends_logins = request.ends_logins;
     let items = by_user(&request)
         .iter()
-        .map(|(user, wishes)| item(&broker, user, wishes, ends_logins))
+        .map(|(user, alterations)| item(&broker, user, alterations, ends_logins))
         .collect();
     let users = users(&request);
     Reply::later(async move {
@@ -52,33 +56,42 @@ pub(crate) fn users(request: &AlterUserScramCredentialsRequest) -> Vec<Str> {
     by_user(request).into_keys().map(Str::from).collect()
 }
 
-fn by_user(request: &AlterUserScramCredentialsRequest) -> BTreeMap<&str, Vec<Wish<'_>>> {
+fn by_user(request: &AlterUserScramCredentialsRequest) -> BTreeMap<&str, Vec<Alteration<'_>>> {
     let mut all = BTreeMap::<&str, Vec<_>>::new();
-    for it in &request.upsertions {
-        all.entry(&it.name).or_default().push((it.mechanism, Some(it)));
+    for upsertion in &request.upsertions {
+        let alteration = Alteration { mechanism: upsertion.mechanism, upsertion: Some(upsertion) };
+        all.entry(&upsertion.name).or_default().push(alteration);
     }
-    // Last, because a user without any credential is deleted.
-    for it in &request.deletions {
-        all.entry(&it.name).or_default().push((it.mechanism, None));
+
+    // Deletions come last, because a user without any credential is deleted.
+    for deletion in &request.deletions {
+        let alteration = Alteration { mechanism: deletion.mechanism, upsertion: None };
+        all.entry(&deletion.name).or_default().push(alteration);
     }
     all
 }
 
-fn item(broker: &Broker, user: &str, wishes: &[Wish<'_>], ends_logins: bool) -> Item {
+/// The hash of the credential that `alteration` is about. An imported credential can only be deleted.
+fn hash_of(broker: &Broker, user: &str, alteration: &Alteration<'_>) -> Option<Hash> {
+    let deletes_import = alteration.mechanism == Hash::Imported as i8
+        && alteration.upsertion.is_none()
+        && has_imported_credential(broker, user);
+    Hash::numbered(alteration.mechanism).or(deletes_import.then_some(Hash::Imported))
+}
+
+fn has_imported_credential(broker: &Broker, user: &str) -> bool {
+    let policy = broker.guard().policy();
+    policy.users().get(user).is_some_and(|credentials| credentials.contains_key(&Hash::Imported))
+}
+
+/// Turns the alterations of one user into changes of the policy, or into the user's error.
+fn item(broker: &Broker, user: &str, alterations: &[Alteration<'_>], ends_logins: bool) -> Item {
     let mut seen = BTreeSet::new();
     let mut changes = Vec::new();
-    for (mechanism, new) in wishes {
-        let unknown =
-            || Fault::new(ErrorCode::UnsupportedSaslMechanism, "The SCRAM mechanism is unknown.");
-        let is_removed_import = |it: &Hash| {
-            let has_it = || {
-                broker.guard().policy().users().get(user).is_some_and(|all| all.contains_key(it))
-            };
-            *mechanism == *it as i8 && new.is_none() && has_it()
-        };
-
-        let hash = Hash::numbered(*mechanism).or(Some(Hash::Imported).filter(is_removed_import));
-        let hash = hash.ok_or_else(unknown)?;
+    for alteration in alterations {
+        let hash = hash_of(broker, user, alteration).ok_or_else(|| {
+            Fault::new(ErrorCode::UnsupportedSaslMechanism, "The SCRAM mechanism is unknown.")
+        })?;
         if !seen.insert(hash) {
             return Err(Fault::new(
                 ErrorCode::DuplicateResource,
@@ -86,18 +99,14 @@ fn item(broker: &Broker, user: &str, wishes: &[Wish<'_>], ends_logins: bool) -> 
             ));
         }
 
-        let credential = new.map(|it| {
-            Credential::new(
-                hash,
-                &Secret::new(&it.salted_password),
-                &it.salt,
-                it.iterations.cast_unsigned(),
-            )
+        let credential = alteration.upsertion.map(|upsertion| {
+            let password = Secret::new(&upsertion.salted_password);
+            Credential::new(hash, &password, &upsertion.salt, upsertion.iterations.cast_unsigned())
         });
         changes.push(Change::SetCredential { user: user.to_owned(), hash, credential });
     }
 
-    if ends_logins && wishes.iter().any(|it| it.1.is_some()) {
+    if ends_logins && alterations.iter().any(|it| it.upsertion.is_some()) {
         changes.push(Change::EndLogins(user.to_owned(), broker.env().random.next_u64()));
     }
 

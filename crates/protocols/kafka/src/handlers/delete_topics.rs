@@ -35,7 +35,7 @@ enum Named {
 }
 
 /// A topic that is to go, and the name the client used.
-struct Doomed {
+struct TopicToDelete {
     named: Named,
     id: TopicId,
 }
@@ -51,25 +51,25 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DeleteTopicsRequ
         return Reply::Now(call.answer(&response));
     }
 
-    let doomed = look_up(&shared.broker.image(), named, &mut results);
+    let to_delete = look_up(&shared.broker.image(), named, &mut results);
     let broker = shared.broker.clone();
     Reply::later(async move {
-        let ids = doomed.iter().map(|doomed| doomed.id).collect();
+        let ids = to_delete.iter().map(|to_delete| to_delete.id).collect();
         let outcomes = broker.replicas().delete_topics(ids).await;
-        for (doomed, outcome) in doomed.into_iter().zip(outcomes) {
+        for (to_delete, outcome) in to_delete.into_iter().zip(outcomes) {
             results.push(match outcome {
                 Ok(name) => DeletableTopicResult {
                     name: Some(Str::from(name)),
-                    topic_id: doomed.id.0,
+                    topic_id: to_delete.id.0,
                     ..DeletableTopicResult::default()
                 },
                 Err(refusal) => {
                     let fault = match Fault::of(&refusal) {
                         // Somebody else deleted it meanwhile.
-                        Fault { code: ErrorCode::UnknownTopicId, .. } => unknown(&doomed.named),
+                        Fault { code: ErrorCode::UnknownTopicId, .. } => unknown(&to_delete.named),
                         fault => fault,
                     };
-                    refused(doomed.named, fault)
+                    refused(to_delete.named, fault)
                 }
             });
         }
@@ -125,8 +125,8 @@ fn look_up(
     image: &Image,
     named: Vec<Named>,
     results: &mut Vec<DeletableTopicResult>,
-) -> Vec<Doomed> {
-    let mut doomed: Vec<Doomed> = Vec::with_capacity(named.len());
+) -> Vec<TopicToDelete> {
+    let mut to_delete: Vec<TopicToDelete> = Vec::with_capacity(named.len());
     let mut ids = HashSet::new();
     for named in named {
         let topic = match &named {
@@ -138,14 +138,14 @@ fn look_up(
                 let fault = unknown(&named);
                 results.push(refused(named, fault));
             }
-            Some(id) if ids.insert(id) => doomed.push(Doomed { named, id }),
+            Some(id) if ids.insert(id) => to_delete.push(TopicToDelete { named, id }),
             Some(_) => {
                 let message = "The provided topic name maps to an ID that was already supplied.";
                 results.push(refused(named, Fault::invalid_request(message)));
             }
         }
     }
-    doomed
+    to_delete
 }
 
 fn unknown(named: &Named) -> Fault {

@@ -25,17 +25,19 @@ use crate::shared::Shared;
 
 /// What to show of each setting.
 #[derive(Clone, Copy)]
-struct Terms {
+struct DescribeOptions {
     synonyms: bool,
     documentation: bool,
 }
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeConfigsRequest) -> Reply {
-    let terms =
-        Terms { synonyms: request.include_synonyms, documentation: request.include_documentation };
+    let options = DescribeOptions {
+        synonyms: request.include_synonyms,
+        documentation: request.include_documentation,
+    };
     let results = request.resources.into_iter().map(|resource| {
         let described = describe(&shared.broker, resource.resource_type, &resource.resource_name);
-        answer(resource, described, terms)
+        answer(resource, described, options)
     });
     let results = results.collect();
     Reply::Now(call.answer(&DescribeConfigsResponse { results, ..Default::default() }))
@@ -87,7 +89,7 @@ fn not_a_broker(name: &str) -> Fault {
 fn answer(
     asked: DescribeConfigsResource,
     described: Result<Vec<DescribedConfig>, Fault>,
-    terms: Terms,
+    options: DescribeOptions,
 ) -> DescribeConfigsResult {
     let (described, outcome) = match described {
         Ok(described) => (described, Ok(())),
@@ -97,7 +99,7 @@ fn answer(
     let keys = asked.configuration_keys.unwrap_or_default();
     let is_asked =
         |config: &DescribedConfig| keys.is_empty() || keys.iter().any(|key| *key == config.name);
-    let configs = described.into_iter().filter(is_asked).map(|config| show(config, terms));
+    let configs = described.into_iter().filter(is_asked).map(|config| show(config, options));
     DescribeConfigsResult {
         error_code,
         error_message: error_message.filter(|message| !message.is_empty()),
@@ -107,8 +109,8 @@ fn answer(
     }
 }
 
-fn show(config: DescribedConfig, terms: Terms) -> DescribeConfigsResourceResult {
-    let synonyms = config.synonyms.into_iter().filter(|_| terms.synonyms);
+fn show(config: DescribedConfig, options: DescribeOptions) -> DescribeConfigsResourceResult {
+    let synonyms = config.synonyms.into_iter().filter(|_| options.synonyms);
     DescribeConfigsResourceResult {
         name: Str::from_static(config.name),
         value: config.value.filter(|_| !config.sensitive).map(Str::from),
@@ -123,6 +125,6 @@ fn show(config: DescribedConfig, terms: Terms) -> DescribeConfigsResourceResult 
             })
             .collect(),
         config_type: config.value_type.kafka_number(),
-        documentation: terms.documentation.then(|| Str::from_static(config.documentation)),
+        documentation: options.documentation.then(|| Str::from_static(config.documentation)),
     }
 }

@@ -111,7 +111,9 @@ impl Page<'_> {
             .zip(&topic.partitions)
             .skip(skipped)
             .take(self.left)
-            .map(|numbered| show(self.broker, self.image, topic, numbered))
+            .map(|(number, partition)| {
+                describe_partition(self.broker, self.image, topic, number, partition)
+            })
             .collect();
 
         self.left -= partitions.len();
@@ -162,13 +164,14 @@ impl Page<'_> {
     }
 }
 
-fn show(
+fn describe_partition(
     broker: &Broker,
     image: &Image,
     topic: &TopicImage,
-    (number, partition): (i32, &PartitionImage),
+    number: i32,
+    partition: &PartitionImage,
 ) -> DescribeTopicPartitionsResponsePartition {
-    let shown = Leadership::of(broker, image, topic, (number, partition));
+    let shown = Leadership::of(broker, image, topic, number, partition);
     DescribeTopicPartitionsResponsePartition {
         error_code: shown.error_code,
         partition_index: number,

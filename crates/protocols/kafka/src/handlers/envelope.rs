@@ -9,7 +9,7 @@ use std::sync::Arc;
 use wire::ErrorCode;
 use wire::messages::envelope::{EnvelopeRequest, EnvelopeResponse};
 
-use crate::answer::Reply;
+use crate::answer::{Reply, Upgrade};
 use crate::call::Call;
 use crate::shared::Shared;
 
@@ -52,7 +52,8 @@ fn open_stream(shared: &Shared, call: &Call, hello: &[u8]) -> Reply {
         let error_code = ErrorCode::StaleBrokerEpoch.number();
         return Reply::Now(call.answer(&EnvelopeResponse { error_code, ..Default::default() }));
     };
-    Reply::Upgrade(Box::new((call.answer(&EnvelopeResponse::default()), follower)))
+    let answer = call.answer(&EnvelopeResponse::default());
+    Reply::Upgrade(Box::new(Upgrade { answer, follower }))
 }
 
 /// The response with the answer of the quorum.

@@ -43,8 +43,9 @@ use super::new_leaders::NewLeaders;
 use crate::answer::{Answer, Reply};
 use crate::call::Call;
 use crate::errors::Coded;
-use crate::fetch_sessions::{IDS_SINCE, Plan, Wanted};
+use crate::fetch_sessions::{IDS_SINCE, Plan, RequestedPartition, TopicKey};
 use crate::output::FilePiece;
+use crate::rights::Rights;
 use crate::shared::Shared;
 
 /// The first version that names the leaders of partitions that have moved (KIP-951).
@@ -64,7 +65,7 @@ pub(super) fn isolation(level: i8) -> Isolation {
     if level == READ_COMMITTED { Isolation::Committed } else { Isolation::Uncommitted }
 }
 
-/// Shows operators the first topics of a request at its connection.
+/// Notes the first topics of a request in the activity of its connection, which operators see.
 pub(super) fn note_reads<'a>(broker: &Broker, topics: impl Iterator<Item = TopicRef<'a>>) {
     for topic in topics.take(broker::activity::READS_MAX).filter_map(|it| broker.topic(it).ok()) {
         broker::activity::note_topic(&topic.name);
@@ -78,60 +79,32 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FetchRequest) ->
 
     let broker = shared.broker.clone();
     let now = broker.env().clock.monotonic();
-    let size = |bytes: i32| usize::try_from(bytes).unwrap_or_default();
-    let is_stored = request.isolation_level == STORED_LEVEL;
 
     // Hidden records are those of all producers, and their readers must not have them yet.
-    if is_stored
-        && let Some(Err(error)) = call.rights.as_ref().map(|it| it.cluster(Action::DescribeConfigs))
+    if request.isolation_level == STORED_LEVEL
+        && let Some(rights) = &call.rights
+        && let Err(error) = rights.cluster(Action::DescribeConfigs)
     {
-        let response = FetchResponse { error_code: error.number(), ..FetchResponse::default() };
-        return Reply::Now(call.answer(&response));
+        return refuse_request(&call, error);
     }
 
-    let limits = Limits {
-        bytes_min: size(request.min_bytes),
-        may_wait: request.max_wait_ms > 0,
-        bytes_max: size(request.max_bytes).min(broker.config().fetch_max_bytes),
-        isolation: if is_stored { Isolation::Stored } else { isolation(request.isolation_level) },
-        by_id: call.version >= IDS_SINCE,
-        skips_markers: call.version >= MARKERS_SKIPPED_SINCE,
-    };
-
+    let limits = limits_of(&broker, call.version, &request);
     let wait = Duration::from_millis(request.max_wait_ms.max(0).unsigned_abs().into());
-    let may = call.rights.as_ref().filter(|may| !may.guard().is_open());
-    let owner = may.map_or("", |may| may.caller.principal());
-    let rack = (!request.rack_id.is_empty() && broker.config().balance.reads_from_followers)
-        .then(|| Box::from(&*request.rack_id));
+    let rights = call.rights.as_deref().filter(|rights| !rights.guard().is_open());
+    let owner = rights.map_or("", |rights| rights.caller.principal());
+    let may_read_nearby =
+        !request.rack_id.is_empty() && broker.config().balance.reads_from_followers;
+    let rack = may_read_nearby.then(|| Box::from(&*request.rack_id));
+
     let mut plan = match shared.fetch_sessions.begin(owner, call.version, request, now) {
         Ok(plan) => plan,
-        Err(error) => {
-            let response = FetchResponse { error_code: error.number(), ..FetchResponse::default() };
-            return Reply::Now(call.answer(&response));
-        }
+        Err(error) => return refuse_request(&call, error),
     };
-
     plan.rack = rack;
-    if let Some(may) = may {
-        for same in plan.wanted.chunk_by_mut(|a, b| a.topic == b.topic) {
-            let topic = same.first().map(|it| &it.topic);
-            let denied = topic.and_then(|it| may.topic_or_id(Action::Read, &it.name, it.id).err());
-            same.iter_mut().for_each(|wanted| wanted.denied = denied);
-        }
+    if let Some(rights) = rights {
+        authorize(rights, &mut plan);
     }
-
-    let allowed = plan
-        .wanted
-        .chunk_by(|a, b| a.topic == b.topic)
-        .flat_map(<[_]>::first)
-        .filter(|it| it.denied.is_none());
-    note_reads(
-        &broker,
-        allowed.map(|it| match limits.by_id {
-            true => TopicRef::Id(TopicId(it.topic.id)),
-            false => TopicRef::Name(&it.topic.name),
-        }),
-    );
+    note_reads(&broker, allowed_topics(&plan, limits));
 
     let mut pass = Pass::run(&broker, &plan, limits, Wait::Never);
     let enough = pass.suffices(limits) || wait.is_zero();
@@ -151,6 +124,47 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FetchRequest) ->
             Err(_) => Answer::broken(),
         }
     })
+}
+
+/// Answers the whole request with an error.
+fn refuse_request(call: &Call, error: ErrorCode) -> Reply {
+    let response = FetchResponse { error_code: error.number(), ..FetchResponse::default() };
+    Reply::Now(call.answer(&response))
+}
+
+fn limits_of(broker: &Broker, version: i16, request: &FetchRequest) -> Limits {
+    let size = |bytes: i32| usize::try_from(bytes).unwrap_or_default();
+    Limits {
+        bytes_min: size(request.min_bytes),
+        may_wait: request.max_wait_ms > 0,
+        bytes_max: size(request.max_bytes).min(broker.config().fetch_max_bytes),
+        isolation: match request.isolation_level {
+            STORED_LEVEL => Isolation::Stored,
+            level => isolation(level),
+        },
+        by_id: version >= IDS_SINCE,
+        skips_markers: version >= MARKERS_SKIPPED_SINCE,
+    }
+}
+
+/// Marks the partitions that the caller may not read. Checks consecutive partitions of a topic once.
+fn authorize(rights: &Rights, plan: &mut Plan) {
+    for partitions in plan.requested.chunk_by_mut(|a, b| a.topic == b.topic) {
+        let Some(first) = partitions.first() else { continue };
+        let denied = rights.topic_or_id(Action::Read, &first.topic.name, first.topic.id).err();
+        for partition in partitions {
+            partition.denied = denied;
+        }
+    }
+}
+
+/// The topics of the plan that the caller may read.
+fn allowed_topics(plan: &Plan, limits: Limits) -> impl Iterator<Item = TopicRef<'_>> {
+    plan.requested
+        .chunk_by(|a, b| a.topic == b.topic)
+        .flat_map(<[_]>::first)
+        .filter(|partition| partition.denied.is_none())
+        .map(move |partition| limits.topic_ref(&partition.topic))
 }
 
 /// A fetch that has to wait for records or for the disk.
@@ -178,7 +192,8 @@ impl Reader {
                 pass
             });
             pass = loading.await?;
-            // This holds no place in the queue of cold reads, so followers never wait for it.
+
+            // The pause holds no slot in the queue of cold reads, so followers never wait for it.
             if !pass.pause.is_zero() {
                 env::clock::sleep(pass.pause).await;
             }
@@ -186,18 +201,21 @@ impl Reader {
         Ok(pass)
     }
 
+    /// Runs a pass on this thread, and repeats it on a thread for cold reads if it needs the disk.
     async fn pass(&self) -> io::Result<Pass> {
         let limits = self.limits;
         let pass = Pass::run(&self.broker, &self.plan, limits, Wait::Never);
         if !pass.needs_disk {
             return Ok(pass);
         }
+
         let broker = self.broker.clone();
         let plan = self.plan.clone();
         let run = move || Pass::run(&broker, &plan, limits, Wait::ForDisk);
         self.broker.cold_reads().run(run).await
     }
 
+    /// Runs a pass whenever a partition has more records, until one finds enough or `wait` is over.
     async fn long_poll(&self, first: Pass, wait: Duration) -> io::Result<Pass> {
         let mut seen = first.watermarks();
         let mut downloads = first.downloads();
@@ -233,51 +251,32 @@ impl Reader {
     }
 }
 
+/// Encodes the response from what the pass has loaded. An incremental response leaves out partitions without news.
 fn answer(shared: &Shared, call: &Call, plan: &Plan, pass: Pass, limits: Limits) -> Answer {
-    let pause =
-        match is_local_export(call) && shared.broker.config().log_background_percent_min < 100 {
-            true => pass.pause_of_copy(shared.broker.env().clock.monotonic()),
-            false => Duration::ZERO,
-        };
+    let pause = if is_local_export(call) && shared.broker.config().log_background_percent_min < 100
+    {
+        pass.pause_of_copy(shared.broker.env().clock.monotonic())
+    } else {
+        Duration::ZERO
+    };
 
     let mut files = Vec::new();
     let mut new_leaders = None;
     let mut responses: Vec<FetchableTopicResponse> = Vec::new();
-    for (wanted, found) in plan.wanted.iter().zip(pass.found) {
-        let mut data = partition_data(wanted, found, limits, &mut files);
+    for (requested, found) in plan.requested.iter().zip(pass.found) {
+        let mut data = partition_data(requested, found, limits, &mut files);
         if data.error_code != 0 && call.version >= LEADERS_SINCE {
             let leaders = new_leaders.get_or_insert_with(|| NewLeaders::new(shared));
-            let topic = TopicRef::Id(TopicId(wanted.topic.id));
-            if let Some(leader) = leaders.of(topic, wanted.partition, data.error_code) {
-                let leader_id = leader.id;
-                let leader_epoch = leader.epoch;
-                data.current_leader = LeaderIdAndEpoch { leader_id, leader_epoch };
+            let topic = TopicRef::Id(TopicId(requested.topic.id));
+            if let Some(leader) = leaders.of(topic, requested.partition, data.error_code) {
+                data.current_leader =
+                    LeaderIdAndEpoch { leader_id: leader.id, leader_epoch: leader.epoch };
             }
         }
 
-        if !plan.record(&wanted.topic, &data) {
-            continue;
-        }
-
-        let is_same = |known: &FetchableTopicResponse| {
-            known.topic == wanted.topic.name && known.topic_id == wanted.topic.id
-        };
-
-        // If the order starts in the middle of a topic, its other partitions come last. Some clients
-        // expect each topic once.
-        let same = if responses.last().is_some_and(is_same) {
-            responses.last_mut()
-        } else {
-            responses.first_mut().filter(|first| is_same(first))
-        };
-
-        match same {
-            Some(same) => same.partitions.push(data),
-            None => responses.push(FetchableTopicResponse {
-                topic: wanted.topic.name.clone(),
-                topic_id: wanted.topic.id,
-                partitions: vec![data],
-            }),
+        let is_included = plan.record(&requested.topic, &data);
+        if is_included {
+            add_partition(&mut responses, &requested.topic, data);
         }
     }
 
@@ -299,28 +298,60 @@ fn answer(shared: &Shared, call: &Call, plan: &Plan, pass: Pass, limits: Limits)
     call.answer_with(&response, &files)
 }
 
+/// Adds a partition to the response of its topic, or begins a response for the topic.
+fn add_partition(
+    responses: &mut Vec<FetchableTopicResponse>,
+    topic: &TopicKey,
+    data: PartitionData,
+) {
+    let is_of_topic = |response: &FetchableTopicResponse| {
+        response.topic == topic.name && response.topic_id == topic.id
+    };
+
+    // If the order starts in the middle of a topic, its other partitions come last. Some clients
+    // expect each topic once.
+    let existing = if responses.last().is_some_and(is_of_topic) {
+        responses.last_mut()
+    } else {
+        responses.first_mut().filter(|first| is_of_topic(first))
+    };
+
+    match existing {
+        Some(response) => response.partitions.push(data),
+        None => responses.push(FetchableTopicResponse {
+            topic: topic.name.clone(),
+            topic_id: topic.id,
+            partitions: vec![data],
+        }),
+    }
+}
+
 /// Whether the client may be `walser export` on this machine, where its files may share a disk with the logs.
 fn is_local_export(call: &Call) -> bool {
     call.client_id.as_deref() == Some(CLI_CLIENT_ID) && call.peer.ip().is_loopback()
 }
 
+/// The response for one partition. Adds the regions that it refers to to `files`.
 fn partition_data(
-    wanted: &Wanted,
+    requested: &RequestedPartition,
     found: Found,
     limits: Limits,
     files: &mut Vec<FilePiece>,
 ) -> PartitionData {
     let fetched = match found.fetched {
         Ok(fetched) => fetched,
-        Err(refusal) => return refused(wanted, found.log.as_deref(), refusal.code()),
+        Err(refusal) => return refused(requested, found.log.as_deref(), refusal.code()),
     };
     let Some(records) = records(found.parts, files) else {
-        return refused(wanted, found.log.as_deref(), ErrorCode::KafkaStorageError);
+        return refused(requested, found.log.as_deref(), ErrorCode::KafkaStorageError);
     };
 
-    found.log.inspect(|log| log.count_out(records.len()));
+    if let Some(log) = found.log {
+        log.count_out(records.len());
+    }
+
     PartitionData {
-        partition_index: wanted.partition,
+        partition_index: requested.partition,
         high_watermark: fetched.high_watermark.0,
         last_stable_offset: fetched.last_stable.0,
         log_start_offset: fetched.log_start.0,
@@ -331,15 +362,19 @@ fn partition_data(
             });
             aborted.collect()
         }),
-        preferred_read_replica: found.elsewhere.map_or(-1, |node| node.0),
+        preferred_read_replica: found.preferred_replica.map_or(-1, |node| node.0),
         records: Some(records),
         ..PartitionData::default()
     }
 }
 
-fn refused(wanted: &Wanted, log: Option<&Partition>, error: ErrorCode) -> PartitionData {
+fn refused(
+    requested: &RequestedPartition,
+    log: Option<&Partition>,
+    error: ErrorCode,
+) -> PartitionData {
     PartitionData {
-        partition_index: wanted.partition,
+        partition_index: requested.partition,
         error_code: error.number(),
         high_watermark: log.map_or(-1, |log| log.high_watermark().0),
         last_stable_offset: -1,

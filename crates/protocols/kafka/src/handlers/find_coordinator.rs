@@ -99,7 +99,7 @@ fn locate(broker: &Broker, via: &str, topic: &str, keys: Vec<Str>) -> Vec<Coordi
         let leader = partition_of(&key).and_then(|number| {
             let topic = image.topic(topic)?;
             let partition = topic.partition(number)?;
-            Leadership::of(broker, &image, topic, (number, partition)).leader()
+            Leadership::of(broker, &image, topic, number, partition).leader()
         });
         match leader.and_then(|leader| brokers::find(&image, via, leader)) {
             Some(node) => Coordinator {

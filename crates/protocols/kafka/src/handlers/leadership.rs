@@ -23,7 +23,8 @@ impl Leadership {
         broker: &Broker,
         image: &Image,
         topic: &TopicImage,
-        (number, partition): (i32, &PartitionImage),
+        number: i32,
+        partition: &PartitionImage,
     ) -> Leadership {
         let health = match broker.log_dirs() {
             log_dirs if log_dirs.all_work() => ReplicaHealth::Works,

@@ -98,8 +98,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListOffsetsReque
     })
 }
 
-/// The same error, or the one that took its place in older versions (KIP-207).
-fn known(error: ErrorCode, version: i16) -> ErrorCode {
+/// Replaces an error that this version does not know with the one that older versions use for it (KIP-207).
+fn error_for_version(error: ErrorCode, version: i16) -> ErrorCode {
     match error {
         ErrorCode::OffsetNotAvailable if version < 5 => ErrorCode::LeaderNotAvailable,
         error => error,
@@ -146,9 +146,10 @@ fn answer(
                 .0,
             ..empty
         },
-        Err(error) => {
-            ListOffsetsPartitionResponse { error_code: known(error, version).number(), ..empty }
-        }
+        Err(error) => ListOffsetsPartitionResponse {
+            error_code: error_for_version(error, version).number(),
+            ..empty
+        },
     }
 }
 

@@ -62,7 +62,7 @@ pub(super) fn topics(units: &Units) -> impl Iterator<Item = (Uuid, Vec<i32>)> {
     sources.filter_map(|(source, numbers)| Some((Uuid::from_bytes(source.topic()?), numbers)))
 }
 
-/// The same with the topics' names. Leaves out deleted topics.
+/// The partitions of an assignment by topic, with each topic's name. Leaves out deleted topics.
 pub(super) fn named_topics(
     image: &Image,
     units: &Units,

@@ -29,7 +29,7 @@ use crate::shared::Shared;
 const ASKED_BY_ID_SINCE: i16 = 12;
 
 /// Which topics a client wants to know of.
-enum Asked {
+enum RequestedTopics {
     All,
     These(Vec<Named>),
 }
@@ -43,7 +43,7 @@ enum Named {
 
 /// What else the client wants to be told.
 #[derive(Clone, Copy)]
-struct Terms {
+struct DescribeOptions {
     cluster_operations: bool,
     topic_operations: bool,
 }
@@ -52,7 +52,7 @@ struct Terms {
 type NotCreated = HashMap<Str, ErrorCode>;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: MetadataRequest) -> Reply {
-    let terms = Terms {
+    let options = DescribeOptions {
         cluster_operations: request.include_cluster_authorized_operations,
         topic_operations: request.include_topic_authorized_operations,
     };
@@ -65,14 +65,14 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: MetadataRequest)
     let image = broker.image();
     let missing = if may_create { missing(&image, &asked) } else { Vec::new() };
     if missing.is_empty() {
-        return Reply::Now(answer(&call, shared, &image, &asked, terms, &NotCreated::new()));
+        return Reply::Now(answer(&call, shared, &image, &asked, options, &NotCreated::new()));
     }
 
     let shared = shared.clone();
     let asked = asked.detach();
     Reply::later(async move {
         let not_created = create(&shared.broker, missing).await;
-        answer(&call, &shared, &shared.broker.image(), &asked, terms, &not_created)
+        answer(&call, &shared, &shared.broker.image(), &asked, options, &not_created)
     })
 }
 
@@ -80,10 +80,10 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: MetadataRequest)
 fn asked(
     version: i16,
     topics: Option<Vec<MetadataRequestTopic>>,
-) -> Result<Asked, MetadataResponse> {
+) -> Result<RequestedTopics, MetadataResponse> {
     let topics = match topics {
-        None => return Ok(Asked::All),
-        Some(topics) if version == 0 && topics.is_empty() => return Ok(Asked::All),
+        None => return Ok(RequestedTopics::All),
+        Some(topics) if version == 0 && topics.is_empty() => return Ok(RequestedTopics::All),
         Some(topics) => topics,
     };
     let is_wrong = |topic: &MetadataRequestTopic| topic.name.is_none() || !topic.topic_id.is_nil();
@@ -105,7 +105,7 @@ fn asked(
         let mut firsts = firsts.into_iter();
         these.retain(|_| firsts.next().unwrap_or(true));
     }
-    Ok(Asked::These(these))
+    Ok(RequestedTopics::These(these))
 }
 
 fn contradicts_itself(topics: Vec<MetadataRequestTopic>) -> MetadataResponse {
@@ -119,25 +119,25 @@ fn contradicts_itself(topics: Vec<MetadataRequestTopic>) -> MetadataResponse {
     MetadataResponse { topics: topics.collect(), error_code, ..MetadataResponse::default() }
 }
 
-impl Asked {
-    /// The same, without holding the receive buffer.
-    fn detach(self) -> Asked {
+impl RequestedTopics {
+    /// Copies the topic names, so that they do not keep the receive buffer alive.
+    fn detach(self) -> RequestedTopics {
         match self {
-            Asked::All => Asked::All,
-            Asked::These(these) => {
+            RequestedTopics::All => RequestedTopics::All,
+            RequestedTopics::These(these) => {
                 let these = these.into_iter().map(|named| match named {
                     Named::Name(name) => Named::Name(name.detach()),
                     Named::Id(id) => Named::Id(id),
                 });
-                Asked::These(these.collect())
+                RequestedTopics::These(these.collect())
             }
         }
     }
 }
 
 /// The names that are asked for, could be topics and are none.
-fn missing(image: &Image, asked: &Asked) -> Vec<String> {
-    let Asked::These(these) = asked else { return Vec::new() };
+fn missing(image: &Image, asked: &RequestedTopics) -> Vec<String> {
+    let RequestedTopics::These(these) = asked else { return Vec::new() };
     let names = these.iter().filter_map(|named| match named {
         Named::Name(name) => Some(name),
         Named::Id(_) => None,
@@ -171,8 +171,8 @@ fn answer(
     call: &Call,
     shared: &Shared,
     image: &Image,
-    asked: &Asked,
-    terms: Terms,
+    asked: &RequestedTopics,
+    options: DescribeOptions,
     not_created: &NotCreated,
 ) -> Answer {
     let broker = &shared.broker;
@@ -182,9 +182,11 @@ fn answer(
     let image = corrected.as_ref().unwrap_or(image);
 
     let topics = match asked {
-        Asked::All => image.topics().map(|topic| describe(broker, image, topic, terms)).collect(),
-        Asked::These(these) => {
-            these.iter().map(|named| look_up(broker, image, named, terms, not_created)).collect()
+        RequestedTopics::All => {
+            image.topics().map(|topic| describe(broker, image, topic, options)).collect()
+        }
+        RequestedTopics::These(these) => {
+            these.iter().map(|named| look_up(broker, image, named, options, not_created)).collect()
         }
     };
     let brokers = brokers::to_connect_to(image, &shared.listener).into_iter().map(|node| {
@@ -200,7 +202,7 @@ fn answer(
         cluster_id: Some(Str::from(image.cluster_id())),
         controller_id: brokers::controller(image),
         topics,
-        cluster_authorized_operations: permissions::cluster(terms.cluster_operations),
+        cluster_authorized_operations: permissions::cluster(options.cluster_operations),
         ..MetadataResponse::default()
     })
 }
@@ -209,7 +211,7 @@ fn look_up(
     broker: &Broker,
     image: &Image,
     named: &Named,
-    terms: Terms,
+    options: DescribeOptions,
     not_created: &NotCreated,
 ) -> MetadataResponseTopic {
     let (found, error, name, topic_id) = match named {
@@ -226,14 +228,14 @@ fn look_up(
         Named::Id(id) => (image.topic_by_id(TopicId(*id)), ErrorCode::UnknownTopicId, None, *id),
     };
     match found {
-        Some(topic) => describe(broker, image, topic, terms),
+        Some(topic) => describe(broker, image, topic, options),
         None => MetadataResponseTopic {
             error_code: error.number(),
             is_internal: name.as_deref().is_some_and(is_internal),
             name,
             topic_id,
             partitions: Vec::new(),
-            topic_authorized_operations: permissions::topic(terms.topic_operations),
+            topic_authorized_operations: permissions::topic(options.topic_operations),
         },
     }
 }
@@ -242,7 +244,7 @@ fn describe(
     broker: &Broker,
     image: &Image,
     topic: &TopicImage,
-    terms: Terms,
+    options: DescribeOptions,
 ) -> MetadataResponseTopic {
     let partitions = (0..).zip(&topic.partitions);
     MetadataResponseTopic {
@@ -251,9 +253,9 @@ fn describe(
         topic_id: topic.id.0,
         is_internal: topic.internal,
         partitions: partitions
-            .map(|numbered| describe_partition(broker, image, topic, numbered))
+            .map(|(number, partition)| describe_partition(broker, image, topic, number, partition))
             .collect(),
-        topic_authorized_operations: permissions::topic(terms.topic_operations),
+        topic_authorized_operations: permissions::topic(options.topic_operations),
     }
 }
 
@@ -261,9 +263,10 @@ fn describe_partition(
     broker: &Broker,
     image: &Image,
     topic: &TopicImage,
-    (number, partition): (i32, &PartitionImage),
+    number: i32,
+    partition: &PartitionImage,
 ) -> MetadataResponsePartition {
-    let shown = Leadership::of(broker, image, topic, (number, partition));
+    let shown = Leadership::of(broker, image, topic, number, partition);
     MetadataResponsePartition {
         error_code: shown.error_code,
         partition_index: number,

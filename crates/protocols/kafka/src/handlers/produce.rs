@@ -13,21 +13,22 @@
 //!
 //! Internal topics are refused with InvalidTopicException: only the broker writes to them.
 //!
-//! [`joining`] makes partitions part of the producer's transaction before its first batch there. [`vetting`] checks the
+//! [`joining`] makes partitions part of the producer's transaction before its first batch there. [`schemas`] checks the
 //! ids of schemas.
 
 mod joining;
+mod position;
 mod refusals;
-mod vetting;
+mod schemas;
 
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use broker::append::{Acknowledgement, Acks, append};
+use broker::append::{Acknowledgement, Acks, Admission, append};
 use broker::error::PartitionError;
-use broker::{AppendError, AppendRefusal, Appended, TopicId, TopicRef};
+use broker::{AppendError, AppendRefusal, Appended, Partition, Topic};
 use env::clock::{Deadline, Timer};
 use smallvec::SmallVec;
 use wire::ErrorCode;
@@ -37,18 +38,24 @@ use wire::messages::produce::{
 };
 
 use self::joining::{Admissions, Joining};
-use self::refusals::{IDS_SINCE, failed, refused};
-use self::vetting::Refusals;
+use self::position::{Position, topic_ref};
+use self::refusals::{failed, refused};
+use self::schemas::Refusals;
 use super::new_leaders::NewLeaders;
 use crate::answer::{Answer, Reply};
 use crate::call::Call;
 use crate::errors::Coded;
 use crate::shared::Shared;
 
-/// Batches that are appended and not acknowledged yet, with their position in the response.
+/// The shortest time between two checks of records that are not stored here yet.
+const RECHECK_INTERVAL_MIN: Duration = Duration::from_millis(10);
+
+/// The first version that names the leaders of partitions that have moved (KIP-951).
+const LEADERS_SINCE: i16 = 10;
+
+/// The batches of one partition, appended and not acknowledged yet.
 struct Pending {
-    topic: usize,
-    partition: usize,
+    position: Position,
     acknowledgement: Acknowledgement,
 }
 
@@ -59,7 +66,7 @@ struct Waiting {
     response: ProduceResponse,
     pending: SmallVec<[Pending; 1]>,
     /// How long followers may take, as the client asked.
-    patience: Duration,
+    timeout: Duration,
     /// Runs while records wait for followers.
     timer: Option<Timer>,
 }
@@ -74,16 +81,18 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ProduceRequest) 
             return Reply::Now(call.answer(&response));
         }
     };
-    let doubtful = vetting::doubtful(&shared.broker, call.version, &request);
+
+    let unverified = schemas::unverified(&shared.broker, call.version, &request);
     match Joining::of(shared, &call, &request) {
-        Ok(None) if doubtful.is_empty() => {
-            append_all(shared, call, request, acks, &Admissions::default(), &Refusals::new())
+        Ok(None) if unverified.is_empty() => {
+            append_all(shared, call, request, acks, &Admissions::default(), &Refusals::default())
         }
         // Later requests of the connection wait, so that batches stay in order.
         Ok(joining) => {
             let shared = shared.clone();
             Reply::later(async move {
-                let refusals = vetting::ask(&shared.broker, call.version, &request, doubtful).await;
+                let refusals =
+                    schemas::verify(&shared.broker, call.version, &request, unverified).await;
                 let admissions = match joining {
                     Some(joining) => joining.ask(&shared.broker).await,
                     None => Admissions::default(),
@@ -100,6 +109,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ProduceRequest) 
     }
 }
 
+/// Appends the batches of every partition. Parks the request if some of them are not acknowledged yet.
 fn append_all(
     shared: &Arc<Shared>,
     call: Call,
@@ -109,70 +119,27 @@ fn append_all(
     refusals: &Refusals,
 ) -> Reply {
     let is_cut_off = shared.broker.member().is_cut_off();
-    let mut pending = SmallVec::<[Pending; 1]>::new();
+    let mut appender = Appender {
+        shared,
+        call: &call,
+        acks,
+        admissions,
+        refusals,
+        is_cut_off,
+        pending: SmallVec::new(),
+    };
+
     let mut responses = Vec::with_capacity(request.topic_data.len());
     for (topic_at, data) in request.topic_data.into_iter().enumerate() {
-        let topic = shared.broker.topic(vetting::named(call.version, data.topic_id, &data.name));
-        topic.iter().for_each(|it| broker::activity::note_write(&it.name));
+        let topic = shared.broker.topic(topic_ref(call.version, data.topic_id, &data.name));
+        if let Ok(topic) = &topic {
+            broker::activity::note_write(&topic.name);
+        }
+
         let mut partition_responses = Vec::with_capacity(data.partition_data.len());
         for (partition_at, part) in data.partition_data.iter().enumerate() {
-            let refusal = refusals.binary_search_by_key(&(topic_at, partition_at), |it| it.0);
-            if let Some((_, response)) = refusal.ok().and_then(|at| refusals.get(at)) {
-                partition_responses.push(response.clone());
-                continue;
-            }
-
-            let admission = match admissions.of(topic_at, partition_at) {
-                Ok(admission) => admission,
-                Err(error) => {
-                    partition_responses.push(failed(part, error));
-                    continue;
-                }
-            };
-
-            let appended = match &topic {
-                Ok(topic) if topic.internal => Err(PartitionError::Internal),
-                // Another node may lead the partition by now.
-                Ok(_) if is_cut_off => Err(PartitionError::NotLeader),
-                Ok(topic) => topic.partition(part.index).map(|partition| {
-                    let batches = part.records.as_deref().unwrap_or_default();
-                    let outcome = match records::batch::has_reserved_producer(batches) {
-                        true => Err(reserved_producer()),
-                        false => match shared.new_producers.refusal(
-                            &shared.broker,
-                            &call,
-                            &partition,
-                            batches,
-                        ) {
-                            Some(refusal) => Err(refusal),
-                            None => append(&partition, batches, acks, admission),
-                        },
-                    };
-                    (partition, outcome)
-                }),
-                Err(error) => Err(*error),
-            };
-
-            partition_responses.push(match appended {
-                Ok((log, Ok(appended))) => {
-                    if appended.info.has_new_producer {
-                        shared.new_producers.add((&shared.broker, &call), &log);
-                    }
-
-                    let response = accepted(part, &appended);
-                    if log.high_watermark() < appended.acknowledged_at {
-                        let end = appended.acknowledged_at;
-                        let epoch = appended.epoch;
-                        let acknowledgement = Acknowledgement::of(log, end, epoch, acks);
-                        let topic = topic_at;
-                        let partition = partition_at;
-                        pending.push(Pending { topic, partition, acknowledgement });
-                    }
-                    response
-                }
-                Ok((_, Err(refusal))) => refused(part, &refusal),
-                Err(error) => failed(part, error.code()),
-            });
+            let position = Position { topic: topic_at, partition: partition_at };
+            partition_responses.push(appender.append_partition(&topic, part, position));
         }
 
         responses.push(TopicProduceResponse {
@@ -181,6 +148,7 @@ fn append_all(
             partition_responses,
         });
     }
+    let pending = appender.pending;
 
     if acks == Acks::None {
         if is_cut_off {
@@ -192,12 +160,11 @@ fn append_all(
     let mut response = ProduceResponse { responses, ..ProduceResponse::default() };
     if pending.is_empty() {
         name_new_leaders(shared, &call, &mut response);
-        let answer = call.answer(&response);
-        return Reply::Now(if is_cut_off {
-            answer.last_if_isolated(&shared.broker)
-        } else {
-            answer
-        });
+        let mut answer = call.answer(&response);
+        if is_cut_off {
+            answer = answer.last_if_isolated(&shared.broker);
+        }
+        return Reply::Now(answer);
     }
 
     // The response must not keep the receive buffer alive while it waits.
@@ -205,10 +172,94 @@ fn append_all(
         topic.name = topic.name.detach();
     }
 
-    let patience = Duration::from_millis(request.timeout_ms.max(0).unsigned_abs().into());
+    let timeout = Duration::from_millis(request.timeout_ms.max(0).unsigned_abs().into());
     let shared = shared.clone();
-    let mut waiting = Waiting { shared, call, response, pending, patience, timer: None };
+    let mut waiting = Waiting { shared, call, response, pending, timeout, timer: None };
     Reply::passing(poll_fn(move |context| waiting.poll(context)))
+}
+
+/// Appends the partitions of one request, and collects the acknowledgements to wait for.
+struct Appender<'a> {
+    shared: &'a Shared,
+    call: &'a Call,
+    acks: Acks,
+    admissions: &'a Admissions,
+    refusals: &'a Refusals,
+    /// The node has lost contact to the metadata quorum.
+    is_cut_off: bool,
+    pending: SmallVec<[Pending; 1]>,
+}
+
+impl Appender<'_> {
+    /// Appends the batches of one partition, and returns its response. Adds to `pending` unless they are acknowledged at once.
+    fn append_partition(
+        &mut self,
+        topic: &Result<Arc<Topic>, PartitionError>,
+        part: &PartitionProduceData,
+        position: Position,
+    ) -> PartitionProduceResponse {
+        if let Some(response) = self.refusals.of(position) {
+            return response.clone();
+        }
+        let admission = match self.admissions.of(position) {
+            Ok(admission) => admission,
+            Err(error) => return failed(part, error),
+        };
+        let partition = match self.writable_partition(topic, part.index) {
+            Ok(partition) => partition,
+            Err(error) => return failed(part, error.code()),
+        };
+
+        let batches = part.records.as_deref().unwrap_or_default();
+        let appended = match self.append_batches(&partition, batches, admission) {
+            Ok(appended) => appended,
+            Err(refusal) => return refused(part, &refusal),
+        };
+        if appended.info.has_new_producer {
+            self.shared.new_producers.add(&self.shared.broker, self.call, &partition);
+        }
+
+        let response = accepted(part, &appended);
+        if partition.high_watermark() < appended.acknowledged_at {
+            let acknowledgement =
+                Acknowledgement::of(partition, appended.acknowledged_at, appended.epoch, self.acks);
+            self.pending.push(Pending { position, acknowledgement });
+        }
+        response
+    }
+
+    /// The partition, if this node leads it and clients may write to it.
+    fn writable_partition(
+        &self,
+        topic: &Result<Arc<Topic>, PartitionError>,
+        index: i32,
+    ) -> Result<Arc<Partition>, PartitionError> {
+        match topic {
+            Ok(topic) if topic.internal => Err(PartitionError::Internal),
+            // Another node may lead the partition by now.
+            Ok(_) if self.is_cut_off => Err(PartitionError::NotLeader),
+            Ok(topic) => topic.partition(index),
+            Err(error) => Err(*error),
+        }
+    }
+
+    /// Appends the batches, unless their producer id is reserved or exceeds the user's share of new producers.
+    fn append_batches(
+        &self,
+        partition: &Arc<Partition>,
+        batches: &[u8],
+        admission: Admission,
+    ) -> Result<Appended, AppendRefusal> {
+        if records::batch::has_reserved_producer(batches) {
+            return Err(reserved_producer());
+        }
+
+        let Shared { broker, new_producers, .. } = self.shared;
+        if let Some(refusal) = new_producers.refusal(broker, self.call, partition, batches) {
+            return Err(refusal);
+        }
+        append(partition, batches, self.acks, admission)
+    }
 }
 
 impl Waiting {
@@ -218,12 +269,12 @@ impl Waiting {
             let error = match next.acknowledgement.poll(context) {
                 Poll::Ready(outcome) => outcome.err().map(|error| error.code()),
                 Poll::Pending => {
-                    ready!(poll_patience(&mut self.timer, self.patience, next, context));
+                    ready!(poll_timeout(&mut self.timer, self.timeout, next, context));
                     Some(next.acknowledgement.too_late().code())
                 }
             };
             if let Some(error) = error {
-                set_error(&mut self.response, next, error);
+                set_error(&mut self.response, next.position, error);
             }
             self.pending.pop();
         }
@@ -232,11 +283,11 @@ impl Waiting {
     }
 }
 
-/// Ready when followers had their time. It begins when the records are stored here: no client should be told
-/// that records timed out which are stored everywhere but late on a slow disk.
-fn poll_patience(
+/// Ready when the followers have exceeded `timeout`. Never ready before the records are stored here, because no client
+/// should be told of a timeout for records that are only late on this node's slow disk.
+fn poll_timeout(
     timer: &mut Option<Timer>,
-    patience: Duration,
+    timeout: Duration,
     next: &Pending,
     context: &mut Context<'_>,
 ) -> Poll<()> {
@@ -244,42 +295,33 @@ fn poll_patience(
         return Poll::Pending;
     }
 
-    let timer = timer.get_or_insert_with(|| Timer::at(Deadline::after(patience)));
+    let timer = timer.get_or_insert_with(|| Timer::at(Deadline::after(timeout)));
     ready!(timer.poll(context));
     if next.acknowledgement.is_stored_here() {
         return Poll::Ready(());
     }
 
-    timer.set(Deadline::after(patience.max(PATIENCE_MIN)));
+    timer.set(Deadline::after(timeout.max(RECHECK_INTERVAL_MIN)));
     if timer.poll(context).is_ready() {
         context.waker().wake_by_ref();
     }
     Poll::Pending
 }
 
-/// The shortest time between two looks at records that are not stored here yet.
-const PATIENCE_MIN: Duration = Duration::from_millis(10);
-
-/// The first version that names the leaders of partitions that have moved (KIP-951).
-const LEADERS_SINCE: i16 = 10;
-
+/// Adds the current leader to the response of each partition that has moved (KIP-951).
 fn name_new_leaders(shared: &Shared, call: &Call, response: &mut ProduceResponse) {
-    let parts = response.responses.iter().flat_map(|topic| &topic.partition_responses);
-    if call.version < LEADERS_SINCE || parts.into_iter().all(|part| part.error_code == 0) {
+    let mut parts = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+    if call.version < LEADERS_SINCE || parts.all(|part| part.error_code == 0) {
         return;
     }
 
     let mut leaders = NewLeaders::new(shared);
     for topic in &mut response.responses {
-        let named = match call.version >= IDS_SINCE {
-            true => TopicRef::Id(TopicId(topic.topic_id)),
-            false => TopicRef::Name(&topic.name),
-        };
+        let named = topic_ref(call.version, topic.topic_id, &topic.name);
         for part in &mut topic.partition_responses {
             if let Some(leader) = leaders.of(named, part.index, part.error_code) {
-                let leader_id = leader.id;
-                let leader_epoch = leader.epoch;
-                part.current_leader = LeaderIdAndEpoch { leader_id, leader_epoch };
+                part.current_leader =
+                    LeaderIdAndEpoch { leader_id: leader.id, leader_epoch: leader.epoch };
             }
         }
     }
@@ -293,7 +335,8 @@ fn name_new_leaders(shared: &Shared, call: &Call, response: &mut ProduceResponse
     response.node_endpoints = nodes.collect();
 }
 
-fn set_error(response: &mut ProduceResponse, at: &Pending, error: ErrorCode) {
+/// Turns the successful response of one partition into an error.
+fn set_error(response: &mut ProduceResponse, at: Position, error: ErrorCode) {
     let partition = response
         .responses
         .get_mut(at.topic)
@@ -320,21 +363,12 @@ fn refuse(request: ProduceRequest, error: ErrorCode) -> ProduceResponse {
     let responses = request.topic_data.into_iter().map(|topic| TopicProduceResponse {
         name: topic.name,
         topic_id: topic.topic_id,
-        partition_responses: topic
-            .partition_data
-            .iter()
-            .map(|part| PartitionProduceResponse {
-                index: part.index,
-                error_code: error.number(),
-                base_offset: -1,
-                ..PartitionProduceResponse::default()
-            })
-            .collect(),
+        partition_responses: topic.partition_data.iter().map(|part| failed(part, error)).collect(),
     });
     ProduceResponse { responses: responses.collect(), ..ProduceResponse::default() }
 }
 
-/// With such an id, a client could make the partition take a gateway's batch for a repetition.
+/// Refuses a producer id of the broker. With such an id, a client could make the partition take a gateway's batch for a duplicate.
 #[cold]
 fn reserved_producer() -> AppendRefusal {
     let message = "producer ids from 2^61 on belong to the broker".to_owned();

@@ -10,7 +10,7 @@ use wire::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticat
 use crate::answer::Reply;
 use crate::call::Call;
 use crate::errors::Fault;
-use crate::session::{Peer, Standing};
+use crate::session::{LoginState, Peer};
 use crate::shared::Shared;
 
 pub(crate) fn handle(_: &Arc<Shared>, call: Call, request: SaslAuthenticateRequest) -> Reply {
@@ -40,13 +40,13 @@ pub(crate) fn handle(_: &Arc<Shared>, call: Call, request: SaslAuthenticateReque
 pub(crate) async fn step(peer: &Peer, message: &[u8]) -> Result<(String, i64), Fault> {
     let login = peer.login.lock().take().ok_or_else(no_login)?;
     let stepped = login.step(message).await;
-    let mut standing = peer.standing.lock();
-    let reason = match (stepped, &*standing) {
+    let mut login_state = peer.login_state.lock();
+    let reason = match (stepped, &*login_state) {
         (Ok((answer, Step::More(login))), _) => {
             *peer.login.lock() = Some(login);
             return Ok((answer, 0));
         }
-        (Ok((_, Step::Done(caller))), Standing::Known(before))
+        (Ok((_, Step::Done(caller))), LoginState::Known(before))
             if caller.principal() != before.principal() =>
         {
             "A connection cannot change its user.".to_owned()
@@ -56,12 +56,12 @@ pub(crate) async fn step(peer: &Peer, message: &[u8]) -> Result<(String, i64), F
             let lifetime_ms = caller
                 .expires_ms()
                 .map_or(0, |at| at.saturating_sub(now_ms).clamp(1, LIFETIME_MS_MAX));
-            *standing = Standing::Known(caller);
+            *login_state = LoginState::Known(caller);
             return Ok((answer, lifetime_ms));
         }
         (Err(failed), _) => failed.to_string(),
     };
-    *standing = Standing::Refused;
+    *login_state = LoginState::Refused;
     Err(Fault::new(ErrorCode::SaslAuthenticationFailed, reason))
 }
 

@@ -20,12 +20,13 @@ use crate::share_sessions::{CLOSING, OPENING};
 use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ShareAcknowledgeRequest) -> Reply {
-    let names = (request.group_id.as_deref(), request.member_id.as_deref());
+    let group = request.group_id.as_deref();
+    let member = request.member_id.as_deref();
     let session = match request.share_session_epoch {
         OPENING => {
             Err(Fault::new(ErrorCode::InvalidShareSessionEpoch, "Only a fetch opens a session."))
         }
-        epoch => shared.share_sessions.advance(&shared.broker, names, epoch, &call),
+        epoch => shared.share_sessions.advance(&shared.broker, group, member, epoch, &call),
     };
 
     let mut response = ShareAcknowledgeResponse::default();

@@ -105,15 +105,16 @@ fn session(
         return Err(Fault::invalid_request("The acquire mode is unknown."));
     }
 
-    let names = (request.group_id.as_deref(), request.member_id.as_deref());
-    let consumer = shared.share_sessions.advance(&shared.broker, names, epoch, call)?;
+    let group = request.group_id.as_deref();
+    let member = request.member_id.as_deref();
+    let consumer = shared.share_sessions.advance(&shared.broker, group, member, epoch, call)?;
     if epoch == OPENING {
         consumer.unsubscribe(|_| true);
     }
 
     if let Err(error) = named.queues().try_for_each(|id| consumer.subscribe(id)) {
         consumer.close();
-        let _ = shared.share_sessions.advance(&shared.broker, names, CLOSING, call);
+        let _ = shared.share_sessions.advance(&shared.broker, group, member, CLOSING, call);
         return Err(Fault::new(ErrorCode::ShareSessionLimitReached, error.to_string()));
     }
 

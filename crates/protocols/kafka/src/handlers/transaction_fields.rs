@@ -3,7 +3,7 @@
 use broker::transactions::TopicPartition;
 use wire::{ErrorCode, Str};
 
-/// The same error, or the one that took its place in older versions (KIP-588).
+/// Replaces `ProducerFenced` with the older error for a client that does not know it (KIP-588).
 pub(super) fn known(error: ErrorCode, knows_fenced: bool) -> ErrorCode {
     match error {
         ErrorCode::ProducerFenced if !knows_fenced => ErrorCode::InvalidProducerEpoch,

@@ -11,7 +11,7 @@ use env::net::Stream;
 use env::sim::Sim;
 use records::{BatchBuilder, Codec, Timestamp};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use walser_kafka::{Door, Server};
+use walser_kafka::{Server, StartupServer};
 use wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use wire::messages::find_coordinator::FindCoordinatorRequest;
@@ -67,9 +67,9 @@ impl Node {
         };
 
         let starting = Broker::open(env, config, vec![endpoint]).await.expect("the metadata opens");
-        let door = Door::open(&starting.waiting(), listener);
+        let startup_server = StartupServer::open(&starting.waiting(), listener);
         let broker = starting.finish().await.expect("the broker starts");
-        let listener = door.close().await.expect("the listener comes back");
+        let listener = startup_server.close().await.expect("the listener comes back");
         let server = Server::new(broker.clone());
         server.listen(listener);
         Node { sim, broker, server, address }

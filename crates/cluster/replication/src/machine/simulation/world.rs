@@ -12,7 +12,7 @@ use records::{LeaderEpoch, Offset};
 
 use super::controller::{Controller, Refused, Request, id, index};
 use super::model_log::{Entry, ModelLog};
-use crate::machine::follower::{LeaderState, Step};
+use crate::machine::follower::{FetchPosition, LeaderState, Step};
 use crate::machine::history::{Standing, stand};
 use crate::machine::leader::Fetched;
 use crate::machine::{History as _, Replica, Role};
@@ -57,7 +57,7 @@ enum Message {
     },
     Answer {
         epoch: LeaderEpoch,
-        asked: (Offset, LeaderEpoch),
+        asked: FetchPosition,
         leader: LeaderState,
         entries: Vec<Entry>,
         /// See [`ModelLog::compacted`].
@@ -338,7 +338,7 @@ impl World {
         let leader = LeaderState { high_watermark, log_start: Offset(log.start()), diverging };
         Some(Message::Answer {
             epoch,
-            asked: (Offset(offset), last_epoch),
+            asked: FetchPosition { log_end: Offset(offset), last_epoch },
             leader,
             entries,
             compacted: log.compacted,
@@ -350,7 +350,7 @@ impl World {
         &mut self,
         node: usize,
         epoch: LeaderEpoch,
-        asked: (Offset, LeaderEpoch),
+        asked: FetchPosition,
         leader: &LeaderState,
         entries: &[Entry],
         compacted: i64,

@@ -88,12 +88,13 @@ async fn an_acknowledgement_counts_only_for_what_was_sent_after_its_position() {
     let partition = leader.partition(0);
     leader.is_cut_off.store(true, Ordering::Release);
 
-    let Naming::At(place) = cluster.nodes[1].partition(0).name_place(NodeId(0), Wait::ForDisk)
+    let NextPosition::At(position) =
+        cluster.nodes[1].partition(0).next_position(NodeId(0), Wait::ForDisk)
     else {
-        panic!("no place")
+        panic!("no position")
     };
     let session = Session::new(NodeId(1), 0, Transport::Stream);
-    partition.attach(&session, client::ReplicaPlace { serial: 7, ..place });
+    partition.attach(&session, client::ReplicaPosition { serial: 7, ..position });
     leader.append(0, "sent").unwrap();
     session
         .answer(&leader.replicator.context, 1 << 20, Some(async {}), &|_, _| None)
@@ -132,17 +133,18 @@ async fn a_follower_that_names_its_position_again_hears_the_offsets_again() {
     let cluster = Cluster::new(1);
     let leader = &cluster.nodes[0];
     leader.is_cut_off.store(true, Ordering::Release);
-    let Naming::At(place) = cluster.nodes[1].partition(0).name_place(NodeId(0), Wait::ForDisk)
+    let NextPosition::At(position) =
+        cluster.nodes[1].partition(0).next_position(NodeId(0), Wait::ForDisk)
     else {
-        panic!("no place")
+        panic!("no position")
     };
 
     let session = Session::new(NodeId(1), 0, Transport::Stream);
     for serial in 1..=2 {
-        leader.partition(0).attach(&session, client::ReplicaPlace { serial, ..place });
+        leader.partition(0).attach(&session, client::ReplicaPosition { serial, ..position });
         let parts =
             session.answer(&leader.replicator.context, 1 << 20, Some(async {}), &|_, _| None).await;
-        assert_eq!(Vec::from_iter(parts.unwrap().iter().map(|it| it.place.serial)), [serial]);
+        assert_eq!(Vec::from_iter(parts.unwrap().iter().map(|it| it.position.serial)), [serial]);
     }
     cluster.stop().await;
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use broker::limits::FETCH_WAIT_MAX;
 use broker::{
-    AnswerFault, AnswerPart, FollowerAnswer, FollowerRefusal, ReplicaFetch, ReplicaPlace,
+    AnswerFault, AnswerPart, FollowerAnswer, FollowerRefusal, ReplicaFetch, ReplicaPosition,
 };
 use records::{LeaderEpoch, Offset};
 
@@ -56,8 +56,8 @@ fn refused(error: ErrorCode) -> FetchResponse {
 }
 
 fn translate(request: &FetchRequest, node: i32) -> ReplicaFetch {
-    let places = request.topics.iter().flat_map(|topic| {
-        topic.partitions.iter().map(|partition| ReplicaPlace {
+    let positions = request.topics.iter().flat_map(|topic| {
+        topic.partitions.iter().map(|partition| ReplicaPosition {
             topic_id: topic.topic_id,
             partition: partition.partition,
             leader_epoch: LeaderEpoch(partition.current_leader_epoch),
@@ -81,7 +81,7 @@ fn translate(request: &FetchRequest, node: i32) -> ReplicaFetch {
         session_epoch: request.session_epoch,
         wait: wait.min(FETCH_WAIT_MAX),
         bytes_max: request.max_bytes,
-        places: places.collect(),
+        positions: positions.collect(),
         forgotten: forgotten.collect(),
     }
 }
@@ -90,7 +90,7 @@ fn respond(call: &Call, answer: FollowerAnswer, copy_max: usize) -> Answer {
     let mut files = Vec::new();
     let mut responses: Vec<FetchableTopicResponse> = Vec::new();
     for part in answer.parts {
-        let topic_id = part.place.topic_id;
+        let topic_id = part.position.topic_id;
         let loaded = pieces_of(&part, copy_max).collect();
         let data = partition_data(part, records(loaded, &mut files));
         match responses.last_mut().filter(|last| last.topic_id == topic_id) {
@@ -109,7 +109,7 @@ fn respond(call: &Call, answer: FollowerAnswer, copy_max: usize) -> Answer {
 }
 
 fn partition_data(part: AnswerPart, records: Option<Records>) -> PartitionData {
-    let partition_index = part.place.partition;
+    let partition_index = part.position.partition;
     match part.outcome {
         Ok(found) => PartitionData {
             partition_index,

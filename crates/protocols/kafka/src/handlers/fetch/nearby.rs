@@ -26,10 +26,10 @@ pub(super) fn follower(
 ) -> Result<Arc<Partition>, PartitionError> {
     let may_serve =
         !broker.member().is_cut_off() && is_readable(&broker.image(), topic, number, broker.node());
-    topic
-        .replica(number)
-        .filter(|it| may_serve && !it.is_retired())
-        .ok_or(PartitionError::NotLeader)
+    match topic.replica(number) {
+        Some(replica) if may_serve && !replica.is_retired() => Ok(replica),
+        Some(_) | None => Err(PartitionError::NotLeader),
+    }
 }
 
 /// The follower to which this leader sends a consumer in `rack`.
@@ -37,7 +37,9 @@ pub(super) fn preferred(broker: &Broker, topic: &Topic, number: i32, rack: &str)
     let image = broker.image();
     let is_near =
         |node: NodeId| image.broker(node).is_some_and(|it| it.rack.as_deref() == Some(rack));
-    let in_sync =
-        &image.topic_by_id(topic.id)?.partition(number).filter(|_| !is_near(broker.node()))?.isr;
+    let in_sync = &image.topic_by_id(topic.id)?.partition(number)?.isr;
+    if is_near(broker.node()) {
+        return None;
+    }
     in_sync.iter().copied().find(|node| is_near(*node) && is_readable(&image, topic, number, *node))
 }

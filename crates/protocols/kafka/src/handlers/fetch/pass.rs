@@ -11,14 +11,14 @@ use std::time::Duration;
 use broker::error::{Download, PartitionError, ReadRefusal};
 use broker::limits::{COLD_PARTS_OF_ANSWER, COLD_READ_BYTES};
 use broker::read::{Fetched, Isolation, check_epoch, read};
-use broker::{Broker, ColdReads, Partition, Region, TopicId, TopicRef, Wait};
+use broker::{Broker, ColdReads, NodeId, Partition, Region, TopicId, TopicRef, Wait};
 use bytes::Bytes;
 use env::Clock;
 use records::{LeaderEpoch, Offset};
 use smallvec::SmallVec;
 
 use super::nearby;
-use crate::fetch_sessions::{Plan, Wanted};
+use crate::fetch_sessions::{Plan, RequestedPartition, TopicKey};
 use crate::output::{FilePiece, Piece};
 
 /// The broker cannot see how long a reader writes, so it assumes a disk of 250 MB/s.
@@ -31,16 +31,29 @@ pub(super) struct Found {
     /// The batches, once they are loaded.
     pub(super) parts: SmallVec<[Piece; 1]>,
     /// The follower from which the consumer should read instead.
-    pub(super) elsewhere: Option<broker::NodeId>,
-    /// Set while its records come from the bucket.
+    pub(super) preferred_replica: Option<NodeId>,
+    /// Set while the partition's records are being downloaded from the bucket.
     download: Option<Download>,
+}
+
+impl Found {
+    /// The result for a partition that is refused before its replica is found.
+    fn refused(refusal: ReadRefusal) -> Found {
+        Found {
+            log: None,
+            fetched: Err(refusal),
+            parts: SmallVec::new(),
+            preferred_replica: None,
+            download: None,
+        }
+    }
 }
 
 /// The result of a pass over all partitions.
 pub(super) struct Pass {
     pub(super) found: Vec<Found>,
     bytes: usize,
-    /// With what did not fit, see [`Fetched::bytes_available`].
+    /// Includes what did not fit. See [`Fetched::bytes_available`].
     bytes_available: usize,
     /// Some partition could add to the answer once it has more records.
     can_grow: bool,
@@ -55,11 +68,10 @@ pub(super) struct Pass {
 }
 
 impl Pass {
+    /// Finds the batches of every partition of the plan, without loading them.
     pub(super) fn run(broker: &Broker, plan: &Plan, limits: Limits, wait: Wait) -> Pass {
-        let found = Vec::with_capacity(plan.wanted.len());
-        let mut buffers = 0;
         let mut pass = Pass {
-            found,
+            found: Vec::with_capacity(plan.requested.len()),
             bytes: 0,
             bytes_available: 0,
             can_grow: false,
@@ -69,24 +81,21 @@ impl Pass {
             pause: Duration::ZERO,
         };
 
-        for wanted in &plan.wanted {
-            // Checked reads from the disk hold their bytes in memory.
-            let before = if buffers < COLD_PARTS_OF_ANSWER { pass.bytes } else { usize::MAX };
-            let found = read_partition(broker, wanted, plan.rack.as_deref(), limits, before, wait);
+        // Checked reads from the disk hold their bytes in memory, so only a few partitions may have a large one.
+        let mut large_buffers = 0;
+        for requested in &plan.requested {
+            let bytes_used =
+                if large_buffers < COLD_PARTS_OF_ANSWER { pass.bytes } else { usize::MAX };
+            let found =
+                read_partition(broker, requested, plan.rack.as_deref(), limits, bytes_used, wait);
             match &found.fetched {
                 Ok(fetched) => {
                     pass.bytes += fetched.slice.len();
                     pass.bytes_available += fetched.bytes_available;
                     pass.can_grow |= !fetched.is_cut;
-                    pass.urgent |= fetched.in_older_segment || found.elsewhere.is_some();
-                    if wait == Wait::ForDisk {
-                        buffers += usize::from(
-                            fetched
-                                .slice
-                                .regions
-                                .iter()
-                                .any(|it| it.len > COLD_READ_BYTES / 4 && it.file.is_buffer()),
-                        );
+                    pass.urgent |= fetched.in_older_segment || found.preferred_replica.is_some();
+                    if wait == Wait::ForDisk && fetched.slice.regions.iter().any(is_large_buffer) {
+                        large_buffers += 1;
                     }
                 }
                 Err(ReadRefusal::NotInMemory) => {
@@ -140,22 +149,25 @@ impl Pass {
     }
 
     /// Loads regions of up to `copy_max` bytes, and the beginning of larger ones that are not in memory.
-    /// An unreadable sector is then an error of its partition and does not end the connection. Without
-    /// `waiting`, returns false instead of waiting for the disk. With it, adds to the pause for what it has read.
+    /// An unreadable sector is then an error of its partition and does not end the connection.
+    ///
+    /// A thread that may wait for the disk passes the broker as `waiting`, and its reads add to `pause`.
+    /// Without `waiting`, returns false if a region would have to be read from the disk.
     pub(super) fn load(&mut self, copy_max: usize, waiting: Option<&Broker>) -> bool {
-        let mut cold = 0;
         let cold_reads = waiting.map(Broker::cold_reads);
-        let clock = waiting.map(|it| &*it.env().clock);
+        let clock = waiting.map(|broker| &*broker.env().clock);
+
+        let mut cold = 0;
         for found in &mut self.found {
             let Ok(fetched) = &found.fetched else { continue };
             let regions = &fetched.slice.regions;
-            let before = cold;
+            let cold_before = cold;
             let began = clock.map(Clock::monotonic);
             let parts = regions.iter().map(|region| load(region, copy_max, cold_reads, &mut cold));
             let parts = parts.collect::<io::Result<Option<_>>>();
 
             if let (Some(began), Some(clock), Some(log)) = (began, clock, &found.log)
-                && cold > before
+                && cold > cold_before
             {
                 let bytes = fetched.slice.len() as u64;
                 let now = clock.monotonic();
@@ -165,7 +177,7 @@ impl Pass {
 
             match parts {
                 // Left for the next fetch, as a partition's batches must have no gap.
-                Ok(Some(_)) if cold > before.max(COLD_PARTS_OF_ANSWER) => {}
+                Ok(Some(_)) if cold > cold_before.max(COLD_PARTS_OF_ANSWER) => {}
                 Ok(Some(parts)) => found.parts = parts,
                 Ok(None) => return false,
                 Err(error) => {
@@ -179,6 +191,10 @@ impl Pass {
         }
         true
     }
+}
+
+fn is_large_buffer(region: &Region) -> bool {
+    region.len > COLD_READ_BYTES / 4 && region.file.is_buffer()
 }
 
 /// Loads one region. `None` if that would wait for the disk. `cold` counts the parts read from disk.
@@ -211,80 +227,80 @@ fn load(
     Ok(Some(Piece::File(piece)))
 }
 
+/// The replica on this node that serves a consumer.
+struct Source {
+    log: Arc<Partition>,
+    is_follower: bool,
+    /// The follower in the consumer's rack, if this node leads and is not in that rack.
+    preferred_replica: Option<NodeId>,
+}
+
+/// Finds the leader of a partition on this node. A consumer that names its rack may also get a follower.
+fn find_source(
+    broker: &Broker,
+    topic: TopicRef<'_>,
+    number: i32,
+    rack: Option<&str>,
+) -> Result<Source, PartitionError> {
+    let topic = broker.topic(topic)?;
+    match topic.partition(number) {
+        Ok(log) => {
+            let preferred_replica =
+                rack.and_then(|rack| nearby::preferred(broker, &topic, number, rack));
+            Ok(Source { log, is_follower: false, preferred_replica })
+        }
+        Err(PartitionError::NotLeader) if rack.is_some() => {
+            let log = nearby::follower(broker, &topic, number)?;
+            Ok(Source { log, is_follower: true, preferred_replica: None })
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Finds the batches of one partition. Earlier partitions have used `bytes_used` of the response's limit.
 fn read_partition(
     broker: &Broker,
-    wanted: &Wanted,
+    requested: &RequestedPartition,
     rack: Option<&str>,
     limits: Limits,
-    bytes_before: usize,
+    bytes_used: usize,
     wait: Wait,
 ) -> Found {
-    let named = if limits.by_id {
-        TopicRef::Id(TopicId(wanted.topic.id))
-    } else {
-        TopicRef::Name(&wanted.topic.name)
-    };
-    let parts = SmallVec::new();
-
-    if let Some(error) = wanted.denied {
-        let is_unknown = error == wire::ErrorCode::UnknownTopicId;
-        let refusal =
-            if is_unknown { PartitionError::UnknownTopicId.into() } else { ReadRefusal::Denied };
-        return Found { log: None, fetched: Err(refusal), parts, elsewhere: None, download: None };
+    match requested.denied {
+        None => {}
+        Some(wire::ErrorCode::UnknownTopicId) => {
+            return Found::refused(PartitionError::UnknownTopicId.into());
+        }
+        Some(_) => return Found::refused(ReadRefusal::Denied),
     }
 
-    let mut elsewhere = None;
-    let mut is_follower = false;
+    let topic = limits.topic_ref(&requested.topic);
+    let Source { log, is_follower, mut preferred_replica } =
+        match find_source(broker, topic, requested.partition, rack) {
+            Ok(source) => source,
+            Err(error) => return Found::refused(error.into()),
+        };
+
+    let known_epoch = (requested.current_leader_epoch >= 0)
+        .then_some(LeaderEpoch(requested.current_leader_epoch));
+    let bytes_left = limits.bytes_max.saturating_sub(bytes_used);
+    let bytes_max = usize::try_from(requested.bytes_max).unwrap_or_default().min(bytes_left);
+    let at_least_one = bytes_used == 0;
+
     let mut download = None;
-    let partition =
-        broker.topic(named).and_then(|topic| match (topic.partition(wanted.partition), rack) {
-            (Ok(leader), Some(rack)) => {
-                elsewhere = nearby::preferred(broker, &topic, wanted.partition, rack);
-                Ok(leader)
+    let mut fetched = check_epoch(&log, known_epoch).map_err(ReadRefusal::from).and_then(|()| {
+        let offset = Offset(requested.fetch_offset);
+        if preferred_replica.is_some() {
+            if (log.local_start()..=log.high_watermark()).contains(&offset) {
+                log.note_read_elsewhere();
+                return Ok(Fetched::none_of(&log, offset));
             }
-            (Err(PartitionError::NotLeader), Some(_)) => {
-                is_follower = true;
-                nearby::follower(broker, &topic, wanted.partition)
-            }
-            (partition, _) => partition,
-        });
-
-    let log = match partition {
-        Ok(log) => log,
-        Err(error) => {
-            return Found {
-                log: None,
-                fetched: Err(error.into()),
-                parts,
-                elsewhere: None,
-                download: None,
-            };
-        }
-    };
-
-    let known =
-        (wanted.current_leader_epoch >= 0).then_some(LeaderEpoch(wanted.current_leader_epoch));
-    let left = limits.bytes_max.saturating_sub(bytes_before);
-    let bytes_max = usize::try_from(wanted.bytes_max).unwrap_or_default().min(left);
-    let mut fetched = check_epoch(&log, known).map_err(ReadRefusal::from).and_then(|()| {
-        let offset = Offset(wanted.fetch_offset);
-        elsewhere =
-            elsewhere.filter(|_| (log.local_start()..=log.high_watermark()).contains(&offset));
-        if elsewhere.is_some() {
-            log.note_read_elsewhere();
-            return Ok(Fetched::none_of(&log, offset));
+            preferred_replica = None;
         }
 
-        match read(
-            &broker.replicas().downloads,
-            &log,
-            offset,
-            bytes_max,
-            bytes_before == 0,
-            wait,
-            limits.isolation,
-        ) {
-            // Such a reader takes an empty answer below the end for a gap, so it gets an error that it retries.
+        let downloads = &broker.replicas().downloads;
+        match read(downloads, &log, offset, bytes_max, at_least_one, wait, limits.isolation) {
+            // A reader that does not wait takes an empty answer below the end for a gap, so it gets an error that it retries.
             Err(refusal)
                 if !limits.may_wait
                     && (refusal.awaits_bucket() || matches!(refusal, ReadRefusal::Repairing)) =>
@@ -295,14 +311,14 @@ fn read_partition(
             Err(ReadRefusal::Repairing | ReadRefusal::BucketAway(_)) => {
                 Ok(Fetched::none_of(&log, offset))
             }
-            Err(ReadRefusal::Downloading(it)) => {
-                download = Some(it);
+            Err(ReadRefusal::Downloading(running)) => {
+                download = Some(running);
                 Ok(Fetched::none_of(&log, offset))
             }
             Err(ReadRefusal::OutOfRange { .. } | ReadRefusal::Damaged(_)) if is_follower => {
                 Err(PartitionError::NotLeader.into())
             }
-            read => read,
+            outcome => outcome,
         }
     });
 
@@ -322,7 +338,8 @@ fn read_partition(
         fetched.bytes_available = 0;
         fetched.in_older_segment = false;
     }
-    Found { log: Some(log), fetched, parts, elsewhere, download }
+
+    Found { log: Some(log), fetched, parts: SmallVec::new(), preferred_replica, download }
 }
 
 /// The request's limits.
@@ -331,9 +348,17 @@ pub(super) struct Limits {
     pub(super) bytes_min: usize,
     pub(super) bytes_max: usize,
     pub(super) isolation: Isolation,
+    /// The request names topics by id.
     pub(super) by_id: bool,
     /// Whether the request gives the broker any time to wait.
     pub(super) may_wait: bool,
     /// The client does not mistake transaction markers for records.
     pub(super) skips_markers: bool,
+}
+
+impl Limits {
+    /// Refers to a topic by id or by name, as the request does.
+    pub(super) fn topic_ref(self, topic: &TopicKey) -> TopicRef<'_> {
+        if self.by_id { TopicRef::Id(TopicId(topic.id)) } else { TopicRef::Name(&topic.name) }
+    }
 }

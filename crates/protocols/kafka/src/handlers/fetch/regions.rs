@@ -20,12 +20,10 @@ pub(crate) fn copy_max(broker: &Broker) -> usize {
 pub(crate) fn pieces_of(part: &AnswerPart, copy_max: usize) -> impl Iterator<Item = Piece> {
     part.outcome.iter().flat_map(|records| &records.slice.regions).map(move |region| {
         let is_copied = region.len <= copy_max || region.file.is_buffer();
-        match is_copied.then(|| region.load_in_memory()) {
-            Some(Ok(Some(bytes))) => Piece::Bytes(bytes),
-            _ => {
-                Piece::File(FilePiece { region: region.clone(), in_memory: 0, read: Bytes::new() })
-            }
+        if is_copied && let Ok(Some(bytes)) = region.load_in_memory() {
+            return Piece::Bytes(bytes);
         }
+        Piece::File(FilePiece { region: region.clone(), in_memory: 0, read: Bytes::new() })
     })
 }
 

@@ -7,13 +7,13 @@
 use std::sync::Arc;
 
 use broker::transactions::{Admission, Participant, Producer};
-use broker::{Broker, NoMember, Partition, TopicId, TopicRef};
+use broker::{Broker, NoMember, Partition};
 use records::BatchHeader;
 use smallvec::SmallVec;
 use wire::ErrorCode;
 use wire::messages::produce::ProduceRequest;
 
-use super::refusals::IDS_SINCE;
+use super::position::{Position, topic_ref};
 use crate::call::Call;
 use crate::shared::Shared;
 
@@ -23,38 +23,35 @@ const ADDS_SINCE: i16 = 12;
 /// The first version that knows `TransactionAbortable`.
 const ABORTABLE_SINCE: i16 = 11;
 
-/// The position of a partition in the request: that of its topic, and that within the topic.
-pub(super) type At = (usize, usize);
-
 /// Partitions that the coordinator has to be asked about.
 pub(super) struct Joining {
     participant: Participant,
     version: i16,
-    asked: Vec<(At, Arc<Partition>)>,
+    asked: Vec<(Position, Arc<Partition>)>,
 }
 
-/// What was found out about the partitions of a request. The others need nothing.
+/// The coordinator's decision for each partition that it was asked about. Other partitions need no admission.
 #[derive(Default)]
-pub(super) struct Admissions(SmallVec<[(At, Result<Admission, ErrorCode>); 1]>);
+pub(super) struct Admissions(SmallVec<[(Position, Result<Admission, ErrorCode>); 1]>);
 
 impl Admissions {
-    /// What the batch of a partition needs.
-    pub(super) fn of(&self, topic: usize, partition: usize) -> Result<Admission, ErrorCode> {
-        let found = self.0.iter().find(|(at, _)| *at == (topic, partition));
+    /// The admission to append with at `position`, or the error for that partition.
+    pub(super) fn of(&self, position: Position) -> Result<Admission, ErrorCode> {
+        let found = self.0.iter().find(|(at, _)| *at == position);
         found.map_or(Ok(None), |(_, outcome)| *outcome)
     }
 }
 
 impl Joining {
-    /// `None` if nobody has to be asked: the request has no transactional batches, or its transaction is open
-    /// in all partitions.
+    /// Collects the partitions to ask the coordinator about. `None` if the request has no transactional batches, or if its
+    /// transaction is already open in all partitions.
     pub(super) fn of(
         shared: &Shared,
         call: &Call,
         request: &ProduceRequest,
     ) -> Result<Option<Joining>, ErrorCode> {
         let mut asked = Vec::new();
-        let mut known = None;
+        let mut first_producer = None;
         for (topic_at, data) in request.topic_data.iter().enumerate() {
             let mut topic = None;
             for (partition_at, part) in data.partition_data.iter().enumerate() {
@@ -65,33 +62,31 @@ impl Joining {
                     continue;
                 }
 
-                let Some(id) = header.producer_id.filter(|_| request.transactional_id.is_some())
-                else {
+                let (Some(id), Some(_)) = (header.producer_id, &request.transactional_id) else {
                     return Err(ErrorCode::TransactionalIdAuthorizationFailed);
                 };
 
                 let producer = Producer { id, epoch: header.producer_epoch };
-                if *known.get_or_insert(producer) != producer {
+                if *first_producer.get_or_insert(producer) != producer {
                     return Err(ErrorCode::InvalidRequest);
                 }
 
                 let topic = topic.get_or_insert_with(|| {
-                    shared.broker.topic(match call.version >= IDS_SINCE {
-                        true => TopicRef::Id(TopicId(data.topic_id)),
-                        false => TopicRef::Name(&data.name),
-                    })
+                    shared.broker.topic(topic_ref(call.version, data.topic_id, &data.name))
                 });
 
                 // The append says what is wrong with the partition.
                 let Ok(topic) = topic else { continue };
                 let Ok(partition) = topic.partition(part.index) else { continue };
                 if !shared.broker.transactions().is_transaction_open(&partition, producer) {
-                    asked.push(((topic_at, partition_at), partition));
+                    let position = Position { topic: topic_at, partition: partition_at };
+                    asked.push((position, partition));
                 }
             }
         }
 
-        let (Some(producer), Some(transactional_id)) = (known, &request.transactional_id) else {
+        let (Some(producer), Some(transactional_id)) = (first_producer, &request.transactional_id)
+        else {
             return Ok(None);
         };
         if asked.is_empty() {
@@ -106,18 +101,19 @@ impl Joining {
         Ok(Some(Joining { participant, version: call.version, asked }))
     }
 
-    /// Asks the coordinator.
+    /// Asks the transaction's coordinator to admit the producer to each partition.
     pub(super) async fn ask(self, broker: &Broker) -> Admissions {
         let Joining { participant, version, asked } = self;
-        let (places, partitions): (Vec<At>, Vec<_>) = asked.into_iter().unzip();
+        let (positions, partitions): (Vec<Position>, Vec<_>) = asked.into_iter().unzip();
         let outcomes =
             broker.transactions().join_transaction(&participant, &partitions).await.into_iter();
-        let outcomes = outcomes.map(|joined| joined.map_err(|refused| code(refused, version)));
-        Admissions(places.into_iter().zip(outcomes).collect())
+        let outcomes =
+            outcomes.map(|joined| joined.map_err(|refused| error_code(refused, version)));
+        Admissions(positions.into_iter().zip(outcomes).collect())
     }
 }
 
-fn code(refused: NoMember, version: i16) -> ErrorCode {
+fn error_code(refused: NoMember, version: i16) -> ErrorCode {
     match refused {
         NoMember::Concurrent if version >= ADDS_SINCE => ErrorCode::ConcurrentTransactions,
         // As in Kafka, an error that older clients retry without looking for another leader.

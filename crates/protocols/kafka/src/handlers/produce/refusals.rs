@@ -1,17 +1,14 @@
 //! The answer for a partition whose batches are not stored.
 
-use crate::errors::Coded;
 use broker::AppendRefusal;
 use wire::messages::produce::{
     BatchIndexAndErrorMessage, PartitionProduceData, PartitionProduceResponse,
 };
 use wire::{ErrorCode, Str};
 
-use crate::errors::{blamed, text};
+use crate::errors::{Coded, blamed, text};
 
-/// First version that names topics by id.
-pub(super) const IDS_SINCE: i16 = 13;
-
+/// The response for batches that the partition has refused, with a message and the records at fault.
 pub(super) fn refused(
     part: &PartitionProduceData,
     refusal: &AppendRefusal,
@@ -33,6 +30,7 @@ pub(super) fn refused(
     }
 }
 
+/// The response for batches that were not stored, with only an error code.
 pub(super) fn failed(part: &PartitionProduceData, error: ErrorCode) -> PartitionProduceResponse {
     PartitionProduceResponse {
         index: part.index,

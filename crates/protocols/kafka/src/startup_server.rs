@@ -28,23 +28,23 @@ use crate::handlers::envelope;
 /// The largest message: an entry of the metadata log, and a part of a snapshot, are smaller.
 const FRAME_BYTES_MAX: usize = 80 << 20;
 
-/// A listener that only nodes get answers from.
-pub struct Door {
+/// Serves a listener while the node starts. Only other nodes get answers.
+pub struct StartupServer {
     close: oneshot::Sender<()>,
     serving: JoinHandle<Listener>,
 }
 
-impl Door {
+impl StartupServer {
     /// Serves the connections of `listener`.
     #[must_use]
-    pub fn open(waiting: &Waiting, listener: Listener) -> Door {
+    pub fn open(waiting: &Waiting, listener: Listener) -> StartupServer {
         let (close, closed) = oneshot::channel();
-        let node = Node {
+        let node = StartingNode {
             messages: NodeMessages::Starting(waiting.clone()),
             guard: waiting.guard().clone(),
             listener: waiting.config().node_listener.as_str().into(),
         };
-        Door { close, serving: env::spawn(serve(node, listener, closed)) }
+        StartupServer { close, serving: env::spawn(serve(node, listener, closed)) }
     }
 
     /// Ends all connections, and returns the listener. `None` if the task failed.
@@ -56,14 +56,18 @@ impl Door {
 
 /// The node that starts.
 #[derive(Clone)]
-struct Node {
+struct StartingNode {
     messages: NodeMessages,
     guard: Arc<Guard>,
     listener: Arc<str>,
 }
 
-async fn serve(node: Node, mut listener: Listener, closed: oneshot::Receiver<()>) -> Listener {
-    // The guard counts them as strangers.
+async fn serve(
+    node: StartingNode,
+    mut listener: Listener,
+    closed: oneshot::Receiver<()>,
+) -> Listener {
+    // No limit here, because the guard already limits these connections as strangers.
     let unlimited = (usize::MAX, "none");
     let counts =
         Counts::new("kafka", move |_| Limits { total: unlimited, of_address: unlimited }, None);
@@ -79,12 +83,12 @@ async fn serve(node: Node, mut listener: Listener, closed: oneshot::Receiver<()>
     listener
 }
 
-/// How nodes name themselves when they talk about the metadata, and the command line when it asks about recovery.
+/// The client ids of nodes that exchange metadata, and of the command line when it asks about recovery.
 const CLIENT_IDS: [&str; 2] = ["walser-node", broker::questions::CLIENT_ID];
 
 /// Answers requests one after the other, until one comes that is not about the metadata.
-async fn answer_all(node: Node, stream: Stream, address: IpAddr) -> Option<()> {
-    let Node { messages, guard, listener } = node;
+async fn answer_all(node: StartingNode, stream: Stream, address: IpAddr) -> Option<()> {
+    let StartingNode { messages, guard, listener } = node;
     let _counted = guard.count_stranger(address)?;
     let Admitted { mut stream, caller, .. } =
         env::clock::timeout(LOGIN_WITHIN, guard.admit(&listener, stream, address)).await??;
@@ -122,6 +126,7 @@ async fn answer_all(node: Node, stream: Stream, address: IpAddr) -> Option<()> {
     }
 }
 
+/// A response that advertises no API but ApiVersions itself.
 fn versions() -> ApiVersionsResponse {
     let versions = ApiVersionsRequest::VERSIONS;
     let own = ApiVersion {
