@@ -259,9 +259,10 @@ fn take_name(from: &mut Cursor<'_>) -> Option<String> {
 
 fn fill(from: &mut Cursor<'_>, catalogue: &mut Catalogue, is_behind: bool) -> Option<()> {
     catalogue.journal_start = from.u64()?;
-    catalogue.marks_from = match is_behind {
-        true => from.u64().filter(|entry| *entry > catalogue.journal_start)?,
-        false => catalogue.journal_start,
+    catalogue.marks_from = if is_behind {
+        from.u64().filter(|entry| *entry > catalogue.journal_start)?
+    } else {
+        catalogue.journal_start
     };
 
     for _ in 0..from.u32()? {

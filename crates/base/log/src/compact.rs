@@ -303,11 +303,11 @@ impl Log {
             let path = segment.path();
             let extent = segment.extent();
             let file = segment.file(disk, &warm)?;
-            let start = match segment.base < from {
-                true => self
-                    .find(segment, &*file, extent, from, Wait::ForDisk)?
-                    .map(|(position, _)| position),
-                false => Some(0),
+            let start = if segment.base < from {
+                self.find(segment, &*file, extent, from, Wait::ForDisk)?
+                    .map(|(position, _)| position)
+            } else {
+                Some(0)
             };
 
             let Some(start) = start else { continue };
@@ -321,12 +321,11 @@ impl Log {
                 check_base_offset(segment, &header, position, seen)?;
                 seen = header.next_offset();
 
-                let without_keys = match header.attributes.is_control() {
-                    true => {
-                        transactions.control(&batch);
-                        true
-                    }
-                    false => transactions.data(&header),
+                let without_keys = if header.attributes.is_control() {
+                    transactions.control(&batch);
+                    true
+                } else {
+                    transactions.data(&header)
                 };
 
                 let count = usize::try_from(header.record_count).unwrap_or(0);
@@ -357,7 +356,9 @@ impl Log {
                         looked_up.extend(key.map(|key| (map.hashed(key), offset)));
                     }
                     map.fetch(looked_up.iter().map(|(key, _)| *key));
-                    looked_up.iter().for_each(|(key, offset)| map.put(*key, *offset));
+                    for (key, offset) in &looked_up {
+                        map.put(*key, *offset);
+                    }
                 }
                 map.entered(header.next_offset());
             }

@@ -90,9 +90,10 @@ impl DiskBudget {
 
         self.quick_ns.store(quick, Relaxed);
         let pause = self.pause.load(Relaxed);
-        let pause = match took.saturating_sub(SLOW_MORE_NS) / SLOW_TIMES > quick {
-            true => pause + GROWTH,
-            false => pause.saturating_sub(GROWTH / 100),
+        let pause = if took.saturating_sub(SLOW_MORE_NS) / SLOW_TIMES > quick {
+            pause + GROWTH
+        } else {
+            pause.saturating_sub(GROWTH / 100)
         };
         self.pause.store(pause.min(self.pause_max.load(Relaxed)), Relaxed);
     }

@@ -80,15 +80,15 @@ impl From<io::Error> for Unexamined {
 /// Finds all damaged parts of a segment, in order. Calls `spent` with the number of bytes after
 /// each read. If that returns false, the check ends.
 pub(crate) fn examine(
-    plot: &SegmentToCheck<'_>,
+    segment: &SegmentToCheck<'_>,
     spent: &mut dyn FnMut(usize) -> bool,
 ) -> Result<Vec<DamagedPart>, Unexamined> {
-    let mut window = Window { plot, spent, bytes: Vec::new(), at: 0 };
-    let mut progress = Progress::new(plot);
+    let mut window = Window { segment, spent, bytes: Vec::new(), at: 0 };
+    let mut progress = Progress::new(segment);
     let mut tries = TRIES;
     let mut position = 0;
     let mut before = None;
-    while position < plot.size {
+    while position < segment.size {
         let checked = match window.batch_at(position)? {
             Ok(whole) => window.check_epoch(whole, before)?,
             fault => fault,
@@ -106,7 +106,7 @@ pub(crate) fn examine(
         let header = fault.header.filter(|header| progress.expects(header.base_offset));
         let due = header.map(|header| header.next_offset());
         let length_is_right = match fault.end_position {
-            Some(end) if end == plot.size => true,
+            Some(end) if end == segment.size => true,
             Some(end) => window.is_batch(end, due)?,
             None => false,
         };
@@ -115,7 +115,7 @@ pub(crate) fn examine(
             end
         } else {
             progress.is_searched = true;
-            window.search(position + 1, progress.end, &mut tries)?.unwrap_or(plot.size)
+            window.search(position + 1, progress.end, &mut tries)?.unwrap_or(segment.size)
         };
     }
     Ok(progress.finish())
@@ -143,7 +143,7 @@ struct Fault {
 
 /// A view of the segment through a window of the file.
 struct Window<'a, 'b> {
-    plot: &'a SegmentToCheck<'a>,
+    segment: &'a SegmentToCheck<'a>,
     spent: &'b mut dyn FnMut(usize) -> bool,
     bytes: Vec<u8>,
     at: u32,
@@ -153,7 +153,7 @@ impl Window<'_, '_> {
     /// Returns the bytes from `position` on: at least `wanted`, or all that are left in the
     /// segment.
     fn bytes(&mut self, position: u32, wanted: usize) -> Result<&[u8], Unexamined> {
-        let left = to_usize(self.plot.size.saturating_sub(position));
+        let left = to_usize(self.segment.size.saturating_sub(position));
         let wanted = wanted.min(left);
         let skip = position.checked_sub(self.at).map(to_usize);
         let is_there = skip.is_some_and(|skip| skip + wanted <= self.bytes.len());
@@ -162,7 +162,7 @@ impl Window<'_, '_> {
         }
 
         self.bytes.resize(left.min(WINDOW), 0);
-        let read = self.plot.file.read_exact_uncached(&mut self.bytes, u64::from(position));
+        let read = self.segment.file.read_exact_uncached(&mut self.bytes, u64::from(position));
         if let Err(error) = read {
             self.bytes.clear();
             return Err(error.into());
@@ -178,9 +178,9 @@ impl Window<'_, '_> {
     /// Reads the batch at `position` and checks its length, its checksum and the bounds of its
     /// offsets.
     fn batch_at(&mut self, position: u32) -> Result<Result<ValidBatch, Fault>, Unexamined> {
-        let size = self.plot.size;
-        let base = self.plot.base;
-        let end = self.plot.end;
+        let size = self.segment.size;
+        let base = self.segment.base;
+        let end = self.segment.end;
         let fault =
             |what: String, header, end_position| Ok(Err(Fault { what, header, end_position }));
         let header = match BatchHeader::parse(self.bytes(position, HEADER_LEN)?) {
@@ -235,7 +235,7 @@ impl Window<'_, '_> {
         whole: ValidBatch,
         before: Option<BatchHeader>,
     ) -> Result<Result<ValidBatch, Fault>, Unexamined> {
-        let known = |header: &BatchHeader| (self.plot.epoch_of)(header.base_offset);
+        let known = |header: &BatchHeader| (self.segment.epoch_of)(header.base_offset);
         let agrees =
             |header: &BatchHeader| known(header).is_none_or(|known| known == header.leader_epoch);
         if agrees(&whole.header) {
@@ -246,7 +246,7 @@ impl Window<'_, '_> {
         let before = before.map(|header| agrees(&header));
         let after = match self.batch_at(whole.end_position)? {
             Ok(next) => {
-                let known = (self.plot.epoch_of)(next.base);
+                let known = (self.segment.epoch_of)(next.base);
                 Some(known.is_none_or(|known| known == next.header.leader_epoch))
             }
             Err(_) => None,
@@ -279,8 +279,8 @@ impl Window<'_, '_> {
         from: Offset,
         tries: &mut u32,
     ) -> Result<Option<u32>, Unexamined> {
-        let size = self.plot.size;
-        let end = self.plot.end;
+        let size = self.segment.size;
+        let end = self.segment.end;
         let header_len = u32::try_from(HEADER_LEN).unwrap_or(u32::MAX);
         while *tries > 0 && position.saturating_add(header_len) <= size {
             let bytes = self.bytes(position, HEADER_LEN)?;
@@ -324,7 +324,7 @@ struct OpenFlaw {
 /// The result for the batches checked so far. Everything before `end` is either valid or part of a
 /// flaw.
 struct Progress<'a> {
-    plot: &'a SegmentToCheck<'a>,
+    segment: &'a SegmentToCheck<'a>,
     flaws: Vec<DamagedPart>,
     end: Offset,
     open: Option<OpenFlaw>,
@@ -335,10 +335,10 @@ struct Progress<'a> {
 }
 
 impl<'a> Progress<'a> {
-    fn new(plot: &'a SegmentToCheck<'a>) -> Progress<'a> {
+    fn new(segment: &'a SegmentToCheck<'a>) -> Progress<'a> {
         let flaws = Vec::new();
-        let end = plot.base;
-        Progress { plot, flaws, end, open: None, unconfirmed: None, is_searched: false }
+        let end = segment.base;
+        Progress { segment, flaws, end, open: None, unconfirmed: None, is_searched: false }
     }
 
     /// Whether the base offset of a damaged batch can be believed, because it follows the previous
@@ -395,7 +395,7 @@ impl<'a> Progress<'a> {
         };
         if is_due {
             self.accept(batch);
-        } else if self.open.is_none() && batch.next > self.plot.contiguous_from {
+        } else if self.open.is_none() && batch.next > self.segment.contiguous_from {
             self.misplaced(batch);
         } else {
             self.unconfirmed = Some(batch);
@@ -450,7 +450,7 @@ impl<'a> Progress<'a> {
     }
 
     fn finish(mut self) -> Vec<DamagedPart> {
-        let SegmentToCheck { size, end, is_exact, .. } = *self.plot;
+        let SegmentToCheck { size, end, is_exact, .. } = *self.segment;
         if let Some(last) = self.unconfirmed.take() {
             let is_disputed = self.open.as_ref().is_some_and(|open| open.disputed.is_some());
             if if is_exact { last.next == end } else { !is_disputed } {

@@ -88,9 +88,10 @@ impl Log {
     fn open_run(&self, offsets: &Range<Offset>) -> io::Result<(Arc<dyn File>, Table)> {
         let file = self.env.disk.open(&self.dir.join(names::keys_file(offsets)), OpenMode::Read)?;
         let table = Table::read(&*file)?;
-        match table.head.offsets == *offsets {
-            true => Ok((file, table)),
-            false => Err(file::damaged("its name has other offsets")),
+        if table.head.offsets == *offsets {
+            Ok((file, table))
+        } else {
+            Err(file::damaged("its name has other offsets"))
         }
     }
 

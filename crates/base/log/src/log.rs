@@ -411,7 +411,9 @@ impl Log {
     /// Updates the paths after the partition directory of a deleted log was renamed. Otherwise a
     /// remaining reader could open a file of a new topic that has the old name.
     pub(crate) fn note_moved_to(&self, dir: &Path) {
-        self.segments.load().iter().for_each(|segment| segment.note_moved_to(dir));
+        for segment in self.segments.load().iter() {
+            segment.note_moved_to(dir);
+        }
         let doomed = self.doomed.lock();
         doomed.iter().flat_map(|doomed| &doomed.segments).for_each(|(it, _)| it.note_moved_to(dir));
     }

@@ -447,7 +447,9 @@ impl LogDir {
     #[cfg(feature = "test-support")]
     pub fn finish_commit(&self, commit: crate::journal::group::Commit) -> Result<(), LogError> {
         self.journal.finish_commit(commit)?;
-        self.open_logs().iter().for_each(|log| _ = log.take_committed());
+        for log in self.open_logs().iter() {
+            _ = log.take_committed();
+        }
         Ok(())
     }
 

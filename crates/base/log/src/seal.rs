@@ -30,9 +30,10 @@ impl Log {
     /// The share of dirty bytes above which the log is compacted.
     pub(crate) fn dirty_ratio_min(&self) -> f64 {
         let configured = self.config.load().min_cleanable_dirty_ratio;
-        match self.is_short_of_room() {
-            true => configured.min(DIRTY_RATIO_MAX_WHEN_SHORT),
-            false => configured,
+        if self.is_short_of_room() {
+            configured.min(DIRTY_RATIO_MAX_WHEN_SHORT)
+        } else {
+            configured
         }
     }
 

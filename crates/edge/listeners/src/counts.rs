@@ -169,7 +169,9 @@ impl Place {
 
     /// Takes [`Counts::share_of`] for the first user of the connection. Returns false if the connection has to end.
     pub fn assign(&mut self, caller: &Caller) -> bool {
-        caller.user().into_iter().for_each(activity::note_user);
+        if let Some(user) = caller.user() {
+            activity::note_user(user);
+        }
         if self.share.is_none() && caller.is_user() {
             self.share = self.counts.share_of(caller).map(Box::new);
             return self.share.is_some();

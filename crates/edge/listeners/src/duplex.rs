@@ -252,7 +252,9 @@ impl<T> Mailbox<T> {
     pub fn push(&self, request: T, outlet: &Outlet, bytes: usize) {
         let mut waiting = self.0.lock();
         waiting.requests.push_back((request, outlet.load(bytes + size_of::<(T, Load)>())));
-        waiting.reader.take().into_iter().for_each(Waker::wake);
+        if let Some(reader) = waiting.reader.take() {
+            reader.wake();
+        }
     }
 
     /// The next request.
@@ -544,7 +546,9 @@ impl Duplex {
             state.cut();
         }
         if !state.is_closed && state.output.len() < DELIVERY_BYTES_MAX / 2 {
-            std::mem::take(&mut state.waiting).into_iter().for_each(Waker::wake);
+            for waker in std::mem::take(&mut state.waiting) {
+                waker.wake();
+            }
         }
 
         state

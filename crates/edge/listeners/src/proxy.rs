@@ -20,9 +20,10 @@ use self::header::{Header, parse};
 pub fn behind(listener: Listener, config: &SecurityConfig) -> Listener {
     let is_listed = |it: SocketAddr| config.proxied_ports.contains(&it.port());
     let is_meant = config.proxied_ports.is_empty() || listener.local_address().is_ok_and(is_listed);
-    match is_meant && !config.proxies.is_empty() {
-        true => Listener::Proxied(Box::new(listener), config.proxies.clone()),
-        false => listener,
+    if is_meant && !config.proxies.is_empty() {
+        Listener::Proxied(Box::new(listener), config.proxies.clone())
+    } else {
+        listener
     }
 }
 

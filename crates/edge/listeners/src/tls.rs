@@ -49,8 +49,9 @@ pub async fn secure_with_login(
     tls: Tls,
     protocols: &[&[u8]],
 ) -> io::Result<(Stream, Option<Caller>)> {
-    match tls == Tls::Required || (tls == Tls::Optional && stream.starts_with_tls().await) {
-        true => guard.accept_tls_with_login(stream, protocols, entrance).await,
-        false => Ok((stream, None)),
+    if tls == Tls::Required || (tls == Tls::Optional && stream.starts_with_tls().await) {
+        guard.accept_tls_with_login(stream, protocols, entrance).await
+    } else {
+        Ok((stream, None))
     }
 }

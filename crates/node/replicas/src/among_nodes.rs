@@ -98,7 +98,11 @@ impl Replicas {
     pub async fn answer_node(self: &Arc<Self>, message: &[u8]) -> Option<Vec<u8>> {
         let (node, request): (NodeId, Request) =
             postcard::from_bytes(message.strip_prefix(PREFIX)?).ok()?;
-        let replicas = Some(self.clone()).filter(|_| node == self.node.id)?;
+        if node != self.node.id {
+            return None;
+        }
+
+        let replicas = self.clone();
         let answer = move || match request {
             Request::NodeUsage { with_sizes } => postcard::to_stdvec(&replicas.usage(with_sizes)),
             Request::Batches { topic, partition, from, end } => postcard::to_stdvec(

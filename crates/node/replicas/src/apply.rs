@@ -17,7 +17,7 @@ use crate::moves::Moves;
 use crate::node::Node;
 use crate::observer::Observer;
 use crate::replicas::Replicas;
-use crate::topic_table::{Placement, Topic, TopicRef};
+use crate::topic_table::{ReplicaLocation, Topic, TopicRef};
 use crate::upkeep::Wanted;
 use config::TopicConfig;
 use tokio::sync::Notify;
@@ -176,7 +176,7 @@ impl Applier {
 
     fn grow_topic(&self, image: &TopicImage) {
         let Some(topic) = self.replicas.topics.topic(TopicRef::Id(image.id)) else { return };
-        let mut partitions = topic.placements();
+        let mut partitions = topic.locations();
         let added = self.open_partitions(image, &topic.config(), partitions.len());
         partitions.extend(added);
         topic.set_partitions(partitions);
@@ -186,7 +186,9 @@ impl Applier {
     fn remove_topic(&self, image: &TopicImage) {
         let Some(topic) = self.replicas.topics.remove(image.id) else { return };
         let partitions = topic.partitions();
-        partitions.iter().for_each(|partition| partition.retire());
+        for partition in &partitions {
+            partition.retire();
+        }
         self.observer.forget(&topic);
         for storage in self.replicas.log_dirs.online() {
             let there = partitions.iter().filter(|it| Arc::ptr_eq(it.storage(), storage));
@@ -237,7 +239,7 @@ impl Applier {
         topic: &TopicImage,
         config: &TopicConfig,
         from: usize,
-    ) -> Vec<Placement> {
+    ) -> Vec<ReplicaLocation> {
         let log = Arc::new(config.log.clone());
         let numbered = (0..).zip(&topic.partitions).skip(from);
         numbered
@@ -252,14 +254,14 @@ impl Applier {
         log: &Arc<LogConfig>,
         index: i32,
         image: &PartitionImage,
-    ) -> Placement {
+    ) -> ReplicaLocation {
         if !image.replicas.contains(&self.node.id) {
-            return Placement::Elsewhere;
+            return ReplicaLocation::Elsewhere;
         }
 
         let id = PartitionId { topic_id: topic.id, topic: topic.name.clone(), index };
         let Some(storage) = self.replicas.log_dirs.of(topic, index).cloned() else {
-            return Placement::Offline;
+            return ReplicaLocation::Offline;
         };
 
         let context = &self.replicas.replicator.context;
@@ -269,7 +271,7 @@ impl Applier {
         partition.set_moving(topic.reassignments.contains_key(&index));
         partition.set_throttled(self.throttled(topic, index, config));
         partition.set_unclean_allowed(config.unclean_leader_election_enable);
-        Placement::Here(partition)
+        ReplicaLocation::Here(partition)
     }
 
     /// Tells replication where the other nodes are, and in which epoch this one is registered.

@@ -230,18 +230,19 @@ impl Pool {
     /// The first waiting request if there is memory for it, and the first at each gate that is open.
     fn next(&self, budget: &Budget) -> Woken {
         let served = if self.lines.is_empty() { None } else { self.first_served() };
-        let at = |gate: &BTreeMap<u64, Waker>, with: bool| {
-            gate.values().next().filter(|_| budget.has_room_for_replies(with)).cloned()
+        let first_of = |gate: &BTreeMap<u64, Waker>, has_replies: bool| {
+            let first = gate.values().next()?;
+            budget.has_room_for_replies(has_replies).then(|| first.clone())
         };
         let BlockedConnections { without, with } = &self.blocked;
-        [served, at(without, false), at(with, true)]
+        [served, first_of(without, false), first_of(with, true)]
     }
 
     #[cold]
     fn first_served(&self) -> Option<Waker> {
         let mut heads = self.lines.heads().take(LINES_AHEAD_MAX).enumerate();
-        heads.find_map(|(at, (payer, wish))| {
-            self.source(payer, wish.whole, wish.whole, at == 0).map(|_| wish.waker.clone())
+        heads.find_map(|(at, (payer, request))| {
+            self.source(payer, request.whole, request.whole, at == 0).map(|_| request.waker.clone())
         })
     }
 
@@ -332,6 +333,8 @@ impl Grant {
         self.try_leaving(bytes, 8, true)
     }
 
+    /// Grows the grant to at least `bytes` if 1/`part` of the room stays free and no request waits. With `is_needed`, only
+    /// the user's own requests count as competitors.
     fn try_leaving(&mut self, bytes: usize, part: i64, is_needed: bool) -> bool {
         let more = signed(bytes) - self.held();
         if more <= 0 {
@@ -341,9 +344,9 @@ impl Grant {
         let total = self.budget.total();
         let mut pool = self.budget.0.pool.lock();
         // What others hold, or wait for, must not get a user refused.
-        let (room, has_line) = match self.payer.requests().filter(|_| is_needed) {
-            Some(own) => (pool.open.max(0) + own, pool.lines.has(&self.payer)),
-            None => (total - pool.reserve, !pool.lines.is_empty()),
+        let (room, has_line) = match self.payer.requests() {
+            Some(own) if is_needed => (pool.open.max(0) + own, pool.lines.has(&self.payer)),
+            Some(_) | None => (total - pool.reserve, !pool.lines.is_empty()),
         };
         if pool.open - more < room / part || has_line {
             return false;

@@ -48,7 +48,9 @@ impl Cleaners {
 
     /// Drops all state about a deleted topic.
     pub fn forget(&self, topic: &str) {
-        self.shared.cleaners.iter().for_each(|cleaner| cleaner.forget(topic));
+        for cleaner in &self.shared.cleaners {
+            cleaner.forget(topic);
+        }
     }
 
     /// Drops all state about a replica whose committed records were replaced.

@@ -40,7 +40,9 @@ impl Indexer {
     pub fn stop(&self) {
         self.stop.stop();
         let thread = self.thread.lock().take();
-        thread.into_iter().for_each(Thread::join);
+        if let Some(thread) = thread {
+            thread.join();
+        }
     }
 }
 

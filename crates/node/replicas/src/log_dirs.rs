@@ -207,11 +207,13 @@ impl Claimed {
             return Err(first_error.map_or(StartError::NoLogDir { offline }, StartError::from));
         }
 
-        let old_home = Some(metadata_id).filter(|_| !is_lost);
+        let old_home = (!is_lost).then_some(metadata_id);
         let directories =
             directories(image, node, &known, &online, &mut offline, metadata_id, old_home);
         let home = directories.first().map(|home| home.id).unwrap_or_default();
-        online.iter().for_each(|dir| dir.share_handles(online.len()));
+        for dir in &online {
+            dir.share_handles(online.len());
+        }
 
         let online = online.into_iter().map(|dir| storage(node, dir)).collect::<Result<_, _>>()?;
         let log_dirs =

@@ -84,17 +84,19 @@ impl Moves {
             node: replicas.node.clone(),
             replicas,
             observer,
-            wanted: Default::default(),
-            added: Default::default(),
-            saved: Default::default(),
-            copying: Default::default(),
-            switching: Default::default(),
+            wanted: Mutex::default(),
+            added: Notify::new(),
+            saved: Mutex::default(),
+            copying: Mutex::default(),
+            switching: Mutex::new(None),
         }
     }
 
     /// Cancels all moves, and waits until no file is being copied.
     pub fn stop(&self) {
-        self.wanted.lock().values().for_each(|wish| wish.cancel.stop());
+        for job in self.wanted.lock().values() {
+            job.cancel.stop();
+        }
         drop(self.copying.lock());
     }
 }
@@ -143,12 +145,12 @@ impl Moves {
         let mut wanted = self.wanted.lock();
         if wanted.get(replica.id()).is_none_or(|known| !Arc::ptr_eq(&known.target, target)) {
             // Even if the replica is there now: it may be too late to cancel its move.
-            let wish = Move {
+            let job = Move {
                 target: target.clone(),
                 progress: Transferred::default(),
                 cancel: Stop::default(),
             };
-            if let Some(before) = wanted.insert(replica.id().clone(), Arc::new(wish)) {
+            if let Some(before) = wanted.insert(replica.id().clone(), Arc::new(job)) {
                 before.cancel.stop();
             }
             self.added.notify_one();
@@ -159,8 +161,8 @@ impl Moves {
     /// The move of a replica to another log directory, if there is one.
     #[must_use]
     pub fn move_of(&self, replica: &Partition) -> Option<Arc<Move>> {
-        let wish = self.wanted.lock().get(replica.id()).cloned();
-        wish.filter(|wish| !Arc::ptr_eq(&wish.target, replica.storage()))
+        let job = self.wanted.lock().get(replica.id()).cloned();
+        job.filter(|job| !Arc::ptr_eq(&job.target, replica.storage()))
     }
 
     /// Writes the moves that are wanted to their target directories.
@@ -175,8 +177,8 @@ impl Moves {
         let disk = &self.node.env.disk;
         for storage in self.replicas.log_dirs.online().iter().filter(|it| it.dir.fenced().is_none())
         {
-            let line = |(id, wish): (&PartitionId, &Arc<Move>)| {
-                Arc::ptr_eq(&wish.target, storage)
+            let line = |(id, job): (&PartitionId, &Arc<Move>)| {
+                Arc::ptr_eq(&job.target, storage)
                     .then(|| format!("{} {}\n", id.topic_id.0, id.index))
             };
             let path = storage.dir.path().join(LIST);
@@ -224,19 +226,19 @@ impl Moves {
         loop {
             self.save().await;
             let next =
-                self.wanted.lock().first_key_value().map(|(id, wish)| (id.clone(), wish.clone()));
-            let Some((id, wish)) = next else {
+                self.wanted.lock().first_key_value().map(|(id, job)| (id.clone(), job.clone()));
+            let Some((id, job)) = next else {
                 self.added.notified().await;
                 continue;
             };
 
             if let Some(replica) =
-                self.replica_of(&id).filter(|it| !Arc::ptr_eq(it.storage(), &wish.target))
+                self.replica_of(&id).filter(|it| !Arc::ptr_eq(it.storage(), &job.target))
             {
-                self.carry_out(&replica, &wish).await;
+                self.carry_out(&replica, &job).await;
                 self.replicas.remove_deleted();
             }
-            self.wanted.lock().retain(|_, other| !Arc::ptr_eq(other, &wish));
+            self.wanted.lock().retain(|_, other| !Arc::ptr_eq(other, &job));
         }
     }
 
@@ -244,13 +246,13 @@ impl Moves {
         self.replicas.topics.topic(TopicRef::Id(id.topic_id))?.replica(id.index)
     }
 
-    async fn carry_out(self: &Arc<Moves>, replica: &Arc<Partition>, wish: &Arc<Move>) {
+    async fn carry_out(self: &Arc<Moves>, replica: &Arc<Partition>, job: &Arc<Move>) {
         let moves = self.clone();
         let moved = replica.clone();
-        let wished = wish.clone();
-        let copied = env::blocking(move || moves.transfer(&moved, &wished)).await;
+        let moved_job = job.clone();
+        let copied = env::blocking(move || moves.transfer(&moved, &moved_job)).await;
         let PartitionId { topic, index: partition, .. } = replica.id();
-        let to = wish.target.dir.path().display().to_string();
+        let to = job.target.dir.path().display().to_string();
 
         match &copied {
             Ok(Ok(())) => tracing::info!(%topic, partition, to, "copied the partition"),
@@ -260,7 +262,7 @@ impl Moves {
             }
         }
 
-        let storage = if matches!(copied, Ok(Ok(()))) { &wish.target } else { replica.storage() };
+        let storage = if matches!(copied, Ok(Ok(()))) { &job.target } else { replica.storage() };
         // A request without an answer may still take effect, so there is no way back.
         while let Some(change) = self.directory_change(replica, storage) {
             let outcome = self.node.submit(Operation::ChangeDirectory(change)).await;
@@ -292,17 +294,17 @@ impl Moves {
     }
 
     /// Steps 1 and 2. [`LogError::Closed`] means that the move was cancelled, or that the replica is gone.
-    fn transfer(&self, replica: &Arc<Partition>, wish: &Move) -> Result<(), LogError> {
+    fn transfer(&self, replica: &Arc<Partition>, job: &Move) -> Result<(), LogError> {
         let _copying = self.copying.lock();
         let go_on = |after| {
-            (wish.cancel.wait(after) && !replica.is_retired()).then_some(()).ok_or(LogError::Closed)
+            (job.cancel.wait(after) && !replica.is_retired()).then_some(()).ok_or(LogError::Closed)
         };
         go_on(Duration::ZERO)?;
 
         let id = replica.id();
         let source = &replica.storage().dir;
-        let target = &wish.target.dir;
-        let throttle = Mutex::new(Throttle::new(&wish.cancel, &self.node.env, source, f64::MAX));
+        let target = &job.target.dir;
+        let throttle = Mutex::new(Throttle::new(&job.cancel, &self.node.env, source, f64::MAX));
         let rate = Rate { node: &self.node, replica, throttle };
 
         let mut transfer = Transfer::begin(target, &id.topic, id.topic_id.0, id.index)?;
@@ -310,7 +312,7 @@ impl Moves {
             let log = replica.log()?;
             // Closing the log then has little to sync. If this fails, so does that.
             let _ = log.sync();
-            let rest = transfer.catch_up(&log, &rate, &wish.progress)?;
+            let rest = transfer.catch_up(&log, &rate, &job.progress)?;
             if self.node.is_cut_off() {
                 go_on(RECORD_AGAIN_AFTER)?;
             } else if rest <= MOVE_REST_BYTES_MAX {
@@ -327,7 +329,7 @@ impl Moves {
 
         let log = source.open_log(&id.topic, id.index, id.topic_id.0, replica.config())?;
         transfer.finish(source, &log)?;
-        *switching = Some((replica.clone(), wish.target.clone()));
+        *switching = Some((replica.clone(), job.target.clone()));
         Ok(())
     }
 }

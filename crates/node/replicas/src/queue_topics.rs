@@ -47,11 +47,12 @@ impl Replicas {
         author: Option<metadata::topology::Author>,
     ) -> Result<Result<(), Objection>, QuorumUnavailable> {
         let directories = self.log_dirs.loads();
-        let operation =
-            match author.filter(|_| self.node.image().knows(metadata::Level::PROVENANCE)) {
-                Some(author) => Operation::AddRoute { wish, directories, author },
-                None => Operation::ChangeTopology { wish, directories },
-            };
+        let operation = match author {
+            Some(author) if self.node.image().knows(metadata::Level::PROVENANCE) => {
+                Operation::AddRoute { wish, directories, author }
+            }
+            Some(_) | None => Operation::ChangeTopology { wish, directories },
+        };
         match self.node.submit(operation).await? {
             Outcome::TopologyChanged(outcome) => Ok(outcome),
             other => Err(QuorumUnavailable(format!("answered {other:?}"))),

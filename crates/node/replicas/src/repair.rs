@@ -202,9 +202,10 @@ impl Repairer {
             };
 
             for node in self.others() {
-                let answer = match self.replicas.node.image().is_alive(node) {
-                    true => self.replicas.ask::<Option<Vec<u8>>>(node, request, READ_WITHIN).await,
-                    false => None,
+                let answer = if self.replicas.node.image().is_alive(node) {
+                    self.replicas.ask::<Option<Vec<u8>>>(node, request, READ_WITHIN).await
+                } else {
+                    None
                 };
                 let Some(Some(bytes)) = answer else {
                     // A replica whose log begins later is of use for a new copy.

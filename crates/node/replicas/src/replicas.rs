@@ -113,7 +113,9 @@ impl Replicas {
                     }
                 }
                 Ok(_) | Err(_) => {
-                    changes.iter().for_each(|change| self.replicator.change_failed(change, None));
+                    for change in changes.iter() {
+                        self.replicator.change_failed(change, None);
+                    }
                 }
             }
         }

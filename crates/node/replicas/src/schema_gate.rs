@@ -137,10 +137,7 @@ impl SchemaGate {
             }
 
             check(topic, side, &known, batches).map_err(|(fault, has_mark)| {
-                match has_mark && !is_answered {
-                    true => Barred::Unknown,
-                    false => Barred::refused(fault),
-                }
+                if has_mark && !is_answered { Barred::Unknown } else { Barred::refused(fault) }
             })?;
         }
         Ok(())

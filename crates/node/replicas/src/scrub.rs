@@ -50,7 +50,9 @@ impl Scrub {
 
     /// Ends the threads.
     pub fn stop<'a>(&self, dirs: impl Iterator<Item = &'a Arc<LogDir>>) {
-        self.directories.iter().for_each(|shared| shared.stop.stop());
+        for shared in &self.directories {
+            shared.stop.stop();
+        }
         let threads = std::mem::take(&mut *self.threads.lock());
         if threads.is_empty() {
             return;

@@ -185,9 +185,10 @@ impl Search<'_> {
             };
             let window = self.window(source, &asked, &step.rest)?;
             read_bytes += window.read_bytes;
-            span = match window.read_bytes < WINDOW_BYTES {
-                true => span_now.saturating_mul(4),
-                false => (span_now / 2).max(1),
+            span = if window.read_bytes < WINDOW_BYTES {
+                span_now.saturating_mul(4)
+            } else {
+                (span_now / 2).max(1)
             };
 
             if self.direction == Direction::Backward && window.offsets.end < asked.end {

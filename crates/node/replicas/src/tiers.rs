@@ -104,9 +104,9 @@ impl Tiers {
         let mut notes = HashMap::new();
         loop {
             let mut jobs = self.jobs(&mut notes);
-            let setback = self.round(bucket, &mut jobs).await;
+            let round_error = self.round(bucket, &mut jobs).await;
             let has_more = jobs.iter().any(|it| it.has_more);
-            self.report(&jobs, setback).await;
+            self.report(&jobs, round_error).await;
             notes = jobs
                 .into_iter()
                 .map(|it| ((it.partition.id().clone(), it.generation), it.notes))
@@ -149,7 +149,7 @@ impl Tiers {
         jobs
     }
 
-    /// Returns its worst setback.
+    /// Returns the worst error of the round.
     async fn round(&self, bucket: &Bucket, jobs: &mut [Job]) -> Option<RoundError> {
         let mut outcomes = Vec::new();
         for job in &mut *jobs {
@@ -170,11 +170,11 @@ impl Tiers {
                         .await,
                 );
             }
-            Err(setback) if may_write => {
+            Err(round_error) if may_write => {
                 for job in &*jobs {
                     outcomes.push(self.retain_segments(job).await);
                 }
-                outcomes.push(Err(setback));
+                outcomes.push(Err(round_error));
             }
             other => outcomes.push(other.map(drop)),
         }

@@ -50,12 +50,12 @@ pub struct Topic {
     config: ArcSwap<TopicConfig>,
     /// The settings of its closed logs have changed since the last upkeep.
     due: AtomicBool,
-    partitions: ArcSwap<Vec<Placement>>,
+    partitions: ArcSwap<Vec<ReplicaLocation>>,
 }
 
 /// Where this broker has a partition.
 #[derive(Clone, Debug)]
-pub(crate) enum Placement {
+pub(crate) enum ReplicaLocation {
     /// It has a replica, as leader or follower.
     Here(Arc<Partition>),
     /// It has a replica in a log directory that could not be opened.
@@ -64,11 +64,11 @@ pub(crate) enum Placement {
     Elsewhere,
 }
 
-impl Placement {
+impl ReplicaLocation {
     pub(crate) fn partition(&self) -> Option<&Arc<Partition>> {
         match self {
-            Placement::Here(partition) => Some(partition),
-            Placement::Offline | Placement::Elsewhere => None,
+            ReplicaLocation::Here(partition) => Some(partition),
+            ReplicaLocation::Offline | ReplicaLocation::Elsewhere => None,
         }
     }
 }
@@ -132,7 +132,7 @@ impl Topic {
         name: Arc<str>,
         internal: bool,
         config: TopicConfig,
-        partitions: Vec<Placement>,
+        partitions: Vec<ReplicaLocation>,
     ) -> Topic {
         let config = ArcSwap::from_pointee(config);
         let partitions = ArcSwap::from_pointee(partitions);
@@ -143,9 +143,13 @@ impl Topic {
     pub fn partition(&self, index: i32) -> Result<Arc<Partition>, PartitionError> {
         let partitions = self.partitions.load();
         match usize::try_from(index).ok().and_then(|index| partitions.get(index)) {
-            Some(Placement::Here(partition)) if partition.is_leader() => Ok(partition.clone()),
-            Some(Placement::Here(_) | Placement::Elsewhere) => Err(PartitionError::NotLeader),
-            Some(Placement::Offline) => Err(PartitionError::Offline),
+            Some(ReplicaLocation::Here(partition)) if partition.is_leader() => {
+                Ok(partition.clone())
+            }
+            Some(ReplicaLocation::Here(_) | ReplicaLocation::Elsewhere) => {
+                Err(PartitionError::NotLeader)
+            }
+            Some(ReplicaLocation::Offline) => Err(PartitionError::Offline),
             None => Err(PartitionError::UnknownPartition),
         }
     }
@@ -160,11 +164,11 @@ impl Topic {
     /// Every partition of which this broker has a replica, by number.
     #[must_use]
     pub fn partitions(&self) -> Vec<Arc<Partition>> {
-        self.partitions.load().iter().filter_map(Placement::partition).cloned().collect()
+        self.partitions.load().iter().filter_map(ReplicaLocation::partition).cloned().collect()
     }
 
     /// Where each partition is.
-    pub(crate) fn placements(&self) -> Vec<Placement> {
+    pub(crate) fn locations(&self) -> Vec<ReplicaLocation> {
         self.partitions.load().as_ref().clone()
     }
 
@@ -208,7 +212,7 @@ impl Topic {
         self.due.swap(false, Ordering::AcqRel)
     }
 
-    pub(crate) fn set_partitions(&self, partitions: Vec<Placement>) {
+    pub(crate) fn set_partitions(&self, partitions: Vec<ReplicaLocation>) {
         self.partitions.store(Arc::new(partitions));
     }
 }

@@ -21,9 +21,11 @@ impl Replicas {
     /// Returns whether the controller has taken the report.
     pub(crate) async fn report(&self, trouble: Trouble) -> bool {
         let image = self.node.image();
-        let Some(own) = image.broker(self.node.id).filter(|_| image.is_upgraded()) else {
+        let Some(own) = image.broker(self.node.id) else { return false };
+        if !image.is_upgraded() {
             return false;
-        };
+        }
+
         let outcome =
             self.node.submit(Operation::Steer(Steer::Report(own.id, own.epoch, trouble))).await;
         matches!(outcome, Ok(Outcome::Noted(Ok(()))))
@@ -65,7 +67,9 @@ impl Replicas {
     }
 
     fn ailing(&self) -> Vec<Uuid> {
-        self.log_dirs.dirs().for_each(|dir| dir.measure_space());
+        for dir in self.log_dirs.dirs() {
+            dir.measure_space();
+        }
         let bad = self.log_dirs.dirs().filter(|dir| dir.is_full() || dir.fenced().is_some());
         let offline = self.log_dirs.offline().iter().filter_map(|dir| dir.id);
         bad.map(|dir| dir.identity().directory_id).chain(offline).collect()

@@ -67,12 +67,13 @@ pub async fn run(upkeep: Arc<Upkeep>, wanted: Arc<Wanted>) {
 
             let is_for_all = wanted.all.swap(false, Ordering::AcqRel);
             let shows_compacted = wanted.compacted.swap(false, Ordering::AcqRel);
-            let asked_for = move |upkeep: &Upkeep| match is_for_all {
-                true => {
+            let asked_for = move |upkeep: &Upkeep| {
+                if is_for_all {
                     upkeep.retain_all(shows_compacted);
                     upkeep.checkpoint_all(false);
+                } else {
+                    upkeep.retain_due()
                 }
-                false => upkeep.retain_due(),
             };
             round(&upkeep, asked_for).await;
         }
@@ -214,9 +215,10 @@ impl Upkeep {
             Some(_) => self.node.may_delete_segments(partition),
             None => self.node.may_apply_retention(partition),
         };
-        let limit = match may_delete {
-            true => self.observer.retention_limit(partition, &log)?,
-            false => log.log_start(),
+        let limit = if may_delete {
+            self.observer.retention_limit(partition, &log)?
+        } else {
+            log.log_start()
         };
         log.apply_retention_beside(limit, uploaded_end)?;
         partition.announce_log_start();

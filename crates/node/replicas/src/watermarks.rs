@@ -41,7 +41,9 @@ impl Marks {
             let marks = self.clone();
             let begun = self.node.env.clock.monotonic();
             let save = move || {
-                cut.iter().for_each(|partition| marks.cleaners.forget_partition(partition));
+                for partition in cut.iter() {
+                    marks.cleaners.forget_partition(partition);
+                }
                 marks.save_high_watermarks();
             };
 

@@ -23,7 +23,7 @@ pub(crate) struct Session {
     peer: Option<Arc<Peer>>,
     pause: Option<Timer>,
     logout: Logout,
-    /// Its last request may end its own login, and still gets its answer.
+    /// The last request changes credentials. It gets its answer even if it ends the connection's own login.
     pub(crate) is_changing_users: bool,
 }
 
@@ -61,14 +61,16 @@ impl Session {
     }
 
     /// Detaches the client id from the frame, which a parked request would otherwise keep in memory.
-    pub(crate) fn client_id(&mut self, said: Option<Str>) -> Option<Str> {
-        if said != self.client_id {
-            let own = said.map(|name| name.detach());
-            if own.as_ref().is_some_and(|name| name.len() > CLIENT_ID_BYTES_KEPT) {
-                return own;
+    pub(crate) fn client_id(&mut self, sent: Option<Str>) -> Option<Str> {
+        if sent != self.client_id {
+            let detached = sent.map(|name| name.detach());
+            if detached.as_ref().is_some_and(|name| name.len() > CLIENT_ID_BYTES_KEPT) {
+                return detached;
             }
-            own.iter().for_each(|it| broker::activity::note_client(it));
-            self.client_id = own;
+            if let Some(name) = &detached {
+                broker::activity::note_client(name);
+            }
+            self.client_id = detached;
         }
         self.client_id.clone()
     }
@@ -76,9 +78,10 @@ impl Session {
     /// The peer. It begins as a stranger, unless the broker is open.
     pub(crate) fn peer(&mut self, broker: &Arc<Broker>) -> &Arc<Peer> {
         self.peer.get_or_insert_with(|| {
-            let login_state = match broker.guard().is_open() {
-                true => LoginState::Known(broker.guard().anonymous(self.address.ip())),
-                false => LoginState::Stranger,
+            let login_state = if broker.guard().is_open() {
+                LoginState::Known(broker.guard().anonymous(self.address.ip()))
+            } else {
+                LoginState::Stranger
             };
             Arc::new(Peer {
                 broker: broker.clone(),
@@ -96,7 +99,7 @@ impl Session {
         }
     }
 
-    /// Whether its latest login has ended. Otherwise the task is woken when it does.
+    /// Whether the connection's latest login has ended. Otherwise the task is woken when it does.
     #[inline]
     pub(crate) fn is_logged_out(&mut self, context: &mut Context<'_>) -> bool {
         let Some(peer) = &self.peer else { return false };

@@ -97,7 +97,9 @@ impl ShareSessions {
     pub(crate) fn disconnected(&self, peer: SocketAddr) {
         let ended: Vec<_> =
             self.table.lock().extract_if(|_, session| session.peer == peer).collect();
-        ended.iter().for_each(|(_, session)| session.consumer.close());
+        for (_, session) in &ended {
+            session.consumer.close();
+        }
     }
 }
 

@@ -153,7 +153,9 @@ fn showing<R: 'static>(
     let rest = verdict?;
     Ok(Some(Box::new(move |may, response| {
         show(may, response);
-        rest.iter().for_each(|amend| amend(may, response));
+        if let Some(amend) = &rest {
+            amend(may, response);
+        }
     })))
 }
 

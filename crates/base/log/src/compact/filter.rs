@@ -98,9 +98,10 @@ impl Filter<'_> {
     pub fn next(&mut self, batch: &Batch<'_>, is_last: bool) -> Result<Outcome, String> {
         let header = &batch.header;
         let is_control = header.attributes.is_control();
-        let nothing_left = match is_control {
-            true => self.transactions.control(batch),
-            false => self.transactions.data(header),
+        let nothing_left = if is_control {
+            self.transactions.control(batch)
+        } else {
+            self.transactions.data(header)
         };
         if header.last_offset() >= self.map.end() {
             // The map does not know the records after it.

@@ -188,7 +188,9 @@ impl Chain {
         files.sort_by_key(|file| file.first.sequence);
         let skip = files.partition_point(|file| file.first.sequence <= start).saturating_sub(1);
         files.drain(..skip);
-        files.iter().for_each(|file| file.prefetch(0));
+        for file in &files {
+            file.prefetch(0);
+        }
 
         let mut chain = Chain { files, start, next: start.max(1), ..Chain::default() };
         match journal_dir.parent() {
@@ -294,9 +296,10 @@ impl Chain {
                     header.sequence == next && (header.behind == 0 || header.life == life)
                 };
                 let is_needed = next >= self.start;
-                let found = match is_needed {
-                    true => file.entry_into(&mut bytes, position, directory, is_next)?,
-                    false => file.header(position, directory, is_next)?,
+                let found = if is_needed {
+                    file.entry_into(&mut bytes, position, directory, is_next)?
+                } else {
+                    file.header(position, directory, is_next)?
                 };
 
                 match found {

@@ -85,7 +85,9 @@ impl Proof {
     pub fn take_unmarked(&self) -> Vec<Arc<Member>> {
         let members = std::mem::take(&mut *self.unmarked.lock());
         // If a partition becomes durable further after this, it is marked again.
-        members.iter().for_each(|member| member.unmarked.store(false, Ordering::Release));
+        for member in &members {
+            member.unmarked.store(false, Ordering::Release);
+        }
         members
     }
 

@@ -186,7 +186,9 @@ impl Ring {
                     Some(slot) => slot,
                     None => self.add_file(disk)?,
                 };
-                self.slots.iter_mut().for_each(|slot| slot.descriptors.truncate(1));
+                for slot in &mut self.slots {
+                    slot.descriptors.truncate(1);
+                }
                 self.position = 0;
                 self.turn += 1;
                 self.current = Some(slot);

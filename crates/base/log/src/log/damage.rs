@@ -147,7 +147,7 @@ impl Log {
 
         let len = file.len().map_err(failed)?;
         let size = u32::try_from(len).unwrap_or(u32::MAX).min(extent.size);
-        let plot = SegmentToCheck {
+        let to_check = SegmentToCheck {
             file: &*file,
             base: segment.base,
             size,
@@ -163,7 +163,7 @@ impl Log {
             pace.spent(u64::try_from(bytes).unwrap_or(u64::MAX))
         };
 
-        match examine(&plot, spent) {
+        match examine(&to_check, spent) {
             Ok(mut flaws) => {
                 if let Some(last) = flaws.last_mut().filter(|last| last.end_position == size) {
                     // Include the missing end of the file.
@@ -210,7 +210,9 @@ impl Log {
         self.quarantine.store(Some(quarantine.clone()));
 
         // The range is quarantined from now on, even while the list is still being written.
-        new.iter().for_each(|added| added.report(&self.dir));
+        for added in new.iter() {
+            added.report(&self.dir);
+        }
         self.check_open()?;
         quarantine.write(&self.env, &self.dir)?;
         Ok(new.len() as u64)

@@ -353,9 +353,10 @@ impl Log {
                 // Recovery takes the list as complete up to the next snapshot, which may survive a crash
                 // before this sync ends. So an older list must be gone before that is written. An empty
                 // list replaces only an empty one, or a file that does not count.
-                match list.is_empty() {
-                    true => written.push(files::write(disk, &path, &content)?),
-                    false => files::replace(disk, &path, &content)?,
+                if list.is_empty() {
+                    written.push(files::write(disk, &path, &content)?)
+                } else {
+                    files::replace(disk, &path, &content)?
                 }
             }
             Pending::Snapshot(offset, bytes) => {

@@ -83,9 +83,10 @@ impl Log {
 
         let end = u64::from(repair.position) + bytes.len() as u64;
         let is_whole = end == u64::from(damage.end_position);
-        let fits = match is_whole {
-            true => next == damage.end && (!has_gap || repair.position == damage.position),
-            false => end < u64::from(damage.end_position) && next < damage.end && !has_gap,
+        let fits = if is_whole {
+            next == damage.end && (!has_gap || repair.position == damage.position)
+        } else {
+            end < u64::from(damage.end_position) && next < damage.end && !has_gap
         };
         let segment = segments.iter().find(|segment| segment.base == damage.segment);
 

@@ -76,7 +76,7 @@ fn end_of(file: &dyn File, path: &Path, base: Offset) -> Result<Offset, LogError
     let size = u32::try_from(file.len().map_err(failed)?).unwrap_or(u32::MAX);
     let end = Offset::MAX;
     let contiguous_from = Offset::MAX;
-    let plot = SegmentToCheck {
+    let to_check = SegmentToCheck {
         file,
         base,
         size,
@@ -85,7 +85,7 @@ fn end_of(file: &dyn File, path: &Path, base: Offset) -> Result<Offset, LogError
         contiguous_from,
         epoch_of: &|_| None,
     };
-    let flaws = match examine(&plot, &mut |_| true) {
+    let flaws = match examine(&to_check, &mut |_| true) {
         Ok(flaws) => flaws,
         Err(Unexamined::Io(error)) => return Err(failed(error)),
         Err(Unexamined::Stopped) => return Err(LogError::Closed),

@@ -18,12 +18,13 @@ impl LogDir {
         }
 
         self.copy_from_journal(&mut unwritten)?;
-        match unwritten.partitions.contains(&key) {
-            true => Err(LogError::Full {
+        if unwritten.partitions.contains(&key) {
+            Err(LogError::Full {
                 path: self.path.clone(),
                 doing: "write records from the journal into",
-            }),
-            false => Ok(()),
+            })
+        } else {
+            Ok(())
         }
     }
 

@@ -22,9 +22,10 @@ impl Producer {
         epoch: ProducerEpoch,
     ) -> Result<(), AppendError> {
         let current = self.epoch;
-        match epoch < current {
-            true => Err(AppendError::ProducerFenced { producer_id, epoch, current }),
-            false => Ok(()),
+        if epoch < current {
+            Err(AppendError::ProducerFenced { producer_id, epoch, current })
+        } else {
+            Ok(())
         }
     }
 
@@ -62,9 +63,10 @@ impl Producers {
         if let Some(producer) = self.table.get(&producer_id) {
             producer.check_epoch(producer_id, epoch)?;
             if producer.txn_start.is_some() {
-                return match producer.epoch == epoch {
-                    true => Ok(None),
-                    false => Err(AppendError::ConcurrentTransactions { producer_id, epoch }),
+                return if producer.epoch == epoch {
+                    Ok(None)
+                } else {
+                    Err(AppendError::ConcurrentTransactions { producer_id, epoch })
                 };
             }
         }

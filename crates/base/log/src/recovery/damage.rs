@@ -151,7 +151,7 @@ impl Opening<'_> {
         // The contents after the durable end are unknown.
         let exact = next_base.or(self.clean.then(|| self.known_end()));
         let exact = exact.filter(|end| *end <= self.durable);
-        let plot = SegmentToCheck {
+        let to_check = SegmentToCheck {
             file: &*file,
             base: found.base,
             size: found.size,
@@ -161,7 +161,7 @@ impl Opening<'_> {
             epoch_of: &|_| None,
         };
 
-        let flaws = match examine(&plot, &mut |_| true) {
+        let flaws = match examine(&to_check, &mut |_| true) {
             Ok(flaws) => flaws,
             Err(Unexamined::Io(error)) => return Err(failed(error)),
             Err(Unexamined::Stopped) => return Ok(()),

@@ -41,10 +41,7 @@ impl Opening<'_> {
                 if has_file {
                     self.remove(&path)?;
                 }
-                match self.clean {
-                    true => list,
-                    false => self.epochs_after_list(list, segments, log_start)?,
-                }
+                if self.clean { list } else { self.epochs_after_list(list, segments, log_start)? }
             }
             None => {
                 let read = has_file.then(|| self.disk().read(&path, SMALL_FILE_MAX).ok()).flatten();

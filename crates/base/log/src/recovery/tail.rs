@@ -148,9 +148,10 @@ impl Opening<'_> {
         if base <= end {
             return base == end;
         }
-        let is_plausible = match end < self.durable {
-            true => header.next_offset() <= self.durable,
-            false => self.is_compacted,
+        let is_plausible = if end < self.durable {
+            header.next_offset() <= self.durable
+        } else {
+            self.is_compacted
         };
         is_plausible && header.last_offset() - segment.base <= i64::from(i32::MAX)
     }

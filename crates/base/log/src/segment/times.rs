@@ -64,11 +64,9 @@ impl Segment {
         });
         let file = self.file(disk, warm)?;
         let Extent { size, next } = self.extent();
-        let checked =
-            self.confirms(&*file, newest, next, size).and_then(|is_right| match is_right {
-                true => Ok(claimed),
-                false => self.max_of_batches(&*file, size),
-            });
+        let checked = self.confirms(&*file, newest, next, size).and_then(|is_right| {
+            if is_right { Ok(claimed) } else { self.max_of_batches(&*file, size) }
+        });
         let max = match checked.map_err(|error| self.fault(error, self.base)) {
             // The newest batch may be among those that are quarantined.
             Ok(max) if self.has_holes() => {

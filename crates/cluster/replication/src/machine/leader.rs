@@ -191,10 +191,11 @@ impl Leader {
     }
 
     pub(super) fn set_starts_late(&mut self, node: NodeId, is_late: bool) {
-        self.remotes
-            .iter_mut()
-            .filter(|it| it.node == node && it.start != Start::Whole)
-            .for_each(|it| it.start = if is_late { Start::Late } else { Start::Accepted });
+        for remote in &mut self.remotes {
+            if remote.node == node && remote.start != Start::Whole {
+                remote.start = if is_late { Start::Late } else { Start::Accepted };
+            }
+        }
     }
 
     /// The followers that their log start keeps out of the in-sync set.

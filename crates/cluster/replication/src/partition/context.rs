@@ -147,14 +147,18 @@ impl Context {
     }
 
     pub(crate) fn wake_fetchers(&self) {
-        self.following.lock().values().for_each(|inbox| inbox.wake());
+        for inbox in self.following.lock().values() {
+            inbox.wake();
+        }
     }
 
     pub(crate) fn close(&self) {
         self.new_leaders.close();
         self.changes.close();
         self.to_watch.close();
-        self.following.lock().values().for_each(|inbox| inbox.close());
+        for inbox in self.following.lock().values() {
+            inbox.close();
+        }
     }
 
     /// Whether the cluster has other nodes.

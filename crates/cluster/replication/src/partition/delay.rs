@@ -40,9 +40,12 @@ impl Partition {
         batch: &[u8],
         epoch: LeaderEpoch,
     ) -> Result<Appended, AppendRefusal> {
-        self.append_with(0, |log, latest| match latest == epoch {
-            true => log.append_as_leader(batch, epoch, Origin::Delay),
-            false => Err(AppendError::StaleLeaderEpoch { epoch, latest }),
+        self.append_with(0, |log, latest| {
+            if latest == epoch {
+                log.append_as_leader(batch, epoch, Origin::Delay)
+            } else {
+                Err(AppendError::StaleLeaderEpoch { epoch, latest })
+            }
         })
     }
 }

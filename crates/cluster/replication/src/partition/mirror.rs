@@ -64,13 +64,13 @@ impl Partition {
         epoch: LeaderEpoch,
         write: impl Fn(&Log) -> Result<log::AppendInfo, AppendError>,
     ) -> Result<Appended, AppendRefusal> {
-        let appended =
-            self.append_by(Writer::Mirror, self.min_in_sync(), |log, latest| {
-                match latest == epoch {
-                    true => write(log),
-                    false => Err(AppendError::StaleLeaderEpoch { epoch, latest }),
-                }
-            });
+        let appended = self.append_by(Writer::Mirror, self.min_in_sync(), |log, latest| {
+            if latest == epoch {
+                write(log)
+            } else {
+                Err(AppendError::StaleLeaderEpoch { epoch, latest })
+            }
+        });
         appended
             .map_err(|it| if self.leader_epoch() == epoch { it } else { AppendRefusal::NotLeader })
     }
@@ -90,15 +90,22 @@ impl Partition {
     pub(super) fn may_misfit(&self, image: &PartitionImage) -> bool {
         let begins =
             image.leader == Some(self.storage.node) && image.leader_epoch > self.leader_epoch();
-        image.mirror.as_ref().filter(|_| begins).is_some_and(|it| {
-            matches!(it.phase, Phase::Cutting(_))
-                || (it.start > 0 && self.ends().is_none_or(|ends| ends.log_end.0 < it.start))
-        })
+        let Some(mirror) = &image.mirror else { return false };
+        if !begins {
+            return false;
+        }
+
+        matches!(mirror.phase, Phase::Cutting(_))
+            || (mirror.start > 0 && self.ends().is_none_or(|ends| ends.log_end.0 < mirror.start))
     }
 
-    /// Makes such a log fit. Returns an image without a leader if that fails. The caller holds `cutting` until the role has changed.
+    /// Makes a new leader's log fit the state of its mirror. Returns an image without a leader if that fails. The caller holds `cutting` until the role has changed.
     pub(super) fn fit_to_mirror(&self, image: &PartitionImage) -> Option<PartitionImage> {
-        let mirror = image.mirror.as_ref().filter(|_| self.may_misfit(image))?;
+        let mirror = image.mirror.as_ref()?;
+        if !self.may_misfit(image) {
+            return None;
+        }
+
         // Without a role, this replica neither appends nor moves its high watermark.
         let between = PartitionImage {
             leader: None,

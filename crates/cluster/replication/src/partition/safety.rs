@@ -70,7 +70,9 @@ impl Partition {
     /// Asks for another leader if this one's log is lost for good, and other replicas exist.
     pub(super) fn give_up_lead(&self) {
         let leading = *self.leading.read();
-        if let Some(leading) = leading.filter(|_| self.replica_count.load(Ordering::Relaxed) > 1) {
+        if let Some(leading) = leading
+            && self.replica_count.load(Ordering::Relaxed) > 1
+        {
             let topic = self.id.topic_id;
             let partition = self.id.index;
             self.context.dispute(Led { topic, partition, leader_epoch: leading.epoch.0 });

@@ -149,10 +149,12 @@ impl Partition {
     ) -> Result<(), LogError> {
         let Comparison { marker_epoch: epoch, is_doubted } = comparison;
         let end = Offset(remote.end);
-        let last_epoch = remote.last_epoch.filter(|_| is_doubted).map(LeaderEpoch);
-        let has_others =
-            log.log_start() < end && last_epoch.is_some_and(|it| log.epoch_of(end - 1) != Some(it));
-        if log.log_end() >= end && !has_others {
+        let has_other_records = is_doubted
+            && log.log_start() < end
+            && remote
+                .last_epoch
+                .is_some_and(|last| log.epoch_of(end - 1) != Some(LeaderEpoch(last)));
+        if log.log_end() >= end && !has_other_records {
             return end_crossing(log, remote, epoch, is_doubted);
         }
 

@@ -52,9 +52,10 @@ impl Partition {
     /// Sets those ranges.
     pub fn set_lost(&self, ranges: Vec<Range<Offset>>) {
         let mut lost = self.context.lost.lock();
-        match ranges.is_empty() {
-            true => lost.remove(&self.id),
-            false => lost.insert(self.id.clone(), ranges),
+        if ranges.is_empty() {
+            lost.remove(&self.id)
+        } else {
+            lost.insert(self.id.clone(), ranges)
         };
     }
 

@@ -51,9 +51,10 @@ impl Fetcher {
                 continue;
             };
 
-            let ended = match route.has_streams {
-                true => self.stream(&route, &mut copies).await,
-                false => self.poll_leader(&route, &mut copies).await.map_err(std::io::Error::other),
+            let ended = if route.has_streams {
+                self.stream(&route, &mut copies).await
+            } else {
+                self.poll_leader(&route, &mut copies).await.map_err(std::io::Error::other)
             };
             if let Err(error) = ended {
                 tracing::debug!(leader = %self.leader, %error, "copying was interrupted");

@@ -117,7 +117,9 @@ impl Replicator {
             self.context.env.supervisor.spawn(async move {
                 env::clock::sleep(RETRY_AFTER).await;
                 let later = std::mem::take(&mut replicator.changes.lists.lock().later);
-                later.iter().for_each(|partition| partition.review_in_sync());
+                for partition in &later {
+                    partition.review_in_sync();
+                }
             });
         }
     }
@@ -148,7 +150,10 @@ impl Replicator {
         watched.extend(self.context.to_watch.take().into_iter().map(begin));
 
         watched.retain(|it| it.partition.check(now, lag_max));
-        watched.iter_mut().for_each(|it| it.update(now));
+        for entry in watched.iter_mut() {
+            entry.update(now);
+        }
+
         let stuck = watched.iter().filter(|it| now >= it.at + STUCK_AFTER);
         let stuck = Vec::from_iter(stuck.map(|it| it.partition.id().clone()));
 

@@ -75,12 +75,16 @@ impl Sessions {
             }
             stays
         });
-        ended.iter().for_each(|session| session.end());
+        for session in &ended {
+            session.end();
+        }
     }
 
     pub fn end_all(&self) {
         let sessions = std::mem::take(&mut *self.0.lock());
-        sessions.values().for_each(|session| session.end());
+        for session in sessions.values() {
+            session.end();
+        }
     }
 }
 

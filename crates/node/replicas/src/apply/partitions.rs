@@ -12,7 +12,7 @@ use replication::{Partition, Storage};
 
 use super::Applier;
 use crate::moves::Switching;
-use crate::topic_table::{Placement, TopicRef};
+use crate::topic_table::{ReplicaLocation, TopicRef};
 
 impl Applier {
     /// Applies changes of leaders, epochs, replicas and in-sync sets to the partitions of one topic.
@@ -23,7 +23,7 @@ impl Applier {
         switching: &mut Switching,
     ) {
         let Some(topic) = self.replicas.topics.topic(TopicRef::Id(image.id)) else { return };
-        let mut placements = topic.placements();
+        let mut locations = topic.locations();
         let mut have_moved = false;
         let mut unused = Vec::new();
         let config = topic.config();
@@ -31,15 +31,14 @@ impl Applier {
         for changed in changed {
             let number = changed.partition;
             let Some(partition) = changed.image() else { continue };
-            let Some(placement) =
-                usize::try_from(number).ok().and_then(|at| placements.get_mut(at))
+            let Some(location) = usize::try_from(number).ok().and_then(|at| locations.get_mut(at))
             else {
                 continue;
             };
 
             let is_here = partition.replicas.contains(&self.node.id);
-            match placement {
-                Placement::Here(here) => {
+            match location {
+                ReplicaLocation::Here(here) => {
                     let is_this =
                         |(replica, _): &mut (Arc<Partition>, _)| Arc::ptr_eq(replica, here);
                     // A replica whose move has failed is opened again where it was; a leader only in a new epoch.
@@ -66,13 +65,13 @@ impl Applier {
                     unused.push((here.storage().clone(), number));
                     unused.extend(switching.take_if(is_this).map(|(_, second)| (second, number)));
                 }
-                Placement::Elsewhere if !is_here => continue,
-                Placement::Offline if is_here => continue,
-                Placement::Elsewhere | Placement::Offline => {}
+                ReplicaLocation::Elsewhere if !is_here => continue,
+                ReplicaLocation::Offline if is_here => continue,
+                ReplicaLocation::Elsewhere | ReplicaLocation::Offline => {}
             }
 
             let log = Arc::new(config.log.clone());
-            *placement = self.open_partition(image, &config, &log, number, partition);
+            *location = self.open_partition(image, &config, &log, number, partition);
             have_moved = true;
         }
 
@@ -85,7 +84,7 @@ impl Applier {
                     self.delete_copy(&storage, image, number);
                 }
             }
-            topic.set_partitions(placements);
+            topic.set_partitions(locations);
             self.observer.follow(&topic);
             self.replicas.remove_deleted();
         }

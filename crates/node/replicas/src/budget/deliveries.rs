@@ -168,7 +168,9 @@ impl Deliveries {
         for line in (0..LINES).filter(|it| self.0.waiting[*it].load(SeqCst) > 0 && self.admits(*it))
         {
             let first = self.0.lines.lock().0[line].values().next().cloned();
-            first.into_iter().for_each(Waker::wake);
+            if let Some(waker) = first {
+                waker.wake();
+            }
         }
     }
 }

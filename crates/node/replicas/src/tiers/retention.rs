@@ -74,9 +74,10 @@ impl Tiers {
             }
         };
 
-        let next = match start < known.end {
-            true => Remote { start, bytes, oldest, ..known.clone() },
-            false => known.trimmed(Offset(start)),
+        let next = if start < known.end {
+            Remote { start, bytes, oldest, ..known.clone() }
+        } else {
+            known.trimmed(Offset(start))
         };
 
         // Settings that keep more may have come meanwhile.

@@ -14,22 +14,25 @@ impl Tiers {
         self.status.lock().clone()
     }
 
-    pub(super) async fn report(&self, jobs: &[Job], setback: Option<RoundError>) {
+    pub(super) async fn report(&self, jobs: &[Job], mut round_error: Option<RoundError>) {
         let before = self.status();
-        let mut setback = setback;
         self.replicas.downloads.review_losses(|_, loss| {
-            if loss.lack == Lack::Answer && matches!(setback, None | Some(RoundError::Passing(_))) {
-                setback = Some(loss.error.clone().into());
+            if loss.lack == Lack::Answer
+                && matches!(round_error, None | Some(RoundError::Passing(_)))
+            {
+                round_error = Some(loss.error.clone().into());
             }
             true
         });
 
-        let failure = match setback {
+        let failure = match round_error {
             Some(RoundError::Passing(reason)) => {
                 tracing::debug!(%reason, "a round of tiered storage has ended early");
                 before.failure.clone()
             }
-            Some(setback) => Some(self.failure(setback.to_string(), before.failure.as_ref()).await),
+            Some(round_error) => {
+                Some(self.failure(round_error.to_string(), before.failure.as_ref()).await)
+            }
             None => None,
         };
 

@@ -276,9 +276,9 @@ impl Tiers {
             }
         }
         for generation in garbage.generations {
-            if let Err(setback) = self.discard(bucket, cluster, sweeper, generation).await {
+            if let Err(round_error) = self.discard(bucket, cluster, sweeper, generation).await {
                 self.cluster_folder(bucket, false).await?;
-                outcome = Err(setback);
+                outcome = Err(round_error);
             }
         }
         outcome.map(|()| is_all)

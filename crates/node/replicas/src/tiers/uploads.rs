@@ -57,22 +57,24 @@ impl Tiers {
             // The active segment counts too once the local retention has passed it.
             let closed = log.active_segment().max(log.expired(stable)?.0);
             // No schedule finds a record that waits only in the bucket, as it could after a recovery.
-            let limit = match partition.delays_delivery() {
-                true => stable.min(observer.retention_limit(partition, log)?),
-                false => stable,
+            let limit = if partition.delays_delivery() {
+                stable.min(observer.retention_limit(partition, log)?)
+            } else {
+                stable
             };
             let empty = Backlog {
                 uploaded,
                 local_bytes: log.size_of_segments(from..Offset::MAX),
                 ..Backlog::default()
             };
-            Ok(match from < closed && log.config().tiering.is_some_and(|it| it.is_uploading) {
-                true => Backlog {
+            Ok(if from < closed && log.config().tiering.is_some_and(|it| it.is_uploading) {
+                Backlog {
                     end: closed.min(limit),
                     bytes: log.size_of_segments(from..closed),
                     ..empty
-                },
-                false => Backlog { empty_at: Some(high_watermark), ..empty },
+                }
+            } else {
+                Backlog { empty_at: Some(high_watermark), ..empty }
             })
         });
 
@@ -139,7 +141,8 @@ impl Tiers {
                 return true;
             }
             // A slow reader may have asked for a manifest that a newer one has replaced.
-            lack = Some(loss.lack).filter(|_| Some(&loss.manifest) == known.manifest.as_ref());
+            let is_current = Some(&loss.manifest) == known.manifest.as_ref();
+            lack = is_current.then_some(loss.lack);
             loss.lack != Lack::List
         });
         lack
@@ -181,7 +184,7 @@ impl Tiers {
         let next = match (known, manifest.objects.first()) {
             (Some(known), _) => Remote {
                 end,
-                last_epoch: known.last_epoch.filter(|_| end == known.end),
+                last_epoch: if end == known.end { known.last_epoch } else { None },
                 crossing: if end == known.end { known.crossing.clone() } else { Vec::new() },
                 ..known.clone()
             },

@@ -102,9 +102,12 @@ fn missing(
         return None;
     }
 
-    Some(results(topics, |name, number| match exists(name, number) {
-        true => ErrorCode::OperationNotAttempted,
-        false => ErrorCode::UnknownTopicOrPartition,
+    Some(results(topics, |name, number| {
+        if exists(name, number) {
+            ErrorCode::OperationNotAttempted
+        } else {
+            ErrorCode::UnknownTopicOrPartition
+        }
     }))
 }
 
@@ -138,9 +141,10 @@ async fn add(
     results(&topics, |name, number| match &outcome {
         Err(error) => known(error.code(), call.version >= FENCED_SINCE),
         Ok(missing) if missing.iter().any(|(topic, at)| **topic == **name && *at == number) => {
-            match call.version >= ABORTABLE_SINCE {
-                true => ErrorCode::TransactionAbortable,
-                false => ErrorCode::InvalidTxnState,
+            if call.version >= ABORTABLE_SINCE {
+                ErrorCode::TransactionAbortable
+            } else {
+                ErrorCode::InvalidTxnState
             }
         }
         Ok(_) => ErrorCode::None,

@@ -45,10 +45,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeQuorumRe
     });
 
     let topics = topics.collect();
-    let nodes = match call.version >= NODES_SINCE {
-        true => nodes(shared),
-        false => Vec::new(),
-    };
+    let nodes = if call.version >= NODES_SINCE { nodes(shared) } else { Vec::new() };
     Reply::Now(call.answer(&DescribeQuorumResponse { topics, nodes, ..Default::default() }))
 }
 

@@ -47,9 +47,10 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListOffsetsReque
         let mut partitions = Vec::with_capacity(asked.partitions.len());
         for partition in &asked.partitions {
             let index = partition.partition_index;
-            let at = match doubled.contains(&(&asked.name, index)) {
-                true => Err(ErrorCode::InvalidRequest),
-                false => question(partition.timestamp, call.version),
+            let at = if doubled.contains(&(&asked.name, index)) {
+                Err(ErrorCode::InvalidRequest)
+            } else {
+                question(partition.timestamp, call.version)
             };
             let found = at.and_then(|at| {
                 let led = topic
@@ -73,7 +74,11 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListOffsetsReque
         return Reply::Now(call.answer(&response));
     }
 
-    response.topics.iter_mut().for_each(|it| it.name = it.name.detach());
+    // The response must not keep the receive buffer alive while it waits.
+    for topic in &mut response.topics {
+        topic.name = topic.name.detach();
+    }
+
     let replicas = shared.broker.replicas().clone();
     let asked = u64::try_from(request.timeout_ms).ok().filter(|it| *it > 0);
     Reply::later(async move {

@@ -119,7 +119,11 @@ impl Draft {
             partitions,
         });
 
-        let topic = topic.filter(|_| !wanted.is_empty())?;
+        if wanted.is_empty() {
+            return None;
+        }
+
+        let topic = topic?;
         Some(CommitTopic {
             topic: topic.name.to_string(),
             topic_id: Some(*topic.id.0.as_bytes()),

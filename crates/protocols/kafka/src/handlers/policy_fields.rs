@@ -82,7 +82,9 @@ pub(super) async fn change(
     items: Vec<Item>,
 ) -> Vec<(i16, Option<Str>)> {
     // The broker writes more exact lines to the audit log.
-    call.rights.iter().for_each(|rights| rights.forget_changes());
+    if let Some(rights) = &call.rights {
+        rights.forget_changes();
+    }
     let all = items.iter().flatten().flatten().cloned().collect();
     let mut results =
         broker.accounts().change_policy(&call.caller(broker), all).await.map(Vec::into_iter);

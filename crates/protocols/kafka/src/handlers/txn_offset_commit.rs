@@ -111,9 +111,12 @@ fn code(refused: NoMember, version: i16) -> ErrorCode {
 
 fn response(call: &Call, draft: Draft) -> TxnOffsetCommitResponse {
     let loading = ErrorCode::CoordinatorLoadInProgress.number();
-    let known = |error_code| match error_code == loading && call.version < LOADING_SINCE {
-        true => ErrorCode::CoordinatorNotAvailable.number(),
-        false => error_code,
+    let known = |error_code| {
+        if error_code == loading && call.version < LOADING_SINCE {
+            ErrorCode::CoordinatorNotAvailable.number()
+        } else {
+            error_code
+        }
     };
     let topics = draft.response().topics.into_iter().map(|topic| TxnOffsetCommitResponseTopic {
         name: topic.name,

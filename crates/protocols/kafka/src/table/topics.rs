@@ -165,8 +165,10 @@ fn metadata(request: &mut MetadataRequest, may: &Rights) -> Verdict<MetadataResp
         request.allow_auto_topic_creation = topics.iter().any(is_new);
     }
 
-    for topic in refused.iter_mut().filter(|_| may.version < 12) {
-        topic.name.get_or_insert_default();
+    if may.version < 12 {
+        for topic in &mut refused {
+            topic.name.get_or_insert_default();
+        }
     }
 
     // The client needs the brokers even then. In version 0, the handler takes an empty list for all topics.
