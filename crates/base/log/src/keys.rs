@@ -88,9 +88,10 @@ impl Log {
     fn open_run(&self, offsets: &Range<Offset>) -> io::Result<(Arc<dyn File>, Table)> {
         let file = self.env.disk.open(&self.dir.join(names::keys_file(offsets)), OpenMode::Read)?;
         let table = Table::read(&*file)?;
-        match table.head.offsets == *offsets {
-            true => Ok((file, table)),
-            false => Err(file::damaged("its name has other offsets")),
+        if table.head.offsets == *offsets {
+            Ok((file, table))
+        } else {
+            Err(file::damaged("its name has other offsets"))
         }
     }
 
@@ -143,13 +144,19 @@ impl LogDir {
     /// Whether a partition at rest has to be opened, to build its index of keys or to remove it.
     /// This looks only at the names of its files.
     #[must_use]
-    pub fn are_keys_due(&self, topic: &str, key: (Uuid, i32), is_indexed: bool) -> bool {
+    pub fn are_keys_due(
+        &self,
+        topic: &str,
+        topic_id: Uuid,
+        partition: i32,
+        is_indexed: bool,
+    ) -> bool {
         let tail = u64::from(TAIL_BYTES);
-        let Some(log) = self.resting(key.0, key.1).filter(|log| log.bytes >= tail) else {
+        let Some(log) = self.resting(topic_id, partition).filter(|log| log.bytes >= tail) else {
             return false;
         };
 
-        let dir = self.path().join(names::partition_dir(topic, key.1));
+        let dir = self.path().join(names::partition_dir(topic, partition));
         let names = self.disk().read_dir(&dir).unwrap_or_default();
         if !is_indexed {
             return files_in(&names).next().is_some();

@@ -86,7 +86,7 @@ pub(crate) struct Writer {
 
 /// Deleted segments whose files are removed after a delay.
 #[derive(Debug)]
-pub(crate) struct Doomed {
+pub(crate) struct DeletedSegments {
     pub due: std::time::Duration,
     pub segments: Vec<(Arc<Segment>, Vec<PathBuf>)>,
 }
@@ -120,7 +120,7 @@ pub struct Log {
     pub(crate) writer: Mutex<Writer>,
     pub(crate) syncing: Mutex<()>,
     pub(crate) warm: Mutex<Warm>,
-    pub(crate) doomed: Mutex<Vec<Doomed>>,
+    pub(crate) doomed: Mutex<Vec<DeletedSegments>>,
     /// The error that fenced the log directory. Shared by all its logs.
     pub(crate) fence: Arc<OnceLock<LogError>>,
     pub(crate) journal: Option<Joined>,
@@ -411,7 +411,9 @@ impl Log {
     /// Updates the paths after the partition directory of a deleted log was renamed. Otherwise a
     /// remaining reader could open a file of a new topic that has the old name.
     pub(crate) fn note_moved_to(&self, dir: &Path) {
-        self.segments.load().iter().for_each(|segment| segment.note_moved_to(dir));
+        for segment in self.segments.load().iter() {
+            segment.note_moved_to(dir);
+        }
         let doomed = self.doomed.lock();
         doomed.iter().flat_map(|doomed| &doomed.segments).for_each(|(it, _)| it.note_moved_to(dir));
     }

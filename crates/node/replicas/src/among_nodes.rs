@@ -41,9 +41,9 @@ pub(crate) enum Request {
 pub struct NodeUsage {
     /// Its disks, and the sizes of its replicas if they were asked for.
     pub usage: Usage,
-    /// See [`crate::replicas::Mended`].
+    /// How many repairs the node has made. See [`crate::replicas::RepairCounts`].
     pub repaired: u64,
-    /// The same.
+    /// How many of its replicas are damaged now. See [`crate::replicas::RepairCounts`].
     pub damaged: u64,
 }
 
@@ -98,7 +98,11 @@ impl Replicas {
     pub async fn answer_node(self: &Arc<Self>, message: &[u8]) -> Option<Vec<u8>> {
         let (node, request): (NodeId, Request) =
             postcard::from_bytes(message.strip_prefix(PREFIX)?).ok()?;
-        let replicas = Some(self.clone()).filter(|_| node == self.node.id)?;
+        if node != self.node.id {
+            return None;
+        }
+
+        let replicas = self.clone();
         let answer = move || match request {
             Request::NodeUsage { with_sizes } => postcard::to_stdvec(&replicas.usage(with_sizes)),
             Request::Batches { topic, partition, from, end } => postcard::to_stdvec(

@@ -40,7 +40,9 @@ impl Indexer {
     pub fn stop(&self) {
         self.stop.stop();
         let thread = self.thread.lock().take();
-        thread.into_iter().for_each(Thread::join);
+        if let Some(thread) = thread {
+            thread.join();
+        }
     }
 }
 
@@ -48,7 +50,7 @@ impl Indexer {
 pub(crate) fn is_due(partition: &Partition) -> bool {
     let id = partition.id();
     let is_indexed = partition.config().key_index.is_some();
-    partition.storage().dir.are_keys_due(&id.topic, (id.topic_id.0, id.index), is_indexed)
+    partition.storage().dir.are_keys_due(&id.topic, id.topic_id.0, id.index, is_indexed)
 }
 
 fn run(stop: &Stop, replicas: &Weak<Replicas>) {

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use replication::Storage;
 use uuid::Uuid;
 
-use crate::notifier::ToWorkers;
+use crate::notifier::WorkerNotifier;
 use crate::start_error::{OfflineLogDir, StartError};
 use config::BrokerConfig;
 
@@ -207,11 +207,13 @@ impl Claimed {
             return Err(first_error.map_or(StartError::NoLogDir { offline }, StartError::from));
         }
 
-        let old_home = Some(metadata_id).filter(|_| !is_lost);
+        let old_home = (!is_lost).then_some(metadata_id);
         let directories =
             directories(image, node, &known, &online, &mut offline, metadata_id, old_home);
         let home = directories.first().map(|home| home.id).unwrap_or_default();
-        online.iter().for_each(|dir| dir.share_handles(online.len()));
+        for dir in &online {
+            dir.share_handles(online.len());
+        }
 
         let online = online.into_iter().map(|dir| storage(node, dir)).collect::<Result<_, _>>()?;
         let log_dirs =
@@ -300,7 +302,7 @@ fn count(image: &Image, node: NodeId, directory: Uuid, is_home: bool) -> usize {
 fn storage(node: NodeId, dir: LogDir) -> Result<Arc<Storage>, StartError> {
     dir.keep_ballast();
     let dir = Arc::new(dir);
-    let syncer = Syncer::start(dir.clone(), ToWorkers::start(dir.env()))?;
+    let syncer = Syncer::start(dir.clone(), WorkerNotifier::start(dir.env()))?;
     let partitions = AtomicUsize::new(0);
     Ok(Arc::new(Storage {
         node,

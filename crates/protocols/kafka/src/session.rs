@@ -23,7 +23,7 @@ pub(crate) struct Session {
     peer: Option<Arc<Peer>>,
     pause: Option<Timer>,
     logout: Logout,
-    /// Its last request may end its own login, and still gets its answer.
+    /// The last request changes credentials. It gets its answer even if it ends the connection's own login.
     pub(crate) is_changing_users: bool,
 }
 
@@ -31,15 +31,15 @@ pub(crate) struct Session {
 #[derive(Debug)]
 pub(crate) struct Peer {
     pub(crate) broker: Arc<Broker>,
-    pub(crate) standing: Mutex<Standing>,
+    pub(crate) login_state: Mutex<LoginState>,
     /// A login that is under way.
     pub(crate) login: Mutex<Option<Box<Login>>>,
     paused_until: Mutex<Option<Duration>>,
 }
 
-/// How far a peer has got.
+/// Whether a peer has logged in.
 #[derive(Clone, Debug)]
-pub(crate) enum Standing {
+pub(crate) enum LoginState {
     /// It has to log in.
     Stranger,
     /// It may send requests.
@@ -61,14 +61,16 @@ impl Session {
     }
 
     /// Detaches the client id from the frame, which a parked request would otherwise keep in memory.
-    pub(crate) fn client_id(&mut self, said: Option<Str>) -> Option<Str> {
-        if said != self.client_id {
-            let own = said.map(|name| name.detach());
-            if own.as_ref().is_some_and(|name| name.len() > CLIENT_ID_BYTES_KEPT) {
-                return own;
+    pub(crate) fn client_id(&mut self, sent: Option<Str>) -> Option<Str> {
+        if sent != self.client_id {
+            let detached = sent.map(|name| name.detach());
+            if detached.as_ref().is_some_and(|name| name.len() > CLIENT_ID_BYTES_KEPT) {
+                return detached;
             }
-            own.iter().for_each(|it| broker::activity::note_client(it));
-            self.client_id = own;
+            if let Some(name) = &detached {
+                broker::activity::note_client(name);
+            }
+            self.client_id = detached;
         }
         self.client_id.clone()
     }
@@ -76,13 +78,14 @@ impl Session {
     /// The peer. It begins as a stranger, unless the broker is open.
     pub(crate) fn peer(&mut self, broker: &Arc<Broker>) -> &Arc<Peer> {
         self.peer.get_or_insert_with(|| {
-            let standing = match broker.guard().is_open() {
-                true => Standing::Known(broker.guard().anonymous(self.address.ip())),
-                false => Standing::Stranger,
+            let login_state = if broker.guard().is_open() {
+                LoginState::Known(broker.guard().anonymous(self.address.ip()))
+            } else {
+                LoginState::Stranger
             };
             Arc::new(Peer {
                 broker: broker.clone(),
-                standing: Mutex::new(standing),
+                login_state: Mutex::new(login_state),
                 login: Mutex::default(),
                 paused_until: Mutex::default(),
             })
@@ -90,17 +93,17 @@ impl Session {
     }
 
     pub(crate) fn caller(&self) -> Option<Caller> {
-        match &*self.peer.as_ref()?.standing.lock() {
-            Standing::Known(caller) => Some(caller.clone()),
-            Standing::Stranger | Standing::Refused => None,
+        match &*self.peer.as_ref()?.login_state.lock() {
+            LoginState::Known(caller) => Some(caller.clone()),
+            LoginState::Stranger | LoginState::Refused => None,
         }
     }
 
-    /// Whether its latest login has ended. Otherwise the task is woken when it does.
+    /// Whether the connection's latest login has ended. Otherwise the task is woken when it does.
     #[inline]
     pub(crate) fn is_logged_out(&mut self, context: &mut Context<'_>) -> bool {
         let Some(peer) = &self.peer else { return false };
-        if let Standing::Known(caller) = &*peer.standing.lock()
+        if let LoginState::Known(caller) = &*peer.login_state.lock()
             && !self.logout.covers(caller)
         {
             self.logout = Logout::of(peer.broker.guard(), caller);

@@ -44,7 +44,8 @@ impl ShareSessions {
     pub(crate) fn advance(
         &self,
         broker: &Arc<Broker>,
-        (group, member): (Option<&str>, Option<&str>),
+        group: Option<&str>,
+        member: Option<&str>,
         epoch: i32,
         call: &Call,
     ) -> Result<Arc<Consumer>, Fault> {
@@ -96,7 +97,9 @@ impl ShareSessions {
     pub(crate) fn disconnected(&self, peer: SocketAddr) {
         let ended: Vec<_> =
             self.table.lock().extract_if(|_, session| session.peer == peer).collect();
-        ended.iter().for_each(|(_, session)| session.consumer.close());
+        for (_, session) in &ended {
+            session.consumer.close();
+        }
     }
 }
 

@@ -21,7 +21,7 @@ use super::Log;
 use crate::damage::{Damage, Hole};
 use crate::epochs::Epochs;
 use crate::error::{LogError, ReadError};
-use crate::examine::{Flaw, Plot, Unexamined, examine};
+use crate::examine::{DamagedPart, SegmentToCheck, Unexamined, examine};
 use crate::pace::Pace;
 use crate::quarantine::Quarantine;
 use crate::segment::{Extent, Segment};
@@ -128,13 +128,13 @@ impl Log {
         extent: Extent,
         epochs: &Epochs,
         pace: &dyn Pace,
-    ) -> Result<Option<Vec<Flaw>>, LogError> {
+    ) -> Result<Option<Vec<DamagedPart>>, LogError> {
         let path = segment.path();
         let failed = |error| LogError::io(&path, "read", error);
         // Open the file separately, so that the examined data does not stay in the page cache.
         let file = match self.env.disk.open(&path, OpenMode::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Ok(Some(vec![Flaw {
+                return Ok(Some(vec![DamagedPart {
                     position: 0,
                     end_position: extent.size,
                     first: segment.base,
@@ -147,7 +147,7 @@ impl Log {
 
         let len = file.len().map_err(failed)?;
         let size = u32::try_from(len).unwrap_or(u32::MAX).min(extent.size);
-        let plot = Plot {
+        let to_check = SegmentToCheck {
             file: &*file,
             base: segment.base,
             size,
@@ -163,7 +163,7 @@ impl Log {
             pace.spent(u64::try_from(bytes).unwrap_or(u64::MAX))
         };
 
-        match examine(&plot, spent) {
+        match examine(&to_check, spent) {
             Ok(mut flaws) => {
                 if let Some(last) = flaws.last_mut().filter(|last| last.end_position == size) {
                     // Include the missing end of the file.
@@ -177,7 +177,11 @@ impl Log {
     }
 
     /// Quarantines damaged parts of a segment. Returns how many were not known before.
-    fn quarantine_flaws(&self, segment: &Arc<Segment>, flaws: Vec<Flaw>) -> Result<u64, LogError> {
+    fn quarantine_flaws(
+        &self,
+        segment: &Arc<Segment>,
+        flaws: Vec<DamagedPart>,
+    ) -> Result<u64, LogError> {
         let _one_at_a_time = self.syncing.lock();
         if !self.has_segment(segment) {
             return Ok(0);
@@ -206,7 +210,9 @@ impl Log {
         self.quarantine.store(Some(quarantine.clone()));
 
         // The range is quarantined from now on, even while the list is still being written.
-        new.iter().for_each(|added| added.report(&self.dir));
+        for added in new.iter() {
+            added.report(&self.dir);
+        }
         self.check_open()?;
         quarantine.write(&self.env, &self.dir)?;
         Ok(new.len() as u64)

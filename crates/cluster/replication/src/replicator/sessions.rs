@@ -75,12 +75,16 @@ impl Sessions {
             }
             stays
         });
-        ended.iter().for_each(|session| session.end());
+        for session in &ended {
+            session.end();
+        }
     }
 
     pub fn end_all(&self) {
         let sessions = std::mem::take(&mut *self.0.lock());
-        sessions.values().for_each(|session| session.end());
+        for session in sessions.values() {
+            session.end();
+        }
     }
 }
 
@@ -107,7 +111,7 @@ impl Replicator {
         } else {
             self.sessions.resume(&fetch)?
         };
-        session.update(&fetch.forgotten, fetch.places, find);
+        session.update(&fetch.forgotten, fetch.positions, find);
 
         let bytes_max = usize::try_from(fetch.bytes_max).unwrap_or(0).max(1);
         let end = (!fetch.wait.is_zero()).then(|| env::clock::sleep(fetch.wait));
