@@ -170,7 +170,7 @@ impl<'a> Settlement<'a> {
                 return Ok(());
             };
 
-            let original = with_id(original, &source);
+            let original = with_id(original, &letter.source, letter.source_offset);
             let record = NewRecord {
                 partition: to.is_none().then_some(letter.source.partition),
                 topic: to.map_or(letter.source.topic, Into::into),
@@ -228,12 +228,9 @@ impl<'a> Settlement<'a> {
     }
 }
 
-/// Makes a record that was read from its source keep its id. A copy in a letter has that id already.
-fn with_id(
-    mut record: ConsumedRecord,
-    (source, offset): &(TopicPartition, Offset),
-) -> ConsumedRecord {
-    let is_from_source = record.topic == source.topic && record.offset == *offset;
+/// Makes a record that was read from its source keep its id. A copy in a dead letter has that id already.
+fn with_id(mut record: ConsumedRecord, source: &TopicPartition, offset: Offset) -> ConsumedRecord {
+    let is_from_source = record.topic == source.topic && record.offset == offset;
     let headers = || record.headers.iter().map(|it| (it.name.as_bytes(), it.value.as_deref()));
     if is_from_source && !headers().any(is_id) {
         let id = derived_id(&record.topic, record.partition, offset.0, record.timestamp.0);

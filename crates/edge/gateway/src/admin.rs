@@ -86,7 +86,7 @@ impl Gateway {
         let gateway = Arc::downgrade(self);
         self.count_letters_of_queues();
         let inbox = self.broker.inbox();
-        inbox.deliver_to(move |mail| link.upgrade().is_some_and(|it| it.open_mail(mail)));
+        inbox.deliver_to(move |message| link.upgrade().is_some_and(|link| link.receive(message)));
         inbox.administer_with(move |caller, request| {
             Some(begin(gateway.upgrade()?, caller, request).unwrap_or_else(|error| {
                 let error = Kind::Invalid.because(format_args!("{UNKNOWN}: {error}"));

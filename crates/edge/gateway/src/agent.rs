@@ -1,17 +1,16 @@
 //! Acts for one caller: its permissions, its quotas and its lines in the audit log. The operations are in `operations`.
 
-use crate::flow::Flow;
-use broker::access::RETRY_PREFIX;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::access::{Action, QuotaKind, Resource, ResourceKind};
+use broker::access::{Action, QuotaKind, RETRY_PREFIX, Resource, ResourceKind};
 use broker::activity;
 use broker::budget::Room;
 use broker::is_internal;
 use broker::security::{Caller, Logout};
 
 use crate::error::{Kind, Result};
+use crate::flow::Flow;
 use crate::gateway::Gateway;
 
 /// The cluster as one caller may use it.
@@ -23,10 +22,13 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// `client` is the client id, for quotas and traces. Operators see both at the connection of this task.
+    /// Creates an agent, and records its user and client id on the current task's connection, where operators see them.
+    /// Quotas and traces use the client id `client`.
     #[must_use]
     pub fn new(gateway: Arc<Gateway>, caller: Caller, client: Arc<str>) -> Agent {
-        caller.user().into_iter().for_each(activity::note_user);
+        if let Some(user) = caller.user() {
+            activity::note_user(user);
+        }
         activity::note_client(&client);
         Agent { gateway, caller, client }
     }
@@ -37,22 +39,22 @@ impl Agent {
         &self.gateway
     }
 
-    /// For whom it acts.
+    /// The caller for whom the agent acts.
     #[must_use]
     pub fn caller(&self) -> &Caller {
         &self.caller
     }
 
-    /// Its client id.
+    /// The caller's client id.
     #[must_use]
     pub fn client(&self) -> &Arc<str> {
         &self.client
     }
 
-    /// The caller, on a broker with a login.
+    /// The caller, or `None` if the broker requires no authentication.
     #[must_use]
     pub fn sender(&self) -> Option<&Caller> {
-        Some(&self.caller).filter(|_| !self.gateway.guard().is_open())
+        if self.gateway.guard().is_open() { None } else { Some(&self.caller) }
     }
 
     /// A flow for the caller's messages.
@@ -67,7 +69,7 @@ impl Agent {
         Logout::of(self.gateway.guard(), &self.caller)
     }
 
-    /// Room for messages on their way to the caller.
+    /// An empty memory reservation for messages of `topic` that are on their way to the caller.
     #[must_use]
     pub fn room(&self, topic: &str) -> Room {
         self.gateway.budget().deliveries().room_for(self.caller().principal(), topic)
@@ -76,10 +78,11 @@ impl Agent {
     /// Fails unless the caller has the permission. A refusal goes to the audit log.
     pub fn require(&self, action: Action, resource: Resource<'_>) -> Result<()> {
         let user = self.caller.principal();
-        let name = action.name();
+        let permission = action.name();
+        let is_allowed = self.gateway.guard().allows(&self.caller, action, resource);
         Kind::Denied.unless(
-            self.gateway.guard().allows(&self.caller, action, resource),
-            format_args!("{user} lacks the permission '{name}' on {resource}."),
+            is_allowed,
+            format_args!("{user} lacks the permission '{permission}' on {resource}."),
         )?;
 
         match (action, resource.kind) {
@@ -90,7 +93,8 @@ impl Agent {
         Ok(())
     }
 
-    /// Fails if a rule denies the caller an action on a topic that the broker uses for it. No rule has to allow that.
+    /// Fails if an ACL denies the caller an action on a topic that the broker uses on the caller's behalf.
+    /// Such an action needs no ACL that allows it.
     pub fn require_not_denied(&self, action: Action, topic: &str) -> Result<()> {
         match self.gateway.guard().denial(self.caller.who(), action, topic) {
             Some(_) => self.require(action, Resource::topic(topic)),
@@ -98,36 +102,41 @@ impl Agent {
         }
     }
 
-    /// Fails if the caller is denied the topic that gets the dead letters of a group with leases.
+    /// Fails if an ACL denies the caller writes to the dead-letter topic of a group that uses leases.
     pub fn require_dead_lettering(&self, group: &str) -> Result<()> {
         let group = broker::groups::queue::keyed::group_of(group);
-        let own = self.gateway.group_settings(group).leases.dead_letter_topic.clone();
-        let topic = own.unwrap_or_else(|| self.gateway.config().dead_letter_topic_of(group).into());
+        let configured = self.gateway.group_settings(group).leases.dead_letter_topic.clone();
+        let topic =
+            configured.unwrap_or_else(|| self.gateway.config().dead_letter_topic_of(group).into());
         self.require_not_denied(Action::Write, &topic)
     }
 
-    /// Whether the caller has the permission. For lists, which leave out the rest silently.
+    /// Whether the caller has the permission. Listings use this to omit resources silently.
     #[must_use]
     pub fn may(&self, action: Action, resource: Resource<'_>) -> bool {
         self.gateway.guard().permits(&self.caller, action, resource)
     }
 
-    /// For looking up what another operation needs. A rule that denies only Describe must not break that one.
+    /// Fails unless the caller may read, delete or describe a resource.
+    ///
+    /// This guards the look-ups that other operations need. An ACL that denies only Describe must not break those operations.
     pub fn require_sight(&self, resource: Resource<'_>) -> Result<()> {
-        match [Action::Read, Action::Delete].into_iter().any(|it| self.may(it, resource)) {
-            true => Ok(()),
-            false => self.require(Action::Describe, resource),
+        if self.may(Action::Read, resource) || self.may(Action::Delete, resource) {
+            return Ok(());
         }
+        self.require(Action::Describe, resource)
     }
 
-    /// Fails unless the caller may see a topic. The right to a group covers its retry topic.
+    /// Fails unless the caller may see a topic. The permission on a group covers the group's retry topic.
     pub fn require_sight_of_queue(&self, topic: &str) -> Result<()> {
-        self.require_sight(
-            topic.strip_prefix(RETRY_PREFIX).map_or(Resource::topic(topic), Resource::group),
-        )
+        let resource = match topic.strip_prefix(RETRY_PREFIX) {
+            Some(group) => Resource::group(group),
+            None => Resource::topic(topic),
+        };
+        self.require_sight(resource)
     }
 
-    /// Like [`Agent::require`], for changing a topic. Nobody may change those of the broker.
+    /// Fails unless the caller has the permission to change a topic. Nobody may change an internal topic.
     pub fn require_change(&self, action: Action, topic: &str) -> Result<()> {
         self.require(action, Resource::topic(topic))?;
         refuse_internal(topic)
@@ -142,13 +151,17 @@ impl Agent {
     /// Fails with this reason, unless the caller is a super user or the cluster has no logins.
     pub fn require_super_user(&self, reason: &str) -> Result<()> {
         let config = self.gateway.config();
-        let is_named = config.security.super_users.iter().any(|it| it == self.caller.principal());
-        Kind::Denied.unless(is_named || self.gateway.guard().is_open(), reason)
+        let is_super_user =
+            config.security.super_users.iter().any(|user| user == self.caller.principal());
+        Kind::Denied.unless(is_super_user || self.gateway.guard().is_open(), reason)
     }
 
-    /// Fails at once where a request would otherwise end in a timeout.
+    /// Fails at once if this node cannot serve clients, because their requests would otherwise time out.
     pub fn require_service(&self) -> Result<()> {
-        self.gateway.obstacle().map_or(Ok(()), |it| Err(Kind::Unavailable.because(it)))
+        match self.gateway.obstacle() {
+            Some(reason) => Err(Kind::Unavailable.because(reason)),
+            None => Ok(()),
+        }
     }
 
     /// Counts against the caller's quota. Returns how long the caller has to pause.
@@ -165,7 +178,8 @@ impl Agent {
         }
     }
 
-    /// Waits until the caller is within its quota. Fails if that takes half of its time. Returns the time that is left.
+    /// Waits until the caller is within its quota. Fails if that would take half of `within` or more.
+    /// Returns what is left of `within`.
     pub async fn throttle(&self, kind: QuotaKind, within: Duration) -> Result<Duration> {
         let pause = self.charge(kind, 0);
         if !pause.is_zero() {
@@ -183,7 +197,7 @@ impl Agent {
     }
 }
 
-/// Fails for a topic of the broker.
+/// Fails if `name` is an internal topic of the broker.
 pub fn refuse_internal(name: &str) -> Result<()> {
     Kind::Invalid
         .unless(!is_internal(name), format_args!("The topic '{name}' belongs to the broker."))

@@ -1,7 +1,7 @@
 //! The messages of a client that can wait, on their way to their partitions.
 //!
-//! While a disk of its partition has no room, an append is *held*: it is repeated without a time limit, as the same batch of
-//! the same producer. Its connection stops reading when its buffer is full, so the client is held back and loses nothing.
+//! An append is *held* while a disk of its partition is full: it is retried without a time limit, as the same batch of the same
+//! producer. The client's connection stops reading when its buffer is full, so the client gets backpressure and loses nothing.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::router::{Patience, Router};
 use crate::stored::Response;
 use crate::tenure::Tenure;
 
-/// Clones share it.
+/// The writes of one client, which wait while a disk is full. Clones share their state.
 #[derive(Clone)]
 pub struct Flow(Arc<Inner>);
 
@@ -29,42 +29,46 @@ struct Inner {
     tenure: Tenure,
     /// The number of its appends that are held.
     held: AtomicUsize,
-    /// The flow of which it is a part.
-    whole: Option<Flow>,
+    /// A flow that also counts this flow's held appends.
+    parent: Option<Flow>,
 }
 
-/// Counts an append as held while it lives.
-struct Held<'a>(&'a Flow);
+/// Counts an append as held until the guard is dropped.
+struct HeldGuard<'a>(&'a Flow);
 
-impl<'a> Held<'a> {
-    fn new(flow: &'a Flow) -> Held<'a> {
-        flow.counters().for_each(|it| _ = it.fetch_add(1, Relaxed));
-        Held(flow)
+impl<'a> HeldGuard<'a> {
+    fn new(flow: &'a Flow) -> HeldGuard<'a> {
+        for counter in flow.held_counters() {
+            counter.fetch_add(1, Relaxed);
+        }
+        HeldGuard(flow)
     }
 }
 
-impl Drop for Held<'_> {
+impl Drop for HeldGuard<'_> {
     fn drop(&mut self) {
-        self.0.counters().for_each(|it| _ = it.fetch_sub(1, Relaxed));
+        for counter in self.0.held_counters() {
+            counter.fetch_sub(1, Relaxed);
+        }
     }
 }
 
 impl Flow {
-    /// It ends with the node's current tenure.
+    /// Creates a flow that takes writes until the node's current tenure ends.
     pub(crate) fn new(router: Arc<Router>) -> Flow {
         let tenure = router.here.tenures.current();
-        Flow(Arc::new(Inner { router, tenure, held: 0.into(), whole: None }))
+        Flow(Arc::new(Inner { router, tenure, held: 0.into(), parent: None }))
     }
 
-    /// A flow whose appends also count for this one.
+    /// Creates a child flow. While an append of the child is held, this flow counts as held too.
     #[must_use]
     pub fn part(&self) -> Flow {
         let router = self.0.router.clone();
         let tenure = self.0.tenure;
-        Flow(Arc::new(Inner { router, tenure, held: 0.into(), whole: Some(self.clone()) }))
+        Flow(Arc::new(Inner { router, tenure, held: 0.into(), parent: Some(self.clone()) }))
     }
 
-    /// Whether an append waits for room. That changes only while the append is polled or dropped.
+    /// Whether an append waits for disk space. The answer changes only while the append is polled or dropped.
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.0.held.load(Relaxed) > 0
@@ -83,12 +87,12 @@ impl Flow {
         None
     }
 
-    /// Fails once its client may have moved on to another node.
+    /// Fails once the cluster has fenced this node, because the flow's client may have moved on to another node.
     pub fn require_tenure(&self) -> Result<()> {
         self.0.router.here.tenures.require(self.0.tenure)
     }
 
-    /// Appends a batch once.
+    /// Appends a batch exactly once to `place`, which is a topic and a partition number.
     #[env::boxed]
     pub async fn append(
         &self,
@@ -97,50 +101,58 @@ impl Flow {
         batch: Bytes,
         is_delayed: bool,
     ) -> Result<Response> {
+        let (topic, partition) = place;
         let write = |patience| producer.append(place, batch, is_delayed, patience);
-        self.write((&place.0.name, place.1), write).await
+        self.write((&topic.name, partition), write).await
     }
 
-    /// Runs a write to a partition. It has the time of a call, unless it is held.
+    /// Runs a write to a partition. The write times out after `CALL_TIME_MAX`, unless it is held.
     pub async fn write<T, F: Future<Output = Result<T>>>(
         &self,
         place: (&str, i32),
         write: impl FnOnce(Patience) -> F,
     ) -> Result<T> {
         self.require_tenure()?;
+
         let mut write = pin!(write(Patience::ENDLESS));
         for _ in 0..CALL_TIME_MAX.as_millis() / HELD_AFTER.as_millis() {
             if let Some(outcome) = timeout(HELD_AFTER, &mut write).await {
                 return outcome;
             }
             if self.lacks_room(place) {
-                // It stays held while replicas catch up after there is room again.
-                let _held = Held::new(self);
+                // The write stays held after space is freed, while the replicas catch up.
+                let _held = HeldGuard::new(self);
                 return write.await;
             }
         }
         Err(Kind::TimedOut.because("the partition has no leader, or its replicas did not answer"))
     }
 
-    fn counters(&self) -> impl Iterator<Item = &AtomicUsize> {
-        std::iter::successors(Some(self), |it| it.0.whole.as_ref()).map(|it| &it.0.held)
+    /// The counters of held appends of this flow and its ancestors.
+    fn held_counters(&self) -> impl Iterator<Item = &AtomicUsize> {
+        std::iter::successors(Some(self), |flow| flow.0.parent.as_ref()).map(|flow| &flow.0.held)
     }
 
-    /// Whether a replica is on a disk that is full or has failed. A node that is alone does not tell the metadata.
+    /// Whether a replica of `place`, a topic name and a partition number, is on a disk that is full or has failed.
     #[must_use]
-    pub fn lacks_room(&self, (name, number): (&str, i32)) -> bool {
+    pub fn lacks_room(&self, place: (&str, i32)) -> bool {
+        let (name, number) = place;
         let here = &self.0.router.here;
-        let own = here.replicas.topic(TopicRef::Name(name)).ok().and_then(|it| it.replica(number));
+        let local_replica =
+            here.replicas.topic(TopicRef::Name(name)).ok().and_then(|topic| topic.replica(number));
         let image = here.node.image();
-        let is_ailing = |topic: &TopicImage, node: NodeId| {
-            image
-                .directory_of(topic, number, node)
-                .is_some_and(|it| image.ailing(node).contains(&it))
+
+        // A single node does not report its disks to the metadata.
+        if local_replica.is_some_and(|replica| replica.storage().dir.is_full()) {
+            return true;
+        }
+
+        let Some(topic) = image.topic(name) else { return false };
+        let Some(partition) = topic.partition(number) else { return false };
+        let is_on_bad_disk = |node: NodeId| {
+            let directory = image.directory_of(topic, number, node);
+            directory.is_some_and(|directory| image.ailing(node).contains(&directory))
         };
-        own.is_some_and(|it| it.storage().dir.is_full())
-            || image.topic(name).is_some_and(|topic| {
-                let partition = topic.partition(number);
-                partition.is_some_and(|it| it.replicas.iter().any(|node| is_ailing(topic, *node)))
-            })
+        partition.replicas.iter().any(|node| is_on_bad_disk(*node))
     }
 }

@@ -100,13 +100,16 @@ impl Remote {
     }
 
     /// Reads some records, and waits for the first, unless the reader has to go back.
+    ///
+    /// `position` holds the next offset, and the leader epoch that the reader knows.
     #[env::boxed]
     pub async fn follow(
         &self,
         partition: PartitionId,
-        (from, known): (i64, i32),
+        position: (i64, i32),
         wait: Duration,
     ) -> Result<Followed> {
+        let (from, known) = position;
         let place = self.place_of(partition)?;
         let patience = self.router.within(wait + NODE_WAIT);
         let go_on = || {

@@ -33,7 +33,7 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// Starts it. `pipes` lead to this node's Kafka listener, with a node's rights. [`Gateway::open`] lets others reach it.
+    /// Starts the gateway. `pipes` lead to this node's Kafka listener, with a node's rights. [`Gateway::open`] lets others reach it.
     #[must_use]
     pub fn start(broker: Arc<Broker>, pipes: Pipes) -> Arc<Gateway> {
         let node = broker.member();
@@ -56,8 +56,8 @@ impl Gateway {
             peers,
             remote,
             surveyor,
-            parts: Default::default(),
-            metrics: Default::default(),
+            parts: ArcSwap::default(),
+            metrics: Mutex::default(),
         })
     }
 
@@ -95,17 +95,17 @@ impl Gateway {
         self.parts.load().iter().find(|it| it.is::<T>())?.clone().downcast().ok()
     }
 
-    /// The same for a protocol's own part. Panics if the protocol is used before it is attached.
+    /// The value of a type that a protocol has attached. Panics if the protocol is used before it is attached.
     #[must_use]
     pub fn part<T: Any + Send + Sync>(&self) -> Arc<T> {
         self.find_part().expect("a protocol is attached before it is used")
     }
 
-    /// The same for a part that is made when it is first used.
+    /// The attached value of a type. On first use, creates it with `new` and attaches it.
     pub fn part_or<T: Any + Send + Sync>(&self, new: impl FnOnce() -> T) -> Arc<T> {
         self.find_part().unwrap_or_else(|| {
             self.attach(&Arc::new(new()));
-            // Of two that are made at once, the first counts.
+            // If two tasks create a value at once, both get the one that was attached first.
             self.part()
         })
     }
@@ -240,6 +240,6 @@ impl Gateway {
             (!self.image().is_alive(self.node()), "The cluster has not admitted the node."),
             (has_no_disk, "All log directories have failed."),
         ];
-        obstacles.into_iter().find(|it| it.0).map(|it| it.1)
+        obstacles.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
     }
 }

@@ -1,4 +1,4 @@
-//! Performs tasks on this node, as the leader of a partition or the coordinator of a group.
+//! Performs requests on this node, as the leader of a partition or the coordinator of a group.
 
 mod finding;
 mod following;
@@ -16,12 +16,14 @@ use broker::{Drivers, Node, Partition, Replicas, TopicImage, TopicRef};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 
+use self::writing::ExpectedMessage;
 use crate::error::{Kind, Result};
 use crate::request::{AwaitMetadata, Pull, Request};
 use crate::rpc::{Services, unserved};
 use crate::stored::{Place, Response};
 use crate::tenure::Tenures;
 
+/// The parts of this node that serve the gateway's requests.
 pub(crate) struct Leader {
     pub node: Arc<Node>,
     pub replicas: Arc<Replicas>,
@@ -29,6 +31,7 @@ pub(crate) struct Leader {
     pub tenures: Tenures,
 }
 
+/// Looks a topic up by name in the node's metadata.
 pub(crate) fn topic(node: &Node, name: &str) -> Result<Arc<TopicImage>> {
     let topic = node.image().topic(name).cloned();
     topic.ok_or_else(|| Kind::NoTopic.because(format_args!("there is no topic {name}")))
@@ -41,7 +44,7 @@ impl Leader {
 
     /// Serves the gateway's own requests.
     pub(crate) fn serve(self: &Arc<Leader>, services: &Services) {
-        services.add(self, |it, task| async move { it.perform_as(None, task).await });
+        services.add(self, |leader, request| async move { leader.perform_as(None, request).await });
         services.add(self, Leader::read);
         services.add(self, Leader::end_of_epoch);
         services.add(self, Leader::await_metadata);
@@ -54,28 +57,34 @@ impl Leader {
         self.node.env.clock.monotonic()
     }
 
-    pub(crate) fn led(&self, (topic, number): &Place) -> Result<Arc<Partition>> {
+    /// The partition at `place`. Fails unless this node leads it.
+    pub(crate) fn led(&self, place: &Place) -> Result<Arc<Partition>> {
+        let (topic, number) = place;
         Ok(self.replicas.topic(TopicRef::Name(topic))?.partition(*number)?)
     }
 
-    async fn await_metadata(
-        self: Arc<Leader>,
-        AwaitMetadata(version): AwaitMetadata,
-    ) -> Result<Response> {
-        let _ = self.node.applied.subscribe().wait_for(|it| *it >= version).await;
+    /// Waits until this node has applied a version of the metadata.
+    async fn await_metadata(self: Arc<Leader>, request: AwaitMetadata) -> Result<Response> {
+        let AwaitMetadata(version) = request;
+        let _ = self.node.applied.subscribe().wait_for(|applied| *applied >= version).await;
         Ok(Response::default())
     }
 
-    fn perform_as(&self, owner: Option<String>, task: Request) -> BoxFuture<'_, Result<Response>> {
-        match task {
+    /// Dispatches a request to its handler. With an `owner`, an `End` or a `Recall` touches only that owner's message.
+    fn perform_as(
+        &self,
+        owner: Option<String>,
+        request: Request,
+    ) -> BoxFuture<'_, Result<Response>> {
+        match request {
             Request::Owned { owner, task } => self.perform_as(Some(owner), *task),
             Request::Append { place, batch, is_delayed } => {
                 // Release 4ae1dc5 knows no reply with a time.
-                let appending = self.append((place, None), batch, is_delayed, false);
-                appending.map_ok(|it| Response { timestamp: None, ..it }).boxed()
+                let appending = self.append(place, None, batch, is_delayed, false);
+                appending.map_ok(|stored| Response { timestamp: None, ..stored }).boxed()
             }
             Request::Store { place, topic, batch, is_delayed } => {
-                self.append((place, Some(topic)), batch, is_delayed, false).boxed()
+                self.append(place, Some(topic), batch, is_delayed, false).boxed()
             }
             Request::Prepare { place, batch, check_after_ms } => {
                 self.prepare(place, batch, check_after_ms, false).boxed()
@@ -84,23 +93,24 @@ impl Leader {
                 self.prepare(place, batch, check_after_ms, true).boxed()
             }
             Request::End { place, offset, message_id, commits } => {
-                self.end(place, offset, (message_id, owner), commits).boxed()
+                self.end(place, offset, ExpectedMessage { id: message_id, owner }, commits).boxed()
             }
             Request::Recall { place, offset, message_id, due } => {
-                self.recall(place, offset, (message_id, owner), due).boxed()
+                self.recall(place, offset, ExpectedMessage { id: message_id, owner }, due).boxed()
             }
             Request::Taken => std::future::ready(Err(unserved())).boxed(),
             Request::Lease { source, token, time, is_sequential, count, filter } => {
-                self.lease(source, (token, time, is_sequential), count, filter).boxed()
+                self.lease(source, token, time, is_sequential, count, filter).boxed()
             }
             Request::Repeat { source, token } => self.repeat(source, token).boxed(),
             Request::Wait { source } if source.lite_topics.is_some() => {
                 self.wait_for_lite(source).boxed()
             }
+            Request::Wait { source } => self.wait(source).boxed(),
             Request::Seek { place, group, key, start } => {
                 self.seek(place, group, key, start).boxed()
             }
-            Request::Wait { source } => self.wait(source).boxed(),
+
             Request::Settle { place, group, offset, token, disposition } => {
                 self.settle(place, group, offset, token, disposition).boxed()
             }

@@ -25,12 +25,12 @@ use crate::rpc::{AnyRpc, Effect, Outcome, Services, SignalReader, put, unserved}
 use crate::stored::{self, Response};
 
 /// A message takes no further frame once it has this size.
-const MAIL_BYTES: usize = 1 << 20;
+const MESSAGE_BYTES: usize = 1 << 20;
 
-/// Most frames need no more.
+/// The initial capacity of a frame's buffer, which is enough for most frames.
 const FRAME_BYTES_USUAL: usize = 128;
 
-/// For connecting, and for the confirmation. A node that is alive does both at once.
+/// The timeout for connecting, and for the confirmation of a message. A node that is alive does both at once.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 // A frame has its sender, the number of its request, and one of these kinds. Any other kind is a reply or a signal.
@@ -45,58 +45,78 @@ const UNADMITTED: u8 = 10;
 /// A length of four bytes and another kind follow, so a node can skip what it does not know. It needs [`Level::FRAMES`].
 const SIZED: u8 = 11;
 
-/// Adds the kind and the value of a frame.
+/// Writes the kind and the value of a frame.
 pub(crate) type Content<'a> = &'a dyn Fn(&mut Vec<u8>) -> Result<()>;
 
-type Encoded = (Vec<u8>, (OwnedSemaphorePermit, Room));
+/// An encoded frame in an outbox. It holds its share of the outbox's limits until it is dropped.
+struct QueuedFrame {
+    bytes: Vec<u8>,
+    _permit: OwnedSemaphorePermit,
+    _room: Room,
+}
 
-/// The other node, and the number that the asking node gave a task.
-type Key = (NodeId, u64);
+/// Identifies a request between this node and another.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct CallId {
+    peer: NodeId,
+    /// The number that the asking node gave the request.
+    number: u64,
+}
 
+/// The readers for the signals of one message, each with the kind of frame that it reads.
+type SignalReaders = Vec<(u8, SignalReader)>;
+
+/// This node's end of the connections to all other nodes.
 pub(crate) struct Link {
     node: Arc<Node>,
     leader: Arc<Leader>,
     /// Starts at random, so that a restarted node does not take outcomes that were meant for its predecessor.
-    next: AtomicU64,
+    next_number: AtomicU64,
     outboxes: Mutex<HashMap<NodeId, Outbox>>,
-    asked: Mutex<HashMap<Key, oneshot::Sender<Outcome>>>,
-    running: Mutex<HashMap<Key, AbortHandle>>,
+    /// This node's requests that wait for a reply.
+    awaiting_reply: Mutex<HashMap<CallId, oneshot::Sender<Outcome>>>,
+    /// The tasks that serve requests of other nodes.
+    running: Mutex<HashMap<CallId, AbortHandle>>,
     pub services: Services,
 }
 
+/// The frames that wait for the connection to one node.
 struct Outbox {
-    frames: mpsc::UnboundedSender<Encoded>,
-    room: Arc<Semaphore>,
+    frames: mpsc::UnboundedSender<QueuedFrame>,
+    /// Has one permit for each byte that may still be queued.
+    free_bytes: Arc<Semaphore>,
     relay: Deliveries,
 }
 
-/// Cancels a task whose outcome nobody waits for any more.
-struct Asking<'a>(&'a Arc<Link>, Key);
+/// Cancels a request at the other node if its caller leaves before the reply.
+struct CancelOnDrop<'a> {
+    link: &'a Arc<Link>,
+    call: CallId,
+}
 
-impl Drop for Asking<'_> {
+impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
-        let was_open = self.0.asked.lock().remove(&self.1).is_some();
-        if was_open {
-            let _ = self.0.post(self.1, &|frame| put(frame, &[CANCEL], &()));
+        let was_unanswered = self.link.awaiting_reply.lock().remove(&self.call).is_some();
+        if was_unanswered {
+            let _ = self.link.post(self.call, &|frame| put(frame, &[CANCEL], &()));
         }
     }
 }
 
 impl Link {
     pub(crate) fn new(leader: Arc<Leader>) -> Link {
-        let node = leader.node.clone();
-        let next = leader.node.env.random.next_u64().into();
         Link {
-            node,
+            node: leader.node.clone(),
+            next_number: leader.node.env.random.next_u64().into(),
             leader,
-            next,
-            outboxes: Default::default(),
-            asked: Default::default(),
-            running: Default::default(),
-            services: Default::default(),
+            outboxes: Mutex::default(),
+            awaiting_reply: Mutex::default(),
+            running: Mutex::default(),
+            services: Services::default(),
         }
     }
 
+    /// Aborts the tasks that serve requests of other nodes.
     pub(crate) fn stop(&self) {
         std::mem::take(&mut *self.running.lock()).values().for_each(AbortHandle::abort);
     }
@@ -114,125 +134,158 @@ impl Link {
         )?;
 
         let (sender, outcome) = oneshot::channel();
-        let asking = Asking(self, (node, self.next.fetch_add(1, Ordering::Relaxed)));
-        self.asked.lock().insert(asking.1, sender);
+        let call = CallId { peer: node, number: self.next_number.fetch_add(1, Ordering::Relaxed) };
+        let guard = CancelOnDrop { link: self, call };
+        self.awaiting_reply.lock().insert(guard.call, sender);
+
         let is_unadmitted = request.effect().is_write()
             && !self.leader.tenures.is_member()
             && knows(Level::CONTRACT);
-        self.post(asking.1, &|frame| {
+        self.post(guard.call, &|frame| {
             frame.push(if is_unadmitted { UNADMITTED } else { REQUEST });
             request.put(frame)
         })?;
+
         outcome.await.map_err(|_| unavailable(format_args!("node {node} cannot be reached")))?
     }
 
-    /// Takes the frames of one message. Returns whether it understood them.
-    pub(crate) fn open_mail(self: &Arc<Link>, mut mail: &[u8]) -> bool {
-        let mut readers = Vec::new();
-        while let Ok(((node, number), rest)) = take_from_bytes(mail)
-            && self.node.image().broker(NodeId(node)).is_some()
-            && let Some(rest) = self.take_frame((NodeId(node), number), rest, &mut readers)
-        {
-            mail = rest;
+    /// Handles the frames of one message from another node. Returns whether it understood all of them.
+    pub(crate) fn receive(self: &Arc<Link>, mut message: &[u8]) -> bool {
+        let mut readers = SignalReaders::new();
+        while let Ok(((sender, number), frame)) = take_from_bytes(message) {
+            let call = CallId { peer: NodeId(sender), number };
+            if self.node.image().broker(call.peer).is_none() {
+                break;
+            }
+            let Some(rest) = self.take_frame(call, frame, &mut readers) else { break };
+            message = rest;
         }
-        mail.is_empty()
+        message.is_empty()
     }
 
-    /// Returns the bytes after the frame.
+    /// Handles one frame, and returns the bytes after it. Skips an unknown frame that has a length, and refuses it if it
+    /// is a request. Returns `None` if the end of the frame cannot be found.
     fn take_frame<'a>(
         self: &Arc<Link>,
-        key: Key,
+        call: CallId,
         bytes: &'a [u8],
-        readers: &mut Vec<(u8, SignalReader)>,
+        readers: &mut SignalReaders,
     ) -> Option<&'a [u8]> {
-        let [SIZED, rest @ ..] = bytes else { return self.take_content(key, bytes, readers) };
+        let [SIZED, rest @ ..] = bytes else { return self.take_content(call, bytes, readers) };
         let (len, rest) = rest.split_first_chunk()?;
         let (content, rest) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;
-        if self.take_content(key, content, readers).is_none()
-            && matches!(content, [REQUEST | UNADMITTED, ..])
-        {
-            self.refuse(key, &unserved());
+
+        let is_understood = self.take_content(call, content, readers).is_some();
+        if !is_understood && matches!(content, [REQUEST | UNADMITTED, ..]) {
+            self.refuse(call, &unserved());
         }
         Some(rest)
     }
 
+    /// Acts on a frame by its kind: starts or cancels a request, passes a reply to its caller, or reads a signal.
+    /// Returns the bytes after the frame, or `None` if the frame is not understood.
     fn take_content<'a>(
         self: &Arc<Link>,
-        key: Key,
+        call: CallId,
         bytes: &'a [u8],
-        readers: &mut Vec<(u8, SignalReader)>,
+        readers: &mut SignalReaders,
     ) -> Option<&'a [u8]> {
         let (&kind, value) = bytes.split_first()?;
-        if let Some((_, read)) = readers.iter_mut().find(|it| it.0 == kind) {
-            return read(key.0, value);
+        if let Some((_, read)) = readers.iter_mut().find(|(known, _)| *known == kind) {
+            return read(call.peer, value);
         }
 
-        let (outcome, rest): (Outcome, _) = match kind {
+        match kind {
             REQUEST | UNADMITTED => {
                 let (request, rest) = self.services.take_request(value)?;
-                self.begin(key, request, kind == UNADMITTED);
-                return Some(rest);
+                self.start_serving(call, request, kind == UNADMITTED);
+                Some(rest)
             }
             CANCEL => {
-                self.running.lock().remove(&key).iter().for_each(AbortHandle::abort);
-                return Some(value);
+                if let Some(task) = self.running.lock().remove(&call) {
+                    task.abort();
+                }
+                Some(value)
             }
             STORED => {
                 let ((offset, time), rest) = take_from_bytes(value).ok()?;
-                (
-                    Ok(Box::new(Response { offset, timestamp: Some(time), ..Response::default() })),
-                    rest,
-                )
+                let stored = Response { offset, timestamp: Some(time), ..Response::default() };
+                self.complete(call, Ok(Box::new(stored)));
+                Some(rest)
             }
             _ if let Some(value) = bytes.strip_prefix(FAILURE) => {
-                take_from_bytes(value).map(|(error, rest)| (Err(error), rest)).ok()?
+                let (error, rest) = take_from_bytes(value).ok()?;
+                self.complete(call, Err(error));
+                Some(rest)
             }
-            _ if let Some((reply, rest)) = self.services.take_reply(bytes) => (Ok(reply), rest),
+            _ if let Some((reply, rest)) = self.services.take_reply(bytes) => {
+                self.complete(call, Ok(reply));
+                Some(rest)
+            }
             _ => {
-                return readers.push_mut((kind, self.services.signal_reader(kind)?)).1(
-                    key.0, value,
-                );
+                let (_, read) = readers.push_mut((kind, self.services.signal_reader(kind)?));
+                read(call.peer, value)
             }
-        };
-        drop(self.asked.lock().remove(&key).map(|it| it.send(outcome)));
-        Some(rest)
+        }
     }
 
-    fn begin(self: &Arc<Link>, key: Key, request: Box<dyn AnyRpc>, is_unadmitted: bool) {
-        // The sender has frozen with this frame in its hands, and its clients have moved on.
-        if request.effect().is_write() && !is_unadmitted && self.is_given_up(key.0) {
-            return self.refuse(key, &unavailable("the cluster has given the client's node up"));
+    /// Passes the outcome of a request to its caller, if the caller still waits.
+    fn complete(&self, call: CallId, outcome: Outcome) {
+        if let Some(caller) = self.awaiting_reply.lock().remove(&call) {
+            let _ = caller.send(outcome);
         }
+    }
+
+    /// Starts a task for a request of another node. Refuses a write from a node that the cluster has fenced.
+    fn start_serving(
+        self: &Arc<Link>,
+        call: CallId,
+        request: Box<dyn AnyRpc>,
+        is_unadmitted: bool,
+    ) {
+        // The sender froze before it sent this frame, and its clients have moved to other nodes since.
+        if request.effect().is_write() && !is_unadmitted && self.is_fenced(call.peer) {
+            return self.refuse(call, &unavailable("the cluster has given the client's node up"));
+        }
+
         // The task cannot remove its entry before this lock is released.
         let mut running = self.running.lock();
-        running.insert(key, env::spawn(self.clone().serve(key, request)).abort_handle());
+        running.insert(call, env::spawn(self.clone().serve(call, request)).abort_handle());
     }
 
-    fn is_given_up(&self, node: NodeId) -> bool {
+    /// Whether the cluster has fenced a node. Always false below [`Level::CONTRACT`], where no write is marked [`UNADMITTED`].
+    fn is_fenced(&self, node: NodeId) -> bool {
         let image = self.node.image();
         !image.is_alive(node) && image.knows(Level::CONTRACT)
     }
 
-    /// Messages for the consumers of another node wait until the connection has room for them.
+    /// Performs a request of another node. A read or a lease waits until the connection to that node has room for messages.
     async fn perform(&self, node: NodeId, request: Box<dyn AnyRpc>) -> Outcome {
         let effect = request.effect();
-        let relay = matches!(effect, Effect::Read | Effect::Lease)
-            .then(|| self.outboxes.lock().get(&node).map(|it| it.relay.clone()));
-        let Some(relay) = relay.flatten() else { return self.services.perform(request).await };
+        let relay = match effect {
+            Effect::Read | Effect::Lease => {
+                self.outboxes.lock().get(&node).map(|outbox| outbox.relay.clone())
+            }
+            _ => None,
+        };
+        let Some(relay) = relay else { return self.services.perform(request).await };
+
         if effect == Effect::Read {
             let read = || self.services.perform(request.duplicate());
-            return stored::within(relay.room(), |it| it.messages(), read).await;
+            return stored::within(relay.room(), |reply| reply.messages(), read).await;
         }
         relay.until_room().await;
         self.services.perform(request).await
     }
 
-    async fn serve(self: Arc<Link>, key: Key, request: Box<dyn AnyRpc>) {
-        let outcome = env::clock::timeout(CALL_TIME_MAX, self.perform(key.0, request)).await;
-        self.running.lock().remove(&key);
+    /// Performs a request of another node, and posts the reply or the error. Posts nothing after a timeout.
+    async fn serve(self: Arc<Link>, call: CallId, request: Box<dyn AnyRpc>) {
+        let outcome = env::clock::timeout(CALL_TIME_MAX, self.perform(call.peer, request)).await;
+        self.running.lock().remove(&call);
         let Some(outcome) = outcome else { return };
+
         let posted = outcome.and_then(|reply| {
-            self.post(key, &|frame| match (&*reply as &dyn Any).downcast_ref() {
+            self.post(call, &|frame| match (&*reply as &dyn Any).downcast_ref() {
                 Some(Response { offset, timestamp: Some(time), .. }) => {
                     put(frame, &[STORED], &(offset, time))
                 }
@@ -240,23 +293,27 @@ impl Link {
             })
         });
         if let Err(error) = posted {
-            self.refuse(key, &error);
+            self.refuse(call, &error);
         }
     }
 
-    fn refuse(self: &Arc<Link>, key: Key, error: &Error) {
-        let _ = self.post(key, &|frame| put(frame, FAILURE, error));
+    /// Answers a request of another node with an error.
+    fn refuse(self: &Arc<Link>, call: CallId, error: &Error) {
+        let _ = self.post(call, &|frame| put(frame, FAILURE, error));
     }
 
-    fn post(self: &Arc<Link>, key: Key, content: Content<'_>) -> Result<()> {
-        self.post_unless(key, content, 0).map(drop)
+    /// Queues a frame for the other node of a call.
+    fn post(self: &Arc<Link>, call: CallId, content: Content<'_>) -> Result<()> {
+        self.post_leaving_spare(call.peer, call.number, content, 0).map(drop)
     }
 
+    /// Encodes a frame: this node's id, the request's number, the length if all nodes understand it, and the content.
     fn frame(&self, number: u64, content: Content<'_>) -> Result<Vec<u8>> {
         let mut frame = Vec::with_capacity(FRAME_BYTES_USUAL);
         put(&mut frame, &[], &(self.node.id.0, number))?;
         if !self.node.image().knows(Level::FRAMES) {
-            return content(&mut frame).map(|()| frame);
+            content(&mut frame)?;
+            return Ok(frame);
         }
 
         frame.extend([SIZED, 0, 0, 0, 0]);
@@ -267,44 +324,56 @@ impl Link {
         Ok(frame)
     }
 
-    /// Posts a frame if at least `spare` bytes are free. Returns the bytes that wait.
-    pub(crate) fn post_unless(
+    /// Queues a frame for a node, if at least `spare` bytes of the outbox stay free. Returns how many bytes are queued then.
+    pub(crate) fn post_leaving_spare(
         self: &Arc<Link>,
-        (node, number): Key,
+        node: NodeId,
+        number: u64,
         content: Content<'_>,
         spare: usize,
     ) -> Result<usize> {
         let bytes = self.frame(number, content)?;
         let mut outboxes = self.outboxes.lock();
-        let outbox = outboxes.entry(node).or_insert_with(|| {
-            let (frames, waiting) = mpsc::unbounded_channel();
-            self.node.env.supervisor.spawn(carry(Arc::downgrade(self), node, waiting));
-            Outbox {
-                frames,
-                room: Arc::new(Semaphore::new(RELAY_BYTES_MAX)),
-                relay: self.leader.replicas.budget.new_relay(),
-            }
-        });
+        let outbox = outboxes.entry(node).or_insert_with(|| self.open_outbox(node));
 
-        let room =
-            outbox.room.clone().try_acquire_many_owned(bytes.len().try_into().unwrap_or(u32::MAX));
-        let free = outbox.room.available_permits();
-        let room = room.ok().filter(|_| free >= spare).ok_or_else(|| {
-            Kind::Busy.because(format_args!("the connection to node {node} is overloaded"))
-        })?;
-        let mut counted = outbox.relay.room();
-        counted.count(bytes.len());
-        outbox.frames.send((bytes, (room, counted))).map_err(unavailable)?;
+        let len = bytes.len().try_into().unwrap_or(u32::MAX);
+        let permit = outbox.free_bytes.clone().try_acquire_many_owned(len);
+        let free = outbox.free_bytes.available_permits();
+        let permit = match permit {
+            Ok(permit) if free >= spare => permit,
+            _ => {
+                return Err(
+                    Kind::Busy.because(format_args!("the connection to node {node} is overloaded"))
+                );
+            }
+        };
+
+        let mut room = outbox.relay.room();
+        room.count(bytes.len());
+        let frame = QueuedFrame { bytes, _permit: permit, _room: room };
+        outbox.frames.send(frame).map_err(unavailable)?;
         Ok(RELAY_BYTES_MAX - free)
     }
 
+    /// Creates the outbox for a node, and starts the task that sends its frames.
+    fn open_outbox(self: &Arc<Link>, node: NodeId) -> Outbox {
+        let (frames, queued) = mpsc::unbounded_channel();
+        self.node.env.supervisor.spawn(send_frames(Arc::downgrade(self), node, queued));
+        Outbox {
+            frames,
+            free_bytes: Arc::new(Semaphore::new(RELAY_BYTES_MAX)),
+            relay: self.leader.replicas.budget.new_relay(),
+        }
+    }
+
+    /// Sends a message to a node, and connects first if necessary. Returns the connection if the node has confirmed the message.
     async fn deliver(
         &self,
         node: NodeId,
-        known: Option<Connection>,
-        mail: Vec<u8>,
+        existing: Option<Connection>,
+        message: Vec<u8>,
     ) -> Option<Connection> {
-        let connection = match known {
+        let connection = match existing {
             Some(connection) => connection,
             None => {
                 let name = format!("walser-rocketmq-{}", self.node.id);
@@ -315,12 +384,17 @@ impl Link {
                     .ok()?
             }
         };
-        connection.ask_node(mail, TIMEOUT).await.ok().map(|_| connection)
+        connection.ask_node(message, TIMEOUT).await.ok()?;
+        Some(connection)
     }
 }
 
-/// Sends the frames for one node. When the connection fails, so do all tasks that wait for that node.
-async fn carry(link: Weak<Link>, node: NodeId, mut frames: mpsc::UnboundedReceiver<Encoded>) {
+/// Sends the frames for one node. When the connection fails, so do all requests that wait for that node.
+async fn send_frames(
+    link: Weak<Link>,
+    node: NodeId,
+    mut frames: mpsc::UnboundedReceiver<QueuedFrame>,
+) {
     let mut connection: Option<Connection> = None;
     loop {
         let lost =
@@ -330,23 +404,23 @@ async fn carry(link: Weak<Link>, node: NodeId, mut frames: mpsc::UnboundedReceiv
             frame = frames.recv() => frame,
         };
         let Some(link) = link.upgrade() else { return };
-        let known = connection.take();
+        let existing = connection.take();
 
-        if let Some((first, _)) = first {
-            let mut mail = [RELAYED, &first].concat();
-            while mail.len() < MAIL_BYTES
-                && let Ok((frame, _)) = frames.try_recv()
+        if let Some(first) = &first {
+            let mut message = [RELAYED, &first.bytes].concat();
+            while message.len() < MESSAGE_BYTES
+                && let Ok(frame) = frames.try_recv()
             {
-                mail.extend_from_slice(&frame);
+                message.extend_from_slice(&frame.bytes);
             }
-            connection = Box::pin(link.deliver(node, known, mail)).await;
+            connection = Box::pin(link.deliver(node, existing, message)).await;
         }
 
         if connection.is_none() {
-            // A failed task must not arrive after its repetition, or an ordered message would come again late.
-            let mut asked = link.asked.lock();
+            // A failed request must not arrive after its retry, or an ordered message would come again late.
+            let mut awaiting_reply = link.awaiting_reply.lock();
             while frames.try_recv().is_ok() {}
-            asked.retain(|(other, _), _| *other != node);
+            awaiting_reply.retain(|call, _| call.peer != node);
         }
     }
 }

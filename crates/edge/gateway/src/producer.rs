@@ -5,10 +5,10 @@
 //!
 //! Small messages that come at the same moment share a batch, which saves work for the leader, every follower and
 //! every reader. No timer is involved: the first message waits only for the tasks that are ready to run.
-//! A batch that shares with nobody and finds its partition idle goes in its caller's task, which saves two wake-ups.
+//! A batch that cannot be joined and finds its partition idle is sent in its caller's task, which saves two wake-ups.
 //!
-//! A batch is not repeated after all its callers have left, because their clients may have sent newer messages since. So that
-//! this holds for each message, none shares a batch while its partition takes nothing.
+//! A batch is not retried after all its callers have left, because their clients may have sent newer messages since. To keep
+//! that true for each single message, messages are not joined while their partition is unavailable.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -38,11 +38,11 @@ const MESSAGES_MAX: usize = 32;
 /// Appends batches for all clients of a node.
 pub struct Producer {
     router: Arc<Router>,
-    lanes: Mutex<HashMap<(TopicId, i32), Arc<Lane>>>,
+    writers: Mutex<HashMap<(TopicId, i32), Arc<PartitionWriter>>>,
 }
 
-/// The way to one partition.
-struct Lane {
+/// Queues, joins and sends the batches for one partition.
+struct PartitionWriter {
     router: Arc<Router>,
     topic: TopicId,
     place: Place,
@@ -53,54 +53,80 @@ struct Lane {
 
 #[derive(Default)]
 struct State {
-    waiting: VecDeque<Waiting>,
-    idle: Vec<ProducerSlot>,
-    busy: usize,
-    /// Whether a slot is about to take what waits.
-    is_collected: bool,
-    /// When the messages of callers that have left are next removed, while all slots are stuck.
+    waiting: VecDeque<PendingAppend>,
+    idle_slots: Vec<ProducerSlot>,
+    busy_slots: usize,
+    /// Whether a task has been started and is about to take the waiting appends.
+    has_collector: bool,
+    /// When to next remove the appends of callers that have left, while all slots are stuck.
     sweep_at: Duration,
 }
 
-/// A producer id, its epoch and its next sequence number. `None` until it is needed.
-type ProducerSlot = Option<(ProducerId, ProducerEpoch, i32)>;
+/// What the next batch of a slot is stamped with.
+#[derive(Clone, Copy)]
+struct ProducerState {
+    id: ProducerId,
+    epoch: ProducerEpoch,
+    next_sequence: i32,
+}
 
-/// A slot that a caller uses itself. It goes back to its lane even if the caller leaves.
-struct Taken<'a> {
-    lane: &'a Arc<Lane>,
+/// `None` until the slot needs a producer id.
+type ProducerSlot = Option<ProducerState>;
+
+/// A slot that a caller uses in its own task. The guard returns the slot to its writer even if the caller leaves.
+struct SlotGuard<'a> {
+    writer: &'a Arc<PartitionWriter>,
     slot: ProducerSlot,
 }
 
-impl Drop for Taken<'_> {
+impl Drop for SlotGuard<'_> {
     fn drop(&mut self) {
-        self.lane.give_back(&mut self.lane.state.lock(), self.slot.take());
+        self.writer.release_slot(&mut self.writer.state.lock(), self.slot.take());
     }
 }
 
-struct Waiting {
+/// A caller's batch that waits for a slot.
+struct PendingAppend {
     batch: Bytes,
     is_delayed: bool,
+    /// The batch must not be joined with others.
     stays_alone: bool,
+    /// See [`Producer::append_surely`].
     is_sure: bool,
     patience: Patience,
     tenure: Tenure,
     outcome: oneshot::Sender<Result<Response>>,
 }
 
-/// Those who wait for a batch.
+impl PendingAppend {
+    /// Whether the caller has stopped waiting for the outcome.
+    fn is_abandoned(&self) -> bool {
+        self.outcome.is_closed()
+    }
+
+    fn can_share_batch_with(&self, other: &PendingAppend) -> bool {
+        !self.stays_alone
+            && !other.stays_alone
+            && self.is_delayed == other.is_delayed
+            && self.tenure == other.tenure
+            && self.patience.is_endless() == other.patience.is_endless()
+    }
+}
+
+/// The callers that wait for one batch, and their combined requirements.
 #[derive(Clone, Copy)]
 struct Callers<'a> {
     patience: Patience,
     tenure: Tenure,
     /// See [`Producer::append_surely`].
     is_sure: bool,
-    /// Empty if the batch goes in its caller's task.
-    group: &'a [Waiting],
+    /// Empty if the batch is sent in its caller's task.
+    group: &'a [PendingAppend],
 }
 
 impl Producer {
     pub(crate) fn new(router: Arc<Router>) -> Producer {
-        Producer { router, lanes: Mutex::default() }
+        Producer { router, writers: Mutex::default() }
     }
 
     /// Appends a batch once, and waits for all in-sync replicas. An attempt that is under way goes on after it is cancelled.
@@ -111,186 +137,213 @@ impl Producer {
         is_delayed: bool,
         patience: Patience,
     ) -> impl Future<Output = Result<Response>> {
-        self.append_as(place, (batch, is_delayed), patience, false)
+        let (topic, partition) = place;
+        self.append_as(topic, partition, batch, is_delayed, patience, false)
     }
 
-    /// The same, and a refusal proves that the batch is not stored. That of a repetition becomes [`Kind::Unavailable`].
+    /// Appends like [`Producer::append`], and guarantees that a refused batch is not stored.
+    ///
+    /// The refusal of a retry becomes [`Kind::Unavailable`], because the first attempt may be stored.
+    /// `batch` holds the bytes and whether they are delayed.
     pub fn append_surely(
         &self,
         place: (&TopicImage, i32),
         batch: (Bytes, bool),
         patience: Patience,
     ) -> impl Future<Output = Result<Response>> {
-        self.append_as(place, batch, patience, true)
+        let (topic, partition) = place;
+        let (batch, is_delayed) = batch;
+        self.append_as(topic, partition, batch, is_delayed, patience, true)
     }
 
+    /// Sends a batch directly if it cannot be joined and its partition is idle. Otherwise queues it, and waits for the outcome.
     async fn append_as(
         &self,
-        (topic, partition): (&TopicImage, i32),
-        (batch, is_delayed): (Bytes, bool),
+        topic: &TopicImage,
+        partition: i32,
+        batch: Bytes,
+        is_delayed: bool,
         patience: Patience,
         is_sure: bool,
     ) -> Result<Response> {
-        let is_small = batch.len() <= MESSAGE_BYTES_MAX
-            && Batch::parse(&batch)
-                .is_ok_and(|it| it.header.record_count == 1 && it.header.codec() == Codec::None);
-        let lane = self.lane(topic, partition);
+        let stays_alone = !is_small_message(&batch);
+        let writer = self.writer(topic, partition);
         let tenure = self.router.here.tenures.current();
 
-        if !is_small
+        if stays_alone
             && self.router.now() < patience.until
-            && let Some(mut taken) = lane.take_if_idle()
+            && let Some(mut guard) = writer.take_slot_if_idle()
         {
             let callers = Callers { patience, tenure, is_sure, group: &[] };
-            return Box::pin(lane.send(&mut taken.slot, batch, is_delayed, callers)).await;
+            return Box::pin(writer.send(&mut guard.slot, batch, is_delayed, callers)).await;
         }
 
         let (outcome, done) = oneshot::channel();
-        {
-            let mut state = lane.state.lock();
-            let stays_alone = !is_small;
-            if lane.is_stuck.load(Relaxed) && self.router.now() >= state.sweep_at {
-                state.sweep_at = self.router.now() + HELD_AFTER;
-                state.waiting.retain(|it| !it.outcome.is_closed());
-            }
-
-            state.waiting.push_back(Waiting {
-                batch,
-                is_delayed,
-                stays_alone,
-                is_sure,
-                patience,
-                tenure,
-                outcome,
-            });
-            lane.wake(&mut state);
-        }
+        writer.enqueue(PendingAppend {
+            batch,
+            is_delayed,
+            stays_alone,
+            is_sure,
+            patience,
+            tenure,
+            outcome,
+        });
 
         if patience.is_endless() {
             return done.await.map_err(unavailable)?;
         }
-
-        let done =
-            env::clock::timeout(patience.until.saturating_sub(self.router.now()), done).await;
-        done.ok_or_else(|| {
-            Kind::TimedOut.because("the replicas of the partition did not answer in time")
-        })?
-        .map_err(unavailable)?
+        let time_left = patience.until.saturating_sub(self.router.now());
+        match env::clock::timeout(time_left, done).await {
+            Some(received) => received.map_err(unavailable)?,
+            None => {
+                Err(Kind::TimedOut.because("the replicas of the partition did not answer in time"))
+            }
+        }
     }
 
-    fn lane(&self, topic: &TopicImage, partition: i32) -> Arc<Lane> {
-        let mut lanes = self.lanes.lock();
-        if let Some(lane) = lanes.get(&(topic.id, partition)) {
-            return lane.clone();
-        }
-        if lanes.len() == lanes.capacity() {
-            let image = self.router.here.node.image();
-            lanes.retain(|(id, _), _| image.topic_by_id(*id).is_some());
+    /// The writer of a partition, which is created on first use.
+    fn writer(&self, topic: &TopicImage, partition: i32) -> Arc<PartitionWriter> {
+        let mut writers = self.writers.lock();
+        if let Some(writer) = writers.get(&(topic.id, partition)) {
+            return writer.clone();
         }
 
-        let router = self.router.clone();
-        let place = (topic.name.clone(), partition);
-        let lane = Arc::new(Lane {
-            router,
+        // Before the map grows, drop the writers of deleted topics.
+        if writers.len() == writers.capacity() {
+            let image = self.router.here.node.image();
+            writers.retain(|(id, _), _| image.topic_by_id(*id).is_some());
+        }
+
+        let writer = Arc::new(PartitionWriter {
+            router: self.router.clone(),
             topic: topic.id,
-            place,
-            state: Default::default(),
-            is_stuck: Default::default(),
+            place: (topic.name.clone(), partition),
+            state: Mutex::default(),
+            is_stuck: AtomicBool::new(false),
         });
-        lanes.insert((topic.id, partition), lane.clone());
-        lane
+        writers.insert((topic.id, partition), writer.clone());
+        writer
     }
 }
 
-impl Lane {
-    /// Starts a free slot for the waiting messages.
-    fn wake(self: &Arc<Lane>, state: &mut State) {
-        if !state.waiting.is_empty() && !state.is_collected && state.busy < BATCHES_IN_FLIGHT_MAX {
-            state.busy += 1;
-            state.is_collected = true;
-            self.router
-                .here
-                .node
-                .env
-                .supervisor
-                .spawn(self.clone().carry(state.idle.pop().flatten()));
-        }
-    }
-
-    fn take_if_idle(self: &Arc<Lane>) -> Option<Taken<'_>> {
+impl PartitionWriter {
+    /// Queues an append. While the partition is unavailable, also drops abandoned appends from time to time.
+    fn enqueue(self: &Arc<Self>, append: PendingAppend) {
         let mut state = self.state.lock();
-        (state.busy == 0).then(|| {
-            state.busy = 1;
-            Taken { lane: self, slot: state.idle.pop().flatten() }
-        })
+        if self.is_stuck.load(Relaxed) && self.router.now() >= state.sweep_at {
+            state.sweep_at = self.router.now() + HELD_AFTER;
+            state.waiting.retain(|waiting| !waiting.is_abandoned());
+        }
+
+        state.waiting.push_back(append);
+        self.start_collector(&mut state);
     }
 
-    fn give_back(self: &Arc<Lane>, state: &mut State, slot: ProducerSlot) {
-        state.idle.push(slot);
-        state.busy -= 1;
-        self.wake(state);
+    /// Starts a task for the waiting appends, if a slot is free and no task is about to take them.
+    fn start_collector(self: &Arc<Self>, state: &mut State) {
+        let has_free_slot = state.busy_slots < BATCHES_IN_FLIGHT_MAX;
+        if state.waiting.is_empty() || state.has_collector || !has_free_slot {
+            return;
+        }
+
+        state.busy_slots += 1;
+        state.has_collector = true;
+        let slot = state.idle_slots.pop().flatten();
+        self.router.here.node.env.supervisor.spawn(self.clone().send_next_batch(slot));
     }
 
-    /// A task of its own, so that the others go on if one caller leaves.
-    async fn carry(self: Arc<Lane>, mut slot: ProducerSlot) {
+    /// Takes a slot if no batch is in flight to the partition.
+    fn take_slot_if_idle(self: &Arc<Self>) -> Option<SlotGuard<'_>> {
+        let mut state = self.state.lock();
+        if state.busy_slots > 0 {
+            return None;
+        }
+        state.busy_slots = 1;
+        Some(SlotGuard { writer: self, slot: state.idle_slots.pop().flatten() })
+    }
+
+    fn release_slot(self: &Arc<Self>, state: &mut State, slot: ProducerSlot) {
+        state.idle_slots.push(slot);
+        state.busy_slots -= 1;
+        self.start_collector(state);
+    }
+
+    /// Sends the next waiting appends as one batch, and tells each caller its outcome.
+    ///
+    /// This runs in a task of its own, so that the other callers go on if one leaves.
+    async fn send_next_batch(self: Arc<Self>, mut slot: ProducerSlot) {
+        // Tasks that are ready to run may add their messages first.
         tokio::task::yield_now().await;
-        let group = self.collect();
+        let group = self.collect_group();
         let outcome = self.send_group(&mut slot, &group).await;
+
         let mut state = self.state.lock();
         match outcome {
-            // A refusal may be the fault of one message, or of their sum.
+            // One message or the joined size may have caused the refusal, so each message is sent again alone.
             Err(error) if group.len() > 1 && is_refusal(&error) => {
-                for it in group.into_iter().rev() {
-                    state.waiting.push_front(Waiting { stays_alone: true, ..it });
+                for append in group.into_iter().rev() {
+                    state.waiting.push_front(PendingAppend { stays_alone: true, ..append });
                 }
             }
             outcome => {
-                for (delta, it) in (0..).zip(group) {
-                    let own = outcome.as_ref().map_err(Clone::clone).map(|done| Response {
-                        offset: done.offset + delta,
-                        timestamp: done.timestamp,
-                        ..Response::default()
-                    });
-                    let _ = it.outcome.send(own);
+                for (offset_delta, append) in (0..).zip(group) {
+                    let own_outcome = match &outcome {
+                        Ok(stored) => Ok(Response {
+                            offset: stored.offset + offset_delta,
+                            timestamp: stored.timestamp,
+                            ..Response::default()
+                        }),
+                        Err(error) => Err(error.clone()),
+                    };
+                    let _ = append.outcome.send(own_outcome);
                 }
             }
         }
-        self.give_back(&mut state, slot);
+        self.release_slot(&mut state, slot);
     }
 
-    /// The messages of the next batch. Those whose callers have left are dropped.
-    fn collect(self: &Arc<Lane>) -> Vec<Waiting> {
+    /// Takes the appends for the next batch from the queue. Drops those whose callers have left.
+    fn collect_group(self: &Arc<Self>) -> Vec<PendingAppend> {
         let mut state = self.state.lock();
-        let mut group = Vec::<Waiting>::new();
-        let most = if self.is_stuck.load(Relaxed) { 1 } else { MESSAGES_MAX };
-        let terms = |it: &Waiting| (it.is_delayed, it.tenure, it.patience.is_endless());
-        let fits = |group: &[Waiting], next: &Waiting| {
-            group.len() < most
-                && group.first().is_none_or(|it| {
-                    !it.stays_alone && !next.stays_alone && terms(it) == terms(next)
-                })
+        let len_max = if self.is_stuck.load(Relaxed) { 1 } else { MESSAGES_MAX };
+        let fits = |group: &[PendingAppend], next: &PendingAppend| {
+            group.len() < len_max
+                && group.first().is_none_or(|first| first.can_share_batch_with(next))
         };
 
+        let mut group = Vec::<PendingAppend>::new();
         while let Some(next) = state.waiting.pop_front_if(|next| fits(&group, next)) {
-            group.extend((!next.outcome.is_closed()).then_some(next));
+            if !next.is_abandoned() {
+                group.push(next);
+            }
         }
 
-        state.is_collected = false;
-        self.wake(&mut state);
+        state.has_collector = false;
+        self.start_collector(&mut state);
         group
     }
 
-    async fn send_group(&self, slot: &mut ProducerSlot, group: &[Waiting]) -> Result<Response> {
-        let (batch, &Waiting { is_delayed, tenure, .. }) = match group {
-            [] => return Ok(Response::default()),
-            [only] => (only.batch.clone(), only),
-            [first, ..] => (join(group.iter().map(|it| &it.batch))?, first),
+    /// Joins the appends of a group into one batch, and sends it with the longest patience among them.
+    async fn send_group(
+        &self,
+        slot: &mut ProducerSlot,
+        group: &[PendingAppend],
+    ) -> Result<Response> {
+        let Some(first) = group.first() else { return Ok(Response::default()) };
+        let is_joined = group.len() > 1;
+        let batch =
+            if is_joined { join(group.iter().map(|it| &it.batch))? } else { first.batch.clone() };
+
+        let callers = Callers {
+            patience: group.iter().map(|it| it.patience).max().unwrap_or_default(),
+            tenure: first.tenure,
+            is_sure: is_joined || first.is_sure,
+            group,
         };
-        let patience = group.iter().map(|it| it.patience).max().unwrap_or_default();
-        let is_sure = group.len() > 1 || group.iter().any(|it| it.is_sure);
-        self.send(slot, batch, is_delayed, Callers { patience, tenure, is_sure, group }).await
+        self.send(slot, batch, first.is_delayed, callers).await
     }
 
+    /// Stamps a batch with the slot's producer id and sequence number, stores it, and advances the slot.
     async fn send(
         &self,
         slot: &mut ProducerSlot,
@@ -309,20 +362,30 @@ impl Lane {
             Batch::parse(&batch).map_err(|it| Kind::Invalid.because(it))?.header.record_count;
         loop {
             let is_new = slot.is_none();
-            let (id, epoch, first) = match slot.take() {
-                Some(known) => known,
-                None => (ProducerId::of_gateway(node.env.random.next_u64()), ProducerEpoch(0), 0),
-            };
-            let batch = records::batch::with_producer(&batch, id, epoch, first);
-            let batch = batch.map_err(|it| Kind::Invalid.because(it))?;
-            let task =
+            let ProducerState { id, epoch, next_sequence } =
+                slot.take().unwrap_or_else(|| ProducerState {
+                    id: ProducerId::of_gateway(node.env.random.next_u64()),
+                    epoch: ProducerEpoch(0),
+                    next_sequence: 0,
+                });
+            let batch = records::batch::with_producer(&batch, id, epoch, next_sequence)
+                .map_err(|it| Kind::Invalid.because(it))?;
+            let request =
                 Request::Store { place: place.clone(), topic: self.topic, batch, is_delayed };
 
             // After a failure, or if the caller leaves, the batch may be stored or not. A new epoch begins at 0 in both cases.
-            *slot = epoch.0.checked_add(1).map(|next| (id, ProducerEpoch(next), 0));
-            let outcome = self.store(&task, callers).await;
+            *slot = epoch.0.checked_add(1).map(|next_epoch| ProducerState {
+                id,
+                epoch: ProducerEpoch(next_epoch),
+                next_sequence: 0,
+            });
+
+            let outcome = self.store(&request, callers).await;
             match &outcome {
-                Ok(_) => *slot = Some((id, epoch, sequence::add(first, count))),
+                Ok(_) => {
+                    let next_sequence = sequence::add(next_sequence, count);
+                    *slot = Some(ProducerState { id, epoch, next_sequence });
+                }
                 // The partition has lost earlier batches, as in an unclean election. So it lacks this one too.
                 Err(error) if error.is(Kind::OutOfSequence) => {
                     *slot = None;
@@ -336,37 +399,54 @@ impl Lane {
         }
     }
 
-    async fn store(&self, task: &Request, callers: Callers<'_>) -> Result<Response> {
+    /// Sends a request to the leader. While the partition is unavailable, retries for as long as a caller waits.
+    async fn store(&self, request: &Request, callers: Callers<'_>) -> Result<Response> {
         let Callers { patience, tenure, is_sure, group } = callers;
-        let in_tenure = || self.router.here.tenures.require(tenure);
-        let once = Patience { retries_until: Duration::ZERO, ..patience };
-        let outcome = match self.router.repeat(&self.place, task, once, in_tenure).await {
-            Err(error) if error.is(Kind::Unavailable) => {
-                self.is_stuck.store(true, Relaxed);
-                let go_on = || {
-                    let is_awaited =
-                        group.is_empty() || group.iter().any(|it| !it.outcome.is_closed());
-                    Kind::Unavailable.unless(is_awaited, "nobody waits for the batch")?;
-                    in_tenure()
-                };
-                // The first attempt may be stored, so the messages must not count as refused, or go again one by one.
-                match self.router.repeat(&self.place, task, patience, go_on).await {
-                    Err(error) if is_sure && is_refusal(&error) => Err(unavailable(error.message)),
-                    outcome => outcome,
+        let require_tenure = || self.router.here.tenures.require(tenure);
+        let no_retries = Patience { retries_until: Duration::ZERO, ..patience };
+
+        let outcome =
+            match self.router.repeat(&self.place, request, no_retries, require_tenure).await {
+                Err(error) if error.is(Kind::Unavailable) => {
+                    self.is_stuck.store(true, Relaxed);
+                    let may_retry = || {
+                        let is_awaited =
+                            group.is_empty() || group.iter().any(|append| !append.is_abandoned());
+                        Kind::Unavailable.unless(is_awaited, "nobody waits for the batch")?;
+                        require_tenure()
+                    };
+                    // The first attempt may be stored, so the messages must not count as refused, or go again one by one.
+                    match self.router.repeat(&self.place, request, patience, may_retry).await {
+                        Err(error) if is_sure && is_refusal(&error) => {
+                            Err(unavailable(error.message))
+                        }
+                        outcome => outcome,
+                    }
                 }
-            }
-            outcome => outcome,
-        };
-        outcome.inspect(|_| self.is_stuck.store(false, Relaxed))
+                outcome => outcome,
+            };
+
+        if outcome.is_ok() {
+            self.is_stuck.store(false, Relaxed);
+        }
+        outcome
     }
 }
 
-/// Whether the log has refused what a batch holds.
+/// Whether a batch is one small, uncompressed message, which is worth joining with others.
+fn is_small_message(batch: &Bytes) -> bool {
+    batch.len() <= MESSAGE_BYTES_MAX
+        && Batch::parse(batch).is_ok_and(|parsed| {
+            parsed.header.record_count == 1 && parsed.header.codec() == Codec::None
+        })
+}
+
+/// Whether the log has refused a batch because of its content.
 fn is_refusal(error: &Error) -> bool {
     matches!(error.kind, Kind::Invalid | Kind::BadTime | Kind::TooLarge)
 }
 
-/// One batch of the records of several, which are not compressed.
+/// Builds one batch from the records of several uncompressed batches.
 pub fn join<'a>(batches: impl IntoIterator<Item = &'a Bytes>) -> Result<Bytes> {
     let mut joined = BatchBuilder::new(Codec::None);
     for batch in batches {

@@ -252,15 +252,15 @@ pub enum Start {
 /// What becomes of a leased message.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum Disposition {
-    /// It is done.
+    /// The message is done.
     Accept,
-    /// It becomes a dead letter.
+    /// The message becomes a dead letter.
     Reject,
     /// The message stays invisible for so long, under the same token.
     Renew(Duration),
-    /// The same under the next token.
+    /// The message stays invisible for so long, under the next token.
     Postpone(Duration),
-    /// The same, and the delivery does not count.
+    /// The message stays invisible for so long, under the next token, and this delivery does not count.
     Suspend(Duration),
 }
 

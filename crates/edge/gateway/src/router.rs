@@ -1,9 +1,5 @@
-//! Finds the node for a task, and follows its partition through a change of leader.
+//! Finds the node for a request, and follows the request's partition through a change of leader.
 
-use crate::limits::RELAY_BYTES_MAX;
-use crate::rpc::{AnyRpc, Effect, Outcome, Rpc, SignalReader, put, typed};
-use crate::stored::Place;
-use serde::Serialize;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,28 +7,31 @@ use std::time::Duration;
 use broker::NodeId;
 use broker::groups::OFFSETS_TOPIC;
 use env::clock::{sleep, timeout};
+use serde::Serialize;
 
 use crate::error::{Kind, Result, unavailable};
 use crate::leader::{self, Leader};
-use crate::limits::CALL_TIME_MAX;
+use crate::limits::{CALL_TIME_MAX, RELAY_BYTES_MAX};
 use crate::link::Link;
+use crate::rpc::{AnyRpc, Effect, Outcome, Rpc, SignalReader, put, typed};
+use crate::stored::Place;
 
-/// The first pause before a task is repeated. It doubles up to the second, which is also how often a task that is
-/// under way looks for a new leader.
+/// The first pause before a retry. Each further pause is twice as long.
 const RETRY_MIN: Duration = Duration::from_millis(5);
+/// The longest pause before a retry. A request in flight also checks this often for a new leader.
 const RETRY_MAX: Duration = Duration::from_millis(200);
 
-/// Times on the monotonic clock.
+/// The deadlines of a request, on the monotonic clock.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Patience {
-    /// An attempt ends then.
+    /// An attempt times out at this time.
     pub until: Duration,
     /// No further attempt begins after this.
     pub retries_until: Duration,
 }
 
 impl Patience {
-    /// The task is repeated until its caller leaves, also if the replicas do not answer.
+    /// The request is retried until its caller leaves, also if the replicas do not answer.
     pub const ENDLESS: Patience = Patience { until: Duration::MAX, retries_until: Duration::MAX };
 
     pub(crate) fn is_endless(self) -> bool {
@@ -40,7 +39,7 @@ impl Patience {
     }
 }
 
-/// The way to any node, with a node's rights.
+/// Sends requests to any node, with a node's permissions.
 pub struct Router {
     pub(crate) here: Arc<Leader>,
     pub(crate) link: Arc<Link>,
@@ -53,7 +52,7 @@ impl Router {
         self.here.node.env.clock.monotonic()
     }
 
-    /// Attempts and repetitions end after this time.
+    /// Deadlines that end both attempts and retries `time` from now.
     #[must_use]
     pub fn within(&self, time: Duration) -> Patience {
         let until = self.now() + time;
@@ -70,7 +69,7 @@ impl Router {
         self.link.services.add(server, handler);
     }
 
-    /// Takes the signals with an id from now on. `begin` is called for each group that arrives together.
+    /// Receives the signals with this `id` from now on. Calls `begin` once for each group of signals that arrive together.
     pub fn receive<S: Send + Sync + 'static>(
         &self,
         id: u8,
@@ -78,11 +77,12 @@ impl Router {
         begin: fn(Arc<S>) -> SignalReader,
     ) {
         let server = Arc::downgrade(server);
-        self.link.services.add_receiver(id, &(Arc::new(move || server.upgrade().map(begin)) as _));
+        let new_reader = move || server.upgrade().map(begin);
+        self.link.services.add_receiver(id, &(Arc::new(new_reader) as _));
     }
 
-    /// Sends a signal, which goes one way and arrives in order or not at all. Returns the bytes that wait for the node, or `None`
-    /// if there is no room. One that `may_be_lost` leaves half of the room to others.
+    /// Sends a signal, which goes one way and arrives in order or not at all. Returns how many bytes are queued for the node,
+    /// or `None` if the queue is full. A signal that `may_be_lost` leaves half of the queue to other frames.
     pub fn signal(
         &self,
         node: NodeId,
@@ -91,7 +91,7 @@ impl Router {
         may_be_lost: bool,
     ) -> Option<usize> {
         let spare = if may_be_lost { RELAY_BYTES_MAX / 2 } else { 0 };
-        self.link.post_unless((node, 0), &|frame| put(frame, &[id], signal), spare).ok()
+        self.link.post_leaving_spare(node, 0, &|frame| put(frame, &[id], signal), spare).ok()
     }
 
     /// Runs a request on a node, once. The caller sets a time limit, because the request can be lost.
@@ -99,123 +99,135 @@ impl Router {
         typed(self.link.at_node(node, request).await)
     }
 
-    /// Runs a request at the leader of a partition. Repeats it through a failover, so it must do no harm twice.
+    /// Runs a request at the leader of a partition. Retries through a failover, so the request must be idempotent.
     pub async fn at_leader<R: Rpc>(
         &self,
         place: &Place,
         request: &R,
         patience: Patience,
     ) -> Result<R::Reply> {
-        typed(self.in_tenure(place, (request, request), patience).await)
+        typed(self.in_tenure(place, request, request, patience).await)
     }
 
-    /// The same, with another request for the repetitions.
+    /// Runs `first` at the leader of a partition, and sends `retry` in its place on every retry.
     pub(crate) async fn at_leader_then<R: Rpc>(
         &self,
         place: &Place,
         first: &R,
-        again: &R,
+        retry: &R,
         patience: Patience,
     ) -> Result<R::Reply> {
-        typed(self.in_tenure(place, (first, again), patience).await)
+        typed(self.in_tenure(place, first, retry, patience).await)
     }
 
-    /// The same, as long as `go_on` allows it before each attempt.
+    /// Runs a request at the leader of a partition, with retries. Calls `may_try` before each attempt, and stops at its error.
     pub(crate) async fn repeat<R: Rpc>(
         &self,
         place: &Place,
         request: &R,
         patience: Patience,
-        go_on: impl Fn() -> Result<()> + Sync,
+        may_try: impl Fn() -> Result<()> + Sync,
     ) -> Result<R::Reply> {
-        typed(self.repeat_any(place, (request, request), patience, &go_on).await)
+        typed(self.with_retries(place, request, request, patience, &may_try).await)
     }
 
+    /// Runs a request at a leader, with retries. A write is attempted only until the node's current tenure ends.
     async fn in_tenure(
         &self,
         place: &Place,
-        tasks: (&dyn AnyRpc, &dyn AnyRpc),
+        first: &dyn AnyRpc,
+        retry: &dyn AnyRpc,
         patience: Patience,
     ) -> Outcome {
         let tenures = &self.here.tenures;
-        let tenure = tasks.0.effect().is_write().then(|| tenures.current());
-        let go_on = || tenure.map_or(Ok(()), |it| tenures.require(it));
-        self.repeat_any(place, tasks, patience, &go_on).await
+        let tenure = if first.effect().is_write() { Some(tenures.current()) } else { None };
+        let may_try = || match tenure {
+            Some(tenure) => tenures.require(tenure),
+            None => Ok(()),
+        };
+        self.with_retries(place, first, retry, patience, &may_try).await
     }
 
-    async fn repeat_any(
+    /// Sends `first` to the leader of a partition, and then `retry` with growing pauses while the partition is unavailable.
+    async fn with_retries(
         &self,
         place: &Place,
-        (first, again): (&dyn AnyRpc, &dyn AnyRpc),
+        first: &dyn AnyRpc,
+        retry: &dyn AnyRpc,
         patience: Patience,
-        go_on: &(dyn Fn() -> Result<()> + Sync),
+        may_try: &(dyn Fn() -> Result<()> + Sync),
     ) -> Outcome {
-        let mut task = first;
+        let mut request = first;
         let mut pause = RETRY_MIN;
         loop {
-            // In this order: a node regains contact only after it has learned that it was given up.
-            let is_unsure = task.effect().is_write() && self.here.node.is_cut_off();
-            go_on()?;
-            let outcome = match is_unsure {
-                true => Err(unavailable("the node cannot reach a majority of the cluster")),
-                false => self.try_leader(place, task, patience).await,
+            // The order of these two checks matters: a node regains contact only after it has learned that it was fenced.
+            let is_cut_off_write = request.effect().is_write() && self.here.node.is_cut_off();
+            may_try()?;
+
+            let outcome = if is_cut_off_write {
+                Err(unavailable("the node cannot reach a majority of the cluster"))
+            } else {
+                self.try_leader(place, request, patience).await
             };
-            let is_unavailable = outcome.as_ref().is_err_and(|it| it.is(Kind::Unavailable));
+            let is_unavailable = outcome.as_ref().is_err_and(|error| error.is(Kind::Unavailable));
             if !is_unavailable || self.now() + pause >= patience.retries_until {
                 return outcome;
             }
 
             sleep(pause).await;
-            task = again;
+            request = retry;
             pause = RETRY_MAX.min(2 * pause);
         }
     }
 
-    /// Runs a task at the coordinator of a group.
+    /// Runs a request at the coordinator of a group. Creates the offsets topic if it does not exist.
     pub async fn at_coordinator<R: Rpc>(
         &self,
         group: &str,
-        task: &R,
+        request: &R,
         patience: Patience,
     ) -> Result<R::Reply> {
         if leader::topic(&self.here.node, OFFSETS_TOPIC).is_err() {
             // Another call may be creating it.
             let _ = self.here.replicas.auto_create(OFFSETS_TOPIC).await;
         }
+
         let shard = self.here.drivers.groups.partition_of(group);
         let shard = shard.ok_or_else(|| unavailable("the group has no coordinator yet"))?;
-        self.at_leader(&(OFFSETS_TOPIC.into(), shard), task, patience).await
+        self.at_leader(&(OFFSETS_TOPIC.into(), shard), request, patience).await
     }
 
-    async fn try_leader(&self, place: &Place, task: &dyn AnyRpc, patience: Patience) -> Outcome {
-        // A frame can be lost, so every attempt has an end.
-        let (until, too_late) = match patience.is_endless() {
-            true => (self.now() + CALL_TIME_MAX, Kind::Unavailable),
-            false => (patience.until, Kind::TimedOut),
-        };
-        if let Effect::Write(Some(topic)) = task.effect() {
+    /// Makes one attempt at the partition's current leader. Fails at the deadline, or as soon as another node leads.
+    async fn try_leader(&self, place: &Place, request: &dyn AnyRpc, patience: Patience) -> Outcome {
+        // A frame can be lost, so even an attempt of an endless request ends. That request is then retried.
+        let is_endless = patience.is_endless();
+        let until = if is_endless { self.now() + CALL_TIME_MAX } else { patience.until };
+        let timeout_kind = if is_endless { Kind::Unavailable } else { Kind::TimedOut };
+
+        if let Effect::Write(Some(topic)) = request.effect() {
             let exists = self.here.node.image().topic_by_id(topic).is_some();
             Kind::NoTopic.unless(exists, "The topic was deleted.")?;
         }
 
         let leader = self.leader(place)?;
-        let mut asking = pin!(self.link.at_node(leader, task));
+        let mut reply = pin!(self.link.at_node(leader, request));
         loop {
-            if let Some(outcome) =
-                timeout(RETRY_MAX.min(until.saturating_sub(self.now())), &mut asking).await
-            {
+            let next_check = RETRY_MAX.min(until.saturating_sub(self.now()));
+            if let Some(outcome) = timeout(next_check, &mut reply).await {
                 return outcome;
             }
-            too_late.unless(
-                self.now() < until,
-                "the replicas of the partition did not answer in time",
-            )?;
-            Kind::Unavailable
-                .unless(self.leader(place)? == leader, "the partition has a new leader")?;
+
+            let has_time = self.now() < until;
+            timeout_kind
+                .unless(has_time, "the replicas of the partition did not answer in time")?;
+            let is_same_leader = self.leader(place)? == leader;
+            Kind::Unavailable.unless(is_same_leader, "the partition has a new leader")?;
         }
     }
 
-    fn leader(&self, (topic, number): &Place) -> Result<NodeId> {
+    /// The node that leads a partition, according to this node's metadata.
+    fn leader(&self, place: &Place) -> Result<NodeId> {
+        let (topic, number) = place;
         let topic = leader::topic(&self.here.node, topic)?;
         let partition = topic
             .partition(*number)

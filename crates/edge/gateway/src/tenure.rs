@@ -29,6 +29,7 @@ pub(crate) struct Tenures {
 }
 
 impl Tenure {
+    /// Whether this is the time between being fenced and being admitted again.
     fn is_gap(self) -> bool {
         !self.0.is_multiple_of(2)
     }
@@ -38,10 +39,10 @@ impl Tenures {
     pub(crate) fn new(node: Arc<Node>) -> Tenures {
         Tenures {
             node,
-            number: Default::default(),
-            has_joined: Default::default(),
-            is_leaving: Default::default(),
-            counting: Default::default(),
+            number: AtomicU64::new(0),
+            has_joined: AtomicBool::new(false),
+            is_leaving: AtomicBool::new(false),
+            counting: Mutex::new(()),
         }
     }
 
@@ -55,6 +56,7 @@ impl Tenures {
         self.is_leaving.store(true, Ordering::Release);
     }
 
+    /// The current tenure. Advances it first if the metadata shows that the node was fenced or admitted since the last call.
     pub(crate) fn current(&self) -> Tenure {
         let known = || Tenure(self.number.load(Ordering::Acquire));
         let is_fenced = || !self.node.image().is_alive(self.node.id);

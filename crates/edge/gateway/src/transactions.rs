@@ -25,8 +25,14 @@ use crate::stored::{Place, Response};
 /// Begins transactions for the clients of this node.
 pub struct Transactor {
     router: Arc<Router>,
-    /// The free slots, each with the end of its last transaction. The newest is last.
-    idle: Mutex<Vec<(Producer, Duration)>>,
+    /// The free slots. The newest is last.
+    idle: Mutex<Vec<IdleSlot>>,
+}
+
+struct IdleSlot {
+    producer: Producer,
+    /// When the slot's last transaction ended.
+    since: Duration,
 }
 
 /// A transaction that its coordinator knows.
@@ -36,12 +42,12 @@ pub struct Transaction<'a> {
     slot: Producer,
     coordinator: Place,
     timeout: Duration,
-    /// It ends with the timeout.
+    /// The deadlines for appends, which end with the transaction's timeout.
     patience: Patience,
 }
 
 impl Transactor {
-    /// It has no transactional id yet.
+    /// Creates a transactor that has no transactional id yet.
     #[must_use]
     pub fn new(router: Arc<Router>) -> Transactor {
         Transactor { router, idle: Mutex::default() }
@@ -53,7 +59,7 @@ impl Transactor {
         self.write(flow, place, Step::Probe(place.clone())).await.map(drop)
     }
 
-    /// Fails with [`Kind::Ended`] if the coordinator has given the slot up.
+    /// Begins a transaction over `places`. Fails with [`Kind::Ended`] if the coordinator has given the slot up.
     pub async fn begin<'a>(
         &'a self,
         flow: &'a Flow,
@@ -71,19 +77,20 @@ impl Transactor {
         Ok(Transaction { transactor: self, flow, slot, coordinator, timeout, patience })
     }
 
-    /// A slot keeps its first timeout, so only those with the usual one are used again.
+    /// Takes an idle slot or creates one. A slot keeps its first timeout, so only slots with the usual timeout are reused.
     fn take_slot(&self, timeout: Duration) -> Producer {
         let mut idle = self.idle.lock();
         let now = self.router.now();
-        let stale = idle.partition_point(|it| it.1 + SLOT_IDLE_MAX < now);
+        let stale = idle.partition_point(|slot| slot.since + SLOT_IDLE_MAX < now);
         idle.drain(..stale);
-        idle.pop_if(|_| timeout == COMMIT_TIMEOUT).map_or_else(
-            || Producer {
-                id: ProducerId::of_gateway(self.router.here.node.env.random.next_u64()),
-                epoch: ProducerEpoch(0),
-            },
-            |it| it.0,
-        )
+
+        if timeout == COMMIT_TIMEOUT
+            && let Some(slot) = idle.pop()
+        {
+            return slot.producer;
+        }
+        let id = ProducerId::of_gateway(self.router.here.node.env.random.next_u64());
+        Producer { id, epoch: ProducerEpoch(0) }
     }
 
     async fn coordinator_of(&self, producer: ProducerId) -> Result<Place> {
@@ -112,14 +119,17 @@ impl Transactor {
 }
 
 impl Transaction<'_> {
-    /// Appends a batch once. `sequence` counts the transaction's earlier records in that partition.
+    /// Appends a batch once to a topic's partition. `batch` holds the bytes and whether they are delayed.
+    /// `sequence` counts the transaction's earlier records in that partition.
     #[env::boxed]
     pub async fn append(
         &self,
-        (topic, partition): (&TopicImage, i32),
-        (batch, is_delayed): (Bytes, bool),
+        target: (&TopicImage, i32),
+        batch: (Bytes, bool),
         sequence: i32,
     ) -> Result<()> {
+        let (topic, partition) = target;
+        let (batch, is_delayed) = batch;
         let batch = records::batch::in_transaction(&batch, self.slot.id, self.slot.epoch, sequence);
         let place = (topic.name.clone(), partition);
         let batch = batch.map_err(|it| Kind::Invalid.because(it))?;
@@ -154,7 +164,7 @@ impl Transaction<'_> {
         // The end of the next transaction raises the epoch again.
         if is_marked && self.timeout == COMMIT_TIMEOUT && !next.raised().is_exhausted() {
             let mut idle = self.transactor.idle.lock();
-            idle.push((next, self.transactor.router.now()));
+            idle.push(IdleSlot { producer: next, since: self.transactor.router.now() });
         }
     }
 

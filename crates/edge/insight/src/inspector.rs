@@ -216,11 +216,11 @@ impl Inspector {
     }
 
     pub(crate) async fn led_heads(&self, places: Vec<(PartitionId, i64)>) -> Vec<Option<Head>> {
-        let reading = Vec::from_iter(places.into_iter().map(|it| self.head(it)));
+        let reading = Vec::from_iter(places.into_iter().map(|(id, offset)| self.head(id, offset)));
         stream::iter(reading).buffered(AT_ONCE).collect().await
     }
 
-    async fn head(&self, (id, offset): (PartitionId, i64)) -> Option<Head> {
+    async fn head(&self, id: PartitionId, offset: i64) -> Option<Head> {
         let partition = self.led(id)?;
         let from = Offset(offset).max(partition.log_start());
         let end = partition.high_watermark();

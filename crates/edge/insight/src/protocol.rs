@@ -132,7 +132,7 @@ pub struct Unsettled {
     pub attempt: Option<i16>,
     /// The first kilobyte of its key, as text.
     pub key: Option<String>,
-    /// The same of its value.
+    /// The first kilobyte of its value, as text.
     pub value: Option<String>,
 }
 

@@ -22,17 +22,22 @@ pub async fn explain(agent: &Agent, mut question: Question) -> Result<Listing<St
         Kind::Invalid.because("The protocols are kafka, rocketmq, http, amqp, stomp, mqtt and nats, as far as this build has them.")
     };
     let Routed { mut steps, mut topics } = routed.ok_or_else(unknown)??;
-    topics.retain(|it| agent.may(Action::Describe, Resource::topic(&it.0)));
+    topics.retain(|(name, _)| agent.may(Action::Describe, Resource::topic(name)));
 
     let is_for_queue = matches!(&*question.protocol, "amqp" | "stomp");
     let asking = Vec::from_iter(
-        topics.into_iter().take(STANDINGS_MAX).map(|it| readers(agent, it, is_for_queue)),
+        topics
+            .into_iter()
+            .take(STANDINGS_MAX)
+            .map(|(name, key)| readers(agent, name, key, is_for_queue)),
     );
     let mut missing = Vec::new();
-    for (some, silent) in stream::iter(asking).buffered(AT_ONCE).collect::<Vec<_>>().await {
-        for step in some {
-            let is_same =
-                |it: &&mut Step| it.gets && (&it.kind, &it.name) == (&step.kind, &step.name);
+    let answers: Vec<_> = stream::iter(asking).buffered(AT_ONCE).collect().await;
+    for (topic_steps, silent_nodes) in answers {
+        for step in topic_steps {
+            let is_same = |known: &&mut Step| {
+                known.gets && known.kind == step.kind && known.name == step.name
+            };
             match steps.iter_mut().find(is_same) {
                 // The protocol has given the better reason, unless the reader refuses.
                 Some(_) if step.gets => {}
@@ -40,7 +45,7 @@ pub async fn explain(agent: &Agent, mut question: Question) -> Result<Listing<St
                 None => steps.push(step),
             }
         }
-        missing.extend(silent);
+        missing.extend(silent_nodes);
     }
 
     missing.sort_unstable();
@@ -48,9 +53,12 @@ pub async fn explain(agent: &Agent, mut question: Question) -> Result<Listing<St
     Ok(Listing::of(agent, steps, 0..usize::MAX, missing))
 }
 
+/// The steps for one topic: whether it would store a message with this key, and which readers would get it.
+/// Also returns the nodes that did not answer.
 async fn readers(
     agent: &Agent,
-    (name, key): (Arc<str>, Option<Vec<u8>>),
+    name: Arc<str>,
+    key: Option<Vec<u8>>,
     is_for_queue: bool,
 ) -> (Vec<Step>, Vec<i32>) {
     let Ok(topic) = agent.gateway().topic(&name) else {

@@ -70,16 +70,31 @@ pub struct Event {
     pub detail: String,
 }
 
-/// A dead letter: the place and the group that it names, and what to say about it.
-struct Letter {
-    source: (String, i32, i64),
+/// What a dead letter says about the message that it stands for.
+struct DeadLetter {
+    source: Source,
+    /// The group that gave the message up.
     group: Option<String>,
     attempt: Option<i16>,
     time: i64,
+    /// Where the dead letter is and why, for a person.
     detail: String,
 }
 
-/// Searches, and asks the readers of each match.
+/// Where the original of a dead letter is stored.
+struct Source {
+    topic: String,
+    partition: i32,
+    offset: i64,
+}
+
+impl Source {
+    fn is_at(&self, topic: &str, partition: i32, offset: i64) -> bool {
+        self.topic == topic && self.partition == partition && self.offset == offset
+    }
+}
+
+/// Searches for a message, and asks the readers of each match what has become of it.
 #[env::boxed]
 pub async fn follow(agent: &Agent, wanted: Wanted) -> Result<Trace> {
     let is_upgraded = agent.gateway().image().knows(Level::FRAMES);
@@ -88,26 +103,23 @@ pub async fn follow(agent: &Agent, wanted: Wanted) -> Result<Trace> {
     Kind::Invalid.unless(!wanted.id.is_empty(), "The id is empty.")?;
 
     let (found, complete) = search(agent, &wanted).await?;
-    let asking = found.iter().map(|(topic, it)| {
-        let partition = PartitionId::of(topic, it.partition);
-        let entry = it.entry();
-        let key = entry.record().key.map(<[u8]>::to_vec);
-        let has_qos_0 = messages::text(&entry.record(), "mqtt.qos") == Some("0");
-        standings(
-            agent,
-            Spot { topic: topic.name.clone(), partition, offset: Some(it.offset), key, has_qos_0 },
-        )
-    });
-
+    let asking = found.iter().map(|(topic, stored)| standings(agent, spot_of(topic, stored)));
     let answers: Vec<_> = stream::iter(Vec::from_iter(asking)).buffered(AT_ONCE).collect().await;
-    let done = answers.iter().flat_map(|it| &it.0).filter(|it| it.state == State::Done);
-    let letter_topics = BTreeSet::from_iter(done.flat_map(|it| &it.reader.letter_topics));
-    let mut letters =
-        Vec::from_iter(found.iter().filter_map(|(topic, it)| letter_in(&topic.name, it)));
-    let reading = read_letters(agent, letter_topics, &found, &mut letters);
+
+    // A message that a reader is done with may have become a dead letter, or been dropped.
+    let letter_topics: BTreeSet<_> = answers
+        .iter()
+        .flat_map(|(standings, _)| standings)
+        .filter(|standing| standing.state == State::Done)
+        .flat_map(|standing| &standing.reader.letter_topics)
+        .collect();
+    let mut letters: Vec<_> =
+        found.iter().filter_map(|(topic, stored)| dead_letter_in(&topic.name, stored)).collect();
+    let reading = read_dead_letters(agent, letter_topics, &found, &mut letters);
     let complete = timeout(SEARCH_TIME, reading).await.is_some() && complete;
     let (drops, silent) = drops::of_visible_topics(agent).await;
-    let missing = answers.iter().flat_map(|it| &it.1).copied().chain(silent);
+
+    let missing = answers.iter().flat_map(|(_, missing)| missing).copied().chain(silent);
     let missing_nodes = BTreeSet::from_iter(missing).into_iter().collect();
 
     let mut items = Vec::new();
@@ -120,10 +132,11 @@ pub async fn follow(agent: &Agent, wanted: Wanted) -> Result<Trace> {
             ..Event::default()
         };
 
-        let origin = letter_in(&topic.name, stored)
-            .filter(|it| agent.may(Action::Describe, Resource::topic(&it.source.0)));
-        let detail = match origin {
-            Some(Letter { source: (topic, partition, offset), .. }) => {
+        let source = dead_letter_in(&topic.name, stored)
+            .map(|letter| letter.source)
+            .filter(|source| agent.may(Action::Describe, Resource::topic(&source.topic)));
+        let detail = match source {
+            Some(Source { topic, partition, offset }) => {
                 let reason = messages::text(&stored.entry().record(), &format!("{PREFIX}message"))
                     .map(str::to_owned);
                 format!(
@@ -140,7 +153,20 @@ pub async fn follow(agent: &Agent, wanted: Wanted) -> Result<Trace> {
     Ok(Trace { items, complete, missing_nodes })
 }
 
-/// The newest matches, the oldest of them first, and whether those are all.
+/// What readers need to know about a stored message to tell its state.
+fn spot_of(topic: &TopicImage, stored: &Stored) -> Spot {
+    let entry = stored.entry();
+    let record = entry.record();
+    Spot {
+        topic: topic.name.clone(),
+        partition: PartitionId::of(topic, stored.partition),
+        offset: Some(stored.offset),
+        key: record.key.map(<[u8]>::to_vec),
+        has_qos_0: messages::text(&record, "mqtt.qos") == Some("0"),
+    }
+}
+
+/// Finds the newest matches, and returns them oldest first. Also returns whether those are all matches.
 async fn search(agent: &Agent, wanted: &Wanted) -> Result<(Vec<(Arc<TopicImage>, Stored)>, bool)> {
     let gateway = agent.gateway();
     let sought = Sought::ever(Term::Any(wanted.id.clone()), MATCHES_MAX + 1);
@@ -171,10 +197,17 @@ async fn search(agent: &Agent, wanted: &Wanted) -> Result<(Vec<(Arc<TopicImage>,
     let mut all = Vec::new();
     let mut is_complete = true;
     while let Some(outcome) = searching.next().await {
-        is_complete &= outcome.as_ref().is_some_and(|it| it.0.is_complete);
-        let Some((found, topic)) = outcome else { continue };
-        all.extend(found.messages.into_iter().map(|it| (topic.clone(), it)));
-        all.sort_by_key(|(_, it)| Reverse((it.timestamp, letter_in("", it).is_some(), it.offset)));
+        let Some((found, topic)) = outcome else {
+            is_complete = false;
+            continue;
+        };
+        is_complete &= found.is_complete;
+
+        all.extend(found.messages.into_iter().map(|stored| (topic.clone(), stored)));
+        all.sort_by_key(|(_, stored)| {
+            let is_dead_letter = dead_letter_in("", stored).is_some();
+            Reverse((stored.timestamp, is_dead_letter, stored.offset))
+        });
         is_complete &= all.len() <= MATCHES_MAX;
         all.truncate(MATCHES_MAX);
     }
@@ -183,14 +216,15 @@ async fn search(agent: &Agent, wanted: &Wanted) -> Result<(Vec<(Arc<TopicImage>,
     Ok((all, is_complete))
 }
 
-/// The readers that the caller may see, and the nodes that are missing.
+/// Asks all nodes for a message's state at each reader that the caller may see. Also returns the nodes that did not answer.
 pub(crate) async fn standings(agent: &Agent, spot: Spot) -> (Vec<Standing>, Vec<i32>) {
     let answers = ask_all(agent, &Ask::Standings(spot)).await;
-    let all = answers
-        .told
-        .into_iter()
-        .flat_map(|it| if let Told::Standings(some) = it.1 { some } else { Vec::new() });
-    let is_shown = |Standing { reader: Reader { backlog, need, .. }, .. }: &Standing| {
+    let all = answers.told.into_iter().flat_map(|(_, told)| match told {
+        Told::Standings(standings) => standings,
+        _ => Vec::new(),
+    });
+    let is_shown = |standing: &Standing| {
+        let Reader { backlog, need, .. } = &standing.reader;
         need.is_met(agent, &backlog.reader, backlog.topic.as_deref())
     };
     let mut all = Vec::from_iter(all.filter(is_shown));
@@ -198,16 +232,17 @@ pub(crate) async fn standings(agent: &Agent, spot: Spot) -> (Vec<Standing>, Vec<
     (all, answers.missing)
 }
 
-fn letter_in(topic: &str, stored: &Stored) -> Option<Letter> {
+/// Reads the dead-letter headers of a record in `topic`. `None` if the record is not a dead letter.
+fn dead_letter_in(topic: &str, stored: &Stored) -> Option<DeadLetter> {
     let entry = stored.entry();
     let record = entry.record();
     let text = |name: &str| messages::text(&record, &format!("{PREFIX}{name}"));
-    Some(Letter {
-        source: (
-            text("topic")?.to_owned(),
-            text("partition")?.parse().ok()?,
-            text("offset")?.parse().ok()?,
-        ),
+    Some(DeadLetter {
+        source: Source {
+            topic: text("topic")?.to_owned(),
+            partition: text("partition")?.parse().ok()?,
+            offset: text("offset")?.parse().ok()?,
+        },
         group: text("group").map(str::to_owned),
         attempt: text("delivery.count").and_then(|it| it.parse().ok()),
         time: stored.timestamp,
@@ -215,26 +250,32 @@ fn letter_in(topic: &str, stored: &Stored) -> Option<Letter> {
     })
 }
 
-/// A letter without a copy of its record has neither key nor id, so a search misses it.
-async fn read_letters(
+/// Reads dead-letter topics, and adds the dead letters of the `found` messages to `letters`.
+///
+/// A search can miss these: a dead letter without a copy of its record has neither key nor id.
+async fn read_dead_letters(
     agent: &Agent,
     topics: BTreeSet<&String>,
     found: &[(Arc<TopicImage>, Stored)],
-    letters: &mut Vec<Letter>,
+    letters: &mut Vec<DeadLetter>,
 ) {
     for name in topics.into_iter().filter(|it| agent.may(Action::Read, Resource::topic(it))) {
         let Ok(topic) = agent.gateway().topic(name) else { continue };
         let Ok(mut open) = Box::pin(agent.letters(&topic, Some)).await else { continue };
         while let Ok(Some(read)) = open.read().await {
             let Some(letter) = read else { continue };
-            let source =
-                (letter.source.topic.to_string(), letter.source.partition, letter.source_offset.0);
-            if found.iter().any(|(topic, it)| {
-                (&*topic.name, it.partition, it.offset) == (&*source.0, source.1, source.2)
-            }) {
+            let source = Source {
+                topic: letter.source.topic.to_string(),
+                partition: letter.source.partition,
+                offset: letter.source_offset.0,
+            };
+            let is_of_match = found
+                .iter()
+                .any(|(topic, stored)| source.is_at(&topic.name, stored.partition, stored.offset));
+            if is_of_match {
                 let detail = format!("in {name}: {}", letter.reason.unwrap_or_default());
                 let attempt = letter.deliveries.and_then(|it| it.try_into().ok());
-                letters.push(Letter {
+                letters.push(DeadLetter {
                     source,
                     group: letter.group,
                     attempt,
@@ -246,7 +287,8 @@ async fn read_letters(
     }
 }
 
-fn event(place: &Event, standing: Standing, letters: &[Letter], drops: &[Dropped]) -> Event {
+/// Describes the state of the message at `place` for one reader. A dead letter or a drop explains a message that is done.
+fn event(place: &Event, standing: Standing, letters: &[DeadLetter], drops: &[Dropped]) -> Event {
     let Standing { reader: Reader { backlog, need, .. }, state, attempt, holder, detail } =
         standing;
     let name = match state {
@@ -261,30 +303,32 @@ fn event(place: &Event, standing: Standing, letters: &[Letter], drops: &[Dropped
     let texts = [&*detail, if is_idle { "no consumer is connected" } else { "" }];
     let detail = Vec::from_iter(texts.into_iter().filter(|it| !it.is_empty())).join("; ");
 
-    // A topic has at most one queue, so the letters and drops without a group are its own.
+    // A topic has at most one queue, so the dead letters and drops without a group are its own.
     let is_own = |group: Option<&str>| {
-        state == State::Done
-            && group.map_or(need == Need::Topic, |it| need == Need::Group && it == backlog.reader)
+        let is_of_reader = match group {
+            Some(group) => need == Need::Group && group == backlog.reader,
+            None => need == Need::Topic,
+        };
+        state == State::Done && is_of_reader
     };
 
     // What is older than the record belongs to an earlier topic of this name.
     let is_later = |time: i64| Some(time) >= place.time;
-    let letter = letters.iter().filter(|it| is_later(it.time)).find(|it| {
-        is_own(it.group.as_deref())
-            && (&it.source.0, it.source.1, it.source.2)
-                == (&place.topic, place.partition, place.offset)
+    let letter = letters.iter().find(|letter| {
+        is_later(letter.time)
+            && is_own(letter.group.as_deref())
+            && letter.source.is_at(&place.topic, place.partition, place.offset)
     });
-    let dropped = drops.iter().filter(|it| is_own(None) && is_later(it.time)).find(|it| {
-        (it.topic.as_ref(), it.partition) == (Some(&place.topic), Some(place.partition))
-            && it.offsets.is_some_and(|[first, last]| (first..=last).contains(&place.offset))
+    let dropped = drops.iter().find(|dropped| {
+        is_later(dropped.time)
+            && is_own(None)
+            && dropped.topic.as_ref() == Some(&place.topic)
+            && dropped.partition == Some(place.partition)
+            && dropped.offsets.is_some_and(|[first, last]| (first..=last).contains(&place.offset))
     });
-    let (name, time, attempt, detail) = match (letter, dropped) {
-        (Some(it), _) => ("dead letter", Some(it.time), it.attempt, it.detail.clone()),
-        (_, Some(it)) => ("dropped", Some(it.time), None, it.reason.clone()),
-        _ => (name, None, attempt, detail),
-    };
-    Event {
-        time,
+
+    let mut event = Event {
+        time: None,
         event: name.to_owned(),
         kind: Some(backlog.kind),
         reader: Some(backlog.reader),
@@ -292,5 +336,17 @@ fn event(place: &Event, standing: Standing, letters: &[Letter], drops: &[Dropped
         client: holder,
         detail,
         ..place.clone()
+    };
+    if let Some(letter) = letter {
+        event.event = "dead letter".to_owned();
+        event.time = Some(letter.time);
+        event.attempt = letter.attempt;
+        event.detail = letter.detail.clone();
+    } else if let Some(dropped) = dropped {
+        event.event = "dropped".to_owned();
+        event.time = Some(dropped.time);
+        event.attempt = None;
+        event.detail = dropped.reason.clone();
     }
+    event
 }

@@ -27,7 +27,7 @@ pub enum Reader {
     Timer,
 }
 
-/// Why they are gone.
+/// Why messages were dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reason {
     Retention,
@@ -70,34 +70,39 @@ impl Drops {
         total.fetch_add(messages.try_into().unwrap_or(0), Ordering::Relaxed);
     }
 
-    /// Counts messages of a partition, and writes a line about them. `name` is that of a group.
+    /// Counts the dropped messages of a partition, and logs them. `group` is used only for [`Reader::Group`].
     pub(crate) fn report(
         &self,
-        (reader, name): (Reader, &str),
-        (topic, partition): (&str, i32),
+        reader: Reader,
+        group: &str,
+        topic: &str,
+        partition: i32,
         reason: Reason,
         messages: i64,
     ) {
-        if messages > 0 {
-            self.count(reader, reason, messages);
-            let group = (reader == Reader::Group).then_some(name);
-            let reason = LABELS[reason as usize];
-            let detail = format!("partition {partition}, before its readers had them");
-            let about = About { topic: Some(topic), place: None, detail: &detail };
-            activity::drops::note("", reason, messages.unsigned_abs(), about);
-            tracing::warn!(
-                topic,
-                partition,
-                ?reader,
-                group,
-                reason,
-                messages,
-                "waiting messages were dropped"
-            );
+        if messages <= 0 {
+            return;
         }
+        self.count(reader, reason, messages);
+
+        let reason = LABELS[reason as usize];
+        let detail = format!("partition {partition}, before its readers had them");
+        let about = About { topic: Some(topic), place: None, detail: &detail };
+        activity::drops::note("", reason, messages.unsigned_abs(), about);
+
+        let group = (reader == Reader::Group).then_some(group);
+        tracing::warn!(
+            topic,
+            partition,
+            ?reader,
+            group,
+            reason,
+            messages,
+            "waiting messages were dropped"
+        );
     }
 
-    /// A client has deleted the records below an offset.
+    /// Notes that a client has deleted the records below an offset.
     pub(crate) fn note_request(&self, partition: &Arc<Partition>, start: Offset) {
         self.requested.lock().insert(key(partition), start);
         self.note_shortened(partition);
@@ -107,26 +112,24 @@ impl Drops {
     pub(crate) fn reason_below(&self, partition: &Partition, end: Offset) -> Reason {
         let config = partition.config();
         let is_requested = self.requested.lock().get(&key(partition)).is_some_and(|it| *it >= end);
-        match is_requested || config.retention_ms.or(config.retention_bytes).is_none() {
-            true => Reason::DeleteRecords,
-            false => Reason::Retention,
-        }
+        let has_retention = config.retention_ms.or(config.retention_bytes).is_some();
+        if is_requested || !has_retention { Reason::DeleteRecords } else { Reason::Retention }
     }
 
-    /// The start of a partition's log has moved, or is about to.
+    /// Notes that the start of a partition's log has moved, or is about to.
     pub(crate) fn note_shortened(&self, partition: &Arc<Partition>) {
         self.shortened.lock().insert(key(partition), partition.clone());
         self.has_shortened.notify_one();
     }
 
-    /// Waits for such partitions. For one task.
+    /// Waits for partitions whose log start has moved, and takes them. Only one task may call this.
     pub(crate) async fn shortened(&self) -> Vec<Arc<Partition>> {
         self.has_shortened.notified().await;
         std::mem::take(&mut *self.shortened.lock()).into_values().collect()
     }
 
     pub(crate) fn forget(&self, topic: TopicId) {
-        self.requested.lock().retain(|key, _| key.0 != topic);
+        self.requested.lock().retain(|(id, _), _| *id != topic);
     }
 }
 

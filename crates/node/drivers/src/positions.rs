@@ -83,11 +83,10 @@ pub(crate) async fn ends_of_epochs(
 ) -> BTreeMap<Epoch, Offset> {
     let image = replicas.node.image();
     let mut by_leader = BTreeMap::<NodeId, Vec<Epoch>>::new();
-    for epoch in epochs {
-        if let Some(leader) =
-            image.topic_by_id(epoch.0).and_then(|it| it.partition(epoch.1)?.leader)
-        {
-            by_leader.entry(leader).or_default().push(*epoch);
+    for &epoch in epochs {
+        let (topic, number, _) = epoch;
+        if let Some(leader) = image.topic_by_id(topic).and_then(|it| it.partition(number)?.leader) {
+            by_leader.entry(leader).or_default().push(epoch);
         }
     }
 
@@ -102,7 +101,7 @@ pub(crate) async fn ends_of_epochs(
     ends.map(|(epoch, end)| (epoch, Offset(end))).collect()
 }
 
-/// The same for the partitions that this node leads.
+/// Finds where earlier epochs ended, for the partitions that this node leads. Leaves out all others.
 pub(crate) async fn ends_of_led_epochs(
     replicas: &Replicas,
     epochs: Vec<Epoch>,

@@ -18,15 +18,15 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use self::scanner::Scanner;
 
 /// A connection whose input passes a [`Scanner`].
-pub(crate) struct Blanked(Stream, Scanner);
+pub(crate) struct BlankingStream(Stream, Scanner);
 
-impl Blanked {
-    pub(crate) fn new(stream: Stream) -> Blanked {
-        Blanked(stream, Scanner::new())
+impl BlankingStream {
+    pub(crate) fn new(stream: Stream) -> BlankingStream {
+        BlankingStream(stream, Scanner::new())
     }
 }
 
-impl AsyncRead for Blanked {
+impl AsyncRead for BlankingStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -41,7 +41,7 @@ impl AsyncRead for Blanked {
 
 type Written = Poll<io::Result<usize>>;
 
-impl AsyncWrite for Blanked {
+impl AsyncWrite for BlankingStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Written {
         Pin::new(&mut self.0).poll_write(cx, bytes)
     }

@@ -32,17 +32,19 @@ pub(crate) struct Call {
     until: Duration,
 }
 
-/// Empty if it is missing.
+/// The value of a header, or an empty string if it is missing.
 pub(crate) fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
     headers.get(name).and_then(|value| str::from_utf8(value.as_bytes()).ok()).unwrap_or_default()
 }
 
 impl Call {
+    /// Authenticates a call, and reads its deadline and client id from the headers.
     pub(crate) async fn begin(peer: &Peer, headers: HeaderMap) -> Result<Call> {
         let time = parse_timeout(header(&headers, "grpc-timeout"))
             .unwrap_or(CALL_TIME_MAX)
             .min(CALL_TIME_MAX);
         let until = peer.shared.now() + time - MARGIN_MAX.min(time / 10);
+
         let caller = peer.identify(&headers).await?;
         let client = header(&headers, "x-mq-client-id");
         Code::NoClientId.unless(
@@ -90,11 +92,10 @@ impl Call {
     /// Walser's name of a topic, which need not exist.
     pub(crate) fn topic_name(&self, asked: &Name, action: Action) -> Result<String> {
         let name = match asked.name.strip_prefix(DEAD_LETTER_PREFIX) {
-            Some(group) => self.shared.gateway.config().dead_letter_topic_of(&self.translate(
-                asked,
-                group,
-                Code::BadTopic,
-            )?),
+            Some(group) => {
+                let config = self.shared.gateway.config();
+                config.dead_letter_topic_of(&self.translate(asked, group, Code::BadTopic)?)
+            }
             None => self.translate(asked, &asked.name, Code::BadTopic)?,
         };
         Code::BadTopic.unless(!is_internal(&name), "this topic belongs to the broker")?;
@@ -114,6 +115,7 @@ impl Call {
         Ok(name.into())
     }
 
+    /// Translates `name` within the namespace of `asked`, or else that of the call. Fails with `code` if it is invalid.
     fn translate(&self, asked: &Name, name: &str, code: Code) -> Result<String> {
         let namespace = if asked.namespace.is_empty() {
             header(&self.headers, "x-mq-namespace")
@@ -124,6 +126,7 @@ impl Call {
     }
 }
 
+/// Parses the header `grpc-timeout`.
 fn parse_timeout(text: &str) -> Option<Duration> {
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let unit = match unit {

@@ -7,7 +7,7 @@ use messages::{PRODUCER_GROUP_HEADER, is_owned_by, owner_of, text};
 use prost::Message;
 
 use crate::driver::rpc::Checker;
-use crate::handles::Ticket;
+use crate::handles::HiddenHandle;
 use crate::message::to_message;
 use crate::proto::{Command, TransactionCheck};
 use crate::shared::Shared;
@@ -51,15 +51,15 @@ impl Shared {
         });
 
         let producers: Vec<_> = producers.collect();
-        let (name, commands) = producers.get(self.dice.below(producers.len()))?;
+        let (name, commands) = producers.get(self.random.below(producers.len()))?;
         let message = to_message(half, topic, name, false);
-        let ticket = Ticket {
+        let hidden = HiddenHandle {
             partition: half.partition,
             offset: half.offset,
             due: 0,
             message_id: &message.system.message_id,
         };
-        let check = Some(TransactionCheck { transaction_id: ticket.to_string(), message });
+        let check = Some(TransactionCheck { transaction_id: hidden.to_string(), message });
         let command = Command { status: Status::ok(), settings: None, check }.encode_to_vec();
         commands.send(command).await.ok()
     }

@@ -26,6 +26,7 @@ const SERVICE: &str = "/apache.rocketmq.v2.MessagingService/";
 /// The encoded messages of a response.
 type Frames = Vec<Vec<u8>>;
 
+/// Serves one gRPC call: identifies its caller, reads its request, and runs its handler.
 pub(crate) async fn answer(peer: Arc<Peer>, request: Request<Incoming>) -> Response {
     let (head, body) = request.into_parts();
     let Some(method) = head.uri.path().strip_prefix(SERVICE) else {
@@ -60,6 +61,7 @@ pub(crate) async fn answer(peer: Arc<Peer>, request: Request<Incoming>) -> Respo
     peer.progress.answer(frames, budget, peer.period.lock().clone())
 }
 
+/// Decodes the request of a method, and returns the future of its handler.
 fn handler<'a>(
     call: &'a Call,
     method: &str,
@@ -94,7 +96,9 @@ fn handler<'a>(
     })
 }
 
-fn unary((status, rest): (Status, impl Message)) -> Frames {
+/// Encodes a response of one message, given its status and its other fields. Protobuf merges concatenated messages.
+fn unary(response: (Status, impl Message)) -> Frames {
+    let (status, rest) = response;
     vec![[Outcome { status }.encode_to_vec(), rest.encode_to_vec()].concat()]
 }
 

@@ -17,7 +17,7 @@ use crate::shared::Shared;
 /// How often a node looks for new consumers, and how long it waits for a coordinator.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// Each look reads all sessions, so a crowd of new consumers shares one.
+/// The shortest time between two scans. A scan reads all sessions, so many new consumers should share one.
 const PAUSE: Duration = Duration::from_millis(50);
 
 const CALLS_AT_ONCE: usize = 64;
@@ -26,9 +26,14 @@ const CALLS_AT_ONCE: usize = 64;
 const CONNECTION: u64 = 0;
 
 /// A consumer in one group.
-type Guest = (RocketAgent, Arc<str>, (Queues, Filters));
+pub(crate) struct Guest {
+    agent: RocketAgent,
+    group: Arc<str>,
+    queues: Queues,
+    filters: Filters,
+}
 
-/// Vouches for the living consumers.
+/// Registers the living consumers at their coordinators, and keeps renewing them.
 pub(crate) async fn keep(shared: Arc<Shared>) {
     loop {
         sleep(PAUSE).await;
@@ -37,13 +42,17 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
         let mut due = Vec::new();
         for session in shared.sessions.all() {
             let mut state = session.lock();
-            if now < state.alive_until && now >= state.shown_until && !state.read.is_empty() {
+            if now < state.alive_until
+                && now >= state.shown_until
+                && !state.subscriptions.is_empty()
+            {
                 state.shown_until = now + RENEWAL_PERIOD;
                 due.extend(groups(&shared, &state));
             }
         }
 
-        let attend = |(agent, group, (queues, filters)): Guest| async move {
+        let attend = |guest: Guest| async move {
+            let Guest { agent, group, queues, filters } = guest;
             let member = Member {
                 id: agent.client().clone(),
                 host: agent.caller().address().to_string().into(),
@@ -65,27 +74,30 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
 
 /// The groups of a session, each with the partitions of its topics.
 pub(crate) fn groups(shared: &Shared, session: &Session) -> Vec<Guest> {
-    let mut groups = BTreeMap::<_, (RocketAgent, (Queues, Filters))>::new();
-    for ((group, topic), read) in &session.read {
-        let count = shared.topic(topic).map_or(0, |it| it.partitions.len());
-        let (_, (queues, filters)) =
-            groups.entry(group.clone()).or_insert_with(|| (read.agent.clone(), Default::default()));
-        queues.push((topic.clone(), (0..).take(count).collect()));
-        let filter =
-            read.filter.as_ref().map(|it| Filter { is_sql: false, text: it.to_string().into() });
-        filters.extend(filter.map(|it| (topic.clone(), it)));
+    let mut guests = BTreeMap::<Arc<str>, Guest>::new();
+    for ((group, topic), subscription) in &session.subscriptions {
+        let partition_count = shared.topic(topic).map_or(0, |it| it.partitions.len());
+        let guest = guests.entry(group.clone()).or_insert_with(|| Guest {
+            agent: subscription.agent.clone(),
+            group: group.clone(),
+            queues: Queues::new(),
+            filters: Filters::new(),
+        });
+
+        guest.queues.push((topic.clone(), (0..).take(partition_count).collect()));
+        if let Some(text) = &subscription.filter {
+            let filter = Filter { is_sql: false, text: text.to_string().into() };
+            guest.filters.push((topic.clone(), filter));
+        }
     }
-    groups.into_iter().map(|(group, (agent, queues))| (agent, group, queues)).collect()
+    guests.into_values().collect()
 }
 
 /// Removes a consumer that stops.
 pub(crate) async fn leave(groups: Vec<Guest>) {
-    let leave = |(agent, group, _): Guest| async move {
-        drop(
-            agent
-                .call_member_list(&group, Call::Leave(agent.client().clone(), CONNECTION), PERIOD)
-                .await,
-        );
+    let leave = |guest: Guest| async move {
+        let call = Call::Leave(guest.agent.client().clone(), CONNECTION);
+        drop(guest.agent.call_member_list(&guest.group, call, PERIOD).await);
     };
     stream::iter(groups).for_each_concurrent(CALLS_AT_ONCE, leave).await;
 }

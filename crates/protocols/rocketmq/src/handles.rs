@@ -54,7 +54,7 @@ impl fmt::Display for Receipt {
 
 /// Names a hidden message: a transaction id, or a recall handle.
 #[derive(Debug)]
-pub(crate) struct Ticket<'a> {
+pub(crate) struct HiddenHandle<'a> {
     pub partition: i32,
     pub offset: i64,
     /// When a delayed message is due; 0 for a transaction.
@@ -62,14 +62,14 @@ pub(crate) struct Ticket<'a> {
     pub message_id: &'a str,
 }
 
-impl Ticket<'_> {
-    pub(crate) fn parse(text: &str) -> Option<Ticket<'_>> {
+impl HiddenHandle<'_> {
+    pub(crate) fn parse(text: &str) -> Option<HiddenHandle<'_>> {
         let (partition, offset, due, message_id) = split(text)?;
-        Some(Ticket { partition, offset, due: due.parse().ok()?, message_id })
+        Some(HiddenHandle { partition, offset, due: due.parse().ok()?, message_id })
     }
 }
 
-impl fmt::Display for Ticket<'_> {
+impl fmt::Display for HiddenHandle<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}-{}-{}", self.partition, self.offset, self.due, self.message_id)
     }

@@ -50,7 +50,7 @@ pub fn attach(gateway: &Gateway) {
         remote: remote.clone(),
         trace,
         checkers: Default::default(),
-        audience: Default::default(),
+        notification_sink: Default::default(),
     });
 
     remote.router.serve(&driver, Driver::answer);

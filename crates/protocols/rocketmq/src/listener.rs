@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -20,13 +20,13 @@ use listeners::{Backlog, Counts, Limits, Place, Tasks, Tls};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::authority::Blanked;
+use crate::authority::BlankingStream;
 use crate::driver::serving::Driver;
 use crate::executor::Executor;
 use crate::limits::STREAMS_MAX;
 use crate::peer::Peer;
 use crate::sessions::table::Sessions;
-use crate::shared::{Dice, Shared};
+use crate::shared::{CheapRandom, Shared};
 use crate::{dispatch, guests, sessions};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,9 +48,9 @@ impl Server {
     /// Starts a front end that does not listen yet.
     #[must_use]
     pub fn new(gateway: Arc<Gateway>) -> Server {
-        let dice = Dice(gateway.env().random.next_u64().into());
+        let random = CheapRandom(gateway.env().random.next_u64().into());
         let shared =
-            Arc::new(Shared { gateway: gateway.clone(), sessions: Sessions::default(), dice });
+            Arc::new(Shared { gateway: gateway.clone(), sessions: Sessions::default(), random });
         gateway.part::<Driver>().checkers.lock().push(Arc::<Shared>::downgrade(&shared));
         let tasks = Tasks::default();
         let counts = Counts::new("rocketmq", move |_| Limits::of(&gateway.config()), None);
@@ -84,6 +84,7 @@ impl Server {
     }
 }
 
+/// Makes the TLS handshake, and serves HTTP/2 until the connection ends or has to be closed.
 async fn serve(shared: Arc<Shared>, stream: Stream, place: Place, tls: Tls) -> io::Result<()> {
     if shared.gateway.is_isolated() {
         return Err(io::Error::other(ISOLATED));
@@ -92,20 +93,21 @@ async fn serve(shared: Arc<Shared>, stream: Stream, place: Place, tls: Tls) -> i
     let guard = shared.gateway.guard();
     let address = place.address();
     let place = Mutex::new(Some(place));
-    let stranger =
-        Mutex::new(Some(guard.count_stranger(address).ok_or(io::ErrorKind::QuotaExceeded)?));
+    let stranger = guard.count_stranger(address).ok_or(io::ErrorKind::QuotaExceeded)?;
+    let stranger = Mutex::new(Some(stranger));
+
     let mut entrance = Entrance::new(FrontEnd::RocketMq, address);
     let stream =
         listeners::secure(guard, stream, &mut entrance, (tls, &[b"h2"]), HANDSHAKE_TIMEOUT).await?;
     let peer = Arc::new(Peer {
         shared,
         entrance,
-        login: Default::default(),
+        last_login: Mutex::new(None),
         stranger,
-        is_active: Default::default(),
-        period: Default::default(),
+        is_active: AtomicBool::new(false),
+        period: Mutex::default(),
         progress: Default::default(),
-        logout: Default::default(),
+        logout: Mutex::default(),
         place,
     });
 
@@ -124,7 +126,7 @@ async fn serve(shared: Arc<Shared>, stream: Stream, place: Place, tls: Tls) -> i
         .auto_date_header(false)
         .keep_alive_interval(PATROL_PERIOD)
         .max_concurrent_streams(STREAMS_MAX)
-        .serve_connection(TokioIo::new(Blanked::new(stream)), service);
+        .serve_connection(TokioIo::new(BlankingStream::new(stream)), service);
 
     tokio::select! {
         // The calls run first, and may add a login or an answer.
@@ -137,30 +139,31 @@ async fn serve(shared: Arc<Shared>, stream: Stream, place: Place, tls: Tls) -> i
 }
 
 impl Peer {
+    /// Ready with a reason once the connection has to be closed: for its user's limit, unread answers, or an ended login.
     fn poll_end(&self, context: &mut Context<'_>, backlog: &mut Backlog) -> Poll<&'static str> {
         if self.place.lock().is_none() {
-            Poll::Ready("its user has too many")
-        } else if backlog.is_in_the_way(
-            context,
-            (self.shared.gateway.budget(), "rocketmq"),
-            self.progress.unsent(),
-        ) {
-            Poll::Ready("it does not read its answers")
-        } else {
-            self.logout.lock().poll(context).map(|()| "the login has ended")
+            return Poll::Ready("its user has too many");
         }
+
+        let budget = self.shared.gateway.budget();
+        if backlog.is_in_the_way(context, (budget, "rocketmq"), self.progress.unsent()) {
+            return Poll::Ready("it does not read its answers");
+        }
+        self.logout.lock().poll(context).map(|()| "the login has ended")
     }
 
-    /// Returns when the connection has to be closed.
+    /// Examines the connection periodically. Returns a reason once it has to be closed.
     async fn patrol(&self) -> &'static str {
         let mut idle = Duration::ZERO;
         loop {
-            let earlier = std::mem::take(&mut *self.period.lock());
+            let last_period = std::mem::take(&mut *self.period.lock());
             sleep(PATROL_PERIOD).await;
+
             if self.stranger.lock().is_some() {
                 return "it has not logged in";
             }
-            if Arc::strong_count(&earlier) > 1 {
+            let has_old_unsent_answer = Arc::strong_count(&last_period) > 1;
+            if has_old_unsent_answer {
                 return "it does not read its answers";
             }
 
@@ -170,13 +173,8 @@ impl Peer {
                 idle + PATROL_PERIOD
             };
 
-            if self
-                .shared
-                .gateway
-                .config()
-                .connections_max_idle_ms
-                .is_some_and(|ms| idle > Duration::from_millis(ms))
-            {
+            let idle_ms_max = self.shared.gateway.config().connections_max_idle_ms;
+            if idle_ms_max.is_some_and(|ms| idle > Duration::from_millis(ms)) {
                 return "it is idle";
             }
         }

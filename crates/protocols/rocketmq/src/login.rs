@@ -8,13 +8,14 @@ use hyper::HeaderMap;
 use subtle::ConstantTimeEq;
 
 use crate::call::header;
-use crate::peer::Peer;
+use crate::peer::{Login, Peer};
 use crate::status::{Code, Result};
 
 /// Several clients send their local time as if it were UTC, so only the date can be checked.
 const SKEW_MS_MAX: u64 = 2 * 24 * 3_600_000;
 
 impl Peer {
+    /// Authenticates a call by its signature. Skips the check if the headers equal those of the last valid call.
     pub(crate) async fn identify(&self, headers: &HeaderMap) -> Result<Caller> {
         let gateway = &self.shared.gateway;
         let guard = self.shared.gateway.guard();
@@ -24,12 +25,12 @@ impl Peer {
 
         let authorization = header(headers, "authorization");
         let time = header(headers, "x-mq-date-time");
-        if let Some((known, at, caller)) = &*self.login.0.lock()
-            && bool::from(known.as_bytes().ct_eq(authorization.as_bytes()))
-            && at == time
-            && guard.is_current(caller)
+        if let Some(last) = &*self.last_login.lock()
+            && bool::from(last.authorization.as_bytes().ct_eq(authorization.as_bytes()))
+            && last.time == time
+            && guard.is_current(&last.caller)
         {
-            return Ok(caller.clone());
+            return Ok(last.caller.clone());
         }
 
         let Some((user, signature)) = parse(authorization) else {
@@ -52,13 +53,18 @@ impl Peer {
         })?;
 
         self.logout.lock().watch(guard, &caller);
-        self.place.lock().take_if(|it| !it.assign(&caller));
-        *self.login.0.lock() = Some((authorization.to_owned(), time.to_owned(), caller.clone()));
+        // If the user has too many connections, this one loses its place and is closed.
+        self.place.lock().take_if(|place| !place.assign(&caller));
+        *self.last_login.lock() = Some(Login {
+            authorization: authorization.to_owned(),
+            time: time.to_owned(),
+            caller: caller.clone(),
+        });
         Ok(caller)
     }
 }
 
-/// The user and the signature.
+/// Parses the header `authorization` into the user and the signature.
 fn parse(authorization: &str) -> Option<(&str, Vec<u8>)> {
     let fields = authorization.strip_prefix("MQv2-HMAC-SHA1")?;
     let field = |name| fields.split(',').find_map(|field| field.trim().strip_prefix(name));

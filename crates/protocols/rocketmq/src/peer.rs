@@ -14,7 +14,7 @@ use crate::unsent::Progress;
 pub(crate) struct Peer {
     pub shared: Arc<Shared>,
     pub entrance: Entrance,
-    pub login: Login,
+    pub last_login: Mutex<Option<Login>>,
     /// Counts the connection until its first valid call.
     pub stranger: Mutex<Option<Stranger>>,
     /// A call has logged in since the last patrol.
@@ -27,6 +27,11 @@ pub(crate) struct Peer {
     pub place: Mutex<Option<Place>>,
 }
 
-/// The last valid `authorization` and time of a connection, and whose they are.
-#[derive(Default)]
-pub(crate) struct Login(pub(crate) Mutex<Option<(String, String, Caller)>>);
+/// A signature that has been checked, so that the next calls with the same headers need no check.
+pub(crate) struct Login {
+    /// The header `authorization`.
+    pub authorization: String,
+    /// The header `x-mq-date-time`.
+    pub time: String,
+    pub caller: Caller,
+}

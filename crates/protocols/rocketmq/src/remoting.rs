@@ -8,7 +8,6 @@
 mod call;
 mod client;
 mod connection;
-mod crowd;
 mod directory;
 mod dispatch;
 mod frame;
@@ -17,6 +16,7 @@ mod incoming;
 mod kept;
 mod lanes;
 mod limits;
+mod linger;
 mod outgoing;
 mod read_ahead;
 mod refusal;

@@ -14,8 +14,9 @@ use broker::security::Portion;
 use futures_util::{StreamExt, stream};
 use gateway::{Disposition, Kind};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
-use self::table::{Age, Published, Read, Renewed, Session};
+use self::table::{Generation, Published, Registration, Session, SessionKey, Subscription};
 use crate::agent::RocketAgent;
 use crate::call::Call;
 use crate::guests;
@@ -41,13 +42,13 @@ const RENEWAL_PERIOD: Duration = Duration::from_secs(1);
 const RENEWALS_AT_ONCE: usize = 1_024;
 
 impl Call {
-    /// Room for so many entries in sessions.
+    /// Reserves room for `count` entries in sessions, within the limits of the user and the node.
     pub(crate) fn items(&self, count: usize) -> Result<Portion> {
         let items = self.shared.sessions.items.take(self.agent.caller(), count, SESSION_ITEMS_MAX);
         items.ok_or_else(|| Code::Busy.because(TOO_MANY_ITEMS))
     }
 
-    /// The caller's session, which counts as alive now.
+    /// Finds or creates the caller's session, and marks it as alive.
     pub(crate) fn session(&self) -> Result<Arc<Mutex<Session>>> {
         let key = self.session_key();
         let mut table = self.shared.sessions.table.lock();
@@ -66,50 +67,58 @@ impl Call {
         Ok(session.clone())
     }
 
-    pub(crate) fn age(&self, topic: &str) -> Result<Age> {
-        Ok((self.shared.topic(topic)?.id, self.shared.gateway.queues_forgotten()))
+    /// The current [`Generation`] of a topic.
+    pub(crate) fn generation(&self, topic: &str) -> Result<Generation> {
+        Ok(Generation {
+            topic: self.shared.topic(topic)?.id,
+            queues_forgotten: self.shared.gateway.queues_forgotten(),
+        })
     }
 
-    /// What a session knows of a group and a topic. It also keeps the group known to tools.
-    pub(crate) fn read<'a>(
+    /// Finds or creates a session's subscription to a topic in a group. Also keeps the group registered, so that tools see it.
+    pub(crate) fn subscription<'a>(
         &self,
         session: &'a mut Session,
         group: &Arc<str>,
         topic: &Arc<str>,
-    ) -> Result<&'a mut Read> {
-        let read = match session.read.entry((group.clone(), topic.clone())) {
-            Entry::Occupied(read) => read.into_mut(),
+    ) -> Result<&'a mut Subscription> {
+        let subscription = match session.subscriptions.entry((group.clone(), topic.clone())) {
+            Entry::Occupied(subscription) => subscription.into_mut(),
             Entry::Vacant(entry) => {
                 let _item = self.items(1)?;
                 session.shown_until = Duration::ZERO;
-                entry.insert(Read {
+                entry.insert(Subscription {
                     agent: self.agent.clone(),
-                    attempt: Default::default(),
-                    filter: Default::default(),
-                    lite_topics: Default::default(),
-                    lite_items: Default::default(),
-                    registered: Default::default(),
-                    marked: Default::default(),
+                    attempt: None,
+                    filter: None,
+                    lite_topics: watch::Sender::default(),
+                    lite_items: None,
+                    registered: None,
+                    marked: None,
                     _item,
                 })
             }
         };
 
-        let age = self.age(topic)?;
+        let generation = self.generation(topic)?;
         let now = self.shared.now();
-        if read.registered.is_none_or(|(then, at)| then != age || now > at + REGISTER_EVERY) {
+        let is_registered = subscription
+            .registered
+            .is_some_and(|last| last.generation == generation && now <= last.at + REGISTER_EVERY);
+        if !is_registered {
             let agent = self.agent.clone();
             let group = group.clone();
             let topic = topic.clone();
             let room = self.items(BATCH_MAX / 16)?;
             let shared = self.shared.clone();
             env::spawn(async move {
-                drop((agent.register(group, topic).await, room));
+                let _ = agent.register(group, topic).await;
+                drop(room);
                 shared.sessions.registered.notify_one();
             });
-            read.registered = Some((age, now));
+            subscription.registered = Some(Registration { generation, at: now });
         }
-        Ok(read)
+        Ok(subscription)
     }
 
     /// Notes that the caller can be asked about the transactions of a topic.
@@ -126,16 +135,34 @@ impl Call {
         };
         let renewed = std::mem::take(&mut session.lock().renewed);
         let groups = guests::groups(&self.shared, &session.lock());
-        let release = |(receipt, it): (Receipt, Renewed)| async move {
-            hold(&it.agent, &receipt, (it.group, it.topic), INVISIBLE_MIN).await;
-        };
-        stream::iter(renewed).for_each_concurrent(RENEWALS_AT_ONCE, release).await;
+
+        let releasing = stream::iter(renewed).for_each_concurrent(
+            RENEWALS_AT_ONCE,
+            |(receipt, lease)| async move {
+                renew_lease(&lease.agent, &receipt, lease.group, lease.topic, INVISIBLE_MIN).await;
+            },
+        );
+        releasing.await;
         Box::pin(guests::leave(groups)).await;
     }
 
-    fn session_key(&self) -> (String, String) {
-        (self.agent.caller().principal().to_string(), self.client().to_owned())
+    fn session_key(&self) -> SessionKey {
+        SessionKey {
+            principal: self.agent.caller().principal().to_string(),
+            client_id: self.client().to_owned(),
+        }
     }
+}
+
+/// A lease that is due for renewal.
+struct Renewal {
+    session: Arc<Mutex<Session>>,
+    agent: RocketAgent,
+    receipt: Receipt,
+    group: Arc<str>,
+    topic: Arc<str>,
+    /// How long the renewed lease lasts.
+    time: Duration,
 }
 
 /// Renews the leases of living push consumers, and forgets silent clients.
@@ -143,56 +170,59 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
     loop {
         env::clock::sleep(RENEWAL_PERIOD).await;
         let now = shared.now();
-        let mut renewals = Vec::new();
-        let shared = &shared;
-        shared
-            .sessions
-            .table
-            .lock()
-            .retain(|_, it| Arc::strong_count(it) > 1 || now < it.lock().alive_until + KEPT_FOR);
+        shared.sessions.table.lock().retain(|_, session| {
+            let is_in_use = Arc::strong_count(session) > 1;
+            is_in_use || now < session.lock().alive_until + KEPT_FOR
+        });
 
-        for session in shared.sessions.all() {
-            let mut state = session.lock();
-            state.renewed.retain(|_, it| now < it.since + RENEWAL_MAX);
-            let is_alive = now < state.alive_until;
-            for (receipt, it) in
-                state.renewed.iter_mut().filter(|(_, it)| is_alive && it.next <= now)
-            {
-                let time = shared.gateway.group_settings(&it.group).leases.record_lock_duration;
-                it.next = now + time / 3;
-                renewals.push((
-                    (session.clone(), it.agent.clone()),
-                    receipt.clone(),
-                    (it.group.clone(), it.topic.clone()),
-                    time,
-                ));
+        let renew = |renewal: Renewal| async move {
+            let Renewal { session, agent, receipt, group, topic, time } = renewal;
+            if !renew_lease(&agent, &receipt, group, topic, time).await {
+                session.lock().renewed.remove(&receipt);
             }
-        }
-
-        let renewing = stream::iter(renewals).for_each_concurrent(
-            RENEWALS_AT_ONCE,
-            |((session, agent), receipt, names, time)| async move {
-                if !hold(&agent, &receipt, names, time).await {
-                    session.lock().renewed.remove(&receipt);
-                }
-            },
-        );
-        renewing.await;
+        };
+        stream::iter(due_renewals(&shared, now)).for_each_concurrent(RENEWALS_AT_ONCE, renew).await;
     }
 }
 
-/// Sets the end of a lease. Returns false if it has ended before.
-async fn hold(
+/// Collects the leases of living clients that are due, and schedules their next renewal. Forgets leases after `RENEWAL_MAX`.
+fn due_renewals(shared: &Shared, now: Duration) -> Vec<Renewal> {
+    let mut renewals = Vec::new();
+    for session in shared.sessions.all() {
+        let mut state = session.lock();
+        state.renewed.retain(|_, lease| now < lease.since + RENEWAL_MAX);
+        if now >= state.alive_until {
+            continue;
+        }
+
+        for (receipt, lease) in state.renewed.iter_mut().filter(|(_, lease)| lease.next <= now) {
+            let time = shared.gateway.group_settings(&lease.group).leases.record_lock_duration;
+            lease.next = now + time / 3;
+            renewals.push(Renewal {
+                session: session.clone(),
+                agent: lease.agent.clone(),
+                receipt: receipt.clone(),
+                group: lease.group.clone(),
+                topic: lease.topic.clone(),
+                time,
+            });
+        }
+    }
+    renewals
+}
+
+/// Makes a lease end `time` from now. Returns false if the lease is lost for good.
+async fn renew_lease(
     agent: &RocketAgent,
     receipt: &Receipt,
-    (group, topic): (Arc<str>, Arc<str>),
+    group: Arc<str>,
+    topic: Arc<str>,
     time: Duration,
 ) -> bool {
     let Receipt { partition, offset, token, .. } = *receipt;
     let place = (topic, partition);
-    let group = receipt.queue(&group);
-    let outcome = agent
-        .settle((group, place), (offset, token), Disposition::Renew(time), RENEWAL_PERIOD)
-        .await;
+    let queue = receipt.queue(&group);
+    let outcome =
+        agent.settle(queue, place, offset, token, Disposition::Renew(time), RENEWAL_PERIOD).await;
     !outcome.is_err_and(|error| matches!(error.kind, Kind::NotHeld | Kind::NoTopic | Kind::Denied))
 }

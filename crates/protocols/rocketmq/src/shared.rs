@@ -14,7 +14,7 @@ pub(crate) struct Shared {
     pub gateway: Arc<Gateway>,
     pub sessions: Sessions,
     /// Spreads consumers over partitions.
-    pub dice: Dice,
+    pub random: CheapRandom,
 }
 
 impl Shared {
@@ -32,9 +32,9 @@ impl Shared {
 }
 
 /// Cheap random numbers. A counter would give every second request to the same partition.
-pub(crate) struct Dice(pub(crate) std::sync::atomic::AtomicU64);
+pub(crate) struct CheapRandom(pub(crate) std::sync::atomic::AtomicU64);
 
-impl Dice {
+impl CheapRandom {
     pub(crate) fn below(&self, bound: usize) -> usize {
         let random = client::murmur2(&self.0.fetch_add(1, Ordering::Relaxed).to_le_bytes());
         usize::try_from(random).unwrap_or(0) % bound.max(1)

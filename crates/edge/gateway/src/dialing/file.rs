@@ -48,7 +48,7 @@ impl ClientFile {
         ClientFile::parse(env, shown, &bytes, &|name| std::env::var(name).ok())
     }
 
-    /// The same for the bytes of a file. `variable` looks a name up in the environment.
+    /// Parses the bytes of a client's properties file. `variable` looks a name up in the environment.
     pub fn parse(
         env: &Env,
         shown: String,

@@ -1,7 +1,5 @@
-//! The tasks of consumers, at the leader of a partition.
+//! Serves the requests of consumers at the leader of a partition.
 
-use crate::request::AwaitRecords;
-use broker::error::ReadRefusal;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +7,7 @@ use std::time::Duration;
 use broker::TopicRef;
 use broker::config::ConsumeOrder;
 use broker::entries::Entry;
+use broker::error::ReadRefusal;
 use broker::offsets::OffsetAt;
 use broker::queues::{Lease, Line, Selector, Subscription};
 use broker::read::{Isolation, wait_for_more};
@@ -20,12 +19,14 @@ use records::{Offset, Timestamp};
 use super::Leader;
 use crate::error::{Kind, Result, unavailable};
 use crate::filter::{Expression, Filter, Properties};
-use crate::request::{Disposition, Position, Pull, Pulled, Source};
+use crate::request::{AwaitRecords, Disposition, Position, Pull, Pulled, Source};
 use crate::stored::{Place, Response, Stored};
 
+/// Applies a consumer's filter to the records of a topic, and finds their ordering keys.
 struct Selection {
     topic: Arc<str>,
     filter: Filter,
+    /// Whether every record's key orders it, and not only an explicit message group.
     all_keys: bool,
 }
 
@@ -41,6 +42,7 @@ impl Selector for Selection {
 }
 
 impl Leader {
+    /// The subscription of the source's group to its topic, with the source's partitions added.
     pub(super) fn subscription(&self, source: &Source) -> Result<Arc<Subscription>> {
         let topic = self.replicas.topic(TopicRef::Name(&source.topic))?.id;
         self.drivers
@@ -49,10 +51,13 @@ impl Leader {
             .map_err(|error| Kind::Busy.because(error))
     }
 
+    /// Leases up to `count` messages under `token` for `time`. Does not wait for messages.
     pub(super) async fn lease(
         &self,
         source: Source,
-        (token, time, is_sequential): (i64, Duration, bool),
+        token: i64,
+        time: Duration,
+        is_sequential: bool,
         count: usize,
         filter: Expression,
     ) -> Result<Response> {
@@ -73,30 +78,34 @@ impl Leader {
         Ok(Response { is_early: leased.is_none(), ..Response::from(leased.unwrap_or_default()) })
     }
 
+    /// Reads the messages that are still leased under `token` again.
     pub(super) async fn repeat(&self, source: Source, token: i64) -> Result<Response> {
         let holder = Lease::holder_of(token);
-        let mut leased = Vec::new();
         let sources = if source.lite_topics.is_some() {
             self.unfinished(&source).await?
         } else {
             vec![source]
         };
+
+        let mut leased = Vec::new();
         for source in sources {
             leased.extend(self.subscription(&source)?.repeat(&source.partitions, &holder).await?);
         }
         Ok(Response::from(leased))
     }
 
+    /// Waits until one of some partitions has records at its offset. The reply's offset is 1 then, and 0 after a timeout.
     pub(super) async fn await_records(
         self: Arc<Leader>,
-        AwaitRecords { topic, from, is_committed, wait }: AwaitRecords,
+        request: AwaitRecords,
     ) -> Result<Response> {
+        let AwaitRecords { topic, from, is_committed, wait } = request;
         let topic = self.replicas.topic(TopicRef::Id(topic))?;
         let waiting = async {
             loop {
                 let mut seen = Vec::new();
                 for &(number, offset) in &from {
-                    // The fetch says what is wrong with a partition or an offset.
+                    // A bad partition or offset also ends the wait. The caller's next fetch reports the error.
                     let Ok(partition) = topic.partition(number) else { return };
                     let end = partition.high_watermark();
                     let visible = if is_committed { partition.last_stable() } else { end };
@@ -108,14 +117,18 @@ impl Leader {
                 wait_for_more(&seen).await;
             }
         };
-        Ok(Offset(timeout(wait, waiting).await.is_some().into()).into())
+
+        let is_ready = timeout(wait, waiting).await.is_some();
+        Ok(Response::from(Offset(i64::from(is_ready))))
     }
 
+    /// Waits until a lease may find messages in the source.
     pub(super) async fn wait(&self, source: Source) -> Result<Response> {
         self.subscription(&source)?.wait(&source.partitions).await;
         Ok(Response::default())
     }
 
+    /// Ends or extends the lease of one message, and waits until that is stored.
     pub(super) async fn settle(
         &self,
         place: Place,
@@ -124,20 +137,22 @@ impl Leader {
         token: i64,
         disposition: Disposition,
     ) -> Result<Response> {
-        let id =
-            QueueId { topic: self.led(&place)?.id().topic_id.0.into_bytes(), partition: place.1 };
+        let (_, partition) = place;
+        let topic = self.led(&place)?.id().topic_id.0.into_bytes();
+        let id = QueueId { topic, partition };
         self.drivers.leases.dispose(&group, id, Offset(offset), token, disposition.into()).await?;
         Ok(Response::default())
     }
 
-    /// Returns messages, and the offset to go on from.
+    /// Reads committed messages that match the pull's filter, and waits for the first. Also returns the offset to go on from.
     pub(crate) async fn read_from(&self, pull: Pull) -> Result<Pulled> {
         let Pull { place, offset, count, bytes, wait, .. } = &pull;
+        let (topic, number) = place;
         let filter = Filter::parse(&pull.filter)?;
         let until = self.now().saturating_add(*wait);
         let mut next = Offset(*offset);
         let matches =
-            |entry: &Entry| filter.matches(&Properties { place: (&place.0, place.1), entry });
+            |entry: &Entry| filter.matches(&Properties { place: (topic, *number), entry });
 
         loop {
             let partition = self.led(place)?;
@@ -162,15 +177,16 @@ impl Leader {
                 };
 
             let mut messages = Vec::new();
-            let mut taken = 0;
+            let mut total_bytes = 0;
             next = window.offsets.end;
             for entry in window.entries.into_iter().filter(matches) {
-                taken += entry.bytes.len();
-                if messages.len() >= *count || (taken > *bytes && !messages.is_empty()) {
+                total_bytes += entry.bytes.len();
+                let is_too_large = total_bytes > *bytes && !messages.is_empty();
+                if messages.len() >= *count || is_too_large {
                     next = entry.offset;
                     break;
                 }
-                messages.push(Stored::new(place.1, 1, entry));
+                messages.push(Stored::new(*number, 1, entry));
             }
 
             let left = until.saturating_sub(self.now());
@@ -178,13 +194,16 @@ impl Leader {
                 return Ok(pulled(messages, next));
             }
 
-            match window.offsets.is_empty() {
-                true => drop(env::clock::timeout(left, wait_for_more(&seen)).await),
-                false => tokio::task::yield_now().await,
+            if window.offsets.is_empty() {
+                timeout(left, wait_for_more(&seen)).await;
+            } else {
+                // Nothing in this window matched. Let other tasks run before reading the next.
+                tokio::task::yield_now().await;
             }
         }
     }
 
+    /// Serves a [`Pull`], and fails if its offset is beyond the end of the log.
     pub(super) async fn pull(&self, pull: Pull) -> Result<Response> {
         let asked = pull.offset;
         let Pulled { messages, next, .. } = self.read_from(pull).await?;
@@ -193,6 +212,7 @@ impl Leader {
         Ok(Response { messages, offset: next, ..Response::default() })
     }
 
+    /// Finds the offset of a position. A time after the last record gives the last stable offset.
     pub(super) async fn locate(&self, place: Place, at: Position) -> Result<Response> {
         let partition = self.led(&place)?;
         let at = match at {

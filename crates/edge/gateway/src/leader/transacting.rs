@@ -14,6 +14,7 @@ fn producer_of(producer: i64, epoch: i16) -> Producer {
     Producer { id: ProducerId(producer), epoch: ProducerEpoch(epoch) }
 }
 
+/// Maps an error of the transaction coordinator to the gateway's.
 fn refusal(error: TransactionError) -> Error {
     match error {
         _ if error.is_retriable() => unavailable(error),
@@ -35,11 +36,12 @@ impl Leader {
                 begun.await.map_err(refusal)?;
             }
             Step::Store { place, topic, batch, is_delayed } => {
-                return self.append((place, Some(topic)), batch, is_delayed, true).await;
+                return self.append(place, Some(topic), batch, is_delayed, true).await;
             }
             Step::End { producer, epoch, commits } => {
                 let ended = transactions.end_for_gateway(producer_of(producer, epoch), commits);
-                return Ok(Offset(ended.await.map_err(refusal)?.into()).into());
+                let is_committed = ended.await.map_err(refusal)?;
+                return Ok(Response::from(Offset(i64::from(is_committed))));
             }
             Step::AwaitMarkers(producer) => {
                 transactions.await_markers(ProducerId(producer)).await.map_err(refusal)?;

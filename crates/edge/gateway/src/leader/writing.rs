@@ -1,4 +1,4 @@
-//! The tasks of producers, at the leader of a partition. Each ends when all in-sync replicas have its effect.
+//! Serves the requests of producers at the leader of a partition. Each request ends when all in-sync replicas have its effect.
 
 use std::sync::Arc;
 
@@ -16,9 +16,11 @@ use crate::error::{Kind, Result, unavailable};
 use crate::stored::{Place, Response};
 
 impl Leader {
+    /// Appends a batch, and waits for all in-sync replicas. `topic` guards against another topic with the same name.
     pub(super) async fn append(
         &self,
-        (place, topic): (Place, Option<TopicId>),
+        place: Place,
+        topic: Option<TopicId>,
         batch: Bytes,
         is_delayed: bool,
         is_transactional: bool,
@@ -28,8 +30,8 @@ impl Leader {
         Kind::Unavailable
             .unless(!self.node.is_cut_off(), "the leader has lost contact to its cluster")?;
 
-        let is_meant = topic.is_none_or(|it| it == partition.id().topic_id);
-        Kind::Unavailable.unless(is_meant, "this node has another topic of that name")?;
+        let is_same_topic = topic.is_none_or(|id| id == partition.id().topic_id);
+        Kind::Unavailable.unless(is_same_topic, "this node has another topic of that name")?;
         Kind::Unavailable.unless(
             !is_delayed || partition.delays_delivery(),
             "delivery.delay is not in force yet",
@@ -41,19 +43,21 @@ impl Leader {
         acknowledged(&partition, acknowledged_at, epoch).await.map_err(unavailable)?;
 
         let mut time = info.append_time;
-        // The caller's own repetition has a later time than what is stored.
-        if info.duplicate
-            && BatchHeader::parse(&batch)
-                .is_ok_and(|it| it.producer_id.is_some_and(ProducerId::is_of_key))
-        {
+        // A client's retry under an idempotency key has a later timestamp than the stored batch, so read the stored one.
+        if info.duplicate && has_idempotency_key(&batch) {
             let stored =
                 self.replicas.read_entries(&partition, info.first, Isolation::Uncommitted).await;
-            let first = stored.ok().and_then(|it| it.entries.into_iter().next());
-            time = time.or(first.filter(|it| it.offset == info.first).map(|it| it.timestamp));
+            let first = stored.ok().and_then(|window| window.entries.into_iter().next());
+            if let Some(entry) = first
+                && entry.offset == info.first
+            {
+                time = time.or(Some(entry.timestamp));
+            }
         }
         Ok(Response { timestamp: time.map(|it| it.0), ..info.first.into() })
     }
 
+    /// Stores a half message. If the request `is_repeated`, first looks for a copy that an earlier attempt has stored.
     pub(super) async fn prepare(
         &self,
         place: Place,
@@ -63,47 +67,59 @@ impl Leader {
     ) -> Result<Response> {
         self.require_schemas(&place, &batch).await?;
         let first_check = Timestamp(self.node.env.clock.wall_ms()).plus_ms(check_after_ms);
-        let is_same = |it: &Record<'_>, other: &Record<'_>| {
-            it.value == other.value
-                && [ID_HEADER, OWNER_HEADER].iter().all(|name| text(it, name) == text(other, name))
-        };
         let partition = self.led(&place)?;
-        let is_same = is_repeated.then_some(is_same);
-        Ok(self
-            .drivers
-            .delays
-            .prepare_half(&partition, batch, first_check, user_of, is_same)
-            .await?
-            .into())
+
+        let is_same = is_repeated.then_some(is_same_message);
+        let delays = &self.drivers.delays;
+        let offset = delays.prepare_half(&partition, batch, first_check, user_of, is_same).await?;
+        Ok(offset.into())
     }
 
+    /// Commits or rolls back the half message at `offset`.
     pub(super) async fn end(
         &self,
         place: Place,
         offset: i64,
-        meant: Meant,
+        expected: ExpectedMessage,
         commits: bool,
     ) -> Result<Response> {
         let end = if commits { End::Committed } else { End::RolledBack };
-        self.drivers.delays.end_half(&self.led(&place)?, Offset(offset), end, is(meant)).await?;
+        let partition = self.led(&place)?;
+        self.drivers.delays.end_half(&partition, Offset(offset), end, expected.matcher()).await?;
         Ok(Response::default())
     }
 
+    /// Cancels the delayed message at `offset`, whose delivery time is `due`.
     pub(super) async fn recall(
         &self,
         place: Place,
         offset: i64,
-        meant: Meant,
+        expected: ExpectedMessage,
         due: i64,
     ) -> Result<Response> {
         let key = Key { due: Timestamp(due), origin: Offset(offset) };
-        let user = meant.1.clone().filter(|it| is_user(it));
-        self.drivers.delays.recall(&self.led(&place)?, key, (user, user_of), is(meant)).await?;
+        let user = expected.owner.clone().filter(|owner| is_user(owner));
+        let partition = self.led(&place)?;
+        self.drivers.delays.recall(&partition, key, user, user_of, expected.matcher()).await?;
         Ok(Response::default())
     }
 }
 
-/// The leader does not ask the coordinator, because a gateway has done that for all its partitions at once.
+/// Whether the producer id of a batch was derived from a client's idempotency key.
+fn has_idempotency_key(batch: &[u8]) -> bool {
+    BatchHeader::parse(batch)
+        .is_ok_and(|header| header.producer_id.is_some_and(ProducerId::is_of_key))
+}
+
+/// Whether two records have the same value, message id and owner.
+fn is_same_message(one: &Record<'_>, other: &Record<'_>) -> bool {
+    one.value == other.value
+        && [ID_HEADER, OWNER_HEADER].iter().all(|name| text(one, name) == text(other, name))
+}
+
+/// Admits a transactional batch to a partition.
+///
+/// The leader does not ask the coordinator, because the sending gateway has done that for all its partitions at once.
 fn admission(partition: &Arc<Partition>, batch: &[u8]) -> Result<Admission> {
     let header = BatchHeader::parse(batch).map_err(|it| Kind::Invalid.because(it))?;
     let verification =
@@ -111,16 +127,25 @@ fn admission(partition: &Arc<Partition>, batch: &[u8]) -> Result<Admission> {
     Ok(verification.map(|it| it.of_version(GATEWAY_VERSION)))
 }
 
-/// Whose share a hidden message takes.
+/// The user against whose limit a delayed or half message counts.
 fn user_of(record: &Record<'_>) -> Option<String> {
     text(record, OWNER_HEADER).filter(|it| is_user(it)).map(str::to_owned)
 }
 
-/// The id of a message, and the owner that it must have.
-type Meant = (String, Option<String>);
+/// The message that a request expects at an offset.
+pub(super) struct ExpectedMessage {
+    pub(super) id: String,
+    /// `None` accepts any owner.
+    pub(super) owner: Option<String>,
+}
 
-fn is((id, owner): Meant) -> impl FnOnce(&Record<'_>) -> bool {
-    move |record| {
-        text(record, ID_HEADER) == Some(&id) && owner.is_none_or(|it| is_owned_by(record, &it))
+impl ExpectedMessage {
+    /// A test for whether a record is this message.
+    fn matcher(self) -> impl FnOnce(&Record<'_>) -> bool {
+        let ExpectedMessage { id, owner } = self;
+        move |record| {
+            text(record, ID_HEADER) == Some(&id)
+                && owner.is_none_or(|owner| is_owned_by(record, &owner))
+        }
     }
 }

@@ -75,13 +75,15 @@ impl Agent {
     #[env::boxed]
     pub async fn fetch(
         &self,
-        (topic, isolation): (&TopicImage, Isolation),
+        source: (&TopicImage, Isolation),
         leader: NodeId,
         from: &[(i32, i64)],
         max_bytes: i32,
         mut max_wait_ms: i32,
     ) -> Result<Vec<Result<Fetched>>> {
+        let (topic, isolation) = source;
         self.require(Action::Read, Resource::topic(&topic.name))?;
+
         // Fetches that wait would all get their batches at once. So a task waits, and then the fetches take turns.
         let mut turn = None;
         if max_wait_ms > 0 && self.gateway.image().knows(Level::CONTRACT) {
@@ -90,13 +92,12 @@ impl Agent {
             let task = AwaitRecords { topic: topic.id, from: from.to_vec(), is_committed, wait };
             let waited =
                 timeout(wait + NODE_WAIT, self.gateway.router.at_node(leader, &task)).await;
-            let has_records = waited
+            let reply = waited
                 .ok_or_else(|| unavailable("The leader does not answer."))?
-                .map_err(|it| unavailable(it.message))?
-                .offset
-                > 0;
+                .map_err(|error| unavailable(error.message))?;
+            let has_records = reply.offset > 0;
 
-            // One that finds nothing in spite of that must not spin.
+            // A fetch that finds nothing in spite of that must not spin.
             max_wait_ms = if has_records { 10 } else { 0 };
             turn = self.gateway.peers.fetch_turn(leader).await;
         }

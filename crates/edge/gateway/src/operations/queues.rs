@@ -48,7 +48,7 @@ pub enum Ending {
 }
 
 impl Agent {
-    /// `queue` is a group, or one of its keyed queues.
+    /// Fails unless the caller may read a topic as a member of a group. `queue` is the group, or one of its keyed queues.
     pub fn require_reading(&self, queue: &str, topic: &str) -> Result<()> {
         self.require(Action::Read, Resource::group(keyed::group_of(queue)))?;
         self.require(Action::Read, Resource::topic(topic))
@@ -58,12 +58,14 @@ impl Agent {
         self.gateway.router.at_leader(place, &task, self.gateway.router.within(within)).await
     }
 
+    /// Charges the messages of a reply to the caller's fetch quota.
     fn delivered(&self, done: Response) -> Response {
         self.charge(QuotaKind::Fetch, done.messages.iter().map(|it| it.record.len()).sum());
         done
     }
 
-    /// Leases messages from the partitions that a node leads. If `room` is refused, they go back without a failed delivery.
+    /// Leases messages from the partitions that a node leads. If `room` cannot hold the messages, releases them
+    /// without counting a delivery.
     #[env::boxed]
     pub async fn lease(
         &self,
@@ -87,27 +89,24 @@ impl Agent {
 
         let mut done = router.at_node(node, &task).await?;
         if is_lite || done.messages.is_empty() || keep(room, &mut done.messages) {
-            for it in done.messages.iter().filter(|_| !is_lite && time > SHORT_LEASE) {
-                self.hold_lease(
-                    group.clone(),
-                    (topic.clone(), it.partition),
-                    it.offset,
-                    token,
-                    time,
-                );
+            if !is_lite && time > SHORT_LEASE {
+                for message in &done.messages {
+                    let place = (topic.clone(), message.partition);
+                    self.hold_lease(group.clone(), place, message.offset, token, time);
+                }
             }
             return Ok(self.delivered(done));
         }
 
-        let returns = done.messages.into_iter().map(|it| {
-            let place = (topic.clone(), it.partition);
+        let releases = done.messages.into_iter().map(|message| {
+            let place = (topic.clone(), message.partition);
             let group = group.clone();
-            let offset = it.offset;
+            let offset = message.offset;
             let disposition = Disposition::Suspend(Duration::ZERO);
             let task = Request::Settle { place, group, offset, token, disposition };
             async move { router.at_node(node, &task).await }
         });
-        Box::pin(futures_util::future::join_all(Vec::from_iter(returns))).await;
+        Box::pin(futures_util::future::join_all(Vec::from_iter(releases))).await;
         Ok(Response { is_early: true, ..Response::default() })
     }
 
@@ -131,8 +130,10 @@ impl Agent {
     #[env::boxed]
     pub async fn settle(
         &self,
-        (queue, place): (Arc<str>, Place),
-        (offset, token): (i64, i64),
+        queue: Arc<str>,
+        place: Place,
+        offset: i64,
+        token: i64,
         disposition: Disposition,
         within: Duration,
     ) -> Result<()> {
@@ -162,7 +163,7 @@ impl Agent {
         Ok(())
     }
 
-    /// Ends a lease if a person ends the caller's login.
+    /// Registers a long lease with the guard, which releases the message if an operator ends the caller's login.
     fn hold_lease(&self, queue: Arc<str>, place: Place, offset: i64, token: i64, time: Duration) {
         self.gateway.guard().hold(self.caller(), (&queue, &place, offset), time, || {
             let router = Arc::downgrade(&self.gateway.router);
@@ -179,7 +180,9 @@ impl Agent {
         });
     }
 
-    /// Reads so many messages from an offset on, and waits for the first one. The offset of the answer is the next one.
+    /// Reads up to `count` messages from an offset on. The offset of the answer is the next one to read.
+    ///
+    /// `times` holds how long to wait for the first message, and the time limit of the whole call.
     #[env::boxed]
     pub async fn pull(
         &self,
@@ -187,15 +190,17 @@ impl Agent {
         offset: i64,
         count: usize,
         filter: Expression,
-        (wait, within): (Duration, Duration),
+        times: (Duration, Duration),
     ) -> Result<Response> {
+        let (wait, within) = times;
         self.require(Action::Read, Resource::topic(&place.0))?;
         let within = self.throttle(QuotaKind::Fetch, within).await?;
         let wait = wait.min(within * 9 / 10);
         let task = Request::Pull { place: place.clone(), offset, count, filter, wait };
         let read = || self.at_leader(&place, task.clone(), within);
         let done = stored::within(self.room(&place.0), Reply::messages, read).await?;
-        // The rules may have changed during the wait.
+
+        // The ACLs may have changed during the wait.
         self.require(Action::Read, Resource::topic(&place.0))?;
         Ok(self.delivered(done))
     }
@@ -204,10 +209,8 @@ impl Agent {
     #[env::boxed]
     pub async fn locate(&self, place: Place, at: Position, within: Duration) -> Result<i64> {
         self.require_sight(Resource::topic(&place.0))?;
-        Ok(self
-            .at_leader(&place, Request::Locate { place: place.clone(), at }, within)
-            .await?
-            .offset)
+        let request = Request::Locate { place: place.clone(), at };
+        Ok(self.at_leader(&place, request, within).await?.offset)
     }
 
     /// Sets where a group reads a key.
@@ -277,9 +280,11 @@ impl Agent {
         };
 
         // Nodes of release 4ae1dc5 know no owners.
-        let task = match self.sender().filter(|_| self.gateway.image().is_upgraded()) {
-            Some(caller) => Request::Owned { owner: owner_of(caller), task: Box::new(task) },
-            None => task,
+        let task = match self.sender() {
+            Some(caller) if self.gateway.image().is_upgraded() => {
+                Request::Owned { owner: owner_of(caller), task: Box::new(task) }
+            }
+            _ => task,
         };
         self.at_leader(&place, task, within).await.map(drop)
     }

@@ -25,13 +25,13 @@ const PARALLEL_MAX: usize = 8;
 /// Whether consumers see a message at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hiding {
-    /// They do.
+    /// Consumers see the message at once.
     None,
-    /// It has a header with the time of its delivery.
+    /// The message has a header with the time of its delivery.
     Delayed,
-    /// It waits for the end of its transaction.
+    /// The message waits for the end of its transaction.
     Half {
-        /// The time until its producer is asked.
+        /// The time until the broker asks the producer for the transaction's outcome.
         check_after_ms: i64,
     },
 }
@@ -45,12 +45,13 @@ pub struct IdempotencyKey {
 }
 
 impl IdempotencyKey {
-    /// The same bytes for every repetition, to choose a partition.
+    /// Bytes from which to choose a partition. Every retry of a request gets the same bytes.
     #[must_use]
     pub fn seed(&self) -> &[u8] {
         self.key.expose()
     }
 
+    /// Gives the request's batch with this `number` the producer id and sequence number that follow from the key.
     fn stamp(&self, batch: &[u8], number: usize) -> Result<Bytes> {
         let digest = Hash::Sha256.sign(&self.key, &number.to_be_bytes());
         let id = ProducerId::of_key(digest.expose().first_chunk().copied().unwrap_or_default());
@@ -61,7 +62,7 @@ impl IdempotencyKey {
 }
 
 impl Agent {
-    /// `content` is a checksum of the request. Other callers can use the same key.
+    /// Scopes a client's key to the caller, so that other callers can use the same key. `content` is a checksum of the request.
     #[must_use]
     pub fn idempotency_key(&self, key: &[u8], content: u32) -> IdempotencyKey {
         IdempotencyKey {
@@ -85,33 +86,36 @@ impl Agent {
         let patience = self.gateway.router.within(within);
         self.throttle(QuotaKind::Produce, within).await?;
         self.charge(QuotaKind::Produce, batch.len());
+
         if hiding != Hiding::None && !gateway.wait_for_config(topic.id).await?.delivery_delay {
             Box::pin(self.allow_hidden_records(topic)).await?;
         }
+
         let Hiding::Half { check_after_ms } = hiding else {
             let is_delayed = hiding == Hiding::Delayed;
-            return Ok(gateway
-                .remote()
-                .producer
-                .append((topic, partition), batch, is_delayed, patience)
-                .await?
-                .offset);
+            let producer = &gateway.remote().producer;
+            let stored = producer.append((topic, partition), batch, is_delayed, patience).await?;
+            return Ok(stored.offset);
         };
-        // A transaction that nobody resolves ends there.
+
+        // A half message that nobody resolves ends in this dead-letter topic.
         let unresolved =
             gateway.config().dead_letter_topic_of(&[messages::UNRESOLVED, &topic.name].concat());
         self.require_not_denied(Action::Write, &unresolved)?;
 
         let place = (topic.name.clone(), partition);
         let first = Request::Prepare { place: place.clone(), batch: batch.clone(), check_after_ms };
-        let again = match gateway.image().is_upgraded() {
-            true => Request::PrepareAgain { place: place.clone(), batch, check_after_ms },
-            false => first.clone(),
+        let retry = if gateway.image().is_upgraded() {
+            Request::PrepareAgain { place: place.clone(), batch, check_after_ms }
+        } else {
+            first.clone()
         };
-        Ok(Box::pin(gateway.router.at_leader_then(&place, &first, &again, patience)).await?.offset)
+        let prepared =
+            Box::pin(gateway.router.at_leader_then(&place, &first, &retry, patience)).await?;
+        Ok(prepared.offset)
     }
 
-    /// Appends batches to several partitions, and returns the outcome of each batch. Those of one partition keep
+    /// Appends batches to several partitions, and returns the outcome of each batch. The batches of one partition keep
     /// their order, and none is sent after one has failed.
     #[env::boxed]
     pub async fn append(
@@ -121,34 +125,32 @@ impl Agent {
         key: Option<&IdempotencyKey>,
     ) -> Result<Vec<Vec<Result<Response>>>> {
         self.require_change(Action::Write, &topic.name)?;
-        self.pay(QuotaKind::Produce, partitions.iter().flat_map(|it| &it.1).map(Bytes::len).sum())
-            .await;
-        // Nodes of release 4ae1dc5 do not know the task.
-        let key = key.filter(|_| self.gateway.image().is_upgraded());
+        let bytes = partitions.iter().flat_map(|(_, batches)| batches).map(Bytes::len).sum();
+        self.pay(QuotaKind::Produce, bytes).await;
+
+        // Nodes of release 4ae1dc5 do not know `Request::Store`, which a key needs.
+        let key = if self.gateway.image().is_upgraded() { key } else { None };
         let node = self.gateway.remote().node();
-        let in_order = |(partition, batches): (i32, Vec<Bytes>)| async move {
+        let append_in_order = |partition: i32, batches: Vec<Bytes>| async move {
             let mut outcomes: Vec<Result<Response>> = Vec::new();
             let mut appends = Vec::new();
             for (number, batch) in batches.into_iter().enumerate() {
-                let outcome = match outcomes.last() {
-                    Some(Err(error)) => Err(error.clone()),
-                    _ => {
-                        counted(Box::pin(self.append_one(
-                            topic,
-                            partition,
-                            batch,
-                            key.zip(Some(number)),
-                        )))
-                        .await
-                    }
+                let outcome = if let Some(Err(error)) = outcomes.last() {
+                    Err(error.clone())
+                } else {
+                    let key = key.map(|key| (key, number));
+                    counted(Box::pin(self.append_one(topic, partition, batch, key))).await
                 };
                 outcomes.push(outcome);
                 appends.push(Appended::now(node, topic.id, partition));
             }
             (outcomes, appends)
         };
-        let all: Vec<_> = partitions.into_iter().map(in_order).collect();
-        let ended: Vec<_> = stream::iter(all).buffered(PARALLEL_MAX).collect().await;
+        let per_partition: Vec<_> = partitions
+            .into_iter()
+            .map(|(partition, batches)| append_in_order(partition, batches))
+            .collect();
+        let ended: Vec<_> = stream::iter(per_partition).buffered(PARALLEL_MAX).collect().await;
 
         let mut confirmed = Vec::with_capacity(ended.len());
         for (mut outcomes, appends) in ended {
@@ -162,6 +164,7 @@ impl Agent {
         Ok(confirmed)
     }
 
+    /// Appends a batch without checking a permission. An idempotency key comes with the batch's number in its request.
     pub(crate) async fn append_one(
         &self,
         topic: &TopicImage,
@@ -173,27 +176,26 @@ impl Agent {
         let retries_until = router.now() + RETRY_WAIT;
         let patience =
             Patience { until: retries_until.max(router.now() + REPLICAS_WAIT), retries_until };
-        let Some((key, number)) = key else {
-            return self
-                .gateway
-                .remote()
-                .producer
-                .append((topic, partition), batch, false, patience)
-                .await;
-        };
-        self.append_keyed((topic, partition), batch, key, number, patience).await
+
+        let place = (topic, partition);
+        match key {
+            Some((key, number)) => self.append_keyed(place, batch, key, number, patience).await,
+            None => self.gateway.remote().producer.append(place, batch, false, patience).await,
+        }
     }
 
-    /// Appends a batch once for its key. It checks no permission, so it is only for the drivers of protocols.
+    /// Appends a batch to a topic's partition, at most once for each key and `number`.
+    /// This checks no permission, so only the drivers of protocols may call it.
     #[env::boxed]
     pub async fn append_keyed(
         &self,
-        (topic, partition): (&TopicImage, i32),
+        target: (&TopicImage, i32),
         batch: Bytes,
         key: &IdempotencyKey,
         number: usize,
         patience: Patience,
     ) -> Result<Response> {
+        let (topic, partition) = target;
         let router = &self.gateway.router;
         let place = (topic.name.clone(), partition);
         let task = Request::Store {
@@ -219,10 +221,11 @@ impl Agent {
             )
         };
         self.require_change(Action::AlterConfigs, &topic.name)
-            .map_err(|it| it.kind.because(need(&it.message)))?;
+            .map_err(|error| error.kind.because(need(&error.message)))?;
 
         let config = self.gateway.wait_for_config(topic.id).await?;
         Kind::Conflict.unless(!config.log.cleanup.compact, need("it is compacted"))?;
+
         let edit = ("delivery.delay".to_owned(), RequestedEdit::Set("true".to_owned()));
         let resource = ConfigResource::Topic(topic.name.to_string());
         let request = AlterRequest { resource, change: RequestedChange::Incremental(vec![edit]) };
@@ -235,7 +238,7 @@ impl Agent {
     }
 }
 
-/// The metrics show the append of a batch as a Produce request.
+/// Runs an append, and counts it in the metrics as a Produce request.
 async fn counted(append: impl Future<Output = Result<Response>>) -> Result<Response> {
     let _stopwatch = monitor::requests::begin(ApiKey::Produce);
     append.await.inspect_err(|error| {

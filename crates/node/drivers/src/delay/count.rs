@@ -67,8 +67,15 @@ impl Delays {
                 waiting += i64::try_from(timers.pending.newest_halves().count()).unwrap_or(0);
             }
 
-            let place = (&*topic.name, partition.id().index);
-            self.drops.report((Reader::Timer, ""), place, Reason::TopicDeleted, waiting);
+            let number = partition.id().index;
+            self.drops.report(
+                Reader::Timer,
+                "",
+                &topic.name,
+                number,
+                Reason::TopicDeleted,
+                waiting,
+            );
         }
     }
 

@@ -133,7 +133,7 @@ impl Delays {
         Ok(start)
     }
 
-    /// The same for records that their queue is done with, up to the first that waits. Waiting records move to the end of the
+    /// Deletes the records that their queue is done with, up to the first that waits. Waiting records move to the end of the
     /// log if they keep a segment alive. Returns whether some are moving, so that a later call deletes more.
     pub(crate) fn trim(
         &self,

@@ -26,27 +26,41 @@ const CHECK_BYTES: usize = 4 << 20;
 /// So many of the newest open half records are compared with one that is sent again.
 const COMPARED_MAX: usize = 4_096;
 
-/// Stands for the group in the letter about a half record.
+/// Stands for the group in the dead letter of a half record.
 const CHECKER: &str = "transaction-check";
 
 /// Who has sent a record, if that was a user.
 pub(super) type OwnerOf = fn(&Record<'_>) -> Option<String>;
 
-/// Appends a note that takes a part of its owner's share.
+/// The outcome of work on a schedule. It counts once the replicas have acknowledged `noted` in `epoch`.
+struct Decision<T> {
+    outcome: Result<T, PendingRefusal>,
+    noted: Offset,
+    epoch: LeaderEpoch,
+}
+
+/// Appends a note, and counts it against the per-user limit of `owner`.
 fn note_for(
     schedule: &mut Schedule,
     partition: &Arc<Partition>,
-    (owner, owner_of): (Option<String>, OwnerOf),
+    owner: Option<String>,
+    owner_of: OwnerOf,
     note: Note,
     record: Option<&Record<'_>>,
 ) -> Result<Offset, PendingRefusal> {
-    let Some(owner) = owner.filter(|_| schedule.timers.pending.has_room_for(note)) else {
-        return schedule.note(note, record);
+    let owner = match owner {
+        Some(owner) if schedule.timers.pending.has_room_for(note) => owner,
+        _ => return schedule.note(note, record),
     };
-    let read = |origin| owner_of(&walk::entry(partition, origin).ok()??.record());
-    if !schedule.timers.pending.has_share_for(note, &owner, read) {
+
+    let owner_at = |origin| {
+        let entry = walk::entry(partition, origin).ok()??;
+        owner_of(&entry.record())
+    };
+    if !schedule.timers.pending.has_share_for(note, &owner, owner_at) {
         return Err(PendingRefusal::NoShare);
     }
+
     let offset = schedule.note(note, record)?;
     schedule.timers.pending.charge(note, offset, &owner);
     Ok(offset)
@@ -77,7 +91,7 @@ impl Delays {
 
             let record = entry.record();
             let note = Note::Half(first_check);
-            note_for(schedule, partition, (owner_of(&record), owner_of), note, Some(&record))
+            note_for(schedule, partition, owner_of(&record), owner_of, note, Some(&record))
         })
         .await
     }
@@ -112,7 +126,8 @@ impl Delays {
         &self,
         partition: &Arc<Partition>,
         key: Key,
-        owner: (Option<String>, OwnerOf),
+        owner: Option<String>,
+        owner_of: OwnerOf,
         is_meant: impl FnOnce(&Record<'_>) -> bool + Send + 'static,
     ) -> Result<(), PendingRefusal> {
         self.with_schedule(partition, move |schedule, partition| {
@@ -126,20 +141,22 @@ impl Delays {
                         && is_meant(&entry.record())
                 }
                 // Retention has moved the record, and only its key can identify it.
-                None => (Offset::ZERO..partition.log().map_err(unavailable)?.log_start())
-                    .contains(&key.origin),
+                None => {
+                    let log_start = partition.log().map_err(unavailable)?.log_start();
+                    (Offset::ZERO..log_start).contains(&key.origin)
+                }
             };
             if !is_there || !schedule.timers.is_ahead(key, partition.now()) {
                 return Err(PendingRefusal::NotWaiting);
             }
-            note_for(schedule, partition, owner, Note::Recalled(key), None).map(drop)
+            note_for(schedule, partition, owner, owner_of, Note::Recalled(key), None).map(drop)
         })
         .await
     }
 
     /// The delayed records that consumers cannot read yet. It waits for no replica.
     pub async fn waiting(&self, partition: &Arc<Partition>) -> Result<Waiting, PendingRefusal> {
-        self.decide(partition, |schedule, _| Ok(schedule.waiting()?)).await?.0
+        self.decide(partition, |schedule, _| Ok(schedule.waiting()?)).await?.outcome
     }
 
     /// Gives up all delayed records of a partition. Those that are due already become visible first.
@@ -239,22 +256,23 @@ impl Delays {
         self.end_half(partition, entry.offset, End::SetAside, |_| true).await
     }
 
+    /// Runs `work` on a partition's schedule, and waits until the replicas have every note that it has seen.
     async fn with_schedule<T: Send + 'static>(
         &self,
         partition: &Arc<Partition>,
         work: impl FnOnce(&mut Schedule, &Arc<Partition>) -> Result<T, PendingRefusal> + Send + 'static,
     ) -> Result<T, PendingRefusal> {
-        let (outcome, noted, epoch) = self.decide(partition, work).await?;
+        let Decision { outcome, noted, epoch } = self.decide(partition, work).await?;
         acknowledged(partition, noted, epoch).await.map_err(unavailable)?;
         outcome
     }
 
-    /// Also returns what has to be acknowledged before the outcome counts.
+    /// Runs `work` under the lock of a partition's schedule, on a thread that may read the disk. Waits for no replica.
     async fn decide<T: Send + 'static>(
         &self,
         partition: &Arc<Partition>,
         work: impl FnOnce(&mut Schedule, &Arc<Partition>) -> Result<T, PendingRefusal> + Send + 'static,
-    ) -> Result<(Result<T, PendingRefusal>, Offset, LeaderEpoch), PendingRefusal> {
+    ) -> Result<Decision<T>, PendingRefusal> {
         let lane = self.lane(partition).filter(|lane| lane.is_current());
         let lane = lane.ok_or_else(|| unavailable("this node does not run them"))?;
         // A busy partition takes one thread, however many requests wait for it.
@@ -269,7 +287,7 @@ impl Delays {
             };
             let outcome = work(schedule, &lane.partition);
             lane.publish(schedule);
-            Ok((outcome, schedule.noted(), epoch))
+            Ok(Decision { outcome, noted: schedule.noted(), epoch })
         });
         working.await.map_err(unavailable)?
     }

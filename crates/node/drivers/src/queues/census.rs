@@ -51,7 +51,8 @@ impl Queues {
         self.find(name, id)?.look(|it| it.excerpt(from, runs))
     }
 
-    /// The same from the stored state, if it is not open. That opens nothing. `None` if the queue has no start yet.
+    /// [`Queue::excerpt`] of any queue. Reads the stored state of a queue that is not open, without opening it.
+    /// `None` if the queue has no start yet.
     #[env::boxed]
     pub async fn excerpt(
         &self,

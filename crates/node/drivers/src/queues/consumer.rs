@@ -39,7 +39,7 @@ struct Place {
     /// False if the consumer only settles what it still holds.
     is_read: bool,
     queue: Option<Arc<LedQueue>>,
-    /// The consumer reads once this version is stored. The queue may have been reset before it came.
+    /// The consumer reads only once this version is stored, because the queue may have been reset before the consumer came.
     verified_at: Option<u64>,
     _permit: OwnedSemaphorePermit,
 }
@@ -79,9 +79,9 @@ impl Consumer {
             group,
             name,
             style: Style::Batches,
-            woken: Default::default(),
-            turn: Default::default(),
-            places: Default::default(),
+            woken: Arc::default(),
+            turn: AtomicUsize::new(0),
+            places: Mutex::default(),
         }
     }
 
@@ -148,6 +148,7 @@ impl Consumer {
         self.driver.queue_rules(&self.group, self.style)
     }
 
+    /// Applies verdicts to a queue's state machine. Returns the queue, and the version that has to be stored.
     fn apply(
         &self,
         id: QueueId,
@@ -160,15 +161,19 @@ impl Consumer {
             return Err(SettleError::NoRenewal);
         }
 
-        let not_held = NotHeld(settlements.first().map_or(Offset::ZERO, |first| first.0.start));
+        let first_offset = settlements.first().map_or(Offset::ZERO, |(offsets, _)| offsets.start);
+        let not_held = NotHeld(first_offset);
         let queue = self.places.lock().get(&id).and_then(|place| place.queue.clone());
         let queue = queue.filter(|queue| queue.is_current()).ok_or(not_held)?;
+
         let now = self.driver.node.env.clock.monotonic();
         let rules = self.rules();
-        let version = queue.change(&rules, |machine| {
+        let settled = queue.change(&rules, |machine| {
             machine.settle(&self.name, settlements, (now, &rules)).map(|()| machine.version())
         });
-        Ok((queue, version.ok_or(not_held)??))
+        // A queue that is still loading has no held records.
+        let version = settled.unwrap_or(Err(not_held))?;
+        Ok((queue, version))
     }
 
     /// The queues that the consumer reads. Opens those that are not open.
@@ -178,18 +183,19 @@ impl Consumer {
         read.map(|(&id, place)| (id, self.open(id, place))).collect()
     }
 
-    /// One of the [`Consumer::sources`].
+    /// A queue that the consumer has named. Opens it if it is not open.
     pub(super) fn source(&self, id: QueueId) -> Opened {
         self.places.lock().get_mut(&id).map_or(Ok(None), |place| self.open(id, place))
     }
 
-    /// Has the open queues find out whether they were reset.
+    /// Makes each open queue check whether its stored state was reset.
     pub(super) fn verify(&self) {
         for queue in self.places.lock().values().filter_map(|place| place.queue.as_ref()) {
             queue.verify();
         }
     }
 
+    /// Joins a queue if necessary. Returns it once a write has proved that its stored state was not reset.
     fn open(&self, id: QueueId, place: &mut Place) -> Opened {
         self.leave_if_closed(place);
         let partition = self.partition(id)?;
@@ -206,6 +212,7 @@ impl Consumer {
         }
     }
 
+    /// The partition of a queue. Fails unless this broker leads it and is in contact with its cluster.
     fn partition(&self, id: QueueId) -> Result<Arc<Partition>, PartitionError> {
         // Another leader may be delivering the same records.
         if self.driver.node.is_cut_off() {
@@ -226,10 +233,9 @@ impl Queues {
             let (queue, version) = applied?;
             tokio::select! {
                 biased;
-                is_stored = queue.stored(version) => match is_stored {
-                    true => Ok(()),
-                    false => Err(PartitionError::NotLeader.into()),
-                },
+                is_stored = queue.stored(version) => {
+                    if is_stored { Ok(()) } else { Err(PartitionError::NotLeader.into()) }
+                }
                 () = sleep_until(until) => Err(SettleError::TimedOut),
             }
         }

@@ -97,6 +97,7 @@ impl Queues {
         }
     }
 
+    /// Reports the records of a deleted topic that still waited for readers. Asks the leaders of the state topic for their counts.
     async fn report_deleted(
         self: Arc<Queues>,
         mut deleted: Deleted,
@@ -121,13 +122,9 @@ impl Queues {
             deleted.waiting.entry((name, partition)).or_insert(count);
         }
 
-        let report = |reader, partition, count| {
-            self.delays.drops.report(
-                reader,
-                (&deleted.name, partition),
-                Reason::TopicDeleted,
-                count,
-            );
+        let report = |reader, group: &str, partition, count| {
+            let reason = Reason::TopicDeleted;
+            self.delays.drops.report(reader, group, &deleted.name, partition, reason, count);
         };
 
         for &(partition, start, end) in &deleted.extents {
@@ -135,15 +132,17 @@ impl Queues {
             let levels = queue.iter().flat_map(|it| progress_names(it));
             let counts = levels
                 .map(|name| deleted.waiting.remove(&(name, partition)).unwrap_or(end - start));
-            report((Reader::Queue, ""), partition, counts.max().unwrap_or(0));
+            report(Reader::Queue, "", partition, counts.max().unwrap_or(0));
         }
 
         for ((name, partition), count) in &deleted.waiting {
-            report((reader_of(name, false), keyed::group_of(name)), *partition, *count);
+            report(reader_of(name, false), keyed::group_of(name), *partition, *count);
         }
     }
 }
 
+/// The offsets that a partition of a deleted topic had.
 fn held(extents: &[Extent], partition: i32) -> Option<std::ops::Range<Offset>> {
-    extents.iter().find(|it| it.0 == partition).map(|it| Offset(it.1)..Offset(it.2))
+    let &(_, start, end) = extents.iter().find(|(number, ..)| *number == partition)?;
+    Some(Offset(start)..Offset(end))
 }

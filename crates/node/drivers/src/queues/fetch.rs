@@ -30,13 +30,13 @@ const SCANS_MAX: usize = 32;
 /// What a consumer asks for.
 #[derive(Clone, Copy, Debug)]
 pub struct Demand {
-    /// How many records it takes.
+    /// How many records the consumer takes.
     pub allowance: Allowance,
-    /// It waits for so many bytes.
+    /// The fetch waits until so many bytes are available.
     pub bytes_min: usize,
-    /// It takes so many bytes, or one larger batch.
+    /// The fetch returns at most so many bytes, or one larger batch.
     pub bytes_max: usize,
-    /// How long it waits.
+    /// The longest wait.
     pub wait: Duration,
 }
 
@@ -86,28 +86,31 @@ impl Consumer {
             let isolation = isolation(&driver.node.group_settings(&self.group).queue);
             let mut pass = Pass { consumer: self, rules, isolation, demand, bytes: 0 };
             if !is_last && !pass.has_enough(&sources) {
+                // Acquire nothing yet, but report failures.
                 sources.retain(|(_, source)| source.is_err());
             }
 
             let mut fetched = pass.run(sources).await;
-            let in_bucket = Vec::from_iter(
-                fetched
-                    .extract_if(.., |(_, it)| it.as_ref().is_err_and(ReadRefusal::awaits_bucket)),
-            );
-            let retries = FuturesUnordered::from_iter(
-                in_bucket.iter().filter_map(|(_, it)| Some(it.as_ref().err()?.retry())),
-            );
+            let in_bucket: Vec<_> = fetched
+                .extract_if(.., |(_, outcome)| {
+                    outcome.as_ref().is_err_and(ReadRefusal::awaits_bucket)
+                })
+                .collect();
+            let downloads: FuturesUnordered<_> = in_bucket
+                .iter()
+                .filter_map(|(_, outcome)| outcome.as_ref().err())
+                .map(|refusal| refusal.retry())
+                .collect();
 
             // As in a plain fetch, a partition that does not exist does not end the wait.
-            let can_wait = |(_, it): &(_, Result<_, _>)| matches!(it, Err(ReadRefusal::Partition(error)) if error.is_unknown());
-            if is_last || !fetched.iter().all(can_wait) {
+            if is_last || !fetched.iter().all(|(_, outcome)| is_unknown_partition(outcome)) {
                 return fetched;
             }
 
             tokio::select! {
                 () = self.woken.notified() => {}
                 () = wait_for_more(&seen) => {}
-                (Some(()), _) = retries.into_future() => {}
+                (Some(()), _) = downloads.into_future() => {}
                 () = sleep_until(until) => {}
             }
         }
@@ -118,6 +121,11 @@ impl Consumer {
     }
 }
 
+fn is_unknown_partition(outcome: &Result<Acquired, ReadRefusal>) -> bool {
+    matches!(outcome, Err(ReadRefusal::Partition(error)) if error.is_unknown())
+}
+
+/// The queues among the sources that are loaded and verified.
 fn ready(sources: &[Source]) -> impl Iterator<Item = &Arc<LedQueue>> {
     sources.iter().filter_map(|(_, source)| source.as_ref().ok()?.as_ref())
 }
@@ -142,10 +150,12 @@ impl Pass<'_> {
         wanted <= 1 || ready(sources).filter_map(available).sum::<usize>() >= wanted
     }
 
+    /// The first offset at or after `from` that the queue can offer this consumer.
     fn next(&self, queue: &LedQueue, from: Offset) -> Option<Offset> {
         queue.look(|machine| machine.next(from, &self.demand.allowance, &self.rules))?
     }
 
+    /// Acquires records from each source in turn, and returns the queues that had records or failed.
     async fn run(&mut self, sources: Vec<Source>) -> Fetched {
         let mut fetched = Fetched::new();
         for (id, source) in sources {
@@ -165,6 +175,7 @@ impl Pass<'_> {
         fetched
     }
 
+    /// Acquires records of one queue until the demand is met, the queue has no more, or `SCANS_MAX` scans are done.
     async fn drain(
         &mut self,
         queue: &LedQueue,
@@ -183,12 +194,16 @@ impl Pass<'_> {
                 other => other?,
             };
 
-            let Some(last) = found.last().filter(|_| queue.is_current()) else { return Ok(()) };
+            let Some(last) = found.last() else { return Ok(()) };
+            if !queue.is_current() {
+                return Ok(());
+            }
             cursor = last.offsets.end;
+
             let rules = self.rules;
-            let bytes = self.bytes;
+            let bytes_before = self.bytes;
             queue.change(&rules, |machine| self.take(queue, machine, from, found, acquired));
-            queue.partition.count_out(self.bytes - bytes);
+            queue.partition.count_out(self.bytes - bytes_before);
         }
 
         drop(reading);
@@ -198,6 +213,7 @@ impl Pass<'_> {
         Ok(())
     }
 
+    /// Finds the batches from an offset on. Uses a thread for cold reads if they are not in memory.
     async fn scan(
         &self,
         partition: &Arc<Partition>,
@@ -225,6 +241,7 @@ impl Pass<'_> {
         }
     }
 
+    /// Acquires the records of batches that a scan from `at` has found, and adds their regions to the answer.
     fn take(
         &mut self,
         queue: &LedQueue,
@@ -251,15 +268,16 @@ impl Pass<'_> {
                 }
             };
 
-            if holes > 0
-                && is_new
-                && machine.end() >= at
-                && queue.partition.config().cleanup.compact
-            {
+            // Count the records that compaction has removed from a batch once, when the queue first passes the batch.
+            let is_first_pass = is_new && machine.end() >= at;
+            if holes > 0 && is_first_pass && queue.partition.config().cleanup.compact {
                 queue.missed.lock().compacted += holes;
             }
 
-            let Some(region) = region.filter(|_| is_acquired) else { continue };
+            if !is_acquired {
+                continue;
+            }
+            let Some(region) = region else { continue };
             self.bytes += region.len;
             let adjoins = |last: &&mut Region| {
                 Arc::ptr_eq(&last.file, &region.file)

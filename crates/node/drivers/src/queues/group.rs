@@ -31,43 +31,50 @@ pub(super) struct Group {
 
 /// Counts failures in a row.
 #[derive(Default)]
-pub(super) struct Retries(u32);
+pub(super) struct Retries {
+    failures: u32,
+}
 
 impl Retries {
-    /// Pauses after a failure, and warns if failures go on.
+    /// Pauses after a failure, and warns if failures go on. Resets the count after a success.
     pub(super) async fn after(&mut self, group: &str, what: &str, failure: Option<String>) {
         let Some(error) = failure else {
-            self.0 = 0;
+            self.failures = 0;
             return;
         };
-        if self.0 % WARN_EVERY == WARN_AFTER {
+
+        if self.failures % WARN_EVERY == WARN_AFTER {
             tracing::warn!(group, error, "cannot {what}; trying again");
         }
-        env::clock::sleep(env::doubled(RETRY_MIN, RETRY_MAX, self.0)).await;
-        self.0 = self.0.wrapping_add(1);
+        env::clock::sleep(env::doubled(RETRY_MIN, RETRY_MAX, self.failures)).await;
+        self.failures = self.failures.wrapping_add(1);
     }
 }
 
 impl Group {
     /// With consumers of both styles, the group follows the one that never discards a record.
     pub(super) fn style(&self) -> Style {
-        match self.has_leases.load(Ordering::Relaxed) {
-            _ if self.is_direct => Style::Direct,
-            true => Style::Leases,
-            false => Style::Batches,
+        if self.is_direct {
+            Style::Direct
+        } else if self.has_leases.load(Ordering::Relaxed) {
+            Style::Leases
+        } else {
+            Style::Batches
         }
     }
 
+    /// The queues that are open and still led by this broker.
     pub(super) fn queues(&self) -> Vec<Arc<LedQueue>> {
         self.queues.lock().values().filter(|queue| queue.is_current()).cloned().collect()
     }
 
     /// Closes some queues. Their consumers open them anew.
     pub(super) fn close(&self, ids: &BTreeSet<QueueId>) {
-        self.queues()
-            .iter()
-            .filter(|queue| ids.contains(&queue.id))
-            .for_each(|queue| queue.close());
+        for queue in &self.queues() {
+            if ids.contains(&queue.id) {
+                queue.close();
+            }
+        }
         self.signals.store.notify_one();
     }
 }

@@ -28,7 +28,7 @@ use replicas::read::{Isolation, wait_for_more};
 
 /// Reads of one queue for one answer. A filter may match nothing, and other connections need the worker.
 const READS_MAX: usize = 32;
-/// A front end gives a leader two seconds for its answer.
+/// How long a lease waits for a download from the bucket. A front end gives a leader two seconds for its answer.
 const DOWNLOAD_WAIT: Duration = Duration::from_millis(500);
 
 /// An answer takes no further record once it has this size.
@@ -66,7 +66,7 @@ pub trait Selector: Sync {
     fn line(&self, entry: &Entry) -> Option<Line>;
 }
 
-/// A record that an answer holds.
+/// A record that was leased to a consumer.
 #[derive(Debug)]
 pub struct Leased {
     /// Its partition.
@@ -105,7 +105,7 @@ impl Leases {
         Leases { queues, open: Mutex::default(), cache: Arc::new(Semaphore::new(bytes)) }
     }
 
-    /// Room for a read that a queue of another kind keeps for its next deliveries.
+    /// Reserves `bytes` of the cache for records that another kind of queue keeps for its next deliveries. `None` if it is full.
     #[must_use]
     pub fn keep_read(&self, bytes: usize) -> Option<tokio::sync::OwnedSemaphorePermit> {
         self.cache.clone().try_acquire_many_owned(bytes.try_into().ok()?).ok()
@@ -133,9 +133,9 @@ impl Leases {
         });
 
         subscription.idle_sweeps.store(0, Ordering::Relaxed);
-        partitions
-            .iter()
-            .try_for_each(|it| subscription.consumer.subscribe(subscription.id(*it)))?;
+        for &partition in partitions {
+            subscription.consumer.subscribe(subscription.id(partition))?;
+        }
         if !partitions.is_empty() {
             open.entry(key).or_insert_with(|| subscription.clone());
         }
@@ -167,36 +167,39 @@ impl Leases {
         let now = self.queues.node.env.clock.monotonic();
         let rules = self.queues.queue_rules(group, Style::Leases);
         let change = |machine: &mut Queue| {
-            match disposal {
-                Disposal::Settle(verdict) => machine.settle(
-                    &Lease::holder_of(token),
-                    &[(offset..offset.next(), verdict)],
-                    (now, &rules),
-                ),
+            let outcome = match disposal {
+                Disposal::Settle(verdict) => {
+                    let settlements = [(offset..offset.next(), verdict)];
+                    machine.settle(&Lease::holder_of(token), &settlements, (now, &rules))
+                }
                 Disposal::Extend(why, time) => {
                     machine.extend((offset, token), (why, now.saturating_add(time)), &rules)
                 }
-            }
-            .map(|()| machine.version())
+            };
+            outcome.map(|()| machine.version())
         };
-
         let load = || {
             let subscription =
                 self.subscription(group, topic_id(id.topic), &[id.partition]).ok()?;
             subscription.consumer.source(id).ok()?
         };
-        let applied = self.queues.find(group, id).or_else(load).and_then(|queue| {
-            Some(queue.change(&rules, change)?.map(|version| (queue, version)).map_err(Into::into))
-        });
-        self.queues.confirm(applied.unwrap_or(Err(PartitionError::NotLeader.into())))
+
+        let applied = if let Some(queue) = self.queues.find(group, id).or_else(load)
+            && let Some(outcome) = queue.change(&rules, change)
+        {
+            outcome.map(|version| (queue, version)).map_err(SettleError::from)
+        } else {
+            Err(PartitionError::NotLeader.into())
+        };
+        self.queues.confirm(applied)
     }
 }
 
 impl Subscription {
     /// Leases records from the partitions, in their order. Does not wait for records.
     ///
-    /// With `is_strict`, a partition whose queue is still loading holds back those after it. The result
-    /// is `None` if no record came before it.
+    /// With `is_strict`, a partition whose queue is still loading holds back the partitions after it.
+    /// The result is `None` if that happens before any record is leased.
     #[env::boxed]
     pub async fn lease(
         &self,
@@ -211,18 +214,17 @@ impl Subscription {
         loop {
             match self.try_lease(partitions, is_strict, lease, records_max, selector).await {
                 Err(refusal) if refusal.awaits_bucket() && began.elapsed() < DOWNLOAD_WAIT => {
-                    env::clock::timeout(
-                        DOWNLOAD_WAIT.saturating_sub(began.elapsed()),
-                        refusal.retry(),
-                    )
-                    .await;
+                    let time_left = DOWNLOAD_WAIT.saturating_sub(began.elapsed());
+                    env::clock::timeout(time_left, refusal.retry()).await;
                 }
-                Err(ReadRefusal::Downloading(_)) => return Ok((!is_strict).then(Vec::new)),
+                Err(ReadRefusal::Downloading(_)) if is_strict => return Ok(None),
+                Err(ReadRefusal::Downloading(_)) => return Ok(Some(Vec::new())),
                 outcome => return outcome,
             }
         }
     }
 
+    /// Makes one pass over the partitions for [`Subscription::lease`], without waiting for a download.
     async fn try_lease(
         &self,
         partitions: &[i32],
@@ -235,31 +237,42 @@ impl Subscription {
         let key = self.key().map(str::as_bytes);
         let mut answer =
             Answer { lease, selector, key, rules, records_max, bytes: 0, leased: Vec::new() };
-        let mut outcome = Ok(Some(()));
         let sources: Vec<_> =
-            partitions.iter().map(|it| self.consumer.source(self.id(*it))).collect();
+            partitions.iter().map(|&partition| self.consumer.source(self.id(partition))).collect();
 
+        let mut failure = None;
+        let mut is_held_back = false;
         for source in sources {
+            if answer.is_full() {
+                break;
+            }
             match source {
-                _ if answer.is_full() => break,
                 Ok(Some(queue)) => {
-                    outcome = self.drain(&queue, &mut answer).await.and(outcome);
-                    if is_strict && matches!(outcome, Err(ReadRefusal::Downloading(_))) {
+                    if let Err(refusal) = self.drain(&queue, &mut answer).await {
+                        failure = Some(refusal);
+                    }
+                    if is_strict && matches!(failure, Some(ReadRefusal::Downloading(_))) {
                         break;
                     }
                 }
+                // The queue is still loading.
                 Ok(None) if is_strict => {
-                    outcome = Ok(None);
+                    is_held_back = true;
                     break;
                 }
                 Ok(None) => {}
-                Err(error) => outcome = Err(error.into()),
+                Err(error) => failure = Some(error.into()),
             }
         }
 
-        // The next request reports a failure that came with these records.
-        if answer.leased.is_empty() && outcome?.is_none() {
-            return Ok(None);
+        // If there are records, the next request reports the failure.
+        if answer.leased.is_empty() {
+            if is_held_back {
+                return Ok(None);
+            }
+            if let Some(refusal) = failure {
+                return Err(refusal);
+            }
         }
         Ok(Some(answer.leased))
     }
@@ -285,8 +298,11 @@ impl Subscription {
                         .read_entries(&queue.partition, offset, self.isolation())
                         .await?;
                 }
-                let entry = window.since(offset).filter(|entry| entry.offset == offset);
-                leased.extend(entry.map(|entry| Leased::copy(partition, count, entry)));
+                if let Some(entry) = window.since(offset)
+                    && entry.offset == offset
+                {
+                    leased.push(Leased::copy(partition, count, entry));
+                }
             }
         }
         Ok(leased)
@@ -295,8 +311,9 @@ impl Subscription {
     /// Waits until one of the partitions may have a record to lease.
     pub async fn wait(&self, partitions: &[i32]) {
         loop {
-            let mut by_other = pin!(self.woken.notified());
-            by_other.as_mut().enable();
+            let mut woken_by_other_task = pin!(self.woken.notified());
+            woken_by_other_task.as_mut().enable();
+
             let rules = self.consumer.rules();
             let isolation = self.isolation();
             let mut seen = Vec::new();
@@ -310,18 +327,20 @@ impl Subscription {
 
             tokio::select! {
                 () = self.consumer.woken.notified() => self.woken.notify_waiters(),
-                () = by_other => {}
+                () = woken_by_other_task => {}
                 () = wait_for_more(&seen) => {}
             }
         }
     }
 
+    /// Leases records of one queue until the answer is full or the queue has none. Caches what it has read for the next answer.
     async fn drain(&self, queue: &LedQueue, answer: &mut Answer<'_>) -> Result<(), ReadRefusal> {
         let driver = &self.consumer.driver;
         let rules = answer.rules;
         let isolation = self.isolation();
         let mut cached = queue.reading.lock().await;
         let mut window = cached.take().map(|(window, _)| window).unwrap_or_default();
+
         for _ in 0..READS_MAX {
             let Some(from) = self.readable(queue, &rules, isolation) else { return Ok(()) };
             if answer.is_full() {
@@ -344,20 +363,22 @@ impl Subscription {
         Ok(())
     }
 
-    /// The queue's candidate, if the log has reached it. A keyed queue first skips to its next record.
+    /// The next offset that a queue would lease, if the log has reached it. A keyed queue first skips the records of other keys.
     fn readable(&self, queue: &LedQueue, rules: &Rules, isolation: Isolation) -> Option<Offset> {
         let mut at = queue.look(|machine| machine.candidate(rules))??;
         if let Some(key) = self.key() {
-            let others = at..self.consumer.driver.indexes.next(queue, key, at)?;
+            let other_keys = at..self.consumer.driver.indexes.next(queue, key, at)?;
             at = queue.change(rules, |machine| {
-                queue.pass(machine, others.start..others.end.min(queue.partition.log_start()));
-                machine.skip(others);
+                let deleted_end = other_keys.end.min(queue.partition.log_start());
+                queue.pass(machine, other_keys.start..deleted_end);
+                machine.skip(other_keys);
                 machine.candidate(rules)
             })??;
         }
         (at < isolation.end(&queue.partition)).then_some(at)
     }
 
+    /// The record key that a keyed queue is limited to.
     fn key(&self) -> Option<&str> {
         keyed::key_of(&self.consumer.group)
     }
@@ -383,6 +404,7 @@ impl Answer<'_> {
         self.leased.len() >= self.records_max || self.bytes >= ANSWER_BYTES
     }
 
+    /// Leases records from a window of the log until the answer is full. Skips gaps, other keys and what the filter rejects.
     fn take(&mut self, queue: &LedQueue, machine: &mut Queue, window: &Window) {
         let partition = queue.id.partition;
         while !self.is_full()
@@ -400,9 +422,8 @@ impl Answer<'_> {
                     machine.skip(at..at.next());
                 }
                 Some(entry) => {
-                    if let Some(count) =
-                        machine.lease(self.selector.line(entry), self.lease, &self.rules)
-                    {
+                    let line = self.selector.line(entry);
+                    if let Some(count) = machine.lease(line, self.lease, &self.rules) {
                         self.bytes += entry.bytes.len();
                         self.leased.push(Leased::copy(partition, count, entry));
                     }

@@ -24,18 +24,22 @@ pub(super) type Cached = Option<(Window, OwnedSemaphorePermit)>;
 pub(super) struct Signals {
     pub(super) load: Notify,
     pub(super) store: Notify,
-    /// Somebody waits for the next write.
+    /// Ends the pause between two writes, because a task waits for the next one.
     pub(super) hurry: Notify,
     pub(super) timers: Notify,
     pub(super) dead_letters: Notify,
 }
 
-/// Records that a queue has found gone, until its group's task reports them.
+/// Counts the records that a queue has lost without delivering them, until its group's task reports them.
 #[derive(Debug, Default)]
 pub(super) struct Missed {
-    /// They were below the start of the log, which was at this offset.
-    pub(super) deleted: (i64, Offset),
+    /// Records that were below the start of the log.
+    pub(super) deleted: i64,
+    /// The start of the log when `deleted` last grew.
+    pub(super) log_start: Offset,
+    /// Records that compaction has removed.
     pub(super) compacted: i64,
+    /// Records that have reached the delivery limit.
     pub(super) exhausted: i64,
     /// Drops that come one by one get no further line in the log before this time.
     pub(super) quiet_until: Duration,
@@ -51,7 +55,7 @@ pub(super) struct LedQueue {
     pub(super) reading: tokio::sync::Mutex<Cached>,
     /// The last unclean election of the partition with the queue's state, as of the queue's opening.
     pub(super) state_recovered_in: LeaderEpoch,
-    /// Most records are not its own.
+    /// The queue has only the records of one key, so most records of the partition belong to others.
     is_keyed: bool,
     /// Locked after `state`.
     pub(super) missed: Mutex<Missed>,
@@ -73,7 +77,9 @@ struct State {
 
 impl State {
     fn wake_consumers(&self) {
-        self.consumers.iter().for_each(|consumer| consumer.notify_one());
+        for consumer in &self.consumers {
+            consumer.notify_one();
+        }
     }
 }
 
@@ -81,7 +87,8 @@ impl LedQueue {
     pub(super) fn new(
         id: QueueId,
         partition: Arc<Partition>,
-        (name, signals): (&str, Arc<Signals>),
+        name: &str,
+        signals: Arc<Signals>,
         state_recovered_in: LeaderEpoch,
     ) -> LedQueue {
         LedQueue {
@@ -93,7 +100,7 @@ impl LedQueue {
             partition,
             reading: tokio::sync::Mutex::default(),
             state: Mutex::default(),
-            stored: watch::channel(Some(0)).0,
+            stored: watch::Sender::new(Some(0)),
             signals,
         }
     }
@@ -118,6 +125,7 @@ impl LedQueue {
         self.signals.dead_letters.notify_one();
     }
 
+    /// Closes the queue, and wakes all tasks that wait for it.
     pub(super) fn close(&self) {
         self.stored.send_replace(None);
         self.state.lock().wake_consumers();
@@ -128,18 +136,24 @@ impl LedQueue {
         self.state.lock().consumers.push(consumer);
     }
 
-    /// Returns a version that is stored only if the queue has not been reset or deleted by now.
+    /// Forces a write, and returns its version. That version gets stored only if the queue has not been reset or deleted by now.
     pub(super) fn verify(&self) -> u64 {
         let mut state = self.state.lock();
-        state.awaited = state.machine.as_mut().map_or(1, |machine| {
-            machine.touch();
-            machine.version()
-        });
+        state.awaited = match &mut state.machine {
+            Some(machine) => {
+                machine.touch();
+                machine.version()
+            }
+            // This is the version of the first write after loading.
+            None => 1,
+        };
+
         self.signals.store.notify_one();
         self.signals.hurry.notify_one();
         state.awaited
     }
 
+    /// Removes a consumer, and wakes the group's task, which closes idle queues.
     pub(super) fn leave(&self, consumer: &Arc<Notify>) {
         self.state.lock().consumers.retain(|other| !Arc::ptr_eq(other, consumer));
         self.signals.store.notify_one();
@@ -148,8 +162,10 @@ impl LedQueue {
     /// Whether closing the queue would disturb nobody and lose nothing.
     pub(super) fn is_idle(&self) -> bool {
         let state = self.state.lock();
-        let is_at_rest = |it: &Queue| {
-            self.has_stored(it.version()) && it.deadline().is_none() && it.dead().next().is_none()
+        let is_at_rest = |machine: &Queue| {
+            self.has_stored(machine.version())
+                && machine.deadline().is_none()
+                && machine.dead().next().is_none()
         };
         state.consumers.is_empty() && state.machine.as_ref().is_none_or(is_at_rest)
     }
@@ -159,30 +175,34 @@ impl LedQueue {
         self.state.lock().machine.as_ref().map(look)
     }
 
-    /// Changes the machine. `None` while the queue is loading.
+    /// Changes the machine, and wakes each task for which the change brings work. `None` while the queue is loading.
     pub(super) fn change<T>(
         &self,
         rules: &Rules,
         change: impl FnOnce(&mut Queue) -> T,
     ) -> Option<T> {
-        let next = |machine: &Queue| machine.next(Offset::ZERO, &Allowance::new(1, true), rules);
+        let next_offer =
+            |machine: &Queue| machine.next(Offset::ZERO, &Allowance::new(1, true), rules);
         let mut state = self.state.lock();
         let is_unused = state.consumers.is_empty();
         let machine = state.machine.as_mut()?;
-        let version = machine.version();
-        let deadline = machine.deadline();
-        let offer = next(machine);
+
+        let old_version = machine.version();
+        let old_deadline = machine.deadline();
+        let old_offer = next_offer(machine);
         let result = change(machine);
-        if machine.version() > version || is_unused {
+
+        let has_changed = machine.version() > old_version;
+        if has_changed || is_unused {
             self.signals.store.notify_one();
         }
-        if machine.version() > version && machine.dead().next().is_some() {
+        if has_changed && machine.dead().next().is_some() {
             self.signals.dead_letters.notify_one();
         }
-        if is_sooner(machine.deadline(), deadline) {
+        if is_sooner(machine.deadline(), old_deadline) {
             self.signals.timers.notify_one();
         }
-        if is_sooner(next(machine), offer) {
+        if is_sooner(next_offer(machine), old_offer) {
             state.wake_consumers();
         }
         Some(result)
@@ -194,44 +214,54 @@ impl LedQueue {
             return;
         }
 
-        let within = |offset: Offset| offset.clamp(offsets.start, offsets.end);
-        let own_end = if self.is_keyed { within(machine.end()) } else { offsets.end };
-        let log_start = within(self.partition.log_start()).min(own_end);
-        let cleaned_end = match self.partition.config().cleanup.compact {
-            true => self.partition.open_log().and_then(|it| it.cleaned_end()).unwrap_or(own_end),
-            false => log_start,
+        // The offsets fall into three parts: deleted ones up to `log_start`, compacted ones up to `cleaned_end`, and the rest.
+        let clamp = |offset: Offset| offset.clamp(offsets.start, offsets.end);
+        let own_end = if self.is_keyed { clamp(machine.end()) } else { offsets.end };
+        let log_start = clamp(self.partition.log_start()).min(own_end);
+        let cleaned_end = if self.partition.config().cleanup.compact {
+            self.partition.open_log().and_then(|log| log.cleaned_end()).unwrap_or(own_end)
+        } else {
+            log_start
         };
         let cleaned_end = cleaned_end.clamp(log_start, own_end);
+
         self.note_deleted(machine.skip(offsets.start..log_start), log_start);
         self.missed.lock().compacted += machine.skip(log_start..cleaned_end);
         machine.skip(cleaned_end..offsets.end);
     }
 
-    /// So many waiting records were below the start of the log.
+    /// Notes that `count` waiting records were below the start of the log.
     pub(super) fn note_deleted(&self, count: i64, log_start: Offset) {
         if count > 0 {
             let mut missed = self.missed.lock();
-            missed.deleted = (missed.deleted.0 + count, log_start);
+            missed.deleted += count;
+            missed.log_start = log_start;
         }
     }
 
-    /// What has to be written, and the version that is stored then.
+    /// Takes the progress that has to be written, with the version that the write stores. `None` if there is nothing new.
     pub(super) fn take_changes(&self) -> Option<(QueueState, u64)> {
         let mut state = self.state.lock();
         let state_epoch = state.state_epoch;
-        let leader_epoch = self.epoch;
-        let machine = state.machine.as_mut().filter(|it| !self.has_stored(it.version()))?;
+        let machine = state.machine.as_mut()?;
+        if self.has_stored(machine.version()) {
+            return None;
+        }
+
         let (start, ranges) = machine.take_changes();
         self.missed.lock().exhausted += machine.take_exhausted();
-
-        let id = self.id;
-        let start = Some(start);
-        Some((
-            QueueState { id, state_epoch, leader_epoch, start, done: 0, ranges },
-            machine.version(),
-        ))
+        let changes = QueueState {
+            id: self.id,
+            state_epoch,
+            leader_epoch: self.epoch,
+            start: Some(start),
+            done: 0,
+            ranges,
+        };
+        Some((changes, machine.version()))
     }
 
+    /// Notes that the coordinator has stored a version, and wakes new consumers that wait. A closed queue stays closed.
     pub(super) fn set_stored(&self, version: u64) {
         let state = self.state.lock();
         let is_awaited = !self.has_stored(state.awaited);
@@ -241,6 +271,7 @@ impl LedQueue {
         }
     }
 
+    /// Whether the queue is open, and the coordinator has this version or a later one.
     pub(super) fn has_stored(&self, version: u64) -> bool {
         *self.stored.borrow() >= Some(version)
     }
@@ -256,7 +287,7 @@ impl LedQueue {
     }
 }
 
-/// `None` means never.
+/// Whether `new` comes before `old`, where `None` means never.
 fn is_sooner<T: Ord>(new: Option<T>, old: Option<T>) -> bool {
     new.is_some_and(|new| old.is_none_or(|old| new < old))
 }

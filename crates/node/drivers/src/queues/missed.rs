@@ -18,33 +18,38 @@ impl Group {
     pub(super) fn report_missed(&self, driver: &Queues, queue: &LedQueue) {
         let now = driver.node.env.clock.monotonic();
         let mut missed = queue.missed.lock();
-        let (deleted, log_start) = std::mem::take(&mut missed.deleted);
-        let single = [
+        let deleted = std::mem::take(&mut missed.deleted);
+        let log_start = missed.log_start;
+        // These drops come one by one, so their log lines are rate-limited.
+        let frequent = [
             (Reason::Compaction, std::mem::take(&mut missed.compacted)),
             (Reason::DeliveryLimit, std::mem::take(&mut missed.exhausted)),
         ];
         let is_quiet = now < missed.quiet_until;
-        if !is_quiet && single.iter().any(|it| it.1 > 0) {
+        if !is_quiet && frequent.iter().any(|&(_, count)| count > 0) {
             missed.quiet_until = now + DROPS_QUIET;
         }
-
         drop(missed);
+
         let drops = &driver.delays.drops;
         if deleted > 0 {
             self.report(driver, queue, drops.reason_below(&queue.partition, log_start), deleted);
         }
 
-        for (reason, count) in single.into_iter().filter(|it| it.1 > 0) {
-            match is_quiet {
-                true => drops.count(reader_of(&self.id, self.is_direct), reason, count),
-                false => self.report(driver, queue, reason, count),
+        for (reason, count) in frequent.into_iter().filter(|&(_, count)| count > 0) {
+            if is_quiet {
+                drops.count(reader_of(&self.id, self.is_direct), reason, count);
+            } else {
+                self.report(driver, queue, reason, count);
             }
         }
     }
 
+    /// Counts and logs `count` dropped records of a queue.
     pub(super) fn report(&self, driver: &Queues, queue: &LedQueue, reason: Reason, count: i64) {
-        let reader = (reader_of(&self.id, self.is_direct), keyed::group_of(&self.id));
-        let place = (&*queue.partition.id().topic, queue.id.partition);
-        driver.delays.drops.report(reader, place, reason, count);
+        let reader = reader_of(&self.id, self.is_direct);
+        let group = keyed::group_of(&self.id);
+        let topic = &*queue.partition.id().topic;
+        driver.delays.drops.report(reader, group, topic, queue.id.partition, reason, count);
     }
 }

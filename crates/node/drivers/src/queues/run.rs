@@ -10,12 +10,12 @@ use records::delivery::{QueueState, StateError, StateOperation};
 
 use super::group::{Group, Retries};
 use super::led::LedQueue;
-use super::table::Queues;
+use super::table::{Inboxes, Queues};
 
 /// A write takes no further queue once it has so many ranges.
 const WRITE_RANGES: usize = 32_768;
 
-/// The acknowledgements of AMQP get no answer, so a write collects those of this time.
+/// The pause between two writes of a direct queue. AMQP does not answer acknowledgements, so they can wait for it.
 const DIRECT_WRITE_PERIOD: std::time::Duration = std::time::Duration::from_millis(50);
 
 impl Group {
@@ -29,6 +29,7 @@ impl Group {
         }
     }
 
+    /// Writes the progress of the group's queues whenever it changes. Returns when no queue is open.
     async fn store(&self, driver: &Queues) {
         let mut retries = Retries::default();
         while self.close_unused(driver) {
@@ -36,14 +37,15 @@ impl Group {
             let mut failure = None;
             let mut has_written = false;
             while queues.len() > 0 {
+                // Fill one write.
                 let mut written = Vec::new();
                 let mut changes = Vec::new();
-                let mut ranges = 0;
-                while ranges < WRITE_RANGES
+                let mut range_count = 0;
+                while range_count < WRITE_RANGES
                     && let Some(queue) = queues.next()
                 {
                     let Some((change, version)) = queue.take_changes() else { continue };
-                    ranges += 1 + change.ranges.len();
+                    range_count += 1 + change.ranges.len();
                     written.push((queue, version));
                     changes.push(change);
                 }
@@ -61,6 +63,7 @@ impl Group {
         }
     }
 
+    /// Writes one change for each queue, which comes with the change's version. Closes a queue whose write is fenced.
     /// Returns a failure if a change has to be written again.
     async fn write(
         &self,
@@ -89,9 +92,8 @@ impl Group {
                     queue.close();
                 }
                 Err(error) => {
-                    queue.change(&driver.queue_rules(&self.id, self.style()), |it| {
-                        it.keep_changes(&change.ranges);
-                    });
+                    let rules = driver.queue_rules(&self.id, self.style());
+                    queue.change(&rules, |machine| machine.keep_changes(&change.ranges));
                     failure = Some(error.to_string());
                 }
             }
@@ -113,6 +115,7 @@ impl Group {
             return true;
         }
 
+        // The table's lock comes first in the lock order, so a queue may be added in between.
         drop(queues);
         let mut groups = driver.open.lock();
         let goes_on = !self.queues.lock().is_empty();
@@ -122,6 +125,7 @@ impl Group {
         goes_on
     }
 
+    /// Runs the timers of the group's queues, and sleeps until the next deadline.
     async fn keep_time(&self, driver: &Queues) {
         loop {
             let now = driver.node.env.clock.monotonic();
@@ -132,10 +136,13 @@ impl Group {
             };
             let queues: Vec<_> = self.queues.lock().values().cloned().collect();
             let due = queues.into_iter().filter_map(|queue| queue.change(&rules, tick)?).min();
-            let sooner = self.signals.timers.notified();
+
+            let earlier_deadline = self.signals.timers.notified();
             match due {
-                Some(due) => drop(env::clock::timeout(due.saturating_sub(now), sooner).await),
-                None => sooner.await,
+                Some(due) => {
+                    env::clock::timeout(due.saturating_sub(now), earlier_deadline).await;
+                }
+                None => earlier_deadline.await,
             }
         }
     }
@@ -144,7 +151,9 @@ impl Group {
 impl Queues {
     /// Runs all tasks of queues, as long as the broker runs.
     pub(crate) async fn run_queues(self: Arc<Queues>) {
-        let Some((mut groups, mut checkpoints)) = self.inboxes.lock().take() else { return };
+        let Some(Inboxes { mut groups, mut checkpoints }) = self.inboxes.lock().take() else {
+            return;
+        };
         let mut running = JoinSet::supervised(&self.node.env.supervisor);
         let starting = async {
             loop {

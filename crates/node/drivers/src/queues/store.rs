@@ -22,7 +22,7 @@ use replicas::topics::SHARE_STATE_TOPIC;
 /// Sweeps follow `log.retention.check.interval.ms` up to this time. Nobody sees the state of a deleted topic meanwhile.
 const SWEEP_PERIOD_MAX: Duration = Duration::from_secs(300);
 
-/// They take this much longer, so that retention rolls the segment between two checkpoints.
+/// Each sweep waits this much longer, so that retention rolls the segment between two checkpoints.
 const SWEEP_DELAY: Duration = Duration::from_secs(10);
 
 impl Queues {
@@ -32,7 +32,7 @@ impl Queues {
         self.coordinator.partition_of(keyed::group_of(group))
     }
 
-    /// The epoch of the last unclean election of that partition; zero if it had none.
+    /// The epoch of the last unclean election of a group's partition of the state topic; zero if it had none.
     pub(super) fn state_recovered_in(&self, group: &str) -> LeaderEpoch {
         last_state_recovery(&self.node.image(), keyed::group_of(group))
     }
@@ -53,7 +53,8 @@ impl Queues {
         let image = self.node.image();
         let queues = queues.iter().map(|queue| {
             let topic = image.topic_by_id(topic_id(queue.id.topic));
-            let partitions = topic.and_then(|topic| i32::try_from(topic.partitions.len()).ok());
+            let partition_count =
+                topic.and_then(|topic| i32::try_from(topic.partitions.len()).ok());
             let mut queue = queue.clone();
             // A new start is about today's log, whichever leader the queue had last.
             if operation == StateOperation::Reset
@@ -61,13 +62,14 @@ impl Queues {
             {
                 queue.leader_epoch = partition.leader_epoch;
             }
-            (queue, partitions.unwrap_or(0))
+            (queue, partition_count.unwrap_or(0))
         });
         let request = StateRequest { group: group.into(), operation, queues: queues.collect() };
         self.coordinator.ask(&shard, request, None).await
     }
 
-    /// The same on whichever broker has the shard. Creates the state topic if there is none.
+    /// Passes an operation to the group's shard on whichever broker leads it, and returns an outcome for each queue.
+    /// Creates the state topic if there is none.
     #[env::boxed]
     pub(super) async fn queue_state(
         &self,
@@ -103,7 +105,8 @@ impl Queues {
         answer.unwrap_or_else(|| vec![Err(StateError::Unavailable); queues.len()])
     }
 
-    /// For more ranges than a request to another broker holds. Progress only moves up, so any of the parts may be stored.
+    /// Writes each queue in several requests, for when one request to another broker cannot hold all its ranges.
+    /// Progress only moves up, so any of the parts may be stored.
     async fn write_in_parts(
         &self,
         group: &str,
@@ -114,7 +117,9 @@ impl Queues {
         for queue in queues {
             let mut outcome = Err(StateError::Unavailable);
             let ranges = &queue.ranges[..];
-            for part in ranges.chunks(RANGES_MAX).chain(ranges.is_empty().then_some(ranges)) {
+            // A queue without ranges still needs one request.
+            let empty_part = ranges.is_empty().then_some(ranges);
+            for part in ranges.chunks(RANGES_MAX).chain(empty_part) {
                 let part = [QueueState { ranges: part.to_vec(), ..*queue }];
                 let answer = self.queue_state(group, operation, &part).await.pop();
                 outcome = answer.unwrap_or(Err(StateError::Unavailable));
@@ -130,12 +135,10 @@ impl Queues {
     /// How many offsets a queue is not done with, from its beginning to an end. `None` if its shard does not answer.
     #[env::boxed]
     pub async fn unfinished(&self, name: &str, id: QueueId, offsets: Range<i64>) -> Option<u64> {
-        let summary = self
-            .queue_state(name, StateOperation::Summarize, &[QueueState::of(id)])
-            .await
-            .pop()?
-            .ok()?;
-        let passed = summary.start.map_or(offsets.start, |it| it.0 + i64::from(summary.done));
+        let mut outcomes =
+            self.queue_state(name, StateOperation::Summarize, &[QueueState::of(id)]).await;
+        let summary = outcomes.pop()?.ok()?;
+        let passed = summary.start.map_or(offsets.start, |start| start.0 + i64::from(summary.done));
         Some((offsets.end - passed).try_into().unwrap_or(0))
     }
 

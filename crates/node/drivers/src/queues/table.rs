@@ -2,31 +2,27 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use coordinators::queue::limits::CHECKPOINT_BYTES_MIN;
+use coordinators::queue::limits::{CHECKPOINT_BYTES_MIN, OPEN_RECORDS_MAX};
 use coordinators::queue::{Rules, StateShard, anchored};
+use metadata::Feature;
 use parking_lot::Mutex;
 use records::Timestamp;
-use tokio::sync::{Semaphore, mpsc};
+use records::delivery::QueueId;
+use replicas::{Node, Replicas};
+use replication::Partition;
+use tokio::sync::{Notify, Semaphore, mpsc};
 
 use super::group::Group;
 use super::index::Indexes;
 use super::led::LedQueue;
 use super::machine::Checkpoint;
 use super::terms::{Deleted, Floors, Style};
+use crate::coordinator::{Coordinator, Due};
 use crate::delay::Delays;
 use crate::groups::Groups;
-use coordinators::queue::limits::OPEN_RECORDS_MAX;
-use metadata::Feature;
-use records::delivery::QueueId;
-use replicas::{Node, Replicas};
-use replication::Partition;
-use std::sync::atomic::Ordering;
-use tokio::sync::Notify;
-
-use crate::coordinator::{Coordinator, Due};
 
 /// Queues that all consumers of a node name together. Each takes up to a kilobyte.
 const PLACES_MAX: usize = 250_000;
@@ -34,7 +30,12 @@ const PLACES_MAX: usize = 250_000;
 /// The first level of `share.version` with dead-letter topics.
 const DEAD_LETTERS_SINCE: i16 = 2;
 
-type Inboxes = (mpsc::UnboundedReceiver<Arc<Group>>, mpsc::UnboundedReceiver<Due<Checkpoint>>);
+/// The work for which [`Queues::run_queues`] starts tasks.
+#[derive(Debug)]
+pub(super) struct Inboxes {
+    pub(super) groups: mpsc::UnboundedReceiver<Arc<Group>>,
+    pub(super) checkpoints: mpsc::UnboundedReceiver<Due<Checkpoint>>,
+}
 
 /// The queues that this broker leads, and those whose state it stores.
 #[derive(Debug)]
@@ -48,8 +49,10 @@ pub struct Queues {
     pub(super) open: Mutex<HashMap<Arc<str>, Arc<Group>>>,
     /// Groups that need their task.
     started: mpsc::UnboundedSender<Arc<Group>>,
+    /// A consumer takes one permit for each queue that it names.
     pub(super) places: Arc<Semaphore>,
     pub(super) indexes: Indexes,
+    /// How many resets and deletions of groups this node has heard of.
     pub(super) forgotten: AtomicU64,
     pub(super) floors: Floors,
     /// Deleted topics whose waiting records are not counted yet.
@@ -87,12 +90,11 @@ impl Queues {
             floors: Floors::default(),
             deleted: Mutex::default(),
             places: Arc::new(Semaphore::new(PLACES_MAX)),
-            inboxes: Mutex::new(Some((to_run, checkpoints))),
+            inboxes: Mutex::new(Some(Inboxes { groups: to_run, checkpoints })),
         }
     }
-}
 
-impl Queues {
+    /// The rules for a group's state machines, from the group's settings and the style of its consumers.
     pub(super) fn queue_rules(&self, group: &str, style: Style) -> Rules {
         let settings = self.node.group_settings(group);
         let settings = style.settings(&settings);
@@ -108,7 +110,8 @@ impl Queues {
                 && self.node.feature(Feature::Share) >= DEAD_LETTERS_SINCE,
         };
 
-        let deliveries_max = anchored::start_of(group).map_or(rules.deliveries_max, |_| i16::MAX);
+        let is_anchored = anchored::start_of(group).is_some();
+        let deliveries_max = if is_anchored { i16::MAX } else { rules.deliveries_max };
         match style {
             Style::Batches => rules,
             // A lease includes the wait for the retry.
@@ -121,10 +124,8 @@ impl Queues {
             },
         }
     }
-}
 
-impl Queues {
-    /// A queue that is open.
+    /// Looks up an open queue of a group.
     pub(super) fn find(&self, group: &str, id: QueueId) -> Option<Arc<LedQueue>> {
         let group = self.open.lock().get(group)?.clone();
         group.queues.lock().get(&id).filter(|queue| queue.is_current()).cloned()
@@ -140,33 +141,40 @@ impl Queues {
         consumer: Arc<Notify>,
     ) -> Arc<LedQueue> {
         let mut groups = self.open.lock();
-        let group = groups.entry(group.clone()).or_insert_with(|| {
-            let group = Arc::new(Group {
-                id: group.clone(),
-                queues: Default::default(),
-                signals: Default::default(),
-                has_leases: Default::default(),
-                is_direct: style == Style::Direct,
-            });
-            // Fails if the broker is stopping.
-            let _ = self.started.send(group.clone());
-            group
-        });
-
+        let group = groups.entry(group.clone()).or_insert_with(|| self.start_group(group, style));
         group.has_leases.fetch_or(style == Style::Leases, Ordering::Relaxed);
+
         let mut queues = group.queues.lock();
-        let queue =
-            queues.get(&id).filter(|queue| queue.is_current()).cloned().unwrap_or_else(|| {
-                let owner = (&*group.id, group.signals.clone());
+        let queue = match queues.get(&id) {
+            Some(queue) if queue.is_current() => queue.clone(),
+            _ => {
+                let signals = group.signals.clone();
                 let recovered_in = self.state_recovered_in(&group.id);
-                let queue = Arc::new(LedQueue::new(id, partition, owner, recovered_in));
-                if let Some(old) = queues.insert(id, queue.clone()) {
-                    old.close();
+                let queue =
+                    Arc::new(LedQueue::new(id, partition, &group.id, signals, recovered_in));
+                if let Some(outdated) = queues.insert(id, queue.clone()) {
+                    outdated.close();
                 }
                 group.signals.load.notify_one();
                 queue
-            });
+            }
+        };
+
         queue.join(consumer);
         queue
+    }
+
+    /// Creates a group without queues, and has its task started.
+    fn start_group(&self, id: &Arc<str>, style: Style) -> Arc<Group> {
+        let group = Arc::new(Group {
+            id: id.clone(),
+            queues: Mutex::default(),
+            signals: Arc::default(),
+            has_leases: AtomicBool::new(false),
+            is_direct: style == Style::Direct,
+        });
+        // Fails if the broker is stopping.
+        let _ = self.started.send(group.clone());
+        group
     }
 }

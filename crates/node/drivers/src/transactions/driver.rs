@@ -119,7 +119,8 @@ impl Transactions {
         self.carry_out(request).await
     }
 
-    /// The same for any transactional id.
+    /// Passes a request to its transactional id's shard, also if the id belongs to a gateway.
+    /// Waits for the reply and for stable storage.
     #[env::boxed]
     pub(super) async fn carry_out(&self, mut request: TransactionRequest) -> TransactionReply {
         if let TransactionRequest::End(end @ EndRequest { commit: true, .. }) = &mut request

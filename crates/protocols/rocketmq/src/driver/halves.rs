@@ -88,7 +88,7 @@ impl Checks {
         let topic = &partition.id().topic;
         let number = partition.id().index;
         let id = text(&half.record(), ID_HEADER).unwrap_or_default();
-        let event = |what| Event::new(what, id, (topic, number), half.offset.0);
+        let event = |what| Event::new(what, id, topic, number, half.offset.0);
         if checks >= CHECKS_MAX {
             let to = self.node.config().dead_letter_topic_of(&format!("{UNRESOLVED}{topic}"));
             match self.delays.set_half_aside(partition, half, checks, &to).await {

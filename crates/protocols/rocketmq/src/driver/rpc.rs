@@ -25,37 +25,37 @@ impl Rpc for Check {
 
 /// For consumers that pull. It is sent only after all nodes are upgraded.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Ask {
+pub(crate) enum NodeRequest {
     MemberList(Arc<str>, member_list::Call),
     Pull(Pull),
     Bounds(Place),
-    Tell(Word),
+    Notify(Notification),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Told {
+pub(crate) enum NodeReply {
     MemberList(member_list::Answer),
     Pulled(Pulled),
     Bounds(Bounds),
-    /// Whether a client got the word.
-    Heard(bool),
+    /// Whether a client got the notification.
+    Delivered(bool),
 }
 
-impl Rpc for Ask {
+impl Rpc for NodeRequest {
     const ID: &'static [u8] = &[22];
-    type Reply = Told;
+    type Reply = NodeReply;
 
     fn effect(&self) -> Effect {
-        if matches!(self, Ask::Pull(_)) { Effect::Read } else { Effect::Other }
+        if matches!(self, NodeRequest::Pull(_)) { Effect::Read } else { Effect::Other }
     }
 }
 
-impl Reply for Told {
+impl Reply for NodeReply {
     const ID: &'static [u8] = &[8];
 
     fn messages(&mut self) -> &mut [Stored] {
         match self {
-            Told::Pulled(pulled) => &mut pulled.messages,
+            NodeReply::Pulled(pulled) => &mut pulled.messages,
             _ => &mut [],
         }
     }
@@ -72,9 +72,9 @@ pub struct Bounds {
     pub bytes: u64,
 }
 
-/// News for clients, at whichever node they are.
+/// A notification for clients, at whichever node they are.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Word {
+pub enum Notification {
     /// A group has other members now, with this fingerprint.
     Changed(Arc<str>, u64),
     /// An operator has moved a group to these offsets.
@@ -83,10 +83,10 @@ pub enum Word {
     Reply(u64, Bytes),
 }
 
-/// A front end whose clients get news.
-pub trait Audience: Send + Sync {
-    /// Passes a word on without waiting. Returns whether a client gets it.
-    fn hear(&self, word: Word) -> bool;
+/// A front end whose clients get notifications.
+pub trait NotificationSink: Send + Sync {
+    /// Passes a notification on without waiting. Returns whether a client gets it.
+    fn deliver(&self, notification: Notification) -> bool;
 }
 
 /// A front end whose producers can tell how a transaction has ended.

@@ -7,7 +7,7 @@ use broker::groups::{GroupError, GroupReply, GroupRequest};
 use gateway::{Kind, Place, Remote, Response, Result, unavailable};
 use parking_lot::Mutex;
 
-use super::rpc::{Ask, Audience, Bounds, Check, Checker, Told};
+use super::rpc::{Bounds, Check, Checker, NodeReply, NodeRequest, NotificationSink};
 use super::trace::Trace;
 
 /// What a node keeps for RocketMQ.
@@ -17,17 +17,22 @@ pub(crate) struct Driver {
     /// The servers whose producers are asked about open transactions.
     pub checkers: Mutex<Vec<Weak<dyn Checker>>>,
     /// The server whose consumers pull.
-    pub audience: OnceLock<Weak<dyn Audience>>,
+    pub notification_sink: OnceLock<Weak<dyn NotificationSink>>,
 }
 
 impl Driver {
-    pub(crate) async fn answer(self: Arc<Driver>, ask: Ask) -> Result<Told> {
+    pub(crate) async fn answer(self: Arc<Driver>, ask: NodeRequest) -> Result<NodeReply> {
         Ok(match ask {
-            Ask::MemberList(group, call) => Box::pin(self.call_member_list(group, call)).await?,
-            Ask::Pull(pull) => Told::Pulled(self.remote.read_led(pull).await?),
-            Ask::Bounds(place) => Box::pin(self.bounds(place)).await?,
-            Ask::Tell(word) => Told::Heard(
-                self.audience.get().and_then(Weak::upgrade).is_some_and(|it| it.hear(word)),
+            NodeRequest::MemberList(group, call) => {
+                Box::pin(self.call_member_list(group, call)).await?
+            }
+            NodeRequest::Pull(pull) => NodeReply::Pulled(self.remote.read_led(pull).await?),
+            NodeRequest::Bounds(place) => Box::pin(self.bounds(place)).await?,
+            NodeRequest::Notify(notification) => NodeReply::Delivered(
+                self.notification_sink
+                    .get()
+                    .and_then(Weak::upgrade)
+                    .is_some_and(|it| it.deliver(notification)),
             ),
         })
     }
@@ -45,14 +50,14 @@ impl Driver {
         Err(unavailable("no producer"))
     }
 
-    async fn call_member_list(&self, group: Arc<str>, call: Call) -> Result<Told> {
+    async fn call_member_list(&self, group: Arc<str>, call: Call) -> Result<NodeReply> {
         let request =
             GroupRequest::MemberList { group_id: group.to_string(), call: Box::new(call) };
         let GroupReply::MemberList(outcome) = self.remote.drivers.groups.request(request).await
         else {
             unreachable!("a call to a member list got the reply of another request");
         };
-        outcome.map(Told::MemberList).map_err(|error| match error {
+        outcome.map(NodeReply::MemberList).map_err(|error| match error {
             GroupError::InconsistentGroupProtocol => Kind::BadGroup.because(format_args!(
                 "Kafka consumers or RocketMQ 5 clients use the group {group}; take another name"
             )),
@@ -62,14 +67,14 @@ impl Driver {
         })
     }
 
-    async fn bounds(&self, place: Place) -> Result<Told> {
+    async fn bounds(&self, place: Place) -> Result<NodeReply> {
         let partition = self.remote.led(&place)?;
         Kind::Unavailable
             .unless(partition.knows_high_watermark(), "the new leader is not ready")?;
         let start = partition.log_start().0;
         let end = partition.last_stable().0;
         let bytes = self.remote.replicas.cold_reads.run(move || partition.size_bytes()).await;
-        Ok(Told::Bounds(Bounds {
+        Ok(NodeReply::Bounds(Bounds {
             start,
             end,
             bytes: bytes.map_err(unavailable)?.map_err(unavailable)?,

@@ -18,8 +18,12 @@ use broker::access::TRACE_TOPIC;
 
 const EVENTS_PER_BATCH: usize = 1_024;
 
-/// Time, key and value.
-type Line = (Timestamp, String, Vec<u8>);
+/// An encoded event that waits to be written.
+pub(crate) struct Line {
+    time: Timestamp,
+    key: String,
+    value: Vec<u8>,
+}
 
 pub(crate) struct Trace {
     node: Arc<Node>,
@@ -53,7 +57,8 @@ impl<'a> Event<'a> {
     pub fn new(
         event: &'static str,
         id: &'a str,
-        (topic, partition): (&'a str, i32),
+        topic: &'a str,
+        partition: i32,
         offset: i64,
     ) -> Event<'a> {
         Event { event, id, topic, partition, offset, client: None, group: None, attempt: None }
@@ -66,38 +71,40 @@ impl Trace {
         (Trace { node, lines }, receiver)
     }
 
+    /// Queues an event if tracing is on. Drops it if the queue is full.
     pub(crate) fn record(&self, event: &Event<'_>) {
         if self.node.config().rocketmq.traces
             && event.topic != TRACE_TOPIC
             && event.id.len() <= ID_BYTES_MAX
             && let Ok(value) = serde_json::to_vec(event)
         {
-            let _ = self.lines.try_send((
-                Timestamp(self.node.env.clock.wall_ms()),
-                event.id.to_owned(),
-                value,
-            ));
+            let time = Timestamp(self.node.env.clock.wall_ms());
+            let _ = self.lines.try_send(Line { time, key: event.id.to_owned(), value });
         }
     }
 }
 
+/// Appends the queued events to the trace topic in batches. Warns once for each run of failures.
 pub(crate) async fn write(remote: Arc<Remote>, mut events: mpsc::Receiver<Line>) {
     let mut lines = Vec::new();
     let mut is_failing = false;
     while events.recv_many(&mut lines, EVENTS_PER_BATCH).await > 0 {
         let mut batch = BatchBuilder::new(Codec::Lz4);
-        for (time, key, value) in lines.drain(..) {
+        for Line { time, key, value } in lines.drain(..) {
             batch.push(time, Some(key.as_bytes()), Some(&value), &[]);
         }
-        let failure = append(&remote, &batch).await.err();
-        if let (false, Some(error)) =
-            (std::mem::replace(&mut is_failing, failure.is_some()), failure)
+
+        let outcome = append(&remote, &batch).await;
+        if let Err(error) = &outcome
+            && !is_failing
         {
             tracing::warn!(error = error.message, "trace events are being dropped");
         }
+        is_failing = outcome.is_err();
     }
 }
 
+/// Appends a batch to this node's partition of the trace topic. Creates the topic if necessary.
 async fn append(remote: &Remote, batch: &BatchBuilder) -> Result<()> {
     let node = remote.node();
     if remote.topic(TRACE_TOPIC).is_err() {

@@ -34,10 +34,10 @@ pub(crate) async fn handle(call: &Call, request: LiteRequest) -> Result<()> {
 
     let names: BTreeSet<Arc<str>> = request.lite_topics.into_iter().map(Into::into).collect();
     let session = call.session()?;
-    let age = Some(call.age(&topic.name)?);
-    if call.read(&mut session.lock(), &group, &topic.name)?.marked != age {
+    let generation = Some(call.generation(&topic.name)?);
+    if call.subscription(&mut session.lock(), &group, &topic.name)?.marked != generation {
         call.agent.mark_keyed(&group, &topic).await?;
-        call.read(&mut session.lock(), &group, &topic.name)?.marked = age;
+        call.subscription(&mut session.lock(), &group, &topic.name)?.marked = generation;
     }
 
     if let Some(start) = start(&request.start)?.filter(|_| request.action == ADD) {
@@ -50,8 +50,8 @@ pub(crate) async fn handle(call: &Call, request: LiteRequest) -> Result<()> {
 
     let mut session = session.lock();
     session.is_lite = Some(true);
-    let read = call.read(&mut session, &group, &topic.name)?;
-    let before = read.lite_topics.borrow().clone();
+    let subscription = call.subscription(&mut session, &group, &topic.name)?;
+    let before = subscription.lite_topics.borrow().clone();
     let after = match request.action {
         ADD => &*before | &names,
         REMOVE => &*before - &names,
@@ -61,12 +61,12 @@ pub(crate) async fn handle(call: &Call, request: LiteRequest) -> Result<()> {
     };
 
     check_count(after.len())?;
-    let items = read.lite_items.get_or_insert(call.items(0)?);
+    let items = subscription.lite_items.get_or_insert(call.items(0)?);
     Code::Busy.unless(
         items.resize(after.len(), crate::limits::SESSION_ITEMS_MAX),
         crate::sessions::TOO_MANY_ITEMS,
     )?;
-    read.lite_topics.send_replace(Arc::new(after));
+    subscription.lite_topics.send_replace(Arc::new(after));
     Ok(())
 }
 
@@ -85,7 +85,7 @@ pub(super) async fn subscribed(
         session.lock().is_lite.get_or_insert(is_keyed);
     }
     let mut session = session.lock();
-    let topics = call.read(&mut session, group, &topic.name)?.lite_topics.subscribe();
+    let topics = call.subscription(&mut session, group, &topic.name)?.lite_topics.subscribe();
     Ok((session.is_lite == Some(true)).then_some(topics))
 }
 

@@ -5,7 +5,7 @@ use gateway::Ending;
 
 use crate::call::Call;
 use crate::driver::trace::Event;
-use crate::handles::Ticket;
+use crate::handles::HiddenHandle;
 use crate::proto::{EndTransactionRequest, RecallRequest, RecallResponse};
 use crate::status::{Code, Result};
 
@@ -14,9 +14,9 @@ const ROLLBACK: i32 = 2;
 
 pub(crate) async fn end_transaction(call: &Call, request: EndTransactionRequest) -> Result<()> {
     let topic = call.topic(&request.topic, Action::Write)?.name.clone();
-    let ticket =
-        Ticket::parse(&request.transaction_id).filter(|it| it.message_id == request.message_id);
-    let Ticket { partition, offset, message_id, .. } = ticket.ok_or_else(|| {
+    let hidden = HiddenHandle::parse(&request.transaction_id)
+        .filter(|it| it.message_id == request.message_id);
+    let HiddenHandle { partition, offset, message_id, .. } = hidden.ok_or_else(|| {
         Code::BadTransaction.because("this is not the transaction id of the message")
     })?;
     let (ending, event) = match request.resolution {
@@ -28,17 +28,17 @@ pub(crate) async fn end_transaction(call: &Call, request: EndTransactionRequest)
 
     let place = (topic.clone(), partition);
     call.agent.end_hidden(place, offset, message_id, ending, call.time_left()).await?;
-    call.agent.record(&Event::new(event, message_id, (&topic, partition), offset));
+    call.agent.record(&Event::new(event, message_id, &topic, partition, offset));
     Ok(())
 }
 
 pub(crate) async fn recall(call: &Call, request: RecallRequest) -> Result<RecallResponse> {
     let topic = call.topic(&request.topic, Action::Write)?.name.clone();
-    let ticket = Ticket::parse(&request.recall_handle);
-    let Ticket { partition, offset, due, message_id } =
-        ticket.ok_or_else(|| Code::BadRequest.because("the recall handle is malformed"))?;
+    let hidden = HiddenHandle::parse(&request.recall_handle);
+    let HiddenHandle { partition, offset, due, message_id } =
+        hidden.ok_or_else(|| Code::BadRequest.because("the recall handle is malformed"))?;
     let place = (topic.clone(), partition);
     call.agent.end_hidden(place, offset, message_id, Ending::Recall(due), call.time_left()).await?;
-    call.agent.record(&Event::new("recalled", message_id, (&topic, partition), offset));
+    call.agent.record(&Event::new("recalled", message_id, &topic, partition, offset));
     Ok(RecallResponse { message_id: message_id.to_owned() })
 }

@@ -24,7 +24,7 @@ use crate::handles::Receipt;
 use crate::limits::{BATCH_MAX, ID_BYTES_MAX, INVISIBLE_MAX, INVISIBLE_MIN, LONG_POLL_MAX};
 use crate::message::to_message;
 use crate::proto::{ReceiveRequest, ReceiveResponse, Time};
-use crate::sessions::table::{Attempt, Renewed};
+use crate::sessions::table::{Attempt, RenewedLease};
 use crate::status::{Code, Result, Status};
 
 /// How long a leader may take for a lease, and how long a wait goes without looking for new leaders.
@@ -111,14 +111,15 @@ impl<'a> Receiving<'a> {
     fn earlier_attempt(&self) -> Result<Option<Attempt>> {
         let session = self.call.session()?;
         let session = &mut *session.lock();
-        let read = self.call.read(session, &self.group, &self.topic)?;
+        let subscription = self.call.subscription(session, &self.group, &self.topic)?;
         let text = Some(self.filter.expression.trim()).filter(|it| *it != "*").unwrap_or_default();
         let text = &text[..text.floor_char_boundary(ID_BYTES_MAX)];
-        if read.filter.as_deref() != Some(text) {
-            read.filter = Some(text.into());
+        if subscription.filter.as_deref() != Some(text) {
+            subscription.filter = Some(text.into());
         }
 
-        let attempt = read.attempt.as_ref().filter(|it| it.id == self.request.attempt_id).cloned();
+        let attempt =
+            subscription.attempt.as_ref().filter(|it| it.id == self.request.attempt_id).cloned();
         // If the repetition fails, nobody has these messages, and their leases must end.
         Ok(attempt.inspect(|it| session.renewed.retain(|receipt, _| receipt.token != it.token)))
     }
@@ -182,7 +183,7 @@ impl<'a> Receiving<'a> {
         let mut numbers: Vec<i32> = (0..).take(topic.partitions.len()).collect();
         match by_priority {
             true => numbers.reverse(),
-            false => numbers.rotate_left(self.call.shared.dice.below(topic.partitions.len())),
+            false => numbers.rotate_left(self.call.shared.random.below(topic.partitions.len())),
         }
 
         let mut sources: Vec<(NodeId, Source)> = Vec::new();
@@ -264,7 +265,7 @@ impl<'a> Receiving<'a> {
             if request.auto_renew
                 && let Ok(_item) = call.items(1)
             {
-                let renewed = Renewed {
+                let renewed = RenewedLease {
                     agent: call.agent.clone(),
                     group: group.clone(),
                     topic: topic.clone(),
@@ -282,7 +283,7 @@ impl<'a> Receiving<'a> {
             message.system.invisible_for = Some(self.invisible_for.into());
 
             let event =
-                Event::new("delivered", &message.system.message_id, (topic, partition), offset);
+                Event::new("delivered", &message.system.message_id, topic, partition, offset);
             call.agent.record(&Event { group: Some(group), attempt: Some(count), ..event });
             frames.push(ReceiveResponse { message: Some(message), ..ReceiveResponse::default() });
         }
@@ -291,8 +292,10 @@ impl<'a> Receiving<'a> {
             delivered_at: Some(Time::from_ms(call.shared.wall_ms())),
             ..ReceiveResponse::default()
         });
-        if let Some(read) = session.lock().read.get_mut(&(group.clone(), topic.clone())) {
-            read.attempt = Some(attempt).filter(|it| !it.id.is_empty());
+        if let Some(subscription) =
+            session.lock().subscriptions.get_mut(&(group.clone(), topic.clone()))
+        {
+            subscription.attempt = Some(attempt).filter(|it| !it.id.is_empty());
         }
         Ok(frames)
     }

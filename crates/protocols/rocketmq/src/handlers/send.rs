@@ -8,7 +8,7 @@ use gateway::Hiding;
 
 use crate::call::Call;
 use crate::driver::trace::Event;
-use crate::handles::Ticket;
+use crate::handles::HiddenHandle;
 use crate::limits::{BATCH_MAX, FIRST_CHECK_MS, FIRST_CHECK_MS_MAX, HEADERS_MAX};
 use crate::message::{Kind, to_batch};
 use crate::proto::{Message, SendRequest, SendResponse, Sent, Time, count_messages};
@@ -51,13 +51,13 @@ async fn send(call: &Call, message: &Message) -> Result<Sent> {
     };
 
     let offset = call.agent.send(&topic, partition, batch, hiding, call.time_left()).await?;
-    call.agent.record(&Event::new("stored", message_id, (&topic.name, partition), offset));
-    let ticket = |due| Ticket { partition, offset, due, message_id }.to_string();
+    call.agent.record(&Event::new("stored", message_id, &topic.name, partition, offset));
+    let handle = |due| HiddenHandle { partition, offset, due, message_id }.to_string();
     Ok(Sent {
         status: Status::ok(),
         offset,
-        transaction_id: if kind == Kind::Half { ticket(0) } else { message_id.to_owned() },
-        recall_handle: if let Kind::Delayed(due) = kind { ticket(due) } else { String::new() },
+        transaction_id: if kind == Kind::Half { handle(0) } else { message_id.to_owned() },
+        recall_handle: if let Kind::Delayed(due) = kind { handle(due) } else { String::new() },
         ..Sent::default()
     })
 }

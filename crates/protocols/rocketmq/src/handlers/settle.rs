@@ -106,7 +106,7 @@ impl<'a> Settling<'a> {
 
         let place = (topic.clone(), partition);
         call.agent
-            .settle((receipt.queue(group), place), (offset, token), disposition, call.time_left())
+            .settle(receipt.queue(group), place, offset, token, disposition, call.time_left())
             .await?;
 
         let event = match disposition {
@@ -119,7 +119,7 @@ impl<'a> Settling<'a> {
 
         call.agent.record(&Event {
             group: Some(group),
-            ..Event::new(event, message_id, (topic, partition), offset)
+            ..Event::new(event, message_id, topic, partition, offset)
         });
         Ok(())
     }

@@ -86,9 +86,6 @@ pub(crate) fn to_batch<'a>(
         Kind::Priority(priority) => Some((PRIORITY_HEADER, priority.to_string())),
     };
 
-    let given = |(name, value): (&'static str, _)| {
-        Some((name, Option::filter(value, |it: &&str| !it.is_empty())?))
-    };
     let owner = sender.filter(|_| matches!(kind, Kind::Half | Kind::Delayed(_))).map(owner_of);
     let own = [
         (OWNER_HEADER, owner.as_deref()),
@@ -99,7 +96,11 @@ pub(crate) fn to_batch<'a>(
         (TRACE_HEADER, system.trace_context.as_deref()),
     ];
 
-    let mut headers: Vec<(&str, &str)> = own.into_iter().filter_map(given).collect();
+    let mut headers: Vec<(&str, &str)> = own
+        .into_iter()
+        .filter_map(|(name, value)| Some((name, value?)))
+        .filter(|(_, value)| !value.is_empty())
+        .collect();
     headers.extend(system.keys.iter().map(|key| (KEY_HEADER, &**key)));
     headers.extend((system.body_encoding == GZIP).then_some((GZIP_HEADER, "")));
     headers.extend(of_kind.iter().map(|(name, value)| (*name, &**value)));

@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use gateway::{Kind, Place, Result, incomplete};
 
 use super::retries::retry_topic_of;
-use crate::driver::rpc::{Ask, Told, Word};
+use crate::driver::rpc::{NodeReply, NodeRequest, Notification};
 use crate::limits::TELL_WAIT;
 
 impl RocketAgent {
@@ -66,9 +66,9 @@ impl RocketAgent {
         }
 
         let router = &self.driver.remote.router;
-        let task = Ask::MemberList(group.clone(), call);
+        let task = NodeRequest::MemberList(group.clone(), call);
         let done = Box::pin(router.at_coordinator(group, &task, router.within(within))).await?;
-        let Told::MemberList(mut answer) = done else {
+        let NodeReply::MemberList(mut answer) = done else {
             return Err(incomplete());
         };
 
@@ -77,9 +77,9 @@ impl RocketAgent {
             .retain(|it| may_read(&it.0) || self.may(Action::Describe, Resource::topic(&it.0)));
         if answer.is_changed && !is_guest {
             let agent = self.clone();
-            let word = Word::Changed(group.clone(), answer.fingerprint);
+            let notification = Notification::Changed(group.clone(), answer.fingerprint);
             // A dead node must not hold up the caller.
-            env::spawn(async move { agent.tell_all(word).await });
+            env::spawn(async move { agent.notify_all_nodes(notification).await });
         }
         Ok(answer)
     }
@@ -110,32 +110,32 @@ impl RocketAgent {
         let outcome = self.call_member_list(group, Call::Commit(commits), within).await;
         self.gateway().surveyor().note_change(true);
         self.audit("ResetOffsets", group, outcome)?;
-        self.tell_all(Word::Moved(group.clone(), offsets)).await;
+        self.notify_all_nodes(Notification::Moved(group.clone(), offsets)).await;
         Ok(())
     }
 
     /// Passes a reply to a connection. Its random number is the permission: only readers of its requests know it.
-    pub async fn reply_to(&self, (node, connection): (NodeId, u64), bytes: Bytes) -> Result<()> {
+    pub async fn reply_to(&self, node: NodeId, connection: u64, bytes: Bytes) -> Result<()> {
         self.require_upgrade()?;
         self.pay(broker::access::QuotaKind::Produce, bytes.len()).await;
-        let is_heard = self.gateway().image().is_alive(node)
-            && self.tell(node, Word::Reply(connection, bytes)).await;
+        let is_delivered = self.gateway().image().is_alive(node)
+            && self.notify_node(node, Notification::Reply(connection, bytes)).await;
         Kind::NotFound
-            .unless(is_heard, "the requester is not connected, or does not take its replies")
+            .unless(is_delivered, "the requester is not connected, or does not take its replies")
     }
 
-    async fn tell_all(&self, word: Word) {
+    async fn notify_all_nodes(&self, notification: Notification) {
         let nodes: Vec<_> =
             self.gateway().image().brokers().filter(|it| !it.fenced).map(|it| it.id).collect();
-        join_all(nodes.into_iter().map(|node| self.tell(node, word.clone()))).await;
+        join_all(nodes.into_iter().map(|node| self.notify_node(node, notification.clone()))).await;
     }
 
-    async fn tell(&self, node: NodeId, word: Word) -> bool {
+    async fn notify_node(&self, node: NodeId, notification: Notification) -> bool {
         let router = &self.driver.remote.router;
-        let request = Ask::Tell(word);
+        let request = NodeRequest::Notify(notification);
         matches!(
             timeout(TELL_WAIT, router.at_node(node, &request)).await,
-            Some(Ok(Told::Heard(true)))
+            Some(Ok(NodeReply::Delivered(true)))
         )
     }
 }

@@ -8,7 +8,7 @@ use gateway::{Place, Position, Pull, Pulled, Result, incomplete};
 use messages::{RETRY_HEADER, text};
 
 use super::retries::{RETRY_PREFIX, Retry};
-use crate::driver::rpc::{Ask, Bounds, Told};
+use crate::driver::rpc::{Bounds, NodeReply, NodeRequest};
 
 impl RocketAgent {
     /// Reads messages, and changes nothing. `within` is the time beside the pull's own wait.
@@ -21,8 +21,8 @@ impl RocketAgent {
 
         let within = self.throttle(QuotaKind::Fetch, within).await?;
         let read = || async {
-            match self.ask_leader(&place, Ask::Pull(pull.clone()), within + wait).await? {
-                Told::Pulled(pulled) => Ok(pulled),
+            match self.ask_leader(&place, NodeRequest::Pull(pull.clone()), within + wait).await? {
+                NodeReply::Pulled(pulled) => Ok(pulled),
                 _ => Err(incomplete()),
             }
         };
@@ -71,8 +71,8 @@ impl RocketAgent {
     /// The extent of a partition.
     pub async fn bounds(&self, place: &Place, within: Duration) -> Result<Bounds> {
         self.require_sight_of_queue(&place.0)?;
-        match self.ask_leader(place, Ask::Bounds(place.clone()), within).await? {
-            Told::Bounds(bounds) => Ok(bounds),
+        match self.ask_leader(place, NodeRequest::Bounds(place.clone()), within).await? {
+            NodeReply::Bounds(bounds) => Ok(bounds),
             _ => Err(incomplete()),
         }
     }
@@ -83,7 +83,12 @@ impl RocketAgent {
         self.driver.remote.offset_at(place, Position::Time(ms.max(0)), within).await
     }
 
-    async fn ask_leader(&self, place: &Place, ask: Ask, within: Duration) -> Result<Told> {
+    async fn ask_leader(
+        &self,
+        place: &Place,
+        ask: NodeRequest,
+        within: Duration,
+    ) -> Result<NodeReply> {
         self.require_upgrade()?;
         let router = &self.driver.remote.router;
         let task = ask;

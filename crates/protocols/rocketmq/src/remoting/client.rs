@@ -34,8 +34,8 @@ use crate::agent::RocketAgent;
 /// The request that tells a consumer to divide the queues again.
 const MEMBERS_CHANGED: i16 = 40;
 
-/// How clients reach a listener.
-pub(crate) struct Door {
+/// The addresses under which clients know a listener.
+pub(crate) struct Endpoint {
     /// The address in routes.
     pub advertised: String,
     /// The address in messages and ids, which have no room for a name.
@@ -43,20 +43,25 @@ pub(crate) struct Door {
 }
 
 /// A request of the broker that waits for the connection's task.
-pub(crate) type Notice = (Bytes, OwnedSemaphorePermit);
+pub(crate) struct Notice {
+    pub frame: Bytes,
+    /// Counts the frame as unsent.
+    _permit: OwnedSemaphorePermit,
+}
 
+/// One connection, as its handlers and other tasks see it.
 pub(crate) struct Client {
     pub directory: Arc<Directory>,
-    pub door: Arc<Door>,
+    pub endpoint: Arc<Endpoint>,
     /// Random, and known only to the nodes and to the readers of this client's requests.
     pub number: u64,
     pub address: SocketAddr,
-    /// Its IP address as a text.
+    /// The client's IP address as text.
     pub host: String,
     pub state: Mutex<State>,
     /// Notified when a filter or a position has changed.
     pub changes: Notify,
-    /// Turns for reading a message that has failed.
+    /// Limits how many failed messages are read at a time, to be sent back for a retry.
     pub send_backs: Semaphore,
     outlet: Outlet,
     notices: mpsc::UnboundedSender<Notice>,
@@ -70,15 +75,20 @@ pub(crate) struct State {
     pub producers: HashMap<Arc<str>, Producing>,
     /// By group and queue.
     pub cursors: HashMap<(Arc<str>, Place), Cursor>,
-    /// For the groups that have cursors.
+    /// The client's entries in the directory, for the groups that have cursors.
     pub as_reader: HashMap<Arc<str>, Listing>,
     /// A cursor may have an offset that is not stored.
     pub has_unstored: bool,
     pub as_requester: Option<Listing>,
 }
 
-/// Room for something that the node remembers.
-pub(crate) type Items = (OwnedSemaphorePermit, Portion);
+/// A reservation for state that the node keeps about a client. It counts until it is dropped.
+pub(crate) struct Items {
+    _of_connection: OwnedSemaphorePermit,
+    _of_node: Portion,
+}
+
+/// A client's membership in one consumer group.
 
 pub(crate) struct Membership {
     pub agent: Arc<RocketAgent>,
@@ -86,27 +96,29 @@ pub(crate) struct Membership {
     pub asked: String,
     pub member: Member,
     pub filters: Filters,
-    /// That of the subscription to each topic.
+    /// The version of the subscription to each topic.
     pub versions: HashMap<Arc<str>, i64>,
     pub starts_at_time: bool,
-    /// It has asked for locks, so it consumes in order.
+    /// The client has asked for locks, so it consumes in order.
     pub is_orderly: bool,
     pub heard: Duration,
-    /// That of the members when the client was last told. `None` until the coordinator has this member.
+    /// The fingerprint of the group's members when the client was last told. `None` until the coordinator has this member.
     pub fingerprint: Option<u64>,
     pub items: Items,
     pub _listing: Listing,
 }
 
+/// A client's membership in one producer group.
 pub(crate) struct Producing {
     pub agent: Arc<RocketAgent>,
-    /// It has sent a half message, so it has a checker.
+    /// The client has sent a half message, so it has a transaction checker.
     pub is_proven: bool,
     pub heard: Duration,
     _items: Items,
     _listing: Listing,
 }
 
+/// Where a client stands in one queue, for one group.
 pub(crate) struct Cursor {
     pub agent: Arc<RocketAgent>,
     /// The last offset that the client has committed.
@@ -118,8 +130,10 @@ pub(crate) struct Cursor {
     skipped: Option<i64>,
     /// The topic that the offsets belong to.
     pub topic: Option<TopicId>,
-    /// The last recovery of the partition when the cursor was made, and the last one that a pull was checked against.
-    pub recoveries: (i32, i32),
+    /// The partition's last recovery when the cursor was made.
+    pub initial_recovery: i32,
+    /// The last recovery that a pull was checked against.
+    pub checked_recovery: i32,
     /// The partition was recovered while the client read it, so its offsets may be those of other messages.
     pub is_outdated: bool,
     pub pulled: Option<Duration>,
@@ -131,7 +145,7 @@ pub(crate) struct Cursor {
 impl Client {
     pub(crate) fn new(
         directory: Arc<Directory>,
-        door: Arc<Door>,
+        endpoint: Arc<Endpoint>,
         address: SocketAddr,
         outlet: Outlet,
     ) -> (Arc<Client>, mpsc::UnboundedReceiver<Notice>) {
@@ -139,7 +153,7 @@ impl Client {
         let client = Client {
             number: directory.gateway.env().random.next_u64(),
             directory,
-            door,
+            endpoint,
             address,
             host: address.ip().to_canonical().to_string(),
             state: Mutex::default(),
@@ -174,59 +188,60 @@ impl Client {
         .await;
     }
 
-    /// The same with the answer. Returns `None` if there was no room to keep it so long.
+    /// Keeps an answer until the connection can take it. Returns `None` if there was no memory to keep it so long.
     pub(crate) async fn hold(&self, answer: Frame) -> Option<Frame> {
         if poll_fn(|context| Poll::Ready(self.outlet.has_room(context))).await {
             return Some(answer);
         }
+
         let own = self.unsent.try_acquire_many(len32(answer.body.len()));
         let mut shared = self.directory.gateway.budget().deliveries().room();
-        let kept = (own.is_ok() && shared.try_count(answer.body.len())).then_some(answer);
+        let has_memory = own.is_ok() && shared.try_count(answer.body.len());
+        // Without memory, the answer is dropped before the wait.
+        let kept = has_memory.then_some(answer);
         self.until_room().await;
         kept
     }
 
     /// Sends a request of the broker, from any task. Returns false if too much is unsent.
     pub(crate) fn notify(&self, frame: Bytes) -> bool {
-        let room = self.unsent.clone().try_acquire_many_owned(len32(frame.len() + ITEM_BYTES));
-        room.is_ok_and(|room| self.notices.send((frame, room)).is_ok())
+        let bytes = len32(frame.len() + ITEM_BYTES);
+        let Ok(_permit) = self.unsent.clone().try_acquire_many_owned(bytes) else { return false };
+        self.notices.send(Notice { frame, _permit }).is_ok()
     }
 
-    /// The same for the reply to one of its requests, which counts against the node's budget.
+    /// Sends the client a reply to one of its request messages, from any task. The reply counts against the node's budget.
+    /// Returns false if there is no room for it.
     pub(crate) fn pass_reply(&self, frame: &[u8]) -> bool {
         let is_first = self.unsent.available_permits() == UNSENT_BYTES_MAX;
         let counted = self.directory.gateway.budget().deliveries().admit_reply(frame, is_first);
         counted.is_some_and(|it| self.notify(it))
     }
 
-    /// Room for something of so many bytes.
+    /// Reserves room for `bytes` of state about this client, within the limits of the connection, the user and the node.
     pub(crate) fn items(&self, agent: &RocketAgent, bytes: usize) -> Result<Items> {
         let count = 1 + bytes / ITEM_BYTES;
-        let own = self.items.clone().try_acquire_many_owned(len32(count));
-        let own =
-            own.map_err(|_| Code::Busy.at_limit("this connection has too many groups and queues"))?;
-        let shared = self.directory.items.take(agent.caller(), count, ITEMS_MAX);
-        Ok((
-            own,
-            shared.ok_or_else(|| {
-                Code::Busy.at_limit(
-                    "the clients of this node, or of this user, have too many groups and queues",
-                )
-            })?,
-        ))
+        let Ok(_of_connection) = self.items.clone().try_acquire_many_owned(len32(count)) else {
+            return Err(Code::Busy.at_limit("this connection has too many groups and queues"));
+        };
+        let Some(_of_node) = self.directory.items.take(agent.caller(), count, ITEMS_MAX) else {
+            return Err(Code::Busy.at_limit(
+                "the clients of this node, or of this user, have too many groups and queues",
+            ));
+        };
+        Ok(Items { _of_connection, _of_node })
     }
 
-    /// Memory for a pull that may wait. Beyond its first ones, a connection needs room in the budget.
+    /// Reserves memory for a pull that may wait. A connection needs room in the budget once it holds `FREE_ITEMS` items.
     pub(crate) fn reserve(&self, agent: &RocketAgent, bytes: usize) -> Result<Grant> {
         let budget = self.directory.gateway.budget();
         let mut grant = budget.grant_for(budget.payer(agent.caller(), "remoting"));
-        match CLIENT_ITEMS_MAX - self.items.available_permits() < FREE_ITEMS
-            || grant.try_keep(bytes)
-        {
-            true => Ok(grant),
-            false => Err(Code::Busy
-                .at_limit("waiting pulls have used up their part of queued.max.request.bytes")),
+        let items_held = CLIENT_ITEMS_MAX - self.items.available_permits();
+        if items_held < FREE_ITEMS || grant.try_keep(bytes) {
+            return Ok(grant);
         }
+        Err(Code::Busy
+            .at_limit("waiting pulls have used up their part of queued.max.request.bytes"))
     }
 
     /// Notes that the client can be asked about the transactions of a producer group.
@@ -254,56 +269,61 @@ impl Client {
         Ok(())
     }
 
-    /// Changes the cursor of a group in a queue. The caller's rights are checked.
+    /// Changes the cursor of a group in a queue, and creates it if necessary. Permissions must have been checked before.
     pub(crate) fn with_cursor<T>(
         self: &Arc<Client>,
         agent: &Arc<RocketAgent>,
-        key: (&Arc<str>, &Place),
+        group: &Arc<str>,
+        place: &Place,
         change: impl FnOnce(&mut Cursor) -> T,
     ) -> Result<T> {
-        let topic = self.directory.gateway.image().topic(&key.1.0).map(|it| it.id);
-        let recovery = topic.map_or(0, |it| agent.last_recovery(it, key.1.1));
+        let (topic_name, queue) = place;
+        let topic = self.directory.gateway.image().topic(topic_name).map(|it| it.id);
+        let recovery = topic.map_or(0, |id| agent.last_recovery(id, *queue));
+
         let state = &mut *self.state.lock();
-        let used = self.directory.now();
-        let cursor = match state.cursors.entry((key.0.clone(), key.1.clone())) {
+        let now = self.directory.now();
+        let cursor = match state.cursors.entry((group.clone(), place.clone())) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(free) => {
-                let committed = None;
-                let moved = None;
-                let skipped = None;
-                let pulled = None;
                 let _items = self.items(agent, 0)?;
                 state
                     .as_reader
-                    .entry(key.0.clone())
-                    .or_insert_with(|| self.directory.list(self, Role::Reader(key.0.clone())));
+                    .entry(group.clone())
+                    .or_insert_with(|| self.directory.list(self, Role::Reader(group.clone())));
                 free.insert(Cursor {
                     agent: agent.clone(),
-                    committed,
+                    committed: None,
                     is_stored: true,
-                    moved,
-                    skipped,
+                    moved: None,
+                    skipped: None,
                     topic,
-                    recoveries: (recovery, 0),
+                    initial_recovery: recovery,
+                    checked_recovery: 0,
                     is_outdated: false,
-                    pulled,
-                    used,
+                    pulled: None,
+                    used: now,
                     read_ahead: None,
                     _items,
                 })
             }
         };
 
-        // The client knows nothing of a topic that was deleted and created anew.
-        if topic.is_some_and(|now| cursor.topic.replace(now).is_some_and(|before| before != now)) {
+        // The client does not know that its topic was deleted and created anew.
+        if let Some(current) = topic
+            && let Some(previous) = cursor.topic.replace(current)
+            && previous != current
+        {
             cursor.move_to(0);
-            cursor.recoveries = (recovery, recovery);
+            cursor.initial_recovery = recovery;
+            cursor.checked_recovery = recovery;
         }
 
-        cursor.is_outdated =
-            cursor.pulled.is_some() && recovery > cursor.recoveries.0.max(cursor.recoveries.1);
+        let known_recovery = cursor.initial_recovery.max(cursor.checked_recovery);
+        cursor.is_outdated = cursor.pulled.is_some() && recovery > known_recovery;
         cursor.agent = agent.clone();
-        cursor.used = used;
+        cursor.used = now;
+
         let outcome = change(cursor);
         state.has_unstored |= !cursor.is_stored;
         Ok(outcome)
@@ -334,6 +354,8 @@ impl Client {
 }
 
 impl Cursor {
+    /// Moves the cursor to an offset, to which the next pull sends the client.
+    ///
     /// A commit of the old offset may have overtaken the move, so the new one is stored once more.
     pub(crate) fn move_to(&mut self, offset: i64) {
         self.skipped = self.committed.filter(|it| *it < offset);
@@ -344,9 +366,12 @@ impl Cursor {
 
     /// Notes an offset to store, unless the client has yet to follow a move. Older clients take 10 seconds for that.
     pub(crate) fn commit(&mut self, offset: i64) {
-        self.moved.take_if(|it| *it == offset);
-        if self.moved.is_none() && !self.is_outdated && self.skipped != Some(offset) && offset >= 0
-        {
+        if self.moved == Some(offset) {
+            self.moved = None;
+        }
+
+        let is_stale = self.moved.is_some() || self.is_outdated || self.skipped == Some(offset);
+        if !is_stale && offset >= 0 {
             self.committed = Some(offset);
             self.is_stored = false;
             self.skipped = None;
@@ -354,6 +379,7 @@ impl Cursor {
     }
 }
 
+/// The Remoting connections of a node by their roles, and the limits that they share.
 pub(crate) struct Directory {
     pub gateway: Arc<Gateway>,
     /// Room for what the node remembers of its clients.
@@ -367,25 +393,29 @@ pub(crate) struct Directory {
 /// Why a connection is in the directory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Role {
-    /// It has sent a request that wants a reply.
+    /// The client has sent a request that wants a reply.
     Requester(u64),
-    /// It has sent a heartbeat for a group.
+    /// The client has sent a heartbeat for a group.
     Consumer(Arc<str>),
-    /// It pulls or commits for a group, perhaps before its first heartbeat.
+    /// The client pulls or commits for a group, perhaps before its first heartbeat.
     Reader(Arc<str>),
     Producer(Arc<str>),
 }
 
 /// An entry of the directory, until it is dropped.
-pub(crate) struct Listing(pub(super) Arc<Directory>, Role, u64);
+pub(crate) struct Listing {
+    directory: Arc<Directory>,
+    role: Role,
+    client_number: u64,
+}
 
 impl Drop for Listing {
     fn drop(&mut self) {
-        let mut listed = self.0.listed.lock();
-        if let Some(clients) = listed.get_mut(&self.1) {
-            clients.remove(&self.2);
+        let mut listed = self.directory.listed.lock();
+        if let Some(clients) = listed.get_mut(&self.role) {
+            clients.remove(&self.client_number);
             if clients.is_empty() {
-                listed.remove(&self.1);
+                listed.remove(&self.role);
             }
         }
     }
@@ -408,23 +438,20 @@ impl Directory {
         self.gateway.env().clock.monotonic()
     }
 
-    /// A client must not be listed twice in one role.
+    /// Lists a client under a role until the result is dropped. A client must not be listed twice in one role.
     pub(crate) fn list(self: &Arc<Directory>, client: &Arc<Client>, role: Role) -> Listing {
         self.listed
             .lock()
             .entry(role.clone())
             .or_default()
             .insert(client.number, Arc::downgrade(client));
-        Listing(self.clone(), role, client.number)
+        Listing { directory: self.clone(), role, client_number: client.number }
     }
 
+    /// The connected clients that are listed under a role.
     pub(super) fn clients(&self, role: &Role) -> Vec<Arc<Client>> {
-        self.listed
-            .lock()
-            .get(role)
-            .into_iter()
-            .flat_map(HashMap::values)
-            .filter_map(Weak::upgrade)
-            .collect()
+        let listed = self.listed.lock();
+        let Some(clients) = listed.get(role) else { return Vec::new() };
+        clients.values().filter_map(Weak::upgrade).collect()
     }
 }

@@ -22,7 +22,7 @@ use listeners::{Duplex, Input, Load, Outlet, Protocol, is_due};
 use tokio::sync::mpsc;
 
 use super::call::Call;
-use super::client::{Client, Directory, Door, Notice};
+use super::client::{Client, Directory, Endpoint, Notice};
 use super::dispatch::Work;
 use super::frame::{self, Request};
 use super::handlers::{members, offsets};
@@ -39,27 +39,41 @@ const REQUEST_BYTES: usize = 1 << 10;
 /// The offsets that come with pulls are stored after this time.
 const COMMIT_PAUSE: Duration = Duration::from_secs(1);
 
-/// A frame, its memory, and when its time ends.
-type Arrival = (Bytes, Load, Duration);
+/// A frame that waits to be decoded.
+struct Arrival {
+    bytes: Bytes,
+    /// The memory that the frame counts for.
+    load: Load,
+    /// The deadline of its request.
+    until: Duration,
+}
 
-/// The same once its signature is checked.
-type Identified = (Request, Load, Duration, Result<Caller>);
+/// A decoded request whose signature has been checked.
+struct Identified {
+    request: Request,
+    load: Load,
+    until: Duration,
+    caller: Result<Caller>,
+}
 
-struct Conversation {
+/// Why a connection is closed, for the log.
+type CloseReason = &'static str;
+
+struct Connection {
     client: Arc<Client>,
     outlet: Outlet,
     entrance: Entrance,
-    /// Counts the connection until its first valid request.
+    /// Counts the connection as unauthenticated until its first valid request.
     stranger: Option<Stranger>,
-    /// Counts it for its first user.
+    /// Counts the connection against the limit of its first user.
     share: Option<Portion>,
-    /// That user, until the input is charged to it.
+    /// The first user, until the memory of the input is charged to that user.
     payer: Option<Payer>,
     logout: Logout,
-    /// That of the last request.
+    /// The agent of the last request.
     agent: Option<Arc<RocketAgent>>,
     arrivals: VecDeque<Arrival>,
-    /// A wrong signature is answered after a pause, and holds up the requests behind it.
+    /// The check of a signature. A wrong one is answered after a pause, and holds up the requests behind it.
     login: Option<BoxFuture<'static, Identified>>,
     work: Work,
     notices: mpsc::UnboundedReceiver<Notice>,
@@ -68,17 +82,20 @@ struct Conversation {
     commit_timer: Option<Timer>,
 }
 
+/// Serves a connection until it ends. Then finishes its requests, stores its offsets and leaves its groups.
 pub(crate) async fn serve(
-    (directory, door): (Arc<Directory>, Arc<Door>),
-    (stream, peer): (Stream, SocketAddr),
+    directory: Arc<Directory>,
+    endpoint: Arc<Endpoint>,
+    stream: Stream,
+    peer: SocketAddr,
     entrance: Entrance,
     stranger: Stranger,
 ) {
     let mut duplex = Duplex::new(stream, Input::default());
     duplex.beat(&[], Duration::ZERO, SILENCE_MAX);
     let outlet = duplex.outlet().clone();
-    let (client, notices) = Client::new(directory.clone(), door, peer, outlet.clone());
-    let mut connection = Conversation {
+    let (client, notices) = Client::new(directory.clone(), endpoint, peer, outlet.clone());
+    let mut connection = Connection {
         client: client.clone(),
         outlet,
         entrance,
@@ -95,6 +112,7 @@ pub(crate) async fn serve(
         renewal_timer: None,
         commit_timer: None,
     };
+
     if let Some(reason) = duplex.run(directory.gateway.budget(), &mut connection).await {
         tracing::debug!(%peer, reason, "RocketMQ connection closed");
     }
@@ -110,17 +128,17 @@ pub(crate) async fn serve(
     duplex.close().await;
 }
 
-impl Protocol for Conversation {
-    type End = &'static str;
+impl Protocol for Connection {
+    type End = CloseReason;
     const NAME: &'static str = "remoting";
     const HAS_BUSY_CLIENTS: bool = false;
     const UNREAD_TIME_MAX: Duration = broker::limits::READER_STALL_MAX;
 
-    fn check_login(&mut self, context: &mut Context<'_>) -> std::result::Result<(), &'static str> {
+    fn check_login(&mut self, context: &mut Context<'_>) -> std::result::Result<(), CloseReason> {
         if self.logout.poll(context).is_ready() { Err("the login has ended") } else { Ok(()) }
     }
 
-    fn take(&mut self, input: &mut Input) -> std::result::Result<bool, &'static str> {
+    fn take(&mut self, input: &mut Input) -> std::result::Result<bool, CloseReason> {
         if let Some(payer) = self.payer.take() {
             input.charge_to(payer);
         }
@@ -132,7 +150,8 @@ impl Protocol for Conversation {
         }
 
         let is_known = self.stranger.is_none() || self.client.directory.gateway.guard().is_open();
-        if len > if is_known { FRAME_BYTES_MAX } else { STRANGER_FRAME_BYTES_MAX } {
+        let len_max = if is_known { FRAME_BYTES_MAX } else { STRANGER_FRAME_BYTES_MAX };
+        if len > len_max {
             broker::refusals::note(
                 Self::NAME,
                 &"a frame has at most 16 MiB, and 5 MiB before the login",
@@ -141,11 +160,11 @@ impl Protocol for Conversation {
         }
 
         let Some(bytes) = input.take(len) else { return Ok(false) };
-        self.arrivals.push_back((
+        self.arrivals.push_back(Arrival {
             bytes,
-            self.outlet.load(len + REQUEST_BYTES),
-            self.client.directory.now() + CALL_TIME,
-        ));
+            load: self.outlet.load(len + REQUEST_BYTES),
+            until: self.client.directory.now() + CALL_TIME,
+        });
         Ok(true)
     }
 
@@ -153,66 +172,74 @@ impl Protocol for Conversation {
         (0, frame::frame_len(input.bytes()).unwrap_or(0).min(FRAME_BYTES_MAX))
     }
 
-    fn work(&mut self, context: &mut Context<'_>) -> std::result::Result<(), &'static str> {
+    fn work(&mut self, context: &mut Context<'_>) -> std::result::Result<(), CloseReason> {
         self.advance(context)?;
         self.check_login(context)?;
+
         while self.outlet.has_room(context)
-            && let Poll::Ready(Some((notice, _))) = self.notices.poll_recv(context)
+            && let Poll::Ready(Some(notice)) = self.notices.poll_recv(context)
         {
-            self.outlet.write(|out| out.put_payload(&notice));
+            self.outlet.write(|out| out.put_payload(&notice.frame));
         }
 
         if is_due(&mut self.stranger_timer, self.stranger.is_some(), STRANGER_TIME, context) {
             return Err("it has sent no valid request");
         }
 
-        self.keep_up(context);
+        self.run_timers(context);
         Ok(())
     }
 }
 
-impl Conversation {
+impl Connection {
     /// Starts the requests that have arrived, and drives those that run.
-    fn advance(&mut self, context: &mut Context<'_>) -> std::result::Result<(), &'static str> {
+    fn advance(&mut self, context: &mut Context<'_>) -> std::result::Result<(), CloseReason> {
         loop {
             while self.work.has_room()
-                && let Some((request, load, until, caller)) = self.next_request(context)?
+                && let Some(identified) = self.next_request(context)?
             {
-                match caller {
-                    Ok(caller) => {
-                        if self.stranger.is_some() && caller.is_user() {
-                            self.share = Some(
-                                self.client
-                                    .directory
-                                    .connections
-                                    .share_of(&caller)
-                                    .ok_or("its user has too many")?,
-                            );
-                            self.payer = Some(
-                                self.client.directory.gateway.budget().payer(&caller, Self::NAME),
-                            );
-                        }
-
-                        let client = self.client.clone();
-                        let agent = self.agent_of(caller);
-                        self.work.start(Call { client, agent, request, until }, load);
-                    }
-                    Err(refusal) => self.client.answer(request.head, Err(refusal)),
-                }
+                self.start(identified)?;
             }
 
             let was_full = !self.work.has_room();
             self.work.poll(context);
-            if !(was_full && self.work.has_room()) {
+            let has_regained_room = was_full && self.work.has_room();
+            if !has_regained_room {
                 return Ok(());
             }
         }
     }
 
+    /// Starts a request, or refuses it if its signature was wrong.
+    fn start(&mut self, identified: Identified) -> std::result::Result<(), CloseReason> {
+        let Identified { request, load, until, caller } = identified;
+        let caller = match caller {
+            Ok(caller) => caller,
+            Err(refusal) => {
+                self.client.answer(request.head, Err(refusal));
+                return Ok(());
+            }
+        };
+
+        // The connection and its memory count against the limits of its first user.
+        if self.stranger.is_some() && caller.is_user() {
+            let directory = &self.client.directory;
+            let share = directory.connections.share_of(&caller).ok_or("its user has too many")?;
+            self.share = Some(share);
+            self.payer = Some(directory.gateway.budget().payer(&caller, Self::NAME));
+        }
+
+        let client = self.client.clone();
+        let agent = self.agent_of(caller);
+        self.work.start(Call { client, agent, request, until }, load);
+        Ok(())
+    }
+
+    /// Decodes the next frame and identifies its caller. `None` if no frame waits, or while its signature is being checked.
     fn next_request(
         &mut self,
         context: &mut Context<'_>,
-    ) -> std::result::Result<Option<Identified>, &'static str> {
+    ) -> std::result::Result<Option<Identified>, CloseReason> {
         loop {
             if let Some(login) = &mut self.login {
                 let Poll::Ready(identified) = login.poll_unpin(context) else { return Ok(None) };
@@ -220,7 +247,7 @@ impl Conversation {
                 return Ok(Some(identified));
             }
 
-            let Some((bytes, load, until)) = self.arrivals.pop_front() else {
+            let Some(Arrival { bytes, load, until }) = self.arrivals.pop_front() else {
                 self.arrivals.shrink_to(16);
                 return Ok(None);
             };
@@ -235,58 +262,54 @@ impl Conversation {
             let guard = self.client.directory.gateway.guard();
             let entrance = self.entrance;
             if guard.is_open() {
-                return Ok(Some((request, load, until, Ok(guard.anonymous(entrance.address)))));
+                let caller = Ok(guard.anonymous(entrance.address));
+                return Ok(Some(Identified { request, load, until, caller }));
             }
 
             let guard = guard.clone();
             self.login = Some(Box::pin(async move {
                 let caller = signature::identify(&guard, entrance, &request).await;
-                (request, load, until, caller)
+                Identified { request, load, until, caller }
             }));
         }
     }
 
-    /// The client id of an agent is the client's address: a send names no other.
+    /// Marks the connection as logged in, and returns an agent for the caller. Reuses the last agent if it is still valid.
+    ///
+    /// The agent's client id is the client's address, because a send names no other.
     fn agent_of(&mut self, caller: Caller) -> Arc<RocketAgent> {
         let gateway = &self.client.directory.gateway;
         let host = &self.client.host;
         self.stranger = None;
         self.logout.watch(gateway.guard(), &caller);
-        self.agent.take_if(|it| {
-            it.caller().principal() != caller.principal()
-                || !gateway.guard().is_current(it.caller())
+
+        self.agent.take_if(|agent| {
+            let is_other_user = agent.caller().principal() != caller.principal();
+            is_other_user || !gateway.guard().is_current(agent.caller())
         });
-        self.agent
-            .get_or_insert_with(|| {
-                Arc::new(RocketAgent::new(Agent::new(
-                    gateway.clone(),
-                    caller,
-                    host.as_str().into(),
-                )))
-            })
-            .clone()
+        let agent = self.agent.get_or_insert_with(|| {
+            let agent = Agent::new(gateway.clone(), caller, host.as_str().into());
+            Arc::new(RocketAgent::new(agent))
+        });
+        agent.clone()
     }
 
-    /// Stores offsets, and vouches for the client in its groups.
-    fn keep_up(&mut self, context: &mut Context<'_>) {
-        let (has_unstored, has_state) = {
-            let state = self.client.state.lock();
-            (
-                state.has_unstored,
-                state.groups.len() + state.producers.len() + state.as_reader.len() > 0,
-            )
-        };
-        if is_due(
-            &mut self.commit_timer,
-            has_unstored && self.work.has_no_turns(),
-            COMMIT_PAUSE,
-            context,
-        ) {
+    /// Stores the client's offsets and renews its group memberships, each when its timer is due.
+    fn run_timers(&mut self, context: &mut Context<'_>) {
+        let state = self.client.state.lock();
+        let has_unstored = state.has_unstored;
+        let has_state =
+            !state.groups.is_empty() || !state.producers.is_empty() || !state.as_reader.is_empty();
+        drop(state);
+
+        let can_commit = has_unstored && self.work.has_no_turns();
+        if is_due(&mut self.commit_timer, can_commit, COMMIT_PAUSE, context) {
             let client = self.client.clone();
             self.commit_timer = None;
             self.work.take_turn(async move { drop(offsets::store(&client, COMMIT_PAUSE).await) });
             context.waker().wake_by_ref();
         }
+
         if is_due(&mut self.renewal_timer, has_state, RENEWAL_PERIOD, context) {
             self.renewal_timer = None;
             self.work.take_turn(members::renew(self.client.clone()));
@@ -294,7 +317,7 @@ impl Conversation {
         }
     }
 
-    /// Ready once all requests but the pulls have ended.
+    /// Drives the remaining requests after the peer has gone, and drops its pulls. Ready once all have ended.
     fn finish(&mut self, context: &mut Context<'_>) -> Poll<()> {
         // Nothing behind a malformed frame counts.
         if self.advance(context).is_err() {

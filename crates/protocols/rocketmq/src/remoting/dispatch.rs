@@ -20,7 +20,7 @@ use super::handlers::{
     filters, groups, locks, members, messages, offsets, pending, pull, reply, retry, topics,
 };
 use super::incoming::{self, Kind};
-use super::lanes::{Lanes, Weight};
+use super::lanes::{Lanes, MessageMemory};
 use super::limits::UNPACKED_BYTES_MAX;
 use super::refusal::{Code, Result};
 
@@ -30,6 +30,7 @@ type Running = BoxFuture<'static, ()>;
 #[derive(Default)]
 pub(crate) struct Work {
     lanes: Lanes,
+    /// Requests about groups. Only the first one runs.
     turns: VecDeque<Running>,
     pulls: FuturesUnordered<Running>,
     others: FuturesUnordered<Running>,
@@ -54,6 +55,7 @@ impl Work {
         self.pulls.clear();
     }
 
+    /// Queues work behind the earlier requests about groups.
     pub(crate) fn take_turn(&mut self, work: impl Future<Output = ()> + Send + 'static) {
         self.turns.push_back(work.boxed());
     }
@@ -66,19 +68,20 @@ impl Work {
         }
     }
 
+    /// Starts a request, and answers it at once if it is refused.
     pub(crate) fn start(&mut self, call: Call, load: Load) {
         let client = call.client.clone();
         let head = call.request.head;
-        if let Err(refusal) = call
-            .agent
-            .require_upgrade()
-            .map_err(Into::into)
-            .and_then(|()| self.try_start(call, load))
-        {
+        let started = match call.agent.require_upgrade() {
+            Ok(()) => self.try_start(call, load),
+            Err(error) => Err(error.into()),
+        };
+        if let Err(refusal) = started {
             client.answer(head, Err(refusal));
         }
     }
 
+    /// Starts the handler for a request's code: in a lane, in turn, or side by side with others.
     fn try_start(&mut self, call: Call, load: Load) -> Result<()> {
         /// Makes a handler a task of the connection, which keeps the memory of its request until it has answered.
         macro_rules! run {
@@ -123,15 +126,15 @@ impl Work {
         Ok(())
     }
 
+    /// Unpacks a send, and queues it in its lane. A half message or a retry is stored by itself instead.
     fn send(&mut self, mut call: Call, mut load: Load) -> Result<()> {
         let message = incoming::read(&call)?;
         call.request.body = bytes::Bytes::new();
         load.set(message.batch.len() + size_of::<Call>());
-        self.unpacked.fetch_add(message.batch.len(), Relaxed);
+        let memory = MessageMemory::new(self.unpacked.clone(), message.batch.len(), load);
 
-        let weight = Weight(self.unpacked.clone(), message.batch.len(), load);
         if !matches!(message.kind, Kind::Half { .. } | Kind::Retry) {
-            self.lanes.push(call, message, weight);
+            self.lanes.push(call, message, memory);
             return Ok(());
         }
 
@@ -143,7 +146,7 @@ impl Work {
                 _ => retry::send(&call, &message).await,
             };
             call.client.answer(call.request.head, outcome);
-            drop(weight);
+            drop(memory);
         }));
         Ok(())
     }

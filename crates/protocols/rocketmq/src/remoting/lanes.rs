@@ -1,6 +1,6 @@
 //! Stores the sends of one connection, in their order for each queue.
 //!
-//! A lane has one batch on its way. The sends that arrive meanwhile share the next one. The [`Crowd`] decides
+//! A lane has one batch on its way. The sends that arrive meanwhile share the next one. The [`Linger`] decides
 //! whether that waits for more.
 //! Delayed messages have lanes of their own, since their order is that of their times.
 
@@ -19,29 +19,42 @@ use gateway::Hiding;
 use listeners::Load;
 
 use super::call::Call;
-use super::crowd::Crowd;
 use super::incoming::{Incoming, Kind};
 use super::limits::{GATHER_TIME, JOINED_BYTES_MAX, JOINED_MAX};
+use super::linger::Linger;
 use super::outgoing::sent;
 use super::refusal::{Code, Result};
 
-/// A topic, a queue, and whether the messages are delayed.
-type Key = (Arc<str>, i32, bool);
+/// Sends with the same key share a lane.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct LaneKey {
+    topic: Arc<str>,
+    queue: i32,
+    is_delayed: bool,
+}
 
+/// A send that has no answer yet.
 struct Sending {
     call: Call,
     message: Incoming,
-    _weight: Weight,
+    _memory: MessageMemory,
+}
+
+/// Where a batch was stored.
+#[derive(Clone, Copy, Default)]
+struct StoredBatch {
+    partition: i32,
+    first_offset: i64,
 }
 
 #[derive(Default)]
 pub(crate) struct Lanes {
     /// A lane is in this map exactly while it is in `ready` or has a batch on its way.
-    waiting: HashMap<Key, VecDeque<Sending>>,
-    ready: Vec<Key>,
-    /// Each ends with its lane and the number of its sends.
-    underway: FuturesUnordered<BoxFuture<'static, (Key, usize)>>,
-    crowd: Crowd,
+    waiting: HashMap<LaneKey, VecDeque<Sending>>,
+    ready: Vec<LaneKey>,
+    /// The batches in flight. Each future returns its lane and the number of its sends.
+    underway: FuturesUnordered<BoxFuture<'static, (LaneKey, usize)>>,
+    linger: Linger,
     /// Ends the wait for more sends. `None` if the connection has too few to wait.
     gathering: Option<Timer>,
 }
@@ -51,12 +64,14 @@ impl Lanes {
         self.waiting.is_empty()
     }
 
-    pub(crate) fn push(&mut self, call: Call, message: Incoming, _weight: Weight) {
-        let lane = match self.waiting.entry((
-            message.topic.name.clone(),
-            message.queue,
-            message.kind != Kind::Normal,
-        )) {
+    /// Queues a send in its lane. [`Lanes::poll`] starts it.
+    pub(crate) fn push(&mut self, call: Call, message: Incoming, memory: MessageMemory) {
+        let key = LaneKey {
+            topic: message.topic.name.clone(),
+            queue: message.queue,
+            is_delayed: message.kind != Kind::Normal,
+        };
+        let lane = match self.waiting.entry(key) {
             Entry::Occupied(lane) => lane.into_mut(),
             Entry::Vacant(lane) => {
                 self.ready.push(lane.key().clone());
@@ -64,30 +79,34 @@ impl Lanes {
             }
         };
 
-        lane.push_back(Sending { call, message, _weight });
-        self.crowd.arrive();
+        lane.push_back(Sending { call, message, _memory: memory });
+        self.linger.arrive();
         if is_full(lane) {
-            self.crowd.note_full_batch();
+            self.linger.note_full_batch();
         }
     }
 
+    /// Drives the batches in flight, and starts the next ones unless they should wait for more sends.
     pub(crate) fn poll(&mut self, context: &mut Context<'_>) {
         loop {
             while let Poll::Ready(Some((key, count))) = self.underway.poll_next_unpin(context) {
-                self.crowd.leave(count);
+                self.linger.leave(count);
                 let Some(lane) = self.waiting.get(&key).filter(|it| !it.is_empty()) else {
                     self.waiting.remove(&key);
                     continue;
                 };
                 if is_full(lane) {
-                    self.crowd.note_full_batch();
+                    self.linger.note_full_batch();
                 }
                 self.ready.push(key);
             }
-            if self.ready.is_empty()
-                || !self.crowd.is_gathered()
-                    && self.gathering.as_mut().is_some_and(|it| it.poll(context).is_pending())
-            {
+
+            if self.ready.is_empty() {
+                return;
+            }
+            let waits_for_more = !self.linger.is_gathered()
+                && self.gathering.as_mut().is_some_and(|timer| timer.poll(context).is_pending());
+            if waits_for_more {
                 return;
             }
             self.start();
@@ -104,11 +123,13 @@ impl Lanes {
             let count = before - lane.len();
             started += count;
             self.underway.push(Box::pin(async move {
-                carry(&group).await;
+                store_and_answer(&group).await;
                 (key, count)
             }));
         }
-        self.gathering = self.crowd.start(started).then(|| Timer::at(Deadline::after(GATHER_TIME)));
+
+        let should_linger = self.linger.start(started);
+        self.gathering = should_linger.then(|| Timer::at(Deadline::after(GATHER_TIME)));
     }
 }
 
@@ -118,17 +139,19 @@ fn is_full(lane: &VecDeque<Sending>) -> bool {
         || lane.back().is_some_and(|it| lane.len() * it.message.batch.len() >= JOINED_BYTES_MAX)
 }
 
-/// The sends of the next batch. They are all of one caller.
+/// Takes the sends of the next batch from a lane. They all have one caller. Refuses sends whose deadline has passed.
 fn collect(lane: &mut VecDeque<Sending>) -> Vec<Sending> {
     let mut group = Vec::<Sending>::with_capacity(lane.len().min(JOINED_MAX));
     let mut bytes = 0;
-    while let Some(next) = lane.pop_front_if(|next| {
+    let fits = |group: &[Sending], bytes: usize, next: &Sending| {
         group.first().is_none_or(|first| {
             Arc::ptr_eq(&first.call.agent, &next.call.agent)
                 && group.len() < JOINED_MAX
                 && bytes + next.message.batch.len() <= JOINED_BYTES_MAX
         })
-    }) {
+    };
+
+    while let Some(next) = lane.pop_front_if(|next| fits(&group, bytes, next)) {
         // Its client has given up, and may have sent it elsewhere.
         if next.call.time_left().is_zero() {
             next.call.client.answer(
@@ -143,7 +166,8 @@ fn collect(lane: &mut VecDeque<Sending>) -> Vec<Sending> {
     group
 }
 
-async fn carry(group: &[Sending]) {
+/// Stores sends as one batch, and answers each. If the batch is refused, stores them one by one.
+async fn store_and_answer(group: &[Sending]) {
     match store(group).await {
         // The refusal may be the fault of one message, or of their sum.
         Err(refusal) if refusal.code == Code::Illegal && group.len() > 1 => {
@@ -155,39 +179,52 @@ async fn carry(group: &[Sending]) {
     }
 }
 
-/// Returns the partition and the first offset.
-async fn store(group: &[Sending]) -> Result<(i32, i64)> {
-    let Some(Sending { call, message, .. }) = group.last() else { return Ok((0, 0)) };
+/// Joins sends into one batch, and appends it.
+async fn store(group: &[Sending]) -> Result<StoredBatch> {
+    let Some(Sending { call, message, .. }) = group.last() else {
+        return Ok(StoredBatch::default());
+    };
     let (topic, partition) = message.destination(call).await?;
     let batch = if group.len() == 1 {
         message.batch.clone()
     } else {
         gateway::join(group.iter().map(|it| &it.message.batch))?
     };
+
     let hiding = if message.kind == Kind::Normal { Hiding::None } else { Hiding::Delayed };
-    Ok((partition, call.agent.send(&topic, partition, batch, hiding, call.time_left()).await?))
+    let first_offset = call.agent.send(&topic, partition, batch, hiding, call.time_left()).await?;
+    Ok(StoredBatch { partition, first_offset })
 }
 
-fn answer(group: &[Sending], outcome: &Result<(i32, i64)>) {
-    let mut before = 0;
+/// Answers each send of a batch with its own offset, or with the batch's refusal.
+fn answer(group: &[Sending], outcome: &Result<StoredBatch>) {
+    let mut offset_delta = 0;
     for Sending { call, message, .. } in group {
-        let own = outcome
-            .clone()
-            .map(|(partition, first)| sent(call, message, partition, first + before));
-        call.client.answer(call.request.head, own);
-        before += i64::try_from(message.count).unwrap_or(0);
+        let own_outcome = outcome.clone().map(|stored| {
+            sent(call, message, stored.partition, stored.first_offset + offset_delta)
+        });
+        call.client.answer(call.request.head, own_outcome);
+        offset_delta += i64::try_from(message.count).unwrap_or(0);
     }
 }
 
-/// The memory of a message on its way to a log.
-pub(crate) struct Weight(
-    pub Arc<AtomicUsize>,
-    pub usize,
-    #[expect(dead_code, reason = "it counts until it is dropped")] pub Load,
-);
+/// Accounts for the memory of a message on its way to a log, until it is dropped.
+pub(crate) struct MessageMemory {
+    /// The connection's total, which includes `bytes`.
+    total: Arc<AtomicUsize>,
+    bytes: usize,
+    _load: Load,
+}
 
-impl Drop for Weight {
+impl MessageMemory {
+    pub(crate) fn new(total: Arc<AtomicUsize>, bytes: usize, load: Load) -> MessageMemory {
+        total.fetch_add(bytes, Relaxed);
+        MessageMemory { total, bytes, _load: load }
+    }
+}
+
+impl Drop for MessageMemory {
     fn drop(&mut self) {
-        self.0.fetch_sub(self.1, Relaxed);
+        self.total.fetch_sub(self.bytes, Relaxed);
     }
 }

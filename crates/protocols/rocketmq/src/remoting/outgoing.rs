@@ -18,7 +18,7 @@ use super::incoming::{Field, Incoming, Kind, is_system, property};
 use super::kept;
 use super::wire::{self, Delivery, Position, Properties};
 use crate::driver::trace::Event;
-use crate::handles::Ticket;
+use crate::handles::HiddenHandle;
 use crate::limits::{BODY_BYTES_MAX, HEADERS_MAX};
 use crate::message::encoding::is_reserved;
 use crate::names::{BROKER, spelled};
@@ -205,7 +205,7 @@ fn lossy(bytes: &[u8]) -> Cow<'_, str> {
 
 /// The id of a transaction. Clients repeat it when they end one, and not all of them name the topic.
 pub(crate) fn transaction_id(topic: &str, partition: i32, offset: i64, message_id: &str) -> String {
-    format!("{}:{}", spelled(topic), Ticket { partition, offset, due: 0, message_id })
+    format!("{}:{}", spelled(topic), HiddenHandle { partition, offset, due: 0, message_id })
 }
 
 /// The request that asks a producer about a half message.
@@ -233,7 +233,8 @@ pub(crate) fn check_of(half: &Stored, topic: &str, host: SocketAddrV4) -> Frame 
 /// The answer to a send whose first message is at this partition and offset.
 pub(crate) fn sent(call: &Call, message: &Incoming, partition: i32, first: i64) -> Frame {
     let id_at = |offset| {
-        Position { is_retry: message.topic.is_retry, partition, offset }.id(call.client.door.host)
+        Position { is_retry: message.topic.is_retry, partition, offset }
+            .id(call.client.endpoint.host)
     };
     let mut ids = id_at(first);
     (first + 1..).take(message.count - 1).for_each(|offset| ids.extend([",", &id_at(offset)]));
@@ -252,16 +253,16 @@ pub(crate) fn sent(call: &Call, message: &Incoming, partition: i32, first: i64) 
             "recallHandle",
             recall_handle(
                 Field::TOPIC.text(call),
-                &Ticket { partition, offset: first, due, message_id: id },
+                &HiddenHandle { partition, offset: first, due, message_id: id },
             ),
         );
     }
 
-    call.agent.record(&Event::new("stored", id, (&message.topic.name, partition), first));
+    call.agent.record(&Event::new("stored", id, &message.topic.name, partition, first));
     frame
 }
 
-/// The client takes a handle apart, so it has Apache's form. The ticket stands where Apache has the id.
-fn recall_handle(topic: &str, ticket: &Ticket<'_>) -> String {
-    BASE64_URL_SAFE.encode(format!("v1 {topic} {BROKER} {} {ticket}", ticket.due))
+/// The client takes a handle apart, so it has Apache's form. Our handle stands where Apache has the id.
+fn recall_handle(topic: &str, hidden: &HiddenHandle<'_>) -> String {
+    BASE64_URL_SAFE.encode(format!("v1 {topic} {BROKER} {} {hidden}", hidden.due))
 }

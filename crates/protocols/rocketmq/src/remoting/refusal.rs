@@ -42,7 +42,7 @@ impl Code {
         Refusal { code: self, remark: remark.to_string() }
     }
 
-    /// The same for a limit, whose refusals are logged and counted.
+    /// Makes a refusal because a limit is reached, and logs and counts it.
     pub(crate) fn at_limit(self, remark: impl Display) -> Refusal {
         broker::refusals::note("remoting", &remark);
         self.because(remark)

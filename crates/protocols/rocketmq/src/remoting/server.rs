@@ -9,7 +9,7 @@ use env::net::Listener;
 use gateway::Gateway;
 use listeners::{Service, Serving, Tls};
 
-use super::client::{Directory, Door};
+use super::client::{Directory, Endpoint};
 use super::connection;
 use super::limits::HANDSHAKE_TIME;
 use crate::driver::serving::Driver;
@@ -28,7 +28,7 @@ impl RemotingServer {
         let gateway = &directory.gateway;
         let driver = gateway.part::<Driver>();
         driver.checkers.lock().push(Arc::<Directory>::downgrade(&directory));
-        let _ = driver.audience.set(Arc::<Directory>::downgrade(&directory));
+        let _ = driver.notification_sink.set(Arc::<Directory>::downgrade(&directory));
         let service = Service::new(directory.connections.clone(), gateway.connections())
             .supervised_by(gateway.env().supervisor.clone());
         RemotingServer { directory, service }
@@ -38,10 +38,10 @@ impl RemotingServer {
     pub fn listen(&self, listener: Listener, tls: Tls) {
         let Ok(bound) = listener.local_address() else { return };
         let directory = self.directory.clone();
-        let door = Arc::new(door(&self.directory.gateway.config(), bound));
+        let endpoint = Arc::new(endpoint_of(&self.directory.gateway.config(), bound));
         self.service.listen(listener, move |stream, peer| {
             let directory = directory.clone();
-            let door = door.clone();
+            let endpoint = endpoint.clone();
             async move {
                 let guard = directory.gateway.guard();
                 let mut entrance = Entrance::new(FrontEnd::RocketMq, peer.ip());
@@ -49,20 +49,17 @@ impl RemotingServer {
                 let secured =
                     listeners::secure(guard, stream, &mut entrance, (tls, &[]), HANDSHAKE_TIME)
                         .await;
-                let stream = secured
-                    .inspect_err(
-                        |error| tracing::debug!(%peer, %error, "RocketMQ handshake failed"),
-                    )
-                    .ok()?;
-                let serving: Serving = (
-                    Box::pin(connection::serve(
-                        (directory, door),
-                        (stream, peer),
-                        entrance,
-                        stranger,
-                    )),
-                    None,
-                );
+                let stream = match secured {
+                    Ok(stream) => stream,
+                    Err(error) => {
+                        tracing::debug!(%peer, %error, "RocketMQ handshake failed");
+                        return None;
+                    }
+                };
+
+                let connection =
+                    connection::serve(directory, endpoint, stream, peer, entrance, stranger);
+                let serving: Serving = (Box::pin(connection), None);
                 Some(serving)
             }
         });
@@ -74,11 +71,14 @@ impl RemotingServer {
     }
 }
 
-/// Without a setting, routes name the listener. One for all interfaces gets the host that Kafka clients are told.
-fn door(config: &BrokerConfig, bound: SocketAddr) -> Door {
+/// The addresses that clients are told for a listener that is bound to `bound`.
+///
+/// Without a setting, routes name the bound address. A listener on all interfaces gets the host that Kafka clients are told.
+fn endpoint_of(config: &BrokerConfig, bound: SocketAddr) -> Endpoint {
     let advertised = config.rocketmq.remoting_address.clone().unwrap_or_else(|| {
-        let all = || config.advertised_listeners.iter();
-        match all().find(|it| it.name != config.node_listener).or(all().next()) {
+        let listeners = || config.advertised_listeners.iter();
+        let for_clients = listeners().find(|listener| listener.name != config.node_listener);
+        match for_clients.or(listeners().next()) {
             Some(kafka) if bound.ip().is_unspecified() => {
                 broker::config::Listener { port: bound.port(), ..kafka.clone() }.host_and_port()
             }
@@ -89,5 +89,5 @@ fn door(config: &BrokerConfig, bound: SocketAddr) -> Door {
         IpAddr::V4(ip) => SocketAddrV4::new(ip, bound.port()),
         IpAddr::V6(_) => SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, bound.port()),
     });
-    Door { advertised, host }
+    Endpoint { advertised, host }
 }

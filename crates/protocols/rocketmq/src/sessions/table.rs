@@ -14,8 +14,14 @@ use crate::agent::RocketAgent;
 use crate::handles::Receipt;
 use crate::proto::Name;
 
-/// By principal and client id, so that a user cannot take over the session of another.
-pub(super) type Table = HashMap<(String, String), Arc<Mutex<Session>>>;
+/// Identifies a session. It includes the principal, so that a user cannot take over the session of another.
+#[derive(PartialEq, Eq, Hash)]
+pub(super) struct SessionKey {
+    pub principal: String,
+    pub client_id: String,
+}
+
+pub(super) type Table = HashMap<SessionKey, Arc<Mutex<Session>>>;
 
 #[derive(Default)]
 pub(crate) struct Sessions {
@@ -29,7 +35,7 @@ pub(crate) struct Sessions {
 #[derive(Default)]
 pub(crate) struct Session {
     pub alive_until: Duration,
-    /// When the node next vouches for it in its groups.
+    /// When the node next renews the client's membership in its groups.
     pub shown_until: Duration,
     /// Takes encoded commands for the telemetry stream that this caller opened.
     pub stream: Option<(Caller, mpsc::Sender<Vec<u8>>)>,
@@ -38,8 +44,8 @@ pub(crate) struct Session {
     /// Whether the client reads lite topics. `None` until that is known, as after a failover.
     pub is_lite: Option<bool>,
     /// By group and topic.
-    pub read: HashMap<(Arc<str>, Arc<str>), Read>,
-    pub renewed: HashMap<Receipt, Renewed>,
+    pub subscriptions: HashMap<(Arc<str>, Arc<str>), Subscription>,
+    pub renewed: HashMap<Receipt, RenewedLease>,
     pub(super) _share: Option<Portion>,
 }
 
@@ -51,25 +57,39 @@ pub(crate) struct Published {
     pub(super) _item: Portion,
 }
 
-/// A topic, and how many resets and deletions of groups the node has heard of. What was stored in another age may be gone.
-pub(crate) type Age = (TopicId, u64);
+/// Changes when a topic is created anew, or a group is reset or deleted. What was stored before a change may be gone.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Generation {
+    pub(super) topic: TopicId,
+    /// How many resets and deletions of groups the node has heard of.
+    pub(super) queues_forgotten: u64,
+}
 
-pub(crate) struct Read {
+/// When a group was made known to tools.
+#[derive(Clone, Copy)]
+pub(super) struct Registration {
+    pub generation: Generation,
+    pub at: Duration,
+}
+
+/// What a session knows about one topic that it consumes in one group.
+pub(crate) struct Subscription {
     pub agent: RocketAgent,
     /// The last answer. A consumer has one assignment in a topic, so it can repeat only that one.
     pub attempt: Option<Attempt>,
-    /// The beginning of its last filter, once it has asked for messages.
+    /// The beginning of the consumer's last filter, once it has asked for messages.
     pub filter: Option<Box<str>>,
     pub lite_topics: watch::Sender<LiteTopics>,
     /// Room for the lite topics, from the first subscription on.
     pub lite_items: Option<Portion>,
-    /// When the group was last made known to tools.
-    pub(super) registered: Option<(Age, Duration)>,
-    /// When it was last marked as one that reads lite topics.
-    pub marked: Option<Age>,
+    /// The group's last registration.
+    pub(super) registered: Option<Registration>,
+    /// When the group was last marked as one that reads lite topics.
+    pub marked: Option<Generation>,
     pub(super) _item: Portion,
 }
 
+/// A request for messages, which is kept so that the client can repeat it.
 #[derive(Clone)]
 pub(crate) struct Attempt {
     pub id: String,
@@ -78,7 +98,8 @@ pub(crate) struct Attempt {
     pub token: i64,
 }
 
-pub(crate) struct Renewed {
+/// A lease that the node renews for a push consumer.
+pub(crate) struct RenewedLease {
     pub agent: RocketAgent,
     pub group: Arc<str>,
     pub topic: Arc<str>,

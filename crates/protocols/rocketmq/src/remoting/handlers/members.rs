@@ -83,6 +83,7 @@ pub(crate) fn note_heartbeat(call: &Call) -> Result<Vec<Result<Arc<str>>>> {
     Ok(groups)
 }
 
+/// Creates or updates the client's membership in one group of a heartbeat. Returns Walser's name of the group.
 fn note_group(call: &Call, id: &Arc<str>, data: &Group) -> Result<Arc<str>> {
     let client = &call.client;
     let group = call.group(&data.group_name, Action::Read)?;
@@ -98,24 +99,16 @@ fn note_group(call: &Call, id: &Arc<str>, data: &Group) -> Result<Arc<str>> {
         }
     }
 
-    // mqadmin fails on a word that it does not know.
-    let one_of = |given: &Option<String>, usual, others: &[&'static str]| {
-        others
-            .iter()
-            .copied()
-            .find(|it| given.as_ref().is_some_and(|given| given.eq_ignore_ascii_case(it)))
-            .unwrap_or(usual)
-    };
-
-    let from = one_of(
-        &data.consume_from_where,
+    let start = known_word(
+        data.consume_from_where.as_deref(),
         "CONSUME_FROM_LAST_OFFSET",
         &["CONSUME_FROM_FIRST_OFFSET", FROM_TIME],
     );
-    let way = one_of(&data.consume_type, "CONSUME_PASSIVELY", &["CONSUME_ACTIVELY"]);
-    let model = one_of(&data.message_model, "CLUSTERING", &["BROADCASTING"]);
+    let consume_type =
+        known_word(data.consume_type.as_deref(), "CONSUME_PASSIVELY", &["CONSUME_ACTIVELY"]);
+    let model = known_word(data.message_model.as_deref(), "CLUSTERING", &["BROADCASTING"]);
     let profile = format!(
-        "{} {} {} {way} {model} {from}",
+        "{} {} {} {consume_type} {model} {start}",
         call.request.language,
         call.request.version,
         client.address.port()
@@ -123,13 +116,12 @@ fn note_group(call: &Call, id: &Arc<str>, data: &Group) -> Result<Arc<str>> {
 
     let member =
         Member { id: id.clone(), host: client.host.as_str().into(), profile: profile.into() };
-    let items = client.items(
-        &call.agent,
-        2 * ITEM_BYTES + filters.iter().map(|it| it.0.len() + it.1.text.len() + 128).sum::<usize>(),
-    )?;
+    let filter_bytes: usize =
+        filters.iter().map(|(topic, filter)| topic.len() + filter.text.len() + 128).sum();
+    let items = client.items(&call.agent, 2 * ITEM_BYTES + filter_bytes)?;
     let agent = call.agent.clone();
     let heard = client.directory.now();
-    let starts_at_time = from == FROM_TIME;
+    let starts_at_time = start == FROM_TIME;
 
     match client.state.lock().groups.entry(group.clone()) {
         Entry::Occupied(known) => {
@@ -163,6 +155,12 @@ fn note_group(call: &Call, id: &Arc<str>, data: &Group) -> Result<Arc<str>> {
     Ok(group)
 }
 
+/// The word among `others` that equals `given` in any case, or else `usual`. mqadmin fails on a word that it does not know.
+fn known_word(given: Option<&str>, usual: &'static str, others: &[&'static str]) -> &'static str {
+    let Some(given) = given else { return usual };
+    others.iter().copied().find(|word| given.eq_ignore_ascii_case(word)).unwrap_or(usual)
+}
+
 /// Answers a heartbeat once the coordinators have its client.
 pub(crate) async fn confirm(call: &Call, groups: Vec<Result<Arc<str>>>) -> Result<Frame> {
     let attending = groups
@@ -173,6 +171,7 @@ pub(crate) async fn confirm(call: &Call, groups: Vec<Result<Arc<str>>>) -> Resul
     outcomes.into_iter().collect::<Result<()>>().map(|()| Frame::default())
 }
 
+/// Registers or renews a client at its group's coordinator, and tells the client if the members have changed.
 async fn attend(
     client: &Client,
     group: &Arc<str>,
@@ -189,6 +188,7 @@ async fn attend(
     Ok(())
 }
 
+/// What the coordinator is told about a client, with the queues that it has pulled lately. `None` if it has left the group.
 fn attendance(
     client: &Client,
     state: &State,
@@ -198,21 +198,20 @@ fn attendance(
     let membership = state.groups.get(group)?;
     let now = client.directory.now();
     let mut queues = BTreeMap::<Arc<str>, Vec<i32>>::new();
-    for ((of, (topic, queue)), cursor) in &state.cursors {
-        if of == group
-            && cursor.pulled.is_some_and(|it| now < it + READING_TIME)
-            && client
-                .directory
-                .gateway
-                .image()
-                .topic(topic)
-                .is_some_and(|it| it.partition(*queue).is_some())
-        {
+    let exists = |topic: &str, queue: i32| {
+        let image = client.directory.gateway.image();
+        image.topic(topic).is_some_and(|topic| topic.partition(queue).is_some())
+    };
+    for ((cursor_group, (topic, queue)), cursor) in &state.cursors {
+        let is_reading = cursor.pulled.is_some_and(|pulled| now < pulled + READING_TIME);
+        if cursor_group == group && is_reading && exists(topic, *queue) {
             queues.entry(topic.clone()).or_default().push(*queue);
         }
     }
+    for numbers in queues.values_mut() {
+        numbers.sort_unstable();
+    }
 
-    queues.values_mut().for_each(|it| it.sort_unstable());
     let attendance = Attendance {
         member: membership.member.clone(),
         queues: queues.into_iter().collect(),
@@ -224,24 +223,26 @@ fn attendance(
     Some((membership.agent.clone(), attendance))
 }
 
-/// Vouches for a client in its groups, and forgets what it no longer uses.
+/// Renews a client's memberships at the coordinators, and forgets what it no longer uses.
 pub(crate) async fn renew(client: Arc<Client>) {
     let now = client.directory.now();
     let guard = client.directory.gateway.guard();
     let (silent, groups): (Vec<_>, Vec<_>) = {
         let state = &mut *client.state.lock();
-        state.producers.retain(|_, it| now < it.heard + SILENCE_MAX);
-        state.cursors.retain(|_, it| {
-            it.read_ahead.take_if(|it| !it.is_fresh(now));
-            now < it.used + SILENCE_MAX
+        state.producers.retain(|_, producing| now < producing.heard + SILENCE_MAX);
+        state.cursors.retain(|_, cursor| {
+            cursor.read_ahead.take_if(|read_ahead| !read_ahead.is_fresh(now));
+            now < cursor.used + SILENCE_MAX
         });
 
-        let read: HashSet<_> = state.cursors.keys().map(|it| &it.0).collect();
-        state.as_reader.retain(|group, _| read.contains(group));
+        let with_cursors: HashSet<_> = state.cursors.keys().map(|(group, _)| group).collect();
+        state.as_reader.retain(|group, _| with_cursors.contains(group));
+
         let silent = state
             .groups
-            .extract_if(|_, it| {
-                now >= it.heard + SILENCE_MAX || !guard.is_current(it.agent.caller())
+            .extract_if(|_, membership| {
+                now >= membership.heard + SILENCE_MAX
+                    || !guard.is_current(membership.agent.caller())
             })
             .collect();
         (silent, state.groups.keys().cloned().collect())
@@ -253,6 +254,7 @@ pub(crate) async fn renew(client: Arc<Client>) {
     stream::iter(groups).for_each_concurrent(PARALLEL_MAX, renew).await;
 }
 
+/// Removes a client from a producer group, a consumer group or both. Stores a consumer's offsets first.
 pub(crate) async fn leave(call: &Call) -> Result<Frame> {
     let field = |name| call.request.fields.get(name).filter(|it| !it.is_empty());
     if let Some(group) = field("producerGroup") {
@@ -265,48 +267,47 @@ pub(crate) async fn leave(call: &Call) -> Result<Frame> {
         let left = call.client.state.lock().groups.remove_entry(&*group);
         depart_all(&call.client, left.into_iter().collect(), call.time_left()).await;
         stored?;
-        call.client.state.lock().cursors.retain(|(of, _), it| **of != *group || !it.is_stored);
+        call.client
+            .state
+            .lock()
+            .cursors
+            .retain(|(cursor_group, _), cursor| **cursor_group != *group || !cursor.is_stored);
     }
     Ok(Frame::default())
 }
 
+/// Forgets all state of a client, and removes it from its groups.
 pub(crate) async fn leave_all(client: &Client) {
     let State { groups, .. } = std::mem::take(&mut *client.state.lock());
     depart_all(client, groups.into_iter().collect(), CALL_TIME).await;
 }
 
-/// If this fails, the member ends when nobody vouches for it.
+/// Tells the coordinators that a client has left these groups. If that fails, the membership expires without renewals.
 async fn depart_all(client: &Client, groups: Vec<(Arc<str>, Membership)>, within: Duration) {
     // The entries of the directory go now: a heartbeat may list the client again meanwhile.
     let groups: Vec<_> =
         groups.into_iter().map(|(group, it)| (group, it.agent, it.member.id)).collect();
-    let depart = |(group, agent, id): (Arc<str>, Arc<RocketAgent>, Arc<str>)| async move {
-        drop(
-            agent
-                .call_member_list(&group, member_list::Call::Leave(id, client.number), within)
-                .await,
-        );
-    };
-    stream::iter(groups).for_each_concurrent(PARALLEL_MAX, depart).await;
+    let departing =
+        stream::iter(groups).for_each_concurrent(PARALLEL_MAX, |(group, agent, id)| async move {
+            let leave = member_list::Call::Leave(id, client.number);
+            drop(agent.call_member_list(&group, leave, within).await);
+        });
+    departing.await;
 }
 
+/// Lists the members of a group. Registers the caller again first if the coordinator has lost it.
+///
 /// A client that is missing from the list drops its queues. After an error or a timeout it keeps them.
 pub(crate) async fn list(call: &Call) -> Result<Frame> {
     let group = call.group(call.text("consumerGroup")?, Action::Describe)?;
-    let own = call.client.state.lock().groups.get(&group).map(|it| it.member.id.clone());
-    let mut members = call
-        .agent
-        .call_member_list(&group, member_list::Call::Members, call.time_left())
-        .await?
-        .members;
+    let own_id = call.client.state.lock().groups.get(&group).map(|it| it.member.id.clone());
+    let ask_members =
+        || call.agent.call_member_list(&group, member_list::Call::Members, call.time_left());
 
-    if own.is_some_and(|own| members.iter().all(|it| it.id != own)) {
+    let mut members = ask_members().await?.members;
+    if own_id.is_some_and(|id| members.iter().all(|member| member.id != id)) {
         attend(&call.client, &group, false, call.time_left()).await?;
-        members = call
-            .agent
-            .call_member_list(&group, member_list::Call::Members, call.time_left())
-            .await?
-            .members;
+        members = ask_members().await?.members;
     }
 
     Code::Failed.unless(!members.is_empty(), "the group has no consumer")?;

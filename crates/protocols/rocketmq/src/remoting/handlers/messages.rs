@@ -93,9 +93,13 @@ pub(crate) async fn view(call: &Call) -> Result<Frame> {
 }
 
 async fn deliver(call: &Call, topic: &str, asked: &str, messages: &[Stored]) -> Result<Frame> {
-    let (body, _) =
-        Source { topic, asked, host: call.client.door.host, has_letters: call.has_letters(topic) }
-            .encode(messages, FRAME_BYTES_MAX / 4);
+    let (body, _) = Source {
+        topic,
+        asked,
+        host: call.client.endpoint.host,
+        has_letters: call.has_letters(topic),
+    }
+    .encode(messages, FRAME_BYTES_MAX / 4);
     let held = call.client.hold(Frame { body, ..Frame::default() }).await;
     held.ok_or_else(|| Code::Busy.because("the connection has too many unread answers"))
 }

@@ -89,7 +89,7 @@ pub(crate) fn note_commit(call: &Call) -> Result<()> {
     let (_, place) = call.queue(Action::Read)?;
     let offset = call.number("commitOffset")?;
     call.agent.require_pulling(&group, &place.0)?;
-    call.client.with_cursor(&call.agent, (&group, &place), |cursor| cursor.commit(offset))
+    call.client.with_cursor(&call.agent, &group, &place, |cursor| cursor.commit(offset))
 }
 
 /// Answers a commit once it is stored.
@@ -160,7 +160,7 @@ async fn is_from_before_recovery(
     let recovery = agent.last_recovery(topic.id, queue.1);
     let key = (group.clone(), queue.clone());
     if recovery == 0
-        || client.state.lock().cursors.get(&key).is_some_and(|it| it.recoveries.1 >= recovery)
+        || client.state.lock().cursors.get(&key).is_some_and(|it| it.checked_recovery >= recovery)
     {
         return false;
     }

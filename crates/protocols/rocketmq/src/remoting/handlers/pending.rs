@@ -5,7 +5,7 @@ use broker::access::Action;
 use gateway::{Ending, Hiding};
 
 use crate::driver::trace::Event;
-use crate::handles::Ticket;
+use crate::handles::HiddenHandle;
 use crate::remoting::call::Call;
 use crate::remoting::frame::Frame;
 use crate::remoting::incoming::{Field, Incoming, property};
@@ -30,12 +30,12 @@ pub(crate) async fn end_transaction(call: &Call) -> Result<Frame> {
     let named = call
         .text("transactionId")?
         .split_once(':')
-        .and_then(|(topic, rest)| Some((topic, Ticket::parse(rest)?)));
-    let (topic, ticket) =
+        .and_then(|(topic, rest)| Some((topic, HiddenHandle::parse(rest)?)));
+    let (topic, hidden) =
         named.ok_or_else(|| Code::Illegal.because("the transaction id is malformed"))?;
     match call.number("commitOrRollback")? {
-        COMMIT => end(call, topic, &ticket, Ending::Commit, "committed").await,
-        ROLLBACK => end(call, topic, &ticket, Ending::Rollback, "rolled back").await,
+        COMMIT => end(call, topic, &hidden, Ending::Commit, "committed").await,
+        ROLLBACK => end(call, topic, &hidden, Ending::Rollback, "rolled back").await,
         // The producer does not know yet, and is asked again.
         _ => Ok(Frame::default()),
     }
@@ -46,23 +46,23 @@ pub(crate) async fn recall(call: &Call) -> Result<Frame> {
         .decode(call.text("recallHandle")?)
         .ok()
         .and_then(|it| String::from_utf8(it).ok());
-    let ticket = handle.as_ref().and_then(|it| Ticket::parse(it.splitn(5, ' ').nth(4)?));
-    let ticket = ticket.ok_or_else(|| Code::Illegal.because("the recall handle is malformed"))?;
+    let hidden = handle.as_ref().and_then(|it| HiddenHandle::parse(it.splitn(5, ' ').nth(4)?));
+    let hidden = hidden.ok_or_else(|| Code::Illegal.because("the recall handle is malformed"))?;
     let ended =
-        end(call, call.text("topic")?, &ticket, Ending::Recall(ticket.due), "recalled").await?;
-    Ok(ended.with("msgId", ticket.message_id))
+        end(call, call.text("topic")?, &hidden, Ending::Recall(hidden.due), "recalled").await?;
+    Ok(ended.with("msgId", hidden.message_id))
 }
 
 async fn end(
     call: &Call,
     topic: &str,
-    ticket: &Ticket<'_>,
+    hidden: &HiddenHandle<'_>,
     ending: Ending,
     event: &'static str,
 ) -> Result<Frame> {
-    let Ticket { partition, offset, message_id, .. } = *ticket;
+    let HiddenHandle { partition, offset, message_id, .. } = *hidden;
     let place = call.topic(topic, Action::Write)?.place(partition)?;
     call.agent.end_hidden(place.clone(), offset, message_id, ending, call.time_left()).await?;
-    call.agent.record(&Event::new(event, message_id, (&place.0, partition), offset));
+    call.agent.record(&Event::new(event, message_id, &place.0, partition, offset));
     Ok(Frame::default())
 }

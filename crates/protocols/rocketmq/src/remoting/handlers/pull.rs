@@ -53,7 +53,7 @@ pub(crate) fn begin(call: &Call) -> Result<Pulling> {
     let flag = call.number::<i32>("sysFlag")?;
     let commit = call.optional::<i64>("commitOffset")?.filter(|_| flag & COMMITS != 0);
     call.agent.require_pulling(&group, &place.0)?;
-    call.client.with_cursor(&call.agent, (&group, &place), |cursor| {
+    call.client.with_cursor(&call.agent, &group, &place, |cursor| {
         cursor.pulled = Some(cursor.used);
         commit
             .filter(|it| cursor.committed != Some(*it))
@@ -84,7 +84,7 @@ pub(crate) async fn handle(call: &Call, pulling: Pulling) -> Result<Frame> {
     let pulled = loop {
         let changed = call.client.changes.notified();
         Box::pin(follow_recovery(call, &pulling)).await?;
-        if let Some(next) = call.client.with_cursor(&call.agent, (group, place), |it| {
+        if let Some(next) = call.client.with_cursor(&call.agent, group, place, |it| {
             it.moved.take_if(|it| it == offset);
             it.moved
         })? {
@@ -123,7 +123,7 @@ pub(crate) async fn handle(call: &Call, pulling: Pulling) -> Result<Frame> {
     let source = Source {
         topic: &place.0,
         asked: call.text("topic")?,
-        host: call.client.door.host,
+        host: call.client.endpoint.host,
         has_letters: call.has_letters(&place.0),
     };
 
@@ -151,23 +151,28 @@ async fn follow_recovery(call: &Call, pulling: &Pulling) -> Result<bool> {
         return Ok(false);
     }
 
-    let unchecked = |it: &mut Cursor| (it.recoveries.1 < recovery).then_some(it.is_outdated);
-    let Some(is_outdated) = call.client.with_cursor(&call.agent, (group, place), unchecked)? else {
+    let unchecked =
+        |cursor: &mut Cursor| (cursor.checked_recovery < recovery).then_some(cursor.is_outdated);
+    let Some(is_outdated) = call.client.with_cursor(&call.agent, group, place, unchecked)? else {
         return Ok(false);
     };
 
     let cuts @ [first, last] = super::offsets::cuts_of(&call.agent, topic, place.1).await?;
     // The coordinator has taken this back to the first cut after its commit.
     let stored = call.agent.pulled_until(group, place.clone(), CALL_TIME).await?;
-    call.client.with_cursor(&call.agent, (group, place), |cursor| {
+    call.client.with_cursor(&call.agent, group, place, |cursor| {
         let right_until = match stored {
             Some(stored) if is_outdated => Some(stored.min(last)),
-            None if is_outdated => Some(if cursor.recoveries == (0, 0) { first } else { last }),
+            None if is_outdated => {
+                let knows_no_recovery =
+                    cursor.initial_recovery == 0 && cursor.checked_recovery == 0;
+                Some(if knows_no_recovery { first } else { last })
+            }
             // A new connection does not show where its offset is from. A group that has committed later records has followed already.
             _ => stored.filter(|stored| cuts.iter().any(|it| (*stored..*offset).contains(it))),
         };
 
-        cursor.recoveries.1 = recovery;
+        cursor.checked_recovery = recovery;
         cursor.is_outdated = false;
         cursor.read_ahead = None;
         if let Some(end) = right_until.filter(|it| it < offset) {
@@ -192,7 +197,7 @@ fn trace(call: &Call, Pulling { group, place, .. }: &Pulling, pulled: &Pulled, n
             let Some(id) = text(&entry.record(), ID_HEADER) else { continue };
             call.agent.record(&Event {
                 group: Some(group),
-                ..Event::new("delivered", id, (&place.0, place.1), stored.offset)
+                ..Event::new("delivered", id, &place.0, place.1, stored.offset)
             });
         }
     }

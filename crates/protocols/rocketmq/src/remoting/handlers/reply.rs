@@ -13,9 +13,10 @@ use crate::remoting::wire::Position;
 /// The request that brings a reply.
 const PUSH_REPLY: i16 = 326;
 
+/// Passes a consumer's reply to the connection that sent the request message, on whichever node. Stores nothing.
 pub(crate) async fn handle(call: &Call) -> Result<Frame> {
     let properties = Field::PROPERTIES.text(call);
-    let host = call.client.door.host;
+    let host = call.client.endpoint.host;
     let fits = call.request.body.len() <= BODY_BYTES_MAX && properties.len() <= PROPERTY_BYTES_MAX;
     Code::Illegal.unless(fits, "the reply is too large")?;
 
@@ -24,7 +25,7 @@ pub(crate) async fn handle(call: &Call) -> Result<Frame> {
         .and_then(|(node, number)| {
             Some((NodeId(node.parse().ok()?), u64::from_str_radix(number, 16).ok()?))
         });
-    let requester = requester.ok_or_else(|| {
+    let (node, connection) = requester.ok_or_else(|| {
         Code::Illegal.because("the reply does not name a requester of this cluster")
     })?;
     let number = |field: Field| field.number::<i64>(call).map(Option::unwrap_or_default);
@@ -42,7 +43,7 @@ pub(crate) async fn handle(call: &Call) -> Result<Frame> {
         .with("bornHost", call.client.address)
         .with("storeHost", host)
         .with("storeTimestamp", call.gateway().env().clock.wall_ms());
-    call.agent.reply_to(requester, reply.notice()).await?;
+    call.agent.reply_to(node, connection, reply.notice()).await?;
     let nowhere = Position { is_retry: false, partition: 0, offset: 0 };
     Ok(Frame::default().with("msgId", nowhere.id(host)).with("queueId", 0).with("queueOffset", 0))
 }

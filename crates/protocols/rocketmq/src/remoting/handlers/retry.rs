@@ -54,7 +54,7 @@ pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
         .request
         .fields
         .get("originMsgId")
-        .is_none_or(|it| it == id || it == position.id(call.client.door.host));
+        .is_none_or(|it| it == id || it == position.id(call.client.endpoint.host));
     Code::Failed.unless(is_meant, "the queue has another message at this offset")?;
 
     let earlier = text(&record, RETRY_HEADER).and_then(Retry::parse).filter(|_| position.is_retry);
@@ -184,7 +184,7 @@ async fn store(
 
     call.agent.record(&Event {
         group: Some(group),
-        ..Event::new(event, id, (&retry.place.0, retry.place.1), retry.offset)
+        ..Event::new(event, id, &retry.place.0, retry.place.1, retry.offset)
     });
     Ok(offset)
 }

@@ -24,7 +24,7 @@ const REPLY_TOPIC: &str = "walser_REPLY_TOPIC";
 const READ_WRITE: i32 = 6;
 
 fn broker(call: &Call) -> Value {
-    json!({"brokerAddrs": {"0": call.client.door.advertised}, "brokerName": BROKER, "cluster": BROKER})
+    json!({"brokerAddrs": {"0": call.client.endpoint.advertised}, "brokerName": BROKER, "cluster": BROKER})
 }
 
 pub(crate) fn route(call: &Call) -> Result<Frame> {
