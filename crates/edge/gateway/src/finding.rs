@@ -83,7 +83,7 @@ pub struct FindRequest {
 ///
 /// The offset of its outcome is the new edge of the stretch. It `is_early` if it has read as much as a step may.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Ask {
+pub(crate) struct SearchStep {
     /// The name alone could mean a later topic.
     pub topic: (Arc<str>, TopicId),
     pub stretch: Stretch,
@@ -150,7 +150,7 @@ impl Term {
     }
 }
 
-impl Rpc for Ask {
+impl Rpc for SearchStep {
     const ID: &'static [u8] = &[21];
     type Reply = Response;
 }

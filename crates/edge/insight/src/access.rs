@@ -8,7 +8,7 @@ use gateway::{Agent, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::backlog;
-use crate::nodes::{Ask, Told, ask_all};
+use crate::nodes::{NodeReply, NodeRequest, ask_all};
 use crate::protocol::Backlog;
 
 /// What outlasts the deletion of a user, and applies to a new user with that name. Each entry is a line for a person.
@@ -62,8 +62,8 @@ async fn sessions(agent: &Agent, principal: String) -> Vec<Backlog> {
     }
 
     let mut parts = Vec::new();
-    for (_, told) in ask_all(agent, &Ask::ReadersOf(principal)).await.told {
-        if let Told::Readers(of_node) = told {
+    for (_, reply) in ask_all(agent, &NodeRequest::ReadersOf(principal)).await.replies {
+        if let NodeReply::Readers(of_node) = reply {
             parts.extend(of_node);
         }
     }

@@ -6,7 +6,7 @@ use broker::access::{Action, Resource};
 use gateway::{Agent, Kind, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::nodes::{Ask, Listing, Told, ask_all, page};
+use crate::nodes::{Listing, NodeReply, NodeRequest, ask_all, page};
 use crate::protocol::{Backlog, Reader};
 
 const KINDS: [&str; 8] = [
@@ -46,11 +46,11 @@ pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Backlog>> {
     Kind::Invalid.unless(is_known, format_args!("The kinds are {}.", KINDS.join(", ")))?;
 
     let (answers, survey) =
-        tokio::join!(ask_all(agent, &Ask::Readers), agent.gateway().surveyor().survey());
+        tokio::join!(ask_all(agent, &NodeRequest::Readers), agent.gateway().surveyor().survey());
     let parts = answers
-        .told
+        .replies
         .into_iter()
-        .flat_map(|it| if let Told::Readers(some) = it.1 { some } else { Vec::new() });
+        .flat_map(|it| if let NodeReply::Readers(some) = it.1 { some } else { Vec::new() });
     let shown = parts.filter(|Reader { backlog: it, need, .. }| {
         wanted.kind.as_ref().is_none_or(|kind| *kind == it.kind)
             && (wanted.topic.is_none() || wanted.topic == it.topic)

@@ -9,7 +9,7 @@ use gateway::{Agent, Kind, Result, no_such, unavailable};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::NODE_WAIT;
-use crate::nodes::{Ask, Listing, Open, Selection, Told, ask_all, page, user_of};
+use crate::nodes::{Listing, NodeReply, NodeRequest, Open, Selection, ask_all, page, user_of};
 
 /// The names of the listeners' protocols.
 const PROTOCOLS: [&str; 8] =
@@ -87,11 +87,11 @@ pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<OpenConnectio
         count: page.end,
     };
 
-    let answers = ask_all(agent, &Ask::Connections(selection)).await;
+    let answers = ask_all(agent, &NodeRequest::Connections(selection)).await;
     let mut all = Vec::new();
     let mut total = 0;
-    for (node, told) in answers.told {
-        if let Told::Connections(some, count) = told {
+    for (node, reply) in answers.replies {
+        if let NodeReply::Connections(some, count) = reply {
             all.extend(some.into_iter().map(|it| row(agent, node, it)));
             total += count;
         }
@@ -142,10 +142,10 @@ pub async fn close(agent: &Agent, id: &str) -> Result<()> {
     agent.gateway().image().broker(node).ok_or_else(|| no_such("connection", id))?;
 
     let router = &agent.gateway().remote().router;
-    let ask = Ask::Close(number);
-    let told = timeout(NODE_WAIT, router.at_node(node, &ask)).await;
-    match told.ok_or_else(|| unavailable(format_args!("Node {node} does not answer.")))?? {
-        Told::Closed(Some(what)) => {
+    let ask = NodeRequest::Close(number);
+    let reply = timeout(NODE_WAIT, router.at_node(node, &ask)).await;
+    match reply.ok_or_else(|| unavailable(format_args!("Node {node} does not answer.")))?? {
+        NodeReply::Closed(Some(what)) => {
             agent.audit("CloseConnection", &format!("{id}: {what}"), Ok(()))
         }
         _ => Err(no_such("connection", id)),

@@ -6,7 +6,7 @@ use broker::Level;
 use gateway::{Agent, PartitionId};
 
 use crate::inspector::Inspector;
-use crate::nodes::{Ask, Told, ask_all};
+use crate::nodes::{NodeReply, NodeRequest, ask_all};
 
 /// The counts above 0, of all nodes that answer. The caller checks who may see them.
 pub(crate) async fn waiting(agent: &Agent) -> BTreeMap<String, i64> {
@@ -15,8 +15,8 @@ pub(crate) async fn waiting(agent: &Agent) -> BTreeMap<String, i64> {
         return counts;
     }
 
-    for (_, told) in ask_all(agent, &Ask::Delayed).await.told {
-        let Told::Delayed(of_node) = told else { continue };
+    for (_, reply) in ask_all(agent, &NodeRequest::Delayed).await.replies {
+        let NodeReply::Delayed(of_node) = reply else { continue };
         for (topic, count) in of_node {
             *counts.entry(topic).or_default() += count;
         }

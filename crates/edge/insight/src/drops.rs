@@ -7,7 +7,7 @@ use gateway::{Agent, Result};
 use serde::{Deserialize, Serialize};
 
 pub use crate::nodes::Dropped;
-use crate::nodes::{Ask, Listing, Told, ask_all, page};
+use crate::nodes::{Listing, NodeReply, NodeRequest, ask_all, page};
 
 /// Which of them to list.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -45,11 +45,11 @@ pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Dropped>> {
 
 /// Also returns the nodes that are missing.
 pub(crate) async fn of_visible_topics(agent: &Agent) -> (Vec<Dropped>, Vec<i32>) {
-    let answers = ask_all(agent, &Ask::Drops).await;
+    let answers = ask_all(agent, &NodeRequest::Drops).await;
     let all = answers
-        .told
+        .replies
         .into_iter()
-        .flat_map(|it| if let Told::Drops(some) = it.1 { some } else { Vec::new() });
+        .flat_map(|it| if let NodeReply::Drops(some) = it.1 { some } else { Vec::new() });
     let is_shown = |it: &Dropped| {
         it.topic.as_ref().is_none_or(|it| agent.may(Action::Describe, Resource::topic(it)))
     };

@@ -23,21 +23,31 @@ pub(crate) struct Groups;
 const FILTERS_MAX: usize = 3;
 
 /// A group in one topic.
-type Subscription<'a> = (&'a Group, &'a Arc<str>, &'a [Position]);
+#[derive(Clone, Copy)]
+struct Subscription<'a> {
+    group: &'a Group,
+    topic: &'a Arc<str>,
+    /// The group's offsets in the topic's partitions.
+    positions: &'a [Position],
+}
 
 impl Groups {
-    /// A user without rights can cause this call, so the cache limits the CPU time that it takes.
+    /// The groups that this node coordinates. A user without permissions can cause this call, so a cache limits its CPU time.
     async fn list(here: &Inspector) -> Arc<[Group]> {
         let remote = &here.remote;
-        let mut last = here.groups.lock().await;
+        let mut cache = here.groups.lock().await;
+        let (cached, expires_at) = &mut *cache;
         let began = remote.router.now();
-        if began >= last.1 {
+        if began >= *expires_at {
             let (mut groups, _) = monitor::groups(remote.node(), &remote.drivers, true).await;
             let image = remote.node().image();
-            groups.iter_mut().filter(|it| !is_share(it)).for_each(|it| add_uncommitted(&image, it));
-            *last = (groups.into(), expiry(began, remote.router.now()));
+            for group in groups.iter_mut().filter(|group| !is_share(group)) {
+                add_uncommitted(&image, group);
+            }
+            *cached = groups.into();
+            *expires_at = expiry(began, remote.router.now());
         }
-        last.0.clone()
+        cached.clone()
     }
 
     /// The groups whose members differ in a way that loses or repeats messages.
@@ -51,7 +61,7 @@ impl Groups {
 
 /// Adds the topics that the members subscribe to, and in which the group has no offset yet.
 fn add_uncommitted(image: &Image, group: &mut Group) {
-    let known = BTreeSet::from_iter(group.topics.iter().map(|it| it.0.clone()));
+    let known = BTreeSet::from_iter(group.topics.iter().map(|(topic, _)| topic.clone()));
     let is_new = |it: &&Arc<str>| {
         !known.contains(*it) && !it.starts_with(RETRY_PREFIX) && image.topic(it).is_some()
     };
@@ -81,37 +91,39 @@ impl Inspect for Groups {
             let node = here.remote.node();
             let image = here.remote.node().image();
             let groups = Groups::list(here).await;
-            let (queues, offsets): (Vec<_>, Vec<_>) =
-                subscriptions(&groups).partition(|it| is_share(it.0));
-            let heads = here
-                .heads(
-                    offsets
-                        .iter()
-                        .flat_map(|it| places(&image, *it).chain(uncommitted(&image, *it)))
-                        .collect(),
-                )
-                .await;
+            let (with_queues, with_offsets): (Vec<_>, Vec<_>) =
+                subscriptions(&groups).partition(|it| is_share(it.group));
+            let all_places = with_offsets
+                .iter()
+                .flat_map(|it| places(&image, *it).chain(uncommitted(&image, *it)))
+                .collect();
+            let heads = here.heads(all_places).await;
 
             let counting =
-                Vec::from_iter(queues.into_iter().map(|it| count_queues(here, &image, it)));
+                Vec::from_iter(with_queues.into_iter().map(|it| count_queues(here, &image, it)));
             let mut readers: Vec<_> = stream::iter(counting).buffered(AT_ONCE).collect().await;
-            readers.extend(offsets.into_iter().map(|it| {
-                let mut reader = reader(node, it.0, Some(it.1));
-                let own = Vec::from_iter(places(&image, it).map(|place| heads.get(&place)));
+
+            readers.extend(with_offsets.into_iter().map(|subscription| {
+                let mut reader = reader(node, subscription.group, Some(subscription.topic));
+                let backlog = &mut reader.backlog;
+                let own =
+                    Vec::from_iter(places(&image, subscription).map(|place| heads.get(&place)));
+
                 // Members that never commit keep their positions to themselves.
                 let sum: Option<i64> = own.iter().map(|head| Some((*head)?.offsets)).sum();
-                reader.backlog.waiting = sum.filter(|_| !it.2.is_empty());
-                reader.backlog.oldest =
-                    own.iter().flatten().filter_map(|head| head.timestamp).min();
-                reader.backlog.estimated = own.iter().flatten().any(|head| head.has_gaps);
-                reader.backlog.behind_transaction =
-                    own.iter().flatten().any(|head| head.is_held_up);
-                for head in uncommitted(&image, it).filter_map(|place| heads.get(&place)) {
-                    reader.backlog.waiting = reader.backlog.waiting.map(|sum| sum + head.offsets);
-                    reader.backlog.estimated |= head.offsets > 0;
+                backlog.waiting = if subscription.positions.is_empty() { None } else { sum };
+                backlog.oldest = own.iter().flatten().filter_map(|head| head.timestamp).min();
+                backlog.estimated = own.iter().flatten().any(|head| head.has_gaps);
+                backlog.behind_transaction = own.iter().flatten().any(|head| head.is_held_up);
+
+                for head in uncommitted(&image, subscription).filter_map(|place| heads.get(&place))
+                {
+                    backlog.waiting = backlog.waiting.map(|sum| sum + head.offsets);
+                    backlog.estimated |= head.offsets > 0;
                 }
                 reader
             }));
+
             readers.extend(groups.iter().filter(|it| it.topics.is_empty()).map(|group| {
                 let mut reader = reader(node, group, None);
                 // It has committed nothing, or its offsets are missing.
@@ -129,7 +141,8 @@ impl Inspect for Groups {
     ) -> BoxFuture<'a, Vec<Standing>> {
         Box::pin(async move {
             let groups = Groups::list(here).await;
-            let own = subscriptions(&groups).filter(|it| *it.1 == spot.topic).take(STANDINGS_MAX);
+            let own =
+                subscriptions(&groups).filter(|it| *it.topic == spot.topic).take(STANDINGS_MAX);
             stream::iter(Vec::from_iter(own.map(|it| standing(here, it, spot))))
                 .buffered(AT_ONCE)
                 .collect()
@@ -142,8 +155,9 @@ impl Inspect for Groups {
             let node = here.remote.node();
             let image = here.remote.node().image();
             let groups = Groups::list(here).await;
-            let own = subscriptions(&groups).filter(|it| *it.0.name == *name);
-            let pending = |(group, topic, _): Subscription<'_>, (partition, offset)| {
+            let own = subscriptions(&groups).filter(|it| *it.group.name == *name);
+            let pending = |subscription: Subscription<'_>, partition, offset| {
+                let Subscription { group, topic, .. } = subscription;
                 let progress = if is_share(group) {
                     Progress::Queue(name.to_owned())
                 } else {
@@ -156,7 +170,11 @@ impl Inspect for Groups {
                     selector: Vec::new(),
                 }
             };
-            own.flat_map(|it| places(&image, it).map(move |place| pending(it, place))).collect()
+            own.flat_map(|subscription| {
+                places(&image, subscription)
+                    .map(move |(partition, offset)| pending(subscription, partition, offset))
+            })
+            .collect()
         })
     }
 
@@ -178,34 +196,40 @@ fn is_share(group: &Group) -> bool {
 }
 
 fn subscriptions(groups: &[Group]) -> impl Iterator<Item = Subscription<'_>> {
-    groups
-        .iter()
-        .flat_map(|group| group.topics.iter().map(move |(topic, at)| (group, topic, &at[..])))
+    groups.iter().flat_map(|group| {
+        group.topics.iter().map(move |(topic, positions)| Subscription { group, topic, positions })
+    })
 }
 
+/// The partitions in which a subscription has an offset, each with that offset.
 fn places<'a>(
     image: &'a Image,
-    (_, topic, at): Subscription<'a>,
+    subscription: Subscription<'a>,
 ) -> impl Iterator<Item = (PartitionId, i64)> {
-    let topic = image.topic(topic);
-    at.iter().filter_map(move |it| Some((PartitionId::of(topic?, it.partition), it.offset)))
+    let topic = image.topic(subscription.topic);
+    subscription.positions.iter().filter_map(move |position| {
+        Some((PartitionId::of(topic?, position.partition), position.offset))
+    })
 }
 
-/// The starts of the other partitions, which the members read too. The broker does not know where they have begun.
+/// The starts of the partitions without a committed offset, if a group with members has committed in only some partitions.
+/// The members read those too, and the broker does not know where they have begun.
 fn uncommitted<'a>(
     image: &'a Image,
-    (group, topic, at): Subscription<'a>,
+    subscription: Subscription<'a>,
 ) -> impl Iterator<Item = (PartitionId, i64)> {
-    let topic = image
-        .topic(topic)
-        .filter(|it| group.members > 0 && (1..it.partitions.len()).contains(&at.len()));
-    topic.into_iter().flat_map(|topic| {
-        let known = BTreeSet::from_iter(at.iter().map(|it| it.partition));
+    let Subscription { group, topic, positions } = subscription;
+    let topic = image.topic(topic).filter(|topic| {
+        group.members > 0 && (1..topic.partitions.len()).contains(&positions.len())
+    });
+    topic.into_iter().flat_map(move |topic| {
+        let known = BTreeSet::from_iter(positions.iter().map(|it| it.partition));
         let others = (0..).take(topic.partitions.len()).filter(move |it| !known.contains(it));
         others.map(|it| (PartitionId::of(topic, it), 0))
     })
 }
 
+/// Describes a group as a reader, without the counts of its backlog.
 fn reader(node: &Node, group: &Group, topic: Option<&str>) -> Reader {
     let mut reader = Reader::new(
         if is_share(group) { "share-group" } else { "group" },
@@ -218,24 +242,25 @@ fn reader(node: &Node, group: &Group, topic: Option<&str>) -> Reader {
     reader.backlog.warning = warning(group).map(str::to_owned);
     let own =
         node.group_settings(&group.name).queue.dead_letter_topic.as_deref().map(str::to_owned);
-    let letters = own.unwrap_or_else(|| node.config().dead_letter_topic_of(&group.name));
-    reader.letter_topics.extend(node.image().topic(&letters).map(|_| letters.clone()));
+    let dead_letter_topic = own.unwrap_or_else(|| node.config().dead_letter_topic_of(&group.name));
+    if node.image().topic(&dead_letter_topic).is_some() {
+        reader.letter_topics.push(dead_letter_topic);
+    }
     reader
 }
 
-async fn count_queues(
-    here: &Inspector,
-    image: &Image,
-    own @ (group, topic, at): Subscription<'_>,
-) -> Reader {
+/// Describes a share group as a reader of one topic, with the backlog that the leaders count.
+async fn count_queues(here: &Inspector, image: &Image, subscription: Subscription<'_>) -> Reader {
+    let Subscription { group, topic, positions } = subscription;
     let mut reader = reader(here.remote.node(), group, Some(topic));
-    let known = at
+    let known = positions
         .iter()
         .filter_map(|it| Some(((topic.clone(), it.partition), (Offset(it.offset), it.lag?))));
     let counting = here.remote.drivers.queues.count_queues(&group.name, known.collect());
     let counts = timeout(LEADER_WAIT, counting).await.unwrap_or_default();
+
     let backlog = &mut reader.backlog;
-    let is_whole = counts.len() == at.len();
+    let is_whole = counts.len() == positions.len();
     backlog.waiting = is_whole.then(|| counts.values().map(|it| it.ready + it.retrying).sum());
     backlog.in_flight = is_whole.then(|| counts.values().map(|it| it.held).sum());
     backlog.delayed = counts.values().map(|it| it.delayed).sum();
@@ -244,21 +269,18 @@ async fn count_queues(
     let is_open = |number| {
         counts.get(&(topic.clone(), number)).is_some_and(|it| it.ready + it.retrying + it.held > 0)
     };
-    reader.heads = places(image, own).filter(|it| is_open(it.0.number)).collect();
+    reader.heads =
+        places(image, subscription).filter(|(partition, _)| is_open(partition.number)).collect();
     reader
 }
 
-async fn standing(
-    here: &Inspector,
-    own @ (group, topic, _): Subscription<'_>,
-    spot: &Spot,
-) -> Standing {
-    let mut standing = standing_by_progress(here, own, spot).await;
-    let filters = group
-        .interests
-        .filters
-        .iter()
-        .filter(|it| it.0 == *topic && !matches!(it.1.trim(), "" | "*"));
+/// The state of a message for a group, with a note about each of the group's filters.
+async fn standing(here: &Inspector, subscription: Subscription<'_>, spot: &Spot) -> Standing {
+    let mut standing = standing_by_progress(here, subscription, spot).await;
+    let filters =
+        subscription.group.interests.filters.iter().filter(|(topic, text)| {
+            topic == subscription.topic && !matches!(text.trim(), "" | "*")
+        });
 
     for (_, text) in filters.take(FILTERS_MAX) {
         let separator = if standing.detail.is_empty() { "" } else { "; " };
@@ -270,11 +292,13 @@ async fn standing(
     standing
 }
 
+/// The state of a message according to a group's queue or committed offset, whatever its filters.
 async fn standing_by_progress(
     here: &Inspector,
-    (group, topic, at): Subscription<'_>,
+    subscription: Subscription<'_>,
     spot: &Spot,
 ) -> Standing {
+    let Subscription { group, topic, positions } = subscription;
     let reader = reader(here.remote.node(), group, Some(topic));
     if is_share(group) {
         let standing = here.in_queue(reader, &group.name, spot).await;
@@ -285,7 +309,8 @@ async fn standing_by_progress(
         };
     }
 
-    let committed = at.iter().find(|it| it.partition == spot.partition.number).map(|it| it.offset);
+    let committed =
+        positions.iter().find(|it| it.partition == spot.partition.number).map(|it| it.offset);
     match (committed, spot.offset) {
         (_, None) => Standing::new(reader, State::Waiting, ""),
         (None, _) => {

@@ -16,21 +16,29 @@ use self::Severity::{Critical, Info, Warning};
 use self::mirrors::Fault;
 pub use self::stopping::can_stop;
 use crate::limits::SCRAPE_WAIT;
-use crate::nodes::{Ask, Told, ask_all_within};
+use crate::nodes::{NodeReply, NodeRequest, ask_all_within};
 
-type Check = fn(&Agent, &Survey, &mut Findings);
+/// A check that needs no request to another node.
+struct Check {
+    /// What holds if the check finds nothing.
+    name: &'static str,
+    run: fn(&Agent, &Survey, &mut Findings),
+}
 
 const PARTITIONS_CHECK: &str = "Every partition has a leader and its replicas";
 const GROUPS_CHECK: &str = "Groups keep up with their topics";
 const QUEUES_CHECK: &str = "Every queue with waiting messages has a consumer";
 
-const CHECKS: [(&str, Check); 6] = [
-    ("All nodes answer, and a majority has a controller", nodes),
-    (PARTITIONS_CHECK, partitions),
-    ("All disks work and have room", disks),
-    (GROUPS_CHECK, groups),
-    ("No dead letter is open", letters),
-    ("This node's listeners are protected, and its certificates are valid", security),
+const CHECKS: [Check; 6] = [
+    Check { name: "All nodes answer, and a majority has a controller", run: nodes },
+    Check { name: PARTITIONS_CHECK, run: partitions },
+    Check { name: "All disks work and have room", run: disks },
+    Check { name: GROUPS_CHECK, run: groups },
+    Check { name: "No dead letter is open", run: letters },
+    Check {
+        name: "This node's listeners are protected, and its certificates are valid",
+        run: security,
+    },
 ];
 
 /// Findings of one kind, so that thousands of groups do not hide the rest.
@@ -86,9 +94,8 @@ impl std::fmt::Display for Finding {
 }
 
 impl From<broker::Problem> for Finding {
-    fn from(
-        broker::Problem { id, is_critical, summary, fix, command }: broker::Problem,
-    ) -> Finding {
+    fn from(problem: broker::Problem) -> Finding {
+        let broker::Problem { id, is_critical, summary, fix, command } = problem;
         Finding {
             id,
             severity: if is_critical { Critical } else { Warning },
@@ -105,141 +112,184 @@ impl Health {
     pub fn of_waiting(problems: Vec<broker::Problem>) -> Health {
         Health {
             status: "critical",
-            checks: vec![CHECKS[0].0],
+            checks: vec![CHECKS[0].name],
             passed: Vec::new(),
             findings: problems.into_iter().map(Finding::from).collect(),
         }
     }
 }
 
-struct Findings(Vec<Finding>);
+#[derive(Default)]
+struct Findings {
+    all: Vec<Finding>,
+}
 
-/// The id, the severity, the fix, and a command that helps.
-type Problem = (&'static str, Severity, &'static str, Option<&'static str>);
+/// A kind of problem. A finding adds a summary of one case.
+#[derive(Clone, Copy)]
+struct Problem {
+    id: &'static str,
+    severity: Severity,
+    /// What an operator should do.
+    fix: &'static str,
+    /// A command that helps.
+    command: Option<&'static str>,
+}
 
 const STATUS: Option<&str> = Some("walser cluster status");
 
-const NODE_DOWN: Problem = (
-    "node_down",
-    Warning,
-    "Start it again. If it is gone for good, remove it with 'walser cluster remove'.",
-    STATUS,
-);
-const NODE_SILENT: Problem = (
-    "node_silent",
-    Warning,
-    "Wait if it has just started. Otherwise read its log, and check that other nodes reach its advertised listener.",
-    STATUS,
-);
-const DRAINED: Problem = (
-    "node_drained",
-    Info,
-    "Undrain it when its maintenance is over.",
-    Some("walser cluster undrain NODE"),
-);
-const TWO_NODES: Problem =
-    ("two_nodes", Info, "Add a third node.", Some("walser start --join HOST:PORT"));
-const UNDER_MIN: Problem = (
-    "under_min_in_sync",
-    Critical,
-    "Start the nodes that are down, or lower min.insync.replicas.",
-    STATUS,
-);
-const UNDER_REPLICATED: Problem = (
-    "under_replicated",
-    Warning,
-    "Start the nodes that are down. If all run, check the disks and the network of the followers.",
-    STATUS,
-);
-const STUCK: Problem = (
-    "partition_stuck",
-    Critical,
-    "Check the disks of their replicas, and the network between those nodes.",
-    STATUS,
-);
-const NOT_PREFERRED: Problem =
-    ("not_preferred", Info, "Elect the preferred leaders once all replicas are in sync.", None);
-const DISK_FAILED: Problem =
-    ("disk_failed", Critical, "Repair or replace the disk, and restart the node.", None);
+const NODE_DOWN: Problem = Problem {
+    id: "node_down",
+    severity: Warning,
+    fix: "Start it again. If it is gone for good, remove it with 'walser cluster remove'.",
+    command: STATUS,
+};
+const NODE_SILENT: Problem = Problem {
+    id: "node_silent",
+    severity: Warning,
+    fix: "Wait if it has just started. Otherwise read its log, and check that other nodes reach its advertised listener.",
+    command: STATUS,
+};
+const DRAINED: Problem = Problem {
+    id: "node_drained",
+    severity: Info,
+    fix: "Undrain it when its maintenance is over.",
+    command: Some("walser cluster undrain NODE"),
+};
+const TWO_NODES: Problem = Problem {
+    id: "two_nodes",
+    severity: Info,
+    fix: "Add a third node.",
+    command: Some("walser start --join HOST:PORT"),
+};
+const UNDER_MIN: Problem = Problem {
+    id: "under_min_in_sync",
+    severity: Critical,
+    fix: "Start the nodes that are down, or lower min.insync.replicas.",
+    command: STATUS,
+};
+const UNDER_REPLICATED: Problem = Problem {
+    id: "under_replicated",
+    severity: Warning,
+    fix: "Start the nodes that are down. If all run, check the disks and the network of the followers.",
+    command: STATUS,
+};
+const STUCK: Problem = Problem {
+    id: "partition_stuck",
+    severity: Critical,
+    fix: "Check the disks of their replicas, and the network between those nodes.",
+    command: STATUS,
+};
+const NOT_PREFERRED: Problem = Problem {
+    id: "not_preferred",
+    severity: Info,
+    fix: "Elect the preferred leaders once all replicas are in sync.",
+    command: None,
+};
+const DISK_FAILED: Problem = Problem {
+    id: "disk_failed",
+    severity: Critical,
+    fix: "Repair or replace the disk, and restart the node.",
+    command: None,
+};
 const MAKE_ROOM: &str =
     "Lower retention.ms or retention.bytes of the largest topics, delete topics, or add space.";
-const DISK_FULL: Problem = ("disk_full", Critical, MAKE_ROOM, None);
-const DISK_LOW: Problem = ("disk_low", Warning, MAKE_ROOM, None);
+const DISK_FULL: Problem =
+    Problem { id: "disk_full", severity: Critical, fix: MAKE_ROOM, command: None };
+const DISK_LOW: Problem =
+    Problem { id: "disk_low", severity: Warning, fix: MAKE_ROOM, command: None };
 const GROUP: Option<&str> = Some("walser group describe GROUP");
-const OVERTAKEN: Problem = (
-    "group_overtaken",
-    Warning,
-    "Raise the topic's retention, and reset the group's offsets. Delete the group if nobody uses it.",
-    GROUP,
-);
-const IDLE: Problem =
-    ("group_idle", Info, "Start its consumers, or delete the group if nobody uses it.", GROUP);
-const BEHIND: Problem =
-    ("group_behind", Warning, "Check whether a consumer is stuck, or add consumers.", GROUP);
-const MIXED: Problem = (
-    "group_mixed",
-    Warning,
-    "Give each kind of consumer a group of its own.",
-    Some("walser backlog"),
-);
-const QUEUE_IDLE: Problem = (
-    "queue_idle",
-    Info,
-    "Start its consumers, or delete the queue if nobody uses it.",
-    Some("walser backlog --kind queue"),
-);
-const DEAD_LETTERS: Problem = (
-    "dead_letters",
-    Warning,
-    "Find out why they have failed. Then redrive or discard them.",
-    Some("walser dlq list"),
-);
+const OVERTAKEN: Problem = Problem {
+    id: "group_overtaken",
+    severity: Warning,
+    fix: "Raise the topic's retention, and reset the group's offsets. Delete the group if nobody uses it.",
+    command: GROUP,
+};
+const IDLE: Problem = Problem {
+    id: "group_idle",
+    severity: Info,
+    fix: "Start its consumers, or delete the group if nobody uses it.",
+    command: GROUP,
+};
+const BEHIND: Problem = Problem {
+    id: "group_behind",
+    severity: Warning,
+    fix: "Check whether a consumer is stuck, or add consumers.",
+    command: GROUP,
+};
+const MIXED: Problem = Problem {
+    id: "group_mixed",
+    severity: Warning,
+    fix: "Give each kind of consumer a group of its own.",
+    command: Some("walser backlog"),
+};
+const QUEUE_IDLE: Problem = Problem {
+    id: "queue_idle",
+    severity: Info,
+    fix: "Start its consumers, or delete the queue if nobody uses it.",
+    command: Some("walser backlog --kind queue"),
+};
+const DEAD_LETTERS: Problem = Problem {
+    id: "dead_letters",
+    severity: Warning,
+    fix: "Find out why they have failed. Then redrive or discard them.",
+    command: Some("walser dlq list"),
+};
 const MIRROR: Option<&str> = Some("walser mirror status");
-const MIRROR_STOPPED: Problem = (
-    "mirror_stopped",
-    Warning,
-    "Find out what has happened at the source. The copy keeps its records.",
-    MIRROR,
-);
-const MIRROR_STALLED: Problem = (
-    "mirror_stalled",
-    Warning,
-    "Check the source, and its file on each node. The mirror goes on by itself.",
-    MIRROR,
-);
-const MIRROR_INCOMPLETE: Problem = (
-    "mirror_incomplete",
-    Warning,
-    "Remove each problem that its status names, or leave that part out.",
-    MIRROR,
-);
-const MIRROR_PAUSED: Problem =
-    ("mirror_paused", Info, "Resume it before the source deletes what the copy lacks.", MIRROR);
-const RESTORE: Problem = (
-    "restore_unfinished",
-    Warning,
-    "If its command has ended, run that again, or give the restore up.",
-    MIRROR,
-);
-const OUTDATED: Problem =
-    ("client_outdated", Warning, broker::refusals::OUTDATED_CURE, Some("walser message drops"));
-const UNPROTECTED: Problem = (
-    "unprotected",
-    Warning,
-    "Restart the node with TLS and a login. On loopback, that takes --secure.",
-    Some("walser start --listen ADDRESS"),
-);
-const CERTIFICATE: Problem = (
-    "certificate",
-    Warning,
-    "Renew it, or replace its file. The node needs no restart.",
-    Some("walser cert renew"),
-);
+const MIRROR_STOPPED: Problem = Problem {
+    id: "mirror_stopped",
+    severity: Warning,
+    fix: "Find out what has happened at the source. The copy keeps its records.",
+    command: MIRROR,
+};
+const MIRROR_STALLED: Problem = Problem {
+    id: "mirror_stalled",
+    severity: Warning,
+    fix: "Check the source, and its file on each node. The mirror goes on by itself.",
+    command: MIRROR,
+};
+const MIRROR_INCOMPLETE: Problem = Problem {
+    id: "mirror_incomplete",
+    severity: Warning,
+    fix: "Remove each problem that its status names, or leave that part out.",
+    command: MIRROR,
+};
+const MIRROR_PAUSED: Problem = Problem {
+    id: "mirror_paused",
+    severity: Info,
+    fix: "Resume it before the source deletes what the copy lacks.",
+    command: MIRROR,
+};
+const RESTORE: Problem = Problem {
+    id: "restore_unfinished",
+    severity: Warning,
+    fix: "If its command has ended, run that again, or give the restore up.",
+    command: MIRROR,
+};
+const OUTDATED: Problem = Problem {
+    id: "client_outdated",
+    severity: Warning,
+    fix: broker::refusals::OUTDATED_CURE,
+    command: Some("walser message drops"),
+};
+const UNPROTECTED: Problem = Problem {
+    id: "unprotected",
+    severity: Warning,
+    fix: "Restart the node with TLS and a login. On loopback, that takes --secure.",
+    command: Some("walser start --listen ADDRESS"),
+};
+const CERTIFICATE: Problem = Problem {
+    id: "certificate",
+    severity: Warning,
+    fix: "Renew it, or replace its file. The node needs no restart.",
+    command: Some("walser cert renew"),
+};
 
 impl Findings {
-    fn add(&mut self, (id, severity, fix, command): Problem, summary: String) {
-        if self.0.iter().filter(|it| it.id == id).count() < ALIKE_MAX {
-            self.0.push(Finding {
+    /// Adds a finding, unless there are `ALIKE_MAX` of its kind already.
+    fn add(&mut self, problem: Problem, summary: String) {
+        let Problem { id, severity, fix, command } = problem;
+        if self.all.iter().filter(|it| it.id == id).count() < ALIKE_MAX {
+            self.all.push(Finding {
                 id: id.into(),
                 severity,
                 summary,
@@ -279,23 +329,25 @@ pub async fn show(agent: &Agent) -> Result<Health> {
     }
 
     // These findings have the lowest severity, so they change neither the order nor the status.
-    let mut findings = Findings(health.findings);
-    idle.summaries.into_iter().for_each(|summary| findings.add(QUEUE_IDLE, summary));
-    Ok(Health { findings: findings.0, ..health })
+    let mut findings = Findings { all: health.findings };
+    for summary in idle.summaries {
+        findings.add(QUEUE_IDLE, summary);
+    }
+    Ok(Health { findings: findings.all, ..health })
 }
 
-/// Probes use this, because counting all queues is costly and finds nothing critical.
+/// Runs all checks but the one for idle queues. Probes use this, because counting all queues is costly and finds nothing critical.
 #[env::boxed]
 async fn without_queues(agent: &Agent) -> Result<Health> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
     let survey = agent.gateway().surveyor().survey().await;
-    let mut findings = Findings(Vec::new());
+    let mut findings = Findings::default();
 
     let mut passed = Vec::new();
-    for (name, check) in CHECKS {
-        let known = findings.0.len();
-        check(agent, &survey, &mut findings);
-        if findings.0.len() == known {
+    for Check { name, run } in CHECKS {
+        let known = findings.all.len();
+        run(agent, &survey, &mut findings);
+        if findings.all.len() == known {
             passed.push(name);
         }
     }
@@ -305,25 +357,34 @@ async fn without_queues(agent: &Agent) -> Result<Health> {
         outdated::summaries(agent),
         mixed_groups(agent, &mut findings)
     );
-    outdated.into_iter().for_each(|summary| findings.add(OUTDATED, summary));
-    stuck.into_iter().for_each(|summary| findings.add(STUCK, summary));
+    for summary in outdated {
+        findings.add(OUTDATED, summary);
+    }
+    for summary in stuck {
+        findings.add(STUCK, summary);
+    }
     mirrors(agent, &mut findings).await;
-    findings.0.extend(agent.damage().await?.into_iter().map(Finding::from));
+    findings.all.extend(agent.damage().await?.into_iter().map(Finding::from));
 
-    let has = |(id, ..): Problem| findings.0.iter().any(|it| it.id == id);
+    let has = |problem: Problem| findings.all.iter().any(|it| it.id == problem.id);
     passed.retain(|name| match *name {
         PARTITIONS_CHECK => !has(STUCK),
         GROUPS_CHECK => !has(MIXED),
         _ => true,
     });
 
-    findings.0.sort_by_key(|it| it.severity);
-    let status = match findings.0.first().map(|it| it.severity) {
+    findings.all.sort_by_key(|it| it.severity);
+    let status = match findings.all.first().map(|it| it.severity) {
         Some(Critical) => "critical",
         Some(Warning) => "warning",
         Some(Info) | None => "ok",
     };
-    Ok(Health { status, checks: CHECKS.map(|it| it.0).into(), passed, findings: findings.0 })
+    Ok(Health {
+        status,
+        checks: CHECKS.map(|check| check.name).into(),
+        passed,
+        findings: findings.all,
+    })
 }
 
 /// A summary for each leader whose records wait in vain, whatever the metadata says about their replicas.
@@ -333,8 +394,10 @@ async fn stuck_partitions(agent: &Agent) -> Vec<String> {
     }
 
     let mut summaries = Vec::new();
-    for (node, told) in ask_all_within(agent, &Ask::StuckPartitions, SCRAPE_WAIT).await.told {
-        if let Told::StuckPartitions(all) = told
+    for (node, reply) in
+        ask_all_within(agent, &NodeRequest::StuckPartitions, SCRAPE_WAIT).await.replies
+    {
+        if let NodeReply::StuckPartitions(all) = reply
             && let count @ 1.. = all.len()
         {
             let visible =
@@ -377,7 +440,7 @@ async fn mirrors(agent: &Agent, findings: &mut Findings) {
 
 fn nodes(agent: &Agent, survey: &Survey, findings: &mut Findings) {
     let image = agent.gateway().image();
-    findings.0.extend(agent.gateway().condition().problems.into_iter().map(Finding::from));
+    findings.all.extend(agent.gateway().condition().problems.into_iter().map(Finding::from));
     for node in image.brokers() {
         // A node with a hung disk still runs, and has a finding of its own.
         if agent.gateway().remote().node().quorum.reports_hung_disk(node.id) {
@@ -435,16 +498,20 @@ fn disks(_: &Agent, survey: &Survey, findings: &mut Findings) {
 fn groups(agent: &Agent, survey: &Survey, findings: &mut Findings) {
     let is_growing = |name| {
         let lags = agent.gateway().surveyor().history.lock().lag(name);
-        lags.last_chunk::<GROWING_POINTS>().is_some_and(|last| last.is_sorted_by(|a, b| a.1 < b.1))
+        lags.last_chunk::<GROWING_POINTS>()
+            .is_some_and(|last| last.is_sorted_by(|(_, earlier), (_, later)| earlier < later))
     };
     for group @ Group { name, lag, .. } in &survey.groups {
-        if !agent.may(Action::Describe, Resource::group(name))
-            || !group.topics.iter().all(|it| agent.may(Action::Describe, Resource::topic(&it.0)))
-        {
+        let is_visible = agent.may(Action::Describe, Resource::group(name))
+            && group
+                .topics
+                .iter()
+                .all(|(topic, _)| agent.may(Action::Describe, Resource::topic(topic)));
+        if !is_visible {
             continue;
         }
 
-        let known = findings.0.len();
+        let known = findings.all.len();
         if let Some(topic) = overtaken_in(group, survey) {
             findings.add(
                 OVERTAKEN,
@@ -462,16 +529,16 @@ fn groups(agent: &Agent, survey: &Survey, findings: &mut Findings) {
         // Clients choose the name, and people paste the command into a shell.
         let is_plain = name.starts_with(char::is_alphanumeric)
             && name.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it));
-        if let Some(added) = findings.0.get_mut(known).filter(|_| is_plain) {
+        if is_plain && let Some(added) = findings.all.get_mut(known) {
             added.command = GROUP.map(|it| it.replace("GROUP", name));
         }
     }
 }
 
-/// A node that does not answer is a finding of its own, and must not hold the others up.
+/// Reports groups whose members differ in a harmful way. A node that does not answer is a finding of its own, and must not hold the others up.
 async fn mixed_groups(agent: &Agent, findings: &mut Findings) {
-    for (_, told) in ask_all_within(agent, &Ask::MixedGroups, SCRAPE_WAIT).await.told {
-        let Told::MixedGroups(all) = told else { continue };
+    for (_, reply) in ask_all_within(agent, &NodeRequest::MixedGroups, SCRAPE_WAIT).await.replies {
+        let NodeReply::MixedGroups(all) = reply else { continue };
         for (name, how) in all {
             if agent.may(Action::Describe, Resource::group(&name)) {
                 findings.add(MIXED, format!("The group '{name}' is mixed: {how}."));
@@ -480,6 +547,7 @@ async fn mixed_groups(agent: &Agent, findings: &mut Findings) {
     }
 }
 
+/// Reports the topics that have open dead letters.
 fn letters(agent: &Agent, survey: &Survey, findings: &mut Findings) {
     for topic in survey.image.topics() {
         if let Some(count @ 1..) = survey.topic(topic.id).open_letters
@@ -490,6 +558,7 @@ fn letters(agent: &Agent, survey: &Survey, findings: &mut Findings) {
     }
 }
 
+/// A topic in which records were deleted before the group read them.
 fn overtaken_in<'a>(group: &'a Group, survey: &Survey) -> Option<&'a str> {
     group.topics.iter().find_map(|(topic, positions)| {
         let figures = survey.topic(survey.image.topic(topic)?.id);
@@ -504,11 +573,11 @@ fn security(agent: &Agent, survey: &Survey, findings: &mut Findings) {
     let guard = agent.gateway().guard();
     let is_open = guard.permits(&guard.anonymous([0; 4].into()), Action::Alter, Resource::CLUSTER)
         && !agent.gateway().config().security.has_login();
-    for listener in agent.gateway().config().public_addresses().iter().filter(|_| is_open) {
-        findings.add(
-            UNPROTECTED,
-            format!("Anyone who reaches {listener} can read and delete everything."),
-        );
+    if is_open {
+        for listener in agent.gateway().config().public_addresses().iter() {
+            let summary = format!("Anyone who reaches {listener} can read and delete everything.");
+            findings.add(UNPROTECTED, summary);
+        }
     }
 
     if guard.policy().is_secured() && !agent.gateway().config().security.has_login() {

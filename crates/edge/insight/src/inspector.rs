@@ -20,7 +20,7 @@ use crate::limits::{
     AT_ONCE, LEADER_WAIT, SCRAPE_WAIT, SCRAPED_AGE_MAX, STANDINGS_MAX, TIMES_MAX,
     TRANSACTION_AGE_MS, expiry,
 };
-use crate::nodes::{Ask, Head, Told};
+use crate::nodes::{Head, NodeReply, NodeRequest};
 use crate::protocol::{Pending, Question, Reader, Routed, Scanned, Spot, Standing};
 
 /// What a protocol shows of itself. All methods but `route` act with a node's rights, and speak only of readers whose state this
@@ -170,9 +170,9 @@ impl Inspector {
         }
 
         let asking = by_leader.into_iter().map(|(leader, places)| async move {
-            let ask = Ask::Heads(places.clone());
+            let ask = NodeRequest::Heads(places.clone());
             match timeout(LEADER_WAIT, self.remote.router.at_node(leader, &ask)).await {
-                Some(Ok(Told::Heads(heads))) => Vec::from_iter(places.into_iter().zip(heads)),
+                Some(Ok(NodeReply::Heads(heads))) => Vec::from_iter(places.into_iter().zip(heads)),
                 _ => Vec::new(),
             }
         });
@@ -187,10 +187,10 @@ impl Inspector {
             return Standing::in_queue(reader, Some((broker::queues::Standing::Ready, 0)));
         };
 
-        let ask = Ask::InQueue(name.to_owned(), spot.partition, offset);
+        let ask = NodeRequest::InQueue(name.to_owned(), spot.partition, offset);
         let asking = async { self.remote.router.at_node(leader?, &ask).await.ok() };
-        let told = timeout(LEADER_WAIT, asking).await.flatten();
-        match if let Some(Told::Standings(mut found)) = told { found.pop() } else { None } {
+        let reply = timeout(LEADER_WAIT, asking).await.flatten();
+        match if let Some(NodeReply::Standings(mut found)) = reply { found.pop() } else { None } {
             Some(it) => Standing { reader, ..it },
             None => {
                 Standing::new(reader, crate::protocol::State::Unknown, "a leader does not answer")
@@ -201,9 +201,9 @@ impl Inspector {
     /// Asks the leader to read a backlog. With a `count`, the leader stops after so many messages, and returns them.
     pub async fn scan(&self, pending: Pending, count: usize, within: Duration) -> Option<Scanned> {
         let leader = pending.partition.in_image(&self.remote.node().image())?.leader?;
-        let ask = Ask::Scan(Box::new(pending), count);
+        let ask = NodeRequest::Scan(Box::new(pending), count);
         match timeout(within, self.remote.router.at_node(leader, &ask)).await? {
-            Ok(Told::Scanned(scanned)) => Some(scanned),
+            Ok(NodeReply::Scanned(scanned)) => Some(scanned),
             _ => None,
         }
     }

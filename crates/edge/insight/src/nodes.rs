@@ -14,7 +14,7 @@ use crate::limits::{NODE_WAIT, ROWS_MAX};
 use crate::protocol::{Pending, Reader, Scanned, Spot, Standing};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Ask {
+pub(crate) enum NodeRequest {
     Connections(Selection),
     Close(u64),
     Readers,
@@ -37,12 +37,12 @@ pub(crate) enum Ask {
     ReadersOf(String),
     /// This and the next begin with [`Level::STREAMS`].
     StuckPartitions,
-    /// The answer is [`Told::Stalled`].
+    /// The answer is [`NodeReply::Stalled`].
     IncompleteMirrors,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Told {
+pub(crate) enum NodeReply {
     /// With the number of all that match.
     Connections(Vec<Open>, usize),
     /// What it was, for the audit log.
@@ -62,13 +62,13 @@ pub(crate) enum Told {
     StuckPartitions(Vec<(String, i32)>),
 }
 
-impl Rpc for Ask {
+impl Rpc for NodeRequest {
     const ID: &'static [u8] = &[26];
     const LEVEL: Level = Level::FRAMES;
-    type Reply = Told;
+    type Reply = NodeReply;
 }
 
-impl Reply for Told {
+impl Reply for NodeReply {
     const ID: &'static [u8] = &[12];
 }
 
@@ -156,7 +156,7 @@ pub struct Listing<T> {
 
 /// The answers of all nodes.
 pub(crate) struct Answers {
-    pub told: Vec<(NodeId, Told)>,
+    pub replies: Vec<(NodeId, NodeReply)>,
     pub missing: Vec<i32>,
 }
 
@@ -184,11 +184,11 @@ pub(crate) fn page(offset: usize, limit: Option<usize>) -> Result<std::ops::Rang
     Ok(offset..end)
 }
 
-pub(crate) async fn ask_all(agent: &Agent, ask: &Ask) -> Answers {
+pub(crate) async fn ask_all(agent: &Agent, ask: &NodeRequest) -> Answers {
     ask_all_within(agent, ask, NODE_WAIT).await
 }
 
-pub(crate) async fn ask_all_within(agent: &Agent, ask: &Ask, time: Duration) -> Answers {
+pub(crate) async fn ask_all_within(agent: &Agent, ask: &NodeRequest, time: Duration) -> Answers {
     let gateway = agent.gateway();
     let image = agent.gateway().image();
     let asking = image.brokers().map(|node| async move {
@@ -200,10 +200,10 @@ pub(crate) async fn ask_all_within(agent: &Agent, ask: &Ask, time: Duration) -> 
         (node.id, timeout(time, asking).await.flatten())
     });
 
-    let mut answers = Answers { told: Vec::new(), missing: Vec::new() };
-    for (node, told) in join_all(Vec::from_iter(asking)).await {
-        match told {
-            Some(told) => answers.told.push((node, told)),
+    let mut answers = Answers { replies: Vec::new(), missing: Vec::new() };
+    for (node, reply) in join_all(Vec::from_iter(asking)).await {
+        match reply {
+            Some(reply) => answers.replies.push((node, reply)),
             None => answers.missing.push(node.0),
         }
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::inspector::Inspector;
 use crate::limits::{AT_ONCE, PEEKED_MAX, SEARCH_TIME};
-use crate::nodes::{Ask, Listing, Told, ask_all};
+use crate::nodes::{Listing, NodeReply, NodeRequest, ask_all};
 use crate::protocol::{Pending, Unsettled};
 
 /// Whose messages to show.
@@ -29,11 +29,11 @@ pub struct Wanted {
 #[env::boxed]
 pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Unsettled>> {
     let count = wanted.limit.unwrap_or(PEEKED_MAX).clamp(1, PEEKED_MAX);
-    let answers = ask_all(agent, &Ask::Pending(wanted.reader.clone())).await;
+    let answers = ask_all(agent, &NodeRequest::Pending(wanted.reader.clone())).await;
     let all = answers
-        .told
+        .replies
         .into_iter()
-        .flat_map(|it| if let Told::Pending(some) = it.1 { some } else { Vec::new() });
+        .flat_map(|it| if let NodeReply::Pending(some) = it.1 { some } else { Vec::new() });
     let shown = Vec::from_iter(all.filter(|Pending { reader, .. }| {
         wanted.kind.as_ref().is_none_or(|it| *it == reader.backlog.kind)
             && (wanted.topic.is_none() || wanted.topic == reader.backlog.topic)

@@ -12,55 +12,59 @@ use records::delivery::QueueId;
 
 use crate::inspector::Inspector;
 use crate::limits::RATE_TIME;
-use crate::nodes::{Ask, Dropped, Open, Selection, Told, user_of};
+use crate::nodes::{Dropped, NodeReply, NodeRequest, Open, Selection, user_of};
 use crate::protocol::{Reader, Standing, State};
 
 #[env::boxed]
-pub(crate) async fn answer(here: Arc<Inspector>, ask: Ask) -> Result<Told> {
+pub(crate) async fn answer(here: Arc<Inspector>, ask: NodeRequest) -> Result<NodeReply> {
     Ok(match ask {
-        Ask::Connections(selection) => connections(&here, &selection).await,
-        Ask::Close(number) => Told::Closed(
+        NodeRequest::Connections(selection) => connections(&here, &selection).await,
+        NodeRequest::Close(number) => NodeReply::Closed(
             here.connections.close(number).map(|it| format!("{} from {}", it.protocol, it.peer)),
         ),
-        Ask::Readers => Told::Readers(
+        NodeRequest::Readers => NodeReply::Readers(
             here.readers(true).await.ok_or_else(|| unavailable("the node stops"))?.to_vec(),
         ),
-        Ask::Standings(spot) => Told::Standings(here.standings(&spot).await),
-        Ask::Drops => {
-            Told::Drops(activity::drops::all().into_iter().map(|it| dropped(&here, it)).collect())
+        NodeRequest::Standings(spot) => NodeReply::Standings(here.standings(&spot).await),
+        NodeRequest::Drops => NodeReply::Drops(
+            activity::drops::all().into_iter().map(|it| dropped(&here, it)).collect(),
+        ),
+        NodeRequest::MixedGroups => {
+            NodeReply::MixedGroups(crate::groups::Groups::mixed(&here).await)
         }
-        Ask::MixedGroups => Told::MixedGroups(crate::groups::Groups::mixed(&here).await),
-        Ask::Delayed => Told::Delayed(crate::delays::led(&here).await),
-        Ask::ReadersOf(principal) => {
+        NodeRequest::Delayed => NodeReply::Delayed(crate::delays::led(&here).await),
+        NodeRequest::ReadersOf(principal) => {
             let all = here.readers(true).await.ok_or_else(|| unavailable("the node stops"))?;
-            Told::Readers(
+            NodeReply::Readers(
                 all.iter().filter(|it| it.owner.as_ref() == Some(&principal)).cloned().collect(),
             )
         }
-        Ask::Stalled => {
-            Told::Stalled(here.protocols.read().iter().flat_map(|it| it.stalled()).collect())
+        NodeRequest::Stalled => {
+            NodeReply::Stalled(here.protocols.read().iter().flat_map(|it| it.stalled()).collect())
         }
-        Ask::IncompleteMirrors => {
-            Told::Stalled(here.protocols.read().iter().flat_map(|it| it.incomplete()).collect())
-        }
-        Ask::StuckPartitions => {
+        NodeRequest::IncompleteMirrors => NodeReply::Stalled(
+            here.protocols.read().iter().flat_map(|it| it.incomplete()).collect(),
+        ),
+        NodeRequest::StuckPartitions => {
             let stuck = here.remote.replicas.replicator.stuck_partitions();
-            Told::StuckPartitions(stuck.iter().map(|id| (id.topic.to_string(), id.index)).collect())
+            NodeReply::StuckPartitions(
+                stuck.iter().map(|id| (id.topic.to_string(), id.index)).collect(),
+            )
         }
-        Ask::Heads(places) => Told::Heads(here.led_heads(places).await),
-        Ask::Pending(name) => {
+        NodeRequest::Heads(places) => NodeReply::Heads(here.led_heads(places).await),
+        NodeRequest::Pending(name) => {
             let protocols = here.protocols.read().clone();
             let asking = Vec::from_iter(protocols.iter().map(|it| it.pending(&here, &name)));
-            Told::Pending(futures_util::future::join_all(asking).await.concat())
+            NodeReply::Pending(futures_util::future::join_all(asking).await.concat())
         }
-        Ask::Scan(pending, count) => {
-            Told::Scanned(crate::scan::scan(&here, &pending, count).await?)
+        NodeRequest::Scan(pending, count) => {
+            NodeReply::Scanned(crate::scan::scan(&here, &pending, count).await?)
         }
-        Ask::InQueue(name, id, offset) => {
+        NodeRequest::InQueue(name, id, offset) => {
             let queue = QueueId { topic: id.topic, partition: id.number };
             let offset = Offset(offset);
             let excerpt = here.remote.drivers.queues.excerpt(&name, queue, offset, 1).await?;
-            Told::Standings(vec![match excerpt {
+            NodeReply::Standings(vec![match excerpt {
                 Some(it) => Standing::in_queue(Reader::default(), it.standing(offset)),
                 None => Standing::new(
                     Reader::default(),
@@ -72,7 +76,7 @@ pub(crate) async fn answer(here: Arc<Inspector>, ask: Ask) -> Result<Told> {
     })
 }
 
-async fn connections(here: &Inspector, selection: &Selection) -> Told {
+async fn connections(here: &Inspector, selection: &Selection) -> NodeReply {
     let mut all = here.connections.all();
     all.retain(|it| selection.matches(here.remote.node().id, it));
     let total = all.len();
@@ -116,7 +120,7 @@ async fn connections(here: &Inspector, selection: &Selection) -> Told {
 
     // A proxy's connection may have got another user meanwhile.
     let is_own = |it: &Open| selection.principal.is_none() || it.principal == selection.principal;
-    Told::Connections(rows.filter(is_own).collect(), total)
+    NodeReply::Connections(rows.filter(is_own).collect(), total)
 }
 
 impl Selection {

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::drops::{self, Dropped};
 use crate::limits::{AT_ONCE, MATCHES_MAX, SEARCH_TIME};
-use crate::nodes::{Ask, Told, ask_all};
+use crate::nodes::{NodeReply, NodeRequest, ask_all};
 use crate::protocol::{Need, Reader, Spot, Standing, State};
 
 /// What to look for.
@@ -218,9 +218,9 @@ async fn search(agent: &Agent, wanted: &Wanted) -> Result<(Vec<(Arc<TopicImage>,
 
 /// Asks all nodes for a message's state at each reader that the caller may see. Also returns the nodes that did not answer.
 pub(crate) async fn standings(agent: &Agent, spot: Spot) -> (Vec<Standing>, Vec<i32>) {
-    let answers = ask_all(agent, &Ask::Standings(spot)).await;
-    let all = answers.told.into_iter().flat_map(|(_, told)| match told {
-        Told::Standings(standings) => standings,
+    let answers = ask_all(agent, &NodeRequest::Standings(spot)).await;
+    let all = answers.replies.into_iter().flat_map(|(_, reply)| match reply {
+        NodeReply::Standings(standings) => standings,
         _ => Vec::new(),
     });
     let is_shown = |standing: &Standing| {

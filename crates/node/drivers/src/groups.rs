@@ -138,7 +138,8 @@ impl Machine for GroupShard {
     type Reply = GroupReply;
     type Task = Infallible;
 
-    fn create((config, cluster): Self::Config) -> GroupShard {
+    fn create(config: Self::Config) -> GroupShard {
+        let (config, cluster) = config;
         GroupShard::new(config).in_cluster(cluster)
     }
 

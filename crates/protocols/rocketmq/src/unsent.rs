@@ -25,10 +25,13 @@ const PIECE_BYTES: usize = 64 << 10;
 pub(crate) struct Progress(Arc<AtomicU64>);
 
 /// The bytes of an answer, until HTTP/2 has written the last of them.
-struct Written(
-    Vec<u8>,
-    #[expect(dead_code, reason = "they count until they are dropped")] (Progress, Arc<()>),
-);
+struct Written {
+    bytes: Vec<u8>,
+    /// Counts the answer as unsent.
+    _progress: Progress,
+    /// Tells the connection's patrol in which period the answer was made.
+    _period: Arc<()>,
+}
 
 struct Answer {
     rest: Option<Bytes>,
@@ -37,11 +40,12 @@ struct Answer {
 
 impl AsRef<[u8]> for Written {
     fn as_ref(&self) -> &[u8] {
-        &self.0
+        &self.bytes
     }
 }
 
 impl Progress {
+    /// The connection's progress, if it has an unsent answer.
     pub(crate) fn unsent(&self) -> Option<Unsent> {
         (Arc::strong_count(&self.0) > 1).then(|| Unsent { own: 0, sent: self.0.load(Relaxed) })
     }
@@ -60,9 +64,8 @@ impl Progress {
             bytes.extend_from_slice(&message);
         }
 
-        let rest = Some(
-            budget.deliveries().counted(Bytes::from_owner(Written(bytes, (self.clone(), period)))),
-        );
+        let written = Written { bytes, _progress: self.clone(), _period: period };
+        let rest = Some(budget.deliveries().counted(Bytes::from_owner(written)));
         let mut response =
             Response::new(tonic::body::Body::new(Answer { rest, progress: self.clone() }));
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));

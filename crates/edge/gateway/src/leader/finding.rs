@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use super::Leader;
 use crate::error::Result;
-use crate::finding::Ask;
+use crate::finding::SearchStep;
 use crate::stored::{Response, Stored};
 
 impl Leader {
-    pub(super) async fn find(self: Arc<Leader>, ask: Ask) -> Result<Response> {
-        let Ask { topic: (name, id), stretch, sought } = ask;
+    pub(super) async fn find(self: Arc<Leader>, ask: SearchStep) -> Result<Response> {
+        let SearchStep { topic: (name, id), stretch, sought } = ask;
         let number = stretch.partition;
         let offsets = stretch.offsets;
         let partition = self.replicas.topic(TopicRef::Id(id))?.partition(number)?;

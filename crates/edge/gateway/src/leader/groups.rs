@@ -1,4 +1,4 @@
-//! The tasks at the coordinator of a group. Offsets are those that Kafka consumers commit.
+//! Serves requests at the coordinator of a group. Offsets are those that Kafka consumers commit.
 
 use std::sync::Arc;
 
@@ -13,6 +13,7 @@ use crate::error::{Kind, Result};
 use crate::stored::{Place, Response};
 
 impl Leader {
+    /// Adds a topic to a share group, unless the group has it, so that tools show its lag.
     pub(super) async fn register(&self, group: Arc<str>, name: Arc<str>) -> Result<Response> {
         let topic = super::topic(&self.node, &name)?;
         let groups = &self.drivers.groups;
@@ -20,20 +21,23 @@ impl Leader {
         let partitions = topic.partitions.len().try_into().unwrap_or(i32::MAX);
         let known = groups.share_topics(&group, ShareChange::None).await;
 
-        if !known.is_ok_and(|known| known.topics.iter().any(|it| it.id == id)) {
-            groups
-                .share_topics(&group, ShareChange::Add(vec![ShareTopic::new(id, name, partitions)]))
-                .await?;
+        let is_registered =
+            known.is_ok_and(|known| known.topics.iter().any(|topic| topic.id == id));
+        if !is_registered {
+            let change = ShareChange::Add(vec![ShareTopic::new(id, name, partitions)]);
+            groups.share_topics(&group, change).await?;
         }
         Ok(Response::default())
     }
 
+    /// Commits a group's offset in one partition, without being a member.
     pub(super) async fn commit_offset(
         &self,
         group: Arc<str>,
-        (topic, partition): Place,
+        place: Place,
         offset: i64,
     ) -> Result<Response> {
+        let (topic, partition) = place;
         let offset = Offset(offset);
         let topic_id = Some(super::topic(&self.node, &topic)?.id.0.into_bytes());
         let partitions = vec![CommitPartition {
@@ -61,14 +65,15 @@ impl Leader {
         };
 
         let error = topics.into_iter().flat_map(|topic| topic.partitions).find_map(|it| it.error);
-        error.map_or(Ok(offset.into()), |error| Err(error.into()))
+        match error {
+            Some(error) => Err(error.into()),
+            None => Ok(offset.into()),
+        }
     }
 
-    pub(super) async fn fetch_offset(
-        &self,
-        group: Arc<str>,
-        (topic, partition): Place,
-    ) -> Result<Response> {
+    /// Reads a group's committed offset in one partition.
+    pub(super) async fn fetch_offset(&self, group: Arc<str>, place: Place) -> Result<Response> {
+        let (topic, partition) = place;
         let topic_id = Some(super::topic(&self.node, &topic)?.id.0.into_bytes());
         let topics = Some(vec![TopicPartitions {
             topic: topic.to_string(),
@@ -90,9 +95,9 @@ impl Leader {
 
         let committed =
             topics?.into_iter().flat_map(|topic| topic.partitions).find_map(|it| it.offset);
-        Ok(committed
-            .ok_or_else(|| Kind::NoOffset.because("the group has no offset in this queue"))?
-            .offset
-            .into())
+        match committed {
+            Some(committed) => Ok(committed.offset.into()),
+            None => Err(Kind::NoOffset.because("the group has no offset in this queue")),
+        }
     }
 }

@@ -9,18 +9,19 @@ use crate::stored::Place;
 
 impl Leader {
     /// Fails if the topic demands schemas that a batch does not have.
-    pub(super) async fn require_schemas(&self, (topic, _): &Place, batch: &[u8]) -> Result<()> {
+    pub(super) async fn require_schemas(&self, place: &Place, batch: &[u8]) -> Result<()> {
         if !self.replicas.topics.may_demand_schemas() {
             return Ok(());
         }
-        let topic = self.replicas.topic(TopicRef::Name(topic))?;
-        Box::pin(self.replicas.schema_gate.check(&topic, batch)).await.map_err(
-            |barred| match barred {
-                Barred::Refused(error) => AppendRefusal::from(error).into(),
-                Barred::Unknown => {
-                    unavailable("the topic demands schemas, and the registry does not answer")
-                }
-            },
-        )
+
+        let (name, _) = place;
+        let topic = self.replicas.topic(TopicRef::Name(name))?;
+        let checked = Box::pin(self.replicas.schema_gate.check(&topic, batch)).await;
+        checked.map_err(|barred| match barred {
+            Barred::Refused(error) => AppendRefusal::from(error).into(),
+            Barred::Unknown => {
+                unavailable("the topic demands schemas, and the registry does not answer")
+            }
+        })
     }
 }

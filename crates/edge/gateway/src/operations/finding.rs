@@ -14,7 +14,7 @@ use futures_util::stream::{self, FuturesUnordered};
 
 use crate::agent::Agent;
 use crate::error::{Kind, Result};
-use crate::finding::{Ask, FindRequest, Found, Page, Sought, Stretch, Term};
+use crate::finding::{FindRequest, Found, Page, SearchStep, Sought, Stretch, Term};
 use crate::limits::CALL_TIME_MAX;
 use crate::stored::Stored;
 
@@ -191,7 +191,8 @@ impl Agent {
         // The pause for earlier steps comes first, so that no match waits for it.
         self.pay(QuotaKind::Fetch, 0).await;
 
-        let ask = Ask { topic: (topic.name.clone(), topic.id), stretch: stretch.clone(), sought };
+        let ask =
+            SearchStep { topic: (topic.name.clone(), topic.id), stretch: stretch.clone(), sought };
         let patience = router.within(until.saturating_sub(router.now()));
         let done = router.at_leader(&place, &ask, patience).await?;
         let read = if done.is_early { STEP_BYTES } else { 0 };

@@ -5,7 +5,7 @@ use broker::mirrors::{Phase, Stage};
 use gateway::Agent;
 
 use crate::limits::SCRAPE_WAIT;
-use crate::nodes::{Ask, Told, ask_all_within};
+use crate::nodes::{NodeReply, NodeRequest, ask_all_within};
 
 /// What is wrong with one mirror.
 pub(super) enum Fault {
@@ -26,12 +26,12 @@ pub(super) async fn faults(agent: &Agent) -> Vec<(String, Fault)> {
 
     let asking_incomplete = async {
         match image.knows(Level::STREAMS) {
-            true => named(agent, Ask::IncompleteMirrors).await,
+            true => named(agent, NodeRequest::IncompleteMirrors).await,
             false => Vec::new(),
         }
     };
     let (stalled, incomplete) =
-        futures_util::future::join(named(agent, Ask::Stalled), asking_incomplete).await;
+        futures_util::future::join(named(agent, NodeRequest::Stalled), asking_incomplete).await;
 
     let mut faults = Vec::new();
     for (name, mirror) in image.mirrors() {
@@ -55,10 +55,10 @@ pub(super) async fn faults(agent: &Agent) -> Vec<(String, Fault)> {
 }
 
 /// The mirrors that some node names.
-async fn named(agent: &Agent, ask: Ask) -> Vec<String> {
+async fn named(agent: &Agent, ask: NodeRequest) -> Vec<String> {
     let mut names = Vec::new();
-    for (_, told) in ask_all_within(agent, &ask, SCRAPE_WAIT).await.told {
-        if let Told::Stalled(more) = told {
+    for (_, reply) in ask_all_within(agent, &ask, SCRAPE_WAIT).await.replies {
+        if let NodeReply::Stalled(more) = reply {
             names.extend(more);
         }
     }

@@ -7,15 +7,15 @@ use broker::refusals::OUTDATED;
 use gateway::Agent;
 
 use crate::limits::{OUTDATED_SHOWN_MS, SCRAPE_WAIT};
-use crate::nodes::{Ask, Dropped, Told, ask_all_within};
+use crate::nodes::{Dropped, NodeReply, NodeRequest, ask_all_within};
 
 /// One for each client and request, however many nodes and connections have refused it.
 pub(super) async fn summaries(agent: &Agent) -> BTreeSet<String> {
     let since_ms = agent.gateway().env().clock.wall_ms() - OUTDATED_SHOWN_MS;
 
     let mut summaries = BTreeSet::new();
-    for (_, told) in ask_all_within(agent, &Ask::Drops, SCRAPE_WAIT).await.told {
-        let Told::Drops(drops) = told else { continue };
+    for (_, reply) in ask_all_within(agent, &NodeRequest::Drops, SCRAPE_WAIT).await.replies {
+        let NodeReply::Drops(drops) = reply else { continue };
         let recent = drops.iter().filter(|it| it.reason == OUTDATED && it.time >= since_ms);
         summaries.extend(recent.map(summary));
     }

@@ -6,7 +6,7 @@ use monitor::Survey;
 
 use crate::backlog::joined;
 use crate::limits::SCRAPE_WAIT;
-use crate::nodes::{Ask, Told, ask_all_within};
+use crate::nodes::{NodeReply, NodeRequest, ask_all_within};
 use crate::protocol::{Backlog, Reader};
 
 /// The queues without consumers that the caller may describe.
@@ -24,10 +24,10 @@ pub(super) async fn idle(agent: &Agent) -> IdleQueues {
     }
 
     let survey = agent.gateway().surveyor().survey().await;
-    let answers = ask_all_within(agent, &Ask::Readers, SCRAPE_WAIT).await;
+    let answers = ask_all_within(agent, &NodeRequest::Readers, SCRAPE_WAIT).await;
     let mut parts = Vec::new();
-    for (_, told) in answers.told {
-        if let Told::Readers(readers) = told {
+    for (_, reply) in answers.replies {
+        if let NodeReply::Readers(readers) = reply {
             parts.extend(readers.into_iter().filter(|it| it.backlog.kind == "queue"));
         }
     }

@@ -4,7 +4,7 @@ use broker::access::{Action, Resource};
 use broker::{Level, NodeId};
 use gateway::{Agent, Result, no_such};
 
-use crate::nodes::{Ask, ask_all};
+use crate::nodes::{NodeRequest, ask_all};
 
 /// The partitions that an answer names.
 const NAMED_MAX: usize = 10;
@@ -21,7 +21,7 @@ pub async fn can_stop(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<Stri
     image.broker(node).ok_or_else(|| no_such("node", node))?;
     // The controller notices a crash only after some seconds. Earlier releases do not know this question.
     let silent = match image.knows(Level::FRAMES) {
-        true => ask_all(agent, &Ask::Heads(Vec::new())).await.missing,
+        true => ask_all(agent, &NodeRequest::Heads(Vec::new())).await.missing,
         false => Vec::new(),
     };
     let stays = |it: NodeId| it != node && image.is_alive(it) && !silent.contains(&it.0);

@@ -9,7 +9,7 @@ use replicas::Topic;
 use replication::Partition;
 
 use super::lanes::Delays;
-use super::refusal::Setback;
+use super::refusal::ScheduleError;
 use super::schedule::Schedule;
 use super::walk::{is_aborted, walk_within};
 use crate::drops::{Reader, Reason};
@@ -84,10 +84,10 @@ impl Delays {
         partition: &Arc<Partition>,
         bytes_left: &mut usize,
         waiting: &mut i64,
-    ) -> Result<(), Setback> {
-        let lane = self.lane(partition).ok_or(Setback::Interrupted)?;
+    ) -> Result<(), ScheduleError> {
+        let lane = self.lane(partition).ok_or(ScheduleError::Interrupted)?;
         let timers = lane.schedule.lock().as_ref().map(|it| it.timers.clone());
-        let timers = timers.ok_or(Setback::Interrupted)?;
+        let timers = timers.ok_or(ScheduleError::Interrupted)?;
 
         // The schedule may not have read the newest records yet.
         let unread = timers.scanned()..partition.high_watermark();

@@ -13,7 +13,7 @@ use records::{LeaderEpoch, Offset, Timestamp};
 use replication::Partition;
 use tokio::sync::{Notify, Semaphore};
 
-use super::refusal::Setback;
+use super::refusal::ScheduleError;
 use super::schedule::Schedule;
 use crate::drops::Drops;
 use replicas::Replicas;
@@ -256,7 +256,7 @@ impl Lane {
     }
 
     /// Loads the schedule and follows it until something fails.
-    async fn serve(self: &Arc<Lane>) -> Result<std::convert::Infallible, Setback> {
+    async fn serve(self: &Arc<Lane>) -> Result<std::convert::Infallible, ScheduleError> {
         self.blocking(&self.shared.loads, Lane::load).await?;
         loop {
             let seen = [(self.partition.clone(), self.partition.high_watermark())];
@@ -270,7 +270,7 @@ impl Lane {
         }
     }
 
-    fn load(&self) -> Result<(), Setback> {
+    fn load(&self) -> Result<(), ScheduleError> {
         // No request may append a note that the new schedule misses.
         *self.schedule.lock() = None;
         let schedule = Schedule::load(self.partition.clone(), self.epoch)?;
@@ -279,10 +279,10 @@ impl Lane {
     }
 
     /// Returns when the next step is due, and how many delayed records this one has handled.
-    fn step(&self) -> Result<(Option<Timestamp>, usize), Setback> {
+    fn step(&self) -> Result<(Option<Timestamp>, usize), ScheduleError> {
         let mut slot = self.schedule.lock();
         // After a failure, the schedule no longer matches the log and is not put back.
-        let mut schedule = slot.take().ok_or(Setback::Interrupted)?;
+        let mut schedule = slot.take().ok_or(ScheduleError::Interrupted)?;
         let due = schedule.step(self.now())?;
         self.publish(&schedule);
         let records = std::mem::take(&mut schedule.handled);
@@ -298,11 +298,11 @@ impl Lane {
     async fn blocking<T: Send + 'static>(
         self: &Arc<Lane>,
         permits: &Semaphore,
-        work: fn(&Lane) -> Result<T, Setback>,
-    ) -> Result<T, Setback> {
+        work: fn(&Lane) -> Result<T, ScheduleError>,
+    ) -> Result<T, ScheduleError> {
         let _permit = permits.acquire().await;
         let lane = self.clone();
-        env::blocking(move || work(&lane)).await.map_err(|_| Setback::Interrupted)?
+        env::blocking(move || work(&lane)).await.map_err(|_| ScheduleError::Interrupted)?
     }
 
     async fn sleep_until(&self, due: Option<Timestamp>) {

@@ -7,7 +7,7 @@ use replication::AppendRefusal;
 
 /// Why a schedule has to be loaded again.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Setback {
+pub(super) enum ScheduleError {
     #[error(transparent)]
     Log(#[from] LogError),
     #[error(transparent)]
@@ -47,10 +47,10 @@ pub enum PendingRefusal {
     Ended(End),
 }
 
-impl From<Setback> for PendingRefusal {
-    fn from(setback: Setback) -> PendingRefusal {
-        match setback {
-            Setback::Append(refusal) => refusal.into(),
+impl From<ScheduleError> for PendingRefusal {
+    fn from(error: ScheduleError) -> PendingRefusal {
+        match error {
+            ScheduleError::Append(refusal) => refusal.into(),
             other => unavailable(other),
         }
     }

@@ -15,7 +15,7 @@ use log::Origin;
 use records::{LeaderEpoch, Offset, Record, Timestamp};
 use replication::{AppendRefusal, Partition};
 
-use super::refusal::{PendingRefusal, Setback};
+use super::refusal::{PendingRefusal, ScheduleError};
 use super::walk;
 
 /// The records that one round holds in memory.
@@ -62,7 +62,7 @@ pub(super) struct Schedule {
 
 impl Schedule {
     /// Reads the log from its last snapshot on.
-    pub fn load(partition: Arc<Partition>, epoch: LeaderEpoch) -> Result<Schedule, Setback> {
+    pub fn load(partition: Arc<Partition>, epoch: LeaderEpoch) -> Result<Schedule, ScheduleError> {
         let log = partition.log()?;
         let start = log.log_start();
         let end = log.log_end();
@@ -138,7 +138,7 @@ impl Schedule {
             return Err(PendingRefusal::Full);
         }
 
-        let batch = note_batch(note, record, partition.stamp()).map_err(Setback::from)?;
+        let batch = note_batch(note, record, partition.stamp()).map_err(ScheduleError::from)?;
         let appended = match note {
             // The limits of the topic and the disk apply to new records.
             Note::Half(_) => partition.append(&batch, Origin::Client, partition.min_in_sync())?,
@@ -154,7 +154,7 @@ impl Schedule {
     }
 
     /// Reads what was appended. Returns whether all marks are acknowledged.
-    pub fn catch_up(&mut self) -> Result<bool, Setback> {
+    pub fn catch_up(&mut self) -> Result<bool, ScheduleError> {
         let Schedule { partition, timers, handled, .. } = self;
         let is_acknowledged = partition.outcome(self.marked, self.epoch) == Some(Ok(()));
         let stable = partition.log()?.last_stable(partition.high_watermark());
@@ -184,7 +184,7 @@ impl Schedule {
     }
 
     /// The delayed records that consumers cannot read yet.
-    pub fn waiting(&mut self) -> Result<Waiting, Setback> {
+    pub fn waiting(&mut self) -> Result<Waiting, ScheduleError> {
         self.catch_up()?;
         let count = self.timers.count(|range, visit| {
             walk::timers(&self.partition, range, |timer, _, _| visit(timer)).map(drop)
@@ -194,7 +194,7 @@ impl Schedule {
     }
 
     /// Gives up all delayed records that are not due yet, and returns what they were.
-    pub fn discard(&mut self) -> Result<Waiting, Setback> {
+    pub fn discard(&mut self) -> Result<Waiting, ScheduleError> {
         let mut waiting = self.waiting()?;
         waiting.count -= i64::try_from(self.under_way).unwrap_or(0);
         if waiting.count > 0 {
@@ -226,7 +226,7 @@ impl Schedule {
     }
 
     /// Does some of what is due. Returns when to call again if the high watermark does not move before.
-    pub fn step(&mut self, now: Timestamp) -> Result<Option<Timestamp>, Setback> {
+    pub fn step(&mut self, now: Timestamp) -> Result<Option<Timestamp>, ScheduleError> {
         if !self.catch_up()? {
             // A backlog is delivered no faster than the replicas store it.
             return Ok(None);
@@ -251,7 +251,7 @@ impl Schedule {
         Ok(self.timers.next_due())
     }
 
-    fn round(&mut self, purpose: Purpose) -> Result<(), Setback> {
+    fn round(&mut self, purpose: Purpose) -> Result<(), ScheduleError> {
         let mut round = Round::new(&mut self.timers, purpose, ROUND_BYTES);
         while let Some(range) = round.next_range() {
             walk::timers(&self.partition, range, |timer, record, batch| {
@@ -272,7 +272,7 @@ impl Schedule {
         Ok(())
     }
 
-    fn append(&mut self, batch: &[u8]) -> Result<(), Setback> {
+    fn append(&mut self, batch: &[u8]) -> Result<(), ScheduleError> {
         self.marked = self.partition.append_delayed(batch, self.epoch)?.acknowledged_at;
         Ok(())
     }

@@ -11,7 +11,7 @@ use log::{Log, ReadError, Slice, Wait};
 use records::{Batch, BatchHeader, Offset, Record, batches};
 use replication::Partition;
 
-use super::refusal::Setback;
+use super::refusal::ScheduleError;
 use replicas::entries::{Entry, Window};
 
 /// Bytes read at a time.
@@ -23,7 +23,7 @@ pub(super) fn timers(
     partition: &Arc<Partition>,
     range: Range<Offset>,
     mut visit: impl FnMut(Timer, &Record<'_>, &BatchHeader),
-) -> Result<usize, Setback> {
+) -> Result<usize, ScheduleError> {
     walk(partition, range.clone(), |batch| {
         if !is_aborted(partition, &batch.header)? {
             open(partition, batch, |hidden| match hidden {
@@ -42,7 +42,7 @@ pub(super) fn notes(
     partition: &Arc<Partition>,
     range: Range<Offset>,
     mut visit: impl FnMut(Hidden<'_>),
-) -> Result<usize, Setback> {
+) -> Result<usize, ScheduleError> {
     walk(partition, range, |batch| {
         if batch.header.producer_id.is_none() {
             open(partition, batch, &mut visit);
@@ -52,14 +52,17 @@ pub(super) fn notes(
 }
 
 /// The record at an offset, hidden or not. `None` if the offset is outside the log.
-pub(super) fn entry(partition: &Arc<Partition>, offset: Offset) -> Result<Option<Entry>, Setback> {
+pub(super) fn entry(
+    partition: &Arc<Partition>,
+    offset: Offset,
+) -> Result<Option<Entry>, ScheduleError> {
     let log = partition.log()?;
     if !(log.log_start()..log.log_end()).contains(&offset) {
         return Ok(None);
     }
     let found = read(partition, &log, offset..Offset::MAX, 0);
     let stored = found.inspect_err(|error| _ = partition.awaits_repair(error))?.load()?;
-    unpack(&stored, offset).map(Some).ok_or(Setback::Gap(offset))
+    unpack(&stored, offset).map(Some).ok_or(ScheduleError::Gap(offset))
 }
 
 /// Reads at least one batch. It checks even the newest, because a record that is skipped here is never delivered.
@@ -85,7 +88,7 @@ pub(super) fn unpack(batch: &Bytes, offset: Offset) -> Option<Entry> {
 pub(super) fn is_aborted(
     partition: &Arc<Partition>,
     header: &BatchHeader,
-) -> Result<bool, Setback> {
+) -> Result<bool, ScheduleError> {
     if !header.attributes.is_transactional() {
         return Ok(false);
     }
@@ -113,8 +116,8 @@ fn report(partition: &Partition, offsets: Range<Offset>, error: &str) {
 fn walk(
     partition: &Arc<Partition>,
     range: Range<Offset>,
-    visit: impl FnMut(&Batch<'_>) -> Result<(), Setback>,
-) -> Result<usize, Setback> {
+    visit: impl FnMut(&Batch<'_>) -> Result<(), ScheduleError>,
+) -> Result<usize, ScheduleError> {
     let mut bytes_left = usize::MAX;
     walk_within(partition, range, &mut bytes_left, visit).map(|()| usize::MAX - bytes_left)
 }
@@ -124,8 +127,8 @@ pub(super) fn walk_within(
     partition: &Arc<Partition>,
     range: Range<Offset>,
     bytes_left: &mut usize,
-    mut visit: impl FnMut(&Batch<'_>) -> Result<(), Setback>,
-) -> Result<(), Setback> {
+    mut visit: impl FnMut(&Batch<'_>) -> Result<(), ScheduleError>,
+) -> Result<(), ScheduleError> {
     let mut at = range.start;
     while at < range.end && *bytes_left > 0 {
         let log = partition.log()?;
@@ -147,7 +150,7 @@ pub(super) fn walk_within(
             other => other?,
         };
         if slice.next <= at {
-            return Err(Setback::Gap(at));
+            return Err(ScheduleError::Gap(at));
         }
 
         for batch in batches(&slice.load()?) {

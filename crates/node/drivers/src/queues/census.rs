@@ -91,8 +91,8 @@ impl Queues {
         let image = self.node.image();
         let mut by_leader = BTreeMap::<_, Vec<_>>::new();
         for (place, (start, lag)) in queues {
-            if let Some(leader) = image.topic(&place.0).and_then(|it| it.partition(place.1)?.leader)
-            {
+            let (topic, number) = &place;
+            if let Some(leader) = image.topic(topic).and_then(|it| it.partition(*number)?.leader) {
                 by_leader.entry(leader).or_default().push((place, start.0, lag));
             }
         }
@@ -112,7 +112,7 @@ impl Queues {
         asking.join_all().await.into_iter().flatten().collect()
     }
 
-    /// Answers another node.
+    /// Counts the queues whose partitions this node leads, for this node or another. Leaves out all others.
     #[env::boxed]
     pub async fn count_led_queues(self: Arc<Queues>, asked: Uncounted) -> Vec<(Place, Census)> {
         let driver = self.clone();
@@ -128,29 +128,39 @@ impl Queues {
         counting.await.unwrap_or_default()
     }
 
+    /// Counts one queue, if this node leads its partition. Reads at most `bytes_left` of the log to find hidden records.
     fn census(
         &self,
         group: &str,
-        (topic, number): &Place,
+        place: &Place,
         start: Offset,
         lag: i64,
         bytes_left: &mut usize,
     ) -> Option<Census> {
-        let topic = self.replicas.topic(TopicRef::Name(topic)).ok()?;
+        let (name, number) = place;
+        let topic = self.replicas.topic(TopicRef::Name(name)).ok()?;
         let partition = topic.partition(*number).ok().filter(|it| it.is_leader())?;
-        let open = self.find(group, QueueId { topic: topic.id.0.into_bytes(), partition: *number });
-        let first = partition.log_start();
-        let tally = open.and_then(|it| it.look(|machine| (machine.end(), machine.tally(first))));
+        let queue =
+            self.find(group, QueueId { topic: topic.id.0.into_bytes(), partition: *number });
+
+        // An open queue counts the records below its end itself. The rest is counted in the log.
+        let log_start = partition.log_start();
+        let counted =
+            queue.and_then(|queue| queue.look(|machine| (machine.end(), machine.tally(log_start))));
         let end = partition.high_watermark();
-        let from = tally.map_or(start, |it| it.0).max(first).min(end);
+        let from = counted.map_or(start, |(queue_end, _)| queue_end).max(log_start).min(end);
         let hidden = self.delays.count(&partition, from..end, bytes_left);
         let visible = end - from - hidden.offsets;
+
         let census =
             Census { delayed: hidden.waiting, is_estimate: hidden.is_partial, ..Census::default() };
-        Some(match tally {
-            Some((_, it)) => {
-                Census { ready: visible + it.ready, held: it.held, retrying: it.waiting, ..census }
-            }
+        Some(match counted {
+            Some((_, tally)) => Census {
+                ready: visible + tally.ready,
+                held: tally.held,
+                retrying: tally.waiting,
+                ..census
+            },
             // The stored state does not tell which of the records that are done were hidden.
             None => Census {
                 ready: visible.min(lag),

@@ -30,12 +30,12 @@ pub struct Consumer {
     pub(super) woken: Arc<Notify>,
     /// Counts fetches. A fetch ends when the next one begins.
     pub(super) turn: AtomicUsize,
-    places: Mutex<BTreeMap<QueueId, Place>>,
+    slots: Mutex<BTreeMap<QueueId, QueueSlot>>,
 }
 
 /// A queue that the consumer has named.
 #[derive(Debug)]
-struct Place {
+struct QueueSlot {
     /// False if the consumer only settles what it still holds.
     is_read: bool,
     queue: Option<Arc<LedQueue>>,
@@ -81,7 +81,7 @@ impl Consumer {
             style: Style::Batches,
             woken: Arc::default(),
             turn: AtomicUsize::new(0),
-            places: Mutex::default(),
+            slots: Mutex::default(),
         }
     }
 
@@ -93,12 +93,12 @@ impl Consumer {
 
     /// Adds a queue to those that the consumer reads.
     pub fn subscribe(&self, id: QueueId) -> Result<(), TooManyQueues> {
-        match self.places.lock().entry(id) {
-            Entry::Occupied(place) => place.into_mut().is_read = true,
-            Entry::Vacant(place) => {
+        match self.slots.lock().entry(id) {
+            Entry::Occupied(slot) => slot.into_mut().is_read = true,
+            Entry::Vacant(slot) => {
                 let permit = self.driver.places.clone().try_acquire_owned();
                 let _permit = permit.map_err(|_| TooManyQueues)?;
-                place.insert(Place { is_read: true, queue: None, verified_at: None, _permit });
+                slot.insert(QueueSlot { is_read: true, queue: None, verified_at: None, _permit });
             }
         }
         Ok(())
@@ -106,13 +106,13 @@ impl Consumer {
 
     /// Stops reading some queues. The consumer keeps the records that it holds.
     pub fn unsubscribe(&self, which: impl Fn(&QueueId) -> bool) {
-        self.places.lock().retain(|id, place| {
+        self.slots.lock().retain(|id, slot| {
             if which(id) {
-                place.is_read = false;
-                place.verified_at = None;
+                slot.is_read = false;
+                slot.verified_at = None;
             }
-            self.leave_if_closed(place);
-            place.is_read || place.queue.is_some()
+            self.leave_if_closed(slot);
+            slot.is_read || slot.queue.is_some()
         });
     }
 
@@ -128,8 +128,8 @@ impl Consumer {
         self.next_turn();
         let now = self.driver.node.env.clock.monotonic();
         let rules = self.rules();
-        let places = std::mem::take(&mut *self.places.lock());
-        for queue in places.into_values().filter_map(|place| place.queue) {
+        let slots = std::mem::take(&mut *self.slots.lock());
+        for queue in slots.into_values().filter_map(|slot| slot.queue) {
             queue.change(&rules, |machine| machine.abandon(&self.name, now, &rules));
             queue.leave(&self.woken);
         }
@@ -163,7 +163,7 @@ impl Consumer {
 
         let first_offset = settlements.first().map_or(Offset::ZERO, |(offsets, _)| offsets.start);
         let not_held = NotHeld(first_offset);
-        let queue = self.places.lock().get(&id).and_then(|place| place.queue.clone());
+        let queue = self.slots.lock().get(&id).and_then(|slot| slot.queue.clone());
         let queue = queue.filter(|queue| queue.is_current()).ok_or(not_held)?;
 
         let now = self.driver.node.env.clock.monotonic();
@@ -178,37 +178,37 @@ impl Consumer {
 
     /// The queues that the consumer reads. Opens those that are not open.
     pub(super) fn sources(&self) -> Vec<Source> {
-        let mut places = self.places.lock();
-        let read = places.iter_mut().filter(|(_, place)| place.is_read);
-        read.map(|(&id, place)| (id, self.open(id, place))).collect()
+        let mut slots = self.slots.lock();
+        let read = slots.iter_mut().filter(|(_, slot)| slot.is_read);
+        read.map(|(&id, slot)| (id, self.open(id, slot))).collect()
     }
 
     /// A queue that the consumer has named. Opens it if it is not open.
     pub(super) fn source(&self, id: QueueId) -> Opened {
-        self.places.lock().get_mut(&id).map_or(Ok(None), |place| self.open(id, place))
+        self.slots.lock().get_mut(&id).map_or(Ok(None), |slot| self.open(id, slot))
     }
 
     /// Makes each open queue check whether its stored state was reset.
     pub(super) fn verify(&self) {
-        for queue in self.places.lock().values().filter_map(|place| place.queue.as_ref()) {
+        for queue in self.slots.lock().values().filter_map(|slot| slot.queue.as_ref()) {
             queue.verify();
         }
     }
 
     /// Joins a queue if necessary. Returns it once a write has proved that its stored state was not reset.
-    fn open(&self, id: QueueId, place: &mut Place) -> Opened {
-        self.leave_if_closed(place);
+    fn open(&self, id: QueueId, slot: &mut QueueSlot) -> Opened {
+        self.leave_if_closed(slot);
         let partition = self.partition(id)?;
         let join = || self.driver.join(&self.group, self.style, id, partition, self.woken.clone());
-        let queue = place.queue.get_or_insert_with(join);
-        let version = *place.verified_at.get_or_insert_with(|| queue.verify());
+        let queue = slot.queue.get_or_insert_with(join);
+        let version = *slot.verified_at.get_or_insert_with(|| queue.verify());
         Ok(queue.has_stored(version).then(|| queue.clone()))
     }
 
-    fn leave_if_closed(&self, place: &mut Place) {
-        if let Some(queue) = place.queue.take_if(|queue| !queue.is_current()) {
+    fn leave_if_closed(&self, slot: &mut QueueSlot) {
+        if let Some(queue) = slot.queue.take_if(|queue| !queue.is_current()) {
             queue.leave(&self.woken);
-            place.verified_at = None;
+            slot.verified_at = None;
         }
     }
 

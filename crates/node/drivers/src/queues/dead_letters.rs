@@ -1,7 +1,7 @@
 //! Writes the records that a group has given up to its dead-letter topic (KIP-1191).
 //!
-//! A record is stored as dead, then its letter is acknowledged by all in-sync replicas, and only then is it
-//! done. After a failure at any step, this leader or the next one writes the letter again.
+//! A record is stored as dead, then its dead letter is acknowledged by all in-sync replicas, and only then is it
+//! done. After a failure at any step, this leader or the next one writes the dead letter again.
 
 use std::sync::Arc;
 
@@ -18,12 +18,13 @@ use super::terms::Style;
 use replicas::error::ReadRefusal;
 use replicas::read::{BUCKET_WAIT, Cache, Isolation, downloaded, read};
 
-/// Ranges of one queue that are looked at for one batch of letters.
+/// Ranges of one queue that are looked at for one batch of dead letters.
 const RANGES_MAX: usize = 1_024;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 impl Group {
+    /// Writes dead letters whenever a queue of the group has dead records, as long as the group's task runs.
     pub(super) async fn write_dead_letters(&self, driver: &Queues) {
         let mut retries = Retries::default();
         loop {
@@ -44,11 +45,14 @@ impl Group {
                 self.signals.store.notify_one();
                 self.signals.dead_letters.notified().await;
             }
-            retries.after(&self.id, "write dead letters", failure.filter(|_| !has_written)).await;
+
+            // There is no pause after a failure while another queue makes progress.
+            let failure = if has_written { None } else { failure };
+            retries.after(&self.id, "write dead letters", failure).await;
         }
     }
 
-    /// Writes one batch, for the first of the records.
+    /// Writes one batch of dead letters for as many of the `dead` records as fit, and marks those records as done.
     async fn write_letters(
         &self,
         driver: &Queues,
@@ -63,8 +67,9 @@ impl Group {
         let settings = driver.node.group_settings(group);
         let settings = self.style().settings(&settings);
         let has_leases = self.style() == Style::Leases;
-        let usual = || has_leases.then(|| driver.node.config().dead_letter_topic_of(group).into());
-        let is_revealing = settings.dead_letter_topic.as_ref().is_some_and(|it| {
+
+        // Whether the configured topic would show records to users who may not read them.
+        let is_revealing = settings.dead_letter_topic.as_ref().is_some_and(|configured| {
             let config = driver.node.config();
             let image = driver.node.image();
             security::Decision::reveals_letters(
@@ -72,13 +77,18 @@ impl Group {
                 image.policy().acls(),
                 group,
                 &queue.partition.id().topic,
-                it,
+                configured,
             )
         });
 
-        let own = settings.dead_letter_topic.clone().filter(|_| !(is_revealing && has_leases));
-        // A group that has no dead-letter topic any more discards the records.
-        if let Some(name) = own.or_else(usual) {
+        let destination = match &settings.dead_letter_topic {
+            Some(configured) if !(is_revealing && has_leases) => Some(configured.clone()),
+            _ if has_leases => Some(driver.node.config().dead_letter_topic_of(group).into()),
+            // A group that has no dead-letter topic any more discards the records.
+            _ => None,
+        };
+
+        if let Some(name) = destination {
             let topic = driver.replicas.dead_letter_topic(&name, has_leases).await?;
             let source = queue.partition.clone();
             let config = topic.config();
@@ -105,13 +115,16 @@ impl Group {
         }
 
         queue.change(&driver.queue_rules(&self.id, self.style()), |machine| {
-            dead.iter().for_each(|range| machine.dead_lettered(&range.offsets));
+            for range in &dead {
+                machine.dead_lettered(&range.offsets);
+            }
         });
         Ok(())
     }
 }
 
-/// Fills a batch, with copies from `source` if there is one. Returns it with the records that it has.
+/// Fills a batch of dead letters, with copies of the records from `source` if there is one.
+/// Returns the batch, and the records that it covers.
 fn compose(
     mut letters: Letters,
     downloads: &Cache,
@@ -120,19 +133,20 @@ fn compose(
     let failed = |error: &dyn std::error::Error| ReadRefusal::Storage(error.to_string());
     let first = letters.wanted();
     while let Some(offset) = letters.wanted() {
-        match source
-            .map(|it| read(downloads, it, offset, 0, true, Wait::ForDisk, Isolation::Uncommitted))
-        {
-            None => letters.add_reference(),
-            Some(Err(ReadRefusal::OutOfRange { start, .. })) if offset < start => {
-                letters.add_reference();
-            }
-            // The next batch of letters has the rest.
-            Some(Err(ReadRefusal::Downloading(_))) if Some(offset) != first => break,
+        let Some(source) = source else {
+            letters.add_reference();
+            continue;
+        };
+
+        match read(downloads, source, offset, 0, true, Wait::ForDisk, Isolation::Uncommitted) {
+            Err(ReadRefusal::OutOfRange { start, .. }) if offset < start => letters.add_reference(),
+            // The next batch of dead letters has the rest.
+            Err(ReadRefusal::Downloading(_)) if Some(offset) != first => break,
             // A new leader may not serve the offset yet. Then there is no batch, which is a failure.
-            Some(fetched) => letters
-                .add_copies(&fetched?.slice.load().map_err(|it| failed(&it))?)
-                .map_err(|it| failed(&it))?,
+            fetched => {
+                let records = fetched?.slice.load().map_err(|error| failed(&error))?;
+                letters.add_copies(&records).map_err(|error| failed(&error))?;
+            }
         }
     }
 

@@ -46,7 +46,7 @@ impl DirectQueue {
         }
     }
 
-    /// Whether this node may still deliver from it.
+    /// Whether this node may still deliver from the queue.
     #[must_use]
     pub fn is_current(&self) -> bool {
         self.queue.is_current() && !self.consumer.driver.node.is_cut_off()
@@ -68,8 +68,8 @@ impl DirectQueue {
         let mut counted = 0;
         for level in levels {
             let start = level.queue.partition.log_start();
-            level.with(|it| {
-                let count = it.skip(Offset::ZERO..start);
+            level.with(|machine| {
+                let count = machine.skip(Offset::ZERO..start);
                 level.queue.note_deleted(count - counted, start);
                 counted = counted.max(count);
             });

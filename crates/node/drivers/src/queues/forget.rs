@@ -1,7 +1,7 @@
 //! Ends what the nodes remember of a group's queues, once their stored state was reset or deleted.
 //!
-//! The leader of a partition delivers from memory. Untold, it would notice only when its next write is refused. That
-//! still happens to a leader that cannot be told.
+//! The leader of a partition delivers from memory. Without a notification, it would notice only when its next write is
+//! refused. That still happens to a leader that cannot be reached.
 
 use std::sync::atomic::Ordering;
 
@@ -45,16 +45,20 @@ impl Queues {
     }
 
     /// Drops queues from the memory of this node.
-    pub fn forget_queues(&self, Outdated { group, queues, with_keyed }: &Outdated) {
+    pub fn forget_queues(&self, outdated: &Outdated) {
+        let Outdated { group, queues, with_keyed } = outdated;
+        let is_affected =
+            |name: &str| name == group || (*with_keyed && keyed::group_of(name) == group);
+        let affected: Vec<_> =
+            self.open.lock().values().filter(|open| is_affected(&open.id)).cloned().collect();
+
         let ids = queues
             .iter()
-            .map(|&(topic, partition)| QueueId { topic: topic.0.into_bytes(), partition });
-        let is_meant =
-            |name: &str| name == group || (*with_keyed && keyed::group_of(name) == group);
-        let open: Vec<_> =
-            self.open.lock().values().filter(|it| is_meant(&it.id)).cloned().collect();
-        let ids = ids.collect();
-        open.iter().for_each(|it| it.close(&ids));
+            .map(|&(topic, partition)| QueueId { topic: topic.0.into_bytes(), partition })
+            .collect();
+        for open in &affected {
+            open.close(&ids);
+        }
         if *with_keyed {
             self.indexes.forget(group, &ids);
         }

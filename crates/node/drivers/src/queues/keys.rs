@@ -98,8 +98,12 @@ impl Queues {
         let id = queue_id(partition);
         let outcome = self.set_start(&name, id, start).await;
         // A reset that has failed may still be stored.
-        self.find(&name, id).inspect(|queue| queue.close());
-        if let Some(reader) = self.indexes.of(partition).0.readers.lock().get_mut(group) {
+        if let Some(queue) = self.find(&name, id) {
+            queue.close();
+        }
+
+        let (index, _) = self.indexes.of(partition);
+        if let Some(reader) = index.readers.lock().get_mut(group) {
             reader.finished.remove(key);
         }
         outcome
@@ -146,7 +150,7 @@ impl Queues {
         }
     }
 
-    /// Like [`Indexes::of`], once the index has everything that is readable now.
+    /// Brings a partition's index of keys up to its high watermark. Also returns how many indexes share the memory limit.
     async fn index(
         &self,
         group: &Arc<str>,
@@ -177,11 +181,12 @@ impl Queues {
         Ok((index, sharers))
     }
 
+    /// Resets the stored state of a queue to a start.
     async fn set_start(&self, name: &str, id: QueueId, start: Offset) -> Result<(), GroupError> {
         let asked = [QueueState { start: Some(start), ..QueueState::of(id) }];
         // The node with the state may not have heard of a new topic yet.
         let states = self.insist(name, StateOperation::Reset, &asked).await?;
-        states.first().map(|_| ()).ok_or(GroupError::CoordinatorNotAvailable)
+        if states.is_empty() { Err(GroupError::CoordinatorNotAvailable) } else { Ok(()) }
     }
 }
 

@@ -25,7 +25,8 @@ impl Machine for StateShard {
     type Reply = Vec<StateOutcome>;
     type Task = Checkpoint;
 
-    fn create((checkpoint_bytes_min, node): Self::Config) -> StateShard {
+    fn create(config: Self::Config) -> StateShard {
+        let (checkpoint_bytes_min, node) = config;
         StateShard::new(checkpoint_bytes_min).with_shares(Arc::new(NodeAccounts(node)))
     }
 

@@ -26,6 +26,7 @@ use crate::positions::{end_of_epoch, forced_epoch};
 const OPENED_TOGETHER: usize = 64;
 
 impl Group {
+    /// Loads each new queue of the group from its stored state, as long as the group's task runs.
     pub(super) async fn load(&self, driver: &Queues) {
         let mut retries = Retries::default();
         loop {
@@ -45,6 +46,7 @@ impl Group {
         }
     }
 
+    /// Checks the stored progress of queues against their logs, fences earlier leaders, and starts the queues.
     /// Returns a failure if a queue has to be opened again.
     async fn open(&self, driver: &Queues, queues: &[Arc<LedQueue>]) -> Option<String> {
         let (doubted, sure): (Vec<_>, Vec<_>) =
@@ -65,8 +67,10 @@ impl Group {
             }
         }
 
-        let ask = |it: &LedQueue| QueueState { leader_epoch: it.epoch, ..QueueState::of(it.id) };
-        let asked = Vec::from_iter(checked.iter().map(|it| ask(it.0)));
+        let asked = Vec::from_iter(checked.iter().map(|(queue, _)| QueueState {
+            leader_epoch: queue.epoch,
+            ..QueueState::of(queue.id)
+        }));
         let outcomes = driver.queue_state(&self.id, StateOperation::Open, &asked).await;
         for ((queue, kept_end), outcome) in checked.into_iter().zip(outcomes) {
             failure = match outcome {
@@ -101,6 +105,9 @@ impl Group {
         Ok(kept_end)
     }
 
+    /// Starts a queue from its stored state, or from the group's reset policy if it has none.
+    ///
+    /// If the state reaches beyond `kept_end` or the log, cuts it and fails, so that the queue is opened again.
     async fn begin(
         &self,
         driver: &Queues,
@@ -127,10 +134,9 @@ impl Group {
             OffsetReset::Earliest => OffsetAt::Earliest,
             OffsetReset::Latest => OffsetAt::Latest,
             OffsetReset::ByDuration(age) => {
-                let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
-                OffsetAt::Time(Timestamp(
-                    driver.node.env.clock.wall_ms().saturating_sub(age).max(0),
-                ))
+                let age_ms = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
+                let since_ms = driver.node.env.clock.wall_ms().saturating_sub(age_ms).max(0);
+                OffsetAt::Time(Timestamp(since_ms))
             }
         };
 
@@ -226,6 +232,7 @@ impl Group {
         self.ask(driver, StateOperation::Write, ranges).await.map(drop)
     }
 
+    /// Runs an operation on the stored state of one queue.
     async fn ask(
         &self,
         driver: &Queues,
@@ -246,8 +253,8 @@ fn may_have_lost(driver: &Queues, queue: &LedQueue, since: LeaderEpoch) -> bool 
     let known =
         image.topic_by_id(topic_id(queue.id.topic)).and_then(|it| it.partition(queue.id.partition));
     since < queue.epoch
-        && known.is_some_and(|it| {
-            it.safety.may_be_cut_after(since)
+        && known.is_some_and(|known| {
+            known.safety.may_be_cut_after(since)
                 || queue.partition.config().durability == Durability::Relaxed
         })
 }
@@ -265,14 +272,11 @@ async fn locate(
         None => {
             let latest =
                 replicas.find_offset(&partition, OffsetAt::Latest, isolation).await?.offset;
-            replicas
-                .find_offset(&partition, at, isolation)
-                .await?
-                .offset
-                .or(latest)
-                .unwrap_or_default()
+            let found = replicas.find_offset(&partition, at, isolation).await?.offset;
+            found.or(latest).unwrap_or_default()
         }
     };
+
     let ending = replicas.cold_reads.run(move || match partition.at_rest() {
         Some((_, end)) => Ok((start, end)),
         None => Ok((start, partition.log()?.log_end())),

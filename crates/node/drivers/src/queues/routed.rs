@@ -21,6 +21,7 @@ use replication::Partition;
 use super::direct::DirectQueue;
 use super::index::queue_id;
 use super::table::Queues;
+use super::terms::Floor;
 use crate::groups::GroupError;
 
 /// The time that retention gets to delete what it has announced.
@@ -31,9 +32,9 @@ const VISITS_AT_ONCE: usize = 16;
 
 /// The names of a queue's progress, one for each priority. A stream queue has none.
 pub fn progress_names(queue: &Queue) -> impl Iterator<Item = Arc<str>> {
-    (0..=queue.rules.level_of(u8::MAX))
-        .filter(|_| !queue.rules.is_stream())
-        .map(|level| anchored::name(queue.id.wrapping_add(level.into()), 0))
+    let level_count =
+        if queue.rules.is_stream() { 0 } else { u64::from(queue.rules.level_of(u8::MAX)) + 1 };
+    (0..level_count).map(|level| anchored::name(queue.id.wrapping_add(level), 0))
 }
 
 impl Queues {
@@ -63,8 +64,13 @@ impl Queues {
         }
 
         // A follower has no floor, and deletes only what its leader has deleted.
-        let floor = floor.filter(|it| it.0 == (queue.id, partition.leader_epoch()));
-        Ok(floor.map_or(log_start, |it| it.1.max(log_start)).min(limit))
+        let floor_start = match floor {
+            Some(floor) if floor.queue == queue.id && floor.epoch == partition.leader_epoch() => {
+                floor.start.max(log_start)
+            }
+            _ => log_start,
+        };
+        Ok(floor_start.min(limit))
     }
 
     /// The offsets of a partition that a queue is done with, in order. Acknowledgements that are not stored yet are missing.
@@ -101,11 +107,7 @@ impl Queues {
             let later = ranges.into_iter().filter(|it| it.progress == Progress::Done);
             let done =
                 start.map(|it| Offset::ZERO..it).into_iter().chain(later.map(|it| it.offsets));
-            common = Vec::from_iter(done.flat_map(|own| {
-                let rest = &common[common.partition_point(|it| it.end <= own.start)..];
-                let shared = rest.iter().take_while(move |it| it.start < own.end);
-                shared.map(move |it| it.start.max(own.start)..it.end.min(own.end))
-            }));
+            common = intersect(&common, done);
         }
         Ok(common)
     }
@@ -124,7 +126,7 @@ impl Queues {
         }
     }
 
-    /// Counts what a queue has lost, and notes its start.
+    /// Opens the queue of a partition, counts the records that it has lost, and notes its start as its floor.
     async fn visit(self: Arc<Queues>, partition: Arc<Partition>) -> Option<()> {
         let queue = self.node.image().topology().queue_of(partition.id().topic_id)?.clone();
         let epoch = partition.leader_epoch();
@@ -132,13 +134,28 @@ impl Queues {
         let levels = try_join_all(Vec::from_iter(progress_names(&queue).map(open))).await.ok()?;
         DirectQueue::pass_deleted(&levels);
 
-        let start = levels.iter().map(|it| it.with(|it| it.start())).min()?;
+        let start = levels.iter().map(|level| level.with(|machine| machine.start())).min()?;
         let mut floors = self.floors.lock();
         if !partition.is_retired() {
-            floors.insert(queue_id(&partition), ((queue.id, epoch), start));
+            floors.insert(queue_id(&partition), Floor { queue: queue.id, epoch, start });
         }
         Some(())
     }
+}
+
+/// The offsets that are in both sequences of ranges. Each sequence is sorted, and its ranges do not overlap.
+fn intersect(
+    ranges: &[Range<Offset>],
+    others: impl Iterator<Item = Range<Offset>>,
+) -> Vec<Range<Offset>> {
+    let mut shared = Vec::new();
+    for other in others {
+        let first = ranges.partition_point(|range| range.end <= other.start);
+        for range in ranges[first..].iter().take_while(|range| range.start < other.end) {
+            shared.push(range.start.max(other.start)..range.end.min(other.end));
+        }
+    }
+    shared
 }
 
 /// Whether a person has limited what this topic keeps.

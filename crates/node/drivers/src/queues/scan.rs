@@ -30,7 +30,7 @@ pub(super) struct Scan {
     pub(super) isolation: Isolation,
 }
 
-/// A batch.
+/// A batch that a scan has found.
 pub(super) struct Found {
     pub(super) offsets: Range<Offset>,
     /// `None` if it has nothing to deliver: it is empty, a transaction marker, or aborted.
@@ -63,10 +63,11 @@ impl Scan {
         let mut records = 0;
         for mut rest in fetched.slice.regions {
             let mut window = Bytes::new();
-            let mut len = usize::MAX;
+            let mut last_len = usize::MAX;
             while rest.len > 0 && records < self.records {
                 if window.len() < HEADER_LEN {
-                    let wanted = if len <= SMALL_BATCH_BYTES { WINDOW_BYTES } else { HEADER_LEN };
+                    let wanted =
+                        if last_len <= SMALL_BATCH_BYTES { WINDOW_BYTES } else { HEADER_LEN };
                     window = load(&Region { len: wanted.min(rest.len), ..rest.clone() }, wait)?;
                 }
 
@@ -78,17 +79,21 @@ impl Scan {
                     return Err(ReadRefusal::Damaged(what));
                 };
 
-                len = header.size_in_bytes();
+                let len = header.size_in_bytes();
                 let offsets = header.base_offset.max(self.from)..header.next_offset();
                 let is_data =
                     !header.attributes.is_control() && !is_aborted(&header, &fetched.aborted);
                 let has_records = is_data && header.record_count > 0;
-                records += if has_records { offsets.end - offsets.start } else { 0 };
+                if has_records {
+                    records += offsets.end - offsets.start;
+                }
 
                 let region = has_records.then(|| Region { len, ..rest.clone() });
                 let holes =
                     header.next_offset() - header.base_offset - i64::from(header.record_count);
                 found.push(Found { offsets, region, holes: if is_data { holes } else { 0 } });
+
+                last_len = len;
                 window = window.slice(len.min(window.len())..);
                 rest.position += len as u64;
                 rest.len -= len;

@@ -50,15 +50,25 @@ pub(super) struct Deleted {
     pub(super) waiting: BTreeMap<(Arc<str>, i32), i64>,
 }
 
-/// The start that each queue had at its last visit, with the queue's id and the leader epoch.
-pub(super) type Floors = Mutex<HashMap<QueueId, ((u64, LeaderEpoch), Offset)>>;
+/// The start that a queue of AMQP or STOMP had at its last visit. The default retention deletes only below it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Floor {
+    /// The queue's id in the topology.
+    pub(super) queue: u64,
+    pub(super) epoch: LeaderEpoch,
+    pub(super) start: Offset,
+}
+
+pub(super) type Floors = Mutex<HashMap<QueueId, Floor>>;
 
 /// The reader of the queue with this name. `is_direct` tells that it belongs to AMQP.
 pub(super) fn reader_of(name: &str, is_direct: bool) -> Reader {
-    match anchored::start_of(name) {
-        _ if is_direct => Reader::Queue,
-        Some(_) => Reader::Share,
-        None => Reader::Group,
+    if is_direct {
+        Reader::Queue
+    } else if anchored::start_of(name).is_some() {
+        Reader::Share
+    } else {
+        Reader::Group
     }
 }
 

@@ -25,7 +25,7 @@ pub struct Transactions {
     pub(super) node: Arc<Node>,
     pub(super) replicas: Arc<Replicas>,
     pub(super) groups: Arc<Groups>,
-    pub(crate) coordinator: Arc<Coordinator<Hosted>>,
+    pub(crate) coordinator: Arc<Coordinator<HostedShard>>,
     /// Taken by the task that writes the markers.
     pub(super) endings: Mutex<Option<mpsc::UnboundedReceiver<Due<Ending>>>>,
     /// Each is notified when some of the shards learn of written markers.
@@ -36,7 +36,7 @@ pub struct Transactions {
 
 /// A shard, and the partitions that tell whether its log was recovered.
 #[derive(Debug)]
-pub(crate) struct Hosted {
+pub(crate) struct HostedShard {
     pub(super) shard: TransactionShard,
     replicas: Arc<Replicas>,
 }
@@ -154,15 +154,16 @@ impl Transactions {
     }
 }
 
-impl Machine for Hosted {
+impl Machine for HostedShard {
     const TOPIC: &'static str = TRANSACTION_STATE_TOPIC;
     type Config = (TransactionConfig, Arc<Replicas>);
     type Request = TransactionRequest;
     type Reply = TransactionReply;
     type Task = Ending;
 
-    fn create((config, replicas): Self::Config) -> Hosted {
-        Hosted { shard: TransactionShard::new(config), replicas }
+    fn create(config: Self::Config) -> HostedShard {
+        let (config, replicas) = config;
+        HostedShard { shard: TransactionShard::new(config), replicas }
     }
 
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {
@@ -173,7 +174,7 @@ impl Machine for Hosted {
     fn end_transaction(&mut self, _: ProducerId, _: bool) {}
 
     fn begin(&mut self, now: Duration) {
-        let Hosted { shard, replicas } = self;
+        let HostedShard { shard, replicas } = self;
         let topic = TRANSACTION_STATE_TOPIC;
         let count =
             replicas.node.image().topic(topic).and_then(|it| it.partitions.len().try_into().ok());
@@ -190,7 +191,7 @@ impl Machine for Hosted {
         wall: Timestamp,
         token: Token,
         request: TransactionRequest,
-    ) -> Step<Hosted> {
+    ) -> Step<HostedShard> {
         if let TransactionRequest::Init(init) = &request
             && let id = access::Resource::transactional_id(&init.transactional_id)
             && !self
@@ -215,7 +216,7 @@ impl Machine for Hosted {
         self.shard.next_deadline()
     }
 
-    fn run_timers(&mut self, now: Duration, wall: Timestamp) -> Step<Hosted> {
+    fn run_timers(&mut self, now: Duration, wall: Timestamp) -> Step<HostedShard> {
         self.shard.tick(now, wall).into()
     }
 
@@ -243,8 +244,8 @@ impl Machine for Hosted {
     }
 }
 
-impl From<TransactionEffects> for Step<Hosted> {
-    fn from(effects: TransactionEffects) -> Step<Hosted> {
+impl From<TransactionEffects> for Step<HostedShard> {
+    fn from(effects: TransactionEffects) -> Step<HostedShard> {
         let TransactionEffects { records, replies, barrier, endings } = effects;
         Step { records, transaction: None, replies, barrier, tasks: endings }
     }

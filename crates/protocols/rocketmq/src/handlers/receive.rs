@@ -33,6 +33,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// The pause after a wait that ended for nothing.
 const PAUSE: Duration = Duration::from_millis(2);
 
+/// A checked request for messages.
 struct Receiving<'a> {
     call: &'a Call,
     request: &'a ReceiveRequest,
@@ -96,23 +97,25 @@ impl<'a> Receiving<'a> {
         })
     }
 
-    /// The messages of an answer that the client did not get.
+    /// Reads the messages of an earlier answer again, if the client repeats that request because it got no answer.
     async fn repeat(&self) -> Result<Found> {
         let Some(attempt) = self.earlier_attempt()? else { return Ok(None) };
-        let done = timeout(
-            PATIENCE,
-            self.call.agent.repeat(attempt.node, attempt.source.clone(), attempt.token),
-        )
-        .await;
+        let repeating = self.call.agent.repeat(attempt.node, attempt.source.clone(), attempt.token);
+        let done = timeout(PATIENCE, repeating).await;
         let messages = done.and_then(gateway::Result::ok).unwrap_or_default().messages;
         Ok((!messages.is_empty()).then_some((attempt, messages)))
     }
 
+    /// Notes the consumer's filter in its session. Returns its last attempt if this request repeats it.
     fn earlier_attempt(&self) -> Result<Option<Attempt>> {
         let session = self.call.session()?;
         let session = &mut *session.lock();
         let subscription = self.call.subscription(session, &self.group, &self.topic)?;
-        let text = Some(self.filter.expression.trim()).filter(|it| *it != "*").unwrap_or_default();
+
+        let text = match self.filter.expression.trim() {
+            "*" => "",
+            text => text,
+        };
         let text = &text[..text.floor_char_boundary(ID_BYTES_MAX)];
         if subscription.filter.as_deref() != Some(text) {
             subscription.filter = Some(text.into());
@@ -120,10 +123,14 @@ impl<'a> Receiving<'a> {
 
         let attempt =
             subscription.attempt.as_ref().filter(|it| it.id == self.request.attempt_id).cloned();
-        // If the repetition fails, nobody has these messages, and their leases must end.
-        Ok(attempt.inspect(|it| session.renewed.retain(|receipt, _| receipt.token != it.token)))
+        if let Some(attempt) = &attempt {
+            // If the repetition fails, nobody has these messages, and their leases must end.
+            session.renewed.retain(|receipt, _| receipt.token != attempt.token);
+        }
+        Ok(attempt)
     }
 
+    /// Leases messages. While there are none, waits at all leaders until the long poll ends.
     async fn poll(&self) -> Result<Found> {
         let shared = &self.call.shared;
         let wait = self.request.long_poll.as_ref().map_or(LONG_POLL_MAX, Time::duration);
@@ -132,8 +139,10 @@ impl<'a> Receiving<'a> {
         let mut lite_topics = self.lite_topics.clone();
         let mut room = self.call.agent.room(&self.topic);
         loop {
-            let sources = self
-                .sources(lite_topics.as_mut().map(|it| it.borrow_and_update().clone()).as_ref())?;
+            let sources = {
+                let subscribed = lite_topics.as_mut().map(|it| it.borrow_and_update().clone());
+                self.sources(subscribed.as_ref())?
+            };
             if let Some(found) = self.lease(&sources, &mut room).await? {
                 return Ok(Some(found));
             }
@@ -146,16 +155,17 @@ impl<'a> Receiving<'a> {
                 }
             }
 
-            if std::mem::replace(&mut has_waited, true) {
+            if has_waited {
                 sleep(PAUSE).await;
             }
+            has_waited = true;
 
             let waits =
                 sources.into_iter().map(|(node, source)| self.call.agent.wait(node, source));
             let mut waits: FuturesUnordered<_> = waits.collect();
 
             // A leader that fails is asked again after a while.
-            let any = async {
+            let any_leader_ready = async {
                 while let Some(outcome) = waits.next().await {
                     if outcome.is_ok() {
                         return;
@@ -167,7 +177,7 @@ impl<'a> Receiving<'a> {
             let resubscribed =
                 OptionFuture::from(lite_topics.as_mut().map(watch::Receiver::changed));
             tokio::select! {
-                _ = timeout(until.saturating_sub(shared.now()).min(PATIENCE), any) => {}
+                _ = timeout(until.saturating_sub(shared.now()).min(PATIENCE), any_leader_ready) => {}
                 Some(Ok(())) = resubscribed => {}
             }
             if shared.now() >= until {
@@ -181,16 +191,18 @@ impl<'a> Receiving<'a> {
         let topic = self.call.shared.topic(&self.topic)?;
         let by_priority = self.order == ConsumeOrder::Priority;
         let mut numbers: Vec<i32> = (0..).take(topic.partitions.len()).collect();
-        match by_priority {
-            true => numbers.reverse(),
-            false => numbers.rotate_left(self.call.shared.random.below(topic.partitions.len())),
+        if by_priority {
+            numbers.reverse();
+        } else {
+            numbers.rotate_left(self.call.shared.random.below(topic.partitions.len()));
         }
 
         let mut sources: Vec<(NodeId, Source)> = Vec::new();
         for number in numbers {
             let Some(leader) = topic.partition(number).and_then(|it| it.leader) else { continue };
-            let mut open = sources.iter_mut().rev().take(if by_priority { 1 } else { usize::MAX });
-            match open.find(|(node, _)| *node == leader) {
+            // To keep the order of priorities, a partition may join only the last source.
+            let joinable = if by_priority { 1 } else { usize::MAX };
+            match sources.iter_mut().rev().take(joinable).find(|(node, _)| *node == leader) {
                 Some((_, source)) => source.partitions.push(number),
                 None => sources.push((
                     leader,
@@ -206,6 +218,7 @@ impl<'a> Receiving<'a> {
         Ok(sources)
     }
 
+    /// Tries one source after the other, and returns the first messages. Returns a failure only if no source had any.
     async fn lease(&self, sources: &[(NodeId, Source)], room: &mut Room) -> Result<Found> {
         let shared = &self.call.shared;
         let mut outcome = Ok(None);
@@ -243,6 +256,7 @@ impl<'a> Receiving<'a> {
         outcome
     }
 
+    /// Builds the stream of responses for leased messages. Notes the attempt, and the leases to renew, in the session.
     fn answer(&self, attempt: Attempt, messages: &[Stored]) -> Result<Vec<ReceiveResponse>> {
         let Receiving { call, request, group, topic, .. } = self;
         let session = call.session()?;
@@ -252,9 +266,12 @@ impl<'a> Receiving<'a> {
 
         for stored in messages {
             let Stored { partition, offset, count, .. } = *stored;
-            let key = |_| stored.entry().record().key.map(|it| String::from_utf8_lossy(it).into());
+            let lite_topic = match self.lite_topics {
+                Some(_) => stored.entry().record().key.map(|it| String::from_utf8_lossy(it).into()),
+                None => None,
+            };
             let receipt = Receipt {
-                lite_topic: self.lite_topics.as_ref().and_then(key),
+                lite_topic,
                 partition,
                 offset,
                 token: attempt.token,
@@ -295,7 +312,7 @@ impl<'a> Receiving<'a> {
         if let Some(subscription) =
             session.lock().subscriptions.get_mut(&(group.clone(), topic.clone()))
         {
-            subscription.attempt = Some(attempt).filter(|it| !it.id.is_empty());
+            subscription.attempt = if attempt.id.is_empty() { None } else { Some(attempt) };
         }
         Ok(frames)
     }

@@ -44,19 +44,21 @@ pub(crate) async fn reject(call: &Call, request: DeadLetterRequest) -> Result<()
     settling.apply(&request.receipt_handle, &request.message_id, Disposition::Reject).await
 }
 
-/// Clients take the handle of the answer even after a failure, so that has the old one.
+/// Changes how long a message stays invisible. Clients take the answer's handle even after a failure, so a failure
+/// returns the old handle.
 pub(crate) async fn change_invisibility(
     call: &Call,
     request: InvisibilityRequest,
 ) -> Result<(Status, InvisibilityResponse)> {
-    let (status, receipt_handle) = match hold(call, &request).await {
+    let (status, receipt_handle) = match extend_lease(call, &request).await {
         Ok(receipt) => (Status::ok(), receipt.to_string()),
         Err(status) => (status, request.receipt_handle),
     };
     Ok((status, InvisibilityResponse { receipt_handle }))
 }
 
-async fn hold(call: &Call, request: &InvisibilityRequest) -> Result<Receipt> {
+/// Extends the lease of a message, and returns its new receipt. A push consumer's message waits at least its retry delay.
+async fn extend_lease(call: &Call, request: &InvisibilityRequest) -> Result<Receipt> {
     let settling = Settling::new(call, &request.group, &request.topic)?;
     let old = Receipt::parse(&request.receipt_handle)?;
     let asked = request.invisible_for.duration();
@@ -92,12 +94,13 @@ impl<'a> Settling<'a> {
         })
     }
 
+    /// Settles the message with a receipt handle, stops renewing its lease, and records a trace event.
     async fn apply(&self, handle: &str, message_id: &str, disposition: Disposition) -> Result<()> {
         let Settling { call, group, topic } = self;
         let receipt = Receipt::parse(handle)?;
         let Receipt { partition, offset, token, pushes, .. } = receipt;
 
-        // Also if the task fails: the client may not try again.
+        // The renewals end even if the request fails, because the client may not try again.
         if pushes > 0
             && let Ok(session) = call.session()
         {

@@ -36,6 +36,7 @@ struct Stream {
     commands: mpsc::Receiver<Vec<u8>>,
 }
 
+/// Opens a client's telemetry stream, which replaces its earlier one.
 pub(crate) fn handle(call: Result<Call>, input: Input) -> Response {
     match call.and_then(|call| Ok((call.session()?, call))) {
         Err(status) => failure(status).into_http(),
@@ -60,6 +61,7 @@ fn failure(status: Status) -> tonic::Status {
 }
 
 impl Stream {
+    /// Waits for the next command to the client: a transaction check, or the answer to its settings. `None` ends the stream.
     async fn next(&mut self) -> std::result::Result<Option<Vec<u8>>, tonic::Status> {
         loop {
             let report = tokio::select! {
@@ -76,7 +78,7 @@ impl Stream {
     }
 }
 
-/// The client is probably gone. Its next heartbeat shows otherwise.
+/// When its stream ends, a client is probably gone. So its session counts as dead until the next heartbeat.
 impl Drop for Stream {
     fn drop(&mut self) {
         // A newer stream of the client closes the channel of this one.
@@ -86,6 +88,7 @@ impl Drop for Stream {
     }
 }
 
+/// The broker's settings for a client that has reported its own. `None` for any other report.
 fn answer(call: &Call, report: Bytes) -> Result<Option<Settings>> {
     let Some(asked) = decode::<Report>(report)?.settings else { return Ok(None) };
     Code::Unauthorized.unless(
@@ -105,6 +108,7 @@ fn answer(call: &Call, report: Bytes) -> Result<Option<Settings>> {
     Ok(Some(Settings { client_type: asked.client_type, ..settings }))
 }
 
+/// The settings for a producer. Also notes its topics, for the checks of transactions.
 fn for_producer(call: &Call, publishing: Publishing) -> Result<Settings> {
     for name in &publishing.topics {
         // One forbidden topic must not stop the checks of the others. A send reports it.

@@ -22,7 +22,8 @@ use super::refusal::Result;
 use crate::names::BROKER;
 
 /// A queue as clients name it in a body.
-fn queue_json(call: &Call, (topic, queue): &Place) -> Value {
+fn queue_json(call: &Call, place: &Place) -> Value {
+    let (topic, queue) = place;
     json!({"brokerName": BROKER, "queueId": queue, "topic": spelled_topic(call.gateway(), topic)})
 }
 

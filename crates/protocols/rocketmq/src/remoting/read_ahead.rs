@@ -32,7 +32,7 @@ impl Origin {
 
 /// The most messages of a pull, and their most bytes unless the first has more.
 #[derive(Clone, Copy)]
-pub(crate) struct Portion {
+pub(crate) struct PullLimit {
     pub count: usize,
     pub bytes: usize,
 }
@@ -66,12 +66,13 @@ impl ReadAhead {
     }
 
     /// Whether further messages would not fit in a pull.
-    pub(crate) fn fills(&self, portion: Portion) -> bool {
-        let fitting = self.fitting(portion);
-        fitting == portion.count || fitting < self.pulled.messages.len()
+    pub(crate) fn fills(&self, limit: PullLimit) -> bool {
+        let fitting = self.fitting(limit);
+        fitting == limit.count || fitting < self.pulled.messages.len()
     }
 
-    fn fitting(&self, Portion { count, bytes }: Portion) -> usize {
+    fn fitting(&self, limit: PullLimit) -> usize {
+        let PullLimit { count, bytes } = limit;
         let mut taken = 0;
         let messages = self.pulled.messages.iter().take(count).enumerate();
         let fits = |(index, stored): &(usize, &Stored)| {
@@ -90,8 +91,8 @@ impl ReadAhead {
     }
 
     /// Takes the answer to a pull.
-    pub(crate) fn take(&mut self, portion: Portion) -> Pulled {
-        let fitting = self.fitting(portion);
+    pub(crate) fn take(&mut self, limit: PullLimit) -> Pulled {
+        let fitting = self.fitting(limit);
         let messages = self.pulled.messages.drain(..fitting).collect();
         Pulled { messages, next: self.first(), ..self.pulled }
     }

@@ -3,11 +3,10 @@
 //! A push consumer sends its filter only with its heartbeats, and may reach a new node 30 seconds before the next one. A wrong
 //! filter would skip messages for good. So in doubt the pull is refused, and the client repeats it.
 
-use broker::groups::member_list;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::groups::member_list::Filter;
+use broker::groups::member_list::{self, Filter};
 use env::clock::timeout;
 use gateway::Expression;
 use serde::Deserialize;
@@ -20,25 +19,26 @@ use crate::remoting::refusal::{Code, Refusal, Result};
 /// A client pulls with a new version of its subscription just before its heartbeat brings that.
 const HEARTBEAT_WAIT: Duration = Duration::from_secs(1);
 
-/// A group and a topic.
-type Reading<'a> = (&'a Arc<str>, &'a str);
-
+/// The filter for a pull of a group in a topic. With `is_in_pull`, the request carries the filter itself.
 pub(crate) async fn of_pull(
     call: &Call,
-    reading: Reading<'_>,
+    group: &Arc<str>,
+    topic: &str,
     is_in_pull: bool,
 ) -> Result<Expression> {
     let fields = &call.request.fields;
-    let own = own(call, reading);
-    let is_sql = fields.get("expressionType") == Some("SQL92");
+    let own = of_heartbeat(call, group, topic);
+
     if is_in_pull {
+        let is_sql = fields.get("expressionType") == Some("SQL92");
         let given = Filter { is_sql, text: fields.get("subscription").unwrap_or_default().into() };
-        return Ok(match own.filter(|it| it.0.text == given.text) {
+        return Ok(match own.filter(|(own, _)| own.text == given.text) {
             Some((own, _)) => expression(&Filter { is_sql: is_sql || own.is_sql, ..own }),
             // Go's push consumer calls every filter a list of tags.
             None if call.request.language == "GO" && !is_sql && may_be_sql(&given.text) => {
-                let mut stored = Box::pin(of_group(call, reading)).await?.into_iter();
-                expression(&stored.find(|it| it.text == given.text).ok_or_else(unknown)?)
+                let stored = Box::pin(of_group(call, group, topic)).await?;
+                let same = stored.iter().find(|filter| filter.text == given.text);
+                expression(same.ok_or_else(unknown)?)
             }
             None => expression(&given),
         });
@@ -53,12 +53,13 @@ pub(crate) async fn of_pull(
         }
         Some(_) => {
             let newer =
-                Box::pin(timeout(HEARTBEAT_WAIT, next_heartbeat(call, reading, version))).await;
+                Box::pin(timeout(HEARTBEAT_WAIT, next_heartbeat(call, group, topic, version)))
+                    .await;
             newer.ok_or_else(|| {
                 Code::OldSubscription.because("the consumer's subscription is not the latest")
             })
         }
-        None => match &*Box::pin(of_group(call, reading)).await? {
+        None => match &*Box::pin(of_group(call, group, topic)).await? {
             [agreed] => Ok(expression(agreed)),
             _ => Err(unknown()),
         },
@@ -66,19 +67,21 @@ pub(crate) async fn of_pull(
 }
 
 /// The filter in the last heartbeat of the connection, with its version.
-fn own(call: &Call, (group, topic): Reading<'_>) -> Option<(Filter, i64)> {
+fn of_heartbeat(call: &Call, group: &str, topic: &str) -> Option<(Filter, i64)> {
     let state = call.client.state.lock();
     let membership = state.groups.get(group)?;
-    Some((
-        membership.filters.iter().find(|it| *it.0 == *topic)?.1.clone(),
-        *membership.versions.get(topic)?,
-    ))
+    let (_, filter) = membership.filters.iter().find(|(name, _)| **name == *topic)?;
+    let version = *membership.versions.get(topic)?;
+    Some((filter.clone(), version))
 }
 
-async fn next_heartbeat(call: &Call, reading: Reading<'_>, version: i64) -> Expression {
+/// Waits for a heartbeat with at least this version of the subscription, and returns its filter.
+async fn next_heartbeat(call: &Call, group: &str, topic: &str, version: i64) -> Expression {
     loop {
         let changed = call.client.changes.notified();
-        if let Some((filter, _)) = own(call, reading).filter(|it| it.1 >= version) {
+        if let Some((filter, known)) = of_heartbeat(call, group, topic)
+            && known >= version
+        {
             return expression(&filter);
         }
         changed.await;
@@ -86,16 +89,14 @@ async fn next_heartbeat(call: &Call, reading: Reading<'_>, version: i64) -> Expr
 }
 
 /// The different filters that the members have for the topic.
-async fn of_group(call: &Call, (group, topic): Reading<'_>) -> Result<Vec<Filter>> {
-    let all = call
-        .agent
-        .call_member_list(group, member_list::Call::Filters, call.time_left())
-        .await?
-        .filters;
-    Ok(all.into_iter().filter(|it| *it.0 == *topic).map(|it| it.1).collect())
+async fn of_group(call: &Call, group: &Arc<str>, topic: &str) -> Result<Vec<Filter>> {
+    let answer =
+        call.agent.call_member_list(group, member_list::Call::Filters, call.time_left()).await?;
+    let of_topic = answer.filters.into_iter().filter(|(name, _)| **name == *topic);
+    Ok(of_topic.map(|(_, filter)| filter).collect())
 }
 
-/// Every condition has an operator or a space.
+/// Whether a filter may be SQL and not a list of tags. Every SQL condition has an operator or a space.
 fn may_be_sql(text: &str) -> bool {
     text.split("||")
         .any(|tag| tag.trim().contains(|it: char| it.is_whitespace() || "=<>(".contains(it)))
@@ -109,6 +110,7 @@ fn expression(filter: &Filter) -> Expression {
     Expression { kind: if filter.is_sql { 2 } else { 1 }, expression: filter.text.to_string() }
 }
 
+/// Tells a consumer before it starts whether its filter is valid.
 pub(crate) fn check(call: &Call) -> Result<Frame> {
     #[derive(Deserialize)]
     struct Body {

@@ -2,16 +2,15 @@
 //!
 //! Clients commit each queue by itself, and with every pull. A connection notes these commits, and stores them together.
 
-use crate::agent::RocketAgent;
-use broker::groups::member_list;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use broker::access::Action;
-use broker::groups::member_list::Commit;
+use broker::groups::member_list::{self, Commit};
 use gateway::{Kind, Place};
 
+use crate::agent::RocketAgent;
 use crate::driver::rpc::Bounds;
 use crate::remoting::call::{Call, Topic, group_name};
 use crate::remoting::client::Client;
@@ -53,6 +52,7 @@ pub(crate) async fn at_time(call: &Call) -> Result<Frame> {
     }))
 }
 
+/// Answers with a group's committed offset in a queue. Without one, a retry topic or a small new queue is read from 0.
 pub(crate) async fn committed(call: &Call) -> Result<Frame> {
     let group = call.group(call.text("consumerGroup")?, Action::Describe)?;
     let (topic, place) = call.queue(Action::Describe)?;
@@ -64,11 +64,9 @@ pub(crate) async fn committed(call: &Call) -> Result<Frame> {
     let starts_at_time = {
         let mut state = call.client.state.lock();
         // The client learns of a move from this answer.
-        state
-            .cursors
-            .get_mut(&(group.clone(), place.clone()))
-            .into_iter()
-            .for_each(|it| it.moved = None);
+        if let Some(cursor) = state.cursors.get_mut(&(group.clone(), place.clone())) {
+            cursor.moved = None;
+        }
         state.groups.get(&group).is_some_and(|it| it.starts_at_time)
     };
     if let Some(offset) = call.agent.pulled_until(&group, place.clone(), call.time_left()).await? {
@@ -84,6 +82,7 @@ pub(crate) async fn committed(call: &Call) -> Result<Frame> {
     Code::NotFound.unless(starts_early, "the group has no offset in this queue").map(|()| found(0))
 }
 
+/// Notes a commit in the connection's cursor. [`store`] sends it to the coordinator later.
 pub(crate) fn note_commit(call: &Call) -> Result<()> {
     let group = call.group(call.text("consumerGroup")?, Action::Read)?;
     let (_, place) = call.queue(Action::Read)?;
@@ -97,16 +96,16 @@ pub(crate) async fn confirm(call: &Call) -> Result<Frame> {
     store_for(call, &group_name(call.text("consumerGroup")?)?).await.map(|()| Frame::default())
 }
 
-/// Like [`store`]. It fails only for the offsets of one group.
+/// Stores all offsets that a connection has noted. Fails only if those of `group` were not stored.
 pub(crate) async fn store_for(call: &Call, group: &str) -> Result<()> {
     store(&call.client, call.time_left()).await.remove(group).map_or(Ok(()), Err)
 }
 
-/// Stores the offsets that a connection has noted, and returns the failures. What fails for a passing reason stays noted.
+/// Stores the offsets that a connection has noted, and returns the failures. After a transient failure, the offsets stay noted.
 pub(crate) async fn store(client: &Client, within: Duration) -> HashMap<Arc<str>, Refusal> {
     let until = client.directory.now() + within;
     let mut failures = HashMap::new();
-    for (group, (agent, noted)) in unstored(client) {
+    for (group, Unstored { agent, commits: noted }) in take_unstored(client) {
         let mut all = Vec::with_capacity(noted.len());
         for commit in noted {
             if Box::pin(is_from_before_recovery(client, &agent, &group, &commit, within)).await {
@@ -118,30 +117,32 @@ pub(crate) async fn store(client: &Client, within: Duration) -> HashMap<Arc<str>
                 all.push(commit);
             }
         }
+
         for commits in all.chunks(COMMITS_MAX) {
             let within = until.saturating_sub(client.directory.now());
-            let Err(error) = agent
-                .call_member_list(&group, member_list::Call::Commit(commits.to_vec()), within)
-                .await
-            else {
+            let request = member_list::Call::Commit(commits.to_vec());
+            let Err(error) = agent.call_member_list(&group, request, within).await else {
                 continue;
             };
 
             if matches!(error.kind, Kind::Unavailable | Kind::TimedOut | Kind::Busy) {
-                let mut state = client.state.lock();
-                for commit in commits {
-                    state
-                        .cursors
-                        .get_mut(&(group.clone(), commit.queue.clone()))
-                        .into_iter()
-                        .for_each(|it| it.is_stored = false);
-                }
-                state.has_unstored = true;
+                mark_unstored(client, &group, commits);
             }
             failures.insert(group.clone(), error.into());
         }
     }
     failures
+}
+
+/// Makes the next [`store`] send the offsets of these queues again.
+fn mark_unstored(client: &Client, group: &Arc<str>, commits: &[Commit]) {
+    let mut state = client.state.lock();
+    for commit in commits {
+        if let Some(cursor) = state.cursors.get_mut(&(group.clone(), commit.queue.clone())) {
+            cursor.is_stored = false;
+        }
+    }
+    state.has_unstored = true;
 }
 
 /// Whether a commit may carry its group past the records after a recovery. A new connection can commit before its first pull,
@@ -150,14 +151,16 @@ async fn is_from_before_recovery(
     client: &Client,
     agent: &RocketAgent,
     group: &Arc<str>,
-    Commit { queue, offset, .. }: &Commit,
+    commit: &Commit,
     within: Duration,
 ) -> bool {
-    let Some(topic) = client.directory.gateway.image().topic(&queue.0).cloned() else {
+    let Commit { queue, offset, .. } = commit;
+    let (name, number) = queue;
+    let Some(topic) = client.directory.gateway.image().topic(name).cloned() else {
         return false;
     };
 
-    let recovery = agent.last_recovery(topic.id, queue.1);
+    let recovery = agent.last_recovery(topic.id, *number);
     let key = (group.clone(), queue.clone());
     if recovery == 0
         || client.state.lock().cursors.get(&key).is_some_and(|it| it.checked_recovery >= recovery)
@@ -165,7 +168,7 @@ async fn is_from_before_recovery(
         return false;
     }
 
-    let Ok(cuts) = cuts_of(agent, &topic, queue.1).await else { return true };
+    let Ok(cuts) = cuts_of(agent, &topic, *number).await else { return true };
     let Ok(stored) = agent.pulled_until(group, queue.clone(), within).await else { return true };
     stored.is_some_and(|stored| cuts.iter().any(|it| (stored..*offset).contains(it)))
 }
@@ -185,8 +188,14 @@ pub(super) async fn cuts_of(
     ])
 }
 
-/// Takes the offsets to store, by group.
-fn unstored(client: &Client) -> HashMap<Arc<str>, (Arc<RocketAgent>, Vec<Commit>)> {
+/// The offsets of one group that a connection has yet to store.
+struct Unstored {
+    agent: Arc<RocketAgent>,
+    commits: Vec<Commit>,
+}
+
+/// Takes the offsets to store, by group, and marks their cursors as stored.
+fn take_unstored(client: &Client) -> HashMap<Arc<str>, Unstored> {
     let mut state = client.state.lock();
     let image = client.directory.gateway.image();
     let mut groups = HashMap::new();
@@ -195,17 +204,18 @@ fn unstored(client: &Client) -> HashMap<Arc<str>, (Arc<RocketAgent>, Vec<Commit>
     }
 
     for ((group, queue), cursor) in &mut state.cursors {
-        if !std::mem::replace(&mut cursor.is_stored, true)
-            && let Some((topic, offset)) =
-                cursor.topic.and_then(|id| image.topic_by_id(id)).zip(cursor.committed)
-        {
-            let commit = Commit { queue: queue.clone(), topic_id: topic.id.0.into_bytes(), offset };
-            groups
-                .entry(group.clone())
-                .or_insert_with(|| (cursor.agent.clone(), Vec::new()))
-                .1
-                .push(commit);
+        if cursor.is_stored {
+            continue;
         }
+        cursor.is_stored = true;
+
+        let Some(topic) = cursor.topic.and_then(|id| image.topic_by_id(id)) else { continue };
+        let Some(offset) = cursor.committed else { continue };
+        let commit = Commit { queue: queue.clone(), topic_id: topic.id.0.into_bytes(), offset };
+        let unstored = groups
+            .entry(group.clone())
+            .or_insert_with(|| Unstored { agent: cursor.agent.clone(), commits: Vec::new() });
+        unstored.commits.push(commit);
     }
     groups
 }

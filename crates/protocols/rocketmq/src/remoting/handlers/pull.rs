@@ -22,8 +22,8 @@ use crate::remoting::limits::{
     CALL_TIME, PULL_BYTES_MAX, PULL_MESSAGES_MAX, PULL_READS_MAX, PULL_WAIT_MAX,
 };
 use crate::remoting::outgoing::Source;
-use crate::remoting::read_ahead::{Origin, Portion, ReadAhead};
-use crate::remoting::refusal::{Code, Refusal, Result};
+use crate::remoting::read_ahead::{Origin, PullLimit, ReadAhead};
+use crate::remoting::refusal::{Code, Result};
 
 /// The bits of `sysFlag`.
 const COMMITS: i32 = 1;
@@ -36,13 +36,15 @@ const WAITING_BYTES: usize = 3 << 10;
 /// How often a pull looks for a retry topic that does not exist yet. A message waits at least a second in it.
 const TOPIC_PAUSE: Duration = Duration::from_secs(1);
 
+/// A pull that has been checked.
 pub(crate) struct Pulling {
     group: Arc<str>,
     topic: Topic,
     place: Place,
     offset: i64,
     flag: i32,
-    _items: (Items, broker::budget::Grant),
+    _items: Items,
+    _memory: broker::budget::Grant,
 }
 
 /// Checks a pull, and notes its commit before that of any later request.
@@ -51,14 +53,17 @@ pub(crate) fn begin(call: &Call) -> Result<Pulling> {
     let (topic, place) = call.queue(Action::Read)?;
     let offset = call.number::<i64>("queueOffset")?.max(0);
     let flag = call.number::<i32>("sysFlag")?;
-    let commit = call.optional::<i64>("commitOffset")?.filter(|_| flag & COMMITS != 0);
+    let commit = call.optional::<i64>("commitOffset")?;
     call.agent.require_pulling(&group, &place.0)?;
+
     call.client.with_cursor(&call.agent, &group, &place, |cursor| {
         cursor.pulled = Some(cursor.used);
-        commit
-            .filter(|it| cursor.committed != Some(*it))
-            .into_iter()
-            .for_each(|it| cursor.commit(it));
+        if flag & COMMITS != 0
+            && let Some(commit) = commit
+            && cursor.committed != Some(commit)
+        {
+            cursor.commit(commit);
+        }
     })?;
 
     let bytes: usize =
@@ -70,13 +75,12 @@ pub(crate) fn begin(call: &Call) -> Result<Pulling> {
         place,
         offset,
         flag,
-        _items: (
-            call.client.items(&call.agent, WAITING_BYTES + 2 * bytes)?,
-            call.client.reserve(&call.agent, 2 * (WAITING_BYTES + bytes))?,
-        ),
+        _items: call.client.items(&call.agent, WAITING_BYTES + 2 * bytes)?,
+        _memory: call.client.reserve(&call.agent, 2 * (WAITING_BYTES + bytes))?,
     })
 }
 
+/// Answers a pull with messages, or with the offset to go on from. A move of the cursor ends its wait.
 pub(crate) async fn handle(call: &Call, pulling: Pulling) -> Result<Frame> {
     let Pulling { group, place, offset, .. } = &pulling;
     call.client.until_room().await;
@@ -84,10 +88,12 @@ pub(crate) async fn handle(call: &Call, pulling: Pulling) -> Result<Frame> {
     let pulled = loop {
         let changed = call.client.changes.notified();
         Box::pin(follow_recovery(call, &pulling)).await?;
-        if let Some(next) = call.client.with_cursor(&call.agent, group, place, |it| {
-            it.moved.take_if(|it| it == offset);
-            it.moved
-        })? {
+        let moved = call.client.with_cursor(&call.agent, group, place, |cursor| {
+            // A pull at the new offset shows that the client has followed the move.
+            cursor.moved.take_if(|moved| moved == offset);
+            cursor.moved
+        })?;
+        if let Some(next) = moved {
             return Ok(answer(
                 Code::OffsetMoved as i16,
                 &Pulled { next, end: next, ..Pulled::default() },
@@ -99,7 +105,8 @@ pub(crate) async fn handle(call: &Call, pulling: Pulling) -> Result<Frame> {
             pulled = &mut reading => {
                 // A pull that waited may have been answered by the leader after a recovery.
                 if Box::pin(follow_recovery(call, &pulling)).await? {
-                    return Ok(answer(Code::PullAgain as i16, &Pulled { next: *offset, ..Pulled::default() }));
+                    let same_offset = Pulled { next: *offset, ..Pulled::default() };
+                    return Ok(answer(Code::PullAgain as i16, &same_offset));
                 }
                 break pulled?;
             }
@@ -108,16 +115,7 @@ pub(crate) async fn handle(call: &Call, pulling: Pulling) -> Result<Frame> {
     };
 
     if pulled.messages.is_empty() {
-        return Ok(match pulled.next {
-            // The log ends before. If it begins at 0, its topic may be a new one.
-            next if next < *offset => answer(
-                Code::OffsetMoved as i16,
-                &Pulled { next: if pulled.start == 0 { 0 } else { next }, ..pulled },
-            ),
-            // Tools stop reading at "nothing new".
-            next if next > *offset && next < pulled.end => answer(Code::PullAgain as i16, &pulled),
-            _ => answer(Code::NothingNew as i16, &pulled),
-        });
+        return Ok(answer_without_messages(*offset, pulled));
     }
 
     let source = Source {
@@ -142,7 +140,22 @@ pub(crate) async fn handle(call: &Call, pulling: Pulling) -> Result<Frame> {
         .unwrap_or_else(|| answer(Code::PullAgain as i16, &Pulled { next: *offset, ..rest })))
 }
 
-/// Sends a client back whose offset is from before the last recovery of the partition. Returns whether there was one to check.
+/// The answer to a pull at `offset` that has found no messages.
+fn answer_without_messages(offset: i64, pulled: Pulled) -> Frame {
+    if pulled.next < offset {
+        // The log ends before the offset. If it begins at 0, its topic may be a new one.
+        let next = if pulled.start == 0 { 0 } else { pulled.next };
+        answer(Code::OffsetMoved as i16, &Pulled { next, ..pulled })
+    } else if pulled.next > offset && pulled.next < pulled.end {
+        // The log has more, and tools would stop reading at "nothing new".
+        answer(Code::PullAgain as i16, &pulled)
+    } else {
+        answer(Code::NothingNew as i16, &pulled)
+    }
+}
+
+/// Moves a client's cursor back if its offset is from before the last recovery of the partition.
+/// Returns whether there was a recovery to check.
 async fn follow_recovery(call: &Call, pulling: &Pulling) -> Result<bool> {
     let Pulling { group, topic, place, offset, .. } = pulling;
     let Some(topic) = &topic.image else { return Ok(false) };
@@ -182,7 +195,9 @@ async fn follow_recovery(call: &Call, pulling: &Pulling) -> Result<bool> {
     Ok(true)
 }
 
-fn answer(code: i16, Pulled { next, start, end, .. }: &Pulled) -> Frame {
+/// An answer with the offsets of a pull, and without its messages.
+fn answer(code: i16, pulled: &Pulled) -> Frame {
+    let Pulled { next, start, end, .. } = pulled;
     Frame::new(code)
         .with("nextBeginOffset", next)
         .with("minOffset", start)
@@ -190,24 +205,29 @@ fn answer(code: i16, Pulled { next, start, end, .. }: &Pulled) -> Frame {
         .with("suggestWhichBrokerId", 0)
 }
 
-fn trace(call: &Call, Pulling { group, place, .. }: &Pulling, pulled: &Pulled, next: i64) {
-    if call.gateway().config().rocketmq.traces {
-        for stored in pulled.messages.iter().take_while(|it| it.offset < next) {
-            let entry = stored.entry();
-            let Some(id) = text(&entry.record(), ID_HEADER) else { continue };
-            call.agent.record(&Event {
-                group: Some(group),
-                ..Event::new("delivered", id, &place.0, place.1, stored.offset)
-            });
-        }
+/// Records a trace event for each delivered message, which are those before the offset `next`.
+fn trace(call: &Call, pulling: &Pulling, pulled: &Pulled, next: i64) {
+    if !call.gateway().config().rocketmq.traces {
+        return;
+    }
+
+    let (topic, partition) = &pulling.place;
+    for stored in pulled.messages.iter().take_while(|stored| stored.offset < next) {
+        let entry = stored.entry();
+        let Some(id) = text(&entry.record(), ID_HEADER) else { continue };
+        let event = Event::new("delivered", id, topic, *partition, stored.offset);
+        call.agent.record(&Event { group: Some(&pulling.group), ..event });
     }
 }
 
+/// Reads the messages for a pull, and waits for the first if the pull allows it.
 async fn read(call: &Call, pulling: &Pulling) -> Result<Pulled> {
     let Pulling { topic, place, offset, flag, .. } = pulling;
-    let wait = call.optional("suspendTimeoutMillis")?.filter(|_| flag & MAY_WAIT != 0).unwrap_or(0);
-    let until = call.client.directory.now() + Duration::from_millis(wait).min(PULL_WAIT_MAX);
+    let asked_wait_ms = call.optional("suspendTimeoutMillis")?.unwrap_or(0);
+    let wait_ms = if flag & MAY_WAIT != 0 { asked_wait_ms } else { 0 };
+    let until = call.client.directory.now() + Duration::from_millis(wait_ms).min(PULL_WAIT_MAX);
     let left = || until.saturating_sub(call.client.directory.now());
+
     while topic.is_retry && call.gateway().image().topic(&place.0).is_none() {
         // An offset above 0 is that of a retry topic which was deleted.
         if left().is_zero() || *offset > 0 {
@@ -219,19 +239,10 @@ async fn read(call: &Call, pulling: &Pulling) -> Result<Pulled> {
     let filter = if topic.is_retry {
         Expression::default()
     } else {
-        filters::of_pull(call, (&pulling.group, &place.0), flag & HAS_FILTER != 0).await?
+        filters::of_pull(call, &pulling.group, &place.0, flag & HAS_FILTER != 0).await?
     };
-    let limit = |name, max| {
-        Ok::<_, Refusal>(
-            call.optional::<i64>(name)?
-                .and_then(|it| usize::try_from(it).ok())
-                .filter(|it| *it > 0)
-                .map_or(max, |it| it.min(max)),
-        )
-    };
-
-    let count = limit("maxMsgNums", PULL_MESSAGES_MAX)?;
-    let bytes = limit("maxMsgBytes", PULL_BYTES_MAX)?;
+    let count = limit_of(call, "maxMsgNums", PULL_MESSAGES_MAX)?;
+    let bytes = limit_of(call, "maxMsgBytes", PULL_BYTES_MAX)?;
     let pull = Pull { place: place.clone(), offset: *offset, count, bytes, filter, wait: left() };
     match &topic.image {
         // The right to each retry is checked when it is read.
@@ -242,6 +253,17 @@ async fn read(call: &Call, pulling: &Pulling) -> Result<Pulled> {
     }
 }
 
+/// The limit in a field of the request, up to `max`. A field that is missing or not positive means `max`.
+fn limit_of(call: &Call, field: &str, max: usize) -> Result<usize> {
+    let asked = call.optional::<i64>(field)?.and_then(|asked| usize::try_from(asked).ok());
+    Ok(match asked {
+        Some(asked) if asked > 0 => asked.min(max),
+        _ => max,
+    })
+}
+
+/// Serves a pull from its cursor's read-ahead, or from the log.
+///
 /// Reads ahead only for a consumer that goes on where it has just stopped. Others would pay for it with their quota.
 async fn read_with_read_ahead(
     call: &Call,
@@ -252,20 +274,20 @@ async fn read_with_read_ahead(
     let Call { client, agent, .. } = call;
     let directory = &call.client.directory;
     let origin = Origin::new(topic, &pull.filter);
-    let portion = Portion { count: pull.count, bytes: pull.bytes };
+    let limit = PullLimit { count: pull.count, bytes: pull.bytes };
     let key = (group.clone(), pull.place.clone());
     let read_ahead = client.state.lock().cursors.get_mut(&key).and_then(|it| it.read_ahead.take());
     let mut read_ahead = match read_ahead
         .filter(|it| it.serves(origin, pull.offset, directory.now()))
     {
         Some(mut read_ahead) => {
-            fill(call, &mut read_ahead, &pull, portion).await?;
+            fill(call, &mut read_ahead, &pull, limit).await?;
             *read_ahead
         }
         None => ReadAhead::new(origin, agent.pull_queue(pull, CALL_TIME).await?, directory.now()),
     };
 
-    let pulled = read_ahead.take(portion);
+    let pulled = read_ahead.take(limit);
     let rest = read_ahead.kept(&directory.read_ahead_room);
     if let Some(cursor) = client.state.lock().cursors.get_mut(&key) {
         cursor.read_ahead = rest.map(Box::new);
@@ -278,11 +300,11 @@ async fn fill(
     call: &Call,
     read_ahead: &mut ReadAhead,
     pull: &Pull,
-    portion: Portion,
+    limit: PullLimit,
 ) -> Result<()> {
     let directory = &call.client.directory;
     for _ in 0..PULL_READS_MAX {
-        if read_ahead.fills(portion) {
+        if read_ahead.fills(limit) {
             break;
         }
 

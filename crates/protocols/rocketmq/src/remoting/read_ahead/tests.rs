@@ -25,7 +25,7 @@ fn read(messages: &[(i64, usize)], next: i64) -> Pulled {
 #[test]
 fn a_read_ahead_serves_only_the_next_pull_with_its_filter_and_only_for_a_while() {
     let mut read_ahead = ReadAhead::new(origin("a"), read(&[(0, 1), (5, 1)], 9), NOW);
-    assert_eq!(read_ahead.take(Portion { count: 1, bytes: 9 }).next, 5);
+    assert_eq!(read_ahead.take(PullLimit { count: 1, bytes: 9 }).next, 5);
     assert!(read_ahead.serves(origin("a"), 5, NOW));
     assert!(!read_ahead.serves(origin("a"), 0, NOW));
     assert!(!read_ahead.serves(origin("b"), 5, NOW));
@@ -38,7 +38,7 @@ fn a_read_ahead_holds_room_while_it_has_messages() {
     let kept = || ReadAhead::new(origin("a"), read(&[(0, 600)], 1), NOW).kept(&room);
     let mut read_ahead = kept().unwrap();
     assert!(kept().is_none());
-    read_ahead.take(Portion { count: 1, bytes: 1 });
+    read_ahead.take(PullLimit { count: 1, bytes: 1 });
     let empty = read_ahead.kept(&room);
     assert_eq!((empty.is_some(), room.available_permits()), (true, 1_000));
 }
@@ -50,13 +50,13 @@ proptest! {
     ) {
         let log: Vec<_> = (0..).step_by(2).zip(sizes).collect();
         let mut reads = log.chunks(each).map(|it| read(it, it.last().unwrap().0 + 1));
-        let (portion, room) = (Portion { count, bytes }, Arc::new(Semaphore::new(1 << 20)));
+        let (limit, room) = (PullLimit { count, bytes }, Arc::new(Semaphore::new(1 << 20)));
         let (mut read_ahead, mut got) = (ReadAhead::new(origin("a"), Pulled::default(), NOW), Vec::new());
         while got.len() < log.len() {
-            while !read_ahead.fills(portion) && let Some(more) = reads.next() {
+            while !read_ahead.fills(limit) && let Some(more) = reads.next() {
                 read_ahead.add(more, NOW);
             }
-            let Pulled { messages, next, .. } = read_ahead.take(portion);
+            let Pulled { messages, next, .. } = read_ahead.take(limit);
             let size: usize = messages.iter().map(|it| it.record.len()).sum();
             prop_assert!((1..=count).contains(&messages.len()) && (size <= bytes || messages.len() == 1));
             got.extend(messages.into_iter().map(|it| (it.offset, it.record)));
