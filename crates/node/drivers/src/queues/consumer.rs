@@ -30,16 +30,16 @@ pub struct Consumer {
     pub(super) woken: Arc<Notify>,
     /// Counts fetches. A fetch ends when the next one begins.
     pub(super) turn: AtomicUsize,
-    places: Mutex<BTreeMap<QueueId, Place>>,
+    slots: Mutex<BTreeMap<QueueId, QueueSlot>>,
 }
 
 /// A queue that the consumer has named.
 #[derive(Debug)]
-struct Place {
+struct QueueSlot {
     /// False if the consumer only settles what it still holds.
     is_read: bool,
     queue: Option<Arc<LedQueue>>,
-    /// The consumer reads once this version is stored. The queue may have been reset before it came.
+    /// The consumer reads only once this version is stored, because the queue may have been reset before the consumer came.
     verified_at: Option<u64>,
     _permit: OwnedSemaphorePermit,
 }
@@ -79,9 +79,9 @@ impl Consumer {
             group,
             name,
             style: Style::Batches,
-            woken: Default::default(),
-            turn: Default::default(),
-            places: Default::default(),
+            woken: Arc::default(),
+            turn: AtomicUsize::new(0),
+            slots: Mutex::default(),
         }
     }
 
@@ -93,12 +93,12 @@ impl Consumer {
 
     /// Adds a queue to those that the consumer reads.
     pub fn subscribe(&self, id: QueueId) -> Result<(), TooManyQueues> {
-        match self.places.lock().entry(id) {
-            Entry::Occupied(place) => place.into_mut().is_read = true,
-            Entry::Vacant(place) => {
+        match self.slots.lock().entry(id) {
+            Entry::Occupied(slot) => slot.into_mut().is_read = true,
+            Entry::Vacant(slot) => {
                 let permit = self.driver.places.clone().try_acquire_owned();
                 let _permit = permit.map_err(|_| TooManyQueues)?;
-                place.insert(Place { is_read: true, queue: None, verified_at: None, _permit });
+                slot.insert(QueueSlot { is_read: true, queue: None, verified_at: None, _permit });
             }
         }
         Ok(())
@@ -106,13 +106,13 @@ impl Consumer {
 
     /// Stops reading some queues. The consumer keeps the records that it holds.
     pub fn unsubscribe(&self, which: impl Fn(&QueueId) -> bool) {
-        self.places.lock().retain(|id, place| {
+        self.slots.lock().retain(|id, slot| {
             if which(id) {
-                place.is_read = false;
-                place.verified_at = None;
+                slot.is_read = false;
+                slot.verified_at = None;
             }
-            self.leave_if_closed(place);
-            place.is_read || place.queue.is_some()
+            self.leave_if_closed(slot);
+            slot.is_read || slot.queue.is_some()
         });
     }
 
@@ -128,8 +128,8 @@ impl Consumer {
         self.next_turn();
         let now = self.driver.node.env.clock.monotonic();
         let rules = self.rules();
-        let places = std::mem::take(&mut *self.places.lock());
-        for queue in places.into_values().filter_map(|place| place.queue) {
+        let slots = std::mem::take(&mut *self.slots.lock());
+        for queue in slots.into_values().filter_map(|slot| slot.queue) {
             queue.change(&rules, |machine| machine.abandon(&self.name, now, &rules));
             queue.leave(&self.woken);
         }
@@ -148,6 +148,7 @@ impl Consumer {
         self.driver.queue_rules(&self.group, self.style)
     }
 
+    /// Applies verdicts to a queue's state machine. Returns the queue, and the version that has to be stored.
     fn apply(
         &self,
         id: QueueId,
@@ -160,52 +161,58 @@ impl Consumer {
             return Err(SettleError::NoRenewal);
         }
 
-        let not_held = NotHeld(settlements.first().map_or(Offset::ZERO, |first| first.0.start));
-        let queue = self.places.lock().get(&id).and_then(|place| place.queue.clone());
+        let first_offset = settlements.first().map_or(Offset::ZERO, |(offsets, _)| offsets.start);
+        let not_held = NotHeld(first_offset);
+        let queue = self.slots.lock().get(&id).and_then(|slot| slot.queue.clone());
         let queue = queue.filter(|queue| queue.is_current()).ok_or(not_held)?;
+
         let now = self.driver.node.env.clock.monotonic();
         let rules = self.rules();
-        let version = queue.change(&rules, |machine| {
+        let settled = queue.change(&rules, |machine| {
             machine.settle(&self.name, settlements, (now, &rules)).map(|()| machine.version())
         });
-        Ok((queue, version.ok_or(not_held)??))
+        // A queue that is still loading has no held records.
+        let version = settled.unwrap_or(Err(not_held))?;
+        Ok((queue, version))
     }
 
     /// The queues that the consumer reads. Opens those that are not open.
     pub(super) fn sources(&self) -> Vec<Source> {
-        let mut places = self.places.lock();
-        let read = places.iter_mut().filter(|(_, place)| place.is_read);
-        read.map(|(&id, place)| (id, self.open(id, place))).collect()
+        let mut slots = self.slots.lock();
+        let read = slots.iter_mut().filter(|(_, slot)| slot.is_read);
+        read.map(|(&id, slot)| (id, self.open(id, slot))).collect()
     }
 
-    /// One of the [`Consumer::sources`].
+    /// A queue that the consumer has named. Opens it if it is not open.
     pub(super) fn source(&self, id: QueueId) -> Opened {
-        self.places.lock().get_mut(&id).map_or(Ok(None), |place| self.open(id, place))
+        self.slots.lock().get_mut(&id).map_or(Ok(None), |slot| self.open(id, slot))
     }
 
-    /// Has the open queues find out whether they were reset.
+    /// Makes each open queue check whether its stored state was reset.
     pub(super) fn verify(&self) {
-        for queue in self.places.lock().values().filter_map(|place| place.queue.as_ref()) {
+        for queue in self.slots.lock().values().filter_map(|slot| slot.queue.as_ref()) {
             queue.verify();
         }
     }
 
-    fn open(&self, id: QueueId, place: &mut Place) -> Opened {
-        self.leave_if_closed(place);
+    /// Joins a queue if necessary. Returns it once a write has proved that its stored state was not reset.
+    fn open(&self, id: QueueId, slot: &mut QueueSlot) -> Opened {
+        self.leave_if_closed(slot);
         let partition = self.partition(id)?;
         let join = || self.driver.join(&self.group, self.style, id, partition, self.woken.clone());
-        let queue = place.queue.get_or_insert_with(join);
-        let version = *place.verified_at.get_or_insert_with(|| queue.verify());
+        let queue = slot.queue.get_or_insert_with(join);
+        let version = *slot.verified_at.get_or_insert_with(|| queue.verify());
         Ok(queue.has_stored(version).then(|| queue.clone()))
     }
 
-    fn leave_if_closed(&self, place: &mut Place) {
-        if let Some(queue) = place.queue.take_if(|queue| !queue.is_current()) {
+    fn leave_if_closed(&self, slot: &mut QueueSlot) {
+        if let Some(queue) = slot.queue.take_if(|queue| !queue.is_current()) {
             queue.leave(&self.woken);
-            place.verified_at = None;
+            slot.verified_at = None;
         }
     }
 
+    /// The partition of a queue. Fails unless this broker leads it and is in contact with its cluster.
     fn partition(&self, id: QueueId) -> Result<Arc<Partition>, PartitionError> {
         // Another leader may be delivering the same records.
         if self.driver.node.is_cut_off() {
@@ -226,10 +233,9 @@ impl Queues {
             let (queue, version) = applied?;
             tokio::select! {
                 biased;
-                is_stored = queue.stored(version) => match is_stored {
-                    true => Ok(()),
-                    false => Err(PartitionError::NotLeader.into()),
-                },
+                is_stored = queue.stored(version) => {
+                    if is_stored { Ok(()) } else { Err(PartitionError::NotLeader.into()) }
+                }
                 () = sleep_until(until) => Err(SettleError::TimedOut),
             }
         }

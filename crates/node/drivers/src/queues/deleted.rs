@@ -97,6 +97,7 @@ impl Queues {
         }
     }
 
+    /// Reports the records of a deleted topic that still waited for readers. Asks the leaders of the state topic for their counts.
     async fn report_deleted(
         self: Arc<Queues>,
         mut deleted: Deleted,
@@ -121,18 +122,14 @@ impl Queues {
             deleted.waiting.entry((name, partition)).or_insert(count);
         }
 
-        let report = |reader, partition, count| {
-            self.delays.drops.report(
-                reader,
-                (&deleted.name, partition),
-                Reason::TopicDeleted,
-                count,
-            );
+        let report = |reader, group: &str, partition, count| {
+            let reason = Reason::TopicDeleted;
+            self.delays.drops.report(reader, group, &deleted.name, partition, reason, count);
         };
 
-        let is_temporary = queue
-            .as_ref()
-            .is_some_and(|it| it.declared.owner.is_some() || it.declared.is_auto_delete);
+        let is_temporary = queue.as_deref().is_some_and(|queue| {
+            queue.owns_topic && (queue.declared.owner.is_some() || queue.was_consumed)
+        });
         for &(partition, start, end) in &deleted.extents {
             // Each priority passes over all offsets. One that was never opened has done nothing.
             let levels = queue.iter().flat_map(|it| progress_names(it));
@@ -142,12 +139,12 @@ impl Queues {
             if is_temporary {
                 note_temporary_queue(&deleted.name, count);
             } else {
-                report((Reader::Queue, ""), partition, count);
+                report(Reader::Queue, "", partition, count);
             }
         }
 
         for ((name, partition), count) in &deleted.waiting {
-            report((reader_of(name, false), keyed::group_of(name)), *partition, *count);
+            report(reader_of(name, false), keyed::group_of(name), *partition, *count);
         }
     }
 }
@@ -159,6 +156,8 @@ fn note_temporary_queue(topic: &str, messages: i64) {
     activity::drops::note("", "queue_ended", messages.try_into().unwrap_or(0), about);
 }
 
+/// The offsets that a partition of a deleted topic had.
 fn held(extents: &[Extent], partition: i32) -> Option<std::ops::Range<Offset>> {
-    extents.iter().find(|it| it.0 == partition).map(|it| Offset(it.1)..Offset(it.2))
+    let &(_, start, end) = extents.iter().find(|(number, ..)| *number == partition)?;
+    Some(Offset(start)..Offset(end))
 }
