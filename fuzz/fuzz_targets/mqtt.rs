@@ -2,7 +2,7 @@
 #![no_main]
 
 use bytes::Bytes;
-use mqtt::codec::encode::{self, Outgoing};
+use mqtt::codec::encode::{self, Outgoing, Recipient};
 use mqtt::codec;
 use mqtt::codec::packets::{Packet, Version};
 use mqtt::limits;
@@ -31,26 +31,26 @@ mod machine {
 pub struct PartitionId;
 
 mod session {
-    pub(crate) use crate::wishes as subscribing;
+    pub(crate) use crate::requests as subscribing;
 }
 
-mod wishes {
+mod requests {
     #![allow(dead_code, reason = "the codec only fills these in")]
 
     use crate::machine::Subscription;
 
     #[derive(Debug)]
-    pub enum Retaining {
+    pub enum RetainHandling {
         Always,
         IfNew,
         Never,
     }
 
     #[derive(Debug)]
-    pub struct Wish {
+    pub struct SubscriptionRequest {
         pub group: Option<String>,
         pub subscription: Subscription,
-        pub retaining: Retaining,
+        pub retain_handling: RetainHandling,
     }
 }
 
@@ -64,12 +64,12 @@ fn check(data: &[u8]) {
     for version in [Version::V31, Version::V311, Version::V5] {
         match codec::packet(&frame, version) {
             Ok(Packet::Publish(it)) if !it.message.name.is_empty() => survives(&it.message, version),
-            Ok(Packet::Subscribe(_, wishes)) => {
-                for filter in wishes.iter().flatten().map(|it| &*it.subscription.filter) {
+            Ok(Packet::Subscribe(_, requests)) => {
+                for filter in requests.iter().flatten().map(|it| &*it.subscription.filter) {
                     let mut trie = names::Trie::<_>::default();
                     trie.update(filter, |it| *it = Some(()));
                     let name = filter.replace(['+', '#'], "x");
-let mut is_found = false;
+                    let mut is_found = false;
                     trie.select(&name, &mut |()| is_found = true);
                     assert!(is_found && names::matches(filter, &name));
                 }
@@ -81,10 +81,10 @@ let mut is_found = false;
 
 fn survives(message: &machine::Message, version: Version) {
     let qos = message.qos;
-let is_retained = message.is_retained;
-let mut out = Vec::new();
+    let is_retained = message.is_retained;
+    let mut out = Vec::new();
     let outgoing = Outgoing { message, qos, id: 1, is_retained, is_repeated: false, subscription_ids: &[], now_ms: 0 };
-    assert!(encode::publish(&mut out, (version, usize::MAX), &outgoing));
+    assert!(encode::publish(&mut out, Recipient { version, bytes_max: usize::MAX }, &outgoing));
     out.extend_from_slice(&message.payload);
     assert_eq!(codec::frame_len(&out), Ok(Some(out.len())));
     assert!(matches!(codec::packet(&out.into(), version), Ok(Packet::Publish(it)) if it.message == *message));

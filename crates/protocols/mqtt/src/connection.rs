@@ -2,6 +2,8 @@
 //!
 //! Requests take effect in the order of their arrival, also if the socket closes right after them. Acknowledgements of
 //! the client and its pings do not wait in that line.
+//!
+//! A connection only moves forward through its [`Phase`]s: open, taken over, ending. It can skip the second.
 
 mod deadlines;
 mod delivering;
@@ -28,31 +30,35 @@ use self::framing::{next_frame, note_limit};
 use self::intake::{Intake, Request};
 use self::pacing::{Deadlines, Saving};
 use self::window::Window;
+use crate::codec::encode::Recipient;
 use crate::codec::packets::{Ack, Fault, Packet, Reason, Version};
 use crate::codec::{self, encode};
 use crate::limits::{ANSWER_BYTES_MAX, EVICTED_TIME, READS_MAX, TAKEOVER_READ_TIME};
 use crate::machine::{Progress, Release};
-use crate::session::Session;
-use crate::session::subscribing::Wish;
+use crate::session::subscribing::SubscriptionRequest;
+use crate::session::{ResumedProgress, Session};
 
 /// What CONNECT and CONNACK have settled.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Terms {
+pub(crate) struct Negotiated {
     pub version: Version,
     pub is_bridge: bool,
     pub keep_alive_seconds: u16,
     /// The most messages that the client has not acknowledged.
     pub window: u16,
     pub expiry_seconds: u32,
+    /// The largest packet that the client accepts.
     pub sent_bytes_max: u32,
+    /// The largest packet that the broker accepts.
     pub received_bytes_max: u32,
 }
 
+/// The state of one connection.
 pub(crate) struct Client {
     stream: Stream,
     input: Input,
     output: Output,
-    terms: Terms,
+    negotiated: Negotiated,
     session: Session,
     logout: Logout,
     backlog: Backlog,
@@ -60,27 +66,52 @@ pub(crate) struct Client {
     window: Window,
     saving: Saving,
     deadlines: Deadlines,
-    /// Once it is set, nothing is read or delivered. The connection ends when its requests are done.
-    ending: Option<End>,
-    /// A write has failed. What the client has sent before may still be readable.
-    is_deaf: bool,
+    phase: Phase,
+    /// A write has failed, so all output is discarded. What the client has sent before may still be readable.
+    is_write_closed: bool,
     /// Something has changed that an earlier step of the same poll waited for.
-    again: bool,
+    needs_another_poll: bool,
 }
 
+/// Where a connection is in its life. In every phase, it carries out the requests that it has read.
+#[derive(Clone, Copy, Debug)]
+enum Phase {
+    /// The connection reads packets and delivers messages.
+    Open,
+    /// Another connection has claimed the client id. This one delivers nothing, but reads what has already arrived:
+    /// the client may have sent messages and DISCONNECT before it connected again.
+    TakenOver,
+    /// The connection neither reads nor delivers. It closes when its requests are done.
+    Ending(End),
+}
+
+/// Why a connection has stopped reading for now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ReadStop {
+    /// The connection has read all that has arrived.
+    Drained,
+    /// The connection lacks room for more, or has used up its turn.
+    Paused,
+}
+
+/// Why a connection ends.
 #[derive(Clone, Copy, Debug)]
 enum End {
     /// The client has sent DISCONNECT.
-    Disconnected {
-        keeps_will: bool,
-    },
+    Disconnected { keeps_will: bool },
+    /// The socket is closed without a DISCONNECT.
     Closed,
+    /// The broker ends the connection, and tells the client why.
     Fault(Fault),
 }
 
-/// A request that the connection waits for, doing nothing else.
-enum Errand {
-    Subscribe(u16, Vec<Option<Wish>>),
+/// A request that the connection awaits, doing nothing else meanwhile.
+enum BlockingRequest {
+    Subscribe {
+        id: u16,
+        requests: Vec<Option<SubscriptionRequest>>,
+    },
+    /// Prepares the topic that stores messages with this MQTT topic name.
     CreateTopicFor(String),
 }
 
@@ -119,187 +150,241 @@ fn fault_of(eviction: Eviction) -> Fault {
     }
 }
 
-impl Terms {
-    fn sent(self) -> (Version, usize) {
-        (self.version, self.sent_bytes_max as usize)
+impl Negotiated {
+    fn recipient(self) -> Recipient {
+        Recipient { version: self.version, bytes_max: self.sent_bytes_max as usize }
+    }
+}
+
+impl Phase {
+    /// Why the connection ends, once that is decided.
+    fn end(self) -> Option<End> {
+        match self {
+            Phase::Open | Phase::TakenOver => None,
+            Phase::Ending(end) => Some(end),
+        }
+    }
+
+    fn is_ending(self) -> bool {
+        matches!(self, Phase::Ending(_))
     }
 }
 
 impl Client {
     pub(crate) fn new(
-        (stream, input, output): (Stream, Input, Output),
-        terms: Terms,
+        stream: Stream,
+        input: Input,
+        output: Output,
+        negotiated: Negotiated,
         session: Session,
-        resumed: Option<(Progress, bool)>,
+        resumed: Option<ResumedProgress>,
     ) -> Box<Client> {
-        let (Progress { sent, last_id, received, outboxes, .. }, is_stale) =
-            resumed.unwrap_or_default();
+        let ResumedProgress { progress, is_stale } = resumed.unwrap_or_default();
+        let Progress { sent, last_id, received, outboxes, .. } = progress;
         Box::new(Client {
             stream,
             input,
             output,
-            terms,
+            negotiated,
             intake: Intake::new(received, outboxes, session.is_recovered()),
             logout: session.agent().logout(),
             backlog: Backlog::default(),
             session,
             window: Window::new(sent, last_id, is_stale),
-            saving: Saving::new(terms.expiry_seconds > 0),
-            deadlines: Deadlines::new(terms.keep_alive_seconds),
-            ending: None,
-            is_deaf: false,
-            again: false,
+            saving: Saving::new(negotiated.expiry_seconds > 0),
+            deadlines: Deadlines::new(negotiated.keep_alive_seconds),
+            phase: Phase::Open,
+            is_write_closed: false,
+            needs_another_poll: false,
         })
     }
 
+    /// Serves the connection until it ends, and then releases its session.
     pub(crate) async fn run(mut self: Box<Client>) {
         let end = loop {
-            let errand = poll_fn(|context| {
-                self.poll(context).transpose().map_or(Poll::Pending, Poll::Ready)
+            let request = poll_fn(|context| match self.poll(context) {
+                Ok(None) => Poll::Pending,
+                Ok(Some(request)) => Poll::Ready(Ok(request)),
+                Err(end) => Poll::Ready(Err(end)),
             })
             .await;
-            let outcome = match errand {
-                Ok(errand) => Box::pin(self.run_errand(errand)).await,
+
+            let outcome = match request {
+                Ok(request) => Box::pin(self.run_blocking(request)).await,
                 Err(end) => Err(end),
             };
             if let Err(end) = outcome {
-                break self.ending.unwrap_or(end);
+                // A reason that was decided earlier, such as a DISCONNECT, takes precedence.
+                break self.phase.end().unwrap_or(end);
             }
         };
         Box::pin(self.close(end)).await;
     }
 
-    async fn run_errand(&mut self, errand: Errand) -> Result<(), End> {
-        match errand {
-            Errand::Subscribe(id, wishes) => self.subscribe(id, wishes).await?,
-            Errand::CreateTopicFor(name) => self.session.prepare(&name).await?,
+    async fn run_blocking(&mut self, request: BlockingRequest) -> Result<(), End> {
+        match request {
+            BlockingRequest::Subscribe { id, requests } => self.subscribe(id, requests).await?,
+            BlockingRequest::CreateTopicFor(name) => self.session.prepare(&name).await?,
         }
-        self.deadlines.heard(self.terms.keep_alive_seconds);
+        self.deadlines.restart_keep_alive(self.negotiated.keep_alive_seconds);
         Ok(())
     }
 
-    /// Does all that can be done now. An error ends the connection at once.
-    fn poll(&mut self, context: &mut Context<'_>) -> Result<Option<Errand>, End> {
-        Reason::NOT_AUTHORIZED
-            .unless(self.logout.poll(context).is_pending(), "the login has ended")?;
-        let eviction = self.session.poll_eviction(context);
-
-        // The client may have sent messages and DISCONNECT before it has connected again.
-        let is_taken_over = eviction == Poll::Ready(Eviction::TakenOver);
-        if let Poll::Ready(eviction) = eviction {
-            self.ending = self.ending.or((!is_taken_over).then(|| fault_of(eviction).into()));
-            self.deadlines.end.get_or_insert_with(|| Deadline::after(EVICTED_TIME));
-            self.deadlines.reading.get_or_insert_with(|| Deadline::after(TAKEOVER_READ_TIME));
-        }
-
+    /// Does all that can be done now: reads, stores, delivers and writes. An error ends the connection at once.
+    fn poll(&mut self, context: &mut Context<'_>) -> Result<Option<BlockingRequest>, End> {
+        let is_logged_in = self.logout.poll(context).is_pending();
+        Reason::NOT_AUTHORIZED.unless(is_logged_in, "the login has ended")?;
+        self.poll_eviction(context);
         self.poll_save(context)?;
-        let mut is_drained = false;
-        if self.ending.is_none() && self.may_read() {
-            match self.poll_input(context) {
-                Ok(has_all) => is_drained = has_all,
-                Err(end) => self.ending = Some(end),
-            }
-        }
 
-        if is_taken_over && (is_drained || self.deadlines.reading.is_some_and(|it| it.has_passed()))
-        {
-            self.ending.get_or_insert(fault_of(Eviction::TakenOver).into());
-        }
+        self.read(context);
+        let was_reading_paused = !self.may_read();
+        let blocking = self.poll_intake(context)?;
 
-        let was_paused = !self.may_read();
-        let errand = self.poll_intake(context)?;
-        // Its last messages may wait for a long time.
-        if self.ending.is_some() && self.session.is_held() {
+        // The last requests may wait for a disk for a long time, so other members take the shared messages over.
+        if self.phase.is_ending() && self.session.is_held() {
             self.session.stop_sharing();
             self.window.return_leases();
         }
 
-        let is_served = self.ending.is_none() && !self.is_deaf && !is_taken_over;
-        let is_blocked = is_served && self.poll_deliveries(context)?;
+        let is_delivery_blocked = match self.phase {
+            Phase::Open if !self.is_write_closed => self.poll_deliveries(context)?,
+            Phase::Open | Phase::TakenOver | Phase::Ending(_) => false,
+        };
         self.begin_save(context)?;
         self.send(context);
-        self.input.settle(
-            self.intake.bytes,
-            self.ending.is_none() && errand.is_none() && self.may_read(),
-        );
-        if let Some(end) = self.ending.filter(|_| self.intake.is_idle() && errand.is_none()) {
+
+        let is_reading = !self.phase.is_ending() && blocking.is_none() && self.may_read();
+        self.input.settle(self.intake.bytes, is_reading);
+        if let Phase::Ending(end) = self.phase
+            && self.intake.is_idle()
+            && blocking.is_none()
+        {
             return Err(end);
         }
 
-        self.poll_deadlines(context, is_blocked)?;
-        if std::mem::take(&mut self.again)
-            || (was_paused && self.may_read())
-            || (is_blocked && self.may_deliver())
-        {
+        self.poll_deadlines(context, is_delivery_blocked)?;
+
+        let can_read_again = was_reading_paused && self.may_read();
+        let can_deliver_again = is_delivery_blocked && self.may_deliver();
+        if std::mem::take(&mut self.needs_another_poll) || can_read_again || can_deliver_again {
             context.waker().wake_by_ref();
         }
-        Ok(errand)
+        Ok(blocking)
     }
 
+    /// Leaves [`Phase::Open`] once the session is evicted, and starts the time limits for that.
+    fn poll_eviction(&mut self, context: &Context<'_>) {
+        let Poll::Ready(eviction) = self.session.poll_eviction(context) else { return };
+        if matches!(self.phase, Phase::Open) {
+            self.phase = match eviction {
+                Eviction::TakenOver => Phase::TakenOver,
+                _ => Phase::Ending(fault_of(eviction).into()),
+            };
+        }
+        self.deadlines.end.get_or_insert_with(|| Deadline::after(EVICTED_TIME));
+        self.deadlines.reading.get_or_insert_with(|| Deadline::after(TAKEOVER_READ_TIME));
+    }
+
+    /// Reads packets if the phase allows it. Moves to [`Phase::Ending`] after the last one.
+    fn read(&mut self, context: &mut Context<'_>) {
+        if self.phase.is_ending() {
+            return;
+        }
+
+        let outcome = if self.may_read() { self.poll_input(context) } else { Ok(ReadStop::Paused) };
+        match (outcome, self.phase) {
+            (Err(end), _) => self.phase = Phase::Ending(end),
+            (Ok(stop), Phase::TakenOver) => {
+                if stop == ReadStop::Drained
+                    || self.deadlines.reading.is_some_and(|it| it.has_passed())
+                {
+                    self.phase = Phase::Ending(fault_of(Eviction::TakenOver).into());
+                }
+            }
+            (Ok(_), Phase::Open | Phase::Ending(_)) => {}
+        }
+    }
+
+    /// Writes the output to the socket. Ends the connection if the node cannot afford what stays unsent.
     fn send(&mut self, context: &mut Context<'_>) {
-        let sent = (!self.is_deaf)
-            .then(|| self.output.poll_send(context, &mut self.stream, self.saving.done));
-        let unsent = self.output.unsent().filter(|_| matches!(sent, Some(Poll::Pending)));
+        let mut is_socket_full = false;
+        if !self.is_write_closed {
+            match self.output.poll_send(context, &mut self.stream, self.saving.done) {
+                Poll::Ready(Ok(())) => {}
+                Poll::Ready(Err(_)) => self.is_write_closed = true,
+                Poll::Pending => is_socket_full = true,
+            }
+        }
+
+        let unsent = if is_socket_full { self.output.unsent() } else { None };
         let is_in_the_way = self.backlog.is_in_the_way(
             context,
             (self.session.agent().gateway().budget(), "mqtt"),
             unsent,
         );
-        if is_in_the_way || matches!(sent, None | Some(Poll::Ready(Err(_)))) {
+        self.is_write_closed |= is_in_the_way;
+        if self.is_write_closed {
             self.output = Output::default();
-            self.is_deaf = true;
         }
 
         if is_in_the_way {
             self.session.stall();
-            self.ending =
-                Some(self.ending.filter(|it| !matches!(it, End::Fault(_))).unwrap_or(End::Closed));
+            // A DISCONNECT of the client still decides about the will. A fault can no longer be sent.
+            if !matches!(self.phase, Phase::Ending(End::Disconnected { .. })) {
+                self.phase = Phase::Ending(End::Closed);
+            }
         }
     }
 
+    /// Whether there is room for more requests and for their answers.
     fn may_read(&self) -> bool {
         !self.intake.is_full() && self.output.own_len() < ANSWER_BYTES_MAX
     }
 
-    /// Returns whether it has read all that has arrived.
-    fn poll_input(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
+    /// Reads from the socket, and handles each complete packet.
+    fn poll_input(&mut self, context: &mut Context<'_>) -> Result<ReadStop, End> {
+        const TOO_LARGE: &str = "the packet is larger than mqtt.max.packet.bytes";
+        let bytes_max = self.negotiated.received_bytes_max as usize;
+
         for _ in 0..READS_MAX {
-            while let Some(frame) = next_frame(
-                &mut self.input,
-                self.terms.received_bytes_max as usize,
-                "the packet is larger than mqtt.max.packet.bytes",
-            )? {
+            while let Some(frame) = next_frame(&mut self.input, bytes_max, TOO_LARGE)? {
                 self.deadlines.packet = None;
-                self.take(codec::packet(&frame, self.terms.version)?, frame.len())?;
+                let packet = codec::packet(&frame, self.negotiated.version)?;
+                self.take_packet(packet, frame.len())?;
                 if !self.may_read() {
-                    return Ok(false);
+                    return Ok(ReadStop::Paused);
                 }
             }
 
-            let rest = codec::frame_len(self.input.bytes())?.unwrap_or(0);
+            let next_len = codec::frame_len(self.input.bytes())?.unwrap_or(0);
             let budget = self.session.agent().gateway().budget();
-            if self.input.poll_room(context, budget, self.intake.bytes, rest).is_pending() {
-                return Ok(false);
+            if self.input.poll_room(context, budget, self.intake.bytes, next_len).is_pending() {
+                return Ok(ReadStop::Paused);
             }
 
             match self.input.poll_fill(context, &mut self.stream) {
-                Poll::Ready(Ok(())) => self.deadlines.heard(self.terms.keep_alive_seconds),
+                Poll::Ready(Ok(())) => {
+                    self.deadlines.restart_keep_alive(self.negotiated.keep_alive_seconds)
+                }
                 Poll::Ready(Err(_)) => return Err(End::Closed),
-                Poll::Pending => return Ok(true),
+                Poll::Pending => return Ok(ReadStop::Drained),
             }
         }
-        self.again = true;
-        Ok(false)
+
+        self.needs_another_poll = true;
+        Ok(ReadStop::Paused)
     }
 
-    fn take(&mut self, packet: Packet, bytes: usize) -> Result<(), End> {
+    /// Queues a request, or handles a packet that does not wait in line. `bytes` is the size of the packet.
+    fn take_packet(&mut self, packet: Packet, bytes: usize) -> Result<(), End> {
         match packet {
             Packet::Publish(publish) => self.take_publish(publish, bytes)?,
             Packet::Ack(Ack::Released, id, _) => self.intake.push(Request::Release(id), bytes),
             Packet::Ack(kind, id, reason) => self.take_ack(kind, id, reason),
-            Packet::Subscribe(id, wishes) => {
-                let bytes = bytes + size_of_val(&*wishes);
-                self.intake.push(Request::Subscribe(id, wishes), bytes);
+            Packet::Subscribe(id, requests) => {
+                let bytes = bytes + size_of_val(&*requests);
+                self.intake.push(Request::Subscribe(id, requests), bytes);
             }
             Packet::Unsubscribe(id, filters) => {
                 let bytes = bytes + size_of_val(&*filters);
@@ -308,12 +393,7 @@ impl Client {
             Packet::Ping => self.output.tail().extend(encode::PINGRESP),
             Packet::Disconnect(reason, expiry_seconds) => {
                 if let Some(seconds) = expiry_seconds {
-                    let most = self.session.agent().gateway().config().mqtt.expiry_seconds_max;
-                    let seconds = seconds.min(most);
-                    let may_last = self.terms.expiry_seconds > 0 || seconds == 0;
-                    Reason::PROTOCOL_ERROR
-                        .unless(may_last, "the session began without an expiry interval")?;
-                    self.terms.expiry_seconds = seconds;
+                    self.change_expiry(seconds)?;
                 }
                 return Err(End::Disconnected { keeps_will: reason != Reason::SUCCESS });
             }
@@ -321,6 +401,18 @@ impl Client {
         Ok(())
     }
 
+    /// Applies the session expiry interval of a DISCONNECT.
+    fn change_expiry(&mut self, seconds: u32) -> Result<(), Fault> {
+        let seconds_max = self.session.agent().gateway().config().mqtt.expiry_seconds_max;
+        let seconds = seconds.min(seconds_max);
+        let is_allowed = self.negotiated.expiry_seconds > 0 || seconds == 0;
+        Reason::PROTOCOL_ERROR
+            .unless(is_allowed, "the session began without an expiry interval")?;
+        self.negotiated.expiry_seconds = seconds;
+        Ok(())
+    }
+
+    /// Releases the session, sends the last packets, and closes the socket.
     async fn close(self: Box<Client>, end: End) {
         tracing::debug!(client = &**self.session.agent().client(), ?end, "MQTT connection ends");
         if let End::Fault(fault) = end {
@@ -328,15 +420,18 @@ impl Client {
         }
 
         let progress = self.progress();
-        let Client { stream, mut output, terms, session, saving, window, intake, .. } = *self;
+        let Client { stream, mut output, negotiated, session, saving, window, intake, .. } = *self;
         let is_revoked = session.agent().gateway().guard().is_revoked(session.agent().caller());
         let keeps_will = !is_revoked && !matches!(end, End::Disconnected { keeps_will: false });
-        session.release(progress, Release { keeps_will, expiry_seconds: terms.expiry_seconds });
+        session
+            .release(progress, Release { keeps_will, expiry_seconds: negotiated.expiry_seconds });
+
         output.drop_held(saving.done);
         intake.abandon();
         drop((window, saving));
+
         if let End::Fault(fault) = end {
-            encode::disconnect(output.tail(), terms.sent(), fault);
+            encode::disconnect(output.tail(), negotiated.recipient(), fault);
         }
         linger(stream, output).await;
     }

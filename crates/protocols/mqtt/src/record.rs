@@ -41,10 +41,11 @@ pub(crate) fn key_of<'a>(rule: &Rule, name: &'a str) -> &'a [u8] {
     name.strip_prefix(&*rule.prefix).unwrap_or(name).as_bytes()
 }
 
-/// `more` is one further header.
+/// Adds a message to a batch as a record. `more` is the name and value of one further header.
 pub(crate) fn push(
     batch: &mut BatchBuilder,
-    (now, key): (Timestamp, &[u8]),
+    now: Timestamp,
+    key: &[u8],
     message: &Message,
     publisher: &str,
     more: Option<(&str, &str)>,

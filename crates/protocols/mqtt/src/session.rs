@@ -1,6 +1,6 @@
 //! A session at the connection that holds it: claiming, saving and releasing it.
 //!
-//! The front end keeps the packets that are under way, and this keeps the subscriptions and the cursors. A save stores
+//! The connection keeps the packets that are under way, and the session keeps the subscriptions and the cursors. A save stores
 //! both as they are at one moment.
 
 mod catching_up;
@@ -11,7 +11,6 @@ pub(crate) mod publishing;
 mod rewinding;
 pub(crate) mod subscribing;
 
-use crate::agent::MqttAgent;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -24,6 +23,7 @@ use gateway::{
     Eviction, Flow, Kind, PartitionId, Response, Result, Spawned, incomplete, unavailable,
 };
 
+use crate::agent::MqttAgent;
 use crate::driver::client::ShardClient;
 use crate::driver::inbox::{Chunk, Inbox};
 use crate::machine::{
@@ -37,7 +37,7 @@ const CLAIMS_MAX: usize = 8;
 
 /// What a new connection asks for.
 #[derive(Debug)]
-pub struct Arrival {
+pub struct AttachRequest {
     /// The level of its protocol.
     pub level: u8,
     /// Whether an earlier session ends.
@@ -50,11 +50,21 @@ pub struct Arrival {
     pub window: u16,
 }
 
+/// How far a session that goes on had come.
+#[derive(Debug, Default)]
+pub struct ResumedProgress {
+    /// What the last save has stored.
+    pub progress: Progress,
+    /// Whether the client may have seen more than that.
+    pub is_stale: bool,
+}
+
 /// The session of the agent's client id. Dropping it releases it.
 pub struct Session {
     pub(crate) agent: MqttAgent,
     pub(crate) flow: Flow,
     pub(crate) inbox: Arc<Inbox>,
+    /// Identifies this connection as the holder of the session.
     pub(crate) token: u64,
     /// The token of the session's first holder.
     pub(crate) birth: u64,
@@ -63,7 +73,7 @@ pub struct Session {
     pub(crate) window: u16,
     saves: u64,
     /// Sorted by slot.
-    pub(crate) subscriptions: Vec<(u64, Subscription)>,
+    pub(crate) subscriptions: Vec<SubscriptionSlot>,
     /// Only for a session with many subscriptions.
     directory: Option<Box<Directory>>,
     /// Only while it subscribes below `$SYS`.
@@ -75,13 +85,31 @@ pub struct Session {
     /// Where logs have lost their ends, until the front end has marked its messages.
     pub(crate) cuts: Marks,
     /// `None` while the session only takes what the feeds bring.
-    pub(crate) late: Option<Box<Late>>,
+    pub(crate) catch_up: Option<Box<CatchUp>>,
     /// The quota is used up.
     pub(crate) pause: Option<Box<Timer>>,
     /// Lets the sources of messages take turns.
     pub(crate) turn: usize,
-    /// What the release will say.
-    farewell: (Option<Box<Progress>>, Release),
+    /// The progress that the release will store.
+    final_progress: Option<Box<Progress>>,
+    /// What the release will say about the will and the expiry.
+    release: Release,
+}
+
+/// A subscription with its slot, the number by which this node knows it.
+pub(crate) struct SubscriptionSlot {
+    pub slot: u64,
+    pub subscription: Subscription,
+}
+
+/// The index of a slot in subscriptions that are sorted by slot.
+fn index_of(subscriptions: &[SubscriptionSlot], slot: u64) -> Option<usize> {
+    subscriptions.binary_search_by_key(&slot, |it| it.slot).ok()
+}
+
+/// The subscription in a slot. `subscriptions` is sorted by slot.
+fn in_slot(subscriptions: &[SubscriptionSlot], slot: u64) -> Option<&Subscription> {
+    Some(&subscriptions[index_of(subscriptions, slot)?].subscription)
 }
 
 /// The slots of a session's subscriptions by their texts, and their bytes.
@@ -93,7 +121,7 @@ struct Directory {
 /// What a subscriber of figures still gets.
 struct Figures {
     timer: Timer,
-    /// The last first.
+    /// The messages that are still to be sent, in reverse order.
     due: Vec<Message>,
     /// The slots of its subscriptions below `$SYS`.
     slots: Vec<u64>,
@@ -104,81 +132,117 @@ struct Figures {
 /// The chunk that is being sent.
 pub(crate) struct Current {
     pub chunk: Arc<Chunk>,
-    /// The places of its messages with the slots that have selected them, the last one first.
-    pub hits: Vec<(u32, u64)>,
+    /// The matches that are still to be sent, in reverse order.
+    pub hits: Vec<Hit>,
     /// Below this offset, the client was away.
     pub online_from: i64,
 }
 
-/// What a session reads by itself.
-#[derive(Default)]
-pub(crate) struct Late {
-    /// For each partition, until it is live: what the shard knew, and its end when the client came back.
-    pub backlog: Vec<(Backlog, i64)>,
-    pub read: Option<(PartitionId, i64, Spawned<Result<Response>>)>,
-    /// Subscriptions that get retained messages before anything else, with their slots and barriers.
-    pub owed: VecDeque<(u64, Owed, Marks)>,
-    /// The rest of a page for the first of them, and the name after which the next page begins.
-    pub page: Option<(VecDeque<Kept>, Option<String>)>,
-    pub next_page: Option<Spawned<Result<Page>>>,
-    pub doubts: Vec<Doubt>,
+/// A message of a chunk that a subscription matches. Hits sort by their messages.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Hit {
+    /// The index of the message in its chunk.
+    pub place: u32,
+    pub slot: u64,
 }
 
-/// A partition that may have lost its end since the session was stored.
-pub(crate) struct Doubt {
+/// What a session reads by itself, because the feeds do not bring it.
+#[derive(Default)]
+pub(crate) struct CatchUp {
+    /// One for each partition, until that is live.
+    pub backlog: Vec<PartitionBacklog>,
+    pub read: Option<PartitionRead>,
+    /// Subscriptions that get retained messages before anything else.
+    pub owed: VecDeque<OwedRetained>,
+    /// The rest of a page for the first subscription in `owed`.
+    pub page: Option<RetainedPage>,
+    pub next_page: Option<Spawned<Result<Page>>>,
+    pub epoch_checks: Vec<EpochCheck>,
+}
+
+/// What has waited in one partition while the client was away.
+pub(crate) struct PartitionBacklog {
+    /// Where the shard has found matching messages.
+    pub indexed: Backlog,
+    /// The end of the partition when the client came back.
+    pub online_from: i64,
+}
+
+/// A running read of a partition in which the session is behind.
+pub(crate) struct PartitionRead {
     pub partition: PartitionId,
-    /// The stored epoch, and where it has ended.
+    pub from: i64,
+    pub response: Spawned<Result<Response>>,
+}
+
+/// A subscription that has not got all its retained messages yet.
+pub(crate) struct OwedRetained {
+    pub slot: u64,
+    pub owed: Owed,
+    /// From these offsets on, the subscription gets messages from the partitions instead.
+    pub barrier: Marks,
+}
+
+/// Retained messages that are read and not sent yet.
+pub(crate) struct RetainedPage {
+    pub messages: VecDeque<Kept>,
+    /// The name after which the next page begins. `None` on the last page.
+    pub resume: Option<String>,
+}
+
+impl CatchUp {
+    pub(crate) fn backlog_of(&self, partition: PartitionId) -> Option<&PartitionBacklog> {
+        self.backlog.iter().find(|it| it.indexed.partition == partition)
+    }
+
+    pub(crate) fn forget_backlog(&mut self, partition: PartitionId) {
+        self.backlog.retain(|it| it.indexed.partition != partition);
+    }
+}
+
+/// Finds out whether a partition has lost its end since the session was stored.
+pub(crate) struct EpochCheck {
+    pub partition: PartitionId,
+    /// The leader epoch of the stored offsets.
     pub epoch: i32,
+    /// The offset at which that epoch has ended.
     pub end: Spawned<Result<i64>>,
 }
 
 impl Current {
+    /// The next message to send, with its offset.
     pub(crate) fn next_message(&self) -> Option<&(i64, Arc<Message>)> {
-        self.chunk.messages.get(self.hits.last()?.0 as usize)
+        self.chunk.messages.get(self.hits.last()?.place as usize)
     }
 
+    /// The partition and the offset of the next message to send.
     pub(crate) fn cursor(&self) -> Option<(PartitionId, i64)> {
-        Some((self.chunk.partition, self.next_message()?.0))
+        let (offset, _) = self.next_message()?;
+        Some((self.chunk.partition, *offset))
     }
 }
 
 impl MqttAgent {
-    /// Takes the session of this agent's client id, also from another connection. If the session goes on, this returns
-    /// its progress, and whether that is older than what its client has seen.
-    pub async fn attach(self, arrival: Arrival) -> Result<(Session, Option<(Progress, bool)>)> {
+    /// Takes the session of this agent's client id, also from another connection. If an earlier session goes on, this also
+    /// returns its progress.
+    pub async fn attach(
+        self,
+        request: AttachRequest,
+    ) -> Result<(Session, Option<ResumedProgress>)> {
         let fanout = self.fanout.clone();
         let gateway = self.gateway().clone();
-        let Arrival { level, is_clean, expiry_seconds, mut will, window } = arrival;
         let remote = &fanout.remote;
-        if let Some(Will { message, .. }) = will.as_deref() {
-            let config = gateway.config();
-            match self.require_publishing(&config.mqtt, &message.name) {
-                Err(error) if error.is(Kind::Denied) && is_silent(&config.mqtt, &message.name) => {
-                    will = None;
-                }
-                outcome => {
-                    outcome?;
-                    if let (1.., name) = split_delay(&message.name)? {
-                        remote.check_delay(&config, name)?;
-                    }
-                    self.pay(QuotaKind::Produce, crate::record::size_of(message)).await;
-                }
-            }
-        }
+        let AttachRequest { level, is_clean, expiry_seconds, will, window } = request;
 
+        let will = self.check_will(will).await?;
         if expiry_seconds > 0 && !self.has_names() {
-            let why = "A user who may neither publish nor subscribe cannot keep a session.";
-            gateway.guard().denied(
-                self.caller(),
-                "connect",
-                &format!("MQTT client {}", self.client()),
-                why,
-            );
-            return Err(Kind::Denied.because(why));
+            return Err(self.deny_connect(
+                "A user who may neither publish nor subscribe cannot keep a session.",
+            ));
         }
-
         self.require_service()?;
         remote.ensure_shards().await?;
+
         let node = gateway.node();
         let token = gateway.env().random.next_u64();
         let epoch = gateway.image().broker(node).ok_or_else(incomplete)?.epoch;
@@ -207,9 +271,10 @@ impl MqttAgent {
                     let shard =
                         shards.partition(remote.shard_of(client)?).ok_or_else(incomplete)?;
                     session.recovery = shard.safety.forced_epoch().0.unsigned_abs();
+
                     let is_stale = resumed.is_stale;
                     if let Some(progress) = session.resume(*resumed).await? {
-                        return Ok((session, Some((progress, is_stale))));
+                        return Ok((session, Some(ResumedProgress { progress, is_stale })));
                     }
                 }
                 Reply::Held(holder) => {
@@ -220,16 +285,11 @@ impl MqttAgent {
                 }
                 Reply::Foreign => {
                     let why = "The session of this client id belongs to another user.";
-                    gateway.guard().denied(
-                        session.agent.caller(),
-                        "connect",
-                        &format!("MQTT client {client}"),
-                        why,
-                    );
-                    return Err(Kind::Denied.because(why));
+                    return Err(session.agent.deny_connect(why));
                 }
                 Reply::Full => {
-                    return Err(Kind::Busy.because("The cluster has mqtt.max.sessions sessions, or the user has its share of them."));
+                    let why = "The cluster has mqtt.max.sessions sessions, or the user has its share of them.";
+                    return Err(Kind::Busy.because(why));
                 }
                 _ => return Err(incomplete()),
             }
@@ -238,6 +298,33 @@ impl MqttAgent {
         Err(unavailable(
             "other connections keep taking this client id, or the nodes have different rules",
         ))
+    }
+
+    /// Checks that the client may publish its will, and charges it to the quota. Returns `None` for a will that is dropped
+    /// silently.
+    async fn check_will(&self, will: Option<Box<Will>>) -> Result<Option<Box<Will>>> {
+        let Some(Will { message, .. }) = will.as_deref() else { return Ok(None) };
+        let config = self.gateway().config();
+        match self.require_publishing(&config.mqtt, &message.name) {
+            Err(error) if error.is(Kind::Denied) && is_silent(&config.mqtt, &message.name) => {
+                return Ok(None);
+            }
+            allowed => allowed?,
+        }
+
+        let (delay_seconds, name) = split_delay(&message.name)?;
+        if delay_seconds > 0 {
+            self.fanout.remote.check_delay(&config, name)?;
+        }
+        self.pay(QuotaKind::Produce, crate::record::size_of(message)).await;
+        Ok(will)
+    }
+
+    /// Writes a refused CONNECT to the audit log, and returns its error.
+    fn deny_connect(&self, why: &str) -> gateway::Error {
+        let resource = format!("MQTT client {}", self.client());
+        self.gateway().guard().denied(self.caller(), "connect", &resource, why);
+        Kind::Denied.because(why)
     }
 }
 
@@ -259,26 +346,27 @@ impl Session {
             unjoined_from: 0,
             current: None,
             cuts: Marks::new(),
-            late: None,
+            catch_up: None,
             pause: None,
             turn: 0,
-            farewell: (None, release),
+            final_progress: None,
+            release,
         }
     }
 
-    /// For whom it acts.
+    /// The agent of the session's client.
     #[must_use]
     pub fn agent(&self) -> &MqttAgent {
         &self.agent
     }
 
-    /// See [`Arrival::window`].
+    /// See [`AttachRequest::window`].
     #[must_use]
     pub fn window(&self) -> u16 {
         self.window
     }
 
-    /// Whether it may have gone on from an older state than its client knows, because a person has given up the newer ones.
+    /// Whether the session may have resumed from an older state than its client knows, because an operator has discarded the newer ones.
     #[must_use]
     pub fn is_recovered(&self) -> bool {
         self.recovery > 0
@@ -286,12 +374,12 @@ impl Session {
 
     /// Leaves the messages of its shared subscriptions to the other members.
     pub fn stop_sharing(&self) {
-        for (slot, subscription) in &self.subscriptions {
-            subscription
-                .membership
-                .iter()
-                .for_each(|it| self.agent.fanout.shares.leave(&it.share, *slot));
+        for SubscriptionSlot { slot, subscription } in &self.subscriptions {
+            if let Some(membership) = &subscription.membership {
+                self.agent.fanout.shares.leave(&membership.share, *slot);
+            }
         }
+        // Dropping a lease returns its message.
         while self.inbox.take_leased().is_some() {}
     }
 
@@ -301,7 +389,7 @@ impl Session {
         self.flow.is_held()
     }
 
-    /// Ready once the connection has to end. It also names the task that new messages wake.
+    /// Ready once the connection has to end. Polling also registers the task that new messages wake.
     pub fn poll_eviction(&self, context: &Context<'_>) -> Poll<Eviction> {
         self.inbox.poll_eviction(context)
     }
@@ -312,9 +400,9 @@ impl Session {
         self.has_unsaved_subscriptions
     }
 
-    /// Stores the session. It adds the cursors to the front end's part. One save is under way at a time.
+    /// Stores the session. This adds the cursors to the connection's part. One save is under way at a time.
     ///
-    /// After a failure, the connection has to end. [`Kind::NotHeld`] says that the session is another one's.
+    /// After a failure, the connection has to end. [`Kind::NotHeld`] says that another connection has the session.
     pub fn save(&mut self, progress: Progress) -> impl Future<Output = Result<()>> + Send + use<> {
         let agent = self.agent.clone();
         let flow = self.flow.clone();
@@ -336,7 +424,8 @@ impl Session {
     pub fn release(mut self, progress: Progress, release: Release) {
         // A save with the subscriptions may have failed.
         self.has_unsaved_subscriptions = release.expiry_seconds > 0;
-        self.farewell = (Some(Box::new(progress)), release);
+        self.final_progress = Some(Box::new(progress));
+        self.release = release;
     }
 
     pub(crate) fn remote(&self) -> &Arc<ShardClient> {
@@ -347,64 +436,83 @@ impl Session {
     pub(crate) fn filters(&self) -> impl Iterator<Item = (u64, &str)> {
         self.subscriptions
             .iter()
-            .filter(|it| it.1.membership.is_none())
-            .map(|(slot, it)| (*slot, &*it.filter))
+            .filter(|it| it.subscription.membership.is_none())
+            .map(|it| (it.slot, &*it.subscription.filter))
     }
 
-    /// Marks those sent messages whose records a log has lost, so that no new record is sent in their place. It has to be
-    /// called before each further message joins them.
+    /// Marks those sent messages whose records a log has lost, so that no new record is sent in their place. Call this
+    /// before each further message joins them.
     pub fn mark_lost<'a>(&mut self, sent: impl Iterator<Item = &'a mut Sent>) {
         if !self.cuts.is_empty() {
-            sent.for_each(|it| self.mark(it));
+            for sent in sent {
+                self.mark_if_lost(sent);
+            }
             self.cuts = Marks::new();
         }
     }
 
-    fn mark(&self, sent: &mut Sent) {
+    /// Makes the offset of a sent message invalid if it is at or beyond a cut.
+    fn mark_if_lost(&self, sent: &mut Sent) {
         if let Source::Record(partition, offset) | Source::Retained(_, partition, offset) =
             &mut sent.source
-            && self.cuts.iter().any(|it| it.0 == *partition && it.1 <= *offset)
+            && self.cuts.iter().any(|(cut, end)| *cut == *partition && *end <= *offset)
         {
             *offset = -1;
         }
     }
 
+    /// Whether a subscription that is not shared can match names with this prefix.
     pub(crate) fn reaches(&self, prefix: &str) -> bool {
-        self.filters().any(|it| names::reaches(it.1, prefix))
+        self.filters().any(|(_, filter)| names::reaches(filter, prefix))
     }
 
     pub(crate) fn subscription(&self, slot: u64) -> Option<&Subscription> {
-        Some(&self.subscriptions[self.subscriptions.binary_search_by_key(&slot, |it| it.0).ok()?].1)
+        in_slot(&self.subscriptions, slot)
     }
 
+    /// Makes the next save. It has the subscriptions only if they have changed.
     fn snapshot(&mut self, progress: Option<Progress>) -> Box<Save> {
-        let progress = progress.map(|mut progress| {
-            let epochs = self.epochs();
-            let mut cursors = self.agent.fanout.positions(|prefix| self.reaches(prefix));
-            self.take_cuts();
-            progress.sent.iter_mut().for_each(|it| self.mark(it));
-            self.inbox.cursors(&mut cursors);
-            cursors.extend(self.current.as_ref().and_then(Current::cursor));
-            let owed = self.late.iter().flat_map(|it| &it.owed).map(|it| it.1.clone()).collect();
-            Progress { cursors: cursors.into_iter().collect(), owed, epochs, ..progress }
-        });
-
-        if let Some(Progress { cursors, .. }) =
-            progress.as_ref().filter(|_| self.has_unsaved_subscriptions)
+        let progress = progress.map(|it| self.add_cursors(it));
+        if self.has_unsaved_subscriptions
+            && let Some(progress) = &progress
         {
-            // A start that the cursor has reached says nothing more.
-            for (_, Subscription { since, .. }) in &mut self.subscriptions {
-                since.retain(|(partition, start)| mark_of(cursors, *partition) < Some(*start));
-                since.shrink_to_fit();
-            }
-            self.directory.iter_mut().for_each(|it| it.measure(&self.subscriptions));
+            self.forget_reached_starts(&progress.cursors);
         }
 
-        let progress = progress.filter(|_| self.farewell.1.expiry_seconds > 0);
+        let progress = if self.release.expiry_seconds > 0 { progress } else { None };
         let subscriptions = std::mem::take(&mut self.has_unsaved_subscriptions)
-            .then(|| self.subscriptions.iter().map(|it| it.1.clone()).collect());
+            .then(|| self.subscriptions.iter().map(|it| it.subscription.clone()).collect());
         self.saves += 1;
         Box::new(Save { token: self.token, number: self.saves, subscriptions, progress })
+    }
+
+    /// Completes the connection's progress with the cursors, their epochs, and the retained messages that are owed.
+    fn add_cursors(&mut self, mut progress: Progress) -> Progress {
+        let epochs = self.epochs();
+        let mut cursors = self.agent.fanout.positions(|prefix| self.reaches(prefix));
+
+        self.take_cuts();
+        for sent in &mut progress.sent {
+            self.mark_if_lost(sent);
+        }
+
+        self.inbox.cursors(&mut cursors);
+        cursors.extend(self.current.as_ref().and_then(Current::cursor));
+        let owed = self.catch_up.iter().flat_map(|it| &it.owed).map(|it| it.owed.clone()).collect();
+        Progress { cursors: cursors.into_iter().collect(), owed, epochs, ..progress }
+    }
+
+    /// Drops the start offsets of subscriptions that the cursors have reached, because they exclude nothing any more.
+    fn forget_reached_starts(&mut self, cursors: &Marks) {
+        for SubscriptionSlot { subscription, .. } in &mut self.subscriptions {
+            subscription
+                .since
+                .retain(|(partition, start)| mark_of(cursors, *partition) < Some(*start));
+            subscription.since.shrink_to_fit();
+        }
+        if let Some(directory) = &mut self.directory {
+            directory.measure(&self.subscriptions);
+        }
     }
 }
 
@@ -418,9 +526,10 @@ fn size_of(Save { subscriptions, progress, .. }: &Save) -> usize {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        let progress = self.farewell.0.take();
-        let release = self.farewell.1;
+        let progress = self.final_progress.take();
+        let release = self.release;
         let save = self.snapshot(progress.map(|it| *it));
+
         let fanout = &self.agent.fanout;
         fanout.remove(self.filters());
         self.stop_sharing();

@@ -10,8 +10,8 @@ use insight::subscriptions::{self, RECEIVED_BYTES_MAX, Received, Subscriber};
 
 use crate::agent::MqttAgent;
 use crate::machine::{Progress, Subscription};
-use crate::session::subscribing::{Retaining, Wish};
-use crate::session::{Arrival, Session};
+use crate::session::subscribing::{RetainHandling, SubscriptionRequest};
+use crate::session::{AttachRequest, Session};
 
 /// About what a message takes beside its payload.
 const MESSAGE_BYTES: usize = 256;
@@ -36,12 +36,17 @@ impl MqttAgent {
         let client = format!("{}-{}", self.client(), random_text(gateway.env()));
         let agent =
             MqttAgent::new(Agent::new(gateway.clone(), self.caller().clone(), client.into()));
-        let arrival = Arrival { level: 5, is_clean: true, expiry_seconds: 0, will: None, window };
-        let (mut session, _) = agent.attach(arrival).await?;
+        let attach =
+            AttachRequest { level: 5, is_clean: true, expiry_seconds: 0, will: None, window };
+        let (mut session, _) = agent.attach(attach).await?;
         let subscription =
             Subscription { filter: filter.into(), qos: 1, ..Subscription::default() };
-        let wish = Wish { group: None, subscription, retaining: Retaining::Always };
-        session.subscribe(vec![wish]).await?.into_iter().collect::<Result<()>>()?;
+        let request = SubscriptionRequest {
+            group: None,
+            subscription,
+            retain_handling: RetainHandling::Always,
+        };
+        session.subscribe(vec![request]).await?.into_iter().collect::<Result<()>>()?;
 
         // Operators see only what is saved.
         session.save(Progress::default()).await?;

@@ -6,7 +6,7 @@ use super::packets::{Ack, Connect, Fault, Packet, Publish, Reason, Version, spli
 use super::property::*;
 use super::reader::{Reader, varint};
 use crate::machine::{Message, Subscription, Will};
-use crate::session::subscribing::{Retaining, Wish};
+use crate::session::subscribing::{RetainHandling, SubscriptionRequest};
 
 const MALFORMED: Reason = Reason::MALFORMED_PACKET;
 const PROTOCOL_ERROR: Reason = Reason::PROTOCOL_ERROR;
@@ -237,7 +237,7 @@ fn reason(reader: &mut Reader<'_>, version: Version) -> Result<Reason, Fault> {
 fn subscribe(reader: &mut Reader<'_>, version: Version) -> Result<Packet, Fault> {
     let packet_id = reader.id()?;
     let id = reader.properties(version, &[SUBSCRIPTION_ID])?.subscription_id;
-    let wishes = some(reader, |reader| {
+    let requests = some(reader, |reader| {
         let text = reader.text()?;
         let options = reader.byte()?;
         let reserved = if version == Version::V5 { 0xC0 } else { 0xFC };
@@ -248,10 +248,10 @@ fn subscribe(reader: &mut Reader<'_>, version: Version) -> Result<Packet, Fault>
         let keeps_retain = options & 8 != 0;
         PROTOCOL_ERROR.unless(qos < 3, "the QoS is 3")?;
 
-        let retaining = match options >> 4 {
-            0 => Retaining::Always,
-            1 => Retaining::IfNew,
-            2 => Retaining::Never,
+        let retain_handling = match options >> 4 {
+            0 => RetainHandling::Always,
+            1 => RetainHandling::IfNew,
+            2 => RetainHandling::Never,
             _ => return Err(PROTOCOL_ERROR.because("the retain handling is 3")),
         };
 
@@ -274,9 +274,13 @@ fn subscribe(reader: &mut Reader<'_>, version: Version) -> Result<Packet, Fault>
             id,
             ..Subscription::default()
         };
-        Ok(Some(Wish { group: group.map(str::to_owned), subscription, retaining }))
+        Ok(Some(SubscriptionRequest {
+            group: group.map(str::to_owned),
+            subscription,
+            retain_handling,
+        }))
     })?;
-    Ok(Packet::Subscribe(packet_id, wishes))
+    Ok(Packet::Subscribe(packet_id, requests))
 }
 
 /// Reads filters up to the end of the packet.

@@ -11,8 +11,16 @@ pub(crate) const PINGRESP: [u8; 2] = [0xD0, 0];
 /// The most bytes after a packet's length.
 const LENGTH_MAX: usize = (1 << 28) - 1;
 
-/// What a client learns when it is let in.
-pub(crate) struct Welcome<'a> {
+/// What the encoding of a packet depends on at the client that receives it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Recipient {
+    pub version: Version,
+    /// The largest packet that the client accepts.
+    pub bytes_max: usize,
+}
+
+/// The contents of a CONNACK that accepts a client.
+pub(crate) struct Connack<'a> {
     pub has_session: bool,
     pub assigned_id: Option<&'a str>,
     /// Set if it is shorter than the client asked for.
@@ -92,24 +100,20 @@ fn reason_string(text: &str, bytes_max: usize) -> Vec<u8> {
     properties
 }
 
-pub(crate) fn welcome(out: &mut Vec<u8>, version: Version, welcome: &Welcome<'_>) {
+pub(crate) fn connack(out: &mut Vec<u8>, version: Version, connack: &Connack<'_>) {
     let mut properties = Vec::new();
     put_number(&mut properties, RECEIVE_MAXIMUM, Some(RECEIVE_MAX.to_be_bytes()));
     put_number(&mut properties, TOPIC_ALIAS_MAXIMUM, Some(ALIASES_MAX.to_be_bytes()));
-    put_number(&mut properties, MAXIMUM_PACKET_SIZE, Some(welcome.packet_bytes_max.to_be_bytes()));
-    put_number(&mut properties, SESSION_EXPIRY, welcome.expiry_seconds.map(u32::to_be_bytes));
-    put_property(&mut properties, ASSIGNED_CLIENT_ID, welcome.assigned_id);
-    let flags = u8::from(welcome.has_session && version != Version::V31);
+    put_number(&mut properties, MAXIMUM_PACKET_SIZE, Some(connack.packet_bytes_max.to_be_bytes()));
+    put_number(&mut properties, SESSION_EXPIRY, connack.expiry_seconds.map(u32::to_be_bytes));
+    put_property(&mut properties, ASSIGNED_CLIENT_ID, connack.assigned_id);
+    let flags = u8::from(connack.has_session && version != Version::V31);
     put_packet(out, 0x20, version, [&[flags, 0], &properties, &[]]);
 }
 
 /// A CONNACK that refuses. Older versions have none for a packet that is wrong.
-pub(crate) fn refusal(
-    out: &mut Vec<u8>,
-    (version, bytes_max): (Version, usize),
-    reason: Reason,
-    text: &str,
-) {
+pub(crate) fn refusal(out: &mut Vec<u8>, recipient: Recipient, reason: Reason, text: &str) {
+    let Recipient { version, bytes_max } = recipient;
     let code = match reason {
         _ if version == Version::V5 => reason.0,
         Reason::UNSUPPORTED_PROTOCOL_VERSION => 1,
@@ -122,19 +126,16 @@ pub(crate) fn refusal(
     put_packet(out, 0x20, version, [&[0, code], &reason_string(text, bytes_max), &[]]);
 }
 
-/// Older versions just close the connection.
-pub(crate) fn disconnect(out: &mut Vec<u8>, (version, bytes_max): (Version, usize), fault: Fault) {
-    if version == Version::V5 {
-        put_packet(
-            out,
-            0xE0,
-            version,
-            [&[fault.reason.0], &reason_string(fault.text, bytes_max), &[]],
-        );
+/// A DISCONNECT. Versions before 5 have none for a server, which just closes the connection.
+pub(crate) fn disconnect(out: &mut Vec<u8>, recipient: Recipient, fault: Fault) {
+    if recipient.version == Version::V5 {
+        let properties = reason_string(fault.text, recipient.bytes_max);
+        put_packet(out, 0xE0, recipient.version, [&[fault.reason.0], &properties, &[]]);
     }
 }
 
-pub(crate) fn ack(out: &mut Vec<u8>, version: Version, (kind, id, reason): (Ack, u16, Reason)) {
+/// A PUBACK, PUBREC, PUBREL or PUBCOMP.
+pub(crate) fn ack(out: &mut Vec<u8>, version: Version, kind: Ack, id: u16, reason: Reason) {
     let first = match kind {
         Ack::Accepted => 0x40,
         Ack::Received => 0x50,
@@ -142,9 +143,10 @@ pub(crate) fn ack(out: &mut Vec<u8>, version: Version, (kind, id, reason): (Ack,
         Ack::Completed => 0x70,
     };
     let [high, low] = id.to_be_bytes();
-    match version == Version::V5 && reason != Reason::SUCCESS {
-        true => out.extend([first, 3, high, low, reason.0]),
-        false => out.extend([first, 2, high, low]),
+    if version == Version::V5 && reason != Reason::SUCCESS {
+        out.extend([first, 3, high, low, reason.0]);
+    } else {
+        out.extend([first, 2, high, low]);
     }
 }
 
@@ -166,26 +168,24 @@ pub(crate) fn unsuback(out: &mut Vec<u8>, version: Version, id: u16, reasons: &[
 }
 
 /// A PUBLISH without its payload. Returns false, and writes nothing, if the packet is too large for the client.
-pub(crate) fn publish(
-    out: &mut Vec<u8>,
-    (version, bytes_max): (Version, usize),
-    it: &Outgoing<'_>,
-) -> bool {
-    let message = it.message;
-    let has_properties = version == Version::V5;
-    let properties = if has_properties { properties_of(it) } else { Vec::new() };
-    let middle = if has_properties { varint_len(properties.len()) + properties.len() } else { 0 };
-    let length =
-        2 + message.name.len() + if it.qos > 0 { 2 } else { 0 } + middle + message.payload.len();
-    if length > LENGTH_MAX || 1 + varint_len(length) + length > bytes_max {
+pub(crate) fn publish(out: &mut Vec<u8>, recipient: Recipient, outgoing: &Outgoing<'_>) -> bool {
+    let Outgoing { message, qos, id, is_retained, is_repeated, .. } = *outgoing;
+    let has_properties = recipient.version == Version::V5;
+    let properties = if has_properties { properties_of(outgoing) } else { Vec::new() };
+
+    let id_len = if qos > 0 { 2 } else { 0 };
+    let properties_len =
+        if has_properties { varint_len(properties.len()) + properties.len() } else { 0 };
+    let length = 2 + message.name.len() + id_len + properties_len + message.payload.len();
+    if length > LENGTH_MAX || 1 + varint_len(length) + length > recipient.bytes_max {
         return false;
     }
 
-    out.push(0x30 | u8::from(it.is_repeated) << 3 | it.qos << 1 | u8::from(it.is_retained));
+    out.push(0x30 | u8::from(is_repeated) << 3 | qos << 1 | u8::from(is_retained));
     put_varint(out, length);
     put_counted(out, &message.name);
-    if it.qos > 0 {
-        out.put_u16(it.id);
+    if qos > 0 {
+        out.put_u16(id);
     }
     if has_properties {
         put_varint(out, properties.len());

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::machine::{Message, Will};
-use crate::session::subscribing::Wish;
+use crate::session::subscribing::SubscriptionRequest;
 
 /// A version of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,7 +93,7 @@ pub enum Packet {
     /// A step of a delivery, with its packet id.
     Ack(Ack, u16, Reason),
     /// SUBSCRIBE. `None` stands for a filter that is not valid.
-    Subscribe(u16, Vec<Option<Wish>>),
+    Subscribe(u16, Vec<Option<SubscriptionRequest>>),
     /// UNSUBSCRIBE.
     Unsubscribe(u16, Vec<String>),
     /// PINGREQ.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 
-use super::encode::{self, Outgoing};
+use super::encode::{self, Outgoing, Recipient};
 use super::packets::{Packet, Version};
 use super::{connect, frame_len, packet};
 use crate::machine::{Message, Properties};
@@ -42,7 +42,7 @@ fn message() -> impl Strategy<Value = Message> {
     )
 }
 
-fn encoded(message: &Message, limits: (Version, usize)) -> Option<Vec<u8>> {
+fn encoded(message: &Message, version: Version, bytes_max: usize) -> Option<Vec<u8>> {
     let Message { qos, is_retained, .. } = *message;
     let outgoing = Outgoing {
         message,
@@ -54,7 +54,8 @@ fn encoded(message: &Message, limits: (Version, usize)) -> Option<Vec<u8>> {
         now_ms: 0,
     };
     let mut out = Vec::new();
-    encode::publish(&mut out, limits, &outgoing).then(|| [&out[..], &message.payload].concat())
+    encode::publish(&mut out, Recipient { version, bytes_max }, &outgoing)
+        .then(|| [&out[..], &message.payload].concat())
 }
 
 proptest! {
@@ -62,10 +63,10 @@ proptest! {
 
     #[test]
     fn a_message_survives_encoding(message in message(), version in prop::sample::select(&VERSIONS[..])) {
-        let frame = Bytes::from(encoded(&message, (version, usize::MAX)).unwrap());
+        let frame = Bytes::from(encoded(&message, version, usize::MAX).unwrap());
         prop_assert_eq!(frame_len(&frame), Ok(Some(frame.len())));
-        prop_assert!(encoded(&message, (version, frame.len())).is_some());
-        prop_assert!(encoded(&message, (version, frame.len() - 1)).is_none());
+        prop_assert!(encoded(&message, version, frame.len()).is_some());
+        prop_assert!(encoded(&message, version, frame.len() - 1).is_none());
         let Ok(Packet::Publish(decoded)) = packet(&frame, version) else { panic!("{frame:?} is refused") };
         let properties = message.properties.clone().filter(|_| version == Version::V5);
         prop_assert_eq!(decoded.message, Message { properties, ..message });
@@ -73,7 +74,7 @@ proptest! {
 
     #[test]
     fn a_changed_packet_is_refused_or_has_a_valid_name(message in message(), at in 0..60_usize, byte: u8, len in 0..80_usize) {
-        let mut frame = encoded(&message, (Version::V5, usize::MAX)).unwrap();
+        let mut frame = encoded(&message, Version::V5, usize::MAX).unwrap();
         frame.truncate(len);
         frame.get_mut(at).into_iter().for_each(|it| *it = byte);
         let frame = Bytes::from(frame);

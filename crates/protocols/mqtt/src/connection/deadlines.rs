@@ -1,87 +1,105 @@
 //! All time limits of a connection, on one timer. The timer is set again only if it is due or too late.
 
-use std::task::Context;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use env::clock::{Deadline, Timer};
 use listeners::UNCOUNTED_BYTES;
 
-use super::{Client, End};
+use super::{Client, End, Phase};
 use crate::codec::encode;
 use crate::codec::packets::Reason;
 use crate::limits::{PACKET_TIME, STALL_TIME};
 
+/// Clears a deadline that has passed, and returns whether it has.
+fn take_passed(deadline: &mut Option<Deadline>) -> bool {
+    deadline.take_if(|it| it.has_passed()).is_some()
+}
+
 impl Client {
+    /// Starts the deadlines that apply now, and acts on those that have passed.
     pub(super) fn poll_deadlines(
         &mut self,
         context: &mut Context<'_>,
-        is_blocked: bool,
+        is_delivery_blocked: bool,
     ) -> Result<(), End> {
-        let is_waiting = self.is_waiting();
-        let all = &mut self.deadlines;
-        if (is_blocked && !all.is_stalled) || (is_waiting && !is_blocked) {
-            all.stall.get_or_insert_with(|| Deadline::after(STALL_TIME));
-        }
+        self.start_delivery_deadline(is_delivery_blocked);
         if self.input.bytes().len() > UNCOUNTED_BYTES {
-            all.packet.get_or_insert_with(|| Deadline::after(PACKET_TIME));
+            self.deadlines.packet.get_or_insert_with(|| Deadline::after(PACKET_TIME));
         }
 
-        let is_unread = self.intake.is_full() || self.input.waits_for_memory();
-        let owes_pong = is_unread && self.session.is_held() && self.terms.keep_alive_seconds > 0;
-        let period = Duration::from_millis(500 * u64::from(self.terms.keep_alive_seconds));
-        all.pong = owes_pong.then(|| all.pong.unwrap_or_else(|| Deadline::after(period)));
-
-        let Some(next) = [all.silence, all.packet, all.save, all.stall, all.pong, all.end]
-            .into_iter()
-            .flatten()
-            .min()
-        else {
-            return Ok(());
-        };
-
-        let timer = all.timer.get_or_insert_with(|| Timer::at(next));
-        if next < timer.deadline() {
-            timer.set(next);
+        let is_reading_paused = self.intake.is_full() || self.input.waits_for_memory();
+        let keep_alive_seconds = self.negotiated.keep_alive_seconds;
+        if is_reading_paused && self.session.is_held() && keep_alive_seconds > 0 {
+            let period = Duration::from_millis(500 * u64::from(keep_alive_seconds));
+            self.deadlines.pong.get_or_insert_with(|| Deadline::after(period));
+        } else {
+            self.deadlines.pong = None;
         }
-        if timer.poll(context).is_pending() {
+
+        if self.poll_timer(context).is_pending() {
             return Ok(());
         }
+        self.needs_another_poll = true;
 
-        // The next poll sets it to the deadlines that are left.
-        all.timer = None;
-        self.again = true;
-        let has_passed =
-            |deadline: &mut Option<Deadline>| deadline.take_if(|it| it.has_passed()).is_some();
-        if has_passed(&mut all.end) {
+        if take_passed(&mut self.deadlines.end) {
             return Err(End::Closed);
         }
-        if has_passed(&mut all.pong) && self.output.len() == 0 {
+        if take_passed(&mut self.deadlines.pong) && self.output.len() == 0 {
             self.output.tail().extend(encode::PINGRESP);
         }
-        if has_passed(&mut all.save) {
-            self.saving.want();
+        if take_passed(&mut self.deadlines.save) {
+            self.saving.request();
         }
-        if has_passed(&mut all.stall) {
-            all.is_stalled = is_blocked;
-            if is_blocked { self.session.stall() } else { self.session.shed() }
+        if take_passed(&mut self.deadlines.stall) {
+            self.deadlines.is_stalled = is_delivery_blocked;
+            if is_delivery_blocked { self.session.stall() } else { self.session.shed() }
         }
-
-        // A client that the broker does not listen to is not silent.
-        let is_listening = self.ending.is_none() && !is_unread;
-        let is_silent = has_passed(&mut all.silence);
-        let is_slow = has_passed(&mut all.packet);
-        if !is_listening {
-            all.heard(self.terms.keep_alive_seconds);
-        } else if is_silent {
-            self.ending = Some(
-                Reason::KEEP_ALIVE_TIMEOUT
-                    .because("nothing has arrived for 1.5 keep-alive periods")
-                    .into(),
-            );
-        } else if is_slow {
-            self.ending =
-                Some(Reason::UNSPECIFIED_ERROR.because("a packet has taken two minutes").into());
-        }
+        self.check_read_timeouts(is_reading_paused);
         Ok(())
+    }
+
+    /// Limits how long the session keeps messages in memory while the client or the session itself holds deliveries up.
+    fn start_delivery_deadline(&mut self, is_delivery_blocked: bool) {
+        let is_held_up =
+            if is_delivery_blocked { !self.deadlines.is_stalled } else { self.is_waiting() };
+        if is_held_up {
+            self.deadlines.stall.get_or_insert_with(|| Deadline::after(STALL_TIME));
+        }
+    }
+
+    /// Ready when the timer fires. It is set no later than the earliest deadline, and may fire early.
+    fn poll_timer(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let all = &mut self.deadlines;
+        let deadlines = [all.silence, all.packet, all.save, all.stall, all.pong, all.end];
+        let Some(earliest) = deadlines.into_iter().flatten().min() else { return Poll::Pending };
+
+        let timer = all.timer.get_or_insert_with(|| Timer::at(earliest));
+        if earliest < timer.deadline() {
+            timer.set(earliest);
+        }
+        ready!(timer.poll(context));
+
+        // The next poll sets a new timer for the deadlines that are left.
+        all.timer = None;
+        Poll::Ready(())
+    }
+
+    /// Ends the connection if the client has been silent for too long, or sends a packet too slowly.
+    fn check_read_timeouts(&mut self, is_reading_paused: bool) {
+        let is_silent = take_passed(&mut self.deadlines.silence);
+        let is_slow = take_passed(&mut self.deadlines.packet);
+
+        if self.phase.is_ending() || is_reading_paused {
+            // A client that the broker does not read from is not silent.
+            self.deadlines.restart_keep_alive(self.negotiated.keep_alive_seconds);
+        } else if is_silent {
+            let fault = Reason::KEEP_ALIVE_TIMEOUT
+                .because("nothing has arrived for 1.5 keep-alive periods");
+            self.phase = Phase::Ending(fault.into());
+        } else if is_slow {
+            let fault = Reason::UNSPECIFIED_ERROR.because("a packet has taken two minutes");
+            self.phase = Phase::Ending(fault.into());
+        }
     }
 }

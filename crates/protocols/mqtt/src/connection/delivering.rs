@@ -9,26 +9,26 @@ use std::task::{Context, Poll, ready};
 
 use futures_util::FutureExt;
 
-use super::window::Flight;
+use super::window::{InFlight, Reread};
 use super::{Client, End};
 use crate::codec::encode::{self, Outgoing};
 use crate::codec::packets::{Ack, Reason};
-use crate::driver::lease::Lease;
 use crate::limits::DELIVERY_BYTES_MAX;
 use crate::machine::{Message, Sent, Source};
 use crate::metrics::{DELIVERED, Dropped};
 use crate::session::delivering::{Delivery, Origin};
 
 impl Client {
+    /// Whether the window and the output have room for the next packet.
     pub(super) fn may_deliver(&self) -> bool {
-        let has_room = self.window.under_way() < self.terms.window.into();
+        let has_room = self.window.sent_count() < self.negotiated.window.into();
         // A PUBREL needs no room.
-        let next = self.window.flights.get(self.window.under_way());
+        let next = self.window.in_flight.get(self.window.sent_count());
         self.output.len() < DELIVERY_BYTES_MAX
             && (has_room || next.is_some_and(|it| it.sent.source == Source::Arrived))
     }
 
-    /// Returns whether the client holds the deliveries up.
+    /// Sends messages until none is ready or there is no room. Returns whether the client holds the deliveries up.
     pub(super) fn poll_deliveries(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
         const SKIPPED_MAX: u64 = 1_024;
         let mut now_ms = None;
@@ -39,24 +39,33 @@ impl Client {
                 break true;
             }
 
-            self.deadlines.stall = self.deadlines.stall.filter(|_| self.is_waiting());
+            if !self.is_waiting() {
+                self.deadlines.stall = None;
+            }
             self.deadlines.is_stalled = false;
+
             if self.window.unsent > 0 {
-                match self.poll_repeat(context)? {
+                match self.poll_retransmit(context)? {
                     Poll::Ready(()) => continue,
                     Poll::Pending => break false,
                 }
             }
 
             let Poll::Ready(delivery) = self.session.poll_next(context) else { break false };
-            self.session.mark_lost(self.window.flights.iter_mut().map(|it| &mut it.sent));
+            self.session.mark_lost(self.window.in_flight.iter_mut().map(|it| &mut it.sent));
             let now_ms = *now_ms.get_or_insert_with(|| self.now_ms());
-            *(if self.deliver(delivery, now_ms) { &mut sent } else { &mut skipped }) += 1;
+            if self.deliver(delivery, now_ms) {
+                sent += 1;
+            } else {
+                skipped += 1;
+            }
+
             if skipped == SKIPPED_MAX {
-                self.again = true;
+                self.needs_another_poll = true;
                 break false;
             }
         };
+
         if sent > 0 {
             DELIVERED.fetch_add(sent, Relaxed);
         }
@@ -72,7 +81,7 @@ impl Client {
         self.session.agent().gateway().env().clock.wall_ms()
     }
 
-    /// Returns whether the message is sent. Otherwise it counts as delivered.
+    /// Sends a new message. Returns false if it has expired or is too large for the client; it then counts as delivered.
     fn deliver(&mut self, delivery: Delivery, now_ms: i64) -> bool {
         let Delivery { message, qos, is_retained, subscription_ids, origin } = delivery;
         let (source, mut lease) = match origin {
@@ -81,17 +90,17 @@ impl Client {
         };
         let id = if qos > 0 { self.window.next_id() } else { 0 };
         let sent = Sent { id, qos, is_retained, subscription_ids, source };
-        let has_expired = message.expires_ms.is_some_and(|it| it <= now_ms);
 
+        let has_expired = message.expires_ms.is_some_and(|it| it <= now_ms);
         if has_expired {
             Dropped::Expired.count_named(&message.name);
-        } else if qos == 2 && self.saving.is_lasting {
+        } else if qos == 2 && self.saving.is_persistent {
             self.hold_output();
         }
 
-        let is_sent = !has_expired && self.write(&message, &sent, false, now_ms);
+        let is_sent = !has_expired && self.write_publish(&message, &sent, false, now_ms);
         if is_sent && qos > 0 {
-            self.window.flights.push_back(Flight {
+            self.window.in_flight.push_back(InFlight {
                 sent,
                 number: self.window.issued,
                 lease: lease.take(),
@@ -99,15 +108,25 @@ impl Client {
             self.save_soon();
         }
 
-        lease.into_iter().for_each(Lease::accept);
+        // No acknowledgement will come for a lease that is still here.
+        if let Some(lease) = lease {
+            lease.accept();
+        }
         is_sent
     }
 
-    fn write(&mut self, message: &Message, sent: &Sent, is_repeated: bool, now_ms: i64) -> bool {
+    /// Adds a PUBLISH to the output. Returns false if it is too large for the client.
+    fn write_publish(
+        &mut self,
+        message: &Message,
+        sent: &Sent,
+        is_repeated: bool,
+        now_ms: i64,
+    ) -> bool {
         let Sent { id, qos, is_retained, ref subscription_ids, .. } = *sent;
         let outgoing =
             Outgoing { message, qos, id, is_retained, is_repeated, subscription_ids, now_ms };
-        let fits = encode::publish(self.output.tail(), self.terms.sent(), &outgoing);
+        let fits = encode::publish(self.output.tail(), self.negotiated.recipient(), &outgoing);
         if fits {
             self.output.put_payload(&message.payload);
         } else {
@@ -116,17 +135,24 @@ impl Client {
         fits
     }
 
-    /// Sends the next packet again that an earlier connection has left.
-    fn poll_repeat(&mut self, context: &mut Context<'_>) -> Poll<Result<(), End>> {
-        let at = self.window.under_way();
-        let sent = self.window.flights[at].sent.clone();
-        self.window.rereading.take_if(|it| it.0 != sent.id || sent.source == Source::Arrived);
-        if sent.source != Source::Arrived {
-            let reread = || (sent.id, self.session.reread(sent.source.clone()).boxed());
-            let found =
-                ready!(self.window.rereading.get_or_insert_with(reread).1.poll_unpin(context));
+    /// Retransmits the next packet that an earlier connection has left unacknowledged.
+    fn poll_retransmit(&mut self, context: &mut Context<'_>) -> Poll<Result<(), End>> {
+        let at = self.window.sent_count();
+        let sent = self.window.in_flight[at].sent.clone();
+        let has_arrived = sent.source == Source::Arrived;
+        self.window.rereading.take_if(|reread| reread.packet_id != sent.id || has_arrived);
+
+        if !has_arrived {
+            let reread = self.window.rereading.get_or_insert_with(|| Reread {
+                packet_id: sent.id,
+                message: self.session.reread(sent.source.clone()).boxed(),
+            });
+            let found = ready!(reread.message.poll_unpin(context));
             self.window.rereading = None;
-            if found?.is_some_and(|it| self.write(&it, &sent, true, self.now_ms())) {
+
+            if let Some(message) = found?
+                && self.write_publish(&message, &sent, true, self.now_ms())
+            {
                 self.window.unsent -= 1;
                 return Poll::Ready(Ok(()));
             }
@@ -145,38 +171,41 @@ impl Client {
     /// Takes a PUBACK, a PUBREC or a PUBCOMP. One that fits no message does no harm.
     pub(super) fn take_ack(&mut self, kind: Ack, id: u16, reason: Reason) {
         let qos = if kind == Ack::Accepted { 1 } else { 2 };
-        let at = self.window.flights.iter().position(|it| (it.sent.id, it.sent.qos) == (id, qos));
+        let at = self.window.in_flight.iter().position(|it| (it.sent.id, it.sent.qos) == (id, qos));
         match (kind, at) {
             (Ack::Received, Some(at)) if !reason.is_failure() => self.release(at),
             (Ack::Received, None) if !reason.is_failure() => {
-                let unknown = (Ack::Released, id, Reason::PACKET_IDENTIFIER_NOT_FOUND);
-                encode::ack(self.output.tail(), self.terms.version, unknown);
+                self.write_pubrel(id, Reason::PACKET_IDENTIFIER_NOT_FOUND);
             }
+            // A PUBCOMP counts only after a PUBREC.
             (Ack::Completed, Some(at))
-                if self.window.flights[at].sent.source != Source::Arrived => {}
+                if self.window.in_flight[at].sent.source != Source::Arrived => {}
             (_, Some(at)) => {
-                self.window.remove(at).and_then(|it| it.lease).into_iter().for_each(Lease::accept);
+                if let Some(lease) = self.window.remove(at).and_then(|it| it.lease) {
+                    lease.accept();
+                }
                 self.save_soon();
             }
             (_, None) => {}
         }
     }
 
+    /// Marks the QoS 2 message at an index of the window as arrived, and sends its PUBREL once that is stored.
     fn release(&mut self, at: usize) {
-        let sent = &mut self.window.flights[at].sent;
+        let sent = &mut self.window.in_flight[at].sent;
         let id = sent.id;
         let source = std::mem::replace(&mut sent.source, Source::Arrived);
-        if source != Source::Arrived && self.saving.is_lasting {
+        if source != Source::Arrived && self.saving.is_persistent {
             self.hold_output();
         }
 
-        // One that is not sent yet gets its PUBREL in its turn.
-        if at < self.window.under_way() {
-            encode::ack(
-                self.output.tail(),
-                self.terms.version,
-                (Ack::Released, id, Reason::SUCCESS),
-            );
+        // A message that is not retransmitted yet gets its PUBREL in its turn.
+        if at < self.window.sent_count() {
+            self.write_pubrel(id, Reason::SUCCESS);
         }
+    }
+
+    fn write_pubrel(&mut self, id: u16, reason: Reason) {
+        encode::ack(self.output.tail(), self.negotiated.version, Ack::Released, id, reason);
     }
 }

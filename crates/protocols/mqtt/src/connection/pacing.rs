@@ -5,6 +5,7 @@ use std::time::Duration;
 use env::clock::{Deadline, Timer};
 use futures_util::future::BoxFuture;
 
+/// The time limits of a connection. Each field says what happens by its deadline.
 #[derive(Default)]
 pub(super) struct Deadlines {
     pub(super) timer: Option<Timer>,
@@ -16,7 +17,7 @@ pub(super) struct Deadlines {
     pub save: Option<Deadline>,
     /// The client has to take a message, or the session gives up its memory.
     pub stall: Option<Deadline>,
-    /// Whether it has done that.
+    /// Whether the session has given up its memory, because the client takes no messages.
     pub is_stalled: bool,
     /// A client whose pings wait behind its held messages gets an answer anyway.
     pub(super) pong: Option<Deadline>,
@@ -29,32 +30,36 @@ pub(super) struct Deadlines {
 impl Deadlines {
     pub(super) fn new(keep_alive_seconds: u16) -> Deadlines {
         let mut deadlines = Deadlines::default();
-        deadlines.heard(keep_alive_seconds);
+        deadlines.restart_keep_alive(keep_alive_seconds);
         deadlines
     }
 
-    pub(super) fn heard(&mut self, keep_alive_seconds: u16) {
-        let patience = Duration::from_millis(1_500 * u64::from(keep_alive_seconds));
-        self.silence = (keep_alive_seconds > 0).then(|| Deadline::after(patience));
+    /// Gives the client another 1.5 keep-alive periods to send something.
+    pub(super) fn restart_keep_alive(&mut self, keep_alive_seconds: u16) {
+        let timeout = Duration::from_millis(1_500 * u64::from(keep_alive_seconds));
+        self.silence = (keep_alive_seconds > 0).then(|| Deadline::after(timeout));
     }
 }
 
+/// The saves of a session. They are numbered from 1.
 pub(super) struct Saving {
     /// Whether the session can outlive the connection.
-    pub is_lasting: bool,
+    pub is_persistent: bool,
+    /// The number of the last save that has finished.
     pub done: u64,
+    /// The number of the last save that was requested.
     pub(super) wanted: u64,
     /// Save number `done + 1`.
     pub(super) running: Option<BoxFuture<'static, gateway::Result<()>>>,
 }
 
 impl Saving {
-    pub(super) fn new(is_lasting: bool) -> Saving {
-        Saving { is_lasting, done: 0, wanted: 0, running: None }
+    pub(super) fn new(is_persistent: bool) -> Saving {
+        Saving { is_persistent, done: 0, wanted: 0, running: None }
     }
 
     /// Asks for a save that has all changes so far. Returns its number.
-    pub(super) fn want(&mut self) -> u64 {
+    pub(super) fn request(&mut self) -> u64 {
         self.wanted = self.done + 1 + u64::from(self.running.is_some());
         self.wanted
     }

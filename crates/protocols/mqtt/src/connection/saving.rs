@@ -12,40 +12,46 @@ use crate::limits::SAVE_PERIOD;
 use crate::machine::Progress;
 
 impl Client {
-    /// The next packets wait until all changes so far are stored.
+    /// Holds the next packets back until all changes so far are stored.
     pub(super) fn hold_output(&mut self) {
-        self.output.hold(self.saving.want());
+        self.output.hold(self.saving.request());
     }
 
-    /// Something has changed whose loss would only repeat messages.
+    /// Schedules a save for a change whose loss would only repeat messages.
     pub(super) fn save_soon(&mut self) {
-        if self.saving.is_lasting {
+        if self.saving.is_persistent {
             self.deadlines.save.get_or_insert_with(|| Deadline::after(SAVE_PERIOD));
         }
     }
 
+    /// Returns once all changes so far are stored.
     pub(super) async fn save_now(&mut self) -> Result<(), End> {
-        let number = self.saving.want();
+        let number = self.saving.request();
         std::future::poll_fn(|context| {
-            self.poll_save(context).and_then(|()| self.begin_save(context))?;
+            self.poll_save(context)?;
+            self.begin_save(context)?;
             if self.saving.done >= number { Poll::Ready(Ok(())) } else { Poll::Pending }
         })
         .await
     }
 
+    /// Starts a save if one is requested and none is running.
     pub(super) fn begin_save(&mut self, context: &mut Context<'_>) -> Result<(), End> {
         if self.saving.running.is_none() && self.saving.wanted > self.saving.done {
             let progress = self.progress();
             self.saving.running = Some(self.session.save(progress).boxed());
             self.deadlines.save = None;
-            self.again |= self.poll_save(context).map(|()| self.saving.running.is_none())?;
+
+            self.poll_save(context)?;
+            self.needs_another_poll |= self.saving.running.is_none();
         }
         Ok(())
     }
 
+    /// Drives the running save, if there is one.
     pub(super) fn poll_save(&mut self, context: &mut Context<'_>) -> Result<(), End> {
-        if let Some(Poll::Ready(outcome)) =
-            self.saving.running.as_mut().map(|it| it.poll_unpin(context))
+        if let Some(save) = &mut self.saving.running
+            && let Poll::Ready(outcome) = save.poll_unpin(context)
         {
             self.saving.running = None;
             outcome?;
@@ -54,12 +60,12 @@ impl Client {
         Ok(())
     }
 
-    /// The front end's part of the session.
+    /// The connection's part of a save: the unacknowledged messages in both directions.
     pub(super) fn progress(&self) -> Progress {
         let mut progress = Progress::default();
-        if self.saving.is_lasting {
-            self.window.note(&mut progress);
-            self.intake.note(&mut progress);
+        if self.saving.is_persistent {
+            self.window.save_to(&mut progress);
+            self.intake.save_to(&mut progress);
         }
         progress
     }

@@ -36,7 +36,7 @@ impl Server {
                 open_files_max,
             )
         };
-        tasks.spawn_supervised(&gateway.env().supervisor, patrol(gateway.clone()));
+        tasks.spawn_supervised(&gateway.env().supervisor, evict_when_cut_off(gateway.clone()));
         let counts = Counts::new("mqtt", limits, Some(&crate::metrics::CONNECTIONS));
         Server { gateway, tasks, counts, is_stopping: Arc::default() }
     }
@@ -70,19 +70,20 @@ impl Server {
     pub async fn stop(self) {
         self.is_stopping.store(true, Ordering::Release);
         let storing = store_sessions(&self.gateway);
-        // Without its cluster, the node can only say goodbye.
-        timeout(self.gateway.obstacle().map_or(STOP_TIME, |_| STOP_TIME / 20), storing).await;
+        // Without its cluster, the node can only send DISCONNECT.
+        let wait = if self.gateway.obstacle().is_some() { STOP_TIME / 20 } else { STOP_TIME };
+        timeout(wait, storing).await;
         self.tasks.stop().await;
     }
 }
 
-/// Subscribers of a node that is cut off would wait for ever, because it still answers their pings.
-async fn patrol(gateway: Arc<Gateway>) {
+/// Ends all sessions of a node that stays cut off. Its subscribers would wait for ever, because it still answers their pings.
+async fn evict_when_cut_off(gateway: Arc<Gateway>) {
     const PERIOD: Duration = Duration::from_secs(1);
     let mut seconds = 0;
     loop {
         sleep(PERIOD).await;
-        seconds = gateway.obstacle().map_or(0, |_| seconds + 1);
+        seconds = if gateway.obstacle().is_some() { seconds + 1 } else { 0 };
         if seconds == OBSTACLE_SECONDS_MAX {
             timeout(PERIOD, drop_sessions(&gateway)).await;
         }

@@ -1,5 +1,7 @@
 //! SUBSCRIBE and UNSUBSCRIBE. Each is answered once the session is stored.
 
+use std::sync::Arc;
+
 use env::clock::Deadline;
 use gateway::Kind;
 
@@ -7,76 +9,92 @@ use super::{Client, End};
 use crate::codec::encode;
 use crate::codec::packets::{Reason, split_filter};
 use crate::limits::{SAVE_PERIOD, SUBSCRIPTIONS_FREE};
-use crate::session::subscribing::Wish;
+use crate::session::subscribing::SubscriptionRequest;
+
+/// What the SUBACK needs to know of one requested subscription.
+struct Asked {
+    qos: u8,
+    /// The group, a slash and the filter, if the subscription is shared.
+    share: Option<String>,
+}
+
+impl Asked {
+    fn of(request: &SubscriptionRequest) -> Asked {
+        let SubscriptionRequest { group, subscription, .. } = request;
+        let share = group.as_ref().map(|group| format!("{group}/{}", subscription.filter));
+        Asked { qos: subscription.qos, share }
+    }
+
+    /// The reason code in the SUBACK. A refusal because of a limit is logged and counted.
+    fn reason(self, outcome: &gateway::Result<()>, full_shares: &[Arc<str>]) -> Reason {
+        let is_share_full =
+            self.share.is_some_and(|share| full_shares.iter().any(|full| **full == *share));
+        let limit = match outcome {
+            Ok(()) if !is_share_full => return Reason(self.qos),
+            Ok(()) => "There are too many shared subscriptions, or members of one.",
+            Err(error) if error.is(Kind::Denied) => return Reason::NOT_AUTHORIZED,
+            Err(error) => &error.message,
+        };
+        broker::refusals::note("mqtt", &limit);
+        Reason::QUOTA_EXCEEDED
+    }
+}
 
 impl Client {
+    /// Carries out a SUBSCRIBE, and queues its SUBACK. `None` stands for a filter that is not valid.
     pub(super) async fn subscribe(
         &mut self,
         id: u16,
-        wishes: Vec<Option<Wish>>,
+        requests: Vec<Option<SubscriptionRequest>>,
     ) -> Result<(), End> {
-        let share_of = |it: &Wish| {
-            it.group.as_ref().map(|group| format!("{group}/{}", it.subscription.filter))
-        };
-        let asked: Vec<_> = wishes
-            .iter()
-            .map(|it| it.as_ref().map(|it| (it.subscription.qos, share_of(it))))
-            .collect();
-        let mut wishes: Vec<_> = wishes.into_iter().flatten().collect();
-        for Wish { subscription, group, .. } in wishes.iter_mut().filter(|_| self.terms.is_bridge) {
-            subscription.skips_own = group.is_none();
-            subscription.keeps_retain = true;
+        let asked: Vec<_> = requests.iter().map(|it| it.as_ref().map(Asked::of)).collect();
+        let mut requests: Vec<_> = requests.into_iter().flatten().collect();
+        if self.negotiated.is_bridge {
+            for SubscriptionRequest { subscription, group, .. } in &mut requests {
+                subscription.skips_own = group.is_none();
+                subscription.keeps_retain = true;
+            }
         }
 
-        let mut verdicts = self.session.subscribe(wishes).await?.into_iter();
-        let mut full = Vec::new();
-        if self.session.has_unsaved_subscriptions()
-            && asked.iter().flatten().any(|it| it.1.is_some())
-        {
+        let mut outcomes = self.session.subscribe(requests).await?.into_iter();
+
+        let mut full_shares = Vec::new();
+        let has_shared = asked.iter().flatten().any(|it| it.share.is_some());
+        if has_shared && self.session.has_unsaved_subscriptions() {
             self.save_now().await?;
-            full = self.session.join_shares().await?;
+            full_shares = self.session.join_shares().await?;
         }
 
-        let reason = |asked: Option<(u8, Option<String>)>| match asked
-            .and_then(|it| Some((it, verdicts.next()?)))
-        {
-            None => Reason::TOPIC_FILTER_INVALID,
-            Some((_, Err(error))) if error.is(Kind::Denied) => Reason::NOT_AUTHORIZED,
-            Some(((qos, share), Ok(())))
-                if share.as_ref().is_none_or(|it| full.iter().all(|full| **full != **it)) =>
+        // Only the valid filters have outcomes.
+        let reason_for = |asked: Option<Asked>| {
+            if let Some(asked) = asked
+                && let Some(outcome) = outcomes.next()
             {
-                Reason(qos)
-            }
-            Some((_, verdict)) => {
-                let limit = verdict.err().map(|it| it.message);
-                broker::refusals::note(
-                    "mqtt",
-                    &limit
-                        .as_deref()
-                        .unwrap_or("There are too many shared subscriptions, or members of one."),
-                );
-                Reason::QUOTA_EXCEEDED
+                asked.reason(&outcome, &full_shares)
+            } else {
+                Reason::TOPIC_FILTER_INVALID
             }
         };
-
-        let reasons: Vec<_> = asked.into_iter().map(reason).collect();
+        let reasons: Vec<_> = asked.into_iter().map(reason_for).collect();
         self.hold_for_subscriptions();
-        encode::suback(self.output.tail(), self.terms.version, id, &reasons);
+        encode::suback(self.output.tail(), self.negotiated.version, id, &reasons);
         Ok(())
     }
 
+    /// Holds the next answer back until changed subscriptions are stored, unless the session is large and not persistent.
     fn hold_for_subscriptions(&mut self) {
         if !self.session.has_unsaved_subscriptions() {
             return;
         }
         // Each save writes all subscriptions. Those of a session that ends with its connection are saved only for operators.
-        if !self.saving.is_lasting && self.session.subscriptions.len() > SUBSCRIPTIONS_FREE {
+        if !self.saving.is_persistent && self.session.subscriptions.len() > SUBSCRIPTIONS_FREE {
             self.deadlines.save.get_or_insert_with(|| Deadline::after(SAVE_PERIOD));
         } else {
             self.hold_output();
         }
     }
 
+    /// Carries out an UNSUBSCRIBE, and queues its UNSUBACK.
     pub(super) fn unsubscribe(&mut self, id: u16, filters: &[String]) {
         let reason = |text: &String| match split_filter(text) {
             None => Reason::TOPIC_FILTER_INVALID,
@@ -85,6 +103,6 @@ impl Client {
         };
         let reasons: Vec<_> = filters.iter().map(reason).collect();
         self.hold_for_subscriptions();
-        encode::unsuback(self.output.tail(), self.terms.version, id, &reasons);
+        encode::unsuback(self.output.tail(), self.negotiated.version, id, &reasons);
     }
 }

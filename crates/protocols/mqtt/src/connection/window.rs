@@ -12,20 +12,27 @@ const IDS: u64 = u16::MAX as u64;
 
 /// The messages that are not acknowledged, in the order in which they were first sent.
 pub(super) struct Window {
-    pub(super) flights: VecDeque<Flight>,
-    /// So many at the end have not been sent on this connection.
+    pub(super) in_flight: VecDeque<InFlight>,
+    /// How many messages at the end of `in_flight` have not been sent on this connection.
     pub(super) unsent: usize,
     /// Counts packet ids, also those that were skipped.
     pub(super) issued: u64,
-    /// Looks for the first of the unsent ones, which has this id.
-    pub(super) rereading: Option<(u16, BoxFuture<'static, gateway::Result<Option<Message>>>)>,
+    /// Reads the first of the unsent messages.
+    pub(super) rereading: Option<Reread>,
 }
 
-pub(super) struct Flight {
+/// The read of a message that an earlier connection has sent.
+pub(super) struct Reread {
+    pub(super) packet_id: u16,
+    pub(super) message: BoxFuture<'static, gateway::Result<Option<Message>>>,
+}
+
+/// A message that the client has not acknowledged.
+pub(super) struct InFlight {
     pub(super) sent: Sent,
-    /// The count of its id. 0 if it is from an earlier connection.
+    /// The value of [`Window::issued`] when the message got its id, or 0 if it is from an earlier connection.
     pub(super) number: u64,
-    /// For a shared subscription. Such a message ends with the connection.
+    /// Set for a message of a shared subscription. Such a message ends with the connection.
     pub(super) lease: Option<Lease>,
 }
 
@@ -33,45 +40,53 @@ impl Window {
     pub(super) fn new(sent: Vec<Sent>, last_id: u16, is_stale: bool) -> Window {
         // The client may still hold ids that were used after the last save.
         let issued = IDS + u64::from(last_id) + if is_stale { IDS / 2 } else { 0 };
-        let flights: VecDeque<_> =
-            sent.into_iter().map(|sent| Flight { sent, number: 0, lease: None }).collect();
-        Window { unsent: flights.len(), flights, issued, rereading: None }
+        let in_flight: VecDeque<_> =
+            sent.into_iter().map(|sent| InFlight { sent, number: 0, lease: None }).collect();
+        Window { unsent: in_flight.len(), in_flight, issued, rereading: None }
     }
 
-    pub(super) fn note(&self, progress: &mut Progress) {
-        progress.sent =
-            self.flights.iter().filter(|it| it.lease.is_none()).map(|it| it.sent.clone()).collect();
+    pub(super) fn save_to(&self, progress: &mut Progress) {
+        let unshared = self.in_flight.iter().filter(|it| it.lease.is_none());
+        progress.sent = unshared.map(|it| it.sent.clone()).collect();
         progress.last_id = self.last_id();
     }
 
+    /// Gives the messages of shared subscriptions back to the other members.
     pub(super) fn return_leases(&mut self) {
-        self.flights.retain(|it| it.lease.is_none());
+        self.in_flight.retain(|it| it.lease.is_none());
     }
 
     fn last_id(&self) -> u16 {
         u16::try_from((self.issued - 1) % IDS + 1).unwrap_or(1)
     }
 
+    /// The next packet id that no message in flight has.
     pub(super) fn next_id(&mut self) -> u16 {
         loop {
             self.issued += 1;
-            let may_collide = self.flights.front().is_some_and(|it| self.issued - it.number >= IDS);
-            if !may_collide || self.flights.iter().all(|it| it.sent.id != self.last_id()) {
+            let may_collide =
+                self.in_flight.front().is_some_and(|oldest| self.issued - oldest.number >= IDS);
+            if !may_collide || self.in_flight.iter().all(|it| it.sent.id != self.last_id()) {
                 return self.last_id();
             }
         }
     }
 
-    pub(super) fn under_way(&self) -> usize {
-        self.flights.len() - self.unsent
+    /// How many of the messages were sent on this connection. That is also the index of the first unsent one.
+    pub(super) fn sent_count(&self) -> usize {
+        self.in_flight.len() - self.unsent
     }
 
-    pub(super) fn remove(&mut self, at: usize) -> Option<Flight> {
-        self.unsent -= usize::from(at >= self.under_way());
-        let flight = self.flights.remove(at);
-        if self.flights.is_empty() {
-            self.flights = VecDeque::new();
+    pub(super) fn remove(&mut self, at: usize) -> Option<InFlight> {
+        if at >= self.sent_count() {
+            self.unsent -= 1;
         }
-        flight
+
+        let removed = self.in_flight.remove(at);
+        if self.in_flight.is_empty() {
+            // Frees the capacity, so that an idle connection stays small.
+            self.in_flight = VecDeque::new();
+        }
+        removed
     }
 }

@@ -91,7 +91,8 @@ impl Shares {
 
     pub(crate) fn join(
         &self,
-        (name, filter): (&Arc<str>, &str),
+        name: &Arc<str>,
+        filter: &str,
         generation: Generation,
         subscriber: Subscriber,
     ) {

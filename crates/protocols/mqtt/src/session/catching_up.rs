@@ -2,8 +2,6 @@
 //!
 //! A failed read is repeated as long as the connection lasts.
 
-use crate::agent::MqttAgent;
-use gateway::rpc::Reply;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -12,14 +10,16 @@ use broker::access::Action;
 use env::clock::sleep;
 use futures_util::FutureExt;
 use gateway::limits::RETRY_PAUSE;
+use gateway::rpc::Reply;
 use gateway::stored::within;
 use gateway::{PartitionId, Response, Result, Spawned};
 use names::Trie;
 
-use super::{Current, Session};
+use super::{Current, Hit, OwedRetained, PartitionRead, RetainedPage, Session, in_slot};
+use crate::agent::MqttAgent;
 use crate::driver::inbox::Chunk;
 use crate::driver::mapping::{self, Mapped};
-use crate::machine::{Backlog, Kept, Marks, Message, Page, Source, mark_of};
+use crate::machine::{Backlog, Kept, Marks, Message, Owed, Page, Source, mark_of};
 use crate::metrics::Dropped;
 use crate::record;
 
@@ -53,13 +53,21 @@ async fn page_for_client(
     }
 }
 
+/// Starts to read the next page of retained messages for a subscription.
+fn spawn_page_read(agent: MqttAgent, owed: Owed, barrier: Marks) -> Spawned<Result<Page>> {
+    Spawned::new(async move {
+        let page = page_for_client(&agent, &owed.filter, &owed.after, barrier).await;
+        pause_after_failure(page).await
+    })
+}
+
 /// The first offset from `cursor` on that has to be read.
 fn skip(backlog: &Backlog, cursor: i64) -> i64 {
     let span = backlog.spans.iter().find(|it| it.end > cursor);
     span.map_or(backlog.scanned, |it| it.start.min(backlog.scanned)).max(cursor)
 }
 
-/// The offsets of a read that have no record, where messages may have waited.
+/// Counts the offsets of a read that have no record, where messages may have waited for the session.
 fn missing(backlog: Option<&Backlog>, from: i64, read: &Response) -> u64 {
     let mut next = from;
     let mut count = 0;
@@ -79,53 +87,56 @@ fn missing(backlog: Option<&Backlog>, from: i64, read: &Response) -> u64 {
 impl Session {
     /// A partition to read next, with its cursor.
     pub(crate) fn next_behind(&self) -> Option<(PartitionId, i64)> {
-        let doubts = self.late.as_ref().map(|it| &*it.doubts).unwrap_or_default();
-        self.inbox.behind(self.turn, |partition| doubts.iter().all(|it| it.partition != partition))
+        let epoch_checks = self.catch_up.as_ref().map(|it| &*it.epoch_checks).unwrap_or_default();
+        self.inbox
+            .behind(self.turn, |partition| epoch_checks.iter().all(|it| it.partition != partition))
     }
 
     /// Makes a step in a partition that is behind. That may bring a current chunk. Pending also if none is behind.
     pub(crate) fn poll_behind(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let Some((partition, from, read)) = self.late.as_mut().and_then(|it| it.read.as_mut())
-        else {
+        let Some(running) = self.catch_up.as_mut().and_then(|it| it.read.as_mut()) else {
             return self.begin_read();
         };
+        let outcome = ready!(running.response.poll_unpin(context));
+        let PartitionRead { partition, from, .. } = *running;
+        self.catch_up.get_or_insert_default().read = None;
 
-        let outcome = ready!(read.poll_unpin(context));
-        let partition = *partition;
-        let from = *from;
-        self.late.get_or_insert_default().read = None;
         if let (Ok(read), Some(mapped)) = (outcome, mapping::find(self.remote().node(), partition))
             && !self.agent.fanout.is_in_doubt(partition)
         {
-            let all = self.late.iter().flat_map(|it| &it.backlog);
-            let backlog = all.map(|it| &it.0).find(|it| it.partition == partition);
-            let config = self.agent.gateway().topic_config(partition.topic_id());
-            if !read.is_early && config.is_some_and(|it| it.log.cleanup.compact) {
-                Dropped::Compacted.add(missing(backlog, from, &read));
-            }
-
-            if read.is_early {
-                Dropped::Overtaken.add(missing(backlog, from, &read));
-                let client = &**self.agent.client();
-                let topic = &*mapped.rule.topic;
-                tracing::warn!(
-                    client,
-                    topic,
-                    from,
-                    to = read.offset,
-                    "records were deleted before an MQTT session read them"
-                );
-            }
-
+            self.count_lost_records(&mapped, from, &read);
             if read.offset < from {
                 // The log has lost its end, so what the shard knew of it is wrong.
-                self.late.get_or_insert_default().backlog.retain(|it| it.0.partition != partition);
+                self.catch_up.get_or_insert_default().forget_backlog(partition);
             }
             self.take_read(&mapped, &read);
         }
         Poll::Ready(())
     }
 
+    /// Counts the records from `from` on that compaction or retention has removed before this read.
+    fn count_lost_records(&self, mapped: &Mapped, from: i64, read: &Response) {
+        let backlog = self.catch_up.as_ref().and_then(|it| it.backlog_of(mapped.id));
+        let backlog = backlog.map(|it| &it.indexed);
+        let config = self.agent.gateway().topic_config(mapped.id.topic_id());
+
+        if read.is_early {
+            Dropped::Overtaken.add(missing(backlog, from, read));
+            let client = &**self.agent.client();
+            let topic = &*mapped.rule.topic;
+            tracing::warn!(
+                client,
+                topic,
+                from,
+                to = read.offset,
+                "records were deleted before an MQTT session read them"
+            );
+        } else if config.is_some_and(|it| it.log.cleanup.compact) {
+            Dropped::Compacted.add(missing(backlog, from, read));
+        }
+    }
+
+    /// Starts a read of the next partition that is behind, unless the session can rejoin its feed or no longer needs it.
     fn begin_read(&mut self) -> Poll<()> {
         let Some((partition, cursor)) = self.next_behind() else { return Poll::Pending };
         let fanout = self.agent.fanout.clone();
@@ -136,15 +147,17 @@ impl Session {
         }
 
         let mapped = mapped.filter(|it| self.reaches(&it.rule.prefix));
-        let late = self.late.get_or_insert_default();
-        let backlog = late.backlog.iter().find(|it| it.0.partition == partition);
-        let (from, online_from) = backlog.map_or((cursor, 0), |it| (skip(&it.0, cursor), it.1));
+        let catch_up = self.catch_up.get_or_insert_default();
+        let backlog = catch_up.backlog_of(partition);
+        let from = backlog.map_or(cursor, |it| skip(&it.indexed, cursor));
+        let online_from = backlog.map_or(0, |it| it.online_from);
+
         match mapped {
             Some(_) if from >= online_from && fanout.rejoin(&self.inbox, partition, from) => {}
             Some(mapped) => {
                 self.inbox.move_to(partition, from, true);
                 let room = self.agent.room(&mapped.rule.topic);
-                let read = Spawned::new(async move {
+                let response = Spawned::new(async move {
                     // The result would be dropped, and the next read would begin at once.
                     if fanout.is_in_doubt(partition) {
                         sleep(RETRY_PAUSE).await;
@@ -156,82 +169,78 @@ impl Session {
                     let outcome = within(room, Reply::messages, read).await;
                     pause_after_failure(outcome).await
                 });
-                late.read = Some((partition, from, read));
+                catch_up.read = Some(PartitionRead { partition, from, response });
                 return Poll::Ready(());
             }
             None => self.inbox.forget(partition),
         }
 
-        late.backlog.retain(|it| it.0.partition != partition);
+        catch_up.forget_backlog(partition);
         Poll::Ready(())
     }
 
+    /// Makes the matching messages of a read the current chunk.
     fn take_read(&mut self, mapped: &Mapped, read: &Response) {
         let mut filters = Trie::default();
-        self.filters().for_each(|(slot, filter)| filters.update(filter, |it| *it = Some(slot)));
+        for (slot, filter) in self.filters() {
+            filters.update(filter, |it| *it = Some(slot));
+        }
+
         let (chunk, found) = Chunk::select(&filters, mapped, read);
-        let hits =
-            found.iter().flat_map(|(slot, places)| places.iter().map(|place| (*place, **slot)));
-        let mut hits: Vec<_> = hits.collect();
+        let mut hits: Vec<_> = found
+            .iter()
+            .flat_map(|(slot, places)| places.iter().map(|&place| Hit { place, slot: **slot }))
+            .collect();
         hits.sort_unstable_by(|one, other| other.cmp(one));
 
-        let backlog = &self.late.get_or_insert_default().backlog;
-        let online_from =
-            backlog.iter().find(|it| it.0.partition == mapped.id).map_or(0, |it| it.1);
+        let backlog = self.catch_up.get_or_insert_default().backlog_of(mapped.id);
+        let online_from = backlog.map_or(0, |it| it.online_from);
         self.inbox.move_to(mapped.id, read.offset, true);
         self.current = Some(Current { chunk: Arc::new(chunk), hits, online_from });
     }
 
     /// The next retained message that a subscription is owed, with its slot. `None` if nothing is owed.
     pub(crate) fn poll_owed(&mut self, context: &mut Context<'_>) -> Poll<Option<(u64, Kept)>> {
-        let Some(late) = self.late.as_deref_mut() else { return Poll::Ready(None) };
-        while let Some((slot, owed, barrier)) = late.owed.front_mut() {
-            let at = self.subscriptions.binary_search_by_key(&*slot, |it| it.0);
-            let qos = at.ok().map(|at| self.subscriptions[at].1.qos);
-            let is_wanted = qos.is_some();
-            let Some((page, resume)) = late.page.as_mut().filter(|_| is_wanted) else {
-                if !is_wanted {
-                    (late.page, late.next_page, _) = (None, None, late.owed.pop_front());
-                    continue;
-                }
-
-                let next = late.next_page.get_or_insert_with(|| {
-                    let agent = self.agent.clone();
-                    let owed = owed.clone();
-                    let barrier = barrier.clone();
-                    Spawned::new(async move {
-                        pause_after_failure(
-                            page_for_client(&agent, &owed.filter, &owed.after, barrier).await,
-                        )
-                        .await
-                    })
-                });
-
-                late.page =
-                    ready!(next.poll_unpin(context)).ok().map(|it| (it.found.into(), it.resume));
-                late.next_page = None;
+        let Some(catch_up) = self.catch_up.as_deref_mut() else { return Poll::Ready(None) };
+        while let Some(OwedRetained { slot, owed, barrier }) = catch_up.owed.front_mut() {
+            let Some(subscription) = in_slot(&self.subscriptions, *slot) else {
+                // The client has unsubscribed.
+                catch_up.owed.pop_front();
+                catch_up.page = None;
+                catch_up.next_page = None;
                 continue;
             };
 
-            match (page.pop_front(), resume) {
-                (Some(kept), _) => {
-                    owed.after.clone_from(&kept.message.name);
-                    // A newer one reaches the subscription from its partition, unless it is dropped there.
-                    let is_newer =
-                        mark_of(barrier, kept.partition).is_some_and(|it| kept.offset >= it);
-                    let was_away = late
-                        .backlog
-                        .iter()
-                        .any(|it| it.0.partition == kept.partition && kept.offset < it.1);
-                    if !is_newer || (was_away && qos.min(Some(kept.message.qos)) == Some(0)) {
-                        return Poll::Ready(Some((*slot, kept)));
-                    }
+            let Some(page) = &mut catch_up.page else {
+                let next_page = catch_up.next_page.get_or_insert_with(|| {
+                    spawn_page_read(self.agent.clone(), owed.clone(), barrier.clone())
+                });
+                if let Ok(Page { found, resume, .. }) = ready!(next_page.poll_unpin(context)) {
+                    catch_up.page = Some(RetainedPage { messages: found.into(), resume });
                 }
-                (None, Some(resume)) => {
-                    owed.after = std::mem::take(resume);
-                    late.page = None;
+                catch_up.next_page = None;
+                continue;
+            };
+
+            let Some(kept) = page.messages.pop_front() else {
+                match page.resume.take() {
+                    Some(resume) => owed.after = resume,
+                    None => drop(catch_up.owed.pop_front()),
                 }
-                (None, None) => (late.page, _) = (None, late.owed.pop_front()),
+                catch_up.page = None;
+                continue;
+            };
+            owed.after.clone_from(&kept.message.name);
+
+            // A message beyond the barrier reaches the subscription from its partition. But that path drops messages with
+            // QoS 0 from the time when the client was away.
+            let is_beyond_barrier =
+                mark_of(barrier, kept.partition).is_some_and(|it| kept.offset >= it);
+            let was_away = catch_up.backlog.iter().any(|backlog| {
+                backlog.indexed.partition == kept.partition && kept.offset < backlog.online_from
+            });
+            if !is_beyond_barrier || (was_away && subscription.qos.min(kept.message.qos) == 0) {
+                return Poll::Ready(Some((*slot, kept)));
             }
         }
         Poll::Ready(None)
@@ -243,8 +252,8 @@ impl Session {
         source: Source,
     ) -> impl Future<Output = Result<Option<Message>>> + Send + use<> {
         let agent = self.agent.clone();
-        let doubts = Vec::from_iter(
-            self.late.iter().flat_map(|it| &it.doubts).map(|it| (it.partition, it.epoch)),
+        let epoch_checks = Vec::from_iter(
+            self.catch_up.iter().flat_map(|it| &it.epoch_checks).map(|it| (it.partition, it.epoch)),
         );
         // A task of its own, because a future that is not polled must not stand in line for room.
         Spawned::new(async move {
@@ -263,13 +272,15 @@ impl Session {
                 }
                 Source::Arrived => return Ok(None),
             };
-            let Some(mapped) = mapping::find(remote.node(), partition).filter(|_| offset >= 0)
-            else {
+
+            let Some(mapped) = mapping::find(remote.node(), partition) else { return Ok(None) };
+            // `Session::mark_lost` has marked the message.
+            if offset < 0 {
                 return Ok(None);
-            };
+            }
 
             // Another record may have taken its offset.
-            if let Some(epoch) = mark_of(&doubts, partition)
+            if let Some(epoch) = mark_of(&epoch_checks, partition)
                 && offset >= remote.cut(mapped.id, epoch).await?.end
             {
                 return Ok(None);
@@ -289,34 +300,32 @@ impl Session {
             };
 
             let record = gateway::stored::parse(&stored.record);
-            let message = record::message_of(
-                &record::name_of(&mapped.rule, &record),
-                &record,
-                &stored.record,
-            );
-            Ok(Some(message)
-                .filter(|it| agent.may_name(Action::Read, &it.name, &mapped.rule.topic)))
+            let name = record::name_of(&mapped.rule, &record);
+            let message = record::message_of(&name, &record, &stored.record);
+            let may_read = agent.may_name(Action::Read, &message.name, &mapped.rule.topic);
+            Ok(may_read.then_some(message))
         })
     }
 }
 
 impl MqttAgent {
-    /// The rights on the topic that the message came from count. Release 4a70d7a has stored only the id of that topic.
-    pub(crate) fn may_read_kept(&self, Kept { partition, message, topic, .. }: &Kept) -> bool {
-        // An earlier release let clients write there.
+    /// Whether the client may read a retained message. The permissions on the topic that the message came from count.
+    pub(crate) fn may_read_kept(&self, kept: &Kept) -> bool {
+        let Kept { partition, message, topic, .. } = kept;
+        // An earlier release let clients write below `$SYS`.
         if crate::special::is_system(&message.name) {
             return false;
         }
-        self.gateway().guard().is_open() || {
-            let image = self.gateway().image();
-            let config = self.gateway().config();
-            let by_id = || image.topic_by_id(partition.topic_id()).map(|it| &it.name);
-            let topic = topic.as_ref().or_else(by_id);
-            self.may_name(
-                Action::Read,
-                &message.name,
-                topic.unwrap_or(&config.mqtt.rule_for(&message.name).topic),
-            )
+        if self.gateway().guard().is_open() {
+            return true;
         }
+
+        let image = self.gateway().image();
+        let config = self.gateway().config();
+        // Release 4a70d7a has stored only the id of the topic.
+        let by_id = || image.topic_by_id(partition.topic_id()).map(|it| &it.name);
+        let topic = topic.as_ref().or_else(by_id);
+        let topic = topic.unwrap_or(&config.mqtt.rule_for(&message.name).topic);
+        self.may_name(Action::Read, &message.name, topic)
     }
 }

@@ -6,10 +6,10 @@ use std::task::{Context, Poll, ready};
 use broker::access::{Action, QuotaKind};
 use env::clock::{Deadline, Timer};
 
-use super::{Current, Session};
+use super::{Current, Hit, Session};
 use crate::driver::inbox::Portion;
 use crate::driver::lease::Lease;
-use crate::machine::{Message, Source, Subscription, mark_of};
+use crate::machine::{Kept, Message, Source, Subscription, mark_of};
 use crate::metrics::Dropped;
 
 /// Steps without a message, after which other connections get their turn.
@@ -22,9 +22,9 @@ pub struct Delivery {
     pub message: Arc<Message>,
     /// The quality of service for this client.
     pub qos: u8,
-    /// The flag for this client.
+    /// The RETAIN flag for this client.
     pub is_retained: bool,
-    /// The numbers of the subscriptions that have selected it.
+    /// The identifiers of the subscriptions that match the message.
     pub subscription_ids: Vec<u32>,
     /// Where it comes from.
     pub origin: Origin,
@@ -53,14 +53,23 @@ impl Delivery {
 }
 
 impl Current {
-    fn of(Portion { chunk, first, others, from }: Portion) -> Current {
-        let all = others.iter().chain([&first]);
-        let mut hits: Vec<_> =
-            all.flat_map(|(slot, places)| places.iter().rev().map(|it| (*it, *slot))).collect();
+    /// Merges the matches of a portion's subscriptions, and leaves out those before its first offset.
+    fn of(portion: Portion) -> Current {
+        let Portion { chunk, first, others, from } = portion;
+        let mut hits: Vec<_> = others
+            .iter()
+            .chain([&first])
+            .flat_map(|(slot, places)| places.iter().rev().map(|&place| Hit { place, slot: *slot }))
+            .collect();
         if !others.is_empty() {
             hits.sort_unstable_by(|one, other| other.cmp(one));
         }
-        while hits.pop_if(|it| chunk.messages[it.0 as usize].0 < from).is_some() {}
+
+        let is_early = |hit: &Hit| {
+            let (offset, _) = &chunk.messages[hit.place as usize];
+            *offset < from
+        };
+        while hits.pop_if(|hit| is_early(hit)).is_some() {}
         Current { chunk, hits, online_from: 0 }
     }
 }
@@ -89,108 +98,126 @@ impl Session {
         Poll::Pending
     }
 
-    /// The client takes no messages. Until it does, the session keeps only its cursors.
+    /// Keeps only the cursors until the client takes messages again.
     pub fn stall(&mut self) {
         self.shed();
-        if let Some(late) = &mut self.late {
-            late.page = None;
-            late.next_page = None;
+        if let Some(catch_up) = &mut self.catch_up {
+            catch_up.page = None;
+            catch_up.next_page = None;
         }
     }
 
-    /// Whether it waits for its quota or for retained messages.
+    /// Whether the session waits for its quota or for retained messages.
     #[must_use]
     pub fn is_waiting(&self) -> bool {
-        self.pause.is_some() || self.late.as_ref().is_some_and(|it| it.next_page.is_some())
+        self.pause.is_some() || self.catch_up.as_ref().is_some_and(|it| it.next_page.is_some())
     }
 
-    /// Gives up the memory of the messages behind a long wait, which may be a wait for that memory.
+    /// Frees the messages that are queued behind a long wait. The session may be waiting for that very memory.
     pub fn shed(&mut self) {
         self.inbox.stall(self.current.take().as_ref().and_then(Current::cursor));
-        if let Some(late) = &mut self.late {
-            late.read = None;
-            late.page.take_if(|_| self.pause.is_some());
+        if let Some(catch_up) = &mut self.catch_up {
+            catch_up.read = None;
+            if self.pause.is_some() {
+                catch_up.page = None;
+            }
         }
     }
 
+    /// Makes one step towards the next message. `Ready(None)` means progress without a message.
     fn poll_step(&mut self, context: &mut Context<'_>) -> Poll<Option<Delivery>> {
-        if self.current.is_none() || self.late.is_some() {
+        if self.current.is_none() || self.catch_up.is_some() {
             self.take_cuts();
-            self.poll_doubts(context);
+            self.poll_epoch_checks(context);
         }
 
         if self.figures.is_some()
             && let Poll::Ready((slot, message)) = self.poll_figure(context)
         {
-            let is_retained = message.is_retained;
-            let origin = Origin::Own(Source::Arrived);
-            let mut delivery = Delivery::new(Arc::new(message), origin);
-            self.subscription(slot).into_iter().for_each(|it| delivery.add(it));
-            return Poll::Ready(Some(Delivery { is_retained, ..delivery }));
+            return Poll::Ready(Some(self.figure_delivery(slot, message)));
         }
-
         if let Some((slot, kept)) = ready!(self.poll_owed(context)) {
-            let subscription = self.subscription(slot).filter(|it| self.wants(it, &kept.message));
-            return Poll::Ready(subscription.filter(|_| self.agent.may_read_kept(&kept)).map(
-                |subscription| {
-                    let origin = Origin::Own(Source::Retained(
-                        kept.message.name.as_str().into(),
-                        kept.partition,
-                        kept.offset,
-                    ));
-                    let mut delivery = Delivery::new(Arc::new(kept.message), origin);
-                    delivery.add(subscription);
-                    Delivery { is_retained: true, ..delivery }
-                },
-            ));
+            return Poll::Ready(self.retained_delivery(slot, kept));
         }
-
         if self.current.is_some() {
             return Poll::Ready(self.next_of_current());
         }
 
-        // None of the three sources may starve the others.
+        // The feeds, the shared subscriptions and the session's own reads take turns, so that none starves the others.
         self.turn = self.turn.wrapping_add(1);
         let first = self.turn % 3;
         for source in (first..first + 3).map(|it| it % 3) {
             match source {
                 0 if let Some(portion) = self.inbox.take() => {
                     self.current = Some(Current::of(portion));
+                    return Poll::Ready(None);
                 }
                 1 if let Some((slot, message, lease)) = self.inbox.take_leased() => {
-                    return Poll::Ready(self.subscription(slot).map(|subscription| {
-                        let mut delivery = Delivery::new(message, Origin::Shared(lease));
-                        delivery.add(subscription);
-                        delivery
-                    }));
+                    return Poll::Ready(self.shared_delivery(slot, lease, message));
                 }
-                2 if self.poll_behind(context).is_ready() => {}
-                _ => continue,
+                2 if self.poll_behind(context).is_ready() => return Poll::Ready(None),
+                _ => {}
             }
-            return Poll::Ready(None);
         }
 
-        self.late.take_if(|it| it.read.is_none() && it.backlog.is_empty() && it.doubts.is_empty());
+        self.catch_up.take_if(|catch_up| {
+            catch_up.read.is_none()
+                && catch_up.backlog.is_empty()
+                && catch_up.epoch_checks.is_empty()
+        });
+
         // A partition may have fallen behind since it was looked at.
-        let is_reading = self.late.as_ref().is_some_and(|it| it.read.is_some());
-        match self.inbox.listen() || (!is_reading && self.next_behind().is_some()) {
-            true => Poll::Ready(None),
-            false => Poll::Pending,
-        }
+        let is_reading = self.catch_up.as_ref().is_some_and(|it| it.read.is_some());
+        let has_work = self.inbox.listen() || (!is_reading && self.next_behind().is_some());
+        if has_work { Poll::Ready(None) } else { Poll::Pending }
     }
 
+    fn figure_delivery(&self, slot: u64, message: Message) -> Delivery {
+        let is_retained = message.is_retained;
+        let mut delivery = Delivery::new(Arc::new(message), Origin::Own(Source::Arrived));
+        if let Some(subscription) = self.subscription(slot) {
+            delivery.add(subscription);
+        }
+        Delivery { is_retained, ..delivery }
+    }
+
+    /// Returns `None` if the subscription is gone or skips the message, or if the client may not read it.
+    fn retained_delivery(&self, slot: u64, kept: Kept) -> Option<Delivery> {
+        let subscription = self.subscription(slot)?;
+        if !self.wants(subscription, &kept.message) || !self.agent.may_read_kept(&kept) {
+            return None;
+        }
+
+        let source =
+            Source::Retained(kept.message.name.as_str().into(), kept.partition, kept.offset);
+        let mut delivery = Delivery::new(Arc::new(kept.message), Origin::Own(source));
+        delivery.add(subscription);
+        Some(Delivery { is_retained: true, ..delivery })
+    }
+
+    /// Returns `None` if the subscription is gone. The message then goes to another member.
+    fn shared_delivery(&self, slot: u64, lease: Lease, message: Arc<Message>) -> Option<Delivery> {
+        let subscription = self.subscription(slot)?;
+        let mut delivery = Delivery::new(message, Origin::Shared(lease));
+        delivery.add(subscription);
+        Some(delivery)
+    }
+
+    /// Applies the No Local option.
     fn wants(&self, subscription: &Subscription, message: &Message) -> bool {
         !subscription.skips_own || message.publisher != self.agent.client().as_bytes()
     }
 
+    /// Takes the next message out of the current chunk. Returns `None` if the client does not get that message.
     fn next_of_current(&mut self) -> Option<Delivery> {
         let mut current = self.current.take()?;
-        let place = current.hits.last()?.0;
+        let place = current.hits.last()?.place;
         let (offset, message) = current.next_message()?.clone();
         let partition = current.chunk.partition;
+
         let mut is_wanted = false;
         let mut delivery = Delivery::new(message, Origin::Own(Source::Record(partition, offset)));
-        while let Some((_, slot)) = current.hits.pop_if(|it| it.0 == place) {
+        while let Some(Hit { slot, .. }) = current.hits.pop_if(|it| it.place == place) {
             if let Some(subscription) = self.subscription(slot)
                 && mark_of(&subscription.since, partition).is_none_or(|since| offset >= since)
                 && self.wants(subscription, &delivery.message)
@@ -207,7 +234,9 @@ impl Session {
 
         is_wanted &=
             self.agent.may_name(Action::Read, &delivery.message.name, &current.chunk.rule.topic);
-        self.current = Some(current).filter(|it| !it.hits.is_empty());
+        if !current.hits.is_empty() {
+            self.current = Some(current);
+        }
         is_wanted.then_some(delivery)
     }
 }

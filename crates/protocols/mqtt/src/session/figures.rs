@@ -7,7 +7,7 @@ use std::time::Duration;
 use broker::access::Action;
 use env::clock::{Deadline, Timer};
 
-use super::{Figures, Session};
+use super::{Figures, Session, in_slot};
 use crate::agent::MqttAgent;
 use crate::machine::{Census, Message, SessionShard, Subscription};
 use crate::metrics::{CONNECTIONS, DELIVERED, PUBLISHED, dropped_in_all};
@@ -15,6 +15,7 @@ use crate::metrics::{CONNECTIONS, DELIVERED, PUBLISHED, dropped_in_all};
 /// Mosquitto's `sys_interval`.
 const PERIOD: Duration = Duration::from_secs(10);
 
+/// The current figures as messages, in reverse order.
 fn measure(agent: &MqttAgent) -> Vec<Message> {
     let remote = &agent.fanout.remote;
     let mut shards = Vec::new();
@@ -80,15 +81,16 @@ impl Session {
                 *timer = Timer::at(Deadline::after(PERIOD));
                 *due = measure(&self.agent);
                 let is_retained = std::mem::take(is_first);
-                due.iter_mut().for_each(|it| it.is_retained = is_retained);
+                for message in due.iter_mut() {
+                    message.is_retained = is_retained;
+                }
                 continue;
             };
 
-            let all = &self.subscriptions;
             let config = self.agent.gateway().config();
             let selects = |slot: &&u64| {
-                all.binary_search_by_key(*slot, |it| it.0)
-                    .is_ok_and(|at| names::matches(&all[at].1.filter, &message.name))
+                in_slot(&self.subscriptions, **slot)
+                    .is_some_and(|it| names::matches(&it.filter, &message.name))
             };
 
             if let Some(slot) = slots.iter().find(selects)

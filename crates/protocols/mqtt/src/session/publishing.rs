@@ -41,24 +41,45 @@ struct Batches<'a> {
     remote: &'a ShardClient,
     client: &'a str,
     now: Timestamp,
-    open: Vec<Open>,
+    open: Vec<OpenBatch>,
     /// The places of the batches after the first [`SEARCHED_MAX`].
     further: BTreeMap<PartitionId, usize>,
     bytes: usize,
 }
 
-struct Open {
+/// The batch for one partition, while it takes messages.
+struct OpenBatch {
     partition: PartitionId,
     batch: BatchBuilder,
     bytes_max: usize,
     ids: Vec<u16>,
     is_delayed: bool,
-    /// What the topic checks of each payload, if it demands schemas: whether it is empty, and the schema that it names.
-    form: Option<(bool, Option<Mark>)>,
+    /// Set if the topic demands schemas. All payloads of the batch then have this form.
+    form: Option<PayloadForm>,
 }
 
-/// The places of a message's parcels: that of its own topic, and those of the queues that `amq.topic` gives it to.
-pub struct Places(pub usize, pub Box<[usize]>);
+/// What a topic that demands schemas checks of each payload.
+#[derive(Clone, Copy, PartialEq)]
+struct PayloadForm {
+    is_empty: bool,
+    /// The schema that the payload names.
+    schema: Option<Mark>,
+}
+
+impl PayloadForm {
+    fn of(message: &Message) -> PayloadForm {
+        let schema = Mark::split(&message.payload).map(|(mark, _)| mark);
+        PayloadForm { is_empty: message.payload.is_empty(), schema }
+    }
+}
+
+/// The indexes of the parcels that have a message.
+pub struct Places {
+    /// The parcel for its own topic.
+    pub own: usize,
+    /// The parcels for the queues that `amq.topic` routes it to.
+    pub copies: Box<[usize]>,
+}
 
 /// Whether a topic takes delayed messages.
 fn has_delays(remote: &ShardClient, topic: &TopicImage) -> bool {
@@ -126,12 +147,12 @@ impl Packer<'_> {
         }
 
         batches.open[own].ids.extend(id);
-        Ok(Some(Places(own, copies)))
+        Ok(Some(Places { own, copies }))
     }
 
-    /// The parcels. With the number of an outbox of a session, appending them again does no harm.
+    /// Builds the parcels. Given a session and the number of its outbox, it makes them idempotent.
     pub fn finish(self, outbox: Option<(&Session, u64)>) -> Result<Vec<Parcel>> {
-        let finish = |Open { partition, mut batch, ids, .. }| {
+        let finish = |OpenBatch { partition, mut batch, ids, .. }| {
             if let Some((session, number)) = outbox {
                 // A recovered session repeats numbers that the partition has seen, so it is another producer. An id drops three bits.
                 let series =
@@ -152,7 +173,8 @@ impl Packer<'_> {
 }
 
 impl Batches<'_> {
-    /// The batch that takes a message. A topic refuses whole batches, so a message that it may refuse does not share one with others.
+    /// The index of the batch that takes a message, or `None` if the message has to wait for the next packer. A topic refuses
+    /// whole batches, so a message that it may refuse does not share one with others.
     fn place(
         &mut self,
         topic: &TopicImage,
@@ -166,40 +188,61 @@ impl Batches<'_> {
             count => client::partition_for_key(key, count),
         };
         let partition = PartitionId::of(topic, number);
-        let form = || (message.payload.is_empty(), Mark::split(&message.payload).map(|it| it.0));
-        let known = self.open.iter().take(SEARCHED_MAX).position(|it| it.partition == partition);
-        let at = known.or_else(|| self.further.get(&partition).copied()).unwrap_or_else(|| {
-            if self.open.len() >= SEARCHED_MAX {
-                self.further.insert(partition, self.open.len());
-            }
-
-            broker::activity::note_write(&topic.name);
-            let config =
-                self.remote.replicas.topic(TopicRef::Id(topic.id)).ok().map(|it| it.config());
-            let bytes_max = config
-                .as_ref()
-                .map_or(0, |it| it.log.max_message_bytes.min(it.log.segment_bytes) as usize);
-            self.open.push(Open {
-                partition,
-                batch: BatchBuilder::new(Codec::None),
-                bytes_max,
-                ids: Vec::new(),
-                is_delayed,
-                form: config.is_some_and(|it| it.demands_value_schema).then(form),
-            });
-            self.open.len() - 1
-        });
+        let at = match self.find(partition) {
+            Some(at) => at,
+            None => self.begin(topic, partition, message, is_delayed),
+        };
 
         let open = &self.open[at];
-        let is_like = open.is_delayed == is_delayed && open.form.is_none_or(|it| it == form());
-        (open.batch.is_empty() || (is_like && open.batch.size_estimate() + size <= open.bytes_max))
-            .then_some(at)
+        let is_alike = open.is_delayed == is_delayed
+            && open.form.is_none_or(|form| form == PayloadForm::of(message));
+        let fits = open.batch.is_empty()
+            || (is_alike && open.batch.size_estimate() + size <= open.bytes_max);
+        fits.then_some(at)
     }
 
+    /// The index of a partition's batch.
+    fn find(&self, partition: PartitionId) -> Option<usize> {
+        let among_first =
+            self.open.iter().take(SEARCHED_MAX).position(|it| it.partition == partition);
+        among_first.or_else(|| self.further.get(&partition).copied())
+    }
+
+    /// Begins an empty batch for messages like `first`, and returns its index.
+    fn begin(
+        &mut self,
+        topic: &TopicImage,
+        partition: PartitionId,
+        first: &Message,
+        is_delayed: bool,
+    ) -> usize {
+        let at = self.open.len();
+        if at >= SEARCHED_MAX {
+            self.further.insert(partition, at);
+        }
+        broker::activity::note_write(&topic.name);
+
+        let config = self.remote.replicas.topic(TopicRef::Id(topic.id)).ok().map(|it| it.config());
+        let bytes_max = config.as_ref().map_or(0, |config| {
+            config.log.max_message_bytes.min(config.log.segment_bytes) as usize
+        });
+        let demands_schema = config.is_some_and(|it| it.demands_value_schema);
+        self.open.push(OpenBatch {
+            partition,
+            batch: BatchBuilder::new(Codec::None),
+            bytes_max,
+            ids: Vec::new(),
+            is_delayed,
+            form: demands_schema.then(|| PayloadForm::of(first)),
+        });
+        at
+    }
+
+    /// Adds a message to the batch at an index. `more` is the name and value of one further header.
     fn push(&mut self, at: usize, key: &[u8], message: &Message, more: Option<(&str, &str)>) {
         let batch = &mut self.open[at].batch;
         let before = batch.size_estimate();
-        record::push(batch, (self.now, key), message, self.client, more);
+        record::push(batch, self.now, key, message, self.client, more);
         self.bytes += batch.size_estimate() - before;
     }
 }
@@ -227,9 +270,13 @@ impl Session {
         let flow = self.flow.clone();
         async move {
             let remote = &agent.fanout.remote;
-            let mut appends = parcels.iter().map(|it| async {
-                remote.unless_deleted(it, remote.append(&flow, it, is_outbox).await)?;
-                Ok(Appended::now(remote.node(), it.partition.topic_id(), it.partition.number))
+            let mut appends = parcels.iter().map(|parcel| async {
+                remote.unless_deleted(parcel, remote.append(&flow, parcel, is_outbox).await)?;
+                Ok(Appended::now(
+                    remote.node(),
+                    parcel.partition.topic_id(),
+                    parcel.partition.number,
+                ))
             });
 
             // Most clients publish one message at a time, and a join would allocate and move its future twice.
@@ -264,8 +311,8 @@ impl ShardClient {
                 remote: self,
                 client,
                 now,
-                open: Default::default(),
-                further: Default::default(),
+                open: Vec::new(),
+                further: BTreeMap::new(),
                 bytes: 0,
             },
         }
@@ -307,12 +354,13 @@ impl ShardClient {
         Ok(())
     }
 
-    /// A queue that is deleted meanwhile takes its copies with it.
+    /// Ignores the failure to append copies for a queue that has been deleted meanwhile.
     pub(crate) fn unless_deleted(&self, parcel: &Parcel, outcome: Result<()>) -> Result<()> {
         let is_gone = || self.node().image().topic_by_id(parcel.partition.topic_id()).is_none();
-        outcome.or_else(|it| {
-            if is_gone() && record::begins_with(&parcel.batch, EXCHANGE) { Ok(()) } else { Err(it) }
-        })
+        match outcome {
+            Err(_) if is_gone() && record::begins_with(&parcel.batch, EXCHANGE) => Ok(()),
+            outcome => outcome,
+        }
     }
 
     fn topic_for(&self, parcel: &Parcel) -> Result<Arc<TopicImage>> {
@@ -323,24 +371,17 @@ impl ShardClient {
     async fn append(&self, flow: &Flow, parcel: &Parcel, is_outbox: bool) -> Result<()> {
         let Parcel { partition, batch, .. } = parcel;
         let topic = self.topic_for(parcel)?;
-        match is_outbox {
-            true => {
-                flow.write((&topic.name, partition.number), |it| {
-                    self.store(*partition, batch.clone(), it)
-                })
-                .await
-            }
-            false => {
-                flow.append(
-                    &self.producer,
-                    (&topic, partition.number),
-                    batch.clone(),
-                    record::begins_with(batch, DELIVER_AT),
-                )
-                .await
-            }
+        if is_outbox {
+            flow.write((&topic.name, partition.number), |patience| {
+                self.store(*partition, batch.clone(), patience)
+            })
+            .await?;
+        } else {
+            let is_delayed = record::begins_with(batch, DELIVER_AT);
+            flow.append(&self.producer, (&topic, partition.number), batch.clone(), is_delayed)
+                .await?;
         }
-        .map(drop)
+        Ok(())
     }
 
     /// Publishes one message in the name of a client.

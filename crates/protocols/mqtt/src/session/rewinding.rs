@@ -11,20 +11,26 @@ use futures_util::FutureExt;
 use gateway::limits::RETRY_PAUSE;
 use gateway::{PartitionId, Spawned};
 
-use super::{Current, Doubt, Session};
+use super::{Current, EpochCheck, Session, SubscriptionSlot};
 use crate::driver::mapping::{self, Mapped};
 use crate::machine::{Epochs, Marks, mark_of};
 
-/// Returns whether the mark was beyond `end`.
+/// Lowers the mark of a partition to `end`. Returns whether the mark was beyond it.
 fn lower(marks: &mut Marks, partition: PartitionId, end: i64) -> bool {
-    marks.iter_mut().find(|it| it.0 == partition && it.1 > end).map(|it| it.1 = end).is_some()
+    for (id, offset) in marks {
+        if *id == partition && *offset > end {
+            *offset = end;
+            return true;
+        }
+    }
+    false
 }
 
 impl Session {
     /// Asks for the ends of those stored epochs that are in doubt.
-    pub(crate) fn doubt(&mut self, partitions: &[Mapped], stored: &Epochs) {
+    pub(crate) fn check_epochs(&mut self, partitions: &[Mapped], stored: &Epochs) {
         for partition in partitions.iter().map(|it| it.id) {
-            let is_doubted = |it: &i32| self.remote().renew(partition, *it).is_none();
+            let is_doubted = |epoch: &i32| self.remote().renew(partition, *epoch).is_none();
             let undated = || mapping::undated_epoch(self.remote().node(), partition);
             let Some(epoch) = mark_of(stored, partition).or_else(undated).filter(is_doubted) else {
                 continue;
@@ -40,27 +46,36 @@ impl Session {
                 }
                 Ok(i64::MAX)
             });
-            self.late.get_or_insert_default().doubts.push(Doubt { partition, epoch, end });
+            self.catch_up.get_or_insert_default().epoch_checks.push(EpochCheck {
+                partition,
+                epoch,
+                end,
+            });
         }
     }
 
     /// The epochs for a save. They are read before its offsets, because one that is too old only repeats messages.
     pub(crate) fn epochs(&self) -> Epochs {
         let mut all: BTreeMap<_, _> = self.agent.fanout.epochs(|prefix| self.reaches(prefix));
-        all.extend(self.late.iter().flat_map(|it| &it.doubts).map(|it| (it.partition, it.epoch)));
+        all.extend(
+            self.catch_up.iter().flat_map(|it| &it.epoch_checks).map(|it| (it.partition, it.epoch)),
+        );
         all.into_iter().collect()
     }
 
-    /// Takes the answers about stored epochs.
-    pub(crate) fn poll_doubts(&mut self, context: &mut Context<'_>) {
+    /// Rewinds the session for each check of a stored epoch that has finished.
+    pub(crate) fn poll_epoch_checks(&mut self, context: &mut Context<'_>) {
         let mut ends = Marks::new();
-        if let Some(late) = &mut self.late {
-            late.doubts.retain_mut(|it| {
-                let Poll::Ready(end) = it.end.poll_unpin(context) else { return true };
-                ends.extend(end.map(|end| (it.partition, end)));
+        if let Some(catch_up) = &mut self.catch_up {
+            catch_up.epoch_checks.retain_mut(|check| {
+                let Poll::Ready(end) = check.end.poll_unpin(context) else { return true };
+                if let Ok(end) = end {
+                    ends.push((check.partition, end));
+                }
                 false
             });
         }
+
         for (partition, end) in ends {
             // The shard has left out the matches before the old offsets.
             if self.rewind(partition, end) {
@@ -69,7 +84,7 @@ impl Session {
         }
     }
 
-    /// Takes the cuts that the feeds have found.
+    /// Rewinds the session for each lost end of a log that the feeds have found.
     pub(crate) fn take_cuts(&mut self) {
         for (partition, end) in self.inbox.take_cuts() {
             self.rewind(partition, end);
@@ -77,35 +92,37 @@ impl Session {
         }
     }
 
-    /// Returns whether any offset was beyond `end`.
+    /// Moves all offsets of a partition back to `end`. Returns whether any was beyond it.
     fn rewind(&mut self, partition: PartitionId, end: i64) -> bool {
         self.cuts.push((partition, end));
         let current = self.current.take_if(|it| it.chunk.partition == partition);
-        let unsent = current.as_ref().and_then(Current::cursor).map(|it| it.1);
+        let unsent = current.as_ref().and_then(Current::cursor).map(|(_, offset)| offset);
+
         let mut has_moved = self.inbox.rewind(partition, end, unsent);
-        for (_, subscription) in &mut self.subscriptions {
+        for SubscriptionSlot { subscription, .. } in &mut self.subscriptions {
             if lower(&mut subscription.since, partition, end) {
                 has_moved = true;
                 self.has_unsaved_subscriptions = true;
             }
         }
 
-        if let Some(late) = &mut self.late {
-            late.read.take_if(|it| it.0 == partition);
-            for (_, _, barrier) in &mut late.owed {
-                if lower(barrier, partition, end) {
-                    late.next_page = None;
+        if let Some(catch_up) = &mut self.catch_up {
+            catch_up.read.take_if(|it| it.partition == partition);
+            for owed in &mut catch_up.owed {
+                if lower(&mut owed.barrier, partition, end) {
+                    catch_up.next_page = None;
                 }
             }
         }
         has_moved
     }
 
+    /// Stops relying on what the shard knew of a partition from `end` on.
     fn distrust_backlog(&mut self, partition: PartitionId, end: i64) {
-        let all = self.late.iter_mut().flat_map(|it| &mut it.backlog);
-        for (backlog, online_from) in all.filter(|it| it.0.partition == partition) {
-            backlog.scanned = backlog.scanned.min(end);
-            *online_from = end.min(*online_from);
+        let Some(catch_up) = &mut self.catch_up else { return };
+        for backlog in catch_up.backlog.iter_mut().filter(|it| it.indexed.partition == partition) {
+            backlog.indexed.scanned = backlog.indexed.scanned.min(end);
+            backlog.online_from = backlog.online_from.min(end);
         }
     }
 }
