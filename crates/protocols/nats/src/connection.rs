@@ -15,28 +15,29 @@ use env::clock::{Deadline, Timer};
 use env::net::Stream;
 use listeners::{Backlog, Input, Output, Unsent, is_due, linger};
 
-use self::greeting::Door;
-use self::outbox::{Outbox, put_error};
-use self::session::{End, Manners, Session};
+use self::greeting::ListenerInfo;
+use self::outbox::put_error;
+use self::session::{End, Next, Session};
 use crate::limits::{
     CROWDED_PENDING_BYTES_MAX, MESSAGE_TIME, PINGS_MAX, READS_MAX, STALL_TIME, UNCOUNTED_BYTES,
 };
 use crate::metrics::{DELIVERED, SLOW_CONSUMERS};
-use crate::session::Client;
 
-pub(crate) struct Conversation {
+/// The state of one connection's task.
+pub(crate) struct Connection {
     stream: Stream,
     input: Input,
     session: Session,
-    door: Arc<Door>,
-    /// What it has taken from its outbox.
+    listener_info: Arc<ListenerInfo>,
+    /// The bytes that the task has taken from the outbox and not sent yet.
     sending: Output,
-    /// All bytes that it has ever taken.
+    /// How many bytes the task has ever taken from the outbox.
     taken: u64,
     backlog: Backlog,
     logout: Logout,
     ping: Timer,
-    unanswered: u8,
+    /// The pings since the client last sent something.
+    unanswered_pings: u8,
     /// Runs while a large message is incomplete.
     arrival: Option<Timer>,
     /// Runs while the socket takes nothing.
@@ -45,56 +46,75 @@ pub(crate) struct Conversation {
     throttle: Option<Timer>,
 }
 
-impl Conversation {
+/// What the task finds when it looks into its outbox.
+struct OutboxPoll {
+    /// The messages that it has just taken for sending.
+    taken_messages: u64,
+    /// The bytes that it has just taken for sending.
+    taken_bytes: usize,
+    /// The bytes that stay in the outbox.
+    left_bytes: usize,
+    /// The part of `left_bytes` that the memory budget does not count.
+    left_own_bytes: usize,
+    has_overflowed: bool,
+    must_end: bool,
+}
+
+impl Connection {
     pub(crate) fn new(
-        (stream, mut input): (Stream, Input),
-        (client, outbox): (Client, Arc<Outbox>),
-        door: Arc<Door>,
-        manners: Manners,
-    ) -> Conversation {
-        let ping = Timer::at(Deadline::after(door.gateway.config().nats.ping_interval));
-        input.charge_to(door.gateway.budget().payer(client.agent().caller(), "nats"));
-        let logout = client.agent().logout();
-        let session =
-            Session { client, outbox, manners, pause: None, owes_pong: false, has_ponged: false };
-        Conversation {
+        stream: Stream,
+        mut input: Input,
+        session: Session,
+        listener_info: Arc<ListenerInfo>,
+    ) -> Connection {
+        let gateway = &listener_info.gateway;
+        let agent = session.client.agent();
+        let ping = Timer::at(Deadline::after(gateway.config().nats.ping_interval));
+        input.charge_to(gateway.budget().payer(agent.caller(), "nats"));
+        let logout = agent.logout();
+
+        Connection {
             stream,
             input,
             session,
-            door,
-            sending: Default::default(),
+            listener_info,
+            sending: Output::default(),
             taken: 0,
-            backlog: Default::default(),
+            backlog: Backlog::default(),
             logout,
             ping,
-            unanswered: 0,
-            arrival: Default::default(),
-            stall: Default::default(),
-            throttle: Default::default(),
+            unanswered_pings: 0,
+            arrival: None,
+            stall: None,
+            throttle: None,
         }
     }
 
+    /// Serves the connection until it ends.
     pub(crate) async fn run(mut self) {
-        let end =
-            poll_fn(|context| self.poll(context).map_or_else(Poll::Ready, |()| Poll::Pending))
-                .await;
+        let end = poll_fn(|context| match self.poll(context) {
+            Ok(()) => Poll::Pending,
+            Err(end) => Poll::Ready(end),
+        })
+        .await;
         Box::pin(self.close(end)).await;
     }
 
+    /// Ends the subscriptions, and sends what is left unless the client is too slow.
     async fn close(self, end: End) {
-        let Conversation {
-            mut stream, session: Session { client, outbox, .. }, mut sending, ..
-        } = self;
+        let Connection { mut stream, session: Session { client, outbox, .. }, mut sending, .. } =
+            self;
         let user = client.agent().caller().clone();
         drop(client);
 
-        let mut rest = std::mem::take(&mut outbox.held.lock().output);
+        let mut rest = std::mem::take(&mut outbox.queued.lock().output);
         match end {
             End::Closed => {}
             End::Error(text) => put_error(&mut rest, text),
             End::SlowConsumer => {
                 SLOW_CONSUMERS.fetch_add(1, Relaxed);
-                return tracing::info!(user = user.name(), address = %user.address(), "a slow NATS subscriber was cut off");
+                tracing::info!(user = user.name(), address = %user.address(), "a slow NATS subscriber was cut off");
+                return;
             }
         }
 
@@ -107,112 +127,149 @@ impl Conversation {
         }
     }
 
+    /// Does all that can be done now. An error ends the connection.
     fn poll(&mut self, context: &mut Context<'_>) -> Result<(), End> {
         if self.logout.poll(context).is_ready() {
             self.session.outbox.write(|it| *it = Output::default());
             return Err(End::Error("User Authentication Expired"));
         }
         self.read(context)?;
-        self.keep_time(context)?;
+        self.poll_timers(context)?;
         self.write(context)
     }
 
+    /// Reads and carries out operations, until the socket is empty, the session pauses, or the task's turn is over.
     fn read(&mut self, context: &mut Context<'_>) -> Result<(), End> {
         for _ in 0..READS_MAX {
             if self.session.is_paused(context) {
                 self.input.settle(0, false);
-                self.unanswered = 0;
-                self.arrival = None;
+                self.reset_timeouts();
                 return Ok(());
             }
 
-            let (used, next) = self.session.take(self.input.bytes());
+            let (used, next) = self.session.perform_all(self.input.bytes());
             if used > 0 {
                 self.input.take(used);
-                self.unanswered = 0;
-                self.arrival = None;
+                self.reset_timeouts();
             }
-
             self.session.end_round();
             self.input.settle(0, true);
-            let Some(whole) = next? else { break };
+
+            let Next::Operation { len_max } = next? else { break };
             if self.session.pause.is_some() {
                 continue;
             }
-            if self.input.poll_room(context, self.door.gateway.budget(), 0, whole).is_pending() {
+
+            let budget = self.listener_info.gateway.budget();
+            if self.input.poll_room(context, budget, 0, len_max).is_pending() {
                 return Ok(());
             }
-
             match self.input.poll_fill(context, &mut self.stream) {
-                Poll::Ready(filled) => filled.map_err(|_| End::Closed)?,
+                Poll::Ready(Ok(())) => {}
+                Poll::Ready(Err(_)) => return Err(End::Closed),
                 Poll::Pending => return Ok(()),
             }
         }
+
         context.waker().wake_by_ref();
         Ok(())
     }
 
-    fn keep_time(&mut self, context: &mut Context<'_>) -> Result<(), End> {
-        let is_held_up = self.session.pause.is_some() || self.input.waits_for_memory();
+    /// Forgets the unanswered pings, and how long the current message has taken to arrive.
+    fn reset_timeouts(&mut self) {
+        self.unanswered_pings = 0;
+        self.arrival = None;
+    }
+
+    /// Pings the client. Fails if the client leaves too many pings unanswered, or sends a large message too slowly.
+    fn poll_timers(&mut self, context: &mut Context<'_>) -> Result<(), End> {
+        let is_reading_paused = self.session.pause.is_some() || self.input.waits_for_memory();
         while self.ping.poll(context).is_ready() {
-            self.ping.set(Deadline::after(self.door.gateway.config().nats.ping_interval));
-            self.unanswered =
-                if is_held_up || self.throttle.is_some() { 0 } else { self.unanswered + 1 };
-            if self.unanswered > PINGS_MAX {
+            self.ping.set(Deadline::after(self.listener_info.gateway.config().nats.ping_interval));
+
+            // The client cannot be blamed while the broker does not read or write.
+            if is_reading_paused || self.throttle.is_some() {
+                self.unanswered_pings = 0;
+            } else {
+                self.unanswered_pings += 1;
+            }
+            if self.unanswered_pings > PINGS_MAX {
                 return Err(End::Error("Stale Connection"));
             }
-            self.session.say(b"PING\r\n");
+            self.session.write_line(b"PING\r\n");
         }
 
-        let is_arriving = !is_held_up && self.input.bytes().len() > listeners::UNCOUNTED_BYTES;
+        let is_arriving =
+            !is_reading_paused && self.input.bytes().len() > listeners::UNCOUNTED_BYTES;
         if is_due(&mut self.arrival, is_arriving, MESSAGE_TIME, context) {
-            Err(End::Error("Stale Connection"))
-        } else {
-            Ok(())
+            return Err(End::Error("Stale Connection"));
         }
+        Ok(())
     }
 
+    /// Sends what the outbox has. Fails if the client is a slow consumer, or the node has told the connection to end.
     fn write(&mut self, context: &mut Context<'_>) -> Result<(), End> {
         self.announce_changes();
-        let before = self.sending.len();
+
         // What was taken before goes first. Only when it is all sent can the rest be taken.
-        let mut is_sent = (before == 0 && self.stall.is_none()) || self.send(context);
-        self.throttle.take_if(|it| it.poll(context).is_ready());
+        let unsent_before = self.sending.len();
+        let mut is_sent = (unsent_before == 0 && self.stall.is_none()) || self.send(context);
+        self.poll_throttle(context);
+        let outbox = self.poll_outbox(context, is_sent && self.throttle.is_none());
 
-        let (is_cut, must_end, left, (messages, bytes)) = {
-            let mut held = self.session.outbox.held.lock();
-            let mut taken = (0, 0);
-            if is_sent && self.throttle.is_none() && held.output.len() > 0 {
-                std::mem::swap(&mut self.sending, &mut held.output);
-                taken = (std::mem::take(&mut held.messages), self.sending.len());
-            }
-            held.taken = self.sending.len();
-            held.task.get_or_insert_with(|| context.waker().clone());
-            (held.is_cut, held.must_end, (held.output.own_len(), held.output.len()), taken)
-        };
-
-        if messages > 0 {
-            DELIVERED.fetch_add(messages, Relaxed);
-            let pause = self.session.client.charge_sent(bytes);
+        if outbox.taken_messages > 0 {
+            DELIVERED.fetch_add(outbox.taken_messages, Relaxed);
+            let pause = self.session.client.charge_sent(outbox.taken_bytes);
             self.throttle = (!pause.is_zero()).then(|| Timer::at(Deadline::after(pause)));
-            self.throttle.take_if(|it| it.poll(context).is_ready());
+            self.poll_throttle(context);
         }
 
-        if bytes > 0 {
-            self.taken += bytes as u64;
+        if outbox.taken_bytes > 0 {
+            self.taken += outbox.taken_bytes as u64;
             is_sent = self.send(context);
-            self.session.outbox.held.lock().taken = self.sending.len();
+            self.session.outbox.queued.lock().taken = self.sending.len();
         }
 
-        self.stall.take_if(|_| bytes > 0 || self.sending.len() < before);
+        let has_progressed = outbox.taken_bytes > 0 || self.sending.len() < unsent_before;
+        if has_progressed {
+            self.stall = None;
+        }
         let is_stalled = is_due(&mut self.stall, !is_sent, STALL_TIME, context);
-        if is_cut || is_stalled || self.takes_too_much(context, left) {
+        if outbox.has_overflowed || is_stalled || self.takes_too_much(context, &outbox) {
             return Err(End::SlowConsumer);
         }
-        if must_end { Err(End::Closed) } else { Ok(()) }
+        if outbox.must_end { Err(End::Closed) } else { Ok(()) }
     }
 
-    /// Returns whether all that was taken is sent.
+    /// Ends the pause for the quota once its time is over.
+    fn poll_throttle(&mut self, context: &mut Context<'_>) {
+        self.throttle.take_if(|it| it.poll(context).is_ready());
+    }
+
+    /// Registers the task with its outbox. If `may_take` is set, it also moves the outbox's bytes to `sending`.
+    fn poll_outbox(&mut self, context: &Context<'_>, may_take: bool) -> OutboxPoll {
+        let mut queued = self.session.outbox.queued.lock();
+        let mut taken_messages = 0;
+        let mut taken_bytes = 0;
+        if may_take && queued.output.len() > 0 {
+            std::mem::swap(&mut self.sending, &mut queued.output);
+            taken_messages = std::mem::take(&mut queued.messages);
+            taken_bytes = self.sending.len();
+        }
+
+        queued.taken = self.sending.len();
+        queued.task.get_or_insert_with(|| context.waker().clone());
+        OutboxPoll {
+            taken_messages,
+            taken_bytes,
+            left_bytes: queued.output.len(),
+            left_own_bytes: queued.output.own_len(),
+            has_overflowed: queued.has_overflowed,
+            must_end: queued.must_end,
+        }
+    }
+
+    /// Writes to the socket. Returns whether all that was taken is sent, or discarded after an error.
     fn send(&mut self, context: &mut Context<'_>) -> bool {
         let sent = self.sending.poll_send(context, &mut self.stream, 0);
         // What the peer has sent before may still be readable. Its end follows there.
@@ -222,30 +279,34 @@ impl Conversation {
         sent.is_ready()
     }
 
-    /// Whether the node cannot afford what is unsent. The outbox has `all` bytes, of which the budget does not know its `own`.
-    fn takes_too_much(&mut self, context: &mut Context<'_>, (own, all): (usize, usize)) -> bool {
-        let budget = self.door.gateway.budget();
-        let all = all + self.sending.len();
+    /// Whether the node cannot afford the memory of what is unsent.
+    fn takes_too_much(&mut self, context: &mut Context<'_>, outbox: &OutboxPoll) -> bool {
+        let budget = self.listener_info.gateway.budget();
+        let unsent_bytes = outbox.left_bytes + self.sending.len();
         let sent = self.taken - self.sending.len() as u64;
-        let unsent =
-            (all > UNCOUNTED_BYTES).then(|| Unsent { own: own + self.sending.own_len(), sent });
-        let is_far_behind = all - self.sending.len()
-            > CROWDED_PENDING_BYTES_MAX.max(self.session.manners.payload_max * 2);
+        let unsent = (unsent_bytes > UNCOUNTED_BYTES)
+            .then(|| Unsent { own: outbox.left_own_bytes + self.sending.own_len(), sent });
+        let left_max = CROWDED_PENDING_BYTES_MAX.max(self.session.options.payload_max * 2);
+        let is_far_behind = outbox.left_bytes > left_max;
+
         self.backlog.is_in_the_way(context, (budget, "nats"), unsent)
             || (is_far_behind && budget.deliveries().is_full())
             // Publishers on other nodes do not wait for this one.
             || (unsent.is_some() && self.stall.is_some() && budget.deliveries().is_overrun())
     }
 
+    /// Queues a new `INFO` if one is due and the client can take it.
     fn announce_changes(&self) {
-        let Session { client, outbox, manners, has_ponged, .. } = &self.session;
-        if *has_ponged && manners.takes_info && std::mem::take(&mut outbox.held.lock().has_changed)
-        {
-            self.session.say(&self.door.info(
-                client.agent().caller().address(),
-                manners.payload_max,
-                true,
-            ));
+        let Session { client, outbox, options, has_ponged, .. } = &self.session;
+        if !*has_ponged || !options.takes_info {
+            return;
+        }
+
+        let has_changed = std::mem::take(&mut outbox.queued.lock().has_changed);
+        if has_changed {
+            let address = client.agent().caller().address();
+            let info = self.listener_info.info(address, options.payload_max, true);
+            self.session.write_line(&info);
         }
     }
 }

@@ -4,7 +4,6 @@
 
 pub(crate) mod asking;
 
-use crate::agent::NatsAgent;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -20,6 +19,7 @@ use subjects::headers::{self, Block};
 use subjects::service::{Mode, Per};
 use subjects::{Message, NOTICES, RESULTS};
 
+use crate::agent::NatsAgent;
 use crate::driver::clients::{ClientState, Refusal, Subscription};
 use crate::driver::router::SubjectRouter;
 use crate::driver::routing::{Audience, callbacks};
@@ -31,7 +31,7 @@ use crate::limits::{BACKLOG_BYTES_MAX, CROWDED_PAUSE, ROUND_BYTES_MAX, SUBSCRIPT
 use crate::metrics::{Dropped, PUBLISHED};
 
 /// A publisher that waits longer for room would miss the answers to its pings.
-const ROOM_WAIT: std::time::Duration = std::time::Duration::from_secs(1);
+const ROOM_WAIT: Duration = Duration::from_secs(1);
 
 /// Clients ask JetStream under this prefix, and report "no responders" as its absence.
 const JETSTREAM: &str = "$JS.API.";
@@ -46,11 +46,18 @@ pub struct Client {
     agent: NatsAgent,
     client: Arc<ClientState>,
     round: Round,
-    /// The messages and bytes that it has published in this round.
-    published: (u64, usize),
+    published: Published,
     /// Other nodes may not know all its subscriptions.
     has_changed: bool,
+    /// Its events that wait to be stored in topics.
     backlog: Option<Arc<Backlog>>,
+}
+
+/// What a connection has published in the current round.
+#[derive(Default)]
+struct Published {
+    messages: u64,
+    bytes: usize,
 }
 
 impl NatsAgent {
@@ -86,7 +93,7 @@ impl NatsAgent {
             agent: self.clone(),
             client,
             round: Round::default(),
-            published: (0, 0),
+            published: Published::default(),
             has_changed: false,
             backlog: None,
         })
@@ -105,7 +112,9 @@ impl Client {
         let Client { agent, client, round, published, backlog, .. } = self;
         let Message { subject, reply, .. } = message;
         let router = &agent.router;
-        *published = (published.0 + 1, published.1 + message.size());
+        published.messages += 1;
+        published.bytes += message.size();
+
         if subject.starts_with(RESULTS) {
             router.answer_call(client.id, message, round);
             return Ok(None);
@@ -114,29 +123,32 @@ impl Client {
         let checked = headers::checked(message.headers);
         let message = Message { headers: &checked, ..message };
         let table = router.table.read();
-        let tell = |table: &Table, headers: &[u8], round: &mut Round| {
-            let status = Message { subject: reply, headers, ..Message::default() };
-            subjects::is_subject(reply)
-                .then(|| router.hand_to_client(table, client.id, status, |_| true, round));
+        let reply_status = |table: &Table, headers: &[u8], round: &mut Round| {
+            if subjects::is_subject(reply) {
+                let status = Message { subject: reply, headers, ..Message::default() };
+                router.hand_to_client(table, client.id, status, |_| true, round);
+            }
         };
-        let nobody = |table: &Table, round: &mut Round| tell(table, headers::NO_RESPONDERS, round);
-        if !subjects::is_subject(subject) || !(reply.is_empty() || subjects::is_subject(reply)) {
-            nobody(&table, round);
+
+        let is_valid =
+            subjects::is_subject(subject) && (reply.is_empty() || subjects::is_subject(reply));
+        if !is_valid {
+            reply_status(&table, headers::NO_RESPONDERS, round);
             return Err(Refusal::Invalid);
         }
         if subject.starts_with(JETSTREAM) || subject.starts_with(NOTICES) {
-            nobody(&table, round);
+            reply_status(&table, headers::NO_RESPONDERS, round);
             return Ok(None);
         }
 
         // A worker that answers such a request would end a call of somebody else.
-        if is_brokers(reply) || callbacks(&message).flatten().any(is_brokers) {
+        if is_reserved(reply) || callbacks(&message).flatten().any(is_reserved) {
             return Err(Refusal::DeniedReply);
         }
 
         let service = table.services.of(subject);
         if !router.guard().is_open() {
-            check(agent, client, &table, &message, service.is_some())
+            authorize_publish(agent, client, &table, &message, service.is_some())
                 .inspect_err(|_| Dropped::Denied.count())?;
         }
 
@@ -144,21 +156,24 @@ impl Client {
             None if subject.starts_with(OWN) => {
                 return Ok(Some(agent.take_request(message.owned())));
             }
-            None if router.route(&table, message, Audience::All(Some(client)), round) => {}
-            None => nobody(&table, round),
+            None => {
+                let is_received = router.route(&table, message, Audience::All(Some(client)), round);
+                if !is_received {
+                    reply_status(&table, headers::NO_RESPONDERS, round);
+                }
+            }
             Some((pattern, Mode::Timed { .. })) => {
                 let block = Block::default()
                     .with(headers::SERVICE, &**pattern)
                     .with(headers::PRINCIPAL, &*client.who.principal);
                 let headers = block.with_those(message.headers, |_| true).finish();
-                let is_received = router.route(
-                    &table,
-                    Message { headers: &headers, ..message },
-                    Audience::Workers,
-                    round,
-                );
+                let message = Message { headers: &headers, ..message };
+
+                let is_received = router.route(&table, message, Audience::Workers, round);
                 router.count(pattern, 1, (!is_received).into());
-                (!is_received).then(|| nobody(&table, round));
+                if !is_received {
+                    reply_status(&table, headers::NO_RESPONDERS, round);
+                }
             }
             Some((pattern, Mode::Bound(topic))) => {
                 broker::activity::note_write(topic);
@@ -174,21 +189,18 @@ impl Client {
             Some((pattern, Mode::Keyed(options))) => {
                 let caller = router.peer(client.id);
                 let Some(actor) = Id::of(pattern, options.per, subject, caller) else {
-                    tell(&table, &headers::error(400, "A key has at most 256 bytes."), round);
+                    reply_status(
+                        &table,
+                        &headers::error(400, "A key has at most 256 bytes."),
+                        round,
+                    );
                     return Ok(None);
                 };
 
                 client.is_known.fetch_or(options.per == Per::Session, Relaxed);
                 drop(table);
-                router.call(
-                    Call {
-                        actor,
-                        caller,
-                        principal: client.who.principal.clone(),
-                        message: message.owned(),
-                    },
-                    round,
-                );
+                let principal = client.who.principal.clone();
+                router.call(Call { actor, caller, principal, message: message.owned() }, round);
             }
         }
         Ok(None)
@@ -223,14 +235,9 @@ impl Client {
             return Err(Refusal::Denied);
         }
 
-        broker::activity::note_filter(if subjects::inbox_of(filter).is_some() {
-            "_INBOX"
-        } else {
-            filter
-        });
+        let is_inbox = subjects::inbox_of(filter).is_some();
+        broker::activity::note_filter(if is_inbox { "_INBOX" } else { filter });
 
-        let delivered = 0.into();
-        let most = u64::MAX.into();
         let filter = Arc::<str>::from(filter);
         let size = 64 + sid.len() + filter.len() + queue.map_or(0, str::len);
         let share =
@@ -242,88 +249,95 @@ impl Client {
             sid: sid.into(),
             filter: filter.clone(),
             queue: queue.map(Arc::from),
-            delivered,
-            most,
+            delivered: 0.into(),
+            most: u64::MAX.into(),
         };
 
-        match if may_read {
+        let outcome = if may_read {
             router.subscribe(subscription, &mut self.round)
         } else {
             Err(Refusal::Denied)
-        } {
+        };
+        match outcome {
             Err(Refusal::Denied) => return Err(deny(&self.agent, Action::Read, &filter)),
             outcome => outcome?,
         }
-
         self.has_changed = true;
-        Ok((!router.are_feeds_placed(&filter))
-            .then(|| async move { router.until_feeds_are_placed(&filter).await }.boxed()))
+
+        if router.are_feeds_placed(&filter) {
+            return Ok(None);
+        }
+        Ok(Some(async move { router.until_feeds_are_placed(&filter).await }.boxed()))
     }
 
-    /// Ends a subscription once it has had `most` messages, which may be at once.
-    pub fn unsubscribe(&mut self, sid: &[u8], most: u64) {
-        self.router().unsubscribe(&self.client, sid, most);
+    /// Ends a subscription once it has had `messages_max` messages, which may be at once.
+    pub fn unsubscribe(&mut self, sid: &[u8], messages_max: u64) {
+        self.router().unsubscribe(&self.client, sid, messages_max);
         self.has_changed = true;
     }
 
-    /// Ends when all nodes know its subscriptions, and its stored events have an outcome. `None` if that is so.
+    /// A pause until all nodes know the connection's subscriptions, and its stored events have an outcome. `None` if that is
+    /// already so.
     pub fn flush(&mut self) -> Option<Pause> {
         let must_ask = std::mem::take(&mut self.has_changed)
             && self.agent.gateway().image().brokers().nth(1).is_some();
         let router = must_ask.then(|| self.router().clone());
         let backlog = self.backlog.clone().filter(|it| it.bytes() > 0);
-        (router.is_some() || backlog.is_some()).then(|| {
-            let flushing = async move {
-                OptionFuture::from(router.as_ref().map(SubjectRouter::flush)).await;
-                OptionFuture::from(backlog.map(|it| it.until_at_most(0))).await;
-            };
-            flushing.boxed()
-        })
+        if router.is_none() && backlog.is_none() {
+            return None;
+        }
+
+        let flushing = async move {
+            OptionFuture::from(router.as_ref().map(SubjectRouter::flush)).await;
+            OptionFuture::from(backlog.map(|it| it.until_at_most(0))).await;
+        };
+        Some(flushing.boxed())
     }
 
-    /// Whether it has delivered so much that its subscribers should get their turn.
+    /// Whether the connection has published so much that its subscribers should get their turn.
     #[must_use]
     pub fn is_round_full(&self) -> bool {
         self.round.bytes >= ROUND_BYTES_MAX
     }
 
-    /// Wakes the subscribers of what it has published. It has to pause if they, the log or its quota cannot keep up.
+    /// Wakes the subscribers of what the connection has published. Returns a pause if they, the log or the quota cannot keep up.
     pub fn end_round(&mut self) -> Option<Pause> {
         let Round { is_crowded, bytes: delivered, .. } = std::mem::take(&mut self.round);
-        let (count, bytes) = std::mem::take(&mut self.published);
-        if count == 0 {
+        let published = std::mem::take(&mut self.published);
+        if published.messages == 0 {
             return None;
         }
-
-        PUBLISHED.fetch_add(count, Relaxed);
+        PUBLISHED.fetch_add(published.messages, Relaxed);
         self.router().reap();
+
         let lacks_memory = self.router().budget.is_crowded();
-        let is_crowded = is_crowded || lacks_memory;
-        let time = self.agent.charge(QuotaKind::Produce, bytes).max(if is_crowded {
-            CROWDED_PAUSE
-        } else {
-            Duration::ZERO
-        });
+        let mut delay = self.agent.charge(QuotaKind::Produce, published.bytes);
+        if is_crowded || lacks_memory {
+            delay = delay.max(CROWDED_PAUSE);
+        }
 
         // A backlog outlives its connection, so a full disk could gather any number of them.
-        let most = if lacks_memory { 0 } else { BACKLOG_BYTES_MAX };
-        let backlog = self.backlog.as_ref().filter(|it| it.bytes() > most).cloned();
-        // Its messages cannot wait in a log, so it waits for the next ones to have room.
+        let backlog_max = if lacks_memory { 0 } else { BACKLOG_BYTES_MAX };
+        let backlog = self.backlog.as_ref().filter(|it| it.bytes() > backlog_max).cloned();
+
+        // Plain messages cannot wait in a log, so the publisher waits until the next ones have room.
         let mut room = self.agent.gateway().budget().deliveries().urgent_room();
         let room = (!room.try_count(delivered)).then_some(room);
-        (backlog.is_some() || room.is_some() || !time.is_zero()).then(|| {
-            let pausing = async move {
-                sleep(time).await;
-                if let Some(mut room) = room {
-                    env::clock::timeout(ROOM_WAIT, room.turn()).await;
-                }
-                OptionFuture::from(backlog.map(|it| it.until_at_most(most / 2))).await;
-            };
-            pausing.boxed()
-        })
+
+        if backlog.is_none() && room.is_none() && delay.is_zero() {
+            return None;
+        }
+        let pausing = async move {
+            sleep(delay).await;
+            if let Some(mut room) = room {
+                env::clock::timeout(ROOM_WAIT, room.turn()).await;
+            }
+            OptionFuture::from(backlog.map(|it| it.until_at_most(backlog_max / 2))).await;
+        };
+        Some(pausing.boxed())
     }
 
-    /// Counts bytes that it sends against its quota. Returns how long it has to wait before it sends more.
+    /// Charges sent bytes to the caller's quota. Returns how long the connection has to wait before it sends more.
     #[must_use]
     pub fn charge_sent(&self, bytes: usize) -> Duration {
         self.agent.charge(QuotaKind::Fetch, bytes)
@@ -344,9 +358,11 @@ impl Drop for Client {
     }
 }
 
-/// Whether a connection may publish a message. Receivers get the right to answer, and the broker answers for a service. So the
-/// places for answers must be the publisher's to give.
-fn check(
+/// Checks that a connection may publish a message, and may name its reply and callback subjects.
+///
+/// Receivers get the right to answer on those subjects, and the broker answers for a service. So the publisher must be entitled
+/// to them.
+fn authorize_publish(
     agent: &NatsAgent,
     client: &ClientState,
     table: &Table,
@@ -369,15 +385,18 @@ fn check(
         return Err(deny(agent, Action::Write, subject));
     }
 
-    let may_name = |it: &str, is_for_broker: bool| match subjects::inbox_of(it) {
-        Some(_) => !table.inboxes.is_foreign(it, &client.who) || client.is_granted(it),
-        None => {
-            it.is_empty() || !(is_for_broker || table.services.of(it).is_some()) || may_write(it)
+    let may_name = |target: &str, is_answered_by_broker: bool| {
+        if subjects::inbox_of(target).is_some() {
+            return !table.inboxes.is_foreign(target, &client.who) || client.is_granted(target);
         }
+        if target.is_empty() {
+            return true;
+        }
+        let needs_permission = is_answered_by_broker || table.services.of(target).is_some();
+        !needs_permission || may_write(target)
     };
-
     if may_name(reply, is_service || is_own)
-        && callbacks(message).all(|it| it.is_some_and(|it| may_name(it, false)))
+        && callbacks(message).all(|callback| callback.is_some_and(|it| may_name(it, false)))
     {
         return Ok(());
     }
@@ -386,7 +405,8 @@ fn check(
     Err(Refusal::DeniedReply)
 }
 
-fn is_brokers(subject: &str) -> bool {
+/// Whether a subject belongs to the broker itself.
+fn is_reserved(subject: &str) -> bool {
     [RESULTS, NOTICES, OWN].iter().any(|it| subject.starts_with(it))
 }
 

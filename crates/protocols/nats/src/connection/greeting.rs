@@ -1,6 +1,5 @@
 //! The JSON of `INFO` and of `CONNECT`.
 
-use crate::driver::router::SubjectRouter;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -8,11 +7,13 @@ use gateway::Gateway;
 use serde::Deserialize;
 use serde_json::json;
 
-/// What all connections of one listener are told.
-pub(crate) struct Door {
+use crate::driver::router::SubjectRouter;
+
+/// What all connections of one listener share, and what `INFO` tells them.
+pub(crate) struct ListenerInfo {
     pub gateway: Arc<Gateway>,
     pub counts: Arc<listeners::Counts>,
-    /// It is new with each start, as clients expect.
+    /// New with each start of the node, as clients expect.
     pub server_id: String,
     pub address: SocketAddr,
     pub has_tls: bool,
@@ -36,13 +37,15 @@ pub(crate) struct Connect {
     pub auth_token: Option<String>,
 }
 
-impl Door {
+impl ListenerInfo {
     /// A whole `INFO`: clients forget what a later one leaves out. Only a client that may come in learns of other nodes.
     pub(crate) fn info(&self, client: IpAddr, payload_max: usize, is_admitted: bool) -> Vec<u8> {
         let (mut addresses, is_leaving) = self.gateway.part::<SubjectRouter>().advertised();
-        addresses.retain(|it| {
-            client.is_loopback() || !it.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback())
-        });
+        if !client.is_loopback() {
+            addresses.retain(|address| {
+                !address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback())
+            });
+        }
 
         let mut info = json!({
             "server_id": self.server_id,

@@ -2,9 +2,6 @@
 //!
 //! The server speaks first, so the first bytes cannot tell the transports apart. Each has its own listener.
 
-use crate::agent::NatsAgent;
-use crate::driver::router::SubjectRouter;
-use gateway::Agent;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
@@ -14,15 +11,17 @@ use broker::config::FrontEnd;
 use broker::security::{Caller, Entrance, random_text};
 use env::clock::timeout;
 use env::net::{Listener, Stream};
-use gateway::Gateway;
+use gateway::{Agent, Gateway};
 use listeners::{BEARER, Counts, Input, Limits, Output, Service, Serving, Tls, linger, websocket};
 use subjects::codec::{self, Op, Parsed};
 use tokio::io::AsyncWriteExt;
 
-use super::Conversation;
-use super::greeting::{Connect, Door};
+use super::Connection;
+use super::greeting::{Connect, ListenerInfo};
 use super::outbox::{Outbox, put_error};
-use super::session::Manners;
+use super::session::{ClientOptions, Session};
+use crate::agent::NatsAgent;
+use crate::driver::router::SubjectRouter;
 use crate::driver::sink::{Notice, Sink};
 use crate::limits::{HANDSHAKE_TIME, NAME_BYTES_MAX, OPEN_HANDSHAKE_TIME, WEBSOCKET_BYTES_MAX};
 
@@ -42,6 +41,7 @@ pub struct Server {
     id: String,
 }
 
+/// How a client has connected, and the user that its certificate authenticates.
 type Proof = (Entrance, Option<Caller>);
 
 impl Server {
@@ -77,7 +77,7 @@ impl Server {
 
     /// Serves the connections of a listener until the server stops.
     pub fn listen(&self, listener: Listener, tls: Tls, transport: Transport) {
-        let door = Arc::new(Door {
+        let listener_info = Arc::new(ListenerInfo {
             gateway: self.gateway.clone(),
             counts: self.service.counts(),
             server_id: self.id.clone(),
@@ -87,10 +87,10 @@ impl Server {
             is_websocket: transport == Transport::WebSocket,
         });
         self.service.listen(listener, move |stream, peer| {
-            let door = door.clone();
+            let listener_info = listener_info.clone();
             async move {
-                let _stranger = door.gateway.guard().count_stranger(peer.ip())?;
-                let opened = open(door, (stream, tls), peer).await;
+                let _stranger = listener_info.gateway.guard().count_stranger(peer.ip())?;
+                let opened = open(listener_info, stream, tls, peer).await;
                 opened
                     .inspect_err(|error| tracing::debug!(%peer, %error, "NATS handshake failed"))
                     .ok()
@@ -109,31 +109,35 @@ impl Server {
     }
 }
 
-async fn open(door: Arc<Door>, stream: (Stream, Tls), peer: SocketAddr) -> io::Result<Serving> {
-    let gateway = &door.gateway;
+/// Greets and authenticates a client. Returns the future that serves it, or that tells it why it is refused.
+async fn open(
+    listener_info: Arc<ListenerInfo>,
+    stream: Stream,
+    tls: Tls,
+    peer: SocketAddr,
+) -> io::Result<Serving> {
+    let gateway = &listener_info.gateway;
     let address = peer.ip().to_canonical();
-    // An error would make clients give the whole cluster up.
-    gateway.obstacle().map_or(Ok(()), |it| Err(io::Error::other(it)))?;
+    // The socket is just closed, because an `-ERR` would make clients give the whole cluster up.
+    if let Some(obstacle) = gateway.obstacle() {
+        return Err(io::Error::other(obstacle));
+    }
 
     let config = gateway.config();
     let is_open = gateway.guard().is_open();
-    let info = door.info(address, config.nats.payload_bytes_max, is_open);
-    let greeted = timeout(HANDSHAKE_TIME, greet(&door, stream, peer, &info)).await;
+    let info = listener_info.info(address, config.nats.payload_bytes_max, is_open);
+    let greeted = timeout(HANDSHAKE_TIME, greet(&listener_info, stream, tls, peer, &info)).await;
     let (mut stream, proof) = greeted.ok_or(io::ErrorKind::TimedOut)??;
+
     let mut input = Input::default();
     let admitting = async {
-        let connect = read_connect(&mut stream, &mut input).await?;
-        io::Result::Ok(match connect {
-            Ok(connect) => admit(gateway, proof, connect).await.and_then(|admitted| {
-                let refusal = door.counts.refusal_of(admitted.0.caller());
-                refusal.map_or(Ok(admitted), |_| Err("Maximum Account Active Connections Exceeded"))
-            }),
+        io::Result::Ok(match read_connect(&mut stream, &mut input).await? {
+            Ok(connect) => admit(&listener_info, proof, connect).await,
             Err(text) => Err(text),
         })
     };
-
-    let admitted =
-        timeout(if is_open { OPEN_HANDSHAKE_TIME } else { HANDSHAKE_TIME }, admitting).await;
+    let login_time = if is_open { OPEN_HANDSHAKE_TIME } else { HANDSHAKE_TIME };
+    let admitted = timeout(login_time, admitting).await;
     let (agent, connect) = match admitted.transpose()?.unwrap_or(Err("Authentication Timeout")) {
         Ok(admitted) => admitted,
         Err(text) => {
@@ -144,45 +148,43 @@ async fn open(door: Arc<Door>, stream: (Stream, Tls), peer: SocketAddr) -> io::R
         }
     };
 
-    let outbox = Arc::new(Outbox::new(
-        &connect,
-        config.nats.pending_bytes_max.max(2 * config.nats.payload_bytes_max),
-    ));
+    let pending_bytes_max = config.nats.pending_bytes_max.max(2 * config.nats.payload_bytes_max);
+    let outbox = Arc::new(Outbox::new(&connect, pending_bytes_max));
     let client = agent
         .join(outbox.clone(), connect.echo.unwrap_or(true))
         .await
         .map_err(|it| io::Error::other(it.message))?;
-    let manners = Manners {
+    let options = ClientOptions {
         is_verbose: connect.verbose.unwrap_or(true),
         is_pedantic: connect.pedantic.unwrap_or(true),
         takes_info: connect.protocol >= Some(1),
         payload_max: config.nats.payload_bytes_max,
     };
 
-    // An `INFO` before TLS could be anybody's.
-    if door.has_tls || info != door.info(address, manners.payload_max, true) {
+    // The client gets `INFO` again if the first was incomplete, or came before TLS and so could be forged.
+    if listener_info.has_tls || info != listener_info.info(address, options.payload_max, true) {
         outbox.notify(Notice::Changed);
     }
 
     let caller = client.agent().caller().clone();
-    Ok((
-        Box::pin(Conversation::new((stream, input), (client, outbox), door, manners).run()),
-        Some(caller),
-    ))
+    let session = Session::new(client, outbox, options);
+    let connection = Connection::new(stream, input, session, listener_info);
+    Ok((Box::pin(connection.run()), Some(caller)))
 }
 
 /// Sets the transport up, and sends the first `INFO` at its place in that.
 async fn greet(
-    door: &Door,
-    (mut stream, tls): (Stream, Tls),
+    listener_info: &ListenerInfo,
+    mut stream: Stream,
+    tls: Tls,
     peer: SocketAddr,
     info: &[u8],
 ) -> io::Result<(Stream, Proof)> {
-    let guard = door.gateway.guard();
+    let guard = listener_info.gateway.guard();
     let mut entrance = Entrance::new(FrontEnd::Nats, peer.ip());
-    if !door.is_websocket {
+    if !listener_info.is_websocket {
         stream.write_all(info).await?;
-        let tls = if door.has_tls { Tls::Required } else { Tls::Off };
+        let tls = if listener_info.has_tls { Tls::Required } else { Tls::Off };
         let (stream, certified) =
             listeners::secure_with_login(guard, stream, &mut entrance, tls, &[]).await?;
         return Ok((stream, (entrance, certified)));
@@ -190,7 +192,7 @@ async fn greet(
 
     let (stream, certified) =
         listeners::secure_with_login(guard, stream, &mut entrance, tls, &[b"http/1.1"]).await?;
-    let origins = door.gateway.config().http().allowed_origins;
+    let origins = listener_info.gateway.config().http().allowed_origins;
     let terms = websocket::Terms {
         subprotocols: &[],
         origins: guard.is_open().then_some(&origins),
@@ -220,11 +222,13 @@ async fn read_connect(
     }
 }
 
+/// Authenticates a client, and checks its options and its user's connection limit. An error is the text for `-ERR`.
 async fn admit(
-    gateway: &Arc<Gateway>,
+    listener_info: &ListenerInfo,
     proof: Proof,
     connect: Connect,
 ) -> Result<(NatsAgent, Connect), &'static str> {
+    let gateway = &listener_info.gateway;
     let (user, secret) = match &connect.auth_token {
         Some(token) if connect.user.is_none() => (Some(BEARER), token.as_str()),
         _ => (connect.user.as_deref(), connect.pass.as_deref().unwrap_or_default()),
@@ -236,12 +240,10 @@ async fn admit(
     }
 
     let name = connect.name.as_deref().filter(|it| !it.is_empty()).unwrap_or("nats");
-    Ok((
-        NatsAgent::new(Agent::new(
-            gateway.clone(),
-            caller,
-            name[..name.floor_char_boundary(NAME_BYTES_MAX)].into(),
-        )),
-        connect,
-    ))
+    let name = &name[..name.floor_char_boundary(NAME_BYTES_MAX)];
+    let agent = NatsAgent::new(Agent::new(gateway.clone(), caller, name.into()));
+    if listener_info.counts.refusal_of(agent.caller()).is_some() {
+        return Err("Maximum Account Active Connections Exceeded");
+    }
+    Ok((agent, connect))
 }

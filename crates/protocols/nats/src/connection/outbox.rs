@@ -11,49 +11,52 @@ use subjects::{Message, codec, headers};
 use super::greeting::Connect;
 use crate::driver::sink::{Delivery, Fill, Notice, Round, Sink};
 
+/// The unsent bytes of one connection.
 pub(crate) struct Outbox {
-    pub held: Mutex<Held>,
+    pub queued: Mutex<Queued>,
     has_headers: bool,
     wants_no_responders: bool,
     bytes_max: usize,
 }
 
 #[derive(Default)]
-pub(crate) struct Held {
+pub(crate) struct Queued {
     pub output: Output,
-    /// The messages in it.
+    /// The number of messages in `output`.
     pub messages: u64,
     /// The bytes that the task has taken and not sent yet.
     pub taken: usize,
     pub task: Option<Waker>,
     /// The client needs a new `INFO`.
     pub has_changed: bool,
+    /// The node has told the connection to end.
     pub must_end: bool,
-    /// It was too slow, and has lost messages.
-    pub is_cut: bool,
+    /// The client was too slow, and has lost messages.
+    pub has_overflowed: bool,
 }
 
 impl Outbox {
     pub(crate) fn new(connect: &Connect, bytes_max: usize) -> Outbox {
         let has_headers = connect.headers == Some(true);
         let wants_no_responders = connect.no_responders == Some(true);
-        Outbox { held: Mutex::default(), has_headers, wants_no_responders, bytes_max }
+        Outbox { queued: Mutex::default(), has_headers, wants_no_responders, bytes_max }
     }
 
     /// Adds the connection's own lines.
     pub(crate) fn write(&self, write: impl FnOnce(&mut Output)) {
-        self.add(&mut self.held.lock(), write);
+        self.add(&mut self.queued.lock(), write);
     }
 
-    fn add(&self, held: &mut Held, write: impl FnOnce(&mut Output)) -> Fill {
-        let bytes = held.taken + held.output.len();
-        if held.is_cut || bytes > self.bytes_max {
-            held.output = Output::default();
-            held.is_cut = true;
+    /// Calls `write`, unless the outbox is over its limit. Then it discards everything, and the connection has to end.
+    fn add(&self, queued: &mut Queued, write: impl FnOnce(&mut Output)) -> Fill {
+        let bytes = queued.taken + queued.output.len();
+        if queued.has_overflowed || bytes > self.bytes_max {
+            queued.output = Output::default();
+            queued.has_overflowed = true;
             return Fill::Behind;
         }
-        write(&mut held.output);
-        Fill::of(held.taken + held.output.len(), self.bytes_max)
+        write(&mut queued.output);
+        Fill::of(queued.taken + queued.output.len(), self.bytes_max)
     }
 }
 
@@ -64,17 +67,17 @@ impl Sink for Outbox {
         Delivery { message, shared }: &Delivery<'_>,
         round: &mut Round,
     ) -> Fill {
-        // Such a client would take it for an empty reply.
+        // A client that has not asked for this status would take it for an empty reply.
         if !self.wants_no_responders && headers::is_no_responders(message.headers) {
             return Fill::Low;
         }
 
         let message =
             Message { headers: if self.has_headers { message.headers } else { &[] }, ..*message };
-        let mut held = self.held.lock();
-        held.messages += 1;
-        round.wake_later(held.task.take());
-        self.add(&mut held, |output| match shared {
+        let mut queued = self.queued.lock();
+        queued.messages += 1;
+        round.wake_later(queued.task.take());
+        self.add(&mut queued, |output| match shared {
             None => codec::put_message(output.tail(), Some(sid), &message),
             Some(payload) => {
                 codec::put_head(output.tail(), Some(sid), &message);
@@ -85,17 +88,19 @@ impl Sink for Outbox {
     }
 
     fn fill(&self) -> Fill {
-        let held = self.held.lock();
-        Fill::of(held.taken + held.output.len(), self.bytes_max)
+        let queued = self.queued.lock();
+        Fill::of(queued.taken + queued.output.len(), self.bytes_max)
     }
 
     fn notify(&self, notice: Notice) {
-        let mut held = self.held.lock();
+        let mut queued = self.queued.lock();
         match notice {
-            Notice::Changed => held.has_changed = true,
-            Notice::End => held.must_end = true,
+            Notice::Changed => queued.has_changed = true,
+            Notice::End => queued.must_end = true,
         }
-        held.task.take().into_iter().for_each(Waker::wake);
+        if let Some(task) = queued.task.take() {
+            task.wake();
+        }
     }
 }
 

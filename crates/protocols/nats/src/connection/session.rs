@@ -7,46 +7,62 @@ use std::sync::Arc;
 use std::task::Context;
 
 use broker::refusals::note;
+use subjects::Message;
 use subjects::codec::{self, Fault, Op, Parsed};
 
 use super::outbox::{Outbox, put_error};
 use crate::driver::clients::Refusal;
 use crate::session::{Client, Pause};
 
-/// What a client has asked for, and what it was told.
+/// The options of a client's `CONNECT`, and the payload limit in the `INFO` that it got.
 #[derive(Clone, Copy)]
-pub(crate) struct Manners {
+pub(crate) struct ClientOptions {
     pub is_verbose: bool,
     pub is_pedantic: bool,
+    /// Whether the client understands an `INFO` after the first.
     pub takes_info: bool,
     pub payload_max: usize,
 }
 
 /// Why a connection ends.
 pub(crate) enum End {
-    /// The peer or the node goes. What is unsent still gets its chance.
+    /// The client has gone, or the node stops. The connection still tries to send what is left.
     Closed,
     Error(&'static str),
     SlowConsumer,
+}
+
+/// Why a session has stopped carrying out operations.
+pub(crate) enum Next {
+    /// The next operation is incomplete, or waits for a pause. It has at most `len_max` bytes.
+    Operation { len_max: usize },
+    /// The round is full, so other connections get their turn first.
+    Yield,
 }
 
 /// The part of a connection that operations change.
 pub(crate) struct Session {
     pub client: Client,
     pub outbox: Arc<Outbox>,
-    pub manners: Manners,
-    /// No operation begins before its end.
+    pub options: ClientOptions,
+    /// No operation begins until this has finished.
     pub pause: Option<Pause>,
+    /// A `PING` is answered when the pause ends.
     pub owes_pong: bool,
     /// A later `INFO` must not come before the first `PONG`.
     pub has_ponged: bool,
 }
 
 impl Session {
-    pub(crate) fn say(&self, line: &[u8]) {
+    pub(crate) fn new(client: Client, outbox: Arc<Outbox>, options: ClientOptions) -> Session {
+        Session { client, outbox, options, pause: None, owes_pong: false, has_ponged: false }
+    }
+
+    pub(crate) fn write_line(&self, line: &[u8]) {
         self.outbox.write(|it| it.tail().extend_from_slice(line));
     }
 
+    /// Drives the pause. Once it is over, this sends the `PONG` that has waited for it.
     pub(crate) fn is_paused(&mut self, context: &mut Context<'_>) -> bool {
         self.pause.take_if(|it| it.as_mut().poll(context).is_ready());
         if self.pause.is_none() && std::mem::take(&mut self.owes_pong) {
@@ -57,9 +73,10 @@ impl Session {
 
     fn pong(&mut self) {
         self.has_ponged = true;
-        self.say(b"PONG\r\n");
+        self.write_line(b"PONG\r\n");
     }
 
+    /// Wakes the subscribers of what the client has published. A pause for that follows the current one.
     pub(crate) fn end_round(&mut self) {
         self.pause = match (self.pause.take(), self.client.end_round()) {
             (Some(first), Some(second)) => Some(Box::pin(async {
@@ -70,20 +87,23 @@ impl Session {
         };
     }
 
-    /// Carries out operations. Returns their bytes, and the most that the next one has. That is `None` if others come first.
-    pub(crate) fn take(&mut self, bytes: &[u8]) -> (usize, Result<Option<usize>, End>) {
+    /// Carries out the operations at the start of `bytes`. Returns how many bytes they had, and why it has stopped.
+    pub(crate) fn perform_all(&mut self, bytes: &[u8]) -> (usize, Result<Next, End>) {
         let mut rest = bytes;
         let next = loop {
             if self.client.is_round_full() {
-                break Ok(None);
+                break Ok(Next::Yield);
             }
-            match codec::parse(rest, self.manners.payload_max) {
+            match codec::parse(rest, self.options.payload_max) {
                 Ok(Parsed::Whole(op, len)) if self.pause.is_none() => match self.perform(op) {
                     Ok(()) => rest = &rest[len..],
                     Err(end) => break Err(end),
                 },
-                Ok(Parsed::Whole(_, len) | Parsed::Part(len)) => break Ok(Some(len)),
-                Err(_) if self.pause.is_some() => break Ok(Some(0)),
+                Ok(Parsed::Whole(_, len) | Parsed::Part(len)) => {
+                    break Ok(Next::Operation { len_max: len });
+                }
+                // The error is reported in its turn, after the pause.
+                Err(_) if self.pause.is_some() => break Ok(Next::Operation { len_max: 0 }),
                 Err(fault) => {
                     match fault {
                         Fault::LargePayload => {
@@ -100,49 +120,18 @@ impl Session {
     }
 
     fn perform(&mut self, op: Op<'_>) -> Result<(), End> {
-        if self.manners.is_verbose
-            && matches!(op, Op::Connect(_) | Op::Publish(_) | Op::Unsubscribe(..))
-        {
-            self.say(b"+OK\r\n");
+        if matches!(op, Op::Connect(_) | Op::Publish(_) | Op::Unsubscribe(..)) {
+            self.confirm();
         }
+
         match op {
-            Op::Publish(message) => match self.client.publish(message) {
-                Ok(pause) => self.pause = pause,
-                Err(Refusal::Invalid) if !self.manners.is_pedantic => {}
-                Err(Refusal::Invalid) => self.refuse("Invalid Publish Subject"),
-                Err(Refusal::DeniedReply) => self.refuse(&format!(
-                    "Permissions Violation for Publish with Reply of {:?}",
-                    message.reply
-                )),
-                Err(Refusal::Denied | Refusal::TooMany) => self
-                    .refuse(&format!("Permissions Violation for Publish to {:?}", message.subject)),
-            },
-            Op::Subscribe { filter, queue, sid } => match self.client.subscribe(sid, filter, queue)
-            {
-                Ok(pause) => {
-                    self.pause = pause;
-                    self.manners.is_verbose.then(|| self.say(b"+OK\r\n"));
-                }
-                Err(Refusal::Invalid) => self.refuse("Invalid Subject"),
-                Err(Refusal::TooMany) => {
-                    note(
-                        "nats",
-                        &"a connection has nats.max.subscriptions, or its user has too many subscriptions or timers",
-                    );
-                    self.refuse("Maximum Subscriptions Exceeded");
-                }
-                Err(Refusal::Denied | Refusal::DeniedReply) => {
-                    let group = queue.map(|it| format!(" using queue {it:?}")).unwrap_or_default();
-                    self.refuse(&format!(
-                        "Permissions Violation for Subscription to {filter:?}{group}"
-                    ));
-                }
-            },
-            Op::Unsubscribe(sid, most) => self.client.unsubscribe(sid, most),
+            Op::Publish(message) => self.publish(message),
+            Op::Subscribe { filter, queue, sid } => self.subscribe(sid, filter, queue),
+            Op::Unsubscribe(sid, messages_max) => self.client.unsubscribe(sid, messages_max),
             Op::Ping => match self.client.flush() {
                 None => self.pong(),
-                pause => {
-                    self.pause = pause;
+                Some(flush) => {
+                    self.pause = Some(flush);
                     self.owes_pong = true;
                 }
             },
@@ -154,6 +143,52 @@ impl Session {
         Ok(())
     }
 
+    fn publish(&mut self, message: Message<'_>) {
+        let Message { subject, reply, .. } = message;
+        match self.client.publish(message) {
+            Ok(pause) => self.pause = pause,
+            Err(Refusal::Invalid) if !self.options.is_pedantic => {}
+            Err(Refusal::Invalid) => self.refuse("Invalid Publish Subject"),
+            Err(Refusal::DeniedReply) => {
+                self.refuse(&format!("Permissions Violation for Publish with Reply of {reply:?}"));
+            }
+            Err(Refusal::Denied | Refusal::TooMany) => {
+                self.refuse(&format!("Permissions Violation for Publish to {subject:?}"));
+            }
+        }
+    }
+
+    fn subscribe(&mut self, sid: &[u8], filter: &str, queue: Option<&str>) {
+        match self.client.subscribe(sid, filter, queue) {
+            Ok(pause) => {
+                self.pause = pause;
+                self.confirm();
+            }
+            Err(Refusal::Invalid) => self.refuse("Invalid Subject"),
+            Err(Refusal::TooMany) => {
+                note(
+                    "nats",
+                    &"a connection has nats.max.subscriptions, or its user has too many subscriptions or timers",
+                );
+                self.refuse("Maximum Subscriptions Exceeded");
+            }
+            Err(Refusal::Denied | Refusal::DeniedReply) => {
+                let group = queue.map(|it| format!(" using queue {it:?}")).unwrap_or_default();
+                self.refuse(&format!(
+                    "Permissions Violation for Subscription to {filter:?}{group}"
+                ));
+            }
+        }
+    }
+
+    /// Sends `+OK` to a verbose client.
+    fn confirm(&self) {
+        if self.options.is_verbose {
+            self.write_line(b"+OK\r\n");
+        }
+    }
+
+    /// Sends an `-ERR` that does not end the connection.
     fn refuse(&self, text: &str) {
         self.outbox.write(|it| put_error(it, text));
     }

@@ -1,11 +1,10 @@
 //! Requests and subscriptions for callers without a NATS connection: HTTP and the command line.
 
-use crate::agent::NatsAgent;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use broker::budget::Room;
@@ -23,6 +22,7 @@ use subjects::service::Mode;
 use subjects::{INBOX, Message, Owned};
 
 use super::Client;
+use crate::agent::NatsAgent;
 use crate::driver::clients::Refusal;
 use crate::driver::sink::{Delivery, Fill, Notice, Round, Sink};
 use crate::limits::WATCH_BYTES_MAX;
@@ -43,16 +43,21 @@ pub struct Reply {
 /// One subscription, which ends when this is dropped.
 pub struct Watch {
     pub(crate) client: Client,
-    bag: Arc<Bag>,
+    buffer: Arc<WatchBuffer>,
     logout: Logout,
     /// Runs while the caller is above its quota.
     throttle: Option<Timer>,
 }
 
-struct Bag(Mutex<Held>, Mutex<Room>);
+/// Collects the messages of a [`Watch`] until its reader takes them.
+struct WatchBuffer {
+    buffered: Mutex<Buffered>,
+    /// Counts their bytes in the node's memory budget. Locked after `buffered`.
+    room: Mutex<Room>,
+}
 
 #[derive(Default)]
-struct Held {
+struct Buffered {
     /// Each with its share of `bytes`.
     messages: VecDeque<(Owned, usize)>,
     bytes: usize,
@@ -60,103 +65,110 @@ struct Held {
     reader: Option<Waker>,
 }
 
-impl Sink for Bag {
+impl Sink for WatchBuffer {
     fn deliver(&self, _: &[u8], delivery: &Delivery<'_>, round: &mut Round) -> Fill {
-        let mut held = self.0.lock();
-        round.wake_later(held.reader.take());
-        if held.end.is_none() && held.bytes > WATCH_BYTES_MAX {
+        let mut buffered = self.buffered.lock();
+        round.wake_later(buffered.reader.take());
+        if buffered.end.is_none() && buffered.bytes > WATCH_BYTES_MAX {
             SLOW_CONSUMERS.fetch_add(1, Relaxed);
-            *held = Held {
+            *buffered = Buffered {
                 end: Some(Kind::Busy.because("The subscriber has read too slowly.")),
-                ..Held::default()
+                ..Buffered::default()
             };
         }
 
-        if held.end.is_none() {
+        if buffered.end.is_none() {
             let size = MESSAGE_BYTES + delivery.message.size();
-            held.bytes += size;
-            held.messages.push_back((delivery.message.owned(), size));
+            buffered.bytes += size;
+            buffered.messages.push_back((delivery.message.owned(), size));
         }
 
-        self.1.lock().count(held.bytes);
+        self.room.lock().count(buffered.bytes);
         // An HTTP client that has stopped reading is cut off late, so it must not slow publishers down.
-        Fill::of(held.bytes, WATCH_BYTES_MAX).min(Fill::Behind)
+        Fill::of(buffered.bytes, WATCH_BYTES_MAX).min(Fill::Behind)
     }
 
     fn fill(&self) -> Fill {
-        Fill::of(self.0.lock().bytes, WATCH_BYTES_MAX)
+        Fill::of(self.buffered.lock().bytes, WATCH_BYTES_MAX)
     }
 
     fn notify(&self, notice: Notice) {
         if notice == Notice::End {
-            let mut held = self.0.lock();
-            held.end = Some(Kind::Unavailable.because("The node stops, or has lost its cluster."));
-            held.reader.take().into_iter().for_each(Waker::wake);
+            let mut buffered = self.buffered.lock();
+            buffered.end =
+                Some(Kind::Unavailable.because("The node stops, or has lost its cluster."));
+            if let Some(reader) = buffered.reader.take() {
+                reader.wake();
+            }
         }
     }
 }
 
 impl Watch {
-    /// The next messages, at least one. An error ends the subscription. Giving the wait up loses nothing.
+    /// The next messages, at least one. An error ends the subscription. Cancelling the wait loses nothing.
     pub async fn next(&mut self) -> Result<Vec<Owned>> {
         self.take(usize::MAX).await
     }
 
-    /// The same, but it takes no further message once it has `bytes_max`.
+    /// The next messages, at least one. Takes no further message once it has `bytes_max` bytes.
     async fn take(&mut self, bytes_max: usize) -> Result<Vec<Owned>> {
-        let taken = poll_fn(|context| {
-            if self.logout.poll(context).is_ready() {
-                return Poll::Ready(Err(Kind::Denied.because("The login has ended.")));
-            }
-
-            std::task::ready!(
-                self.throttle.as_mut().map_or(Poll::Ready(()), |it| it.poll(context))
-            );
-            let mut held = self.bag.0.lock();
-            match held.end.clone().filter(|_| held.messages.is_empty()) {
-                Some(error) => Poll::Ready(Err(error)),
-                None if held.messages.is_empty() => {
-                    held.reader = Some(context.waker().clone());
-                    Poll::Pending
-                }
-                None => {
-                    let mut messages = Vec::new();
-                    let mut bytes = 0;
-                    while bytes < bytes_max
-                        && let Some((message, size)) = held.messages.pop_front()
-                    {
-                        messages.push(message);
-                        bytes += size;
-                    }
-
-                    if held.messages.is_empty() {
-                        held.messages = VecDeque::new();
-                    }
-
-                    held.bytes -= bytes;
-                    self.bag.1.lock().count(held.bytes);
-                    Poll::Ready(Ok((messages, bytes)))
-                }
-            }
-        });
-
-        let (messages, bytes) = taken.await?;
+        let (messages, bytes) = poll_fn(|context| self.poll_take(context, bytes_max)).await?;
         DELIVERED.fetch_add(messages.len() as u64, Relaxed);
         let pause = self.client.charge_sent(bytes);
         self.throttle = (!pause.is_zero()).then(|| Timer::at(Deadline::after(pause)));
         Ok(messages)
+    }
+
+    /// Takes messages out of the buffer, and returns them with their bytes.
+    fn poll_take(
+        &mut self,
+        context: &mut Context<'_>,
+        bytes_max: usize,
+    ) -> Poll<Result<(Vec<Owned>, usize)>> {
+        if self.logout.poll(context).is_ready() {
+            return Poll::Ready(Err(Kind::Denied.because("The login has ended.")));
+        }
+        if let Some(throttle) = &mut self.throttle {
+            ready!(throttle.poll(context));
+        }
+
+        let mut buffered = self.buffer.buffered.lock();
+        if buffered.messages.is_empty() {
+            if let Some(error) = &buffered.end {
+                return Poll::Ready(Err(error.clone()));
+            }
+            buffered.reader = Some(context.waker().clone());
+            return Poll::Pending;
+        }
+
+        let mut messages = Vec::new();
+        let mut bytes = 0;
+        while bytes < bytes_max
+            && let Some((message, size)) = buffered.messages.pop_front()
+        {
+            messages.push(message);
+            bytes += size;
+        }
+        if buffered.messages.is_empty() {
+            // Frees the capacity.
+            buffered.messages = VecDeque::new();
+        }
+
+        buffered.bytes -= bytes;
+        self.buffer.room.lock().count(buffered.bytes);
+        Poll::Ready(Ok((messages, bytes)))
     }
 }
 
 impl Subscriber for Watch {
     fn next(&mut self, _: u32) -> BoxFuture<'_, Result<Vec<Received>>> {
         let lossy = |it: &[u8]| String::from_utf8_lossy(it).into_owned();
-        let received = move |it: Owned| Received {
-            name: it.subject.to_string(),
-            headers: headers::all(&it.headers)
+        let received = move |message: Owned| Received {
+            name: message.subject.to_string(),
+            headers: headers::all(&message.headers)
                 .map(|(name, value)| (lossy(name), lossy(value)))
                 .collect(),
-            payload: it.payload.into(),
+            payload: message.payload.into(),
         };
         Box::pin(async move {
             Ok(self.take(RECEIVED_BYTES_MAX).await?.into_iter().map(received).collect())
@@ -183,7 +195,7 @@ impl NatsAgent {
     ) -> Result<Reply> {
         let within = self.throttle(broker::access::QuotaKind::Produce, within).await?;
         let image = self.gateway().image();
-        let mode = image.services().of(subject).map(|it| it.1);
+        let mode = image.services().of(subject).map(|(_, mode)| mode);
         let headers = headers
             .with_some(headers::ERRORS, matches!(mode, Some(Mode::Keyed(_))).then_some("typed"))
             .finish();
@@ -204,10 +216,10 @@ impl NatsAgent {
             format_args!("No service answers on {subject}."),
         )?;
 
-        // Only the answers of these pass the broker, which keeps the two codes for itself.
-        let is_brokers = matches!(mode, Some(Mode::Keyed(_) | Mode::Bound(_)));
+        // Only the replies of actors and of stored events pass through the broker, which reserves these two codes.
+        let is_from_broker = matches!(mode, Some(Mode::Keyed(_) | Mode::Bound(_)));
         let reason = headers::get(&headers, headers::ERROR).unwrap_or_default();
-        match headers::get(&headers, headers::ERROR_CODE).filter(|_| is_brokers) {
+        match headers::get(&headers, headers::ERROR_CODE).filter(|_| is_from_broker) {
             Some("503") => Err(Kind::Unavailable.because(reason)),
             Some("504") => Err(Kind::TimedOut.because(reason)),
             _ => Ok(Reply { headers, payload }),
@@ -236,10 +248,10 @@ impl NatsAgent {
     }
 
     fn require_size(&self, bytes: usize) -> Result<()> {
-        let most = self.gateway().config().nats.payload_bytes_max;
+        let bytes_max = self.gateway().config().nats.payload_bytes_max;
         Kind::TooLarge.unless(
-            bytes <= most,
-            format_args!("A message has at most {most} bytes; see nats.max.payload.bytes."),
+            bytes <= bytes_max,
+            format_args!("A message has at most {bytes_max} bytes; see nats.max.payload.bytes."),
         )
     }
 
@@ -249,14 +261,18 @@ impl NatsAgent {
         Ok((self.watch_here(&subject).await?, subject))
     }
 
+    /// Subscribes to a filter without waiting until other nodes know that.
     async fn watch_here(&self, filter: &str) -> Result<Watch> {
-        let bag = Arc::new(Bag(Mutex::default(), Mutex::new(self.room(filter))));
-        let mut client = self.join(bag.clone(), true).await?;
+        let buffer = Arc::new(WatchBuffer {
+            buffered: Mutex::default(),
+            room: Mutex::new(self.room(filter)),
+        });
+        let mut client = self.join(buffer.clone(), true).await?;
         let pause =
             client.subscribe(b"", filter, None).map_err(|it| self.refusal(it, "read", filter))?;
         drop(client.end_round());
         OptionFuture::from(pause).await;
-        Ok(Watch { client, bag, logout: self.logout(), throttle: None })
+        Ok(Watch { client, buffer, logout: self.logout(), throttle: None })
     }
 
     fn refusal(&self, refusal: Refusal, action: &str, subject: &str) -> Error {
