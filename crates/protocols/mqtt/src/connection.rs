@@ -107,10 +107,8 @@ enum End {
 
 /// A request that the connection awaits, doing nothing else meanwhile.
 enum BlockingRequest {
-    Subscribe {
-        id: u16,
-        requests: Vec<Option<SubscriptionRequest>>,
-    },
+    /// A SUBSCRIBE with its packet id.
+    Subscribe { id: u16, requests: Vec<Option<SubscriptionRequest>> },
     /// Prepares the topic that stores messages with this MQTT topic name.
     CreateTopicFor(String),
 }
@@ -293,16 +291,14 @@ impl Client {
         }
 
         let outcome = if self.may_read() { self.poll_input(context) } else { Ok(ReadStop::Paused) };
-        match (outcome, self.phase) {
-            (Err(end), _) => self.phase = Phase::Ending(end),
-            (Ok(stop), Phase::TakenOver) => {
-                if stop == ReadStop::Drained
-                    || self.deadlines.reading.is_some_and(|it| it.has_passed())
-                {
-                    self.phase = Phase::Ending(fault_of(Eviction::TakenOver).into());
-                }
+        let is_taken_over = matches!(self.phase, Phase::TakenOver);
+        let is_out_of_time = || self.deadlines.reading.is_some_and(|it| it.has_passed());
+        match outcome {
+            Err(end) => self.phase = Phase::Ending(end),
+            Ok(stop) if is_taken_over && (stop == ReadStop::Drained || is_out_of_time()) => {
+                self.phase = Phase::Ending(fault_of(Eviction::TakenOver).into());
             }
-            (Ok(_), Phase::Open | Phase::Ending(_)) => {}
+            Ok(_) => {}
         }
     }
 

@@ -7,7 +7,7 @@
 //!
 //! Invariants:
 //! - a session has at most one [`Holder`], and only that one changes it;
-//! - a session is not handed out while it has a [`Chore`], so a will precedes whatever its client publishes next;
+//! - a session is not handed out while it has a [`SessionTask`], so a will precedes whatever its client publishes next;
 //! - every offset belongs to a leader epoch, so that it can be moved back if the log loses its end;
 //! - each record stands for itself, so every prefix of the log can be replayed.
 //!
@@ -37,7 +37,7 @@ pub use message::{Epochs, Marks, Message, Properties, mark_of};
 pub use request::{Census, Claim, Limits, Release, Reply, Request, Resumed, Save, Summary};
 pub use retained::{Branch, Page};
 pub use session::{
-    Chore, Holder, Membership, Owed, Parcel, Peer, Progress, Sent, Source, Subscription, Will,
+    Holder, Membership, Owed, Parcel, Peer, Progress, Sent, SessionTask, Source, Subscription, Will,
 };
 pub use shard::SessionShard;
 pub use shares::Generation;

@@ -41,6 +41,11 @@ pub(crate) fn key_of<'a>(rule: &Rule, name: &'a str) -> &'a [u8] {
     name.strip_prefix(&*rule.prefix).unwrap_or(name).as_bytes()
 }
 
+/// The header name for a user property.
+fn escape_if_reserved(name: &str) -> Cow<'_, str> {
+    if is_reserved(name) { format!("{ESCAPE}{name}").into() } else { name.into() }
+}
+
 /// Adds a message to a batch as a record. `more` is the name and value of one further header.
 pub(crate) fn push(
     batch: &mut BatchBuilder,
@@ -65,17 +70,13 @@ pub(crate) fn push(
         (REPLY_TO, properties.reply_to.as_ref().map(String::as_bytes)),
     ];
 
-    let names: Vec<Cow<'_, str>> = (properties.user.iter())
-        .map(|(name, _)| match is_reserved(name) {
-            true => format!("{ESCAPE}{name}").into(),
-            false => name.into(),
-        })
-        .collect();
-
-    let user =
-        names.iter().zip(&properties.user).map(|(name, it)| (&**name, Some(it.1.as_bytes())));
+    let names: Vec<_> = properties.user.iter().map(|(name, _)| escape_if_reserved(name)).collect();
+    let user = names
+        .iter()
+        .zip(&properties.user)
+        .map(|(name, (_, value))| (&**name, Some(value.as_bytes())));
     let headers: Vec<_> = more
-        .map(|it| (it.0, Some(it.1.as_bytes())))
+        .map(|(name, value)| (name, Some(value.as_bytes())))
         .into_iter()
         .chain(own)
         .filter(|it| it.1.is_some())

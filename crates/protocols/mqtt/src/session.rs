@@ -366,7 +366,8 @@ impl Session {
         self.window
     }
 
-    /// Whether the session may have resumed from an older state than its client knows, because an operator has discarded the newer ones.
+    /// Whether the session may have resumed from an older state than its client knows, because an operator has discarded the
+    /// newer ones.
     #[must_use]
     pub fn is_recovered(&self) -> bool {
         self.recovery > 0

@@ -108,7 +108,7 @@ struct MqttSubscription {
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Below {
+struct PrefixQuery {
     /// Empty, or levels with a final slash.
     #[serde(default)]
     prefix: String,
@@ -236,7 +236,10 @@ async fn disconnect(call: Call, (): ()) -> Result<()> {
     Ok(agent(&call).disconnect(call.name("client")).await?)
 }
 
-async fn names(call: Call, Query(Below { prefix }): Query<Below>) -> Result<Json<MqttNames>> {
+async fn names(
+    call: Call,
+    Query(PrefixQuery { prefix }): Query<PrefixQuery>,
+) -> Result<Json<MqttNames>> {
     if !prefix.is_empty() && !prefix.ends_with('/') {
         return Err(invalid("A prefix ends with a slash."));
     }

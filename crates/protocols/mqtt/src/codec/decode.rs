@@ -193,10 +193,11 @@ fn publish(mut reader: Reader<'_>, version: Version, first: u8) -> Result<Publis
     let found = reader.properties(version, &allowed)?;
     PROTOCOL_ERROR
         .unless(!found.has(SUBSCRIPTION_ID), "only a server sends subscription identifiers")?;
-    match name.is_empty() {
-        true => PROTOCOL_ERROR
-            .unless(found.alias.is_some(), "the message has neither a topic name nor an alias")?,
-        false => Reason::TOPIC_NAME_INVALID.unless(names::is_name(&name), BAD_NAME)?,
+    if name.is_empty() {
+        PROTOCOL_ERROR
+            .unless(found.alias.is_some(), "the message has neither a topic name nor an alias")?;
+    } else {
+        Reason::TOPIC_NAME_INVALID.unless(names::is_name(&name), BAD_NAME)?;
     }
 
     let message = Message {

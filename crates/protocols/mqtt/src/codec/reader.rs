@@ -17,7 +17,7 @@ pub(super) struct Reader<'a> {
 
 /// The properties of a packet.
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct PacketProperties {
     /// A bit for each number.
     seen: u64,
     pub message: Option<Box<Properties>>,
@@ -30,7 +30,7 @@ pub(super) struct Found {
     pub alias: Option<u16>,
 }
 
-impl Found {
+impl PacketProperties {
     pub(super) fn has(&self, property: u8) -> bool {
         self.seen & (1 << property) != 0
     }
@@ -95,8 +95,12 @@ impl<'a> Reader<'a> {
     }
 
     /// Older versions have no properties. User properties are allowed everywhere.
-    pub(super) fn properties(&mut self, version: Version, allowed: &[u8]) -> Result<Found, Fault> {
-        let mut found = Found::default();
+    pub(super) fn properties(
+        &mut self,
+        version: Version,
+        allowed: &[u8],
+    ) -> Result<PacketProperties, Fault> {
+        let mut found = PacketProperties::default();
         if version == Version::V5 {
             let len = usize::try_from(self.varint()?).map_err(|_| SHORT)?;
             let mut reader = Reader { frame: self.frame, rest: self.take(len)? };
@@ -115,7 +119,7 @@ impl<'a> Reader<'a> {
         Ok(found)
     }
 
-    fn property(&mut self, number: u8, found: &mut Found) -> Result<(), Fault> {
+    fn property(&mut self, number: u8, found: &mut PacketProperties) -> Result<(), Fault> {
         match number {
             PAYLOAD_FORMAT => found.message().is_text = Some(self.flag()?),
             // As in Mosquitto, 0 means that the message does not expire.

@@ -26,7 +26,8 @@ fn checksum(message: &Message) -> u32 {
     records::crc::crc32c_parts(&[message.name.as_bytes(), &[0], &message.payload])
 }
 
-/// Whether the client can be sent this answer. Versions before 5 cannot refuse a message, and what is not stored is never acknowledged.
+/// Whether the client can be sent this answer. Versions before 5 cannot refuse a message, and what is not stored is never
+/// acknowledged.
 fn can_answer(version: Version, kind: Ack, reason: Reason) -> bool {
     version == Version::V5 || kind == Ack::Completed || !reason.is_failure()
 }

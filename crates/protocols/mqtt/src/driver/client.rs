@@ -116,7 +116,7 @@ impl ShardClient {
         self.ask_shard(self.shard_of(key)?, request).await
     }
 
-    /// The same for a connection, which waits while the shard has no room.
+    /// Asks the shard of a key on behalf of a connection, and waits while the shard has no room.
     pub(crate) async fn ask_for(&self, flow: &Flow, key: &str, request: Request) -> Result<Reply> {
         let number = self.shard_of(key)?;
         flow.write((SESSIONS_TOPIC, number), |it| self.at_shard(number, request, it)).await

@@ -72,7 +72,9 @@ struct Feed {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        self.task.iter().for_each(AbortHandle::abort);
+        if let Some(task) = &self.task {
+            task.abort();
+        }
     }
 }
 
@@ -180,7 +182,7 @@ impl Fanout {
         wanted.filter_map(|(id, _)| Some((*id, state.position(*id)?))).collect()
     }
 
-    /// The same for their epochs.
+    /// The leader epochs of the feeds whose prefixes are wanted.
     pub(crate) fn epochs(&self, is_wanted: impl Fn(&str) -> bool) -> BTreeMap<PartitionId, i32> {
         let state = self.state.read();
         let wanted =

@@ -8,8 +8,6 @@
 //! The address and the client id of a member that is away are unknown. So only a denial that holds for all of them hides a
 //! message from it.
 
-use super::rpc::Takers;
-use gateway::rpc::Rpc;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,10 +16,12 @@ use broker::Level;
 use env::clock::{Deadline, sleep, timeout};
 use futures_util::future::join_all;
 use gateway::limits::{NODE_WAIT, RETRY_PAUSE};
+use gateway::rpc::Rpc;
 use gateway::{Disposition, Result};
 
 use super::client::ShardClient;
-use super::lease::{Ledger, RETURN};
+use super::lease::{LeaseKey, OpenLeases, RETURN};
+use super::rpc::Takers;
 use crate::limits::{SHARED_KEPT_TIME, SHARED_WAIT};
 use crate::machine::{Reply, Request};
 use crate::metrics::Dropped;
@@ -42,24 +42,35 @@ enum Reader {
 }
 
 /// The messages that this node keeps in one queue. They are suspended at its leader, so they take no work until their time is over.
-pub(crate) struct Kept {
-    /// The name and the generation of the share.
-    share: (Arc<str>, u64),
-    ledger: Arc<Ledger>,
-    /// The end of each suspension, with the offset and the token. The oldest comes first.
-    messages: VecDeque<(Deadline, (i64, i64))>,
+pub(crate) struct Suspended {
+    /// The name of the share.
+    share: Arc<str>,
+    generation: u64,
+    leases: Arc<OpenLeases>,
+    /// The end of each suspension, with the message's lease. The oldest comes first.
+    messages: VecDeque<(Deadline, LeaseKey)>,
     /// The last count of the share's news that has released them.
     news: u64,
     next_release: Deadline,
-    /// The members that were away when messages were kept, and when that is checked again.
-    away: (BTreeSet<u64>, Deadline),
+    /// The members that were away when messages were kept.
+    away: BTreeSet<u64>,
+    /// When the shard is next asked whether those members still exist.
+    next_members_check: Deadline,
 }
 
-impl Kept {
-    pub(crate) fn new(share: (Arc<str>, u64), ledger: Arc<Ledger>) -> Kept {
-        let next_release = Deadline::after(Duration::ZERO);
-        let away = (BTreeSet::new(), next_release);
-        Kept { share, ledger, messages: VecDeque::new(), news: 0, next_release, away }
+impl Suspended {
+    pub(crate) fn new(share: Arc<str>, generation: u64, leases: Arc<OpenLeases>) -> Suspended {
+        let now = Deadline::after(Duration::ZERO);
+        Suspended {
+            share,
+            generation,
+            leases,
+            messages: VecDeque::new(),
+            news: 0,
+            next_release: now,
+            away: BTreeSet::new(),
+            next_members_check: now,
+        }
     }
 
     /// Offers the messages again if a member or a rule has come since. Members that come all the time keep no core busy.
@@ -73,24 +84,25 @@ impl Kept {
 
     /// Offers the messages again if the session of a member that was away has ended.
     pub(crate) async fn follow_members(&mut self, remote: &ShardClient) {
-        if self.messages.is_empty() || self.away.0.is_empty() || !self.away.1.has_passed() {
+        if self.messages.is_empty() || self.away.is_empty() || !self.next_members_check.has_passed()
+        {
             return;
         }
 
-        self.away.1 = Deadline::after(MEMBERS_PERIOD);
-        let share = &self.share.0;
+        self.next_members_check = Deadline::after(MEMBERS_PERIOD);
+        let share = &self.share;
         if let Ok(Reply::Members(all)) =
             Box::pin(remote.ask(share, Request::Members(share.clone()))).await
-            && !self.away.0.is_subset(&all.iter().map(|it| it.0).collect())
+            && !self.away.is_subset(&all.iter().map(|(member, _)| *member).collect())
         {
             self.release();
         }
     }
 
     pub(crate) fn release(&mut self) {
-        self.away.0.clear();
+        self.away.clear();
         for (_, key) in std::mem::take(&mut self.messages) {
-            self.ledger.close(key, RETURN);
+            self.leases.close(key, RETURN);
         }
     }
 
@@ -103,41 +115,38 @@ impl Kept {
         hidden: Vec<(i64, String)>,
     ) -> usize {
         let pause = PAUSE_EACH * u32::try_from(hidden.len().min(256)).unwrap_or(1);
-        let names = BTreeSet::from_iter(hidden.iter().map(|it| &*it.1));
+        let names = BTreeSet::from_iter(hidden.iter().map(|(_, name)| &**name));
         let readers = self.readers(remote, topic, names).await;
-        while self.messages.pop_front_if(|it| it.0.has_passed()).is_some() {}
+        while self.messages.pop_front_if(|(end, _)| end.has_passed()).is_some() {}
 
         let mut untaken = 0;
-        let mut foreign = 0;
+        let mut for_other_nodes = 0;
         for (offset, name) in &hidden {
+            let key = LeaseKey { offset: *offset, token };
             let disposition = match readers.as_ref().and_then(|it| it.get(&**name)) {
+                None => Disposition::Suspend(pause.max(RETRY_PAUSE)),
                 Some(Reader::Taking) => {
-                    self.ledger.close((*offset, token), Disposition::Suspend(RETRY_PAUSE));
-                    foreign += 1;
-                    continue;
-                }
-                None => {
-                    self.ledger
-                        .close((*offset, token), Disposition::Suspend(pause.max(RETRY_PAUSE)));
-                    continue;
+                    for_other_nodes += 1;
+                    Disposition::Suspend(RETRY_PAUSE)
                 }
                 Some(Reader::Away) => {
                     // A suspension gives the lease the next token.
-                    let key = (*offset, token.saturating_add(1));
-                    self.messages.push_back((Deadline::after(SHARED_KEPT_TIME), key));
+                    let suspended = LeaseKey { token: token.saturating_add(1), ..key };
+                    self.messages.push_back((Deadline::after(SHARED_KEPT_TIME), suspended));
+                    untaken += 1;
                     Disposition::Suspend(SHARED_KEPT_TIME)
                 }
                 Some(Reader::Nobody) => {
                     Dropped::Hidden.count();
+                    untaken += 1;
                     Disposition::Accept
                 }
             };
-            self.ledger.close((*offset, token), disposition);
-            untaken += 1;
+            self.leases.close(key, disposition);
         }
 
-        if foreign > 0 {
-            sleep(RETRY_PAUSE.min(YIELD_EACH * foreign)).await;
+        if for_other_nodes > 0 {
+            sleep(RETRY_PAUSE.min(YIELD_EACH * for_other_nodes)).await;
         }
         untaken
     }
@@ -149,9 +158,9 @@ impl Kept {
         topic: &Arc<str>,
         names: BTreeSet<&'a str>,
     ) -> Option<BTreeMap<&'a str, Reader>> {
-        let (share, generation) = &self.share;
+        let share = &self.share;
         let question = Takers {
-            generation: *generation,
+            generation: self.generation,
             topic: topic.clone(),
             names: names.iter().map(|it| (*it).into()).collect(),
         };
@@ -171,10 +180,10 @@ impl Kept {
         let request = Request::Members(share.clone());
         let Reply::Members(all) = remote.ask(share, request).await.ok()? else { return None };
         let (away, users): (Vec<_>, BTreeSet<_>) =
-            all.into_iter().filter(|it| !connected.contains(&it.0)).unzip();
-        self.away.0.extend(away);
+            all.into_iter().filter(|(member, _)| !connected.contains(member)).unzip();
+        self.away.extend(away);
 
-        for (name, reader) in readers.iter_mut().filter(|it| *it.1 == Reader::Nobody) {
+        for (name, reader) in readers.iter_mut().filter(|(_, reader)| **reader == Reader::Nobody) {
             let hides = |user: &str| remote.guard.hides_name(user, name);
             if !users.iter().all(|it| it.as_deref().is_some_and(hides)) {
                 *reader = Reader::Away;

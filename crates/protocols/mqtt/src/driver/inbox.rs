@@ -68,7 +68,7 @@ struct State {
     /// The shares that wait until it takes their messages again.
     sharers: Vec<Arc<Notify>>,
     /// Sorted by partition. One without a lane is live.
-    lanes: Vec<Lane>,
+    lanes: Vec<PartitionCursor>,
     /// Where logs have lost their ends. The session takes no portion before it has moved back.
     cuts: Marks,
     waker: Option<Waker>,
@@ -82,7 +82,7 @@ struct State {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Lane {
+struct PartitionCursor {
     partition: PartitionId,
     /// The session has taken everything below this offset.
     next: i64,
@@ -153,11 +153,11 @@ impl Portion {
 }
 
 impl State {
-    fn lane(&mut self, partition: PartitionId) -> &mut Lane {
+    fn lane(&mut self, partition: PartitionId) -> &mut PartitionCursor {
         let at =
             self.lanes.binary_search_by_key(&partition, |it| it.partition).unwrap_or_else(|at| {
                 self.lanes.reserve_exact(1);
-                self.lanes.insert(at, Lane { partition, next: 0, is_behind: false });
+                self.lanes.insert(at, PartitionCursor { partition, next: 0, is_behind: false });
                 at
             });
         &mut self.lanes[at]
@@ -180,13 +180,17 @@ impl State {
     fn go_on(&mut self) {
         self.is_stalled = false;
         if self.leased_bytes < WAITING_DELIVERY_BYTES_MAX {
-            std::mem::take(&mut self.sharers).iter().for_each(|it| it.notify_waiters());
+            for sharer in &std::mem::take(&mut self.sharers) {
+                sharer.notify_waiters();
+            }
         }
     }
 
     fn wake(&mut self) {
-        if std::mem::take(&mut self.is_waiting) {
-            self.waker.iter().for_each(Waker::wake_by_ref);
+        if std::mem::take(&mut self.is_waiting)
+            && let Some(waker) = &self.waker
+        {
+            waker.wake_by_ref();
         }
     }
 }
@@ -280,13 +284,13 @@ impl Inbox {
         state.leased = VecDeque::new();
         state.leased_bytes = 0;
         if let Some((partition, next)) = unsent {
-            *state.lane(partition) = Lane { partition, next, is_behind: true };
+            *state.lane(partition) = PartitionCursor { partition, next, is_behind: true };
         }
     }
 
     /// For a partition that is behind: where the session goes on, and whether it is still behind there.
     pub(crate) fn move_to(&self, partition: PartitionId, next: i64, is_behind: bool) {
-        *self.0.lock().lane(partition) = Lane { partition, next, is_behind };
+        *self.0.lock().lane(partition) = PartitionCursor { partition, next, is_behind };
     }
 
     pub(crate) fn take_cuts(&self) -> Marks {
@@ -386,7 +390,9 @@ impl Inboxes {
                 Some(known) => known.1 = known.1.min(end),
                 None => state.cuts.push((partition, end)),
             }
-            state.waker.iter().for_each(Waker::wake_by_ref);
+            if let Some(waker) = &state.waker {
+                waker.wake_by_ref();
+            }
         }
     }
 
@@ -403,7 +409,9 @@ impl Inboxes {
             state.eviction.get_or_insert(why);
             state.evictors.retain(|it| !it.is_closed());
             state.evictors.push(evictor);
-            state.waker.iter().for_each(Waker::wake_by_ref);
+            if let Some(waker) = &state.waker {
+                waker.wake_by_ref();
+            }
             Some(released)
         };
         for released in tokens.iter().filter_map(tell).collect::<Vec<_>>() {

@@ -12,14 +12,20 @@ use tokio::sync::Notify;
 
 use crate::limits::SHARED_LEASE;
 
-/// Dropping it offers the message to the other members.
+/// A member's hold on one message. Dropping it offers the message to the other members.
 #[derive(Debug)]
 pub struct Lease {
-    ledger: Arc<Ledger>,
+    leases: Arc<OpenLeases>,
     credit: Arc<Credit>,
-    /// The offset and the token.
-    key: (i64, i64),
+    key: LeaseKey,
     disposition: Disposition,
+}
+
+/// Identifies the lease of one message in a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LeaseKey {
+    pub offset: i64,
+    pub token: i64,
 }
 
 /// How many more messages a member takes.
@@ -27,24 +33,24 @@ pub struct Lease {
 pub(crate) struct Credit {
     pub window: usize,
     pub held: AtomicUsize,
-    /// Of the whole share on this node.
+    /// Notified when a member has room again. All members of the share on this node have the same one.
     pub freed: Arc<Notify>,
-    /// Of the whole share too: a member has joined, or takes messages again.
+    /// Set when a member has joined, or takes messages again. All members have the same one.
     has_return: Arc<AtomicBool>,
     /// The member counts as away from then on, unless it has room.
-    patience: Mutex<Deadline>,
+    away_after: Mutex<Deadline>,
 }
 
 /// The leases of this node in one queue, and what its leader has not been told yet.
 #[derive(Debug, Default)]
-pub(crate) struct Ledger {
+pub(crate) struct OpenLeases {
     state: Mutex<State>,
     pub changed: Notify,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    open: BTreeSet<(i64, i64)>,
+    open: BTreeSet<LeaseKey>,
     dispositions: Vec<(i64, i64, Disposition)>,
 }
 
@@ -53,18 +59,18 @@ pub(crate) const RETURN: Disposition = Disposition::Suspend(Duration::ZERO);
 
 impl Credit {
     pub(crate) fn new(window: usize, freed: Arc<Notify>, has_return: Arc<AtomicBool>) -> Credit {
-        let patience = Deadline::after(SHARED_LEASE).into();
-        Credit { window, held: 0.into(), freed, has_return, patience }
+        let away_after = Deadline::after(SHARED_LEASE).into();
+        Credit { window, held: 0.into(), freed, has_return, away_after }
     }
 
     /// Whether the member has got or settled a message lately.
     pub(crate) fn has_moved(&self) -> bool {
-        !self.patience.lock().has_passed()
+        !self.away_after.lock().has_passed()
     }
 
-    /// Returns the end of the patience before.
+    /// Postpones the time at which the member counts as away. Returns the earlier one.
     fn note_move(&self) -> Deadline {
-        std::mem::replace(&mut self.patience.lock(), Deadline::after(SHARED_LEASE))
+        std::mem::replace(&mut self.away_after.lock(), Deadline::after(SHARED_LEASE))
     }
 
     pub(crate) fn left(&self) -> usize {
@@ -72,18 +78,18 @@ impl Credit {
     }
 }
 
-impl Ledger {
-    pub(crate) fn open(self: &Arc<Ledger>, key: (i64, i64), credit: &Arc<Credit>) -> Lease {
+impl OpenLeases {
+    pub(crate) fn open(self: &Arc<OpenLeases>, key: LeaseKey, credit: &Arc<Credit>) -> Lease {
         self.state.lock().open.insert(key);
         credit.held.fetch_add(1, Ordering::AcqRel);
         credit.note_move();
-        Lease { ledger: self.clone(), credit: credit.clone(), key, disposition: RETURN }
+        Lease { leases: self.clone(), credit: credit.clone(), key, disposition: RETURN }
     }
 
-    pub(crate) fn close(&self, key: (i64, i64), disposition: Disposition) {
+    pub(crate) fn close(&self, key: LeaseKey, disposition: Disposition) {
         let mut state = self.state.lock();
         state.open.remove(&key);
-        state.dispositions.push((key.0, key.1, disposition));
+        state.dispositions.push((key.offset, key.token, disposition));
         self.changed.notify_one();
     }
 
@@ -91,13 +97,11 @@ impl Ledger {
     pub(crate) fn take(&self, renews: bool) -> Vec<(i64, i64, Disposition)> {
         let mut state = self.state.lock();
         let mut dispositions = std::mem::take(&mut state.dispositions);
-        dispositions.extend(
-            state
-                .open
-                .iter()
-                .take_while(|_| renews)
-                .map(|it| (it.0, it.1, Disposition::Renew(SHARED_LEASE))),
-        );
+        if renews {
+            let renewal =
+                |key: &LeaseKey| (key.offset, key.token, Disposition::Renew(SHARED_LEASE));
+            dispositions.extend(state.open.iter().map(renewal));
+        }
         dispositions
     }
 
@@ -116,7 +120,7 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        self.ledger.close(self.key, self.disposition);
+        self.leases.close(self.key, self.disposition);
         if self.credit.note_move().has_passed() {
             self.credit.has_return.store(true, Ordering::Release);
         }

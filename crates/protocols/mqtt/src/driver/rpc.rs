@@ -39,10 +39,17 @@ impl Rpc for Evict {
     type Reply = Response;
 }
 
+/// The queue of a shared subscription in one partition.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SharedQueue {
+    pub name: Arc<str>,
+    pub partition: PartitionId,
+}
+
 /// Leases the records that a filter selects, and waits for the first.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct LeaseShared {
-    pub queue: (Arc<str>, PartitionId),
+    pub queue: SharedQueue,
     pub token: i64,
     pub count: usize,
     pub prefix: Arc<str>,
@@ -61,7 +68,7 @@ impl Rpc for LeaseShared {
 /// Decides about leases, given their offsets and tokens.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Settle {
-    pub queue: (Arc<str>, PartitionId),
+    pub queue: SharedQueue,
     pub dispositions: Vec<(i64, i64, Disposition)>,
 }
 

@@ -93,7 +93,7 @@ async fn step(
             let Cut { end, epoch } = remote.cut(mapped.id, known).await?;
             remote.sessions.change(|shard, _, changes| {
                 if shard.epoch(id) == Some(known) {
-                    shard.rewind(id, (end, epoch), changes);
+                    shard.rewind(id, end, epoch, changes);
                 }
             });
             return Ok(Duration::ZERO);
@@ -164,7 +164,7 @@ fn absorb(remote: &ShardClient, mapped: &Mapped, from: i64, read: &Response) {
         }
         mapping::report_loss(remote.node(), id, shard.rename(id, &mapped.rule.prefix, changes));
         unretained +=
-            shard.absorb((id, &(from..read.offset), &records), (turn.number, turn.limits), changes);
+            shard.absorb(id, &(from..read.offset), &records, turn.number, turn.limits, changes);
     });
 
     for _ in 0..unretained {

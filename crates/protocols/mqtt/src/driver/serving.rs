@@ -1,9 +1,5 @@
 //! Answers the requests of other nodes, at the leader of a partition or of a shard of the sessions.
 
-use super::client::ShardClient;
-use super::rpc::{AskShard, Evict, LeaseShared, Returned, Settle, Takers};
-use super::sharing::Shares;
-use gateway::limits::SETTLED_AFTER;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,10 +9,14 @@ use broker::queues::{Lease, Line, Selector};
 use broker::{NodeId, TopicRef};
 use env::clock::{sleep, timeout};
 use futures_util::future::join_all;
+use gateway::limits::SETTLED_AFTER;
 use gateway::{Disposition, Kind, Response, Result, unavailable};
 use records::Offset;
 
+use super::client::ShardClient;
 use super::mapping;
+use super::rpc::{AskShard, Evict, LeaseShared, Returned, Settle, SharedQueue, Takers};
+use super::sharing::Shares;
 use crate::limits::{SHARED_LEASE, SHARED_WAIT};
 use crate::machine::{Reply, Request};
 use crate::record::name_of;
@@ -124,7 +124,13 @@ impl ShardClient {
     }
 
     async fn lease_shared(self: Arc<Self>, request: LeaseShared) -> Result<Response> {
-        let LeaseShared { queue: (queue, id), token, count, prefix, filter } = request;
+        let LeaseShared {
+            queue: SharedQueue { name: queue, partition: id },
+            token,
+            count,
+            prefix,
+            filter,
+        } = request;
         let partition = self.replicas.topic(TopicRef::Id(id.topic_id()))?.partition(id.number)?;
         let rule = Rule { prefix, topic: partition.id().topic.clone() };
         let selection = Selection { rule, filter };
@@ -147,10 +153,8 @@ impl ShardClient {
         }
     }
 
-    async fn settle_all(
-        self: Arc<Self>,
-        Settle { queue: (queue, id), dispositions }: Settle,
-    ) -> Result<Response> {
+    async fn settle_all(self: Arc<Self>, request: Settle) -> Result<Response> {
+        let Settle { queue: SharedQueue { name: queue, partition: id }, dispositions } = request;
         let id = records::delivery::QueueId { topic: id.topic, partition: id.number };
         let settle = |(offset, token, disposition): (i64, i64, Disposition)| {
             self.drivers.leases.dispose(&queue, id, Offset(offset), token, disposition.into())

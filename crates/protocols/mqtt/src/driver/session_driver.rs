@@ -18,7 +18,7 @@ use super::client::ShardClient;
 use super::shards::Job;
 use super::{mapping, scan};
 use crate::limits::{CHORES_MAX, PATROL_PERIOD};
-use crate::machine::{Chore, Message, Peer, Request, Will, Work};
+use crate::machine::{Message, Peer, Request, SessionTask, Will, Work};
 use crate::metrics::Dropped;
 
 pub(crate) async fn run(remote: Arc<ShardClient>) {
@@ -76,7 +76,7 @@ async fn patrol(remote: &Arc<ShardClient>) {
                 .is_none_or(|it| it.epoch > epoch || (it.epoch == epoch && it.fenced))
         };
         remote.sessions.change(|shard, turn, changes| {
-            for (partition, waiting) in shard.map((&mapped, &rules), turn.now_ms, changes) {
+            for (partition, waiting) in shard.map(&mapped, &rules, turn.now_ms, changes) {
                 mapping::report_loss(remote.node(), partition, waiting);
             }
             let retained = shard.census().retained;
@@ -135,7 +135,7 @@ async fn work(remote: Arc<ShardClient>, job: Job) {
 
 async fn attempt(remote: &ShardClient, work: &Work) -> Result<()> {
     match work {
-        Work::Chore(_, Chore::Append(parcel)) => {
+        Work::SessionTask(_, SessionTask::Append(parcel)) => {
             let storing = remote.store(
                 parcel.partition,
                 parcel.batch.clone(),
@@ -143,10 +143,10 @@ async fn attempt(remote: &ShardClient, work: &Work) -> Result<()> {
             );
             remote.unless_deleted(parcel, storing.await.map(drop))
         }
-        Work::Chore(client, Chore::Publish(will, peer)) => {
+        Work::SessionTask(client, SessionTask::Publish(will, peer)) => {
             publish_will(remote, client, will, peer).await
         }
-        Work::Chore(_, Chore::Leave(membership)) => {
+        Work::SessionTask(_, SessionTask::Leave(membership)) => {
             remote.ask(&membership.share, Request::Leave(membership.clone())).await.map(drop)
         }
         // The queues count for a deleted topic themselves.

@@ -34,7 +34,7 @@ pub struct Job(Due<Work>);
 
 /// What a change of a shard is told.
 #[derive(Clone, Copy, Debug)]
-pub struct Turn {
+pub struct ShardContext {
     /// The shard's partition.
     pub number: i32,
     /// The time.
@@ -80,7 +80,9 @@ impl Sessions {
 
     /// Calls `look` with each shard that is loaded.
     pub fn look(&self, mut look: impl FnMut(&SessionShard)) {
-        self.coordinator.shards().iter().for_each(|shard| shard.look(&mut look));
+        for shard in &self.coordinator.shards() {
+            shard.look(&mut look);
+        }
     }
 
     /// Calls `look` with one shard, if it is loaded.
@@ -91,7 +93,7 @@ impl Sessions {
     }
 
     /// Calls `change` with each shard that is loaded and can store records.
-    pub fn change(&self, mut change: impl FnMut(&mut SessionShard, Turn, &mut Changes)) {
+    pub fn change(&self, mut change: impl FnMut(&mut SessionShard, ShardContext, &mut Changes)) {
         let limits = self.limits();
         for shard in self.coordinator.shards() {
             self.change_one(&shard, limits, &mut change);
@@ -140,7 +142,7 @@ impl Sessions {
         &self,
         shard: &Arc<Shard<SessionShard>>,
         limits: Limits,
-        change: impl FnOnce(&mut SessionShard, Turn, &mut Changes),
+        change: impl FnOnce(&mut SessionShard, ShardContext, &mut Changes),
     ) -> bool {
         let mut has_changed = false;
         // After a refused append, the whole shard would have to be replayed.
@@ -148,7 +150,7 @@ impl Sessions {
             self.coordinator.change(shard, |machine, _, now| {
                 let number = shard.partition().id().index;
                 let mut changes = Changes::default();
-                change(machine, Turn { number, now_ms: now.0, limits }, &mut changes);
+                change(machine, ShardContext { number, now_ms: now.0, limits }, &mut changes);
                 has_changed = true;
                 step(changes, Vec::new())
             });
@@ -210,7 +212,7 @@ impl Machine for SessionShard {
         // Retained messages follow from committed records of other partitions.
         let barrier = !matches!(request, Request::Retained { .. });
         let mut changes = Changes::default();
-        let reply = self.handle(request, (now.0, limits), &mut changes);
+        let reply = self.handle(request, now.0, limits, &mut changes);
         Step { barrier, ..step(changes, vec![(token, reply)]) }
     }
 

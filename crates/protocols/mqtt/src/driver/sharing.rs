@@ -2,7 +2,7 @@
 //!
 //! A node leases only as many as its members take. So the nodes compete, and a slow member gets less.
 
-use super::rpc::{LeaseShared, Returned, Settle};
+use super::rpc::{LeaseShared, Returned, Settle, SharedQueue};
 use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::Arc;
@@ -20,9 +20,9 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
 use super::client::ShardClient;
-use super::hidden::{Kept, ask_nodes};
+use super::hidden::{Suspended, ask_nodes};
 use super::inbox::Inbox;
-use super::lease::{Credit, Ledger, RETURN};
+use super::lease::{Credit, LeaseKey, OpenLeases, RETURN};
 use super::mapping::{self, Mapped};
 use crate::limits::{PATROL_PERIOD, SHARED_LEASE, SHARED_WAIT};
 use crate::machine::{Generation, Reply, Request, mark_of};
@@ -46,13 +46,20 @@ struct Share {
     name: Arc<str>,
     filter: Arc<str>,
     generation: u64,
-    /// And whose turn is next.
-    members: Mutex<(Vec<Member>, usize)>,
+    members: Mutex<Members>,
     freed: Arc<Notify>,
     /// A member has joined or takes messages again, and the nodes do not know that yet.
     has_return: Arc<AtomicBool>,
     /// Counts the changes that can give a kept message a reader.
     news: AtomicU64,
+}
+
+/// The members of a share on this node.
+#[derive(Default)]
+struct Members {
+    all: Vec<Member>,
+    /// The index of the member whose turn is next.
+    turn: usize,
 }
 
 struct Member {
@@ -75,7 +82,7 @@ pub(crate) struct Subscriber {
 }
 
 /// The task that leases from the queue of one partition.
-struct Pump {
+struct LeaseTask {
     start: i64,
     /// The leader epoch of that start. `None` until the shard has confirmed it.
     epoch: Option<i32>,
@@ -116,7 +123,7 @@ impl Shares {
 
         let credit =
             Arc::new(Credit::new(subscriber.window, share.freed.clone(), share.has_return.clone()));
-        share.members.lock().0.push(Member { subscriber, credit, graces: Mutex::default() });
+        share.members.lock().all.push(Member { subscriber, credit, graces: Mutex::default() });
         share.has_return.store(true, Ordering::Release);
         share.freed.notify_waiters();
         if is_new {
@@ -127,7 +134,7 @@ impl Shares {
     pub(crate) fn leave(&self, name: &str, slot: u64) {
         self.all.lock().retain(|_, share| {
             if *share.name == *name {
-                share.members.lock().0.retain(|it| it.subscriber.slot != slot);
+                share.members.lock().all.retain(|it| it.subscriber.slot != slot);
                 share.freed.notify_waiters();
             }
             share.has_members()
@@ -142,7 +149,7 @@ impl Shares {
             return Reply::Takers(Vec::new(), vec![None; names.len()]);
         };
 
-        let (members, _) = &*share.members.lock();
+        let Members { all: members, .. } = &*share.members.lock();
         // One that has just lost its rule counts as away, because it may get the rule back.
         let is_settled = |it: &&Member| {
             it.has_right(&self.remote, &share.filter, topic)
@@ -162,7 +169,9 @@ impl Shares {
 
     /// Another node has a member that may want the messages that this one keeps.
     pub(crate) fn note_return(&self, generation: u64) {
-        self.all.lock().get(&generation).inspect(|it| _ = it.news.fetch_add(1, Ordering::AcqRel));
+        if let Some(share) = self.all.lock().get(&generation) {
+            share.news.fetch_add(1, Ordering::AcqRel);
+        }
     }
 }
 
@@ -192,20 +201,20 @@ impl Member {
 impl Share {
     /// Once it has none, it gets none again.
     fn has_members(&self) -> bool {
-        !self.members.lock().0.is_empty()
+        !self.members.lock().all.is_empty()
     }
 
-    /// Starts a pump for each partition that the filter reaches, and another one if the log loses its start.
+    /// Starts a lease task for each partition that the filter reaches, and another one if the log loses its start.
     async fn run(self: Arc<Share>, remote: Arc<ShardClient>, mut generation: Generation) {
-        let mut pumps = HashMap::<PartitionId, Pump>::new();
+        let mut lease_tasks = HashMap::<PartitionId, LeaseTask>::new();
         let mut policy = remote.guard.policy();
         while self.has_members() {
             let before = std::mem::replace(&mut policy, remote.guard.policy());
             self.spread_news(&remote, !Arc::ptr_eq(&before, &policy));
             let partitions =
                 mapping::all(remote.node(), |prefix| names::reaches(&self.filter, prefix));
-            for (id, pump) in &mut pumps {
-                pump.epoch = pump.epoch.and_then(|it| remote.renew(*id, it));
+            for (id, lease_task) in &mut lease_tasks {
+                lease_task.epoch = lease_task.epoch.and_then(|it| remote.renew(*id, it));
             }
 
             // The shard answers for these only after it has moved back.
@@ -215,7 +224,7 @@ impl Share {
                 partition.leader.map(|_| (it.id, partition.leader_epoch.0))
             });
             let doubted = Vec::from_iter(
-                led.filter(|it| pumps.get(&it.0).is_some_and(|it| it.epoch.is_none())),
+                led.filter(|(id, _)| lease_tasks.get(id).is_some_and(|it| it.epoch.is_none())),
             );
             drop(image);
 
@@ -225,7 +234,7 @@ impl Share {
                 && let Ok(reply) = remote.ask(&self.name, Request::Starts(self.name.clone())).await
             {
                 for (id, epoch) in doubted {
-                    pumps.entry(id).and_modify(|it| it.epoch = Some(epoch));
+                    lease_tasks.entry(id).and_modify(|it| it.epoch = Some(epoch));
                 }
                 if let Reply::Joined(newer) = reply
                     && newer.id == generation.id
@@ -236,19 +245,26 @@ impl Share {
 
             for Mapped { id, .. } in partitions {
                 if let Some(start) = mark_of(&generation.starts, id)
-                    && pumps.get(&id).is_none_or(|it| it.start != start)
+                    && lease_tasks.get(&id).is_none_or(|it| it.start != start)
                 {
-                    let queue = (anchored::name(generation.id, start), id);
+                    let queue =
+                        SharedQueue { name: anchored::name(generation.id, start), partition: id };
                     let confirmed = Arc::new(AtomicI32::new(remote.epoch(id)));
-                    let task =
-                        remote.spawn(self.clone().pump(remote.clone(), queue, confirmed.clone()));
-                    let old = pumps.insert(id, Pump { start, epoch: None, confirmed, task });
-                    old.and_then(|it| it.task).inspect(AbortHandle::abort);
+                    let task = remote.spawn(self.clone().serve_queue(
+                        remote.clone(),
+                        queue,
+                        confirmed.clone(),
+                    ));
+                    let old =
+                        lease_tasks.insert(id, LeaseTask { start, epoch: None, confirmed, task });
+                    if let Some(task) = old.and_then(|it| it.task) {
+                        task.abort();
+                    }
                 }
             }
 
-            for pump in pumps.values() {
-                pump.confirmed.fetch_max(pump.epoch.unwrap_or(0), Ordering::Release);
+            for lease_task in lease_tasks.values() {
+                lease_task.confirmed.fetch_max(lease_task.epoch.unwrap_or(0), Ordering::Release);
             }
             sleep(PATROL_PERIOD).await;
         }
@@ -265,44 +281,46 @@ impl Share {
         }
     }
 
-    async fn pump(
+    /// Leases the messages of one queue for the members, and tells its leader what has become of them.
+    async fn serve_queue(
         self: Arc<Share>,
         remote: Arc<ShardClient>,
-        queue: (Arc<str>, PartitionId),
+        queue: SharedQueue,
         confirmed: Arc<AtomicI32>,
     ) {
-        let ledger = Arc::new(Ledger::default());
+        let leases = Arc::new(OpenLeases::default());
         let is_over = AtomicBool::new(false);
         let leasing = async {
-            let mut kept = Kept::new((self.name.clone(), self.generation), ledger.clone());
+            let mut suspended = Suspended::new(self.name.clone(), self.generation, leases.clone());
             let mut untaken = 0;
-            while let Some(credit) = self.credit(&remote, queue.1).await {
-                kept.follow(self.news.load(Ordering::Acquire));
-                kept.follow_members(&remote).await;
+            while let Some(credit) = self.credit(&remote, queue.partition).await {
+                suspended.follow(self.news.load(Ordering::Acquire));
+                suspended.follow_members(&remote).await;
                 let count = credit.max(PASSED_MAX.min(2 * untaken));
-                match self.lease(&remote, &queue, &ledger, count, &confirmed, &mut kept).await {
+                match self.lease(&remote, &queue, &leases, count, &confirmed, &mut suspended).await
+                {
                     Some(count) => untaken = count,
                     None => sleep(RETRY_PAUSE).await,
                 }
             }
 
-            kept.release();
+            suspended.release();
             is_over.store(true, Ordering::Release);
-            ledger.changed.notify_one();
+            leases.changed.notify_one();
         };
 
         let settling = async {
             let mut renewal = Deadline::after(SHARED_LEASE / 4);
-            while !is_over.load(Ordering::Acquire) || !ledger.is_empty() {
-                timeout(SHARED_LEASE / 4, ledger.changed.notified()).await;
+            while !is_over.load(Ordering::Acquire) || !leases.is_empty() {
+                timeout(SHARED_LEASE / 4, leases.changed.notified()).await;
                 let renews = renewal.has_passed();
                 if renews {
                     renewal = Deadline::after(SHARED_LEASE / 4);
                 }
 
-                let dispositions = ledger.take(renews);
-                if let Some(mapped) =
-                    mapping::find(remote.node(), queue.1).filter(|_| !dispositions.is_empty())
+                let dispositions = leases.take(renews);
+                if let Some(mapped) = mapping::find(remote.node(), queue.partition)
+                    .filter(|_| !dispositions.is_empty())
                 {
                     // After a failure, the leases run out and their messages come again.
                     let _ = remote
@@ -326,7 +344,7 @@ impl Share {
                     .is_none_or(|mapped| it.has_right(remote, &self.filter, &mapped.rule.topic))
             };
             let left = {
-                let (members, _) = &*self.members.lock();
+                let Members { all: members, .. } = &*self.members.lock();
                 members.first()?;
                 let takers = members.iter().filter(|it| self.has_room(it) && has_right(it));
                 takers.take(LEASED_MAX).map(|it| it.credit.left()).sum::<usize>()
@@ -352,15 +370,15 @@ impl Share {
     async fn lease(
         &self,
         remote: &ShardClient,
-        queue: &(Arc<str>, PartitionId),
-        ledger: &Arc<Ledger>,
+        queue: &SharedQueue,
+        leases: &Arc<OpenLeases>,
         count: usize,
         confirmed: &AtomicI32,
-        kept: &mut Kept,
+        suspended: &mut Suspended,
     ) -> Option<usize> {
-        let mapped = mapping::find(remote.node(), queue.1)?;
+        let mapped = mapping::find(remote.node(), queue.partition)?;
         // Clients choose the names of shares, so those cannot tell one crowd from another.
-        let mut room = (self.members.lock().0.first()).map(|it| {
+        let mut room = (self.members.lock().all.first()).map(|it| {
             remote.deliveries().room_for(it.subscriber.caller.principal(), &mapped.rule.topic)
         })?;
         let (messages, token) = loop {
@@ -382,7 +400,7 @@ impl Share {
             room.turn().await;
         };
 
-        while remote.renew(queue.1, confirmed.load(Ordering::Acquire)).is_none()
+        while remote.renew(queue.partition, confirmed.load(Ordering::Acquire)).is_none()
             && self.has_members()
         {
             sleep(RETRY_PAUSE).await;
@@ -390,12 +408,12 @@ impl Share {
 
         let dealt = messages
             .into_iter()
-            .filter_map(|it| Some((it.offset, self.deal(remote, &mapped, ledger, &it, token)?)));
+            .filter_map(|it| Some((it.offset, self.deal(remote, &mapped, leases, &it, token)?)));
         let hidden = Vec::from_iter(dealt);
         if hidden.is_empty() {
             return Some(0);
         }
-        Some(Box::pin(kept.settle(remote, &mapped.rule.topic, token, hidden)).await)
+        Some(Box::pin(suspended.settle(remote, &mapped.rule.topic, token, hidden)).await)
     }
 
     /// Returns the message's name if it is hidden from all members of this node that take messages.
@@ -403,17 +421,18 @@ impl Share {
         &self,
         remote: &ShardClient,
         mapped: &Mapped,
-        ledger: &Arc<Ledger>,
+        leases: &Arc<OpenLeases>,
         stored: &Stored,
         token: i64,
     ) -> Option<String> {
+        let key = LeaseKey { offset: stored.offset, token };
         let record = gateway::stored::parse(&stored.record);
         let name = record::name_of(&mapped.rule, &record);
         let may_read = |member: &Member| member.may_read(remote, &name, &mapped.rule.topic);
-        let (members, turn) = &mut *self.members.lock();
+        let Members { all: members, turn } = &mut *self.members.lock();
         let in_turn = || (0..members.len()).map(|it| (*turn + it) % members.len());
 
-        // The pumps of several partitions count on the same credit.
+        // The lease tasks of several partitions count on the same credit.
         let chosen = (in_turn().find(|it| self.has_room(&members[*it]) && may_read(&members[*it])))
             .or_else(|| {
                 in_turn().find(|it| {
@@ -426,13 +445,15 @@ impl Share {
         let Some(at) = chosen else {
             let has_room = members.iter().any(|it| self.has_room(it));
             let waits = |it: &Member| may_read(it) && (!has_room || self.is_taking(it));
-            let disposition = match members.iter().any(waits) {
-                false if !members.is_empty() => return Some(name.into_owned()),
-                // Other members have room, and would lease it again at once.
-                true if has_room => Disposition::Suspend(RETRY_PAUSE),
-                _ => RETURN,
-            };
-            ledger.close((stored.offset, token), disposition);
+            let is_awaited = members.iter().any(waits);
+            if !is_awaited && !members.is_empty() {
+                return Some(name.into_owned());
+            }
+
+            // Other members that have room would lease the message again at once.
+            let disposition =
+                if is_awaited && has_room { Disposition::Suspend(RETRY_PAUSE) } else { RETURN };
+            leases.close(key, disposition);
             return None;
         };
 
@@ -442,7 +463,7 @@ impl Share {
         subscriber.inbox.push_leased((
             subscriber.slot,
             Arc::new(message),
-            ledger.open((stored.offset, token), credit),
+            leases.open(key, credit),
         ));
         None
     }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::message::Marks;
-use super::session::Chore;
+use super::session::SessionTask;
 
 /// The first byte of a value.
 const VERSION: u8 = 0;
@@ -35,8 +35,8 @@ pub struct Changes {
 /// Something to do outside the shard. A new leader of the shard asks for it again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Work {
-    /// The first chore of this client's session.
-    Chore(Arc<str>, Chore),
+    /// The first task of this client's session.
+    SessionTask(Arc<str>, SessionTask),
     /// Delete the queues of a shared subscription that has ended, given its generation and their starts.
     Retire(u64, Marks),
     /// Count what a shared subscription waited for in a partition that has lost its names, given its generation, its start and

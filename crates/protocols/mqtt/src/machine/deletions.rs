@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use broker::access::{Hash, Secret};
 use gateway::PartitionId;
+use serde::{Deserialize, Serialize};
 
 use super::changes::{Changes, DELETED, decode};
 use super::kept::Kept;
@@ -13,10 +14,17 @@ const DELETIONS_MAX: usize = 4_096;
 
 #[derive(Debug, Default)]
 pub(super) struct Deletions {
-    /// The time and the partition of each, by a digest of the name.
-    known: BTreeMap<u64, (i64, PartitionId)>,
+    /// The last deletion of each name, by a digest of the name.
+    known: BTreeMap<u64, Deletion>,
     /// The digests, the oldest first.
     order: VecDeque<u64>,
+}
+
+/// When and in which partition a retained message was deleted. The order of the fields is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Deletion {
+    timestamp: i64,
+    partition: PartitionId,
 }
 
 fn digest(name: &str) -> u64 {
@@ -31,13 +39,14 @@ impl Deletions {
             Some(deletion) => self.insert(digest, deletion),
             None => {
                 self.known.remove(&digest);
-                let place = self.order.iter().position(|it| *it == digest);
-                place.into_iter().for_each(|it| _ = self.order.remove(it));
+                if let Some(place) = self.order.iter().position(|it| *it == digest) {
+                    self.order.remove(place);
+                }
             }
         }
     }
 
-    fn insert(&mut self, digest: u64, deletion: (i64, PartitionId)) {
+    fn insert(&mut self, digest: u64, deletion: Deletion) {
         if self.known.insert(digest, deletion).is_none() {
             self.order.push_back(digest);
         }
@@ -51,10 +60,11 @@ impl Deletions {
         }
 
         let digest = digest(&new.message.name);
-        let deletion = (new.timestamp, new.partition);
+        let deletion = Deletion { timestamp: new.timestamp, partition: new.partition };
         let known = self.known.get(&digest).copied();
-        if known.is_some_and(|it| (new.timestamp..=now_ms).contains(&it.0) && it.1 != new.partition)
-        {
+        if known.is_some_and(|known| {
+            (new.timestamp..=now_ms).contains(&known.timestamp) && known.partition != new.partition
+        }) {
             return true;
         }
 

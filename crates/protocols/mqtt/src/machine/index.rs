@@ -353,7 +353,8 @@ impl Index {
     /// Forgets the partitions that are not mapped. Once all others are known, it notes the rules and the time.
     pub(super) fn map(
         &mut self,
-        (mapped, rules): (&BTreeMap<PartitionId, Arc<str>>, &Prefixes),
+        mapped: &BTreeMap<PartitionId, Arc<str>>,
+        rules: &Prefixes,
         now_ms: i64,
         changes: &mut Changes,
     ) {
@@ -362,7 +363,9 @@ impl Index {
         self.scanned.prefixes.retain(|it, _| mapped.contains_key(it));
         self.scanned.epochs.retain(|it, _| mapped.contains_key(it));
         self.has_moved |= self.scanned.offsets.len() < before;
-        mapped.iter().for_each(|(partition, prefix)| self.rename(*partition, prefix));
+        for (partition, prefix) in mapped {
+            self.rename(*partition, prefix);
+        }
 
         if self.scanned.offsets.len() == mapped.len() {
             let is_first = self.scanned.checked_ms.replace(now_ms).is_none();

@@ -14,7 +14,7 @@ use super::changes::{Changes, PROGRESS, SESSION, Work, decode_with_trailer};
 use super::index::Index;
 use super::owners::Owners;
 use super::request::{Claim, Release, Reply, Resumed, Save, Summary};
-use super::session::{Chore, Holder, Progress, Session, Source, Subscription};
+use super::session::{Holder, Progress, Session, SessionTask, Source, Subscription};
 use super::view::SessionView;
 use crate::limits::{LARGE_SESSIONS_BYTES_MAX, SUBSCRIPTIONS_FREE};
 
@@ -23,8 +23,9 @@ const NOBODY: &str = "User:ANONYMOUS";
 /// The most sessions that one tick changes. The shard is locked meanwhile.
 const CHANGED_AT_ONCE: usize = 4_096;
 
+/// The sessions of one shard, with their timers and counts.
 #[derive(Debug, Default)]
-pub(super) struct Lives {
+pub(super) struct SessionTable {
     pub index: Index,
     pub owners: Owners,
     /// What [`weight_of`] counts, by user.
@@ -40,11 +41,11 @@ pub(super) struct Lives {
     timers: Deadlines<i64, Arc<str>>,
     /// How many sessions each node holds, by its id and epoch.
     pub held: BTreeMap<(i32, i64), usize>,
-    /// The sessions whose first chore is under way.
+    /// The sessions whose first task is under way.
     busy: BTreeSet<Arc<str>>,
 }
 
-impl Lives {
+impl SessionTable {
     pub(super) fn count(&self) -> usize {
         self.sessions.len()
     }
@@ -79,7 +80,7 @@ impl Lives {
         }
     }
 
-    /// Ends the replay. Returns the chores that an earlier leader has left.
+    /// Ends the replay. Returns the tasks that an earlier leader has left.
     pub(super) fn begin(&mut self) -> Vec<Work> {
         self.sessions
             .values()
@@ -88,11 +89,11 @@ impl Lives {
         self.index.begin();
 
         let first =
-            self.sessions.iter().filter_map(|(client, it)| Some((client, it.chores.first()?)));
+            self.sessions.iter().filter_map(|(client, it)| Some((client, it.tasks.first()?)));
         first
-            .map(|(client, chore)| {
+            .map(|(client, task)| {
                 self.busy.insert(client.clone());
-                Work::Chore(client.clone(), chore.clone())
+                Work::SessionTask(client.clone(), task.clone())
             })
             .collect()
     }
@@ -126,7 +127,7 @@ impl Lives {
                     return Reply::Foreign;
                 }
                 Some(holder) if claim.replaces != Some(holder) => return Reply::Held(holder),
-                None if !known.chores.is_empty() => return Reply::Later,
+                None if !known.tasks.is_empty() => return Reply::Later,
                 _ => {}
             }
 
@@ -144,7 +145,7 @@ impl Lives {
         let Claim { holder, peer, expiry_seconds, will, is_guarded, .. } = claim;
         let own = || if is_guarded { self.owners.count(&peer.principal) } else { 0 };
         let session = match self.sessions.get(client) {
-            Some(known) if !known.chores.is_empty() => return Reply::Later,
+            Some(known) if !known.tasks.is_empty() => return Reply::Later,
             None if !broker::access::share::admits((self.sessions.len(), sessions_max), 1, own) => {
                 return Reply::Full;
             }
@@ -174,7 +175,7 @@ impl Lives {
                 will,
                 subscriptions: Vec::new(),
                 progress: Progress::default(),
-                chores: Vec::new(),
+                tasks: Vec::new(),
                 has_progress_record: false,
             },
         };
@@ -265,7 +266,7 @@ impl Lives {
             None => Reply::Gone,
             Some(Some(holder)) => Reply::Held(holder),
             Some(None) => {
-                self.change(client, changes, Lives::end);
+                self.change(client, changes, SessionTable::end);
                 Reply::Done
             }
         }
@@ -325,23 +326,26 @@ impl Lives {
         }
 
         if clients.len() < CHANGED_AT_ONCE {
-            deleted.iter().for_each(|it| self.owners.forget(it, changes));
+            for principal in &deleted {
+                self.owners.forget(principal, changes);
+            }
         }
     }
 
     /// `is_refused` says that a parcel will never be in its topic. The client then has to send its messages again.
     pub(super) fn finish(
         &mut self,
-        (client, chore): (&str, &Chore),
+        client: &str,
+        task: &SessionTask,
         is_refused: bool,
         changes: &mut Changes,
     ) {
-        if self.sessions.get(client).and_then(|it| it.chores.first()) != Some(chore) {
+        if self.sessions.get(client).and_then(|it| it.tasks.first()) != Some(task) {
             return;
         }
         self.busy.remove(client);
         self.change(client, changes, |_, session| {
-            if let Chore::Append(parcel) = session.chores.remove(0)
+            if let SessionTask::Append(parcel) = session.tasks.remove(0)
                 && is_refused
             {
                 session.progress.received.retain(|it| !parcel.ids.contains(&it.0));
@@ -392,7 +396,7 @@ impl Lives {
             if session.expiry_seconds > 0 {
                 session.expiry_seconds = session.expiry_seconds.saturating_add(self.doubt_seconds);
             }
-            session.chores.extend(session.progress.outbox.drain(..).map(Chore::Append));
+            session.tasks.extend(session.progress.outbox.drain(..).map(SessionTask::Append));
         }
         if session.ends_ms().is_some_and(|it| it <= now_ms) {
             self.end(session);
@@ -421,14 +425,14 @@ impl Lives {
         let kept: BTreeSet<_> = memberships.map(|it| it.member).collect();
         let left =
             old.into_iter().filter_map(|it| it.membership).filter(|it| !kept.contains(&it.member));
-        session.chores.extend(left.map(|it| Chore::Leave(*it)));
+        session.tasks.extend(left.map(|it| SessionTask::Leave(*it)));
     }
 
     fn change(
         &mut self,
         client: &str,
         changes: &mut Changes,
-        change: impl FnOnce(&mut Lives, &mut Session),
+        change: impl FnOnce(&mut SessionTable, &mut Session),
     ) {
         if let Some((client, mut session)) = self.take(client) {
             change(self, &mut session);
@@ -437,20 +441,21 @@ impl Lives {
     }
 
     fn put(&mut self, client: Arc<str>, mut session: Box<Session>, changes: &mut Changes) {
-        let is_gone = session.is_over && session.chores.is_empty();
-        match is_gone {
-            true => changes.delete(SESSION, &client),
-            false => changes.put(SESSION, &client, &(&session, &session.progress.epochs)),
+        let is_gone = session.is_over && session.tasks.is_empty();
+        if is_gone {
+            changes.delete(SESSION, &client);
+        } else {
+            changes.put(SESSION, &client, &(&session, &session.progress.epochs));
         }
 
         if std::mem::take(&mut session.has_progress_record) {
             changes.delete(PROGRESS, &client);
         }
 
-        if let Some(chore) = session.chores.first()
+        if let Some(task) = session.tasks.first()
             && self.busy.insert(client.clone())
         {
-            changes.work.push(Work::Chore(client.clone(), chore.clone()));
+            changes.work.push(Work::SessionTask(client.clone(), task.clone()));
         }
 
         if !is_gone {
@@ -493,8 +498,8 @@ fn weight_of(all: &[Subscription]) -> usize {
 
 fn publish_will(session: &mut Session) {
     session
-        .chores
-        .extend(session.will.take().map(|will| Chore::Publish(will, session.peer.clone())));
+        .tasks
+        .extend(session.will.take().map(|will| SessionTask::Publish(will, session.peer.clone())));
 }
 
 fn summary(client: &Arc<str>, session: &Session) -> Summary {

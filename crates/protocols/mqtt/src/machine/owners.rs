@@ -72,7 +72,7 @@ impl Owners {
         }
     }
 
-    /// The same for all, if the policy has changed.
+    /// Reviews every known user with [`Owners::review_one`], if the policy has changed.
     pub(super) fn review(&mut self, changes: &mut Changes) {
         let Some(policy) = self.accounts.as_ref().map(|it| it.policy()) else { return };
         if self.reviewed.replace(policy.clone()).is_none_or(|it| !Arc::ptr_eq(&it, &policy)) {

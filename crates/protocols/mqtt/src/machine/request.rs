@@ -71,7 +71,7 @@ pub enum Request {
 }
 
 impl Request {
-    /// The same for a shard that knows of epochs.
+    /// Wraps a claim, a save or a release in [`Request::Dated`], for a shard that knows of epochs.
     #[must_use]
     pub fn dated(self) -> Request {
         let epochs = match &self {
@@ -143,7 +143,7 @@ pub struct Release {
 pub enum Reply {
     /// It is done.
     Done,
-    /// The shard cannot answer at the moment, or the session has chores.
+    /// The shard cannot answer at the moment, or the session has tasks.
     Later,
     /// The session is the caller's. It is new unless this has its state.
     Claimed(Option<Box<Resumed>>),
@@ -191,7 +191,7 @@ impl Reply {
         }
     }
 
-    /// The same for a node that knows the topics of retained messages.
+    /// Wraps a reply with retained messages in [`Reply::Sourced`], for a node that knows their topics.
     #[must_use]
     pub fn sourced(mut self) -> Reply {
         let topics = Vec::from_iter(self.retained().into_iter().map(|it| it.topic.take()));

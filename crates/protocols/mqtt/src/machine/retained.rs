@@ -112,7 +112,8 @@ impl Retained {
     /// Without `accounts`, there are no shares.
     pub(super) fn keep(
         &mut self,
-        (new, now_ms): (&Kept, i64),
+        new: &Kept,
+        now_ms: i64,
         bytes_max: usize,
         accounts: Option<&dyn Accounts>,
         changes: &mut Changes,
@@ -125,9 +126,12 @@ impl Retained {
         let stored = self.by_name.get(name);
         // A new leader scans some records again. Across partitions, only time gives an order. A time in the future
         // comes from a clock that was wrong, and gives none.
-        let is_newer = |old: Kept| match old.partition == new.partition {
-            true => old.offset >= new.offset && old.timestamp >= new.timestamp,
-            false => old.timestamp > new.timestamp && old.timestamp <= now_ms,
+        let is_newer = |old: Kept| {
+            if old.partition == new.partition {
+                old.offset >= new.offset && old.timestamp >= new.timestamp
+            } else {
+                old.timestamp > new.timestamp && old.timestamp <= now_ms
+            }
         };
         if stored.and_then(|it| decode(it)).is_some_and(is_newer) {
             return true;

@@ -16,7 +16,7 @@ use names::Trie;
 pub(super) struct Scopes {
     policy: Arc<Policy>,
     patterns: BTreeSet<String>,
-    /// The same, with `+` for each placeholder.
+    /// The patterns by their filters, which have `+` for each placeholder.
     by_filter: Trie<Vec<String>>,
     pub bytes: Holdings,
 }

@@ -143,7 +143,7 @@ pub struct Progress {
 
 /// What the cluster has to do for a session, at least once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Chore {
+pub enum SessionTask {
     /// Append a part of the outbox.
     Append(Parcel),
     /// Publish a will, if this peer still may.
@@ -167,12 +167,12 @@ pub(super) struct Session {
     pub is_lasting: bool,
     /// Whether its last holder vanished without storing its progress.
     pub is_stale: bool,
-    /// It has ended, and stays only for its chores.
+    /// It has ended, and stays only for its tasks.
     pub is_over: bool,
     pub will: Option<Box<Will>>,
     pub subscriptions: Vec<Subscription>,
     pub progress: Progress,
-    pub chores: Vec<Chore>,
+    pub tasks: Vec<SessionTask>,
     /// Whether a record of its progress alone follows its own.
     #[serde(skip)]
     pub has_progress_record: bool,

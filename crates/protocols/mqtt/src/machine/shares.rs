@@ -88,11 +88,13 @@ impl Shares {
     /// `None` if a limit is reached.
     pub(super) fn join(
         &mut self,
-        (Membership { share: name, member }, founder): (&Membership, Option<Box<str>>),
+        membership: &Membership,
+        founder: Option<Box<str>>,
         barrier: Marks,
         scanned: &Scanned,
         changes: &mut Changes,
     ) -> Option<Generation> {
+        let Membership { share: name, member } = membership;
         let founded = || {
             self.by_name.values().filter(|it| founder.is_some() && it.founder == founder).count()
         };

@@ -86,12 +86,13 @@ impl Lab {
     fn map(&mut self, prefix: &str) {
         let mapped = [(PARTITION, prefix.into())].into();
         let rules = [("topic".into(), prefix.into())].into();
-        self.step(|shard, changes| shard.map((&mapped, &rules), 0, changes));
+        self.step(|shard, changes| shard.map(&mapped, &rules, 0, changes));
     }
 
     fn ask(&mut self, request: Request) -> Reply {
-        let context = (self.now_ms, self.limits);
-        self.step(|shard, changes| shard.handle(request, context, changes))
+        let now_ms = self.now_ms;
+        let limits = self.limits;
+        self.step(|shard, changes| shard.handle(request, now_ms, limits, changes))
     }
 
     fn claim(&mut self, claim: Claim) -> Reply {
@@ -116,13 +117,13 @@ impl Lab {
     }
 
     /// Does all work, and names it.
-    fn chores(&mut self, is_refused: bool) -> Vec<&'static str> {
+    fn tasks(&mut self, is_refused: bool) -> Vec<&'static str> {
         let mut done = Vec::new();
         while let Some(work) = self.work.pop() {
             done.push(match &work {
-                Work::Chore(_, Chore::Append(_)) => "append",
-                Work::Chore(_, Chore::Publish(..)) => "will",
-                Work::Chore(_, Chore::Leave(membership)) => {
+                Work::SessionTask(_, SessionTask::Append(_)) => "append",
+                Work::SessionTask(_, SessionTask::Publish(..)) => "will",
+                Work::SessionTask(_, SessionTask::Leave(membership)) => {
                     self.ask(Request::Leave(membership.clone()));
                     "leave"
                 }
@@ -158,9 +159,7 @@ impl Lab {
         let records = Vec::from_iter(records);
         let limits = self.limits;
         let offsets = 0..i64::try_from(log.len()).unwrap();
-        self.step(|shard, changes| {
-            shard.absorb((PARTITION, &offsets, &records), (0, limits), changes)
-        })
+        self.step(|shard, changes| shard.absorb(PARTITION, &offsets, &records, 0, limits, changes))
     }
 
     fn retained(&mut self, filter: &str) -> Vec<String> {
@@ -217,7 +216,7 @@ fn a_lost_node_leaves_an_outbox_and_a_will_that_come_before_the_next_connection(
     lab.fail_over();
     lab.pass(1, false);
     assert!(matches!(lab.claim(claim(2, 60)), Reply::Later));
-    assert_eq!(lab.chores(true), ["append", "will"]);
+    assert_eq!(lab.tasks(true), ["append", "will"]);
 
     let Reply::Claimed(Some(resumed)) = lab.claim(claim(2, 60)) else { panic!("not resumed") };
     assert_eq!(resumed.progress.received, [(6, 0)], "a refused message has to be sent again");
@@ -235,7 +234,7 @@ fn a_will_waits_for_its_delay_or_for_the_end_of_its_session() {
         // No tick comes before the claim.
         lab.now_ms += away_ms;
         lab.claim(claim(2, 60));
-        assert_eq!(lab.chores(false).len(), expected, "{delay} {expiry} {away_ms}");
+        assert_eq!(lab.tasks(false).len(), expected, "{delay} {expiry} {away_ms}");
     }
 }
 
@@ -252,7 +251,7 @@ fn a_share_ends_with_its_last_session_and_leaves_nothing() {
     let Reply::Joined(later) = lab.ask(Request::Starts("g/a".into())) else { panic!("no share") };
     assert_eq!(later, Generation { id: 5, starts: vec![(PARTITION, 9)] });
     lab.pass(1, true);
-    assert_eq!(lab.chores(false), ["leave", "retire"]);
+    assert_eq!(lab.tasks(false), ["leave", "retire"]);
 
     lab.fail_over();
     lab.pass(1, false);
@@ -391,7 +390,7 @@ fn a_log_that_loses_its_end_moves_the_shard_back_and_a_session_keeps_its_epoch()
         None,
         vec![(PARTITION, 3)],
     ));
-    lab.step(|shard, changes| shard.rewind(PARTITION, (1, 6), changes));
+    lab.step(|shard, changes| shard.rewind(PARTITION, 1, 6, changes));
     lab.pass(1, false);
     lab.fail_over();
 
@@ -438,7 +437,7 @@ fn a_partition_that_loses_its_rule_tells_what_waited_in_it() {
     lab.scan(&log);
     lab.pass(10_000, false);
     lab.fail_over();
-    let mut unmap = || lab.step(|shard, changes| shard.map((&[].into(), &[].into()), 0, changes));
+    let mut unmap = || lab.step(|shard, changes| shard.map(&[].into(), &[].into(), 0, changes));
     assert_eq!([unmap(), unmap()], [vec![(PARTITION, 3)], vec![]]);
 }
 
@@ -507,7 +506,7 @@ fn each_rule_and_each_of_its_users_has_a_share_of_the_retained_bytes() {
         let kept =
             Kept { partition: PARTITION, offset, timestamp: 0, message, topic: Some("t".into()) };
         let accounts = has_logins.then_some(&users as &dyn Accounts);
-        all.keep((&kept, 9), 1_000_000, accounts, &mut Changes::default())
+        all.keep(&kept, 9, 1_000_000, accounts, &mut Changes::default())
     };
 
     let fill = |all: &mut retained::Retained, prefix: &str, has_logins| {
@@ -547,7 +546,7 @@ fn a_new_leader_ends_the_sessions_of_a_user_that_was_deleted_meanwhile() {
         lead(&mut lab, after);
         lab.pass(1, false);
         assert_eq!(
-            (lab.chores(false).len(), lab.shard.census().sessions),
+            (lab.tasks(false).len(), lab.shard.census().sessions),
             (0, left),
             "{before:?} {after:?}"
         );

@@ -13,7 +13,7 @@ fn a_deletion_outranks_an_older_message_that_another_partition_shows_later() {
         let partition = PartitionId { number, ..PARTITION };
         let kept =
             Kept { partition, offset: timestamp, timestamp, message, topic: Some("t".into()) };
-        retained.keep((&kept, 9), usize::MAX, None, &mut changes);
+        retained.keep(&kept, 9, usize::MAX, None, &mut changes);
         assert_eq!(retained.count(), count, "after {payload:?}");
     }
 }
@@ -31,7 +31,7 @@ impl Lab {
             if shard.scanned(partition).is_none() {
                 shard.start(partition, 0, changes);
             }
-            shard.absorb((partition, &(0..1), &records), (0, limits), changes)
+            shard.absorb(partition, &(0..1), &records, 0, limits, changes)
         });
     }
 }
