@@ -21,7 +21,7 @@ use subjects::{Message, Owned, headers};
 
 use crate::driver::answering::keep_busiest;
 use crate::driver::router::SubjectRouter;
-use crate::driver::signal::{Question, Told};
+use crate::driver::signal::{NodeAnswer, Question};
 use crate::driver::sink::Round;
 use crate::session::OWN;
 
@@ -47,7 +47,7 @@ pub struct Service {
     pub errors: u64,
     /// The calls in a second, over the last few.
     pub calls_per_second: f64,
-    /// The same for errors.
+    /// The errors in a second, over the last few.
     pub errors_per_second: f64,
 }
 
@@ -115,7 +115,7 @@ impl NatsAgent {
                     .ok_or_else(|| unavailable("A partition of __actors has no leader."))?;
                 match router.ask(node, Question::Purge(pattern.to_owned(), number), NODE_WAIT).await
                 {
-                    Some(Told::Purged(has_found)) => Ok(has_found),
+                    Some(NodeAnswer::Purged(has_found)) => Ok(has_found),
                     _ => Err(unavailable("Some states are not deleted yet; try again.")),
                 }
             };
@@ -140,7 +140,7 @@ impl NatsAgent {
 
         let mut sums = BTreeMap::<Arc<str>, (Figures, [f64; 2])>::new();
         for told in router.ask_all(Question::Figures).await {
-            let Told::Figures(all) = told else { continue };
+            let NodeAnswer::Figures(all) = told else { continue };
             for (pattern, figures, [calls, errors]) in all {
                 let sum = sums.entry(pattern).or_default();
                 *sum = (sum.0 + figures, [sum.1[0] + calls, sum.1[1] + errors]);
@@ -192,7 +192,7 @@ impl NatsAgent {
         let count = count.min(LISTED_MAX);
         let mut all = Vec::new();
         for told in self.router.ask_all(Question::Actors(pattern.to_owned(), count)).await {
-            all.extend(if let Told::Actors(some) = told { some } else { Vec::new() });
+            all.extend(if let NodeAnswer::Actors(some) = told { some } else { Vec::new() });
         }
 
         keep_busiest(&mut all, count);

@@ -23,7 +23,7 @@ use crate::agent::NatsAgent;
 use crate::driver::clients::{ClientState, Refusal, Subscription};
 use crate::driver::router::SubjectRouter;
 use crate::driver::routing::{Audience, callbacks};
-use crate::driver::signal::Who;
+use crate::driver::signal::Identity;
 use crate::driver::sink::{Round, Sink};
 use crate::driver::storing::{Backlog, Event};
 use crate::driver::table::Table;
@@ -71,7 +71,7 @@ impl NatsAgent {
         self.require_service()?;
         router.until_in_step().await;
 
-        let who = Arc::new(Who {
+        let who = Arc::new(Identity {
             principal: self.caller().principal().into(),
             address: self.caller().address(),
         });
@@ -370,7 +370,7 @@ fn authorize_publish(
     is_service: bool,
 ) -> std::result::Result<(), Refusal> {
     let Message { subject, reply, .. } = *message;
-    let Who { principal, address } = &*client.who;
+    let Identity { principal, address } = &*client.who;
     let may_write = |subject: &str| {
         (subjects::inbox_of(subject).is_some() && client.is_granted(subject))
             || agent.gateway().guard().permits_subjects(

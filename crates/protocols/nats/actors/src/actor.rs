@@ -8,7 +8,7 @@ use subjects::{NOTICES, Owned, Peer};
 
 use crate::answer::encode_state;
 use crate::limits::ENTRY_BYTES;
-use crate::store::{Asked, Kept, Reminder};
+use crate::store::{CallKey, Kept, Reminder};
 use crate::turn::{Call, Effect, Id, Ticket};
 
 #[derive(Debug, Default)]
@@ -76,12 +76,16 @@ impl Call {
         ENTRY_BYTES + self.message.view().size()
     }
 
-    /// `None` if it has no id.
-    pub(crate) fn asked(&self) -> Option<Arc<Asked>> {
+    /// The key for the stored reply. `None` if the call has no `Nats-Msg-Id`.
+    pub(crate) fn key(&self) -> Option<Arc<CallKey>> {
         let id = headers::values(&self.message.headers, headers::MESSAGE_ID)
             .next()
             .filter(|it| !it.is_empty())?;
-        Some(Arc::new((self.actor.clone(), self.principal.clone(), id.to_vec())))
+        Some(Arc::new(CallKey {
+            actor: self.actor.clone(),
+            principal: self.principal.clone(),
+            message_id: id.to_vec(),
+        }))
     }
 }
 

@@ -8,8 +8,19 @@ use subjects::service::MS_MAX;
 use crate::limits::{REMINDER_NAME_BYTES_MAX, REMINDERS_MAX, STATE_BYTES_MAX};
 use crate::store::{Kept, Reminder};
 
-/// Why an answer is not accepted: a code and a reason for the caller.
-pub(crate) type Refusal = (u16, &'static str);
+/// Why a call or a worker's answer is not accepted, as the caller is told.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Refusal {
+    /// A status code as in HTTP.
+    pub code: u16,
+    pub text: &'static str,
+}
+
+impl Refusal {
+    pub(crate) const fn new(code: u16, text: &'static str) -> Refusal {
+        Refusal { code, text }
+    }
+}
 
 pub(crate) fn encode_state(state: &[u8]) -> String {
     STANDARD.encode(state)
@@ -32,25 +43,30 @@ pub(crate) fn apply(
         Some(b"-" | b"") => kept.state = None,
         Some(text) => {
             let state = STANDARD.decode(text).or_else(|_| STANDARD_NO_PAD.decode(text));
-            let state = state.map_err(|_| (500, "The worker's Walser-Set-State is not base64."))?;
-            require(state.len() <= STATE_BYTES_MAX, (507, "An actor's state has at most 64 KiB."))?;
+            let state = state
+                .map_err(|_| Refusal::new(500, "The worker's Walser-Set-State is not base64."))?;
+            require(
+                state.len() <= STATE_BYTES_MAX,
+                Refusal::new(507, "An actor's state has at most 64 KiB."),
+            )?;
             kept.state = Some(state.into());
         }
     }
     for item in headers::values(block, REMIND).flat_map(|it| it.split(|it| *it == b',')) {
-        const FORM: Refusal = (
+        const FORM: Refusal = Refusal::new(
             500,
             "The worker's Walser-Remind is not 'NAME MILLISECONDS' or 'NAME -', with a name of at most 64 bytes.",
         );
 
         let item = str::from_utf8(item).ok().and_then(|it| it.trim().split_once(' '));
-        let (name, when) = item.filter(|it| it.0.len() <= REMINDER_NAME_BYTES_MAX).ok_or(FORM)?;
+        let (name, when) =
+            item.filter(|(name, _)| name.len() <= REMINDER_NAME_BYTES_MAX).ok_or(FORM)?;
         kept.reminders.retain(|it| it.name != name);
         if when.trim() != "-" {
             let ms = when.trim().parse::<u64>().ok().filter(|it| *it <= MS_MAX).ok_or(FORM)?;
             require(
                 kept.reminders.len() < REMINDERS_MAX,
-                (507, "An actor has at most 32 reminders."),
+                Refusal::new(507, "An actor has at most 32 reminders."),
             )?;
 
             let due_ms = wall_ms.saturating_add_unsigned(ms);

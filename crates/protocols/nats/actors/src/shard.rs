@@ -168,19 +168,20 @@ impl Shard {
             headers: headers::of_answer(answer.headers).into(),
             payload: answer.payload.to_vec().into(),
         };
-        let accepted = match is_durable {
-            true => self.commit(&id, &work, answer.headers, &reply, turn),
-            false => require(
+        let accepted = if is_durable {
+            self.commit(&id, &work, answer.headers, &reply, turn)
+        } else {
+            require(
                 !answer::needs_storage(answer.headers),
-                (500, "The service is not declared as durable."),
-            ),
+                Refusal::new(500, "The service is not declared as durable."),
+            )
         };
 
         let is_ended =
             accepted.is_err() || headers::get(answer.headers, headers::DEACTIVATE) == Some("true");
         match (work, accepted) {
             (Work::Call(it), Ok(())) => self.reply(&it.call, reply, is_durable, &mut turn.effects),
-            (Work::Call(it), Err((code, text))) => {
+            (Work::Call(it), Err(Refusal { code, text })) => {
                 let refusal = Reply {
                     headers: headers::error(code, text).into(),
                     payload: bytes::Bytes::new(),
@@ -231,7 +232,10 @@ impl Shard {
             Work::Call(it) if it.attempts < ATTEMPTS_MAX => {
                 actor.mailbox.push_front(Waiting { attempts: it.attempts + 1, ..it });
             }
-            work => self.give_up(&id, &mut actor, work, (503, "No worker takes the call."), turn),
+            work => {
+                let refusal = Refusal::new(503, "No worker takes the call.");
+                self.give_up(&id, &mut actor, work, refusal, turn);
+            }
         }
 
         self.settle(id, actor, turn);
@@ -283,7 +287,9 @@ impl Shard {
             }
 
             self.settle(id, actor, turn);
-            late.into_iter().for_each(|it| self.fill_window(it, turn));
+            if let Some(worker) = late {
+                self.fill_window(worker, turn);
+            }
         }
         self.store.expire(turn.wall_ms, &mut turn.effects);
     }
@@ -301,10 +307,10 @@ impl Shard {
         {
             self.store.write_state(&id, Kept::default(), &mut turn.effects);
         }
-        for asked in Vec::from_iter(
-            self.store.replies.keys().filter(|it| it.0.service() == service).cloned(),
+        for call_key in Vec::from_iter(
+            self.store.replies.keys().filter(|it| it.actor.service() == service).cloned(),
         ) {
-            self.store.write_reply(asked, None, &mut turn.effects);
+            self.store.write_reply(call_key, None, &mut turn.effects);
         }
     }
 
@@ -313,10 +319,12 @@ impl Shard {
         let mut effects = Effects::default();
         for (id, mut actor) in std::mem::take(&mut self.actors) {
             if let Some(Running { work: Work::Call(it), .. }) = actor.running.take().map(|it| *it) {
-                self.fail(&it.call, (504, "The actor has moved during the call."), &mut effects);
+                let refusal = Refusal::new(504, "The actor has moved during the call.");
+                self.fail(&it.call, refusal, &mut effects);
             }
             for it in std::mem::take(&mut actor.mailbox) {
-                self.fail(&it.call, (503, "The actor moves to another node."), &mut effects);
+                let refusal = Refusal::new(503, "The actor moves to another node.");
+                self.fail(&it.call, refusal, &mut effects);
             }
             self.deactivate(&id, &mut actor, &mut effects);
         }
@@ -333,8 +341,11 @@ impl Shard {
         let options = turn
             .world
             .service(call.actor.service())
-            .ok_or((503, "The service is not declared."))?;
-        require(!self.store.is_unreadable, (503, "This node cannot read the stored states."))?;
+            .ok_or(Refusal::new(503, "The service is not declared."))?;
+        require(
+            !self.store.is_unreadable,
+            Refusal::new(503, "This node cannot read the stored states."),
+        )?;
 
         let actor = self.actors.get(&call.actor);
         let service = call.actor.service();
@@ -346,10 +357,10 @@ impl Shard {
                 || (self.mailbox_bytes.of(service) >= ACTOR_MAILBOX_BYTES_MAX && is_large())
         };
 
-        require(!actor.is_some_and(is_full), (503, "The mailbox is full."))?;
+        require(!actor.is_some_and(is_full), Refusal::new(503, "The mailbox is full."))?;
         turn.effects.require_room(
             self.mailbox_bytes.has_room(call.owners(), MAILBOX_BYTES_MAX),
-            (
+            Refusal::new(
                 503,
                 "The mailbox is full: the service or the user has its share of the waiting calls.",
             ),
@@ -358,12 +369,15 @@ impl Shard {
             actor.is_some()
                 || self.store.states.contains_key(&call.actor)
                 || self.founded.admit(user(&call.principal), 1, turn.limits.actors),
-            (503, "There are too many actors, in all or of this user; see service.max.actors."),
+            Refusal::new(
+                503,
+                "There are too many actors, in all or of this user; see service.max.actors.",
+            ),
         )?;
 
         let is_short = headers::values(&call.message.headers, headers::MESSAGE_ID)
             .all(|it| it.len() <= MESSAGE_ID_BYTES_MAX);
-        require(is_short, (400, "A Nats-Msg-Id has at most 256 bytes."))?;
+        require(is_short, Refusal::new(400, "A Nats-Msg-Id has at most 256 bytes."))?;
         Ok(options)
     }
 
@@ -392,8 +406,8 @@ impl Shard {
     ) -> Result<(), Refusal> {
         let mut kept = self.store.states.get(id).cloned().unwrap_or_default();
         let before = kept.size(id);
-        let asked = match work {
-            Work::Call(it) => it.call.asked(),
+        let call_key = match work {
+            Work::Call(it) => it.call.key(),
             Work::Reminder(done) => {
                 kept.reminders.retain(|it| it.name != done.name || is_error(reply));
                 None
@@ -407,12 +421,12 @@ impl Shard {
         // There was room for a reply when the call began. Only very many large ones at once pass the second limit.
         let owner = turn.limits.has_logins.then(|| id.service());
         let has_room = (growth == 0 || self.store.state_bytes.admit(owner, growth, most))
-            && (asked.is_none()
+            && (call_key.is_none()
                 || self.store.reply_bytes.total() <= most.saturating_add(MAILBOX_BYTES_MAX));
-        turn.effects.require_room(has_room, (507, "The states take too much memory, in all or of this service; see service.max.state.bytes."))?;
+        turn.effects.require_room(has_room, Refusal::new(507, "The states take too much memory, in all or of this service; see service.max.state.bytes."))?;
         self.store.write_state(id, kept, &mut turn.effects);
-        if let Some(asked) = asked {
-            self.store.write_reply(asked, Some(reply.clone()), &mut turn.effects);
+        if let Some(call_key) = call_key {
+            self.store.write_reply(call_key, Some(reply.clone()), &mut turn.effects);
         }
         Ok(())
     }

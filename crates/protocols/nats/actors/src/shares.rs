@@ -10,6 +10,13 @@ pub(crate) fn user(principal: &str) -> Option<&str> {
     (principal != ANONYMOUS).then_some(principal)
 }
 
+/// The service and the caller whose shares a call takes.
+#[derive(Clone, Copy)]
+pub(crate) struct Owners<'a> {
+    pub service: &'a str,
+    pub principal: &'a str,
+}
+
 /// Bytes by service, and the same bytes by caller.
 #[derive(Debug, Default)]
 pub(crate) struct Shares {
@@ -28,19 +35,19 @@ impl Shares {
 
     /// Whether a call may take more. A service may until it has three times what is free: alone, that is three quarters.
     /// A user has a share of what the service can still take.
-    pub(crate) fn has_room(&self, (service, principal): (&str, &str), limit: usize) -> bool {
+    pub(crate) fn has_room(&self, owners: Owners<'_>, limit: usize) -> bool {
         let most = limit.saturating_sub(self.total()).saturating_mul(3);
-        let left = most.saturating_sub(self.of(service)).div_ceil(4);
-        self.by_user.admit(user(principal), 1, self.total().saturating_add(left))
+        let left = most.saturating_sub(self.of(owners.service)).div_ceil(4);
+        self.by_user.admit(user(owners.principal), 1, self.total().saturating_add(left))
     }
 
-    pub(crate) fn add(&mut self, (service, principal): (&str, &str), bytes: usize) {
-        self.by_service.add(Some(service), bytes);
-        self.by_user.add(user(principal), bytes);
+    pub(crate) fn add(&mut self, owners: Owners<'_>, bytes: usize) {
+        self.by_service.add(Some(owners.service), bytes);
+        self.by_user.add(user(owners.principal), bytes);
     }
 
-    pub(crate) fn remove(&mut self, (service, principal): (&str, &str), bytes: usize) {
-        self.by_service.remove(Some(service), bytes);
-        self.by_user.remove(user(principal), bytes);
+    pub(crate) fn remove(&mut self, owners: Owners<'_>, bytes: usize) {
+        self.by_service.remove(Some(owners.service), bytes);
+        self.by_user.remove(user(owners.principal), bytes);
     }
 }

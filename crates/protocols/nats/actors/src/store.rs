@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use share::Holdings;
 
 use crate::limits::{ENTRY_BYTES, REPLY_KEPT_MS, TIMERS_PER_TICK_MAX};
-use crate::shares::Shares;
+use crate::shares::{Owners, Shares};
 use crate::turn::{Effects, Id};
 
 /// The first byte of every value.
@@ -21,11 +21,22 @@ const VERSION: u8 = 0;
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 enum Key {
     State(Id),
-    Reply(Arc<Asked>),
+    Reply(Arc<CallKey>),
 }
 
-/// A call with an id: its actor, its principal, and the id.
-pub(crate) type Asked = (Id, Arc<str>, Vec<u8>);
+/// Identifies a call with a `Nats-Msg-Id`, so that a repetition gets the stored reply. The order of the fields is stored.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct CallKey {
+    pub actor: Id,
+    pub principal: Arc<str>,
+    pub message_id: Vec<u8>,
+}
+
+impl CallKey {
+    fn owners(&self) -> Owners<'_> {
+        Owners { service: self.actor.service(), principal: &self.principal }
+    }
+}
 
 /// What a durable actor keeps.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,8 +64,8 @@ pub(crate) struct Reply {
 #[derive(Debug, Default)]
 pub(crate) struct Store {
     pub states: HashMap<Id, Kept>,
-    pub replies: HashMap<Arc<Asked>, Reply>,
-    expiries: Deadlines<i64, Arc<Asked>>,
+    pub replies: HashMap<Arc<CallKey>, Reply>,
+    expiries: Deadlines<i64, Arc<CallKey>>,
     /// By service, because a state has no user.
     pub state_bytes: Holdings,
     pub reply_bytes: Shares,
@@ -68,24 +79,23 @@ impl Kept {
             .reminders
             .iter()
             .map(|it| size_of::<Reminder>() + it.name.len() + it.subject.len());
-        match *self == Kept::default() {
-            true => 0,
-            false => {
-                ENTRY_BYTES
-                    + id.text().len()
-                    + self.state.as_ref().map_or(0, Bytes::len)
-                    + reminders.sum::<usize>()
-            }
+        if *self == Kept::default() {
+            0
+        } else {
+            ENTRY_BYTES
+                + id.text().len()
+                + self.state.as_ref().map_or(0, Bytes::len)
+                + reminders.sum::<usize>()
         }
     }
 }
 
 impl Reply {
-    pub(crate) fn size(&self, (actor, principal, id): &Asked) -> usize {
+    pub(crate) fn size(&self, call_key: &CallKey) -> usize {
         ENTRY_BYTES
-            + actor.text().len()
-            + principal.len()
-            + id.len()
+            + call_key.actor.text().len()
+            + call_key.principal.len()
+            + call_key.message_id.len()
             + self.headers.len()
             + self.payload.len()
     }
@@ -100,7 +110,7 @@ impl Store {
         }
         let applied = match postcard::from_bytes(key) {
             Ok(Key::State(id)) => read(value).map(|it| self.set_state(id, it)),
-            Ok(Key::Reply(asked)) => read(value).map(|it| self.set_reply(asked, it)),
+            Ok(Key::Reply(call_key)) => read(value).map(|it| self.set_reply(call_key, it)),
             Err(_) => None,
         };
         self.is_unreadable |= applied.is_none();
@@ -116,12 +126,12 @@ impl Store {
 
     pub(crate) fn write_reply(
         &mut self,
-        asked: Arc<Asked>,
+        call_key: Arc<CallKey>,
         reply: Option<Reply>,
         effects: &mut Effects,
     ) {
-        effects.records.push(record(&Key::Reply(asked.clone()), reply.as_ref()));
-        self.set_reply(asked, reply);
+        effects.records.push(record(&Key::Reply(call_key.clone()), reply.as_ref()));
+        self.set_reply(call_key, reply);
     }
 
     /// When the next reply expires, since 1970.
@@ -131,8 +141,8 @@ impl Store {
 
     pub(crate) fn expire(&mut self, wall_ms: i64, effects: &mut Effects) {
         for _ in 0..TIMERS_PER_TICK_MAX {
-            let Some(asked) = self.expiries.due(wall_ms).next().cloned() else { return };
-            self.write_reply(asked, None, effects);
+            let Some(call_key) = self.expiries.due(wall_ms).next().cloned() else { return };
+            self.write_reply(call_key, None, effects);
         }
     }
 
@@ -145,18 +155,18 @@ impl Store {
         }
     }
 
-    fn set_reply(&mut self, asked: Arc<Asked>, reply: Option<Reply>) {
+    fn set_reply(&mut self, call_key: Arc<CallKey>, reply: Option<Reply>) {
         // Replies of the same second expire together, in one write.
         let expiry =
             |it: &Reply| (it.at_ms / 1_000 + 1).saturating_mul(1_000).saturating_add(REPLY_KEPT_MS);
-        if let Some(old) = self.replies.remove(&asked) {
-            self.reply_bytes.remove((asked.0.service(), &asked.1), old.size(&asked));
-            self.expiries.cancel(expiry(&old), asked.clone());
+        if let Some(old) = self.replies.remove(&call_key) {
+            self.reply_bytes.remove(call_key.owners(), old.size(&call_key));
+            self.expiries.cancel(expiry(&old), call_key.clone());
         }
         if let Some(reply) = reply {
-            self.reply_bytes.add((asked.0.service(), &asked.1), reply.size(&asked));
-            self.expiries.set(expiry(&reply), asked.clone());
-            self.replies.insert(asked, reply);
+            self.reply_bytes.add(call_key.owners(), reply.size(&call_key));
+            self.expiries.set(expiry(&reply), call_key.clone());
+            self.replies.insert(call_key, reply);
         }
     }
 }

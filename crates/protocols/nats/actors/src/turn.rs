@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 use subjects::service::{Keyed, NAME_BYTES_MAX, Per, key_of};
 use subjects::{Owned, Peer, headers};
 
+use crate::shares::Owners;
+
 /// Names an actor: the pattern of its service, a space, and its key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Id(Arc<str>);
@@ -60,8 +62,8 @@ pub struct Call {
 
 impl Call {
     /// The service and the principal whose shares it takes.
-    pub(crate) fn owners(&self) -> (&str, &str) {
-        (self.actor.service(), &self.principal)
+    pub(crate) fn owners(&self) -> Owners<'_> {
+        Owners { service: self.actor.service(), principal: &self.principal }
     }
 
     /// The reply that reports a failure, if the caller gets one: [`headers::failure`].

@@ -123,13 +123,13 @@ struct Busiest {
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Patience {
+struct CallQuery {
     /// How long to wait for the reply: 10,000 by default, and at most 100,000.
     wait_ms: Option<u64>,
 }
 
 /// The payload of a call.
-struct Request(Patience, Bytes);
+struct Request(CallQuery, Bytes);
 
 impl Input for Request {
     fn read(head: &Parts, body: Bytes) -> Result<Request> {
@@ -137,7 +137,7 @@ impl Input for Request {
     }
 
     fn describe(operation: &mut Operation<'_>) {
-        operation.takes_query(Patience::json_schema);
+        operation.takes_query(CallQuery::json_schema);
         operation.takes_bytes();
     }
 }
@@ -228,7 +228,7 @@ async fn instances(call: Call, (): ()) -> Result<Json<All<Instance>>> {
     Ok(Json(All { items: agent(&call).service_instances().await? }))
 }
 
-async fn call(call: Call, Request(Patience { wait_ms }, body): Request) -> Result<Response> {
+async fn call(call: Call, Request(CallQuery { wait_ms }, body): Request) -> Result<Response> {
     let wait_ms = Some(wait_ms.unwrap_or(10_000)).filter(|it| (1..=WAIT_MS_MAX).contains(it));
     let within = Duration::from_millis(
         wait_ms.ok_or_else(|| invalid("wait_ms lies between 1 and 100000."))?,

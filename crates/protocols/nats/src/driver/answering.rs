@@ -9,23 +9,23 @@ use env::clock::{sleep, timeout};
 use gateway::limits::SPREAD_WAIT;
 
 use super::router::SubjectRouter;
-use super::signal::{Question, Told};
+use super::signal::{NodeAnswer, Question};
 use super::sink::Round;
 use crate::limits::BEAT_PERIOD;
 
 impl SubjectRouter {
     /// Answers the question of a node, which may be this one.
-    pub(crate) async fn answer(self: &Arc<SubjectRouter>, question: Question) -> Told {
+    pub(crate) async fn answer(self: &Arc<SubjectRouter>, question: Question) -> NodeAnswer {
         match question {
-            Question::Knows(_) => Told::Whether(true),
-            Question::Follows(version) => {
-                Told::Whether(timeout(SPREAD_WAIT, self.follow_version(version)).await.is_some())
-            }
+            Question::Knows(_) => NodeAnswer::Whether(true),
+            Question::Follows(version) => NodeAnswer::Whether(
+                timeout(SPREAD_WAIT, self.follow_version(version)).await.is_some(),
+            ),
             Question::Figures => {
                 let figures = self.figures();
                 let counts = self.counts.lock();
                 let rate = |pattern: &str| counts.rates.get(pattern).map_or([0.0; 2], |it| it.1);
-                Told::Figures(
+                NodeAnswer::Figures(
                     figures
                         .into_iter()
                         .map(|(pattern, it)| (pattern.clone(), it, rate(&pattern)))
@@ -40,7 +40,7 @@ impl SubjectRouter {
                     all.extend(some.into_iter().map(|it| (it.0.to_owned(), it.1, it.2)));
                 });
                 keep_busiest(&mut all, count);
-                Told::Actors(all)
+                NodeAnswer::Actors(all)
             }
             Question::Purge(pattern, number) => {
                 let mut has_found = false;
@@ -50,7 +50,7 @@ impl SubjectRouter {
                 };
                 let is_done = self.change_shard(number, purge, &mut Round::default())
                     && self.actors().is_committed(number).await;
-                if is_done { Told::Purged(has_found) } else { Told::Whether(false) }
+                if is_done { NodeAnswer::Purged(has_found) } else { NodeAnswer::Whether(false) }
             }
         }
     }

@@ -96,10 +96,16 @@ impl SubjectRouter {
         let mut call = Some(call);
         self.change_shard(
             number,
-            |shard, turn| call.take().into_iter().for_each(|it| shard.call(it, turn)),
+            |shard, turn| {
+                if let Some(call) = call.take() {
+                    shard.call(call, turn);
+                }
+            },
             round,
         );
-        call.inspect(|it| self.refuse(it, round));
+        if let Some(call) = call {
+            self.refuse(&call, round);
+        }
     }
 
     pub(crate) fn refuse(&self, call: &Call, round: &mut Round) {

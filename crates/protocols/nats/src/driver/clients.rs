@@ -10,7 +10,7 @@ use std::time::Duration;
 use env::clock::Deadline;
 use parking_lot::Mutex;
 
-use super::signal::Who;
+use super::signal::Identity;
 use super::sink::Sink;
 
 /// A right to answer lasts for one to two such times, or for one to two such numbers of later requests.
@@ -33,7 +33,7 @@ pub enum Refusal {
 pub(crate) struct ClientState {
     pub id: u64,
     pub sink: Arc<dyn Sink>,
-    pub who: Arc<Who>,
+    pub who: Arc<Identity>,
     pub caller: broker::security::Caller,
     /// Whether it gets its own messages.
     pub has_echo: bool,

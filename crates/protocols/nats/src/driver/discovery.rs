@@ -36,7 +36,10 @@ impl SubjectRouter {
             table.address.is_some().then(|| self.set_address(&mut table, None));
         }
 
-        all().iter().for_each(|it| it.notify(Notice::Changed));
+        for sink in &all() {
+            sink.notify(Notice::Changed);
+        }
+
         // Without another node, they have nowhere to go.
         let has_others = !self.advertised().0.is_empty() && can_serve;
         let step =

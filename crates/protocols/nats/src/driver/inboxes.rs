@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use env::clock::Deadline;
 
-use super::signal::{Interest, Who};
+use super::signal::{Identity, Interest};
 
 /// An inbox without a subscription is kept for one to two such times.
 const KEPT_TIME: Duration = Duration::from_secs(600);
@@ -29,7 +29,7 @@ pub(crate) struct Inboxes {
 
 impl Inboxes {
     /// Whether a subject or a filter lies in an inbox of another principal.
-    pub(crate) fn is_foreign(&self, filter: &str, who: &Who) -> bool {
+    pub(crate) fn is_foreign(&self, filter: &str, who: &Identity) -> bool {
         let owner = |it| {
             self.used
                 .get(it)

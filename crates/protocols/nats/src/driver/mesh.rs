@@ -15,9 +15,9 @@ use subjects::Peer;
 use tokio::sync::oneshot;
 
 use super::router::SubjectRouter;
-use super::signal::{Interest, Question, Signal, Told};
+use super::signal::{Interest, NodeAnswer, Question, Signal};
 use super::sink::{Notice, Round};
-use super::table::{Member, Other, Table};
+use super::table::{Member, RemoteNode, Table};
 use crate::limits::FLUSH_WAIT;
 
 impl SubjectRouter {
@@ -76,7 +76,7 @@ impl SubjectRouter {
                 self.change(from, version, 0, |_| {});
                 let knows =
                     self.table.read().others.get(&from).is_some_and(|it| it.version.is_some());
-                self.tell(from, &Signal::Tell(id, Told::Whether(knows)));
+                self.tell(from, &Signal::Tell(id, NodeAnswer::Whether(knows)));
             }
             Signal::Ask(id, question) => {
                 let router = self.clone();
@@ -139,7 +139,7 @@ impl SubjectRouter {
         );
         let flush = |node| async move {
             let asking = async {
-                while !matches!(self.ask_version(node).await, Some(Told::Whether(true))) {
+                while !matches!(self.ask_version(node).await, Some(NodeAnswer::Whether(true))) {
                     sleep(FLUSH_WAIT / 50).await;
                     self.send_table(&self.table.read(), node);
                 }
@@ -151,7 +151,7 @@ impl SubjectRouter {
         join_all(nodes.into_iter().map(flush)).await;
     }
 
-    async fn ask_version(&self, node: i32) -> Option<Told> {
+    async fn ask_version(&self, node: i32) -> Option<NodeAnswer> {
         let (_asking, told) = {
             let table = self.table.read();
             self.post_question(node, Question::Knows(table.version))
@@ -163,7 +163,7 @@ impl SubjectRouter {
     pub(crate) async fn until_in_step(self: &Arc<SubjectRouter>) {
         self.follow_metadata();
         let until = Deadline::after(FLUSH_WAIT);
-        let is_awaited = |it: &Other| it.version.is_none() && !it.is_silent;
+        let is_awaited = |it: &RemoteNode| it.version.is_none() && !it.is_silent;
         while self.table.read().others.values().any(is_awaited) {
             sleep(Duration::from_millis(2)).await;
             if until.has_passed() {
@@ -182,7 +182,7 @@ impl SubjectRouter {
         node: i32,
         question: Question,
         within: Duration,
-    ) -> Option<Told> {
+    ) -> Option<NodeAnswer> {
         if node == self.here {
             return timeout(within, self.answer(question)).await;
         }
@@ -191,7 +191,7 @@ impl SubjectRouter {
     }
 
     /// Asks all live nodes, and leaves out those that do not answer.
-    pub(crate) async fn ask_all(self: &Arc<SubjectRouter>, question: Question) -> Vec<Told> {
+    pub(crate) async fn ask_all(self: &Arc<SubjectRouter>, question: Question) -> Vec<NodeAnswer> {
         self.follow_metadata();
         let nodes = Vec::from_iter(self.table.read().others.keys().copied().chain([self.here]));
         let asking = nodes.into_iter().map(|it| self.ask(it, question.clone(), SPREAD_WAIT));
@@ -202,7 +202,7 @@ impl SubjectRouter {
         &self,
         node: i32,
         question: Question,
-    ) -> (Asking<'_>, oneshot::Receiver<Told>) {
+    ) -> (Asking<'_>, oneshot::Receiver<NodeAnswer>) {
         let id = self.next_id();
         let (sender, told) = oneshot::channel();
         self.asked.lock().insert(id, sender);
@@ -222,7 +222,7 @@ impl SubjectRouter {
 
     /// Returns the nodes that have died or restarted.
     pub(crate) fn follow_nodes(&self, table: &mut Table, image: &Image) -> Vec<i32> {
-        let is_lost = |(node, other): &(&i32, &Other)| {
+        let is_lost = |(node, other): &(&i32, &RemoteNode)| {
             image
                 .broker(NodeId(**node))
                 .is_none_or(|it| it.fenced || it.incarnation != other.incarnation)
@@ -239,7 +239,7 @@ impl SubjectRouter {
         for node in image.brokers().filter(|it| !it.fenced && it.id.0 != self.here) {
             table.others.entry(node.id.0).or_insert_with(|| {
                 self.tell(node.id.0, &Signal::Resend);
-                Other { incarnation: node.incarnation, ..Other::default() }
+                RemoteNode { incarnation: node.incarnation, ..RemoteNode::default() }
             });
         }
         lost
@@ -273,7 +273,9 @@ impl SubjectRouter {
         }
         if !is_known {
             self.clear(&mut table, node);
-            interests.into_iter().for_each(|it| self.add_remote(&mut table, node, it));
+            for interest in interests {
+                self.add_remote(&mut table, node, interest);
+            }
         }
     }
 

@@ -22,7 +22,7 @@ use subjects::{Owned, Peer};
 use tokio::sync::{Notify, oneshot};
 
 use super::clients::Subscription;
-use super::signal::{Signal, Told};
+use super::signal::{NodeAnswer, Signal};
 use super::sink::{Notice, Round};
 use super::table::Table;
 use crate::limits::{BEAT_PERIOD, CROWDED_LINK_BYTES};
@@ -42,10 +42,10 @@ pub(crate) struct SubjectRouter {
     pub(crate) spent: Mutex<Vec<Arc<Subscription>>>,
     pub(crate) has_spent: AtomicBool,
     pub(crate) ticks: Mutex<HashMap<u64, Tick>>,
-    pub(crate) asked: Mutex<HashMap<u64, oneshot::Sender<Told>>>,
+    pub(crate) asked: Mutex<HashMap<u64, oneshot::Sender<NodeAnswer>>>,
     pub(crate) counts: Mutex<Counts>,
     pub(crate) used: Notify,
-    pub(crate) silence: super::silence::Silence,
+    pub(crate) silence: super::silence::WorkerTimeouts,
 }
 
 /// The worker of a tick that runs, and where its answer goes. `None` says that the worker has not received it.

@@ -10,7 +10,7 @@ use subjects::{Message, NOTICES, Selection, headers};
 
 use super::clients::{ClientState, Subscription};
 use super::router::SubjectRouter;
-use super::signal::{Signal, Who};
+use super::signal::{Identity, Signal};
 use super::sink::{Delivery, Fill, Round};
 use super::table::{Member, Table};
 
@@ -26,12 +26,29 @@ pub(crate) enum Audience<'a> {
     Workers,
 }
 
-/// The other nodes that get a message, each with whether it has plain subscribers, and with its groups.
-type Hops<'a> = Vec<(i32, bool, Vec<&'a str>)>;
+/// Another node that gets a message.
+struct Hop<'a> {
+    node: i32,
+    /// Whether the node's subscribers outside of groups get the message.
+    is_plain: bool,
+    /// The queue groups in which a member at that node gets the message.
+    groups: Vec<&'a str>,
+}
+
+type Hops<'a> = Vec<Hop<'a>>;
+
+/// Which members of a queue group can get a message.
+#[derive(Clone, Copy)]
+struct Eligibility {
+    /// The connection of a publisher that wants no echo.
+    excluded: Option<u64>,
+    /// Whether the message is a call, which only a worker can get.
+    is_work: bool,
+}
 
 impl SubjectRouter {
     /// `topic` is that of stored events, or else empty. Inboxes and notices have been checked in other ways.
-    pub(crate) fn may_read(&self, who: &Who, subject: &str, topic: &str) -> bool {
+    pub(crate) fn may_read(&self, who: &Identity, subject: &str, topic: &str) -> bool {
         self.guard().is_open()
             || subjects::inbox_of(subject).is_some()
             || subject.starts_with(NOTICES)
@@ -43,7 +60,7 @@ impl SubjectRouter {
     }
 
     /// A worker decides what callers and subscribers are told, and changes states. Neither of their rights is enough for that.
-    pub(crate) fn may_work(&self, who: &Who, subject: &str) -> bool {
+    pub(crate) fn may_work(&self, who: &Identity, subject: &str) -> bool {
         self.guard().permits_subjects((&who.principal, who.address), Action::Alter, (subject, ""))
     }
 
@@ -55,7 +72,7 @@ impl SubjectRouter {
         topic: &str,
         is_work: bool,
     ) -> bool {
-        let who @ Who { principal, address } = member.who();
+        let who @ Identity { principal, address } = member.who();
         let guard = self.guard();
         let (filter, queue) = match member {
             Member::Local(it) if it.is_spent() => return false,
@@ -90,7 +107,9 @@ impl SubjectRouter {
         let message = &delivery.message;
         if !self.guard().is_open() {
             let answers = [message.reply].into_iter().chain(callbacks(message).flatten());
-            answers.filter(|it| subjects::inbox_of(it).is_some()).for_each(|it| client.grant(it));
+            for inbox in answers.filter(|it| subjects::inbox_of(it).is_some()) {
+                client.grant(inbox);
+            }
         }
 
         let fill = client.sink.deliver(&subscription.sid, delivery, round);
@@ -104,15 +123,15 @@ impl SubjectRouter {
         &self,
         found: &Selection<'_, Member>,
         delivery: &Delivery<'_>,
-        deaf: Option<u64>,
+        excluded: Option<u64>,
         round: &mut Round,
     ) -> bool {
         let mut is_received = false;
-        for it in found.plain().filter_map(Member::local) {
-            if Some(it.client.id) != deaf
-                && self.may_read(&it.client.who, delivery.message.subject, "")
+        for subscription in found.plain().filter_map(Member::local) {
+            if Some(subscription.client.id) != excluded
+                && self.may_read(&subscription.client.who, delivery.message.subject, "")
             {
-                is_received |= self.hand(it, delivery, round).is_some();
+                is_received |= self.hand(subscription, delivery, round).is_some();
             }
         }
         is_received
@@ -130,22 +149,21 @@ impl SubjectRouter {
         let delivery = Delivery::new(message, &self.budget);
         let mut hops = Hops::new();
         let mut is_received = false;
-        let mut deaf = None;
+        let mut excluded = None;
         if let Audience::All(from) = audience {
-            deaf = from.filter(|it| !it.has_echo).map(|it| it.id);
-            is_received = self.hand_to_plain(&found, &delivery, deaf, round);
+            excluded = from.filter(|it| !it.has_echo).map(|it| it.id);
+            is_received = self.hand_to_plain(&found, &delivery, excluded, round);
             if !table.others.is_empty() {
-                found
-                    .plain()
-                    .filter_map(Member::remote)
-                    .for_each(|node| hop(&mut hops, node).1 = true);
+                for node in found.plain().filter_map(Member::remote) {
+                    hop(&mut hops, node).is_plain = true;
+                }
             }
         }
 
-        let is_work = matches!(audience, Audience::Workers);
+        let eligibility = Eligibility { excluded, is_work: matches!(audience, Audience::Workers) };
         for group in found.groups() {
             is_received |=
-                self.hand_to_member(&found, group, &delivery, (deaf, is_work), &mut hops, round);
+                self.hand_to_member(&found, group, &delivery, eligibility, &mut hops, round);
         }
         self.forward(message, hops, false, round) || is_received
     }
@@ -168,8 +186,9 @@ impl SubjectRouter {
             self.hand_to_plain(&found, &delivery, None, round);
         }
 
+        let eligibility = Eligibility { excluded: None, is_work };
         for group in groups {
-            self.hand_to_member(&found, group, &delivery, (None, is_work), &mut hops, round);
+            self.hand_to_member(&found, group, &delivery, eligibility, &mut hops, round);
         }
 
         // The last member here has left meanwhile, as in a drain.
@@ -208,19 +227,29 @@ impl SubjectRouter {
         found: &Selection<'_, Member>,
         group: &'a str,
         delivery: &Delivery<'_>,
-        (deaf, is_work): (Option<u64>, bool),
+        eligibility: Eligibility,
         hops: &mut Hops<'a>,
         round: &mut Round,
     ) -> bool {
+        let Eligibility { excluded, is_work } = eligibility;
         let turn = self.turn();
-        let can = |it: &&Member| self.may_serve(it, delivery.message.subject, "", is_work);
-        let mut local =
-            found.members(Some(group), Some(self.here), turn).filter(can).filter_map(Member::local);
-        local.any(|it| Some(it.client.id) != deaf && self.hand(it, delivery, round).is_some()) || {
-            let node = found.members(Some(group), None, turn).filter(can).find_map(Member::remote);
-            node.into_iter().for_each(|node| hop(hops, node).2.push(group));
-            false
+        let may_serve =
+            |member: &&Member| self.may_serve(member, delivery.message.subject, "", is_work);
+
+        let local = found.members(Some(group), Some(self.here), turn).filter(may_serve);
+        for subscription in local.filter_map(Member::local) {
+            if Some(subscription.client.id) != excluded
+                && self.hand(subscription, delivery, round).is_some()
+            {
+                return true;
+            }
         }
+
+        let mut anywhere = found.members(Some(group), None, turn).filter(may_serve);
+        if let Some(node) = anywhere.find_map(Member::remote) {
+            hop(hops, node).groups.push(group);
+        }
+        false
     }
 
     /// A number that chooses a member. Counting would give each of two groups every second member.
@@ -229,6 +258,7 @@ impl SubjectRouter {
         ((mixed ^ (mixed >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9) >> 40) as usize
     }
 
+    /// Sends a message to other nodes. Returns whether any of them took it.
     fn forward(
         &self,
         message: Message<'_>,
@@ -237,7 +267,7 @@ impl SubjectRouter {
         round: &mut Round,
     ) -> bool {
         let mut is_sent = false;
-        for (node, is_plain, groups) in hops {
+        for Hop { node, is_plain, groups } in hops {
             round.bytes += DELIVERY_BYTES + message.payload.len();
             is_sent |= self.send(
                 node,
@@ -249,9 +279,10 @@ impl SubjectRouter {
     }
 }
 
-fn hop<'h, 'a>(hops: &'h mut Hops<'a>, node: i32) -> &'h mut (i32, bool, Vec<&'a str>) {
-    let at = hops.iter().position(|it| it.0 == node).unwrap_or_else(|| {
-        hops.push((node, false, Vec::new()));
+/// The hop to a node, which is added if it is missing.
+fn hop<'h, 'a>(hops: &'h mut Hops<'a>, node: i32) -> &'h mut Hop<'a> {
+    let at = hops.iter().position(|it| it.node == node).unwrap_or_else(|| {
+        hops.push(Hop { node, is_plain: false, groups: Vec::new() });
         hops.len() - 1
     });
     &mut hops[at]

@@ -74,7 +74,9 @@ impl Actors {
 
     /// Calls `look` with each shard that is loaded.
     pub fn look(&self, mut look: impl FnMut(&Shard)) {
-        self.coordinator.shards().iter().for_each(|it| it.look(|it| look(&it.shard)));
+        for shard in &self.coordinator.shards() {
+            shard.look(|hosted| look(&hosted.shard));
+        }
     }
 
     /// Changes a shard, and appends its records. Returns what has to be sent at once. `None` if nothing has happened,
@@ -103,7 +105,9 @@ impl Actors {
                 hosted.shard.next_tick(now_ms, wall_ms).map(|ms| now_ms.saturating_add(ms.max(0)));
             hosted.due = due_ms.map(|it| Duration::from_millis(it.unsigned_abs()));
             let Effects { records, now, committed, limits_met } = turn.effects;
-            limits_met.iter().for_each(|it| broker::refusals::note("nats", it));
+            for limit in &limits_met {
+                broker::refusals::note("nats", limit);
+            }
             at_once = Some(now);
             let records =
                 records.into_iter().map(|(key, value)| CoordinatorRecord { key, value }).collect();
@@ -148,40 +152,37 @@ impl Actors {
                 }
             }
 
-            waiting.extend(
-                together
-                    .into_iter()
-                    .map(|(led, (after, effects))| self.after_commit(led, after, effects)),
-            );
+            waiting.extend(together.into_iter().map(|((number, epoch), (after, effects))| {
+                self.after_commit(number, epoch, after, effects)
+            }));
         }
     }
 
     /// Returns those effects that are still right once the records below an offset are committed, or lost.
     async fn after_commit(
         &self,
-        led: (i32, LeaderEpoch),
+        number: i32,
+        epoch: LeaderEpoch,
         after: Offset,
         mut effects: Vec<Effect>,
     ) -> (i32, Vec<Effect>) {
-        while let Some(shard) = self.shard_of(led) {
+        while let Some(shard) = self.shard_of(number, epoch) {
             // The records stay in the log while too few replicas have them.
-            if acknowledged(shard.partition(), after, led.1).await.is_ok()
+            if acknowledged(shard.partition(), after, epoch).await.is_ok()
                 && !self.node.is_cut_off()
             {
-                if self.shard_of(led).is_none() {
+                if self.shard_of(number, epoch).is_none() {
                     effects.retain(|it| matches!(it, Effect::Reply(_)));
                 }
-                return (led.0, effects);
+                return (number, effects);
             }
             env::clock::sleep(RETRY_PAUSE).await;
         }
-        (led.0, Vec::new())
+        (number, Vec::new())
     }
 
-    fn shard_of(
-        &self,
-        (number, epoch): (i32, LeaderEpoch),
-    ) -> Option<Arc<coordinator::Shard<Hosted>>> {
+    /// The shard of a partition, if this node still leads it in that epoch.
+    fn shard_of(&self, number: i32, epoch: LeaderEpoch) -> Option<Arc<coordinator::Shard<Hosted>>> {
         self.coordinator.shard(number).filter(|it| it.epoch() == epoch)
     }
 

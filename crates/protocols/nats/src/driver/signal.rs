@@ -15,7 +15,7 @@ pub(crate) const SIGNAL: u8 = 6;
 
 /// A user at an address, for the rules about subjects.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Who {
+pub(crate) struct Identity {
     pub principal: Arc<str>,
     pub address: IpAddr,
 }
@@ -28,7 +28,7 @@ pub(crate) struct Interest {
     pub queue: Option<Arc<str>>,
     /// The connection of the member, or of the first subscriber.
     pub client: u64,
-    pub who: Arc<Who>,
+    pub who: Arc<Identity>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -68,7 +68,7 @@ pub(crate) enum Signal<'a> {
     /// It has ended.
     Gone(u64),
     Ask(u64, Question),
-    Tell(u64, Told),
+    Tell(u64, NodeAnswer),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -84,8 +84,9 @@ pub(crate) enum Question {
     Purge(String, i32),
 }
 
+/// A node's answer to a [`Question`].
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Told {
+pub(crate) enum NodeAnswer {
     Whether(bool),
     /// A purge is committed. Whether it has found anything.
     Purged(bool),

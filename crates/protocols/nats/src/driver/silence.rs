@@ -12,16 +12,16 @@ use subjects::Peer;
 const TIMEOUTS_MAX: u32 = 3;
 const PROBE_PERIOD: Duration = Duration::from_secs(30);
 
-/// What the shards of this node have seen.
+/// The timeouts of workers that the shards of this node have seen.
 #[derive(Default)]
-pub(crate) struct Silence {
+pub(crate) struct WorkerTimeouts {
     /// The timeouts of each worker since its last answer, and when it gets its next probe.
     workers: Mutex<HashMap<Peer, (u32, Duration)>>,
     /// Whether `workers` has an entry. An answer takes the lock only then.
     has_any: AtomicBool,
 }
 
-impl Silence {
+impl WorkerTimeouts {
     pub(crate) fn note_timeout(&self, worker: Peer, now: Duration) {
         let mut workers = self.workers.lock();
         let (timeouts, probe_at) = workers.entry(worker).or_default();
@@ -62,7 +62,7 @@ mod tests {
 
     #[test]
     fn a_silent_worker_gets_only_probes_until_it_answers() {
-        let silence = Silence::default();
+        let silence = WorkerTimeouts::default();
         let worker = Peer { node: 1, id: 1 };
         let admits = |seconds| silence.admits(worker, || Duration::from_secs(seconds));
         for _ in 0..TIMEOUTS_MAX {

@@ -203,7 +203,9 @@ impl Backlog {
         let gateway = self.agent.gateway();
         let mut batch = BatchBuilder::new(Codec::None);
         let now = Timestamp(gateway.env().clock.latest_ms());
-        events.iter().for_each(|it| record::push(&mut batch, now, &it.message.view()));
+        for event in events {
+            record::push(&mut batch, now, &event.message.view());
+        }
 
         let batch = batch.build().map_err(|it| Kind::TooLarge.because(it))?;
         let done = match events.first().and_then(|it| it.id()) {

@@ -96,7 +96,9 @@ impl SubjectRouter {
         if self.has_spent.load(Relaxed) && self.has_spent.swap(false, Relaxed) {
             let mut table = self.table.write();
             let spent = std::mem::take(&mut *self.spent.lock());
-            spent.iter().for_each(|it| self.remove(&mut table, it));
+            for subscription in &spent {
+                self.remove(&mut table, subscription);
+            }
         }
     }
 
@@ -105,13 +107,17 @@ impl SubjectRouter {
         let all = Vec::from_iter(client.subscriptions.lock().values().cloned());
         let mut table = self.table.write();
         for some in all.chunks(REMOVED_MAX) {
-            some.iter().for_each(|it| self.remove(&mut table, it));
+            for subscription in some {
+                self.remove(&mut table, subscription);
+            }
             parking_lot::RwLockWriteGuard::bump(&mut table);
         }
 
         table.clients.remove(&client.id);
         if client.is_known.load(Relaxed) {
-            table.others.keys().for_each(|node| self.tell(*node, &Signal::Gone(client.id)));
+            for node in table.others.keys() {
+                self.tell(*node, &Signal::Gone(client.id));
+            }
             drop(table);
             self.leave(|it| it == self.peer(client.id));
         }

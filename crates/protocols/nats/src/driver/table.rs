@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use super::clients::{ClientState, Subscription};
 use super::inboxes::Inboxes;
-use super::signal::{Interest, Who};
+use super::signal::{Identity, Interest};
 
 #[derive(Default)]
 pub(crate) struct Table {
@@ -32,7 +32,7 @@ pub(crate) struct Table {
     /// It rises with each change of `own`.
     pub version: u64,
     /// The other live nodes.
-    pub others: BTreeMap<i32, Other>,
+    pub others: BTreeMap<i32, RemoteNode>,
     /// Only on a broker with a login.
     pub inboxes: Inboxes,
     /// Where clients reach this node.
@@ -56,8 +56,9 @@ pub(crate) enum Member {
     Remote(i32, Arc<Interest>),
 }
 
+/// What this node knows of another one.
 #[derive(Default)]
-pub(crate) struct Other {
+pub(crate) struct RemoteNode {
     pub incarnation: Uuid,
     /// `None` until its table has come, and after a change was lost.
     pub version: Option<u64>,
@@ -101,12 +102,14 @@ pub(crate) struct Progress {
 
 impl<T> Drop for Running<T> {
     fn drop(&mut self) {
-        self.1.iter().for_each(AbortHandle::abort);
+        if let Some(task) = &self.1 {
+            task.abort();
+        }
     }
 }
 
 impl Member {
-    pub(crate) fn who(&self) -> &Who {
+    pub(crate) fn who(&self) -> &Identity {
         match self {
             Member::Local(it) => &it.client.who,
             Member::Remote(_, it) => &it.who,

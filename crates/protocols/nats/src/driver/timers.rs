@@ -145,7 +145,7 @@ impl SubjectRouter {
         }
     }
 
-    /// The same for the first subscription at another node.
+    /// Sends the last value to another node that has got its first subscription for it.
     pub(crate) fn offer_last(
         &self,
         table: &Table,

@@ -21,7 +21,11 @@ impl Shard {
             })
         };
         for stale in Vec::from_iter(std::iter::from_fn(|| actor.mailbox.pop_front_if(is_stale))) {
-            self.fail(&stale.call, (503, "The call has waited too long."), &mut turn.effects);
+            self.fail(
+                &stale.call,
+                Refusal::new(503, "The call has waited too long."),
+                &mut turn.effects,
+            );
         }
 
         while actor.running.is_none()
@@ -94,14 +98,17 @@ impl Shard {
         let is_durable = options.is_durable;
         if is_durable
             && let Work::Call(Waiting { call, .. }) = &work
-            && let Some(asked) = call.asked()
+            && let Some(call_key) = call.key()
         {
-            if let Some(reply) = self.store.replies.get(&asked).cloned() {
+            if let Some(reply) = self.store.replies.get(&call_key).cloned() {
                 return self.reply(call, reply, true, &mut turn.effects);
             }
             if let Err(refusal) = turn.effects.require_room(
                 self.store.reply_bytes.has_room(call.owners(), turn.limits.stored_bytes),
-                (503, "The stored replies take too much memory; see service.max.state.bytes."),
+                Refusal::new(
+                    503,
+                    "The stored replies take too much memory; see service.max.state.bytes.",
+                ),
             ) {
                 return self.fail(call, refusal, &mut turn.effects);
             }
@@ -109,7 +116,13 @@ impl Shard {
 
         let current = actor.activation.map(|it| it.worker);
         let Some(worker) = turn.world.worker(work.subject(), current, actor.suspect) else {
-            return self.give_up(id, actor, work, (503, "The service has no worker."), turn);
+            return self.give_up(
+                id,
+                actor,
+                work,
+                Refusal::new(503, "The service has no worker."),
+                turn,
+            );
         };
 
         let work = match work {
@@ -196,7 +209,7 @@ impl Shard {
         if let Some(running) = actor.running.take() {
             self.running.remove(&running.ticket);
             self.note_end(&running, turn.now_ms);
-            self.give_up(id, actor, running.work, (504, why), turn);
+            self.give_up(id, actor, running.work, Refusal::new(504, why), turn);
         }
         actor.suspect = actor.activation.map(|it| it.worker);
         actor.idle_ms = turn.now_ms + SUSPECT_MS;
@@ -229,8 +242,8 @@ impl Shard {
         }
     }
 
-    pub(super) fn fail(&mut self, call: &Call, (code, text): Refusal, effects: &mut Effects) {
-        effects.now.extend(call.failure(code, text).map(Effect::Reply));
+    pub(super) fn fail(&mut self, call: &Call, refusal: Refusal, effects: &mut Effects) {
+        effects.now.extend(call.failure(refusal.code, refusal.text).map(Effect::Reply));
         self.end(call, true);
     }
 
@@ -270,7 +283,7 @@ impl Shard {
 impl Effects {
     /// Like [`require`] for a limit that callers share, whose refusals the driver logs and counts.
     pub(super) fn require_room(&mut self, holds: bool, otherwise: Refusal) -> Result<(), Refusal> {
-        require(holds, otherwise).inspect_err(|it| self.limits_met.push(it.1))
+        require(holds, otherwise).inspect_err(|it| self.limits_met.push(it.text))
     }
 
     fn add(&mut self, is_durable: bool, effect: Effect) {
