@@ -76,7 +76,9 @@ impl NotifyAgent {
             .map(|it| ledgers.at(it, Request::Figures));
         for reply in futures_util::future::try_join_all(Vec::from_iter(asking)).await? {
             let Reply::Figures(of_apps) = reply else { return Err(unexpected()) };
-            of_apps.into_iter().for_each(|(app, more)| *figures.entry(app).or_default() += more);
+            for (app, more) in of_apps {
+                *figures.entry(app).or_default() += more;
+            }
         }
 
         let show = |app: &Arc<templates::App>| App {

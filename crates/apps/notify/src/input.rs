@@ -173,9 +173,10 @@ pub(crate) fn texts(data: &Data) -> Result<BTreeMap<String, String>, BadField> {
         } else {
             json
         };
-        match json.starts_with(|it: char| it == '-' || it.is_ascii_digit()) {
-            true => Some(json.to_owned()),
-            false => serde_json::from_str(json).ok(),
+        if json.starts_with(|it: char| it == '-' || it.is_ascii_digit()) {
+            Some(json.to_owned())
+        } else {
+            serde_json::from_str(json).ok()
         }
     };
 
@@ -186,27 +187,37 @@ pub(crate) fn texts(data: &Data) -> Result<BTreeMap<String, String>, BadField> {
         .collect()
 }
 
-impl Sending {
-    /// When it is due, and when it expires.
-    pub(crate) fn times(&self, now: i64) -> Outcome<(i64, i64)> {
-        let either = |names: &str, (moment, span): (&Option<Moment>, Option<u64>), base: i64| match (
-            moment, span,
-        ) {
-            (Some(_), Some(_)) => Err(invalid(format_args!("Give only one of {names}."))),
-            (Some(Moment::Ms(ms)), _) => forms::time::plausible(*ms).map(Some).map_err(invalid),
-            (Some(Moment::Date(text)), _) => {
-                let ms = text
-                    .trim()
-                    .parse()
-                    .map_or_else(|_| forms::time::of_record_date(text), forms::time::plausible);
-                ms.map(Some).map_err(invalid)
-            }
-            (None, span) => Ok(span.map(|it| base.saturating_add_unsigned(it))),
-        };
+/// A time that is given either as a moment, or as milliseconds after `base`. `names` names the two fields for an error.
+fn time_of(
+    names: &str,
+    moment: Option<&Moment>,
+    after_ms: Option<u64>,
+    base: i64,
+) -> Outcome<Option<i64>> {
+    match (moment, after_ms) {
+        (Some(_), Some(_)) => Err(invalid(format_args!("Give only one of {names}."))),
+        (Some(Moment::Ms(ms)), None) => forms::time::plausible(*ms).map(Some).map_err(invalid),
+        (Some(Moment::Date(text)), None) => {
+            let ms = match text.trim().parse() {
+                Ok(ms) => forms::time::plausible(ms),
+                Err(_) => forms::time::of_record_date(text),
+            };
+            ms.map(Some).map_err(invalid)
+        }
+        (None, after_ms) => Ok(after_ms.map(|it| base.saturating_add_unsigned(it))),
+    }
+}
 
-        let due = either("at and delay_ms", (&self.at, self.delay_ms), now)?.unwrap_or(now);
-        let expires =
-            either("expires_at and expires_in_ms", (&self.expires_at, self.expires_in_ms), due)?;
+impl Sending {
+    /// When the message is due, and when it expires.
+    pub(crate) fn times(&self, now: i64) -> Outcome<(i64, i64)> {
+        let due = time_of("at and delay_ms", self.at.as_ref(), self.delay_ms, now)?.unwrap_or(now);
+        let expires = time_of(
+            "expires_at and expires_in_ms",
+            self.expires_at.as_ref(),
+            self.expires_in_ms,
+            due,
+        )?;
         match expires.unwrap_or(due.saturating_add(LIFETIME_MS)) {
             _ if due > now + AHEAD_MS_MAX => Err(invalid("A message is due within 400 days.")),
             expires if expires <= due => Err(invalid("The message would expire before it is due.")),
@@ -220,7 +231,7 @@ impl Sending {
         }
     }
 
-    /// The same for each repetition of the request, also after the template or the time has changed.
+    /// A digest of the request. Each repetition has the same one, also after the template or the time has changed.
     pub(crate) fn fingerprint(&self, data: &BTreeMap<String, String>) -> [u8; 8] {
         let Sending {
             user: _,

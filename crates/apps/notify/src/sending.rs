@@ -10,7 +10,7 @@ use ledger::{
 };
 use templates::Definition;
 
-use crate::driver::client::{LedgerClient, Person, unexpected, user_in};
+use crate::driver::client::{AppUser, LedgerClient, unexpected, user_in};
 use crate::failure::{Outcome, invalid, missing};
 use crate::input::{Cancel, Sending, check_item, check_page, texts};
 use crate::views::{self, Broadcast, Cancelled, Message, Paged};
@@ -23,32 +23,43 @@ pub(crate) fn id_of(text: &str) -> Outcome<Id> {
     text.parse().map_err(|()| Refusal::NoMessage.into())
 }
 
-/// Where a list goes on: a partition, how many messages of a user are listed, and that user's key.
-pub(crate) struct Cursor(pub i32, pub usize, pub String);
+/// Where a list goes on.
+#[derive(Default)]
+pub(crate) struct Cursor {
+    pub partition: i32,
+    /// How many messages of the user are listed already.
+    pub skip: usize,
+    /// The key of the user.
+    pub key: String,
+}
 
 impl Cursor {
     pub fn read(app: &str, text: Option<&str>) -> Outcome<Cursor> {
         let Some(text) = text.filter(|it| !it.is_empty()) else {
-            return Ok(Cursor(0, 0, String::new()));
+            return Ok(Cursor::default());
         };
         let parts = crate::tokens::decode(text)
             .and_then(|it| postcard::from_bytes::<(u16, usize, String)>(&it).ok());
         let (partition, skip, user) =
             parts.ok_or_else(|| invalid("The cursor is none that a list has given."))?;
-        Ok(Cursor(partition.into(), skip, ledger::key_of(app, &user)))
+        Ok(Cursor { partition: partition.into(), skip, key: ledger::key_of(app, &user) })
     }
 
     /// Moves on to a place in its partition, or else to the next partition.
     pub fn advance(&mut self, to: Option<(String, usize)>) {
-        *self = to
-            .map_or(Cursor(self.0 + 1, 0, String::new()), |(key, skip)| Cursor(self.0, skip, key));
+        *self = match to {
+            Some((key, skip)) => Cursor { partition: self.partition, skip, key },
+            None => Cursor { partition: self.partition + 1, ..Cursor::default() },
+        };
     }
 
+    /// Makes a page of `items`, with this cursor unless the list is complete.
     pub fn end<T>(self, ledgers: &LedgerClient, items: Vec<T>) -> Paged<T> {
-        let parts = (u16::try_from(self.0).unwrap_or(u16::MAX), self.1, user_in(&self.2));
+        let parts =
+            (u16::try_from(self.partition).unwrap_or(u16::MAX), self.skip, user_in(&self.key));
         let next = ledgers
             .partitions()
-            .contains(&self.0)
+            .contains(&self.partition)
             .then(|| crate::tokens::encode(&postcard::to_stdvec(&parts).unwrap_or_default()));
         Paged { items, next }
     }
@@ -109,12 +120,12 @@ impl LedgerClient {
     }
 
     /// Asks for something that ends in one message. Also returns whether that is new.
-    pub(crate) async fn ask_message(&self, person: &Person, ask: Ask) -> Outcome<(Message, bool)> {
+    pub(crate) async fn ask_message(&self, person: &AppUser, ask: Ask) -> Outcome<(Message, bool)> {
         let Reply::Message(id, message, is_new) = self.ask(person, ask).await? else {
             return Err(unexpected());
         };
         Ok((
-            Message::of(&self.catalog(), &person.user, (id, *message))?.ok_or(Refusal::Deleted)?,
+            Message::of(&self.catalog(), &person.user, id, *message)?.ok_or(Refusal::Deleted)?,
             is_new,
         ))
     }
@@ -135,7 +146,7 @@ impl NotifyAgent {
     ) -> Outcome<(Message, bool)> {
         let ledgers = self.ledgers();
         let app = self.app(Action::Write, app)?;
-        let person = Person::new(
+        let person = AppUser::new(
             app,
             sending.user.as_deref().ok_or_else(|| invalid("A message needs a user."))?,
         )?;
@@ -162,7 +173,7 @@ impl NotifyAgent {
                         if message.fingerprint == sending.fingerprint(&data) =>
                     {
                         Ok((
-                            Message::of(&ledgers.catalog(), &person.user, (id, *message))?
+                            Message::of(&ledgers.catalog(), &person.user, id, *message)?
                                 .ok_or(failure)?,
                             false,
                         ))
@@ -223,7 +234,7 @@ impl NotifyAgent {
             return Ok(ledgers.scan(&app, &Scan::Cancel(which, ledgers.random())).await?.into());
         };
 
-        match ledgers.ask(&Person::new(app, &user)?, Ask::Cancel(which)).await? {
+        match ledgers.ask(&AppUser::new(app, &user)?, Ask::Cancel(which)).await? {
             Reply::Counts(counts, _) => Ok(counts.into()),
             _ => Err(unexpected()),
         }
@@ -248,7 +259,7 @@ impl NotifyAgent {
     async fn change_notice(&self, app: &str, user: &str, ask: Ask) -> Outcome<Message> {
         let (mut message, _) = self
             .ledgers()
-            .ask_message(&Person::new(self.app(Action::Write, app)?, user)?, ask)
+            .ask_message(&AppUser::new(self.app(Action::Write, app)?, user)?, ask)
             .await?;
         if !self.may_on_app(Action::Read, app) {
             (message.data, message.page) = Default::default();
@@ -259,7 +270,7 @@ impl NotifyAgent {
 
     /// One message with its attempts.
     pub async fn notice(&self, app: &str, user: &str, id: &str) -> Outcome<Message> {
-        let person = Person::new(self.app(Action::Read, app)?, user)?;
+        let person = AppUser::new(self.app(Action::Read, app)?, user)?;
         Ok(self.ledgers().ask_message(&person, Ask::Read(Reading::One(id_of(id)?))).await?.0)
     }
 
@@ -268,7 +279,8 @@ impl NotifyAgent {
         &self,
         app: &str,
         filter: Option<Filter>,
-        (cursor, limit): (Option<&str>, usize),
+        cursor: Option<&str>,
+        limit: usize,
     ) -> Outcome<Paged<Message>> {
         let ledgers = self.ledgers();
         let app = self.app(Action::Read, app)?;
@@ -276,15 +288,19 @@ impl NotifyAgent {
         let mut items = Vec::new();
         let until = Deadline::after(LIST_TIME_MAX);
 
-        while items.len() < limit && ledgers.partitions().contains(&at.0) && !until.has_passed() {
-            let scan = Scan::Messages { filter, skip: at.1, limit: limit - items.len() };
-            let Reply::Messages(found, next) = ledgers.step(at.0, &app, at.2.clone(), scan).await?
+        while items.len() < limit
+            && ledgers.partitions().contains(&at.partition)
+            && !until.has_passed()
+        {
+            let scan = Scan::Messages { filter, skip: at.skip, limit: limit - items.len() };
+            let Reply::Messages(found, next) =
+                ledgers.step(at.partition, &app, at.key.clone(), scan).await?
             else {
                 return Err(unexpected());
             };
             let catalog = ledgers.catalog();
             items.extend(views::all(found, |(key, id, message)| {
-                Message::of(&catalog, user_in(&key), (id, message))
+                Message::of(&catalog, user_in(&key), id, message)
             })?);
             at.advance(next);
         }

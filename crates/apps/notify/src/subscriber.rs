@@ -8,7 +8,7 @@ use gateway::Kind;
 use ledger::{Answers, Ask, Head, Origin, Reading, Reply};
 use templates::Template;
 
-use crate::driver::client::{LedgerClient, Person, unexpected};
+use crate::driver::client::{AppUser, LedgerClient, unexpected};
 use crate::failure::{Failure, Outcome, Reason, invalid};
 use crate::input::{Prompted, check_item};
 use crate::sending::id_of;
@@ -26,7 +26,7 @@ const PAGE_BYTES_MAX: usize = 256 << 10;
 #[derive(Clone)]
 pub struct Subscriber {
     pub(crate) ledgers: Arc<LedgerClient>,
-    pub(crate) person: Person,
+    pub(crate) person: AppUser,
     pub(crate) expires: i64,
     /// The user's last erasure before the token was made.
     erased_at: Option<i64>,
@@ -63,7 +63,7 @@ impl NotifyAgent {
 
         let subscriber = Subscriber {
             ledgers: self.ledgers.clone(),
-            person: Person::new(app, &user)?,
+            person: AppUser::new(app, &user)?,
             expires,
             erased_at,
         };
@@ -80,7 +80,7 @@ impl NotifyAgent {
 
         if withdraws {
             self.ledgers
-                .ask(&Person::new(app, &user)?, Ask::Withdraw(template, None, Origin::Mail))
+                .ask(&AppUser::new(app, &user)?, Ask::Withdraw(template, None, Origin::Mail))
                 .await?;
         }
         Ok(catalog.by_id(template).map(|it| it.latest.title.clone()))
@@ -123,7 +123,7 @@ impl LedgerClient {
 
     pub(crate) async fn answer(
         &self,
-        person: &Person,
+        person: &AppUser,
         prompted: &Prompted,
         origin: Origin,
         key: Option<&[u8]>,
@@ -203,7 +203,7 @@ impl Subscriber {
         let (consents, choices) = views::agreements(&catalog, &head);
         let app = self.person.app.name.clone();
         let user = self.person.user.clone();
-        let waiting = views::all(waiting, |it| Upcoming::of(&catalog, it))?;
+        let waiting = views::all(waiting, |(id, message)| Upcoming::of(&catalog, id, message))?;
         Ok(Standing { app, user, enabled: !head.is_off, unread, consents, choices, waiting })
     }
 
@@ -277,9 +277,9 @@ impl Subscriber {
         let mut items = Vec::<Notice>::new();
         let mut bytes = 0;
         while bytes < PAGE_BYTES_MAX
-            && let Some(message) = messages.next()
+            && let Some((id, message)) = messages.next()
         {
-            let notice = Notice::of(&catalog, message)?;
+            let notice = Notice::of(&catalog, id, message)?;
             bytes += notice.as_ref().map_or(0, |it| {
                 it.text.len()
                     + it.fields.iter().map(|it| it.label.len() + it.value.len()).sum::<usize>()

@@ -4,7 +4,7 @@ use crate::agent::NotifyAgent;
 use broker::access::Action;
 use ledger::{Ask, Origin, Reading, Reply, Scan, Summary};
 
-use crate::driver::client::{Person, unexpected};
+use crate::driver::client::{AppUser, unexpected};
 use crate::failure::{Outcome, invalid, missing};
 use crate::input::{Contact, Prompted, check_id};
 use crate::sending::Cursor;
@@ -18,7 +18,7 @@ impl NotifyAgent {
     /// Makes a token with which a user acts.
     pub fn user_token(&self, app: &str, user: &str, lifetime_ms: Option<u64>) -> Outcome<Token> {
         self.app(Action::Read, app)?;
-        let person = Person::new(self.app(Action::Write, app)?, user)?;
+        let person = AppUser::new(self.app(Action::Write, app)?, user)?;
         let lifetime_ms =
             Some(lifetime_ms.unwrap_or(TOKEN_MS.0)).filter(|it| (1..=TOKEN_MS.1).contains(it));
         let lifetime_ms = lifetime_ms
@@ -44,9 +44,10 @@ impl NotifyAgent {
         let app = self.app(Action::Read, app)?;
         let mut at = Cursor::read(&app.name, cursor)?;
         let mut items = Vec::new();
-        while items.len() < limit && ledgers.partitions().contains(&at.0) {
-            let Reply::Users(found, next) =
-                ledgers.step(at.0, &app, at.2.clone(), Scan::Users(limit - items.len())).await?
+        while items.len() < limit && ledgers.partitions().contains(&at.partition) {
+            let Reply::Users(found, next) = ledgers
+                .step(at.partition, &app, at.key.clone(), Scan::Users(limit - items.len()))
+                .await?
             else {
                 return Err(unexpected());
             };
@@ -59,7 +60,7 @@ impl NotifyAgent {
     /// Everything about a user.
     pub async fn export_user(&self, app: &str, user: &str) -> Outcome<Export> {
         let ledgers = self.ledgers();
-        let person = Person::new(self.app(Action::Read, app)?, user)?;
+        let person = AppUser::new(self.app(Action::Read, app)?, user)?;
         let Reply::Account { head, history, messages, .. } =
             ledgers.ask(&person, Ask::Read(Reading::All)).await?
         else {
@@ -77,14 +78,16 @@ impl NotifyAgent {
             consents,
             choices,
             history: history.into_iter().map(Change::from).collect(),
-            messages: views::all(messages, |it| Message::of(&catalog, user, it))?,
+            messages: views::all(messages, |(id, message)| {
+                Message::of(&catalog, user, id, message)
+            })?,
         })
     }
 
     /// Deletes everything about a user. The audit log does not name the user, because nobody could erase that.
     /// Returns whether there was anything.
     pub async fn erase_user(&self, app: &str, user: &str) -> Outcome<bool> {
-        let person = Person::new(self.app(Action::Delete, app)?, user)?;
+        let person = AppUser::new(self.app(Action::Delete, app)?, user)?;
         // First, so that no token stores the user again. The data goes even if this fails.
         let ended = self.end_tokens_of(&person).await;
         let erased = self
@@ -96,7 +99,7 @@ impl NotifyAgent {
         Ok(self.audit("EraseUser", app, ended.and(erased))?)
     }
 
-    async fn end_tokens_of(&self, person: &Person) -> gateway::Result<()> {
+    async fn end_tokens_of(&self, person: &AppUser) -> gateway::Result<()> {
         let remote = &self.ledgers().remote;
         if !remote.node().image().knows(broker::Level::PROVENANCE) {
             return Ok(());
@@ -117,7 +120,7 @@ impl NotifyAgent {
         Contact { email, openid }: Contact,
     ) -> Outcome<()> {
         self.app(Action::Read, app)?;
-        let person = Person::new(self.app(Action::Write, app)?, user)?;
+        let person = AppUser::new(self.app(Action::Write, app)?, user)?;
         let given = |text: Option<String>| {
             text.map(|it| it.trim_matches(' ').to_owned()).filter(|it| !it.is_empty())
         };
@@ -136,7 +139,7 @@ impl NotifyAgent {
         prompted: &Prompted,
         key: Option<&[u8]>,
     ) -> Outcome<Results> {
-        let person = Person::new(self.app(Action::Alter, app)?, user)?;
+        let person = AppUser::new(self.app(Action::Alter, app)?, user)?;
         self.ledgers()
             .answer(&person, prompted, Origin::Import(self.caller().principal().to_owned()), key)
             .await

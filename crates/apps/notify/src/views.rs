@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use ledger::{Deed, Ending, Entry, Figures, Head, Id, Origin, Progress, State};
+use ledger::{ConsentAction, Ending, Entry, Figures, Head, Id, Origin, Progress, State};
 use serde::{Deserialize, Serialize};
 use templates::{Catalog, ConsentKind, Definition, FilledField};
 
@@ -146,7 +146,7 @@ views! {
 
     "ConsentChange" => pub struct Change {
         pub time: i64,
-        pub what: Deed,
+        pub what: ConsentAction,
         pub template: Option<String>,
         pub item: Option<String>,
         pub always: bool,
@@ -218,9 +218,10 @@ pub(crate) fn version_of<'a>(
     let found = catalog
         .by_id(message.template)
         .and_then(|it| Some((&*it.name, &**it.version(message.version)?)));
-    match found.is_some() || catalog.has_deleted(message.template) {
-        true => Ok(found),
-        false => Err(Failure::from(ledger::Refusal::Behind)),
+    if found.is_some() || catalog.has_deleted(message.template) {
+        Ok(found)
+    } else {
+        Err(Failure::from(ledger::Refusal::Behind))
     }
 }
 
@@ -236,7 +237,8 @@ impl Message {
     pub(crate) fn of(
         catalog: &Catalog,
         user: &str,
-        (id, message): (Id, ledger::Message),
+        id: Id,
+        message: ledger::Message,
     ) -> Outcome<Option<Message>> {
         let Some((template, definition)) = version_of(catalog, &message)? else { return Ok(None) };
         let (state, ended, reason) = match message.state {
@@ -297,7 +299,8 @@ impl From<ledger::Delivery> for Delivery {
 impl Notice {
     pub(crate) fn of(
         catalog: &Catalog,
-        (id, message): (Id, ledger::Message),
+        id: Id,
+        message: ledger::Message,
     ) -> Outcome<Option<Notice>> {
         let (Some((template, definition)), State::Sent { position, is_read, .. }) =
             (version_of(catalog, &message)?, message.state)
@@ -326,7 +329,8 @@ impl Notice {
 impl Upcoming {
     pub(crate) fn of(
         catalog: &Catalog,
-        (id, message): (Id, ledger::Message),
+        id: Id,
+        message: ledger::Message,
     ) -> Outcome<Option<Upcoming>> {
         Ok(version_of(catalog, &message)?.map(|(template, definition)| Upcoming {
             id: id.to_string(),
@@ -348,7 +352,7 @@ impl From<Entry> for Change {
         };
         Change {
             time: entry.time,
-            what: entry.deed,
+            what: entry.action,
             template: entry.template,
             item: entry.item,
             always: entry.is_kept,

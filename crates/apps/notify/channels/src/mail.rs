@@ -10,7 +10,7 @@ use lettre::transport::smtp::Error;
 use lettre::transport::smtp::commands::{self, Data, Rcpt};
 use lettre::transport::smtp::response::Response;
 
-use self::letter::Letterhead;
+use self::letter::MailSettings;
 pub use self::letter::check_address;
 use self::relay::{Relay, describe};
 use crate::limits::LINGER;
@@ -24,7 +24,7 @@ const LOGIN_REQUIRED: u16 = 530;
 
 pub(crate) struct Mail {
     relay: Relay,
-    letterhead: Letterhead,
+    settings: MailSettings,
 }
 
 impl Mail {
@@ -36,7 +36,7 @@ impl Mail {
     };
 
     pub(crate) fn read(table: &Table<'_>) -> Result<Mail, String> {
-        Ok(Mail { relay: Relay::read(table)?, letterhead: Letterhead::read(table)? })
+        Ok(Mail { relay: Relay::read(table)?, settings: MailSettings::read(table)? })
     }
 
     /// `Err` is an attempt that ended before the relay accepted the mail.
@@ -46,8 +46,8 @@ impl Mail {
         on_timeout: &mut Outcome,
     ) -> Result<Outcome, Outcome> {
         let (to, text) =
-            self.letterhead.write(notice).map_err(|why| Outcome::new(Verdict::Failed, why))?;
-        let from = &self.letterhead.from.email;
+            self.settings.write(notice).map_err(|why| Outcome::new(Verdict::Failed, why))?;
+        let from = &self.settings.from.email;
         let mut smtp = self.relay.connect(from.domain()).await.map_err(Outcome::retry)?;
         let secrets = [self.relay.password(), &notice.unsubscribe_token];
         let check = |step, answer, expected, if_permanent| {

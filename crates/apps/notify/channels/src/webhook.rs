@@ -141,7 +141,7 @@ fn sign(keys: &[hmac::Key], id: &str, timestamp: &str, body: &str) -> String {
     keys.iter().map(one).collect::<Vec<_>>().join(" ")
 }
 
-/// The same in every attempt.
+/// The JSON body for a notice. Every attempt sends the same one.
 fn body(notice: &Notice) -> String {
     let fields: Map<String, Value> =
         notice.data.iter().map(|(name, value)| (name.clone(), json!(value))).collect();

@@ -8,7 +8,7 @@ use crate::stored::{Entry, Head, Id, Message, Progress, State, decode};
 
 /// The memory of a user beside its records: the entries in two trees, whose nodes are partly empty, and the key's counts.
 const USER_BYTES: usize = 216;
-/// The same for a consent, or an open delivery.
+/// The memory of the index entry for a consent, or for an open delivery.
 const INDEX_BYTES: usize = 64;
 
 #[derive(Debug, Default)]

@@ -9,7 +9,7 @@ use crate::ledger::Outcome;
 use crate::limits::{CHANGES_PER_MINUTE_MAX, CONSENTS_MAX, CREDITS_MAX, HISTORY_MAX};
 use crate::request::{Answers, Cancellation, Counts, Refusal, Reply};
 use crate::stored::{
-    Consent, Deed, Ending, Entry, Message, Origin, Part, Progress, State, app_of, encode,
+    Consent, ConsentAction, Ending, Entry, Message, Origin, Part, Progress, State, app_of, encode,
 };
 use crate::visit::Visit;
 
@@ -19,72 +19,84 @@ impl Consent {
     }
 }
 
+/// The reply to a request whose number is in the history already. `earlier` has the entries that it made then.
+fn repeated_answer(answers: &Answers, templates: &[&Arc<Template>], earlier: &[Entry]) -> Outcome {
+    let was_accepted = |name| {
+        earlier.iter().any(|entry| {
+            entry.action == ConsentAction::Accept && entry.template.as_ref() == Some(name)
+        })
+    };
+    let accepted = Vec::from_iter(templates.iter().map(|it| was_accepted(&it.name)));
+
+    let has_same_options =
+        earlier.iter().all(|entry| entry.item == answers.item && entry.is_kept == answers.are_kept);
+    let has_same_answers = accepted
+        .iter()
+        .zip(&answers.templates)
+        .all(|(was_accepted, (_, accepts))| !was_accepted || *accepts);
+    if has_same_options && has_same_answers {
+        Ok(Reply::Accepted(accepted))
+    } else {
+        Err(Refusal::KeyUsed)
+    }
+}
+
 impl<'b> Visit<'_, 'b> {
     pub fn template(&self, id: u32) -> Result<&'b Arc<Template>, Refusal> {
         let catalog = self.turn.catalog;
         catalog.by_id(id).ok_or(if catalog.knows(id) { Refusal::Deleted } else { Refusal::Behind })
     }
 
+    /// Applies a user's answers to a prompt. The reply says for each template whether it is accepted.
     pub fn answer(&mut self, answers: &Answers, number: u64) -> Outcome {
         let templates = answers
             .templates
             .iter()
-            .map(|it| self.template(it.0))
+            .map(|(id, _)| self.template(*id))
             .collect::<Result<Vec<_>, _>>()?;
         let earlier =
             Vec::from_iter(self.account.history().into_iter().filter(|it| it.request == number));
-
         if !earlier.is_empty() {
-            let was_accepted = |name| {
-                earlier
-                    .iter()
-                    .any(|it| it.deed == Deed::Accept && it.template.as_ref() == Some(name))
-            };
-            let accepted = Vec::from_iter(templates.iter().map(|it| was_accepted(&it.name)));
-            let is_same =
-                earlier.iter().all(|it| it.item == answers.item && it.is_kept == answers.are_kept)
-                    && accepted.iter().zip(&answers.templates).all(|(was, now)| !was || now.1);
-            return if is_same { Ok(Reply::Accepted(accepted)) } else { Err(Refusal::KeyUsed) };
+            return repeated_answer(answers, &templates, &earlier);
         }
 
         let is_barred = |id| !answers.are_kept && self.head.choices.contains(&(id, false));
         let accepted = Vec::from_iter(
             answers.templates.iter().map(|(id, accepts)| *accepts && !is_barred(*id)),
         );
-        let all = || templates.iter().copied().zip(accepted.iter().copied());
-        let pace = if answers.origin == Origin::User { self.require_pace() } else { Ok(()) };
+        let decisions = || templates.iter().copied().zip(accepted.iter().copied());
 
-        match pace.and_then(|()| {
-            self.require_consents(
-                all().filter(|it| it.1).map(|it| it.0.id),
-                answers.item.as_deref(),
-            )
-        }) {
-            Ok(()) => {
-                let entries = all().map(|it| self.apply(it, answers, number)).collect();
-                self.note(entries);
-                Ok(Reply::Accepted(accepted))
+        let pace = if answers.origin == Origin::User { self.require_pace() } else { Ok(()) };
+        let accepted_ids =
+            decisions().filter(|(_, accepts)| *accepts).map(|(template, _)| template.id);
+        let allowed =
+            pace.and_then(|()| self.require_consents(accepted_ids, answers.item.as_deref()));
+        let Err(refusal) = allowed else {
+            let entries = decisions()
+                .map(|(template, accepts)| self.apply(template, accepts, answers, number))
+                .collect();
+            self.note(entries);
+            return Ok(Reply::Accepted(accepted));
+        };
+
+        // No limit keeps a user from saying no. The other number lets the request be repeated.
+        if !self.account.is_empty() {
+            for (template, _) in decisions().filter(|(_, accepts)| !accepts) {
+                self.note_if_changed(|visit| visit.apply(template, false, answers, !number));
             }
-            // No limit keeps a user from saying no. The other number lets the request be repeated.
-            Err(refusal) => {
-                for rejection in
-                    all().filter(|it| !it.1 && !self.account.is_empty()).collect::<Vec<_>>()
-                {
-                    self.note_if_changed(|visit| visit.apply(rejection, answers, !number));
-                }
-                if accepted.contains(&true) || self.account.is_empty() {
-                    Err(refusal)
-                } else {
-                    Ok(Reply::Accepted(accepted))
-                }
-            }
+        }
+        if accepted.contains(&true) || self.account.is_empty() {
+            Err(refusal)
+        } else {
+            Ok(Reply::Accepted(accepted))
         }
     }
 
     /// Carries out one answer.
     fn apply(
         &mut self,
-        (template, accepts): (&Arc<Template>, bool),
+        template: &Template,
+        accepts: bool,
         answers: &Answers,
         number: u64,
     ) -> Entry {
@@ -98,14 +110,15 @@ impl<'b> Visit<'_, 'b> {
         }
 
         // Any rejection ends a kept acceptance, or a page would subscribe again without asking.
-        self.head
-            .choices
-            .retain(|it| it.0 != id || it.1 == accepts || accepts && !answers.are_kept);
+        self.head.choices.retain(|&(other, kept)| {
+            other != id || kept == accepts || (accepts && !answers.are_kept)
+        });
         if answers.are_kept && !self.head.choices.contains(&(id, accepts)) {
             self.head.choices.push((id, accepts));
         }
 
-        let entry = self.entry(if accepts { Deed::Accept } else { Deed::Reject }, Some(id), number);
+        let action = if accepts { ConsentAction::Accept } else { ConsentAction::Reject };
+        let entry = self.entry(action, Some(id), number);
         Entry {
             item: answers.item.clone(),
             is_kept: answers.are_kept,
@@ -117,10 +130,8 @@ impl<'b> Visit<'_, 'b> {
     fn require_pace(&self) -> Result<(), Refusal> {
         let is_recent =
             |it: &&Entry| it.origin == Origin::User && it.time.abs_diff(self.turn.now) < 60_000;
-        match self.account.history().iter().filter(is_recent).count() < CHANGES_PER_MINUTE_MAX {
-            true => Ok(()),
-            false => Err(Refusal::TooFast),
-        }
+        let recent = self.account.history().iter().filter(is_recent).count();
+        if recent < CHANGES_PER_MINUTE_MAX { Ok(()) } else { Err(Refusal::TooFast) }
     }
 
     /// Fails unless the user can take a further consent to each of these templates.
@@ -139,10 +150,8 @@ impl<'b> Visit<'_, 'b> {
         self.require_room(!known.is_empty())?;
         let new = known.iter().filter(|it| it.is_none()).count();
         let has_many = known.iter().flatten().any(|it| it.credits >= Some(CREDITS_MAX));
-        match has_many || new > 0 && self.head.consents.len() + new > CONSENTS_MAX {
-            true => Err(Refusal::TooManyConsents),
-            false => Ok(()),
-        }
+        let is_over_limit = new > 0 && self.head.consents.len() + new > CONSENTS_MAX;
+        if has_many || is_over_limit { Err(Refusal::TooManyConsents) } else { Ok(()) }
     }
 
     fn credit(&mut self, template: u32, item: Option<&str>, kind: ConsentKind, since: i64) {
@@ -201,7 +210,7 @@ impl<'b> Visit<'_, 'b> {
             Entry {
                 item: named.map(str::to_owned),
                 origin,
-                ..visit.entry(Deed::Withdraw, Some(template), number)
+                ..visit.entry(ConsentAction::Withdraw, Some(template), number)
             }
         });
         counts
@@ -211,7 +220,10 @@ impl<'b> Visit<'_, 'b> {
     pub fn void_consents(&mut self, template: u32, number: u64) {
         self.note_if_changed(|visit| {
             visit.head.consents.retain(|it| it.template != template);
-            Entry { origin: Origin::WeChat, ..visit.entry(Deed::Withdraw, Some(template), number) }
+            Entry {
+                origin: Origin::WeChat,
+                ..visit.entry(ConsentAction::Withdraw, Some(template), number)
+            }
         });
     }
 
@@ -259,7 +271,7 @@ impl<'b> Visit<'_, 'b> {
         if let Some(at) = self.head.choices.iter().position(|it| it.0 == template) {
             self.require_pace()?;
             self.head.choices.remove(at);
-            self.note(vec![self.entry(Deed::Forget, Some(template), number)]);
+            self.note(vec![self.entry(ConsentAction::Forget, Some(template), number)]);
         }
         Ok(Reply::Done)
     }
@@ -269,7 +281,7 @@ impl<'b> Visit<'_, 'b> {
             if is_on { self.require_pace() } else { self.require_room(false) }?;
             self.head.is_off = !is_on;
             self.note(vec![self.entry(
-                if is_on { Deed::SwitchOn } else { Deed::SwitchOff },
+                if is_on { ConsentAction::SwitchOn } else { ConsentAction::SwitchOff },
                 None,
                 number,
             )]);
@@ -277,12 +289,12 @@ impl<'b> Visit<'_, 'b> {
         Ok(Reply::Done)
     }
 
-    fn entry(&self, deed: Deed, template: Option<u32>, request: u64) -> Entry {
+    fn entry(&self, action: ConsentAction, template: Option<u32>, request: u64) -> Entry {
         let template = template.and_then(|it| self.template(it).ok()).map(|it| it.name.clone());
         Entry {
             time: self.turn.now,
             request,
-            deed,
+            action,
             template,
             item: None,
             is_kept: false,
@@ -292,8 +304,10 @@ impl<'b> Visit<'_, 'b> {
 
     /// Whether the first of these entries is the last acceptance of a consent that still stands.
     fn is_proof(&self, entries: &[Entry]) -> bool {
-        let Some((first @ Entry { deed: Deed::Accept, template: Some(name), item, .. }, later)) =
-            entries.split_first()
+        let Some((
+            first @ Entry { action: ConsentAction::Accept, template: Some(name), item, .. },
+            later,
+        )) = entries.split_first()
         else {
             return false;
         };
@@ -302,7 +316,7 @@ impl<'b> Visit<'_, 'b> {
             self.head.consents.iter().any(|it| it.is_about(template.id, item.as_deref()))
         }) && !later
             .iter()
-            .any(|it| (it.deed, &it.template, &it.item) == (first.deed, &first.template, item))
+            .any(|it| (it.action, &it.template, &it.item) == (first.action, &first.template, item))
     }
 
     fn note(&mut self, entries: Vec<Entry>) {

@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use crate::ledger::{Ledger, Outcome, Turn};
 use crate::limits::{LOG_MAX, RESEND_MS, STEP_SLOTS_MAX};
-use crate::request::{Parcel, Refusal, Reply, Report, Terms, Verdict};
+use crate::request::{DeliveryAttempt, Refusal, Reply, Report, Terms, Verdict};
 use crate::stored::{Delivery, Ending, Id, Progress};
 use crate::visit::Visit;
 
@@ -35,7 +35,11 @@ impl Delivery {
 }
 
 impl Ledger {
-    pub(crate) fn begin_attempts(&mut self, turn: &mut Turn<'_>, terms: &Terms) -> Vec<Parcel> {
+    pub(crate) fn begin_attempts(
+        &mut self,
+        turn: &mut Turn<'_>,
+        terms: &Terms,
+    ) -> Vec<DeliveryAttempt> {
         let mut parcels = Vec::new();
         let mut busy = BTreeSet::new();
         let mut after = Bound::Unbounded;
@@ -48,9 +52,12 @@ impl Ledger {
             let mut due = due.take_while(|it| it.0 <= turn.now).take(STEP_SLOTS_MAX);
             let Some(entry) = due.find(|it| !busy.contains(&it.1)).cloned() else { break };
             let (_, key, id) = &entry;
-            self.visit(turn, key, |visit| match terms.is_once && visit.is_trying(&terms.channel) {
-                true => drop(busy.insert(key.clone())),
-                false => parcels.extend(visit.begin_attempt(*id, terms)),
+            self.visit(turn, key, |visit| {
+                if terms.is_once && visit.is_trying(&terms.channel) {
+                    busy.insert(key.clone());
+                } else {
+                    parcels.extend(visit.begin_attempt(*id, terms));
+                }
             });
             after = Bound::Excluded(entry);
         }
@@ -66,7 +73,7 @@ impl Visit<'_, '_> {
         self.account.slots.iter().any(|it| it.is_trying && it.message().deliveries.iter().any(runs))
     }
 
-    fn begin_attempt(&mut self, id: Id, terms: &Terms) -> Option<Parcel> {
+    fn begin_attempt(&mut self, id: Id, terms: &Terms) -> Option<DeliveryAttempt> {
         let mut message = self.message(id)?;
         let now = self.turn.now;
         let is_barred = self.obstacle(&message).is_some();
@@ -96,7 +103,13 @@ impl Visit<'_, '_> {
 
         self.put(id, &message);
         let contact = (self.head.email.clone(), self.head.openid.clone());
-        begins.then(|| Parcel { app: self.app(), key: self.key.to_string(), contact, id, message })
+        begins.then(|| DeliveryAttempt {
+            app: self.app(),
+            key: self.key.to_string(),
+            contact,
+            id,
+            message,
+        })
     }
 
     /// Ignores a report that comes twice, or after a later attempt has begun.

@@ -62,6 +62,15 @@ impl Turn<'_> {
     }
 }
 
+/// The users of an application, from a key on.
+#[derive(Clone, Copy)]
+pub(crate) struct UserRange<'a> {
+    /// The application's name.
+    pub app: &'a str,
+    /// The first key, inclusive.
+    pub from: &'a str,
+}
+
 /// The state of one partition of `__notify`.
 #[derive(Debug, Default)]
 pub struct Ledger {
@@ -145,7 +154,9 @@ impl Ledger {
             account.wake = account.next_wake(self.retention_ms);
             self.timers.change(key, None, account.wake);
             self.audiences.extend(consents.iter().map(|it| (it.audience(), key.clone())));
-            account.slots.iter().for_each(|it| self.enqueue(key, it, true));
+            for slot in &account.slots {
+                self.enqueue(key, slot, true);
+            }
             self.count(key, Figures::default(), account.figures(key));
         }
         self.users = users;
@@ -153,11 +164,16 @@ impl Ledger {
 
     /// Carries out a request.
     pub fn take(&mut self, turn: &mut Turn<'_>, request: Request) -> Result<Reply, Refusal> {
-        let check = |name: &str, id: u32| match turn.catalog.has_deleted_app(name, id) {
-            true => Err(Refusal::Deleted),
-            false if turn.catalog.knows(id) => Ok(()),
-            false => Err(Refusal::Behind),
+        let check = |name: &str, id: u32| {
+            if turn.catalog.has_deleted_app(name, id) {
+                Err(Refusal::Deleted)
+            } else if turn.catalog.knows(id) {
+                Ok(())
+            } else {
+                Err(Refusal::Behind)
+            }
         };
+
         match request {
             Request::User { app, key, number, ask } => {
                 check(app_of(&key), app)?;
@@ -168,7 +184,7 @@ impl Ledger {
             }
             Request::Scan { app: (id, name), from, scan } => {
                 check(&name, id)?;
-                let range = (name.as_str(), from.as_str());
+                let range = UserRange { app: &name, from: &from };
                 match scan {
                     Scan::Broadcast(draft) => self.broadcast(turn, range, &draft),
                     Scan::Cancel(which, number) => Ok(self.cancel_all(turn, range, &which, number)),
@@ -242,12 +258,13 @@ impl Ledger {
     /// The users of an application, from a key on.
     pub(crate) fn users_of(
         &self,
-        (app, from): (&str, &str),
+        range: UserRange<'_>,
     ) -> impl Iterator<Item = (&Arc<str>, &Account)> {
+        let UserRange { app, from } = range;
         let prefix = format!("{app}/");
         self.users
             .range::<str, _>((Bound::Included(from.max(&prefix)), Bound::Unbounded))
-            .take_while(move |it| it.0.starts_with(&prefix))
+            .take_while(move |(key, _)| key.starts_with(&prefix))
     }
 
     /// Adds the open deliveries of a message to their channels' queues, or removes them.

@@ -24,10 +24,10 @@ mod visit;
 pub use account::Figures;
 pub use ledger::{Ledger, Turn};
 pub use request::{
-    Answers, Ask, Cancellation, Counts, Draft, Filter, Mark, Parcel, Reading, Refusal, Reply,
-    Report, Request, Scan, Summary, Terms, Verdict,
+    Answers, Ask, Cancellation, Counts, DeliveryAttempt, Draft, Filter, Mark, Reading, Refusal,
+    Reply, Report, Request, Scan, Summary, Terms, Verdict,
 };
 pub use stored::{
-    Consent, Deed, Delivery, Ending, Entry, Head, Id, Message, Origin, Progress, State, digest,
-    key_of, tag_of, user_of,
+    Consent, ConsentAction, Delivery, Ending, Entry, Head, Id, Message, Origin, Progress, State,
+    digest, key_of, tag_of, user_of,
 };

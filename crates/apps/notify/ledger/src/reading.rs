@@ -3,7 +3,7 @@
 use templates::Catalog;
 
 use crate::account::{Account, Slot, Stage};
-use crate::ledger::{Ledger, Outcome};
+use crate::ledger::{Ledger, Outcome, UserRange};
 use crate::limits::{PAGE_BYTES_MAX, STEP_MESSAGES_MAX};
 use crate::request::{Filter, Reading, Refusal, Reply, Summary};
 use crate::stored::{Ending, Head, Message, State, app_of};
@@ -92,7 +92,12 @@ impl Ledger {
         Ok(Reply::Account { head, history, messages, unread: account.unread(catalog), has_more })
     }
 
-    pub(crate) fn list_users(&self, catalog: &Catalog, range: (&str, &str), limit: usize) -> Reply {
+    pub(crate) fn list_users(
+        &self,
+        catalog: &Catalog,
+        range: UserRange<'_>,
+        limit: usize,
+    ) -> Reply {
         let mut users = self.users_of(range);
         let page = users.by_ref().take(limit).filter_map(|(key, account)| {
             let head = account.current_head(catalog, key)?;
@@ -109,14 +114,14 @@ impl Ledger {
 
     pub(crate) fn list_messages(
         &self,
-        range: (&str, &str),
+        range: UserRange<'_>,
         filter: Option<Filter>,
         skip: usize,
         limit: usize,
     ) -> Reply {
         let mut found = Vec::new();
         let mut seen = 0;
-        let figures = self.by_app.get(range.0).copied().unwrap_or_default();
+        let figures = self.by_app.get(range.app).copied().unwrap_or_default();
         let count = match filter {
             None => figures.waiting + figures.ended,
             Some(Filter::Waiting) => figures.waiting,
@@ -126,7 +131,7 @@ impl Ledger {
         };
 
         for (key, account) in self.users_of(range).take_while(|_| count > 0) {
-            let skip = if **key == *range.1 { skip } else { 0 };
+            let skip = if **key == *range.from { skip } else { 0 };
             if seen >= STEP_MESSAGES_MAX {
                 return Reply::Messages(found, Some((key.to_string(), skip)));
             }

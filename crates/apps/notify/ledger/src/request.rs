@@ -14,7 +14,7 @@ pub enum Request {
         app: u32,
         /// The user's key.
         key: String,
-        /// The same in each repetition of the request, and in no other.
+        /// Identifies the request: each repetition has this number, and no other request has.
         number: u64,
         /// What to do.
         ask: Ask,
@@ -172,7 +172,7 @@ pub struct Terms {
 
 /// An attempt that has been recorded, and is now to be made.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Parcel {
+pub struct DeliveryAttempt {
     /// The id of the application.
     pub app: u32,
     /// The user's key.
@@ -203,17 +203,17 @@ pub struct Report {
 /// What follows from an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Verdict {
-    /// It has succeeded.
+    /// The attempt has succeeded.
     Delivered,
-    /// Another one is due after so many milliseconds.
+    /// Another attempt is due after so many milliseconds.
     Retry(i64),
-    /// No other one follows.
+    /// The attempt has failed, and no other follows.
     Failed,
-    /// The same, and it may have succeeded.
+    /// The attempt may have succeeded, and no other follows.
     Unknown,
     /// The other side knows of no consent, so ours are void. Messages that are paid for stay.
     NoConsent,
-    /// It was not made, so it does not count.
+    /// The attempt was not made, so it does not count.
     Untried,
 }
 
@@ -289,9 +289,9 @@ pub enum Reply {
     /// The next mark, and the tags of changed inboxes. `None` means that any may have changed.
     Changes(Mark, Option<Vec<u64>>),
     /// Attempts to make.
-    Parcels(Vec<Parcel>),
+    Parcels(Vec<DeliveryAttempt>),
     /// Attempts not to make, because their records may be lost. In case they are not, each needs its report.
-    Unconfirmed(Vec<Parcel>),
+    Unconfirmed(Vec<DeliveryAttempt>),
 }
 
 /// Why a request has failed. Only the rejections in a prompt, and the earlier steps of a scan, count nevertheless.

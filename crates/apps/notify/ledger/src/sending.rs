@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::account::{Slot, Stage};
-use crate::ledger::{Ledger, Outcome, Turn, audience_of};
+use crate::ledger::{Ledger, Outcome, Turn, UserRange, audience_of};
 use crate::limits::{KEY_LIFETIME_MS, MESSAGES_MAX, STEP_MAX, STEP_MESSAGES_MAX};
 use crate::request::{Cancellation, Counts, Draft, Refusal, Reply};
 use crate::stored::{Ending, Id, Message, Progress, State, app_of};
@@ -24,16 +24,18 @@ impl Ledger {
     pub(crate) fn broadcast(
         &mut self,
         turn: &mut Turn<'_>,
-        (app, from): (&str, &str),
+        range: UserRange<'_>,
         draft: &Draft,
     ) -> Outcome {
         let Message { template, item, .. } = &draft.message;
         let audience = audience_of(*template, item.as_deref());
         let mut counts = Counts::default();
-        let users =
-            self.audiences.range((audience, Arc::from(from))..).take_while(|it| it.0 == audience);
+        let users = self
+            .audiences
+            .range((audience, Arc::from(range.from))..)
+            .take_while(|(of, _)| *of == audience);
 
-        for key in Vec::from_iter(users.take(STEP_MAX + 1).map(|it| it.1.clone())) {
+        for key in Vec::from_iter(users.take(STEP_MAX + 1).map(|(_, key)| key.clone())) {
             if turn.is_spent() {
                 return Ok(Reply::Counts(counts, Some(key.to_string())));
             }
@@ -41,7 +43,7 @@ impl Ledger {
             let outcome = self.visit(turn, &key, |visit| {
                 let is_meant =
                     visit.head.consents.iter().any(|it| it.is_about(*template, item.as_deref()));
-                (is_meant && app_of(&key) == app).then(|| visit.submit(draft))
+                (is_meant && app_of(&key) == range.app).then(|| visit.submit(draft))
             });
             match outcome {
                 None => {}
@@ -65,7 +67,7 @@ impl Ledger {
     pub(crate) fn cancel_all(
         &mut self,
         turn: &mut Turn<'_>,
-        range: (&str, &str),
+        range: UserRange<'_>,
         which: &Cancellation,
         number: u64,
     ) -> Reply {

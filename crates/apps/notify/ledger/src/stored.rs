@@ -52,7 +52,7 @@ pub struct Entry {
     /// The number of its request, which tells a repetition.
     pub request: u64,
     /// What happened.
-    pub deed: Deed,
+    pub action: ConsentAction,
     /// The template's name, which outlasts the template.
     pub template: Option<String>,
     /// The item.
@@ -65,10 +65,10 @@ pub struct Entry {
 
 /// What a user has done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "openapi", derive(schemars::JsonSchema), schemars(rename = "Deed"))]
 #[serde(rename_all = "snake_case")]
 #[expect(missing_docs, reason = "the names say it")]
-pub enum Deed {
+pub enum ConsentAction {
     Accept,
     Reject,
     Withdraw,

@@ -125,7 +125,7 @@ impl Bench {
         self.export(user).0.consents.iter().filter_map(|it| it.credits).sum()
     }
 
-    fn attempts(&mut self, is_once: bool) -> Vec<Parcel> {
+    fn attempts(&mut self, is_once: bool) -> Vec<DeliveryAttempt> {
         match self
             .take(Request::Take(Terms {
                 channel: "c".into(),

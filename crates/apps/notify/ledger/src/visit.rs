@@ -109,10 +109,7 @@ impl Visit<'_, '_> {
         let of_app = || self.ledger.by_app.get(app_of(&self.key)).map_or(0, |it| it.bytes);
         let own = || if self.turn.has_logins { of_app() } else { 0 };
         let has_room = share::admits((self.ledger.total.bytes, self.turn.bytes_max), 1, own);
-        match !has_room && (grows || self.account.is_empty()) {
-            true => Err(Refusal::Full),
-            false => Ok(()),
-        }
+        if !has_room && (grows || self.account.is_empty()) { Err(Refusal::Full) } else { Ok(()) }
     }
 
     pub fn message(&self, id: Id) -> Option<Message> {

@@ -110,7 +110,7 @@ impl AdminRequest for NotifyRequest {
             }
             NotifyRequest::Cancel(app, cancel) => answer(agent.cancel_notices(&app, cancel).await),
             NotifyRequest::Messages(app, filter, cursor) => {
-                answer(agent.notices(&app, filter, (cursor.as_deref(), PAGE)).await)
+                answer(agent.notices(&app, filter, cursor.as_deref(), PAGE).await)
             }
             NotifyRequest::Resend(app, user, id, channel) => {
                 answer(agent.resend_notice(&app, &user, &id, channel).await)

@@ -152,8 +152,9 @@ async fn cancel(call: Call, Json(which): Json<Cancel>) -> Result<Json<Cancelled>
 }
 
 async fn messages(call: Call, Query(wanted): Query<Messages>) -> Result<Json<Paged<Message>>> {
-    let page = (wanted.cursor.as_deref(), limit(wanted.limit, 100)?);
-    Ok(Json(agent(&call).notices(call.name("app"), wanted.state, page).await?))
+    let cursor = wanted.cursor.as_deref();
+    let limit = limit(wanted.limit, 100)?;
+    Ok(Json(agent(&call).notices(call.name("app"), wanted.state, cursor, limit).await?))
 }
 
 async fn message(call: Call, (): ()) -> Result<Json<Message>> {

@@ -78,7 +78,7 @@ struct Item {
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Older {
+struct InboxQuery {
     /// 20 by default.
     limit: Option<usize>,
     /// The `next` of the page before.
@@ -101,7 +101,7 @@ struct UnreadCount {
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Following {
+struct StreamQuery {
     /// The user's token, because a browser's `EventSource` sets no headers.
     pub token: Option<String>,
     /// The position of the last notice that the client has. The header `Last-Event-ID` takes precedence.
@@ -136,7 +136,7 @@ async fn cancel(call: Call, (): ()) -> Result<()> {
     Ok(subscriber(&call)?.cancel(call.name("id")).await?)
 }
 
-async fn list(call: Call, Query(wanted): Query<Older>) -> Result<Json<Inbox>> {
+async fn list(call: Call, Query(wanted): Query<InboxQuery>) -> Result<Json<Inbox>> {
     Ok(Json(subscriber(&call)?.inbox(wanted.before, limit(wanted.limit, 20)?).await?))
 }
 
@@ -150,7 +150,10 @@ async fn mark_read(
     }))
 }
 
-async fn follow(call: Call, Query(Following { after, .. }): Query<Following>) -> Result<Response> {
+async fn follow(
+    call: Call,
+    Query(StreamQuery { after, .. }): Query<StreamQuery>,
+) -> Result<Response> {
     let last = header(&call.head.headers, "last-event-id")
         .filter(|it| !it.is_empty())
         .map(str::parse)
@@ -245,9 +248,10 @@ fn page(content: Result<String>) -> Response {
 /// Finds the end user whose token a request has. Only a stream may have it in its URL, where logs see it.
 fn log_in(call: &mut Call) -> Result<()> {
     let head = &call.head;
-    let in_url = match head.uri.path().ends_with("/me/stream") {
-        true => query::<Following>(head)?.token,
-        false => None,
+    let in_url = if head.uri.path().ends_with("/me/stream") {
+        query::<StreamQuery>(head)?.token
+    } else {
+        None
     };
     let in_header = header(&head.headers, "authorization")
         .and_then(|it| it.split_once(' '))

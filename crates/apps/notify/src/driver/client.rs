@@ -44,18 +44,18 @@ pub(crate) struct LedgerClient {
 pub(crate) struct AskLedger(i32, Request);
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Noted(std::result::Result<Reply, Refusal>);
+pub(crate) struct LedgerReply(std::result::Result<Reply, Refusal>);
 
 impl Rpc for AskLedger {
     const ID: &'static [u8] = &[20];
-    type Reply = Noted;
+    type Reply = LedgerReply;
 
     fn effect(&self) -> Effect {
         Effect::Write(None)
     }
 }
 
-impl rpc::Reply for Noted {
+impl rpc::Reply for LedgerReply {
     const ID: &'static [u8] = &[7];
 }
 
@@ -67,16 +67,16 @@ pub(crate) struct Feed {
 
 /// A user of an application.
 #[derive(Clone)]
-pub(crate) struct Person {
+pub(crate) struct AppUser {
     pub app: Arc<App>,
     pub user: String,
     pub key: String,
 }
 
-impl Person {
-    pub fn new(app: Arc<App>, user: &str) -> Outcome<Person> {
+impl AppUser {
+    pub fn new(app: Arc<App>, user: &str) -> Outcome<AppUser> {
         check_id("The user's id", user)?;
-        Ok(Person { key: ledger::key_of(&app.name, user), user: user.to_owned(), app })
+        Ok(AppUser { key: ledger::key_of(&app.name, user), user: user.to_owned(), app })
     }
 }
 
@@ -140,16 +140,16 @@ impl LedgerClient {
         let task = AskLedger(partition, request);
         let mut patience = router.within(CALL_TIME_MAX);
         patience.retries_until = router.now() + NODE_WAIT;
-        let Noted(noted) =
+        let LedgerReply(noted) =
             Box::pin(router.at_leader(&(NOTIFY_TOPIC.into(), partition), &task, patience)).await?;
         Ok(noted?)
     }
 
-    pub(crate) async fn ask(&self, person: &Person, ask: Ask) -> Outcome<Reply> {
+    pub(crate) async fn ask(&self, person: &AppUser, ask: Ask) -> Outcome<Reply> {
         self.ask_as(person.app.id, &person.key, self.random(), ask).await
     }
 
-    /// The same under a number that a repetition by the client has too.
+    /// Asks a user's ledger under a given request number. A repetition by the client has the same number.
     pub(crate) async fn ask_as(
         &self,
         app: u32,
@@ -201,7 +201,7 @@ impl LedgerClient {
     pub(crate) async fn ask_ledger(
         self: Arc<LedgerClient>,
         AskLedger(partition, request): AskLedger,
-    ) -> Result<Noted> {
+    ) -> Result<LedgerReply> {
         let ask = async |request| match self.ledgers.ask(partition, request).await {
             Ok(Err(Refusal::Behind)) => Err(Failure::from(Refusal::Behind).error),
             answer => answer.map_err(unavailable),
@@ -223,6 +223,6 @@ impl LedgerClient {
             }
             request => ask(request).await?,
         };
-        Ok(Noted(noted))
+        Ok(LedgerReply(noted))
     }
 }

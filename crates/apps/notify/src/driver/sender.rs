@@ -11,7 +11,7 @@ use env::JoinSet;
 use env::clock::{sleep, timeout};
 use futures_util::FutureExt;
 use gateway::limits::RETRY_PAUSE;
-use ledger::{Ask, Parcel, Reply, Report, Request, State, Terms, Verdict};
+use ledger::{Ask, DeliveryAttempt, Reply, Report, Request, State, Terms, Verdict};
 
 use super::client::{LedgerClient, NEWS_PAUSE, user_in};
 use crate::tokens::{self, Grant};
@@ -132,7 +132,7 @@ pub(crate) async fn run(client: Arc<LedgerClient>, channel: Arc<Channel>) {
 async fn deliver(
     client: Arc<LedgerClient>,
     channel: Arc<Channel>,
-    parcel: Parcel,
+    parcel: DeliveryAttempt,
     is_recorded: bool,
 ) {
     let Some(delivery) = parcel.message.deliveries.iter().find(|it| it.channel == channel.name)
@@ -191,7 +191,7 @@ async fn deliver(
 
 fn notice_of(
     client: &LedgerClient,
-    Parcel { app, key, contact, id, message }: &Parcel,
+    DeliveryAttempt { app, key, contact, id, message }: &DeliveryAttempt,
 ) -> Option<Notice> {
     let catalog = client.catalog();
     let user = user_in(key);

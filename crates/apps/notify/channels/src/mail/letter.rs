@@ -12,14 +12,14 @@ use crate::notice::{Notice, is_url};
 use crate::table::Table;
 
 /// What all mails of a channel share.
-pub(super) struct Letterhead {
+pub(super) struct MailSettings {
     pub(super) from: Mailbox,
     public_url: String,
     page_url: Option<String>,
 }
 
-impl Letterhead {
-    pub(super) fn read(table: &Table<'_>) -> Result<Letterhead, String> {
+impl MailSettings {
+    pub(super) fn read(table: &Table<'_>) -> Result<MailSettings, String> {
         const SENDER: &str = "the sender, as in \"School <no-reply@school.example>\"";
         let from = Some(table.required("from", SENDER)?)
             .filter(|from| !from.contains(char::is_control))
@@ -33,7 +33,7 @@ impl Letterhead {
             table.base_url("public_url", "the URL at which users reach the HTTP port")?;
         let page_url =
             table.text("page_url")?.map(|_| table.base_url("page_url", "the base of pages"));
-        Ok(Letterhead { from, public_url, page_url: page_url.transpose()? })
+        Ok(MailSettings { from, public_url, page_url: page_url.transpose()? })
     }
 
     /// Returns the recipient and the whole mail.

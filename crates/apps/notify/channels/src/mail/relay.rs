@@ -85,7 +85,7 @@ impl Relay {
         let env = if self.tls == Tls::Implicit { &self.secure } else { &self.plain };
         let stream = security::connect(env, &self.address).await;
         let stream = stream.map_err(|error| format!("cannot connect: {error}"))?;
-        let (mut smtp, lent) = begin(stream, b"", &name).await?;
+        let (mut smtp, shared) = begin(stream, b"", &name).await?;
 
         if self.tls == Tls::Start {
             if !smtp.server_info().supports_feature(Extension::StartTls) {
@@ -95,7 +95,7 @@ impl Relay {
             }
 
             smtp.command(Starttls).await.map_err(|error| describe("STARTTLS", &error, &[]))?;
-            let stream = lent.lock().take().ok_or("STARTTLS: the connection is closed")?;
+            let stream = shared.lock().take().ok_or("STARTTLS: the connection is closed")?;
             let stream = self.secure.net.shake_hands(stream, &self.address).await;
             let stream = stream.map_err(|error| format!("STARTTLS: {error}"))?;
             // A server does not greet again after the handshake, but lettre waits for a greeting.
@@ -119,25 +119,25 @@ impl Relay {
 }
 
 /// A stream that lettre uses until its owner takes it out.
-type Lent = Arc<Mutex<Option<Stream>>>;
+type SharedStream = Arc<Mutex<Option<Stream>>>;
 
 /// Reads the greeting and says EHLO.
 async fn begin(
     stream: Stream,
     greeting: &'static [u8],
     name: &ClientId,
-) -> Result<(AsyncSmtpConnection, Lent), String> {
-    let lent = Arc::new(Mutex::new(Some(stream)));
-    let transport = Box::new(Transport { greeting, stream: lent.clone() });
+) -> Result<(AsyncSmtpConnection, SharedStream), String> {
+    let shared = Arc::new(Mutex::new(Some(stream)));
+    let transport = Box::new(Transport { greeting, stream: shared.clone() });
     let smtp = AsyncSmtpConnection::connect_with_transport(transport, name).await;
-    Ok((smtp.map_err(|error| describe("greeting", &error, &[]))?, lent))
+    Ok((smtp.map_err(|error| describe("greeting", &error, &[]))?, shared))
 }
 
 #[derive(Debug)]
 struct Transport {
     /// What lettre reads before the first byte of the stream.
     greeting: &'static [u8],
-    stream: Lent,
+    stream: SharedStream,
 }
 
 impl Transport {
