@@ -6,7 +6,7 @@ use super::packets::{Ack, Connect, Fault, Packet, Publish, Reason, Version, spli
 use super::property::*;
 use super::reader::{Reader, varint};
 use crate::machine::{Message, Subscription, Will};
-use crate::session::subscribing::{Retaining, Wish};
+use crate::session::subscribing::{RetainHandling, SubscriptionRequest};
 
 const MALFORMED: Reason = Reason::MALFORMED_PACKET;
 const PROTOCOL_ERROR: Reason = Reason::PROTOCOL_ERROR;
@@ -193,10 +193,11 @@ fn publish(mut reader: Reader<'_>, version: Version, first: u8) -> Result<Publis
     let found = reader.properties(version, &allowed)?;
     PROTOCOL_ERROR
         .unless(!found.has(SUBSCRIPTION_ID), "only a server sends subscription identifiers")?;
-    match name.is_empty() {
-        true => PROTOCOL_ERROR
-            .unless(found.alias.is_some(), "the message has neither a topic name nor an alias")?,
-        false => Reason::TOPIC_NAME_INVALID.unless(names::is_name(&name), BAD_NAME)?,
+    if name.is_empty() {
+        PROTOCOL_ERROR
+            .unless(found.alias.is_some(), "the message has neither a topic name nor an alias")?;
+    } else {
+        Reason::TOPIC_NAME_INVALID.unless(names::is_name(&name), BAD_NAME)?;
     }
 
     let message = Message {
@@ -237,7 +238,7 @@ fn reason(reader: &mut Reader<'_>, version: Version) -> Result<Reason, Fault> {
 fn subscribe(reader: &mut Reader<'_>, version: Version) -> Result<Packet, Fault> {
     let packet_id = reader.id()?;
     let id = reader.properties(version, &[SUBSCRIPTION_ID])?.subscription_id;
-    let wishes = some(reader, |reader| {
+    let requests = some(reader, |reader| {
         let text = reader.text()?;
         let options = reader.byte()?;
         let reserved = if version == Version::V5 { 0xC0 } else { 0xFC };
@@ -248,10 +249,10 @@ fn subscribe(reader: &mut Reader<'_>, version: Version) -> Result<Packet, Fault>
         let keeps_retain = options & 8 != 0;
         PROTOCOL_ERROR.unless(qos < 3, "the QoS is 3")?;
 
-        let retaining = match options >> 4 {
-            0 => Retaining::Always,
-            1 => Retaining::IfNew,
-            2 => Retaining::Never,
+        let retain_handling = match options >> 4 {
+            0 => RetainHandling::Always,
+            1 => RetainHandling::IfNew,
+            2 => RetainHandling::Never,
             _ => return Err(PROTOCOL_ERROR.because("the retain handling is 3")),
         };
 
@@ -274,9 +275,13 @@ fn subscribe(reader: &mut Reader<'_>, version: Version) -> Result<Packet, Fault>
             id,
             ..Subscription::default()
         };
-        Ok(Some(Wish { group: group.map(str::to_owned), subscription, retaining }))
+        Ok(Some(SubscriptionRequest {
+            group: group.map(str::to_owned),
+            subscription,
+            retain_handling,
+        }))
     })?;
-    Ok(Packet::Subscribe(packet_id, wishes))
+    Ok(Packet::Subscribe(packet_id, requests))
 }
 
 /// Reads filters up to the end of the packet.
