@@ -3,29 +3,23 @@
 //!
 //! The start binds the address first and opens the data directory second, so that a failed start changes
 //! nothing. The broker accepts requests only once everything else is ready.
+//!
+//! `serve/protocols.rs` lists the protocols beside Kafka, and `serve/adapter.rs` has the trait that each implements.
 
+#[cfg_attr(
+    not(feature = "default"),
+    allow(dead_code, reason = "only some protocols use each part")
+)]
+mod adapter;
 pub(crate) mod failure;
-#[cfg(feature = "http")]
-mod http;
-#[cfg(feature = "nats")]
-mod nats;
-#[cfg(any(
-    feature = "amqp",
-    feature = "http",
-    feature = "mqtt",
-    feature = "nats",
-    feature = "stomp"
-))]
-mod open_files;
+mod features;
+mod kafka_listeners;
 mod protocols;
 mod runtime;
-#[cfg(any(
-    feature = "amqp",
-    feature = "mqtt",
-    feature = "nats",
-    feature = "rocketmq",
-    feature = "stomp"
-))]
+#[cfg_attr(
+    not(feature = "default"),
+    allow(dead_code, reason = "only some protocols use each part")
+)]
 mod sockets;
 
 use std::net::SocketAddr;
@@ -33,17 +27,19 @@ use std::sync::Arc;
 
 use broker::Broker;
 use broker::access::Secret;
-use broker::config::{BrokerConfig, Listener, Protocol};
+use broker::config::{BrokerConfig, Protocol};
 use env::Env;
-use env::net::Listener as Socket;
 use gateway::Gateway;
-use kafka::Door;
-use metadata::Endpoint;
 
-use self::failure::{cannot_listen, translate};
+use self::adapter::StopPhase;
+use self::failure::translate;
+use self::kafka_listeners::KafkaListeners;
+use self::protocols::Protocols;
 
 pub use self::failure::StartError;
 pub use self::runtime::runtime;
+#[doc(hidden)]
+pub use self::sockets::Listening;
 
 /// A running broker.
 pub struct Running {
@@ -51,8 +47,6 @@ pub struct Running {
     pub addresses: Vec<SocketAddr>,
     /// The password of the first user, if this start made it up.
     pub admin_password: Option<Secret>,
-    broker: Arc<Broker>,
-    front: kafka::Server,
     /// Where the console is.
     pub urls: Vec<String>,
     /// Where RocketMQ clients connect.
@@ -69,21 +63,13 @@ pub struct Running {
     pub stomp: Vec<SocketAddr>,
     /// Where NATS clients connect.
     pub nats: Vec<SocketAddr>,
-    /// Where they connect over WebSocket.
+    /// Where NATS clients connect over WebSocket.
     pub nats_websocket: Vec<SocketAddr>,
+    listeners: Vec<Listening>,
+    broker: Arc<Broker>,
+    kafka: kafka::Server,
     gateway: Arc<Gateway>,
-    #[cfg(feature = "http")]
-    http_servers: Vec<::http::Server>,
-    #[cfg(feature = "rocketmq")]
-    rocketmq_server: Option<rocketmq::Server>,
-    #[cfg(feature = "rocketmq")]
-    remoting_server: Option<rocketmq::RemotingServer>,
-    #[cfg(feature = "mqtt")]
-    mqtt_server: Option<mqtt::Server>,
-    #[cfg(feature = "nats")]
-    nats_server: Option<::nats::Server>,
-    /// Those of AMQP and STOMP.
-    services: Vec<listeners::Service>,
+    protocols: Protocols,
 }
 
 /// Starts a broker and returns once it accepts requests. Returns `None` if `stop` ends while the broker waits for its
@@ -101,264 +87,90 @@ pub async fn serve_on(
     config: BrokerConfig,
     stop: impl Future<Output = ()>,
 ) -> Result<Option<Running>, StartError> {
-    check_protocols(&config)?;
-    let mut sockets = Vec::new();
-    let mut addresses = Vec::new();
-    for listener in &config.listeners {
-        let socket = listen(&env, listener).await?;
-        addresses.push(socket.local_address().map_err(|error| cannot_listen(listener, &error))?);
-        sockets.push(listeners::proxy::behind(socket, &config.security));
-    }
+    // Bind.
+    features::check_settings(&config)?;
+    let mut kafka_listeners = KafkaListeners::bind(&env, &config).await?;
+    let mut protocols = Protocols::of_this_build();
+    let bound = protocols.bind(&env, &config).await?;
 
-    #[cfg(feature = "http")]
-    let mut http = http::bind(&env, &config).await?;
-    #[cfg(feature = "rocketmq")]
-    let rocketmq =
-        sockets::Sockets::bind(&env, &config, Protocol::ROCKETMQ, &config.rocketmq.listeners)
-            .await?;
-    #[cfg(feature = "rocketmq")]
-    let remoting = sockets::Sockets::bind_remoting(&env, &config).await?;
-    #[cfg(feature = "mqtt")]
-    let mqtt =
-        sockets::Sockets::bind(&env, &config, Protocol::MQTT, &config.mqtt.listeners).await?;
-    #[cfg(feature = "amqp")]
-    let amqp =
-        sockets::Sockets::bind(&env, &config, Protocol::AMQP, &config.amqp.listeners).await?;
-    #[cfg(all(feature = "amqp", feature = "http"))]
-    let management = sockets::Sockets::bind(
-        &env,
-        &config,
-        Protocol::AMQP_MANAGEMENT,
-        &config.amqp.management_listeners,
-    )
-    .await?;
-
-    #[cfg(feature = "stomp")]
-    let stomp =
-        sockets::Sockets::bind(&env, &config, Protocol::STOMP, &config.amqp.stomp_listeners)
-            .await?;
-    #[cfg(feature = "nats")]
-    let nats = nats::Bound::new(&env, &config).await?;
-    let channels =
-        config.notify.channels_file.as_ref().map(|it| notify::Channels::load(&env, it.as_ref()));
-    let channels = channels.transpose().map_err(StartError::Settings)?.unwrap_or_default();
-    let endpoints = endpoints(&config, &addresses);
-    let listeners = config.listeners.clone();
-    let directory = config.metadata_log_dir.clone();
-    let for_nodes = listeners.iter().position(|listener| listener.name == config.node_listener);
-    let failed = |error| translate(directory.clone(), error);
-    let starting = Broker::open(env.clone(), config, endpoints).await.map_err(failed)?;
-    let waiting = starting.waiting();
-    let mut start = starting.finish();
-    let broker = tokio::select! {
-        started = &mut start => started.map_err(failed)?,
-        () = waiting.begun() => {
-            let door = for_nodes.map(|place| (place, Door::open(&waiting, sockets.remove(place))));
-            #[cfg(feature = "http")]
-            let reporting = http.serve_waiting(&waiting);
-            #[cfg(not(feature = "http"))]
-            let reporting = std::future::pending::<std::convert::Infallible>();
-            let broker = tokio::select! {
-                started = start => started.map_err(failed)?,
-                () = stop => return Ok(None),
-                never = reporting => match never {},
-            };
-            if let Some((place, door)) = door {
-                let stopped = || StartError::System("the listener for other nodes stopped".to_owned());
-                sockets.insert(place, door.close().await.ok_or_else(stopped)?);
-            }
-            broker
-        }
-    };
-    if let Some(reason) = protocols::missing(&broker) {
+    // Start.
+    let started = start_broker(&env, config, &mut kafka_listeners, &mut protocols, stop).await?;
+    let Some(broker) = started else { return Ok(None) };
+    if let Some(reason) = features::missing_driver(&broker) {
         broker.stop().await;
         return Err(StartError::Settings(reason));
     }
+    let admin_password = ensure_admin(&broker).await;
 
-    let admin_password = broker.accounts().ensure_admin().await.unwrap_or_else(|error| {
-        tracing::error!(%error, "cannot store the password of the first user; start again with admin.password");
-        None
-    });
-    let front = kafka::Server::new(broker.clone());
-    let gateway = Gateway::start(broker.clone(), client::Pipes(Arc::new(front.pipes())));
-    protocols::attach(&gateway, channels, &env);
-    gateway.remote().spawn(protocols::warn_of_missing(broker.clone()));
+    let kafka = kafka::Server::new(broker.clone());
+    let gateway = Gateway::start(broker.clone(), client::Pipes(Arc::new(kafka.pipes())));
+    protocols.attach(&gateway, &env);
+    gateway.remote().spawn(features::warn_of_missing_drivers(broker.clone()));
     gateway.open();
-    for (listener, socket) in listeners.iter().zip(sockets) {
-        front.listen_as(&listener.name, socket);
-    }
 
-    #[cfg(feature = "http")]
-    let urls = http.urls.clone();
-    #[cfg(feature = "http")]
-    let http_server = http.serve(&gateway);
-    #[cfg(not(feature = "http"))]
-    let urls = Vec::new();
-    #[cfg(feature = "rocketmq")]
-    let (rocketmq, rocketmq_server) = (
-        rocketmq.addresses(),
-        rocketmq.serve(|| rocketmq::Server::new(gateway.clone()), rocketmq::Server::listen),
-    );
-    #[cfg(not(feature = "rocketmq"))]
-    let rocketmq = Vec::new();
-    #[cfg(not(feature = "rocketmq"))]
-    let rocketmq_remoting = Vec::new();
-    #[cfg(feature = "rocketmq")]
-    let rocketmq_remoting = remoting.addresses();
-    #[cfg(feature = "rocketmq")]
-    let remoting_server = remoting
-        .serve(|| rocketmq::RemotingServer::new(gateway.clone()), rocketmq::RemotingServer::listen);
-    #[cfg(feature = "mqtt")]
-    let (mqtt, mqtt_server) = (
-        mqtt.addresses(),
-        mqtt.serve(
-            || mqtt::Server::new(gateway.clone(), open_files::open_files_max()),
-            mqtt::Server::listen,
-        ),
-    );
+    // Serve.
+    let addresses = kafka_listeners.serve(&kafka);
+    protocols.serve(&gateway);
 
-    #[cfg(not(feature = "mqtt"))]
-    let mqtt = Vec::new();
-    #[cfg(feature = "amqp")]
-    let (amqp, amqp_service) = (
-        amqp.addresses(),
-        amqp.serve(
-            || amqp::service(gateway.clone(), open_files::open_files_max()),
-            |it, socket, tls| {
-                amqp::note_listener(&gateway, "amqp", &socket, tls);
-                amqp::listen(it, gateway.clone(), socket, tls);
-            },
-        ),
-    );
-
-    #[cfg(not(feature = "amqp"))]
-    let amqp = Vec::new();
-    #[cfg(not(feature = "amqp"))]
-    let amqp_service = None;
-    #[cfg(all(feature = "amqp", feature = "http"))]
-    let amqp_management = management.addresses();
-    #[cfg(all(feature = "amqp", feature = "http"))]
-    let management_server = management.serve(
-        || {
-            ::http::Server::new(
-                gateway.clone(),
-                open_files::open_files_max(),
-                amqp::management::additions(),
-            )
-        },
-        |it, socket, tls| {
-            amqp::note_listener(&gateway, "http", &socket, tls);
-            it.listen(socket, tls);
-        },
-    );
-
-    #[cfg(not(all(feature = "amqp", feature = "http")))]
-    let amqp_management = Vec::new();
-    #[cfg(all(not(feature = "amqp"), feature = "http"))]
-    let management_server = None;
-    #[cfg(feature = "stomp")]
-    let (stomp, stomp_service) = (
-        stomp.addresses(),
-        stomp.serve(
-            || amqp::stomp::service(gateway.clone(), open_files::open_files_max()),
-            |it, socket, tls| {
-                amqp::note_listener(&gateway, "stomp", &socket, tls);
-                amqp::stomp::listen(it, gateway.clone(), socket, tls);
-            },
-        ),
-    );
-
-    #[cfg(not(feature = "stomp"))]
-    let stomp = Vec::new();
-    #[cfg(not(feature = "stomp"))]
-    let stomp_service = None;
-    #[cfg(feature = "nats")]
-    let ((nats, nats_websocket), nats_server) =
-        (nats.addresses(), nats.serve(&gateway, open_files::open_files_max()));
-    #[cfg(not(feature = "nats"))]
-    let nats = Vec::new();
-    #[cfg(not(feature = "nats"))]
-    let nats_websocket = Vec::new();
     Ok(Some(Running {
         addresses,
         admin_password,
+        rocketmq: bound.of(Protocol::ROCKETMQ),
+        rocketmq_remoting: bound.of(Protocol::ROCKETMQ_REMOTING),
+        mqtt: bound.of(Protocol::MQTT),
+        amqp: bound.of(Protocol::AMQP),
+        amqp_management: bound.of(Protocol::AMQP_MANAGEMENT),
+        stomp: bound.of(Protocol::STOMP),
+        nats: bound.of(Protocol::NATS),
+        nats_websocket: bound.of(Protocol::NATS_WEBSOCKET),
+        urls: bound.console_urls,
+        listeners: bound.listeners,
         broker,
-        front,
-        urls,
-        rocketmq,
-        rocketmq_remoting,
-        mqtt,
-        amqp,
-        amqp_management,
-        stomp,
-        nats,
-        nats_websocket,
-        services: [amqp_service, stomp_service].into_iter().flatten().collect(),
+        kafka,
         gateway,
-        #[cfg(feature = "http")]
-        http_servers: [http_server, management_server].into_iter().flatten().collect(),
-        #[cfg(feature = "rocketmq")]
-        rocketmq_server,
-        #[cfg(feature = "rocketmq")]
-        remoting_server,
-        #[cfg(feature = "mqtt")]
-        mqtt_server,
-        #[cfg(feature = "nats")]
-        nats_server,
+        protocols,
     }))
 }
 
-/// Refuses a protocol that does not exist, or that this build lacks.
-fn check_protocols(config: &BrokerConfig) -> Result<(), StartError> {
-    let named = config.protocols();
-    let names = Protocol::ALL.map(|it| it.name);
-    if let Some(name) =
-        named.iter().find(|it| !names.iter().chain(&["kafka", "all"]).any(|name| it == name))
-    {
-        let known = names.join(", ");
-        return Err(StartError::Settings(format!(
-            "protocols cannot have '{name}': there are kafka, {known} and all"
-        )));
+/// Opens the data directory and starts the broker. While the broker waits for its cluster, the listeners answer other
+/// nodes and operators. Returns `None` if `stop` ends during that wait.
+async fn start_broker(
+    env: &Env,
+    config: BrokerConfig,
+    kafka_listeners: &mut KafkaListeners,
+    protocols: &mut Protocols,
+    stop: impl Future<Output = ()>,
+) -> Result<Option<Arc<Broker>>, StartError> {
+    let endpoints = kafka_listeners.endpoints(&config);
+    let directory = config.metadata_log_dir.clone();
+    let failed = |error| translate(directory.clone(), error);
+    let starting = Broker::open(env.clone(), config, endpoints).await.map_err(failed)?;
+
+    let waiting = starting.waiting();
+    let mut start = starting.finish();
+    tokio::select! {
+        started = &mut start => return started.map(Some).map_err(failed),
+        () = waiting.begun() => {}
     }
 
-    let built = [
-        (Protocol::ROCKETMQ, cfg!(feature = "rocketmq"), config.rocketmq.listeners.is_empty()),
-        (
-            Protocol::ROCKETMQ_REMOTING,
-            cfg!(feature = "rocketmq"),
-            config.rocketmq.remoting_listeners.is_empty(),
-        ),
-        (Protocol::HTTP, cfg!(feature = "http"), config.http().listeners.is_empty()),
-        (Protocol::MQTT, cfg!(feature = "mqtt"), config.mqtt.listeners.is_empty()),
-        (Protocol::AMQP, cfg!(feature = "amqp"), config.amqp.listeners.is_empty()),
-        (
-            Protocol::AMQP_MANAGEMENT,
-            cfg!(all(feature = "amqp", feature = "http")),
-            config.amqp.management_listeners.is_empty(),
-        ),
-        (Protocol::STOMP, cfg!(feature = "stomp"), config.amqp.stomp_listeners.is_empty()),
-        (Protocol::NATS, cfg!(feature = "nats"), config.nats.listeners.is_empty()),
-        (
-            Protocol::NATS_WEBSOCKET,
-            cfg!(feature = "nats"),
-            config.nats.websocket_listeners.is_empty(),
-        ),
-    ];
-
-    for (protocol @ Protocol { name, .. }, is_built, is_off) in built {
-        let is_wanted = config.beside_kafka(protocol).is_some()
-            || (config.has_listeners_of(protocol) && !is_off);
-        if is_wanted && !is_built {
-            let name = name.trim_end_matches(".websocket").trim_end_matches("-remoting");
-            let name = name
-                .strip_suffix("-management")
-                .map_or(name, |it| if cfg!(feature = "amqp") { "http" } else { it });
-            return Err(StartError::Settings(format!(
-                "this build lacks {name}; build it with the Cargo feature {name}, or leave out its settings"
-            )));
-        }
+    let node_listener = kafka_listeners.open_node_listener(&waiting);
+    let broker = tokio::select! {
+        started = start => started.map_err(failed)?,
+        () = stop => return Ok(None),
+        never = protocols.serve_waiting(&waiting) => match never {},
+    };
+    if let Some(listener) = node_listener {
+        kafka_listeners.close_node_listener(listener).await?;
     }
-    Ok(())
+    Ok(Some(broker))
+}
+
+/// Creates the first user if the cluster needs one. Returns its password if this start made it up.
+async fn ensure_admin(broker: &Broker) -> Option<Secret> {
+    broker.accounts().ensure_admin().await.unwrap_or_else(|error| {
+        tracing::error!(%error, "cannot store the password of the first user; start again with admin.password");
+        None
+    })
 }
 
 impl Running {
@@ -384,6 +196,13 @@ impl Running {
         &self.gateway
     }
 
+    /// The listeners beside those of Kafka and the console, for the output of the command line.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn listeners(&self) -> &[Listening] {
+        &self.listeners
+    }
+
     /// Whether the cluster has no other node.
     #[must_use]
     pub fn is_alone(&self) -> bool {
@@ -402,64 +221,24 @@ impl Running {
 
     /// Stops cleanly: lets other nodes take over, ends the connections, then syncs and closes every log.
     pub async fn stop(self) -> Result<(), StartError> {
-        #[cfg(feature = "http")]
-        self.http_servers.iter().for_each(::http::Server::leave);
-        #[cfg(feature = "nats")]
-        if let Some(nats) = self.nats_server {
-            nats.stop().await;
-        }
-        #[cfg(feature = "mqtt")]
-        if let Some(mqtt) = self.mqtt_server {
-            mqtt.stop().await;
-        }
+        let Running { broker, kafka, gateway, mut protocols, .. } = self;
 
-        // Their clients' last messages and acknowledgements need this node's partitions.
-        self.services.iter().for_each(listeners::Service::close);
-        self.gateway.leave();
-        #[cfg(any(feature = "amqp", feature = "stomp"))]
-        amqp::end_connections(&self.gateway).await;
-        for service in self.services {
-            service.stop().await;
-        }
+        protocols.stop(StopPhase::FailReadiness, &gateway).await;
+        protocols.stop(StopPhase::RedirectClients, &gateway).await;
+        protocols.stop(StopPhase::StoreSessions, &gateway).await;
+        protocols.stop(StopPhase::RefuseConnections, &gateway).await;
 
-        notify::finish_attempts(&self.gateway).await;
-        self.broker.membership().hand_over().await;
-        #[cfg(feature = "http")]
-        for http in self.http_servers {
-            http.stop().await;
-        }
+        gateway.leave();
+        protocols.stop(StopPhase::DrainConnections, &gateway).await;
+        protocols.stop(StopPhase::FinishWork, &gateway).await;
 
-        #[cfg(feature = "rocketmq")]
-        if let Some(rocketmq) = self.rocketmq_server {
-            rocketmq.stop().await;
-        }
-        #[cfg(feature = "rocketmq")]
-        if let Some(remoting) = self.remoting_server {
-            remoting.stop().await;
-        }
+        broker.membership().hand_over().await;
+        protocols.stop(StopPhase::CloseHttp, &gateway).await;
+        protocols.stop(StopPhase::CloseRemaining, &gateway).await;
 
-        self.gateway.stop().await;
-        self.front.stop().await;
-        self.broker.stop().await;
+        gateway.stop().await;
+        kafka.stop().await;
+        broker.stop().await;
         Ok(())
     }
-}
-
-async fn listen(env: &Env, listener: &Listener) -> Result<Socket, StartError> {
-    let bound = listeners::bind::bind(env, &listener.host_and_port(), false).await;
-    bound.map(|it| it.0).map_err(|error| cannot_listen(listener, &error))
-}
-
-/// The address that clients of each listener connect to. Port 0 becomes the port that the system chose.
-fn endpoints(config: &BrokerConfig, addresses: &[SocketAddr]) -> Vec<Endpoint> {
-    let advertised = config.advertised_listeners.iter().zip(addresses);
-    advertised
-        .zip(&config.security.listeners)
-        .map(|((listener, address), security)| Endpoint {
-            name: listener.name.clone(),
-            host: listener.host.clone(),
-            port: if listener.port == 0 { address.port() } else { listener.port },
-            security: security.protocol,
-        })
-        .collect()
 }

@@ -1,107 +1,141 @@
-//! The only list of the protocols and applications of this build. [`super::serve`] opens their listeners.
+//! The only list of the protocols and applications. Each has a file in this folder, with its [`Entry`] and [`Adapter`].
 
+mod amqp;
+mod amqp_driver;
+mod amqp_management;
+mod http;
+mod insight;
+mod mirror;
+mod mqtt;
+mod nats;
+mod notify;
+mod registry;
+mod rocketmq;
+mod stomp;
+
+use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
 
-use broker::Broker;
-use broker::internal::{ACTORS_TOPIC, SESSIONS_TOPIC};
-use env::clock::sleep;
+use broker::Waiting;
+use broker::config::BrokerConfig;
+use env::Env;
 use gateway::Gateway;
 
-/// Starts what every node runs for each of them. `plain` is the machine without the TLS between nodes.
-#[cfg_attr(not(feature = "mirror"), expect(unused_variables))]
-pub(super) fn attach(gateway: &Gateway, channels: notify::Channels, plain: &env::Env) {
-    insight::attach(gateway);
-    #[cfg(any(feature = "amqp", feature = "stomp"))]
-    amqp::attach(gateway);
-    #[cfg(feature = "mqtt")]
-    mqtt::attach(gateway);
-    #[cfg(feature = "nats")]
-    nats::attach(gateway);
-    #[cfg(feature = "rocketmq")]
-    rocketmq::attach(gateway);
-    schema_registry::attach(gateway);
-    notify::attach(gateway, channels);
-    #[cfg(feature = "mirror")]
-    mirror::attach(gateway, plain.clone());
-    #[cfg(feature = "mirror")]
-    gateway.administer::<backup::RestoreRequest>();
+use super::adapter::{Adapter, Entry, Node, StopPhase, run_all};
+use super::failure::StartError;
+use super::sockets::{Addresses, Binder};
+
+/// A node binds, adds routes, serves and runs each phase of its stop in this order. It attaches by `attach_rank`.
+const LIST: &[Row] = &[
+    Row { entry: insight::ENTRY, attach_rank: 0 },
+    Row { entry: http::ENTRY, attach_rank: LAST },
+    Row { entry: amqp_driver::ENTRY, attach_rank: 1 },
+    Row { entry: rocketmq::ENTRY, attach_rank: 4 },
+    Row { entry: mirror::ENTRY, attach_rank: 7 },
+    Row { entry: mqtt::ENTRY, attach_rank: 2 },
+    Row { entry: amqp::ENTRY, attach_rank: LAST },
+    Row { entry: amqp_management::ENTRY, attach_rank: LAST },
+    Row { entry: stomp::ENTRY, attach_rank: LAST },
+    Row { entry: nats::ENTRY, attach_rank: 3 },
+    Row { entry: registry::ENTRY, attach_rank: 5 },
+    Row { entry: notify::ENTRY, attach_rank: 6 },
+];
+
+/// The rank of a protocol that attaches nothing, or that needs no particular place.
+const LAST: u8 = u8::MAX;
+
+struct Row {
+    entry: Entry,
+    /// Lower ranks attach first. Attaching starts tasks, so another order changes what a seed of the simulation does.
+    attach_rank: u8,
 }
 
-/// What they add to the HTTP API.
-#[cfg(feature = "http")]
-pub(super) fn additions() -> http::routes::Additions {
-    http::routes::Additions {
-        routes: vec![
-            #[cfg(any(feature = "amqp", feature = "stomp"))]
-            amqp::routes,
-            #[cfg(feature = "mirror")]
-            mirror::routes,
-            #[cfg(feature = "mqtt")]
-            mqtt::routes,
-            #[cfg(feature = "nats")]
-            nats::routes,
-            notify::routes,
-            notify::user_routes,
-        ],
-        foreign_routes: vec![
-            #[cfg(feature = "registry")]
-            schema_registry::routes,
-        ],
-        #[cfg(feature = "registry")]
-        registry: Some(&schema_registry::RegistryApi),
-        #[cfg(not(feature = "registry"))]
-        registry: None,
-        alone: None,
-    }
+/// All protocols, also those that this build lacks.
+pub(super) fn entries() -> impl Iterator<Item = &'static Entry> {
+    LIST.iter().map(|row| &row.entry)
 }
 
-/// Names a protocol that this build lacks, although other nodes rely on it. Any node may lead its partitions.
-pub(super) fn missing(broker: &Broker) -> Option<String> {
-    let image = broker.image();
-    // RocketMQ leaves no mark in the metadata. But a transaction that nobody checks would stay open.
-    let lacks_checks =
-        !cfg!(feature = "rocketmq") && !broker.drivers().delays.partitions_to_check().is_empty();
-    let has = |topic| image.topic(topic).is_some();
-    let has_queues = image.topology().queues().next().is_some();
-    let all = [
-        ("amqp", cfg!(any(feature = "amqp", feature = "stomp")), has_queues),
-        ("rocketmq", false, lacks_checks),
-        ("mirror", cfg!(feature = "mirror"), image.mirrors().next().is_some()),
-        ("mqtt", cfg!(feature = "mqtt"), has(SESSIONS_TOPIC)),
-        (
-            "nats",
-            cfg!(feature = "nats"),
-            has(ACTORS_TOPIC) || image.services().iter().next().is_some(),
-        ),
-    ];
-
-    image.brokers().nth(1)?;
-    let (name, ..) = all.into_iter().find(|(_, is_built, is_used)| *is_used && !is_built)?;
-    Some(format!(
-        "the cluster uses {name}, which this build lacks; build it with the Cargo feature {name}"
-    ))
+/// The adapters of this build, in the order of the list. Each method runs one step for all of them.
+pub(super) struct Protocols {
+    built: Vec<Built>,
 }
 
-/// Logs an error while there is such a protocol. A node that runs does not stop for it: one client of that protocol
-/// could otherwise stop the majority of a cluster.
-pub(super) async fn warn_of_missing(broker: Arc<Broker>) {
-    if cfg!(all(
-        feature = "amqp",
-        feature = "mirror",
-        feature = "mqtt",
-        feature = "nats",
-        feature = "rocketmq"
-    )) {
-        return;
-    }
-    loop {
-        let reason = missing(&broker);
-        if let Some(reason) = &reason {
-            tracing::error!("{reason}; until then, its clients fail where this node leads");
+struct Built {
+    adapter: Box<dyn Adapter>,
+    attach_rank: u8,
+}
+
+impl Protocols {
+    pub(super) fn of_this_build() -> Protocols {
+        let mut built = Vec::new();
+        for row in LIST {
+            if let Some(new_adapter) = row.entry.adapter {
+                built.push(Built { adapter: new_adapter(), attach_rank: row.attach_rank });
+            }
         }
-        sleep(Duration::from_secs(if reason.is_some() { 60 } else { 5 })).await;
+        Protocols { built }
     }
+
+    pub(super) async fn bind(
+        &mut self,
+        env: &Env,
+        config: &BrokerConfig,
+    ) -> Result<Addresses, StartError> {
+        let mut binder = Binder { env, config, addresses: Addresses::default() };
+        for Built { adapter, .. } in &mut self.built {
+            adapter.bind(&mut binder).await?;
+        }
+        Ok(binder.addresses)
+    }
+
+    /// Answers clients while the node waits for its cluster, until the future is dropped.
+    pub(super) async fn serve_waiting(&mut self, waiting: &Waiting) -> Infallible {
+        let serving = self.built.iter_mut().filter_map(|it| it.adapter.serve_waiting(waiting));
+        run_all(serving.collect()).await
+    }
+
+    /// Starts the drivers. `plain` is the machine without the TLS between nodes.
+    pub(super) fn attach(&mut self, gateway: &Gateway, plain: &Env) {
+        let mut ranked = Vec::from_iter(&mut self.built);
+        ranked.sort_by_key(|it| it.attach_rank);
+        for Built { adapter, .. } in ranked {
+            adapter.attach(gateway, plain);
+        }
+    }
+
+    /// Starts to accept connections.
+    pub(super) fn serve(&mut self, gateway: &Arc<Gateway>) {
+        let node = Node {
+            gateway,
+            open_files_max: open_files_max(),
+            #[cfg(feature = "http")]
+            additions: self.additions(),
+        };
+        for Built { adapter, .. } in &mut self.built {
+            adapter.serve(&node);
+        }
+    }
+
+    pub(super) async fn stop(&mut self, phase: StopPhase, gateway: &Gateway) {
+        for Built { adapter, .. } in &mut self.built {
+            adapter.stop(phase, gateway).await;
+        }
+    }
+
+    /// What the protocols add to the HTTP API.
+    #[cfg(feature = "http")]
+    fn additions(&self) -> ::http::routes::Additions {
+        let mut additions = ::http::routes::Additions::default();
+        for Built { adapter, .. } in &self.built {
+            adapter.add_routes(&mut additions);
+        }
+        additions
+    }
+}
+
+fn open_files_max() -> usize {
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    limit.and_then(|it| it.try_into().ok()).unwrap_or(usize::MAX)
 }
 
 #[cfg(all(
@@ -117,8 +151,9 @@ mod tests {
     fn the_committed_openapi_document_is_current() {
         let committed: serde_json::Value =
             serde_json::from_str(include_str!("../../../http/openapi.json")).unwrap();
+        let routes = super::Protocols::of_this_build().additions().routes;
         assert!(
-            committed == http::openapi::document(&super::additions().routes),
+            committed == http::openapi::document(&routes),
             "save a broker's /api/v1/openapi.json as crates/http/openapi.json"
         );
     }

@@ -1,117 +1,147 @@
-//! Binds the addresses of a protocol whose listeners take clients with and without TLS.
+//! Binds the listeners of the protocols beside Kafka, and records their addresses.
 
 use std::net::SocketAddr;
 
 use broker::config::{BrokerConfig, Protocol};
 use env::Env;
-use env::net::Listener;
+use env::net::Listener as Socket;
 use listeners::{Tls, bind};
 
 use super::failure::StartError;
 
-/// The bound listeners.
-pub(super) struct Sockets(Vec<(Listener, SocketAddr, Tls)>);
+/// One `listeners` setting of a protocol.
+pub(super) struct ListenerSetting {
+    pub(super) protocol: Protocol,
+    /// The first word of a listener's line in the output of `walser start`.
+    pub(super) label: &'static str,
+    /// The Cargo feature that a build needs for these listeners.
+    pub(super) feature: &'static str,
+    /// Reads the setting.
+    pub(super) addresses: fn(&BrokerConfig) -> Vec<String>,
+}
 
-impl Sockets {
-    /// `own` is the protocol's own `listeners` setting.
-    pub(super) async fn bind(
-        env: &Env,
-        config: &BrokerConfig,
-        protocol: Protocol,
-        own: &[String],
-    ) -> Result<Sockets, StartError> {
-        let mut sockets = Vec::new();
-        let setting = protocol.setting();
-        let is_default = !config.has_listeners_of(protocol);
-        let beside = config.beside_kafka(protocol);
-
-        // RocketMQ's own listeners take both on loopback. Its classic client for Go has no TLS.
-        let is_secure = !config.security.allows_insecure
-            && config.security.listeners.iter().all(|it| it.protocol.has_tls());
-        let has_tls = beside.as_ref().map_or(
-            is_secure && ![Protocol::ROCKETMQ, Protocol::ROCKETMQ_REMOTING].contains(&protocol),
-            |it| it.1,
-        );
-        let beside = beside.map(|it| vec![it.0.host_and_port()]);
-
-        for text in beside.as_deref().unwrap_or(own) {
-            if text.contains("://") {
-                return Err(StartError::Settings(format!(
-                    "{setting} cannot have '{text}': write HOST:PORT, which takes TLS too"
-                )));
-            }
-            match bind::bind(env, text, is_default).await {
-                Ok((_, address))
-                    if needs_protection(config, address) && !config.security.is_enforced =>
-                {
-                    return Err(StartError::Settings(format!(
-                        "{setting}={text} lets other machines in without a login; start with --secure, \
-                         or with --insecure on a network that you trust"
-                    )));
-                }
-                Ok((socket, address)) => {
-                    let needs_tls = has_tls || needs_protection(config, address);
-                    sockets.push((
-                        listeners::proxy::behind(socket, &config.security),
-                        address,
-                        if needs_tls { Tls::Required } else { Tls::Optional },
-                    ));
-                }
-                Err(error) if is_default && beside.is_none() => {
-                    tracing::warn!(%error, protocol = protocol.name, "a protocol is not served");
-                }
-                Err(error) => {
-                    return Err(StartError::Settings(format!(
-                        "cannot listen on {text}: {error}; set {setting} to a free HOST:PORT"
-                    )));
-                }
-            }
-        }
-        Ok(Sockets(sockets))
-    }
-
-    /// Those of RocketMQ's classic clients. A wrong address in their routes would only show in the logs of clients.
-    #[cfg(feature = "rocketmq")]
-    pub(super) async fn bind_remoting(
-        env: &Env,
-        config: &BrokerConfig,
-    ) -> Result<Sockets, StartError> {
-        let is_address = |text: &str| {
-            let is_host = |host: &str| !host.is_empty() && !host.contains([' ', ',', ';', '/']);
-            text.rsplit_once(':').is_some_and(|(host, port)| {
-                is_host(host) && port.parse::<std::num::NonZeroU16>().is_ok()
-            })
-        };
-        if let Some(text) = config.rocketmq.remoting_address.as_ref().filter(|it| !is_address(it)) {
-            return Err(StartError::Settings(format!(
-                "rocketmq.remoting.advertised.address cannot be '{text}': it takes one HOST:PORT"
-            )));
-        }
-        Sockets::bind(env, config, Protocol::ROCKETMQ_REMOTING, &config.rocketmq.remoting_listeners)
-            .await
-    }
-
-    pub(super) fn addresses(&self) -> Vec<SocketAddr> {
-        self.0.iter().map(|it| it.1).collect()
-    }
-
-    /// Starts a front end on them. `None` if the protocol is turned off.
-    #[cfg(any(feature = "amqp", feature = "mqtt", feature = "rocketmq", feature = "stomp"))]
-    pub(super) fn serve<S>(
-        self,
-        new: impl FnOnce() -> S,
-        listen: impl Fn(&S, Listener, Tls),
-    ) -> Option<S> {
-        let server = self.0.first().map(|_| new())?;
-        self.each(|socket, tls| listen(&server, socket, tls));
-        Some(server)
-    }
-
-    pub(super) fn each(self, listen: impl Fn(Listener, Tls)) {
-        self.0.into_iter().for_each(|(socket, _, tls)| listen(socket, tls));
+impl ListenerSetting {
+    /// Whether the settings ask for such a listener. A default does not count.
+    pub(super) fn is_requested(&self, config: &BrokerConfig) -> bool {
+        config.beside_kafka(self.protocol).is_some()
+            || (config.has_listeners_of(self.protocol) && !(self.addresses)(config).is_empty())
     }
 }
 
-fn needs_protection(config: &BrokerConfig, address: SocketAddr) -> bool {
-    !address.ip().is_loopback() && !config.security.allows_insecure
+/// A bound listener beside those of Kafka and the console.
+#[derive(Clone, Copy, Debug)]
+pub struct Listening {
+    /// What it serves.
+    pub protocol: Protocol,
+    /// The first word of its line in the output of `walser start`.
+    pub label: &'static str,
+    /// Where clients connect.
+    pub address: SocketAddr,
+}
+
+/// Where the protocols of a node listen, in the order of binding.
+#[derive(Default)]
+pub(super) struct Addresses {
+    pub(super) listeners: Vec<Listening>,
+    pub(super) console_urls: Vec<String>,
+}
+
+impl Addresses {
+    pub(super) fn of(&self, protocol: Protocol) -> Vec<SocketAddr> {
+        let own = self.listeners.iter().filter(|it| it.protocol == protocol);
+        own.map(|it| it.address).collect()
+    }
+}
+
+/// Binds listeners for the adapters.
+pub(super) struct Binder<'a> {
+    pub(super) env: &'a Env,
+    pub(super) config: &'a BrokerConfig,
+    pub(super) addresses: Addresses,
+}
+
+impl Binder<'_> {
+    /// Binds listeners that take clients with and without TLS. A default listener that cannot be bound is left out.
+    pub(super) async fn bind(&mut self, setting: &ListenerSetting) -> Result<Sockets, StartError> {
+        let config = self.config;
+        let protocol = setting.protocol;
+        let name = protocol.setting();
+        let is_default = !config.has_listeners_of(protocol);
+        let beside_kafka = config.beside_kafka(protocol);
+        let (texts, demands_tls) = match &beside_kafka {
+            Some((listener, has_tls)) => (vec![listener.host_and_port()], *has_tls),
+            None => ((setting.addresses)(config), own_listeners_demand_tls(config, protocol)),
+        };
+
+        let mut sockets = Vec::new();
+        for text in texts {
+            if text.contains("://") {
+                return Err(StartError::Settings(format!(
+                    "{name} cannot have '{text}': write HOST:PORT, which takes TLS too"
+                )));
+            }
+
+            let (socket, address) = match bind::bind(self.env, &text, is_default).await {
+                Ok(bound) => bound,
+                Err(error) if is_default && beside_kafka.is_none() => {
+                    tracing::warn!(%error, protocol = protocol.name, "a protocol is not served");
+                    continue;
+                }
+                Err(error) => {
+                    return Err(StartError::Settings(format!(
+                        "cannot listen on {text}: {error}; set {name} to a free HOST:PORT"
+                    )));
+                }
+            };
+
+            let needs_protection = !address.ip().is_loopback() && !config.security.allows_insecure;
+            if needs_protection && !config.security.is_enforced {
+                return Err(StartError::Settings(format!(
+                    "{name}={text} lets other machines in without a login; start with --secure, \
+                     or with --insecure on a network that you trust"
+                )));
+            }
+
+            let socket = listeners::proxy::behind(socket, &config.security);
+            let tls = if demands_tls || needs_protection { Tls::Required } else { Tls::Optional };
+            sockets.push(BoundSocket { socket, address, tls });
+            self.addresses.listeners.push(Listening { protocol, label: setting.label, address });
+        }
+        Ok(sockets)
+    }
+}
+
+/// Whether the listeners in a protocol's own setting refuse plain text even on loopback.
+fn own_listeners_demand_tls(config: &BrokerConfig, protocol: Protocol) -> bool {
+    // RocketMQ's classic client for Go has no TLS.
+    let is_rocketmq = [Protocol::ROCKETMQ, Protocol::ROCKETMQ_REMOTING].contains(&protocol);
+    let kafka_has_tls = config.security.listeners.iter().all(|it| it.protocol.has_tls());
+    kafka_has_tls && !config.security.allows_insecure && !is_rocketmq
+}
+
+/// The listeners of one setting. Empty if the protocol is turned off.
+pub(super) type Sockets = Vec<BoundSocket>;
+
+/// A listener that is bound but not served yet.
+pub(super) struct BoundSocket {
+    pub(super) socket: Socket,
+    pub(super) address: SocketAddr,
+    pub(super) tls: Tls,
+}
+
+/// Creates a server and hands it all `sockets`. Returns `None` without a server if there is no socket.
+pub(super) fn start_server<S>(
+    sockets: &mut Sockets,
+    new: impl FnOnce() -> S,
+    listen: impl Fn(&S, Socket, Tls),
+) -> Option<S> {
+    if sockets.is_empty() {
+        return None;
+    }
+
+    let server = new();
+    for BoundSocket { socket, tls, .. } in sockets.drain(..) {
+        listen(&server, socket, tls);
+    }
+    Some(server)
 }

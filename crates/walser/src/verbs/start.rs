@@ -141,20 +141,8 @@ impl Served {
 }
 
 pub(crate) fn served(running: &Running) -> Vec<Served> {
-    let mut served = Vec::new();
-    for (label, addresses) in [
-        ("rocketmq", &running.rocketmq),
-        ("remoting", &running.rocketmq_remoting),
-        ("mqtt", &running.mqtt),
-        ("amqp", &running.amqp),
-        ("management", &running.amqp_management),
-        ("stomp", &running.stomp),
-        ("nats", &running.nats),
-        ("nats-ws", &running.nats_websocket),
-    ] {
-        served.extend(addresses.iter().map(|&address| Served { label: label.to_owned(), address }));
-    }
-    served
+    let listeners = running.listeners().iter();
+    listeners.map(|it| Served { label: it.label.to_owned(), address: it.address }).collect()
 }
 
 /// The option that other commands need to reach this broker. Empty if they find it by default.

@@ -1,29 +1,29 @@
-//! Tells of the listeners that have left their default ports, where their clients will look for them.
-
-use std::net::SocketAddr;
+//! Reports the listeners that have left their default ports, where their clients will look for them.
 
 use broker::config::{BrokerConfig, Protocol};
 use walser::serve::Running;
 
-/// A line for each.
+/// A line for each protocol whose first listener found its default port taken.
 pub(crate) fn moved_ports(config: &BrokerConfig, running: &Running) -> String {
-    let port = |addresses: &[SocketAddr]| addresses.first().map(SocketAddr::port);
-    let of_url = |url: &String| url.split('/').nth(2)?.rsplit_once(':')?.1.parse().ok();
-    let all = [
-        (Protocol::HTTP, running.urls.first().and_then(of_url)),
-        (Protocol::ROCKETMQ, port(&running.rocketmq)),
-        (Protocol::ROCKETMQ_REMOTING, port(&running.rocketmq_remoting)),
-        (Protocol::MQTT, port(&running.mqtt)),
-        (Protocol::AMQP, port(&running.amqp)),
-        (Protocol::AMQP_MANAGEMENT, port(&running.amqp_management)),
-        (Protocol::STOMP, port(&running.stomp)),
-        (Protocol::NATS, port(&running.nats)),
-    ];
+    let console_port = running.urls.first().and_then(|url| port_of_url(url));
+    let mut ports = Vec::from_iter(console_port.map(|port| (Protocol::HTTP, port)));
+    ports.extend(running.listeners().iter().map(|it| (it.protocol, it.address.port())));
+    ports.dedup_by_key(|(protocol, _)| *protocol);
 
-    let line = |(protocol, port): (Protocol, Option<u16>)| {
-        let usual = config.beside_kafka(protocol).map_or(protocol.port, |it| it.0.port);
-        let port = port.filter(|it| *it != usual && !config.has_listeners_of(protocol))?;
-        Some(format!("attention  port {usual} is taken, so {} listens on {port}\n", protocol.name))
-    };
-    all.into_iter().filter_map(line).collect()
+    let mut lines = String::new();
+    for (protocol, port) in ports {
+        let usual =
+            config.beside_kafka(protocol).map_or(protocol.port, |(listener, _)| listener.port);
+        if port != usual && !config.has_listeners_of(protocol) {
+            let name = protocol.name;
+            lines += &format!("attention  port {usual} is taken, so {name} listens on {port}\n");
+        }
+    }
+    lines
+}
+
+fn port_of_url(url: &str) -> Option<u16> {
+    let authority = url.split('/').nth(2)?;
+    let (_, port) = authority.rsplit_once(':')?;
+    port.parse().ok()
 }

@@ -1,0 +1,18 @@
+//! Starts the views for operators. They attach first, because the protocols register with them.
+
+use env::Env;
+use gateway::Gateway;
+
+use crate::serve::adapter::{Adapter, Entry, boxed};
+
+pub(super) const ENTRY: Entry =
+    Entry { listeners: &[], driver: None, adapter: Some(boxed::<Insight>) };
+
+#[derive(Default)]
+struct Insight;
+
+impl Adapter for Insight {
+    fn attach(&mut self, gateway: &Gateway, _plain: &Env) {
+        insight::attach(gateway);
+    }
+}

@@ -1,0 +1,120 @@
+//! Starts and stops NATS over TCP and WebSocket, and tells the cluster where clients reach this node.
+
+use broker::Broker;
+use broker::config::Protocol;
+use broker::internal::ACTORS_TOPIC;
+
+use crate::serve::adapter::{Entry, RequiredDriver};
+use crate::serve::sockets::ListenerSetting;
+
+pub(super) const ENTRY: Entry = Entry {
+    listeners: &[TCP, WEBSOCKET],
+    driver: Some(RequiredDriver { feature: "nats", is_used: has_actors_or_services }),
+    adapter: cfg_select! {
+        feature = "nats" => Some(crate::serve::adapter::boxed::<built::Nats>),
+        _ => None,
+    },
+};
+
+const TCP: ListenerSetting = ListenerSetting {
+    protocol: Protocol::NATS,
+    label: "nats",
+    feature: "nats",
+    addresses: |config| config.nats.listeners.clone(),
+};
+
+const WEBSOCKET: ListenerSetting = ListenerSetting {
+    protocol: Protocol::NATS_WEBSOCKET,
+    label: "nats-ws",
+    feature: "nats",
+    addresses: |config| config.nats.websocket_listeners.clone(),
+};
+
+fn has_actors_or_services(broker: &Broker) -> bool {
+    let image = broker.image();
+    image.topic(ACTORS_TOPIC).is_some() || image.services().iter().next().is_some()
+}
+
+#[cfg(feature = "nats")]
+mod built {
+    use std::net::SocketAddr;
+
+    use broker::config::{BrokerConfig, Listener};
+    use env::Env;
+    use gateway::Gateway;
+    use nats::{Server, Transport};
+
+    use crate::serve::adapter::{Adapter, Node, StopPhase};
+    use crate::serve::failure::StartError;
+    use crate::serve::protocols::nats::{TCP, WEBSOCKET};
+    use crate::serve::sockets::{Binder, BoundSocket, Sockets};
+
+    #[derive(Default)]
+    pub(super) struct Nats {
+        tcp_sockets: Sockets,
+        websocket_sockets: Sockets,
+        server: Option<Server>,
+    }
+
+    impl Adapter for Nats {
+        #[env::boxed]
+        async fn bind(&mut self, binder: &mut Binder<'_>) -> Result<(), StartError> {
+            self.tcp_sockets = binder.bind(&TCP).await?;
+            self.websocket_sockets = binder.bind(&WEBSOCKET).await?;
+            Ok(())
+        }
+
+        fn attach(&mut self, gateway: &Gateway, _plain: &Env) {
+            nats::attach(gateway);
+        }
+
+        #[cfg(feature = "http")]
+        fn add_routes(&self, additions: &mut http::routes::Additions) {
+            additions.routes.push(nats::routes);
+        }
+
+        fn serve(&mut self, node: &Node<'_>) {
+            if self.tcp_sockets.is_empty() && self.websocket_sockets.is_empty() {
+                return;
+            }
+
+            let server = Server::new(node.gateway.clone(), node.open_files_max);
+            if let Some(first) = self.tcp_sockets.first() {
+                server.advertise(advertised_address(&node.gateway.config(), first.address));
+            }
+
+            for BoundSocket { socket, tls, .. } in self.tcp_sockets.drain(..) {
+                server.listen(socket, tls, Transport::Tcp);
+            }
+            for BoundSocket { socket, tls, .. } in self.websocket_sockets.drain(..) {
+                server.listen(socket, tls, Transport::WebSocket);
+            }
+            self.server = Some(server);
+        }
+
+        #[env::boxed]
+        async fn stop(&mut self, phase: StopPhase, _gateway: &Gateway) {
+            if phase == StopPhase::RedirectClients
+                && let Some(server) = self.server.take()
+            {
+                server.stop().await;
+            }
+        }
+    }
+
+    /// Where clients reach the listener at `bound`. A listener on every address borrows the host that Kafka advertises.
+    fn advertised_address(config: &BrokerConfig, bound: SocketAddr) -> String {
+        if let Some(address) = &config.nats.advertised {
+            return address.clone();
+        }
+
+        let kafka = &config.advertised_listeners;
+        let for_clients = kafka.iter().find(|it| it.name != config.node_listener).or(kafka.first());
+        match for_clients {
+            Some(listener) if bound.ip().is_unspecified() => {
+                Listener { port: bound.port(), ..listener.clone() }.host_and_port()
+            }
+            _ => bound.to_string(),
+        }
+    }
+}

@@ -1,0 +1,24 @@
+//! Starts the schema registry. Every build stores schemas, but only one with the feature `registry` serves their API.
+
+use env::Env;
+use gateway::Gateway;
+
+use crate::serve::adapter::{Adapter, Entry, boxed};
+
+pub(super) const ENTRY: Entry =
+    Entry { listeners: &[], driver: None, adapter: Some(boxed::<Registry>) };
+
+#[derive(Default)]
+struct Registry;
+
+impl Adapter for Registry {
+    fn attach(&mut self, gateway: &Gateway, _plain: &Env) {
+        schema_registry::attach(gateway);
+    }
+
+    #[cfg(all(feature = "http", feature = "registry"))]
+    fn add_routes(&self, additions: &mut http::routes::Additions) {
+        additions.foreign_routes.push(schema_registry::routes);
+        additions.registry = Some(&schema_registry::RegistryApi);
+    }
+}
