@@ -21,7 +21,7 @@ pub(super) struct Tally {
     pub(super) fetched_bytes: u64,
     /// One histogram per second of the measured time, by the intended start of the requests.
     pub(super) latency: Vec<Histogram>,
-    /// The same for end-to-end latency; empty without consumers.
+    /// One histogram of end-to-end latency per second. Empty without consumers.
     pub(super) end_to_end: Vec<Histogram>,
     pub(super) lag_max: u64,
     pub(super) errors: BTreeMap<i16, u64>,

@@ -77,7 +77,7 @@ impl Bus {
         self.link.address.as_deref()
     }
 
-    /// The same connection, with another limit on how long an operation waits. The default is 10 seconds.
+    /// A handle to this connection with another limit on how long an operation waits. The default is 10 seconds.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Bus {
         Bus { link: self.link.clone(), timeout }

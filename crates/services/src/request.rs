@@ -31,7 +31,8 @@ impl Bus {
         self.exchange(subject, Block::default(), &json::encode(value)?).await
     }
 
-    /// The same, and `callback` answers what the worker asks meanwhile with [`Caller::call_back`](crate::Caller::call_back).
+    /// Sends a request and returns its reply. Meanwhile, `callback` answers what the worker asks with
+    /// [`Caller::call_back`](crate::Caller::call_back).
     pub async fn request_with_callback<R, Q, A, F>(
         &self,
         subject: &str,

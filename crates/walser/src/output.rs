@@ -181,7 +181,7 @@ pub(crate) fn progress(total: Option<u64>) -> ProgressBar {
     )
 }
 
-/// The same for bytes.
+/// A bar on standard error that counts bytes. It appears only on a terminal, and goes when it is dropped.
 pub(crate) fn progress_in_bytes(total: Option<u64>) -> ProgressBar {
     bar(
         total,

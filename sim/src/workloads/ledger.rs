@@ -149,7 +149,7 @@ impl Ledger {
         self.check(&state, &state.confirmed, &state.received)
     }
 
-    /// The same for a copy of the topic, given what was confirmed before it was made.
+    /// Checks that a copy of the topic is complete, given what was confirmed before it was made.
     pub(super) fn check_copy(
         &self,
         confirmed: &BTreeSet<u64>,

@@ -46,7 +46,7 @@ pub(crate) const SYNCED_CELLS: [[(&str, &str); 3]; 4] = [
     ],
 ];
 
-/// The same with the default number of requests in flight of a Java producer.
+/// The names and titles of the synced scenarios that keep as many requests in flight as a Java producer does by default.
 const SYNCED_IN_FLIGHT: [(&str, &str); 2] = [
     ("synced-1k-100c-5", "1 KB, 100 connections, 5 in flight"),
     ("synced-16k-100c-5", "16 KB, 100 connections, 5 in flight"),

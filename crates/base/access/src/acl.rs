@@ -189,7 +189,7 @@ pub struct Acls {
     rules: BTreeMap<(ResourceKind, bool), ByName>,
     /// The rules about names and subjects once more, by principal.
     of_names: ByName,
-    /// The same for the rules with AMQP patterns.
+    /// The rules with AMQP patterns once more, by principal, each with its compiled pattern.
     of_amqp: BTreeMap<String, BTreeMap<Acl, Regex>>,
     /// How many rules deny each principal to read topics.
     hiding: BTreeMap<String, usize>,

@@ -50,7 +50,7 @@ impl<'a> Reader<'a> {
         self.bytes(len.into())
     }
 
-    /// The same, which has to be UTF-8.
+    /// UTF-8 text after a length of one byte.
     pub fn text(&mut self) -> Result<&'a str, Malformed> {
         str::from_utf8(self.short()?).map_err(|_| Malformed("a name is not UTF-8"))
     }

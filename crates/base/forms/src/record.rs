@@ -33,7 +33,7 @@ pub struct Draft {
     pub names_value: bool,
     /// Whether the key was a JSON string, and so has lost its quotes.
     pub is_key_text: bool,
-    /// The same for the value.
+    /// Whether the value was a JSON string, and so has lost its quotes.
     pub is_value_text: bool,
     /// Whether the record has an offset, and so comes from a log.
     pub is_copy: bool,

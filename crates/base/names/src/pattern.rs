@@ -22,7 +22,7 @@ impl<'a> Pattern<'a> {
         self.covers_in::<Slashes>(filter)
     }
 
-    /// The same in another syntax.
+    /// Whether the pattern selects every name that a filter selects, with both written in the syntax `S`.
     #[must_use]
     pub fn covers_in<S: Syntax>(self, filter: &str) -> bool {
         covers::<S>(self.levels::<S>(), levels::<S>(filter))

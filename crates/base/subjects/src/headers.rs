@@ -16,7 +16,7 @@ pub const NO_RESPONDERS: &[u8] = b"NATS/1.0 503\r\n\r\n";
 pub const MESSAGE_ID: &str = "Nats-Msg-Id";
 /// Why a call has failed.
 pub const ERROR: &str = "Nats-Service-Error";
-/// The same as a number.
+/// The numeric code of a failed call.
 pub const ERROR_CODE: &str = "Nats-Service-Error-Code";
 /// With the value `typed`, a caller gets the broker's failures as replies.
 pub const ERRORS: &str = "Walser-Errors";

@@ -150,7 +150,7 @@ impl Catalog {
         self.by_id(*self.apps.get(app)?.1.get(name)?)
     }
 
-    /// The same by its id.
+    /// The template with this id.
     #[must_use]
     pub fn by_id(&self, id: u32) -> Option<&Arc<Template>> {
         self.templates.get(&id)

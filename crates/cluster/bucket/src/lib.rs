@@ -84,7 +84,7 @@ impl Bucket {
         })
     }
 
-    /// The same bucket, whose requests are repeated for so long after their first failure.
+    /// A handle to this bucket that retries a request for `patience` after its first failure.
     #[must_use]
     pub fn with_patience(&self, patience: Duration) -> Bucket {
         Bucket { patience, ..self.clone() }

@@ -40,7 +40,8 @@ const FAILURE_CHARS_MAX: usize = 200;
 
 pub(crate) struct S3 {
     store: AmazonS3,
-    /// The same with `remote.storage.checksum`. It is dropped once the server has taken only an upload without one.
+    /// A second client, which sends `remote.storage.checksum`. It is dropped once the server has accepted an upload
+    /// only without a checksum.
     with_checksums: Mutex<Option<AmazonS3>>,
     connections: Connections,
     /// Empty, or with a slash at its end.

@@ -102,7 +102,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The same cluster with separate connections.
+    /// A handle to this cluster that has connections of its own.
     ///
     /// A node answers the requests of a connection one after the other. A request that waits by
     /// design (a fetch for records, a join for other members) blocks all requests behind it.

@@ -342,7 +342,7 @@ impl BrokerConfig {
         BrokerConfig::from_settings(self.dynamic_settings(every_broker, this_broker)?)
     }
 
-    /// The same before the settings are checked against each other.
+    /// The settings with the changes made at run time, before they are checked against each other.
     pub(crate) fn dynamic_settings(
         &self,
         every_broker: &BTreeMap<String, String>,
@@ -365,7 +365,7 @@ impl BrokerConfig {
         if errors.is_empty() { Ok(settings) } else { Err(errors) }
     }
 
-    /// The same with the node id that the data directory or the cluster has for this broker. `from` says
+    /// Sets the node id that the data directory or the cluster has for this broker. `from` says
     /// which of them.
     #[must_use]
     pub fn with_node_id(self, node_id: i32, from: &str) -> BrokerConfig {

@@ -33,7 +33,7 @@ pub struct GroupSettings {
     pub streams: MemberSettings,
     /// For the records of a share group.
     pub queue: QueueSettings,
-    /// The same with the defaults for consumers that lease single records.
+    /// For consumers that lease single records, which have defaults of their own.
     pub leases: QueueSettings,
     /// `rocketmq.consume.order`.
     pub consume_order: ConsumeOrder,

@@ -259,25 +259,25 @@ impl ConfigKey {
         }
     }
 
-    /// The same, with a default that no broker setting changes.
+    /// Gives the key a default that no broker setting changes.
     pub(crate) const fn with_default(mut self, default: &'static str) -> ConfigKey {
         self.default = Some(default);
         self
     }
 
-    /// The same, taking effect at once.
+    /// Makes a change of the key take effect at once.
     pub(crate) const fn live(mut self) -> ConfigKey {
         self.update = Update::Live;
         self
     }
 
-    /// The same, of high importance.
+    /// Gives the key high importance.
     pub(crate) const fn high(mut self) -> ConfigKey {
         self.importance = Importance::High;
         self
     }
 
-    /// The same, of low importance.
+    /// Gives the key low importance.
     pub(crate) const fn low(mut self) -> ConfigKey {
         self.importance = Importance::Low;
         self
@@ -297,13 +297,13 @@ impl ConfigKey {
         key
     }
 
-    /// The same, with how it differs from Kafka.
+    /// Documents how the key differs from Kafka's.
     pub(crate) const fn differs(mut self, how: &'static str) -> ConfigKey {
         self.differs = Some(how);
         self
     }
 
-    /// The same, unknown to Kafka.
+    /// Marks the key as unknown to Kafka, and documents what Kafka does instead.
     pub(crate) const fn not_in_kafka(mut self, what_kafka_does: &'static str) -> ConfigKey {
         self.in_kafka = false;
         self.differs = Some(what_kafka_does);

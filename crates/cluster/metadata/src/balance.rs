@@ -1,6 +1,6 @@
 //! Plans moves: a pure function from the image and the use of the disks to a list of moves.
 //!
-//! The same function serves a node that joins, leaves, stays dead or fills up. [`needs`] has the moves that must happen,
+//! One function serves a node that joins, leaves, stays dead or fills up. [`needs`] has the moves that must happen,
 //! and [`evening`] those that make the nodes equal. Both work on a [`model`] in which earlier moves count as done.
 //!
 //! Invariants: no move puts replicas on fewer racks if another choice exists, and while the sizes stay the same, repeated

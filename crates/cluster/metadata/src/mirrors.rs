@@ -126,7 +126,7 @@ pub struct MirroredPartition {
 pub enum Phase {
     /// It follows its source.
     Copying,
-    /// The same, and a person has accepted that the source has deleted what comes next.
+    /// It follows its source, and a person has accepted that the source has deleted what comes next.
     Skipping,
     /// Its leader sets the records from this offset on aside. The partition then follows its former mirror.
     Cutting(i64),

@@ -141,7 +141,7 @@ impl Loads {
         loads
     }
 
-    /// The same for placing new partitions. A single broker gets all of them, so nothing is
+    /// The loads that decide where new partitions go. A single broker gets all of them, so nothing is
     /// counted.
     pub(crate) fn to_place(image: &Image) -> Loads {
         if image.brokers().nth(1).is_some() { Loads::of(image) } else { Loads::default() }

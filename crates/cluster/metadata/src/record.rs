@@ -285,7 +285,7 @@ pub enum MetadataRecord {
         /// The new state.
         mirror: Option<Box<MirroredTopic>>,
     },
-    /// The same for a partition.
+    /// The state of a mirrored partition changes.
     MirroredPartition {
         /// The topic.
         topic: TopicId,
@@ -474,7 +474,7 @@ pub(crate) mod epoch_number {
     }
 }
 
-/// The same for a list.
+/// Serializes a list of leader epochs as plain numbers.
 pub(crate) mod epoch_numbers {
     use records::LeaderEpoch;
     use serde::{Deserialize, Deserializer, Serializer};

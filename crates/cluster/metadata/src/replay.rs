@@ -42,7 +42,7 @@ impl Image {
         }
     }
 
-    /// The same image, in which a node counts as down. Its partitions have no new leaders.
+    /// A copy of this image in which a node counts as down. Its partitions have no new leaders.
     #[must_use]
     pub fn with_fenced(&self, node: NodeId) -> Image {
         let mut image = self.clone();

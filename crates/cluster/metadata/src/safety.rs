@@ -103,7 +103,7 @@ impl Safety {
         Offset(self.settled)
     }
 
-    /// The same after an unclean election in `epoch` of a log that ends at `end`.
+    /// The state after an unclean election in `epoch` of a log that ends at `end`.
     #[must_use]
     pub fn forced(&self, epoch: LeaderEpoch, end: Offset) -> Safety {
         Safety {
@@ -114,7 +114,7 @@ impl Safety {
         }
     }
 
-    /// The same once all replicas have passed `offset`.
+    /// The state once all replicas have passed `offset`.
     #[must_use]
     pub fn settled_at(&self, offset: Offset) -> Safety {
         Safety { settled: self.settled.max(offset.0), ..self.clone() }

@@ -59,7 +59,7 @@ impl Remote {
         Remote { revision, start: at.0, end: at.0, max_timestamp: -1, ..Remote::default() }
     }
 
-    /// The same without the records below an offset.
+    /// This part without the records below the offset `to`.
     #[must_use]
     pub fn trimmed(&self, to: Offset) -> Remote {
         match to.0 {

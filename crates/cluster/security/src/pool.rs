@@ -26,14 +26,15 @@ impl Pool {
         self.take_for(caller.user().cloned(), amount, max)
     }
 
-    /// The same for any owner.
+    /// Takes `amount` for `owner`. `None` if that would pass `max`, or the owner's share.
     #[must_use]
     pub fn take_for(&self, owner: Option<Arc<str>>, amount: usize, max: usize) -> Option<Portion> {
         let mut portion = Portion { pool: self.clone(), owner, amount: 0 };
         portion.resize(amount, max).then_some(portion)
     }
 
-    /// The same, but an owner that holds nothing always gets it. For a pool that stands before another limit.
+    /// Like [`Pool::take_for`], but an owner that holds nothing always gets its `amount`. This suits a pool that
+    /// stands before another limit.
     #[must_use]
     pub fn take_at_least_once(
         &self,

@@ -230,23 +230,23 @@ impl Connector {
     }
 }
 
-/// The same machine, with TLS on all outgoing connections.
+/// A copy of `env` that uses TLS on all outgoing connections.
 pub fn dial_with_tls(env: &Env, settings: &TlsSettings) -> Result<Env, SetupError> {
     Ok(Dialer::new(Material::load(env, settings)?.client(None)?).on(env))
 }
 
-/// The same machine, with TLS to servers of the authorities in this file, or else of those of the operating system.
+/// A copy of `env` that dials with TLS. It trusts the authorities in this file, or else those of the operating system.
 pub fn dial_trusting(env: &Env, authorities: Option<&Path>) -> Result<Env, SetupError> {
     let trust = authorities.map(|path| Store::File(path.to_owned(), Secret::default()));
     dial_with_tls(env, &TlsSettings { trust, ..TlsSettings::default() })
 }
 
-/// The same machine, which shows its certificate as that of a node. A node that waits for its cluster answers no other.
+/// A copy of `env` that presents its certificate as a node's. A node that waits for its cluster answers only such peers.
 pub fn dial_as_node(env: &Env, settings: &TlsSettings) -> Result<Env, SetupError> {
     Ok(Dialer::new(Material::load(env, settings)?.client(Some(NODE))?).on(env))
 }
 
-/// The same machine, dialing only nodes of the authority with this fingerprint.
+/// A copy of `env` that dials only nodes of the authority with this fingerprint.
 pub(crate) fn dial_to_join(env: &Env, fingerprint: &[u8]) -> Result<Env, SetupError> {
     let material =
         Material::load(env, &TlsSettings { ignores_host: true, ..TlsSettings::default() })?;

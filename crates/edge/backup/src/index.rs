@@ -88,7 +88,7 @@ impl Saved {
         })
     }
 
-    /// The same partition with the same end, and without its records.
+    /// A copy of this partition that keeps its end offset and has no records.
     #[must_use]
     pub fn emptied(&self) -> Saved {
         Saved {

@@ -168,7 +168,7 @@ impl<'a> Lock<'a> {
         _ = self.bucket.delete(&names).await;
     }
 
-    /// The same, but `prune` goes on sparing the objects that no backup lists yet.
+    /// Releases the lock, but `prune` goes on sparing the objects that no backup lists yet.
     pub(crate) async fn release_unfinished(&self) {
         let name = self.name(Purpose::Resume, self.env.clock.wall_ms());
         if self.bucket.put(&name, Bytes::new()).await.is_ok() {

@@ -79,7 +79,7 @@ pub fn full_id_of<'a>(
         .map_or_else(|| derive().into(), Cow::Borrowed)
 }
 
-/// The same without the content's checksum, as RocketMQ's consumers get it.
+/// The id of a record as RocketMQ's consumers get it: [`full_id_of`] without the content's checksum.
 #[must_use]
 pub fn id_of<'a>(
     record: &Record<'a>,

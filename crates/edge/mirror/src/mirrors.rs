@@ -112,7 +112,7 @@ impl Mirrors {
         self.submit(Mirroring::Of(name.to_owned(), change)).await
     }
 
-    /// The same for a step of a partition, which is left out if it comes too late.
+    /// Submits steps of partitions, and returns once this node has applied them. A step that comes too late is left out.
     pub(crate) async fn take(&self, steps: Vec<(Led, Step)>) -> Result<()> {
         self.submit(Mirroring::Steps(steps)).await
     }

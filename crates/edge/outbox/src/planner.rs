@@ -18,7 +18,8 @@ use crate::limits::{ROUND_BYTES_MAX, ROUND_ROWS_MAX, ROW_BYTES_MAX};
 pub(crate) const DOUBT: &str = "an earlier attempt may have stored it";
 /// The end of the reason of a row that needs no person, because only its topic is at fault.
 pub(crate) const RETRIED: &str = "the relay tries again by itself";
-/// The same for a topic that exists, so that the row cannot have a wrong name. Such a row counts as waiting.
+/// The end of the reason of a row whose topic is at fault but exists, so that the row cannot have a wrong name.
+/// Such a row counts as waiting.
 pub(crate) const WAITS: &str = "the row waits, and the relay tries again by itself";
 /// So many consecutive rows without a key share a partition.
 const KEYLESS_RUN: i64 = 100;

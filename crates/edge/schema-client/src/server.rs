@@ -88,7 +88,7 @@ impl Server {
         Ok(self.call(call).await??)
     }
 
-    /// The same, with `None` if the subject, version, schema or setting does not exist.
+    /// Makes a call, and returns `None` if the subject, version, schema or setting does not exist.
     pub async fn find<T: DeserializeOwned>(&self, call: Call) -> Result<Option<T>, Failure> {
         match self.call(call).await? {
             Err(refusal) if is_missing(&refusal) => Ok(None),
@@ -96,7 +96,7 @@ impl Server {
         }
     }
 
-    /// The same for a caller that looks at the refusal.
+    /// Makes a call, and returns the registry's refusal as an answer. Retries a repeatable call after a passing failure.
     pub async fn call<T: DeserializeOwned>(&self, call: Call) -> Result<Answer<T>, Failure> {
         let deadline = Deadline::after(RETRIES_FOR);
         let answer = loop {
@@ -192,7 +192,7 @@ impl Server {
         Ok(self.find(call).await?.unwrap_or_default())
     }
 
-    /// The same for the mode.
+    /// The mode that a subject has itself, or that of the registry.
     pub async fn own_mode(&self, subject: Option<&str>) -> Result<Option<Mode>, Failure> {
         let call = Call::Mode { subject: subject.map(str::to_owned), default_to_global: false };
         Ok(self.find::<ModeView>(call).await?.map(|it| it.mode))

@@ -128,7 +128,7 @@ impl Schema {
         each!(self, it => it.decode(payload))
     }
 
-    /// The same as text. It keeps the numbers of a JSON document as they are written, and a name that occurs twice.
+    /// A payload as JSON text. It keeps the numbers of a JSON document as they are written, and a name that occurs twice.
     pub fn decode_to_text(&self, payload: &[u8]) -> Result<Box<RawValue>, Misfit> {
         let value = self.decode(payload)?;
         let own = str::from_utf8(payload).ok().filter(|_| matches!(self.0, Parsed::Json(_)));
@@ -146,7 +146,8 @@ impl Schema {
         self.encode_parsed(value, "", message)
     }
 
-    /// The same for a value with the text that it was parsed from. Only the text has all digits of a long number.
+    /// Like [`Schema::encode`], for a value with the `text` that it was parsed from. Only the text has all digits of a
+    /// long number.
     pub fn encode_parsed(
         &self,
         value: &Value,

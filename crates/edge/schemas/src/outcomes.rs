@@ -27,12 +27,12 @@ impl Misfit {
         Misfit { path: path.to_string(), problem: problem.to_string() }
     }
 
-    /// The same misfit, seen from the object that has this field.
+    /// Puts the name of the enclosing field before the path.
     pub(crate) fn in_field(self, name: &str) -> Misfit {
         Misfit { path: joined(&short(name), &self.path), ..self }
     }
 
-    /// The same misfit, seen from the array that has this item.
+    /// Puts the index of the enclosing array item before the path.
     pub(crate) fn in_item(self, index: usize) -> Misfit {
         Misfit { path: joined(&format!("[{index}]"), &self.path), ..self }
     }

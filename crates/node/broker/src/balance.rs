@@ -106,7 +106,7 @@ pub struct NodeView {
     pub leaders: u64,
     /// Its replicas.
     pub replicas: u64,
-    /// The same after all moves.
+    /// Its replicas after all moves.
     pub replicas_after: u64,
     /// Their size, if it has answered.
     pub bytes: Option<u64>,

@@ -19,7 +19,7 @@ pub const QUESTION: &[u8] = &[0xC5, 1];
 /// A coordinator that lacks replicas answers late. The report goes on without that group's offsets.
 const GROUP_WAIT: Duration = Duration::from_millis(500);
 
-/// The same for all groups together.
+/// How long a report waits for the offsets of all groups together.
 const GROUPS_WAIT: Duration = Duration::from_secs(3);
 
 /// The figures of one node.

@@ -25,7 +25,7 @@ impl Node {
         client
     }
 
-    /// The same, up to the subscription of the inbox.
+    /// Accepts a client, and answers it up to the subscription of its inbox.
     async fn admit(&mut self, fields: &str) -> Raw {
         let mut client = self.greet(fields).await;
         client.expect("CONNECT").await;

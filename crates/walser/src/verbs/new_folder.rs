@@ -60,7 +60,7 @@ impl NewFolder<'_> {
         }
     }
 
-    /// The same for work that goes on in its unfinished directory.
+    /// Checks that the data directory can be created. An unfinished one may exist, so that work can go on in it.
     pub(super) fn check_target(&self, disk: &dyn Disk) -> Result<(), Failure> {
         let data = self.data;
         let (article, noun, _) = self.work;

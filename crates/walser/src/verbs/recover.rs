@@ -22,7 +22,7 @@ const OPEN_TRANSACTIONS: &str = "A transaction whose marker is lost also loses i
 /// How long a node may take to ask all others and answer.
 pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(90);
 
-/// The same for its condition, which it has in memory.
+/// How long a node may take to report its condition, which it has in memory.
 const CONDITION_WITHIN: Duration = Duration::from_secs(5);
 
 /// The first node of `--bootstrap-server` that answers. It may still wait for its cluster.
@@ -33,7 +33,7 @@ impl Node {
         Node::reach_among(remote, &remote.bootstrap_server).await
     }
 
-    /// The same with other addresses, separated by commas.
+    /// Connects to the first node that answers among `addresses`, which are separated by commas.
     pub(super) async fn reach_among(remote: &Remote, addresses: &str) -> Result<Node, Failure> {
         let (env, options) = super::dial(remote, CLIENT_ID)?;
         let as_node = super::credentials::as_node(&remote.credentials)?;
@@ -76,7 +76,7 @@ impl Node {
         self.administer_within(request, Duration::ZERO).await
     }
 
-    /// The same for a request that itself waits for some time.
+    /// Sends a request that itself waits for up to `wait`, and allows that much longer for its answer.
     pub(super) async fn administer_within<T: DeserializeOwned>(
         &self,
         request: impl AdminRequest,

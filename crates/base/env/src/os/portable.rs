@@ -1,4 +1,4 @@
-//! The same calls with what every Unix has. Hints do nothing.
+//! The portable form of the calls that only Linux has. It uses what every Unix has, and its hints do nothing.
 //!
 //! On macOS, the syncs of the standard library use `F_FULLFSYNC`, which also empties the cache of the drive.
 //!

@@ -43,7 +43,7 @@ impl Admin {
         self.list_groups_of(false).await
     }
 
-    /// The same. With `every_node`, a live node that cannot be reached is an error.
+    /// Lists the groups, sorted by name. With `every_node`, a live node that cannot be reached is an error.
     #[env::boxed]
     pub async fn list_groups_of(&self, every_node: bool) -> Result<Vec<GroupListing>, ClientError> {
         self.cluster.refresh().await?;

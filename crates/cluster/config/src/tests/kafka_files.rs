@@ -32,7 +32,7 @@ log.segment.bytes=1073741824
 log.retention.check.interval.ms=300000
 ";
 
-/// The same of the time with ZooKeeper.
+/// What Kafka's file set in the time of ZooKeeper, without its comments.
 const ZOOKEEPER: &str = "
 broker.id=0
 num.network.threads=3
@@ -180,7 +180,7 @@ fn what_would_be_missed_is_refused() {
     ] {
         assert_eq!(complaints(file), format!("server.properties:1: {complaint}\n"), "for {file}");
     }
-    // The same settings with values that ask for nothing.
+    // These settings are accepted with values that ask for nothing.
     read("authorizer.class.name=\nssl.client.auth=none\nremote.log.storage.system.enable=false\n");
 }
 

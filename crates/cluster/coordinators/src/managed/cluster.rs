@@ -47,7 +47,8 @@ pub trait Topics: Debug + Send + Sync {
         records::LeaderEpoch::ZERO
     }
 
-    /// The same for the partition that stores the queues of a share group.
+    /// The last epoch in which the partition that stores a share group's queues may have lost its end; zero if there
+    /// was none.
     fn last_state_recovery(&self, _group: &str) -> records::LeaderEpoch {
         records::LeaderEpoch::ZERO
     }

@@ -77,7 +77,7 @@ impl Unit {
         sources
     }
 
-    /// The same task in another role; `None` for a partition of a topic.
+    /// This task in another role; `None` for a partition of a topic.
     pub(super) fn in_role(&self, role: fn(Arc<str>) -> Source) -> Option<Self> {
         let source = role(Arc::clone(self.source.subtopology()?));
         Some(Self { source, partition: self.partition })

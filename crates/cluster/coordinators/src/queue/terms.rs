@@ -206,6 +206,6 @@ pub enum Extension {
     /// Its consumer needs more time, or asks for a retry. The token grows by one, so a renewal that is under way
     /// cannot undo this.
     Replace,
-    /// The same, and the delivery does not count under this leader.
+    /// Like [`Extension::Replace`], but the delivery does not count under this leader.
     Suspend,
 }

@@ -212,7 +212,7 @@ impl State {
         Self { producer, previous: None, ..state }
     }
 
-    /// The same state, which also knows where the transaction that it commits starts.
+    /// A copy of this state that also knows where the transaction that it commits starts in each partition.
     pub(super) fn with_starts(&self, mut known: Starts) -> Self {
         let mut state = self.clone();
         if let Phase::Ending { committed: true, partitions, starts, .. } = &mut state.phase {

@@ -206,7 +206,7 @@ impl<'a> Model<'a> {
             && (part.image.is_whole() || part.image.replicas.iter().all(is_registered))
     }
 
-    /// The same for a move that no person has asked for.
+    /// Whether the balancer may begin a move of the partition that no person has asked for.
     pub fn is_movable(&self, at: usize) -> bool {
         self.parts[at].topic.placing != Placing::Pinned && self.is_steady(at)
     }

@@ -36,7 +36,7 @@ impl Defaults {
         self.min_in_sync_with(image, topic, topic.factor(number))
     }
 
-    /// The same for a partition with this many replicas.
+    /// How many replicas must be in sync for a leader to commit records, if its partition has this many `replicas`.
     #[must_use]
     pub fn min_in_sync_with(&self, image: &Image, topic: &TopicImage, replicas: usize) -> usize {
         let set = setting(image, topic, self.node, [MIN_IN_SYNC; 2]);

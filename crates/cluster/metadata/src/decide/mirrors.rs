@@ -50,7 +50,7 @@ fn find<'a>(image: &'a Image, name: &str) -> Result<&'a Mirror, Refusal> {
     image.mirror(name).ok_or_else(|| invalid(format!("There is no mirror '{name}'.")))
 }
 
-/// The same for one that still follows its source.
+/// Finds a mirror that still follows its source. Refuses a promoted one.
 fn following<'a>(image: &'a Image, name: &str) -> Result<&'a Mirror, Refusal> {
     match find(image, name)? {
         Mirror { stage: Stage::Opening | Stage::Promoted, .. } => {

@@ -89,7 +89,7 @@ pub(super) enum Harm {
     /// Its process crashed, which costs a synced topic nothing. But a snapshot of a running node looks the same, so a
     /// replica that stays complete leads only if no live one has more.
     Crashed,
-    /// The same on a relaxed topic. The replica stays complete only if no other one does.
+    /// Its process crashed, and the topic is relaxed. The replica stays complete only if no other one does.
     Unsynced,
     /// The last ones may be missing. If no other replica is complete, the longest of all logs leads.
     Doubt,

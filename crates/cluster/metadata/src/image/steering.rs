@@ -103,7 +103,8 @@ impl Image {
         self.lacks_second_replica_without(partition, &[])
     }
 
-    /// The same if the replicas on the `absent` nodes count as down, because they have not shown their logs.
+    /// Like [`Self::lacks_second_replica`], but the replicas on the `absent` nodes count as down, because they have
+    /// not shown their logs.
     #[must_use]
     pub fn lacks_second_replica_without(
         &self,

@@ -23,7 +23,7 @@ const SETTLE_WITHIN: Duration = Duration::from_secs(3);
 /// How often a starting node looks whether it is up to date.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
-/// The same once it has waited for [`SETTLE_WITHIN`].
+/// How often a starting node looks whether it is up to date, once it has waited for [`SETTLE_WITHIN`].
 const LOOK_LATER_EVERY: Duration = Duration::from_millis(50);
 
 impl Quorum {

@@ -87,7 +87,7 @@ struct Seen {
     gone: bool,
     /// See [`Contact::leader_version`].
     version: Option<u64>,
-    /// The same at the first fresh ping since contact was lost.
+    /// The leader's version in the first fresh ping since contact was lost.
     missed: Option<u64>,
 }
 

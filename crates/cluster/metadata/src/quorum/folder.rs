@@ -65,7 +65,7 @@ pub(super) struct Folder {
     pub(super) has_progressed: AtomicBool,
     /// Why the node has to stop, once it has to.
     pub(super) halt: watch::Sender<Option<String>>,
-    /// The same for the path of a request, which takes no lock.
+    /// Whether the node has to stop. A request reads this instead of `halt`, so that it takes no lock.
     pub(super) has_halted: AtomicBool,
 }
 

@@ -109,7 +109,7 @@ impl Guard {
         self.refuse_if(lacks, entrance, "TLS with a client certificate")
     }
 
-    /// The same for a login with a password, or with a key that follows from one.
+    /// Checks a connection before it logs in with a password, or with a key that follows from one.
     pub(super) fn check_entrance_with_password(&self, entrance: Entrance) -> Result<(), TooWeak> {
         self.check_entrance(entrance)?;
         self.refuse_if(self.config.demands.token, entrance, "a bearer token")

@@ -54,7 +54,7 @@ impl Decision {
         found.map_or_else(|other| other, |rule| Decision::Rule(rule.clone()))
     }
 
-    /// The same for a subject or a filter of subjects. `topic` is empty unless their messages are stored.
+    /// Decides about a subject or a filter of subjects. `topic` is empty unless their messages are stored.
     #[must_use]
     pub fn of_subjects(
         config: &SecurityConfig,
@@ -193,7 +193,7 @@ impl Guard {
         }
     }
 
-    /// The same with the reason.
+    /// Decides whether a principal may publish or read a subject, and gives the reason.
     #[must_use]
     pub fn explain_subjects(
         &self,
@@ -251,7 +251,7 @@ impl Guard {
                 && !self.is_revoked(caller))
     }
 
-    /// The same for a principal at an address, which may be a caller of another node.
+    /// Whether a principal at an address has a permission. The principal may be a caller of another node.
     #[must_use]
     pub fn permits_to(&self, who: (&str, IpAddr), action: Action, resource: Resource<'_>) -> bool {
         let policy = self.policy.load();
@@ -313,7 +313,7 @@ impl Guard {
         )
     }
 
-    /// The same for a name.
+    /// Decides whether a principal may publish or read a name of MQTT, and gives the reason.
     #[must_use]
     pub fn explain_names(
         &self,

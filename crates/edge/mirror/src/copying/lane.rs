@@ -155,7 +155,7 @@ impl Lane {
         self.fail_since(self.mirrors.remote.now_ms(), problem);
     }
 
-    /// The same for an attempt that has begun earlier.
+    /// Records the failure of an attempt that began at `began_ms`. The lane begins again with a comparison, after a pause.
     pub(super) fn fail_since(&mut self, began_ms: i64, problem: impl Into<String>) {
         (self.route, self.still_since, self.rests_until) = (None, None, self.now() + RETRY_PAUSE);
         self.progress.problem = Some(problem.into());
@@ -163,7 +163,7 @@ impl Lane {
         self.publish();
     }
 
-    /// The same, but the partition stops if this goes on.
+    /// Records a failure, and stops the partition if such failures go on for [`DOUBT`].
     pub(super) fn doubt(&mut self, reason: String) {
         let now = self.now();
         self.fail(&reason);

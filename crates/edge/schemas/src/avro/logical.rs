@@ -198,7 +198,7 @@ fn negate(bytes: &mut [u8]) {
     }
 }
 
-/// The same number without the bytes that only repeat its sign.
+/// Drops the leading bytes of a number that only repeat its sign.
 pub(super) fn trimmed(mut bytes: &[u8]) -> &[u8] {
     while let [first, rest @ ..] = bytes {
         if rest.is_empty() || *first != if is_negative(rest) { 0xff } else { 0 } {
@@ -209,7 +209,7 @@ pub(super) fn trimmed(mut bytes: &[u8]) -> &[u8] {
     &[0]
 }
 
-/// The same number in `size` bytes.
+/// Extends the sign of a number to `size` bytes. `None` if the number is longer.
 pub(super) fn widened(bytes: &[u8], size: usize) -> Option<Vec<u8>> {
     let mut wide = vec![if is_negative(bytes) { 0xff } else { 0 }; size.checked_sub(bytes.len())?];
     wide.extend(bytes);

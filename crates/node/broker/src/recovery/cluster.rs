@@ -72,7 +72,7 @@ pub(crate) struct Saved {
     offsets: Vec<((TopicId, i32), i64)>,
 }
 
-/// The same for look-up.
+/// What a survivor has saved, with its offsets in a map.
 struct Survivor {
     is_whole: bool,
     offsets: BTreeMap<(TopicId, i32), i64>,

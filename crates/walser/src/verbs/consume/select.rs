@@ -91,7 +91,7 @@ pub(in crate::verbs) fn matches(grep: Option<&Regex>, record: &ConsumedRecord) -
         })
 }
 
-/// The same for the record's bytes, or for the JSON that its schemas give.
+/// Whether `grep` matches the record's bytes, or the JSON that its schemas give.
 pub(super) fn matches_decoded(
     grep: Option<&Regex>,
     record: &ConsumedRecord,

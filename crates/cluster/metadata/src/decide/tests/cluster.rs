@@ -175,7 +175,7 @@ fn replica_that_lost_its_data_leaves_the_isr() {
     assert_eq!(cluster.leader_and_isr(), (2, vec![2]));
 }
 
-/// The same if the directory is not listed any more. What was in it starts again in the home
+/// A replica also loses its data if its directory is not listed any more. What was in it starts again in the home
 /// directory.
 #[test]
 fn directory_that_is_not_listed_any_more_is_lost() {

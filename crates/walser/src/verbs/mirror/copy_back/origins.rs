@@ -76,7 +76,7 @@ impl Origins {
         self.found_below().max(self.remembered)
     }
 
-    /// The same, as far as its log still shows.
+    /// The offset here below which the target has got all records, as far as its log still shows.
     fn found_below(&self) -> Offset {
         self.runs.last().map_or(self.promoted_at, |run| run.own.end)
     }
