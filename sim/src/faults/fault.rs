@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use broker::questions::Question;
-use broker::{NodeId, Service, Wish};
+use broker::{BalanceCommand, NodeId, Service};
 use client::{ClientOptions, Cluster};
 
 use super::{Kind, damage};
@@ -132,7 +132,8 @@ impl Fault {
 
     /// The operator tries once, so a node may stay drained.
     fn ask_to_serve(&self, world: &World, service: Service) -> Result<()> {
-        let question = Question::Wish(Wish::Serve(NodeId(self.node.try_into()?), service));
+        let question =
+            Question::Balance(BalanceCommand::Serve(NodeId(self.node.try_into()?), service));
         let bootstrap = world.plan.bootstrap(Site::of(self.node));
         let env = world.clients.env.clone();
 

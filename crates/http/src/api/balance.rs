@@ -1,6 +1,6 @@
 //! The placement of replicas: each node's share, the moves, and what steers them.
 
-use broker::{MoveView, NodeId, NodeView, Reason, Service, Wish};
+use broker::{BalanceCommand, MoveView, NodeId, NodeView, Reason, Service};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -115,15 +115,15 @@ pub(crate) async fn show(call: Call, Query(wanted): Query<Wanted>) -> Result<Jso
 }
 
 pub(crate) async fn rebalance(call: Call, (): ()) -> Result<()> {
-    Ok(call.agent.wish(Wish::Rebalance).await?)
+    Ok(call.agent.steer_balancer(BalanceCommand::Rebalance).await?)
 }
 
 pub(crate) async fn pause(call: Call, (): ()) -> Result<()> {
-    Ok(call.agent.wish(Wish::Pause(true)).await?)
+    Ok(call.agent.steer_balancer(BalanceCommand::Pause(true)).await?)
 }
 
 pub(crate) async fn resume(call: Call, (): ()) -> Result<()> {
-    Ok(call.agent.wish(Wish::Pause(false)).await?)
+    Ok(call.agent.steer_balancer(BalanceCommand::Pause(false)).await?)
 }
 
 pub(crate) async fn drain(call: Call, (): ()) -> Result<()> {
@@ -140,12 +140,15 @@ pub(crate) async fn remove(call: Call, (): ()) -> Result<()> {
 
 async fn serve(call: &Call, service: Service) -> Result<()> {
     let node = call.number("node")?;
-    Ok(call.agent.wish(Wish::Serve(NodeId(node), service)).await?)
+    Ok(call.agent.steer_balancer(BalanceCommand::Serve(NodeId(node), service)).await?)
 }
 
 pub(crate) async fn set_factor(call: Call, Json(wanted): Json<Factor>) -> Result<()> {
     Ok(call
         .agent
-        .wish(Wish::Factor(call.name("topic").to_owned(), wanted.replication_factor))
+        .steer_balancer(BalanceCommand::Factor(
+            call.name("topic").to_owned(),
+            wanted.replication_factor,
+        ))
         .await?)
 }

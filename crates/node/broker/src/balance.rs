@@ -21,16 +21,16 @@ use crate::cluster::Cluster;
 const SIZES_WITHIN: Duration = Duration::from_secs(5);
 const DISKS_WITHIN: Duration = Duration::from_millis(500);
 
-/// An overview counts this many planned moves,
+/// The most planned moves that an overview counts.
 const PLANNED_MAX: usize = 100_000;
 
-/// and lists this many of each kind.
+/// The most moves of each kind that an overview lists.
 const LISTED_MAX: usize = 1_000;
 
-/// What a person wants.
+/// What an operator tells the balancer to do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Wish {
+pub enum BalanceCommand {
     /// Drain a node, move its replicas away and remove it, or take either back.
     Serve(NodeId, Service),
     /// Give a topic this many replicas.
@@ -41,25 +41,25 @@ pub enum Wish {
     Pause(bool),
 }
 
-impl std::fmt::Display for Wish {
+impl std::fmt::Display for BalanceCommand {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Wish::Serve(node, Service::Serving) => write!(f, "undrain node {node}"),
-            Wish::Serve(node, Service::Drained) => write!(f, "drain node {node}"),
-            Wish::Serve(node, Service::Leaving) => write!(f, "remove node {node}"),
-            Wish::Factor(topic, factor) => {
+            BalanceCommand::Serve(node, Service::Serving) => write!(f, "undrain node {node}"),
+            BalanceCommand::Serve(node, Service::Drained) => write!(f, "drain node {node}"),
+            BalanceCommand::Serve(node, Service::Leaving) => write!(f, "remove node {node}"),
+            BalanceCommand::Factor(topic, factor) => {
                 write!(f, "replication factor {factor} for topic {topic}")
             }
-            Wish::Rebalance => f.write_str("rebalance"),
-            Wish::Pause(true) => f.write_str("pause the balancer"),
-            Wish::Pause(false) => f.write_str("resume the balancer"),
+            BalanceCommand::Rebalance => f.write_str("rebalance"),
+            BalanceCommand::Pause(true) => f.write_str("pause the balancer"),
+            BalanceCommand::Pause(false) => f.write_str("resume the balancer"),
         }
     }
 }
 
-/// Why a wish is not granted.
+/// Why a [`BalanceCommand`] has failed.
 #[derive(Debug, thiserror::Error)]
-pub enum WishRefusal {
+pub enum BalanceRefusal {
     /// The controller refused it.
     #[error(transparent)]
     Declined(#[from] Refusal),
@@ -141,19 +141,19 @@ pub(crate) struct Look {
 }
 
 impl Cluster {
-    /// Passes a wish to the controller. The moves follow in the background.
+    /// Passes a command to the controller. The moves follow in the background.
     #[env::boxed]
-    pub async fn wish(&self, wish: Wish) -> Result<(), WishRefusal> {
-        self.steer(match wish {
-            Wish::Serve(node, service) => Steer::Serve(node, service),
-            Wish::Factor(topic, factor) => Steer::SetFactor(topic, factor),
-            Wish::Rebalance => Steer::Begin(Round::Asked),
-            Wish::Pause(is_paused) => Steer::Pause(is_paused),
+    pub async fn steer_balancer(&self, command: BalanceCommand) -> Result<(), BalanceRefusal> {
+        self.steer(match command {
+            BalanceCommand::Serve(node, service) => Steer::Serve(node, service),
+            BalanceCommand::Factor(topic, factor) => Steer::SetFactor(topic, factor),
+            BalanceCommand::Rebalance => Steer::Begin(Round::Asked),
+            BalanceCommand::Pause(is_paused) => Steer::Pause(is_paused),
         })
         .await
     }
 
-    pub(crate) async fn steer(&self, steer: Steer) -> Result<(), WishRefusal> {
+    pub(crate) async fn steer(&self, steer: Steer) -> Result<(), BalanceRefusal> {
         if !self.node.image().is_upgraded() {
             let reason = match self.node.quorum.is_alone() {
                 true => "This node has no other node to share its replicas with.",
@@ -227,7 +227,7 @@ impl Cluster {
         env::blocking(look).await.ok()
     }
 
-    /// The placement and its moves. With `as_if_asked`, these include what [`Wish::Rebalance`] would add.
+    /// The placement and its moves. With `as_if_asked`, these include what [`BalanceCommand::Rebalance`] would add.
     #[env::boxed]
     pub async fn overview(&self, as_if_asked: bool) -> Overview {
         let evening = (as_if_asked || self.node.image().balancing().round.is_some())

@@ -22,7 +22,7 @@ mod tokens;
 mod vetting;
 mod waiting;
 
-pub use balance::{MoveView, NodeView, Overview, Wish, WishRefusal};
+pub use balance::{BalanceCommand, BalanceRefusal, MoveView, NodeView, Overview};
 pub use broker::Broker;
 pub use cluster::{Cluster, Elected};
 pub use condition::{Condition, Problem};

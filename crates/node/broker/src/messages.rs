@@ -102,9 +102,13 @@ async fn answer(node: &NodeMessages, message: &[u8]) -> Vec<u8> {
             Question::Overview { as_if_asked } => {
                 json(&Ok(running()?.cluster().overview(as_if_asked).await))
             }
-            Question::Wish(wish) => {
-                json(&running()?.cluster().wish(wish).await.map_err(|error| error.to_string()))
-            }
+            Question::Balance(command) => json(
+                &running()?
+                    .cluster()
+                    .steer_balancer(command)
+                    .await
+                    .map_err(|error| error.to_string()),
+            ),
             Question::PlanCluster { is_forwarded } => json(&asked()?.plan(is_forwarded).await),
             Question::RecoverCluster { survivors, newest } => {
                 json(&asked()?.recover(survivors, newest).await)

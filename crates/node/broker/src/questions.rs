@@ -43,7 +43,8 @@ pub enum Question {
         as_if_asked: bool,
     },
     /// Steer the placement. The answer is empty.
-    Wish(crate::balance::Wish),
+    #[serde(rename = "wish")]
+    Balance(crate::balance::BalanceCommand),
     /// Between nodes: what the replicas hold.
     Holdings {
         /// The node that is meant.

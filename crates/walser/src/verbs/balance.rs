@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use broker::questions::Question;
-use broker::{MoveView, NodeId, Overview, Service, Wish};
+use broker::{BalanceCommand, MoveView, NodeId, Overview, Service};
 use client::Admin;
 use env::clock::Deadline;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -25,8 +25,11 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// Moves that the table lists.
 const LISTED_MAX: usize = 50;
 
-pub(super) async fn wish(remote: &Remote, wish: Wish) -> Result<(), Failure> {
-    Node::reach(remote).await?.ask(&Question::Wish(wish)).await
+pub(super) async fn steer_balancer(
+    remote: &Remote,
+    command: BalanceCommand,
+) -> Result<(), Failure> {
+    Node::reach(remote).await?.ask(&Question::Balance(command)).await
 }
 
 async fn overview(
@@ -111,7 +114,7 @@ pub(super) async fn serve(args: &NodeArgs, service: Service) -> Result<(), Failu
     let remote = &args.remote;
     let node = args.node;
     addresses(&Admin::new(&connect(remote).await?), Some(node)).await?;
-    wish(remote, Wish::Serve(NodeId(node), service)).await?;
+    steer_balancer(remote, BalanceCommand::Serve(NodeId(node), service)).await?;
 
     let nodes = overview(remote, &remote.bootstrap_server, false).await?.nodes;
     let (leaders, is_alive) = nodes
@@ -144,15 +147,15 @@ pub(super) async fn serve(args: &NodeArgs, service: Service) -> Result<(), Failu
 pub(super) async fn rebalance(args: &RebalanceArgs) -> Result<(), Failure> {
     let remote = &args.remote;
     if args.pause || args.resume {
-        wish(remote, Wish::Pause(args.pause)).await?;
+        steer_balancer(remote, BalanceCommand::Pause(args.pause)).await?;
     } else if !args.dry_run {
-        wish(remote, Wish::Rebalance).await?;
+        steer_balancer(remote, BalanceCommand::Rebalance).await?;
     }
 
     let overview = if args.dry_run || args.pause || args.resume || args.no_wait {
         overview(remote, &remote.bootstrap_server, args.dry_run).await?
     } else {
-        // The node that took the wish knows of it.
+        // The node that took the command knows of it.
         follow(remote, &remote.bootstrap_server, async |it| !it.is_evening).await?
     };
     Ok(print(&overview, remote.output)?)

@@ -159,7 +159,11 @@ async fn alter(args: &AlterTopicArgs, dry_run: bool) -> Result<(), Failure> {
     }
 
     if let Some(factor) = args.replication_factor {
-        super::balance::wish(&args.remote, broker::Wish::Factor(name.clone(), factor)).await?;
+        super::balance::steer_balancer(
+            &args.remote,
+            broker::BalanceCommand::Factor(name.clone(), factor),
+        )
+        .await?;
         done.push(format!("replication factor {factor}"));
     }
     // Partitions last, because they cannot be taken back.

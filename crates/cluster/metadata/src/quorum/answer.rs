@@ -14,7 +14,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use super::clocks::Timing;
 use super::contact::VOTER_SILENCE;
 use super::error::QuorumError;
-use super::folder::{Kinship, Stamp};
+use super::folder::{ClusterMatch, Stamp};
 use super::join;
 use super::messages::{Appended, Ballot, Envelope, Message, Ping, Place, Pong, Reply};
 use super::node::Node;
@@ -31,31 +31,31 @@ pub(super) async fn answer(node: Arc<Node>, bytes: bytes::Bytes) -> Result<Vec<u
         return Reply::Refused { reason }.encode(None);
     }
 
-    let reply = match meet(&node, &envelope, stamp.as_ref()) {
+    let reply = match observe_peer(&node, &envelope, stamp.as_ref()) {
         _ if node.has_left.load(Ordering::Acquire) || node.folder.is_halted() => {
             return Reply::Stopping.encode(None);
         }
-        Kinship::Strangers => {
+        ClusterMatch::Different => {
             return Reply::Refused { reason: stranger(&node, &envelope) }.encode(None);
         }
-        Kinship::LeftBehind => {
+        ClusterMatch::LeftBehind => {
             Reply::Refused { reason: "the cluster was recovered without it".to_owned() }
         }
-        Kinship::Same => act(&node, &envelope, body).await?,
+        ClusterMatch::Same => act(&node, &envelope, body).await?,
     };
     reply.encode(Some(&node.folder.stamp()))
 }
 
 /// Takes in what a message says about its sender.
-fn meet(node: &Node, envelope: &Envelope, stamp: Option<&Stamp>) -> Kinship {
-    let Some(from) = envelope.from else { return Kinship::Same };
-    let kinship = node.folder.meet(Some(from), stamp);
-    if kinship == Kinship::Same {
+fn observe_peer(node: &Node, envelope: &Envelope, stamp: Option<&Stamp>) -> ClusterMatch {
+    let Some(from) = envelope.from else { return ClusterMatch::Same };
+    let cluster_match = node.folder.observe_peer(Some(from), stamp);
+    if cluster_match == ClusterMatch::Same {
         node.peers.heard(from, &envelope.address);
         node.peers.note(from, Reach::of(stamp));
         node.sessions.heard(from, node.contact.now());
     }
-    kinship
+    cluster_match
 }
 
 /// Why a message is not for this node.

@@ -37,14 +37,14 @@ pub(super) struct Stamp {
     pub(super) may_vote: bool,
 }
 
-/// How two nodes' clusters are related.
+/// Whether another node belongs to this node's cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kinship {
+pub(super) enum ClusterMatch {
     Same,
     /// A person has recovered the cluster without the other node.
     LeftBehind,
-    /// They only share a `cluster.id`.
-    Strangers,
+    /// The two clusters only share a `cluster.id`.
+    Different,
 }
 
 /// This node's folder.
@@ -193,22 +193,22 @@ impl Folder {
         self.has_halted.store(true, Ordering::Release);
     }
 
-    /// Takes in what another node says with a message or a reply.
-    pub(super) fn meet(&self, from: Option<NodeId>, stamp: Option<&Stamp>) -> Kinship {
+    /// Compares the stamp on another node's message or reply with this node's. Merges it if both are of one cluster.
+    pub(super) fn observe_peer(&self, from: Option<NodeId>, stamp: Option<&Stamp>) -> ClusterMatch {
         let mut state = self.state.lock();
         let theirs = stamp.and_then(|stamp| stamp.identity.as_ref());
         let ours = state.stored.identity.as_ref();
         if let Some(survivors) = recovered_from(ours, theirs) {
             if !survivors.contains(&self.node) {
                 self.halt(left_behind(&self.path, self.node));
-                return Kinship::Strangers;
+                return ClusterMatch::Different;
             }
         } else if let Some(survivors) = recovered_from(theirs, ours) {
             if from.is_some_and(|from| !survivors.contains(&from)) {
-                return Kinship::LeftBehind;
+                return ClusterMatch::LeftBehind;
             }
         } else if ours.zip(theirs).is_some_and(|(ours, theirs)| ours.id != theirs.id) {
-            return Kinship::Strangers;
+            return ClusterMatch::Different;
         }
 
         let mut is_news = state.adopt(theirs);
@@ -227,7 +227,7 @@ impl Folder {
         if is_news {
             self.changed.notify_one();
         }
-        Kinship::Same
+        ClusterMatch::Same
     }
 
     /// Compares the folder with what others know of it. Returns whether it turned out to be old.

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::error::QuorumError;
-use super::folder::{Folder, Kinship, Stamp};
+use super::folder::{ClusterMatch, Folder, Stamp};
 use super::messages::{self, Envelope, Message, Reply};
 use super::published::Published;
 use super::status::Reach;
@@ -294,7 +294,10 @@ impl Peers {
         let is_member =
             stamp.is_some() || !matches!(reply, Reply::Refused { .. } | Reply::Stopping);
         if is_member
-            && self.folder.as_ref().is_some_and(|it| it.meet(node, stamp.as_ref()) != Kinship::Same)
+            && self
+                .folder
+                .as_ref()
+                .is_some_and(|it| it.observe_peer(node, stamp.as_ref()) != ClusterMatch::Same)
         {
             return Err(AskError::Refused(format!(
                 "{} belongs to another cluster",

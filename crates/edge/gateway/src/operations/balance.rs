@@ -1,7 +1,7 @@
 //! The placement of replicas: showing it, draining and removing nodes, and steering the balancer.
 
 use broker::access::{Action, Resource};
-use broker::{Overview, Problem, Refusal, Wish, WishRefusal};
+use broker::{BalanceCommand, BalanceRefusal, Overview, Problem, Refusal};
 
 use crate::agent::Agent;
 use crate::error::{Kind, Result, no_such};
@@ -27,15 +27,21 @@ impl Agent {
 
     /// Steers the placement. The moves follow in the background.
     #[env::boxed]
-    pub async fn wish(&self, wish: Wish) -> Result<()> {
+    pub async fn steer_balancer(&self, command: BalanceCommand) -> Result<()> {
         self.require(Action::Alter, Resource::CLUSTER)?;
-        let subject = wish.to_string();
+        let subject = command.to_string();
         let outcome =
-            self.gateway.broker.cluster().wish(wish).await.map_err(|refusal| match refusal {
-                WishRefusal::Declined(Refusal::UnknownBroker { node }) => no_such("node", node),
-                WishRefusal::Declined(Refusal::UnknownTopic { name }) => no_such("topic", name),
-                WishRefusal::Declined(refusal) => Kind::Invalid.because(refusal),
-                WishRefusal::Unavailable(error) => error.into(),
+            self.gateway.broker.cluster().steer_balancer(command).await.map_err(|refusal| {
+                match refusal {
+                    BalanceRefusal::Declined(Refusal::UnknownBroker { node }) => {
+                        no_such("node", node)
+                    }
+                    BalanceRefusal::Declined(Refusal::UnknownTopic { name }) => {
+                        no_such("topic", name)
+                    }
+                    BalanceRefusal::Declined(refusal) => Kind::Invalid.because(refusal),
+                    BalanceRefusal::Unavailable(error) => error.into(),
+                }
             });
         self.gateway.surveyor().note_change(true);
         self.audit("Balance", &subject, outcome)

@@ -1,6 +1,6 @@
 //! `walser cluster remove`.
 
-use broker::{NodeId, Service, Wish};
+use broker::{BalanceCommand, NodeId, Service};
 use client::Admin;
 use serde_json::json;
 
@@ -32,7 +32,11 @@ pub(super) async fn run(args: &RemoveNodeArgs) -> Result<(), Failure> {
         let is_leaving = |it: &broker::Overview| {
             it.nodes.iter().any(|it| it.node.0 == node && it.service == Service::Leaving)
         };
-        balance::wish(&args.remote, Wish::Serve(NodeId(node), Service::Leaving)).await?;
+        balance::steer_balancer(
+            &args.remote,
+            BalanceCommand::Serve(NodeId(node), Service::Leaving),
+        )
+        .await?;
 
         if args.no_wait {
             return print(
@@ -42,7 +46,7 @@ pub(super) async fn run(args: &RemoveNodeArgs) -> Result<(), Failure> {
             );
         }
 
-        // Another node may learn of the wish a moment later.
+        // Another node may learn of the command a moment later.
         let has_begun = std::cell::Cell::new(false);
         let begins = env::clock::Deadline::after(KNOWN_WITHIN);
         let is_over = async |it: &broker::Overview| {
