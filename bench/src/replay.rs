@@ -111,7 +111,8 @@ pub(crate) fn run(
             let before = leaders.high_watermarks()?;
             let load = produce::Produce::new(workload, &leaders)?;
             let engine = Engine::new(workload, &leaders.addresses(connections))?;
-            finish(workload, engine.run(load, mark)?, Some((&mut leaders, &before)))
+            let (outcome, tally) = engine.run(load, mark)?;
+            finish(workload, outcome, tally, Some((&mut leaders, &before)))
         }
         Mode::EndToEnd { consumers, .. } => {
             let mut leaders = find_leaders()?;
@@ -120,15 +121,17 @@ pub(crate) fn run(
             let mut addresses = leaders.addresses(connections);
             addresses.extend(leaders.addresses(leaders.count() * consumers as usize));
             let engine = Engine::new(workload, &addresses)?;
-            finish(workload, engine.run(load, mark)?, Some((&mut leaders, &before)))
+            let (outcome, tally) = engine.run(load, mark)?;
+            finish(workload, outcome, tally, Some((&mut leaders, &before)))
         }
         Mode::Fetch { window, response_bytes, rate_max } => {
             let mut leaders = find_leaders()?;
             let starts = leaders.log_starts()?;
-            let limits = (window, response_bytes, rate_max);
-            let load = fetch::Fetch::new(workload, limits, &starts, &leaders)?;
+            let load =
+                fetch::Fetch::new(workload, window, response_bytes, rate_max, &starts, &leaders)?;
             let engine = Engine::new(workload, &leaders.addresses(connections))?;
-            let mut outcome = finish(workload, engine.run(load, mark)?, None)?;
+            let (outcome, tally) = engine.run(load, mark)?;
+            let mut outcome = finish(workload, outcome, tally, None)?;
             if workload.verify {
                 outcome.verified = Some(sample(workload, &mut leaders)?);
             }
@@ -136,13 +139,15 @@ pub(crate) fn run(
         }
         Mode::Idle => {
             let engine = Engine::new(workload, &vec![address; connections])?;
-            finish(workload, engine.run(rounds::Idle, mark)?, None)
+            let (outcome, tally) = engine.run(rounds::Idle, mark)?;
+            finish(workload, outcome, tally, None)
         }
         Mode::Groups { groups, members, .. } => {
             groups::find_coordinator(&mut Control::connect(address)?)?;
             let load = groups::Groups::new(workload, groups, members)?;
             let engine = Engine::new(workload, &vec![address; (groups * members) as usize])?;
-            finish(workload, engine.run(load, mark)?, None)
+            let (outcome, tally) = engine.run(load, mark)?;
+            finish(workload, outcome, tally, None)
         }
     }
 }
@@ -161,7 +166,8 @@ fn sample(workload: &Workload, leaders: &mut Leaders) -> Result<Verified, BenchE
 /// Verifies the outcome and refuses the run if its figures must not be used.
 fn finish(
     workload: &Workload,
-    (mut outcome, tally): (Outcome, Tally),
+    mut outcome: Outcome,
+    tally: Tally,
     produced: Option<(&mut Leaders, &[i64])>,
 ) -> Result<Outcome, BenchError> {
     let mut reasons = Vec::new();

@@ -33,7 +33,9 @@ struct Reader {
 impl Fetch {
     pub(super) fn new(
         workload: &Workload,
-        (window, response_bytes, rate_max): (u32, u32, Option<f64>),
+        window: u32,
+        response_bytes: u32,
+        rate_max: Option<f64>,
         starts: &[i64],
         leaders: &Leaders,
     ) -> Result<Self, BenchError> {

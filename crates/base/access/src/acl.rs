@@ -363,7 +363,7 @@ impl Acls {
         filter: &str,
     ) -> Option<&Acl> {
         let covers = |text| Pattern { text, user: user_of(principal), client }.covers(filter);
-        self.deciding_among((principal, address), action, |acl| acl.names().is_some_and(covers))
+        self.deciding_among(principal, address, action, |acl| acl.names().is_some_and(covers))
     }
 
     /// Whether a rule about names denies a principal to read a name, from every address and with every client id.
@@ -375,21 +375,23 @@ impl Acls {
         };
         let hides =
             |acl: &Acl| !acl.allows && acl.host == WILDCARD && acl.names().is_some_and(covers);
-        self.deciding_among((principal, [0; 4].into()), Action::Read, hides).is_some()
+        self.deciding_among(principal, [0; 4].into(), Action::Read, hides).is_some()
     }
 
     /// [`Acls::deciding_names`] for subjects. `%c` stands for nothing there, because a client's name is its own choice.
     #[must_use]
     pub fn deciding_subjects(
         &self,
-        who: (&str, IpAddr),
+        principal: &str,
+        address: IpAddr,
         action: Action,
         filter: &str,
     ) -> Option<&Acl> {
         let covers = |text| {
-            Pattern { text, user: user_of(who.0), client: "" }.covers_in::<subjects::Dots>(filter)
+            Pattern { text, user: user_of(principal), client: "" }
+                .covers_in::<subjects::Dots>(filter)
         };
-        self.deciding_among(who, action, |acl| acl.subjects().is_some_and(covers))
+        self.deciding_among(principal, address, action, |acl| acl.subjects().is_some_and(covers))
     }
 
     /// A rule with an AMQP pattern that allows an action on a name in a virtual host. Creating includes deleting, and any such
@@ -435,7 +437,8 @@ impl Acls {
 
     fn deciding_among<'a>(
         &'a self,
-        (principal, address): (&str, IpAddr),
+        principal: &str,
+        address: IpAddr,
         action: Action,
         covers: impl Fn(&'a Acl) -> bool,
     ) -> Option<&'a Acl> {

@@ -238,8 +238,11 @@ impl Cache {
                 Ok(Some(next)) => next,
                 Ok(None) => return Ok(None),
                 Err(error) => {
-                    let lack = (error, from..from.next(), Lack::List);
-                    return Err(self.shared()?.note(&folder, manifest, lack).await);
+                    let offsets = from..from.next();
+                    let shared = self.shared()?;
+                    let error =
+                        shared.note_loss(&folder, manifest, error, offsets, Lack::List).await;
+                    return Err(error);
                 }
             };
             match self.object(manifest, from..from) {
@@ -293,7 +296,7 @@ impl Shared {
         manifest: &Arc<str>,
         offset: Offset,
     ) -> Result<(), BucketError> {
-        let lack = match entry_at(folder, manifest, offset).await {
+        let (error, offsets, lack) = match entry_at(folder, manifest, offset).await {
             Ok(None) => (hole(folder, offset), offset..offset.next(), Lack::Entry),
             Ok(Some(entry)) if entry.first > offset.0 => {
                 (hole(folder, offset), offset..Offset(entry.first), Lack::Entry)
@@ -315,15 +318,17 @@ impl Shared {
             }
             Err(error) => (error, offset..offset.next(), Lack::List),
         };
-        Err(self.note(folder, manifest, lack).await)
+        Err(self.note_loss(folder, manifest, error, offsets, lack).await)
     }
 
     /// Records a loss, and returns the error for its reader.
-    async fn note(
+    async fn note_loss(
         &self,
         folder: &Folder,
         manifest: &Arc<str>,
-        (error, offsets, lack): (BucketError, Range<Offset>, Lack),
+        error: BucketError,
+        offsets: Range<Offset>,
+        lack: Lack,
     ) -> BucketError {
         let error = match error {
             BucketError::Failed(_) => error,

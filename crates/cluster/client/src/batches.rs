@@ -63,7 +63,8 @@ impl Cluster {
     #[env::boxed]
     pub async fn append(
         &self,
-        (place, topic_id): (&TopicPartition, Option<Uuid>),
+        place: &TopicPartition,
+        topic_id: Option<Uuid>,
         records: Bytes,
         acks: Acks,
     ) -> Result<Appended, AppendError> {

@@ -111,7 +111,8 @@ impl GroupMembers {
 
     pub(crate) fn attend(
         &mut self,
-        (group, now): (&str, Duration),
+        group: &str,
+        now: Duration,
         attendance: Attendance,
         records: &mut Records,
     ) -> Result<(), GroupError> {
@@ -152,12 +153,7 @@ impl GroupMembers {
     }
 
     /// Removes a member, unless it has come back on another connection. Its locks stay: it may still be at work.
-    pub(crate) fn leave(
-        &mut self,
-        group: &str,
-        (id, connection): (&str, u64),
-        records: &mut Records,
-    ) {
+    pub(crate) fn leave(&mut self, group: &str, id: &str, connection: u64, records: &mut Records) {
         self.drop_members(group, records, |it| {
             *it.member.id == *id && it.connection.is_none_or(|it| it == connection)
         });
@@ -176,7 +172,8 @@ impl GroupMembers {
     /// Takes or renews locks. Returns those that the client has now.
     pub(crate) fn lock(
         &mut self,
-        (group, now): (&str, Duration),
+        group: &str,
+        now: Duration,
         client: &Arc<str>,
         mut queues: Vec<Queue>,
         records: &mut Records,
@@ -212,7 +209,7 @@ impl GroupMembers {
     }
 
     /// Drops the members and locks that end until `now`.
-    pub(crate) fn sweep(&mut self, (group, now): (&str, Duration), records: &mut Records) {
+    pub(crate) fn sweep(&mut self, group: &str, now: Duration, records: &mut Records) {
         self.drop_members(group, records, |it| it.until <= now);
         let ended = self.locks.extract_if(.., |_, it| it.until <= now);
         records.extend(ended.map(|(queue, _)| remove(group, &Entry::Lock(queue))));

@@ -145,7 +145,8 @@ impl InternalTopic {
     /// Refuses a change that weakens the topic. With `may_omit`, a setting that `after` lacks counts as unchanged.
     pub(crate) fn check(
         &self,
-        (before, after): (&Overrides, &Overrides),
+        before: &Overrides,
+        after: &Overrides,
         may_omit: bool,
     ) -> Result<(), Refusal> {
         let is_weakened = |(key, value): &Setting| match after.get(*key) {

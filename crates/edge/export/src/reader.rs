@@ -376,7 +376,10 @@ impl Reader {
             self.busy_nodes.insert(node);
             let cluster = self.cluster.clone();
             let topic = self.topic.clone();
-            let manner = (self.options.follows, self.pausing_nodes.contains_key(&node));
+            let mode = requests::FetchMode {
+                follows: self.options.follows,
+                yields: self.pausing_nodes.contains_key(&node),
+            };
             let compares = led.iter().any(|it| self.states[it.0].is_comparing);
             let wait = if compares { Duration::ZERO } else { WAIT };
             let known = self.connections.remove(&node);
@@ -388,7 +391,7 @@ impl Reader {
                     };
                     let answer = match checks.is_empty() {
                         true => {
-                            requests::fetch(&cluster, &connection, &topic, fetches, manner, wait)
+                            requests::fetch(&cluster, &connection, &topic, fetches, mode, wait)
                                 .await
                         }
                         false => requests::epochs(&connection, &topic, checks).await,

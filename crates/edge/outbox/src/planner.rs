@@ -191,7 +191,8 @@ impl Planner {
     pub(crate) fn learn(
         &mut self,
         batch: &Batch,
-        (outcome, was_repeated): (Outcome, bool),
+        outcome: Outcome,
+        was_repeated: bool,
         verdicts: &mut Verdicts,
     ) {
         let place = batch.place();

@@ -239,7 +239,9 @@ impl Rounds<'_> {
         let mut failure = None;
         for (batch, outcome) in batches.into_iter().zip(outcomes) {
             match outcome {
-                Ok(outcome) => self.planner.learn(&batch, outcome, &mut verdicts),
+                Ok((outcome, was_repeated)) => {
+                    self.planner.learn(&batch, outcome, was_repeated, &mut verdicts)
+                }
                 Err(error) => {
                     verdicts.open.push(batch);
                     failure = Some(error);

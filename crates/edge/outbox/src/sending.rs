@@ -100,7 +100,7 @@ impl<'a> Sender<'a> {
         let mut unknown_until = None;
         let AppendError { error, blamed } = loop {
             let Err(failure) =
-                self.cluster.append((&place, batch.topic_id), records.clone(), Acks::All).await
+                self.cluster.append(&place, batch.topic_id, records.clone(), Acks::All).await
             else {
                 return Ok((Outcome::Stored, is_repeated));
             };

@@ -140,24 +140,23 @@ pub(crate) async fn nodes(call: Call, (): ()) -> Result<Json<Page<Node>>> {
         error,
     };
 
-    let page =
-        Page::of(&survey, &image.brokers().collect::<Vec<_>>(), (0, Some(PAGE_MAX)), |node| {
-            let figures = survey.nodes.get(&node.id);
-            Node {
-                id: node.id.0,
-                address: address(node),
-                rack: node.rack.clone(),
-                alive: !node.fenced,
-                role: match node.id {
-                    id if quorum.leader == Some(id) => "leader",
-                    id if quorum.voters.iter().any(|it| it.node == id) => "voter",
-                    _ => "observer",
-                },
-                leaders: figures.map_or(0, |it| it.led.partitions),
-                replicas: figures.map_or(0, |it| it.replicas),
-                disks: figures.iter().flat_map(|it| &it.disks).cloned().map(disk).collect(),
-            }
-        });
+    let page = Page::of(&survey, &image.brokers().collect::<Vec<_>>(), 0, Some(PAGE_MAX), |node| {
+        let figures = survey.nodes.get(&node.id);
+        Node {
+            id: node.id.0,
+            address: address(node),
+            rack: node.rack.clone(),
+            alive: !node.fenced,
+            role: match node.id {
+                id if quorum.leader == Some(id) => "leader",
+                id if quorum.voters.iter().any(|it| it.node == id) => "voter",
+                _ => "observer",
+            },
+            leaders: figures.map_or(0, |it| it.led.partitions),
+            replicas: figures.map_or(0, |it| it.replicas),
+            disks: figures.iter().flat_map(|it| &it.disks).cloned().map(disk).collect(),
+        }
+    });
     page.map(Json)
 }
 

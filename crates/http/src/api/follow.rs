@@ -59,7 +59,8 @@ pub(crate) async fn follow(mut call: Call, Query(wanted): Query<Wanted>) -> Resu
     let upgrade = Upgrade::of(&mut call).await?;
     let events = open(call, wanted).await?;
     if let Some(upgrade) = upgrade {
-        return Ok(upgrade.send(events.flat_map(stream::iter).map(as_message).boxed()));
+        let messages = events.flat_map(stream::iter).map(|(event, id)| as_message(event, id));
+        return Ok(upgrade.send(messages.boxed()));
     }
     Ok(event_stream(Body::from_stream(events.map(|it| Ok::<_, Infallible>(as_text(it))))))
 }
@@ -167,7 +168,7 @@ fn as_text(events: Events) -> String {
     text
 }
 
-fn as_message((event, id): (Event, Option<String>)) -> String {
+fn as_message(event: Event, id: Option<String>) -> String {
     let (name, data) = parts(event);
     [r#"{"event":""#, name, r#"","id":"#, &json!(id).to_string(), r#","data":"#, &data, "}"]
         .concat()

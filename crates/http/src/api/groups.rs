@@ -106,7 +106,7 @@ pub(crate) async fn list(call: Call, Query(listing): Query<Listing>) -> Result<J
     )?;
 
     let page =
-        Page::of(&survey, &groups, (listing.offset, listing.limit), |(group, lag, topics)| Group {
+        Page::of(&survey, &groups, listing.offset, listing.limit, |(group, lag, topics)| Group {
             name: group.name.clone(),
             kind: group.kind.clone(),
             state: group.state.clone(),

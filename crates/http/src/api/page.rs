@@ -33,7 +33,8 @@ impl<T> Page<T> {
     pub fn of<I>(
         survey: &Survey,
         all: &[I],
-        (offset, most): (usize, Option<usize>),
+        offset: usize,
+        most: Option<usize>,
         row: impl Fn(&I) -> T,
     ) -> Result<Page<T>> {
         let items = all.iter().skip(offset).take(limit(most, 100)?).map(row).collect();

@@ -157,7 +157,7 @@ async fn select(
             }),
         ],
     )?;
-    Page::of(&survey, &topics, (listing.offset, listing.limit), |it| row(it.0, it.1)).map(Json)
+    Page::of(&survey, &topics, listing.offset, listing.limit, |it| row(it.0, it.1)).map(Json)
 }
 
 pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Topic>> {
@@ -173,7 +173,7 @@ pub(crate) async fn partitions(
     let survey = call.gateway().surveyor().survey().await;
     let ids = |nodes: &[NodeId]| nodes.iter().map(|it| it.0).collect();
     let all: Vec<_> = (0..).zip(&topic.partitions).collect();
-    let page = Page::of(&survey, &all, (paging.offset, paging.limit), |&(partition, state)| {
+    let page = Page::of(&survey, &all, paging.offset, paging.limit, |&(partition, state)| {
         let extent = survey.topic(topic.id).extent(partition);
         Partition {
             partition,

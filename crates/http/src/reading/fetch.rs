@@ -92,7 +92,8 @@ impl Source {
         &self,
         term: &Term,
         count: usize,
-        (partition, offsets): (i32, Range<i64>),
+        partition: i32,
+        offsets: Range<i64>,
         is_backward: bool,
     ) -> Result<Page> {
         let is_uncommitted = self.isolation == Isolation::ReadUncommitted;

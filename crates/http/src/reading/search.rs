@@ -177,8 +177,9 @@ impl Search {
     ) -> Result<usize> {
         let partition = lane.partition;
         let count = lane.window.try_into().unwrap_or(usize::MAX);
-        let unread = (partition, lane.unread.clone());
-        let mut page = self.source.look_up(term, count, unread, self.is_backward).await?;
+        let unread = lane.unread.clone();
+        let mut page =
+            self.source.look_up(term, count, partition, unread, self.is_backward).await?;
         lane.unread = match page.rest.pop() {
             Some(rest) => rest.offsets,
             None if self.is_backward => lane.unread.start..lane.unread.start,

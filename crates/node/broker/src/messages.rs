@@ -102,13 +102,10 @@ async fn answer(node: &NodeMessages, message: &[u8]) -> Vec<u8> {
             Question::Overview { as_if_asked } => {
                 json(&Ok(running()?.cluster().overview(as_if_asked).await))
             }
-            Question::Balance(command) => json(
-                &running()?
-                    .cluster()
-                    .steer_balancer(command)
-                    .await
-                    .map_err(|error| error.to_string()),
-            ),
+            Question::Balance(command) => {
+                let outcome = running()?.cluster().steer_balancer(command).await;
+                json(&outcome.map_err(|error| error.to_string()))
+            }
             Question::PlanCluster { is_forwarded } => json(&asked()?.plan(is_forwarded).await),
             Question::RecoverCluster { survivors, newest } => {
                 json(&asked()?.recover(survivors, newest).await)

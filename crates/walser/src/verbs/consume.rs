@@ -68,8 +68,8 @@ pub(crate) async fn run(args: &ConsumeArgs) -> Result<(), Failure> {
             let whole = Position::Start..Position::End;
             let extents = ranges::between(&cluster, consumer.isolation, &places, whole).await?;
             let reader = RangeReader::new(&cluster, consumer.clone());
-            let filter = (args.grep.as_ref(), &mut printer.decoder);
-            let newest = last::newest(reader, &extents, count, filter).await?;
+            let grep = args.grep.as_ref();
+            let newest = last::newest(reader, &extents, count, grep, &mut printer.decoder).await?;
             printer.print(&newest).await?;
             if args.follow == 0 {
                 return Ok(());

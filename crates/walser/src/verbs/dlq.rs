@@ -48,7 +48,7 @@ async fn list(args: &ListLettersArgs) -> Result<(), Failure> {
     let mut rows = Rows::new(&["topic", "group", "source", "letters", "oldest", "newest"]);
     for topic in topics {
         let target = GroupTarget { topic, partition: None };
-        let mut letters = Letters::open((&cluster, &node), &target, &args.letters).await?;
+        let mut letters = Letters::open(&cluster, &node, &target, &args.letters).await?;
         let mut counts = BTreeMap::new();
         while let Some(DeadLetter { group, source, record, .. }) = letters.next().await? {
             let at = record.timestamp;
@@ -99,7 +99,7 @@ async fn dead_letter_topics(cluster: &Cluster, node: &Node) -> Result<Vec<String
 async fn show(args: &ShowLettersArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let node = Node::reach(&args.remote).await?;
-    let mut letters = Letters::open((&cluster, &node), &args.target, &args.letters).await?;
+    let mut letters = Letters::open(&cluster, &node, &args.target, &args.letters).await?;
     let mut originals = Originals::new(&cluster);
     let mut rows = Rows::new(&[
         "partition",

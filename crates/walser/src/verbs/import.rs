@@ -20,7 +20,7 @@ use env::{Disk, Env};
 use serde_json::json;
 
 use self::source::Plan;
-use super::new_folder::NewFolder;
+use super::new_folder::{NewFolder, Work};
 use crate::cli::{ImportArgs, OutputFormat};
 use crate::failure::Failure;
 use crate::output::{self, thousands};
@@ -28,8 +28,7 @@ use crate::output::{self, thousands};
 pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
     let env = Env::system();
     crate::descriptors::raise(0);
-    let into =
-        NewFolder { data: &args.data_dir, node: args.node_id, work: ("an", "import", "importing") };
+    let into = NewFolder { data: &args.data_dir, node: args.node_id, work: Work::IMPORT };
     into.check_free(&*env.disk)?;
 
     let from = listed(&*env.disk, &args.from);

@@ -47,7 +47,7 @@ async fn find(args: &FindMessagesArgs) -> Result<(), Failure> {
     let mut rows = Rows::new(&["partition", "offset", "time", "id", "tag", "keys", "value"]);
     let key = || args.key.clone().map(|key| Term::Key(key.into()));
     let term = args.id.clone().map(Term::Id).or_else(key);
-    for record in search(&args.target, &args.span, (term, args.max), matches).await? {
+    for record in search(&args.target, &args.span, term, args.max, matches).await? {
         let decoded = decoder.decode(&record).await?;
         if args.span.remote.output == OutputFormat::Json {
             let line = serde_json::to_string(&document(&record, decoded));
@@ -81,8 +81,9 @@ async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
     }
 
     let target = GroupTarget { topic: TRACE_TOPIC.to_owned(), partition: None };
-    let sought = (Some(Term::Key(args.id.clone().into())), EVENTS_MAX);
-    let found = search(&target, &args.span, sought, |record| has_key(record, &args.id)).await;
+    let term = Some(Term::Key(args.id.clone().into()));
+    let found =
+        search(&target, &args.span, term, EVENTS_MAX, |record| has_key(record, &args.id)).await;
     let events = match found {
         Err(failure)
             if matches!(failure.meaning, ExitMeaning::NotFound | ExitMeaning::Denied)
@@ -114,7 +115,8 @@ async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
 async fn search(
     target: &GroupTarget,
     span: &SpanArgs,
-    (term, max): (Option<Term>, usize),
+    term: Option<Term>,
+    max: usize,
     matches: impl Fn(&ConsumedRecord) -> bool,
 ) -> Result<Vec<ConsumedRecord>, Failure> {
     let cluster = connect(&span.remote).await?;
@@ -126,7 +128,7 @@ async fn search(
     let whole = span.from.unwrap_or(Position::Start)..span.until.unwrap_or(Position::End);
     let ranges = between(&cluster, Isolation::ReadCommitted, &places, whole).await?;
     let looked_up = match term {
-        Some(term) => indexed::search(&span.remote, &ranges, (term, max), &matches).await,
+        Some(term) => indexed::search(&span.remote, &ranges, term, max, &matches).await,
         None => None,
     };
     let is_scanned = looked_up.is_none();

@@ -19,8 +19,21 @@ use crate::failure::Failure;
 pub(super) struct NewFolder<'a> {
     pub data: &'a Path,
     pub node: i32,
-    /// What builds it, for messages and names: an article, the noun, and the participle.
-    pub work: (&'static str, &'static str, &'static str),
+    pub work: Work,
+}
+
+/// The words for the work that builds a data directory.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Work {
+    article: &'static str,
+    noun: &'static str,
+    /// Ends the name of the unfinished directory.
+    suffix: &'static str,
+}
+
+impl Work {
+    pub(super) const IMPORT: Work = Work { article: "an", noun: "import", suffix: "importing" };
+    pub(super) const RESTORE: Work = Work { article: "a", noun: "restore", suffix: "restoring" };
 }
 
 fn failed(error: impl std::fmt::Display) -> Failure {
@@ -32,7 +45,7 @@ impl NewFolder<'_> {
         PathBuf::from(format!(
             "{}.{}",
             data.display().to_string().trim_end_matches('/'),
-            self.work.2
+            self.work.suffix
         ))
     }
 
@@ -50,7 +63,7 @@ impl NewFolder<'_> {
     pub(super) fn check_free(&self, disk: &dyn Disk) -> Result<(), Failure> {
         self.check_target(disk)?;
         let unfinished = self.unfinished()?;
-        let (_, noun, _) = self.work;
+        let noun = self.work.noun;
         match disk.exists(&unfinished) {
             true => Err(Failure::usage(format!(
                 "{} is left over from an interrupted {noun}; delete it",
@@ -63,7 +76,7 @@ impl NewFolder<'_> {
     /// Checks that the data directory can be created. An unfinished one may exist, so that work can go on in it.
     pub(super) fn check_target(&self, disk: &dyn Disk) -> Result<(), Failure> {
         let data = self.data;
-        let (article, noun, _) = self.work;
+        let Work { article, noun, .. } = self.work;
 
         // `start` would take it as a list, and found an empty cluster.
         if data.as_os_str().as_encoded_bytes().contains(&b',') {

@@ -159,11 +159,8 @@ async fn alter(args: &AlterTopicArgs, dry_run: bool) -> Result<(), Failure> {
     }
 
     if let Some(factor) = args.replication_factor {
-        super::balance::steer_balancer(
-            &args.remote,
-            broker::BalanceCommand::Factor(name.clone(), factor),
-        )
-        .await?;
+        let command = broker::BalanceCommand::Factor(name.clone(), factor);
+        super::balance::steer_balancer(&args.remote, command).await?;
         done.push(format!("replication factor {factor}"));
     }
     // Partitions last, because they cannot be taken back.

@@ -237,7 +237,7 @@ impl Sender {
                 }
             };
 
-            let error = match self.cluster.append((place, None), bytes, self.options.acks).await {
+            let error = match self.cluster.append(place, None, bytes, self.options.acks).await {
                 Ok(outcome) => {
                     if let Some(known) = identity {
                         known.next_sequence = sequence::add(known.next_sequence, count);

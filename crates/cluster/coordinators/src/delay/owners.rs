@@ -41,11 +41,13 @@ impl<K: Copy + Ord> Owners<K> {
     /// Whether an owner may have one more. Near the limit, it first `read`s the owners of some `unread` keys.
     pub fn admit(
         &mut self,
-        (owner, usage): (&str, (usize, usize)),
+        owner: &str,
+        used: usize,
+        max: usize,
         unread: impl Iterator<Item = K>,
         mut read: impl FnMut(K) -> Option<String>,
     ) -> bool {
-        share::admits(usage, 1, || {
+        share::admits((used, max), 1, || {
             for key in unread.take(super::limits::OWNERS_READ_MAX) {
                 self.unread = Bound::Excluded(key);
                 if !self.by_key.contains_key(&key)

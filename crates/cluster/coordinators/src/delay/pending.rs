@@ -86,12 +86,12 @@ impl Pending {
         match note {
             Note::Half(_) => {
                 let unread = self.halves.range(self.half_owners.unread()).map(|it| *it.0);
-                self.half_owners.admit((owner, (self.halves.len(), HALVES_MAX)), unread, read)
+                self.half_owners.admit(owner, self.halves.len(), HALVES_MAX, unread, read)
             }
             Note::Recalled(_) => {
                 let unread = self.recalled.range(self.recall_owners.unread()).copied();
-                let usage = (self.recalled.len(), RECALLS_MAX);
-                self.recall_owners.admit((owner, usage), unread, |key| read(key.origin))
+                let used = self.recalled.len();
+                self.recall_owners.admit(owner, used, RECALLS_MAX, unread, |key| read(key.origin))
             }
             Note::Checked(_) | Note::Ended(..) => true,
         }

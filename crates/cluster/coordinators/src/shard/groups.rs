@@ -206,7 +206,7 @@ impl GroupShard {
             // Without the classic record, the next replay would take these for a group.
             effects.records.append(&mut self.leftovers);
             if let Some(mut member_list) = group.member_list.take() {
-                member_list.sweep((group_id, Duration::MAX), &mut effects.records);
+                member_list.sweep(group_id, Duration::MAX, &mut effects.records);
                 self.timers.cancel(&mut member_list.timer);
             }
             match group.managed.take() {

@@ -63,7 +63,7 @@ impl GroupShard {
             group.reset(&mut self.timers, wall);
         }
 
-        let outcome = perform(group.member_list.get_or_insert_default(), (id, now), call, effects);
+        let outcome = perform(group.member_list.get_or_insert_default(), id, now, call, effects);
         self.tend_member_list(id, now);
         outcome
     }
@@ -106,7 +106,7 @@ impl GroupShard {
         if let Some(member_list) = self.groups.get_mut(id).and_then(|it| it.member_list.as_mut())
             && self.timers.fires(&mut member_list.timer, now, key)
         {
-            member_list.sweep((id, now), &mut effects.records);
+            member_list.sweep(id, now, &mut effects.records);
             self.tend_member_list(id, now);
         }
     }
@@ -127,7 +127,8 @@ impl GroupShard {
 
 fn perform(
     member_list: &mut GroupMembers,
-    at: (&str, Duration),
+    group: &str,
+    now: Duration,
     call: Call,
     effects: &mut Effects,
 ) -> Result<Answer, GroupError> {
@@ -136,17 +137,17 @@ fn perform(
     let mut answer = Answer::default();
     let is_about_members = matches!(call, Call::Attend(_) | Call::Leave(..));
     match call {
-        Call::Attend(attendance) => member_list.attend(at, attendance, records)?,
-        Call::Leave(id, connection) => member_list.leave(at.0, (&id, connection), records),
+        Call::Attend(attendance) => member_list.attend(group, now, attendance, records)?,
+        Call::Leave(id, connection) => member_list.leave(group, &id, connection, records),
         Call::Members | Call::Guests => {
             let own = member_list.of_kind(call == Call::Guests);
             answer.members = own.map(|it| it.0.clone()).collect();
         }
         Call::Filters => answer.filters = member_list.filters(),
         Call::Lock(client, queues) => {
-            answer.locked = member_list.lock(at, &client, queues, records);
+            answer.locked = member_list.lock(group, now, &client, queues, records);
         }
-        Call::Unlock(client, queues) => member_list.unlock(at.0, &client, queues, records),
+        Call::Unlock(client, queues) => member_list.unlock(group, &client, queues, records),
         Call::Commit(_) => {}
     }
 

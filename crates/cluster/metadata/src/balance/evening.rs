@@ -86,8 +86,11 @@ fn level(model: &mut Model<'_>, mut members: Vec<usize>, reason: Reason, percent
                 return None;
             }
             searches += 1;
-            let at = choose(model, pair, reason, searches * CHOICES_MAX);
-            fruitless.extend(at.is_none().then_some(pair));
+            let (from, to) = pair;
+            let at = choose(model, from, to, reason, searches * CHOICES_MAX);
+            if at.is_none() {
+                fruitless.insert(pair);
+            }
             Some((at?, pair))
         });
         let Some((at, (from, to))) = found else { return };
@@ -98,7 +101,8 @@ fn level(model: &mut Model<'_>, mut members: Vec<usize>, reason: Reason, percent
 /// The best replica to move between two hosts. It is one of a topic that `to` has too little of.
 fn choose(
     model: &mut Model<'_>,
-    (from, to): (usize, usize),
+    from: usize,
+    to: usize,
     reason: Reason,
     start: usize,
 ) -> Option<usize> {

@@ -46,7 +46,7 @@ pub(super) fn alter(
 
     if let ConfigResource::Topic(name) = resource {
         if let Some(row) = image.topic(name).and_then(|topic| InternalTopic::of(topic)) {
-            row.check((&before, &after), matches!(alteration.change, ConfigChange::Replace(_)))?;
+            row.check(&before, &after, matches!(alteration.change, ConfigChange::Replace(_)))?;
             row.enforce(&mut after);
         }
         let is_internal = image.topic(name).is_some_and(|topic| topic.internal);

@@ -50,7 +50,8 @@ pub(super) fn begin(
     view: View<'_>,
     id: TopicId,
     number: i32,
-    (start, epoch): (i64, i32),
+    start: i64,
+    epoch: i32,
 ) -> Vec<MetadataRecord> {
     let Ok((topic, _)) = find(view.image, id, number) else { return Vec::new() };
     let mirror = MirroredPartition {

@@ -254,8 +254,9 @@ fn adopt(draft: &mut Draft, name: &str, it: &Adoption, random: &dyn Random) -> R
 
     let view = draft.view();
     let added = (0..).zip(&it.partitions).skip(known);
-    let records =
-        added.flat_map(|(number, from)| mirror_steps::begin(view, id, number, *from)).collect();
+    let records = added
+        .flat_map(|(number, &(start, epoch))| mirror_steps::begin(view, id, number, start, epoch))
+        .collect();
     draft.write(records);
     Ok(())
 }

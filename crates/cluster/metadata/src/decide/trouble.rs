@@ -32,8 +32,8 @@ pub(super) fn report(draft: &mut Draft, node: NodeId, trouble: &Trouble) -> Resu
             });
             Vec::new()
         }
-        Trouble::Damaged { topic, partition, intact } => {
-            copy_anew(draft.view(), node, *topic, *partition, *intact)?
+        Trouble::Damaged { topic, partition, intact: (intact, epoch) } => {
+            copy_anew(draft.view(), node, *topic, *partition, *intact, *epoch)?
         }
     };
     draft.write(records);
@@ -63,7 +63,8 @@ fn copy_anew(
     node: NodeId,
     id: TopicId,
     number: i32,
-    (intact, epoch): (NodeId, i64),
+    intact: NodeId,
+    epoch: i64,
 ) -> Result<Vec<MetadataRecord>, Refusal> {
     let (topic, partition) = find(view.image, id, number)?;
     let is_alive = !crate::decide::checks::check_epoch(view.image, intact, epoch)?.fenced;

@@ -167,6 +167,7 @@ fn decide_subjects<'a>(
     action: Action,
     (filter, topic): (&str, &str),
 ) -> Result<&'a Acl, Decision> {
+    let (principal, address) = who;
     let of_topic = match decide(config, acls, who, action, Resource::topic(topic)) {
         of_topic @ (Err(Decision::Open | Decision::SuperUser) | Ok(Acl { allows: false, .. })) => {
             return of_topic;
@@ -174,7 +175,7 @@ fn decide_subjects<'a>(
         Err(Decision::Uncovered) if acls.cover_subjects(filter) => Err(Decision::NoRule),
         of_topic => of_topic,
     };
-    acls.deciding_subjects(who, action, filter).map_or(of_topic, Ok)
+    acls.deciding_subjects(principal, address, action, filter).map_or(of_topic, Ok)
 }
 
 impl Guard {

@@ -92,7 +92,7 @@ impl Reader {
             &connection,
             &self.topic,
             wanted,
-            (false, false),
+            requests::FetchMode::default(),
             Duration::ZERO,
         )
         .await?;

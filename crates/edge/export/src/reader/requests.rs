@@ -47,23 +47,32 @@ pub(super) async fn epochs(
     }
 }
 
+/// How much a fetch asks for.
+#[derive(Clone, Copy, Default)]
+pub(super) struct FetchMode {
+    /// The export follows the topic, so the node may collect some bytes before it answers.
+    pub(super) follows: bool,
+    /// The node asks for pauses, so the fetch takes the smallest size.
+    pub(super) yields: bool,
+}
+
 /// Without a `wait`, an empty answer means that there are no records, and not that they are on their way from a bucket.
 pub(super) async fn fetch(
     cluster: &Cluster,
     connection: &Connection,
     topic: &Topic,
     partitions: Vec<FetchPartition>,
-    (follows, yields): (bool, bool),
+    mode: FetchMode,
     wait: Duration,
 ) -> Result<Answer, ClientError> {
     let newest = connection.version::<FetchRequest>()?;
     // By id, a fetch cannot reach a new topic with the same name.
     let version = if topic.id.is_some() { newest } else { newest.min(FETCH_BY_NAME) };
     let topic_id = topic.id.unwrap_or_default();
-    let share = if yields { 0 } else { FETCH_BYTES / cluster.info().brokers.len().max(1) };
+    let share = if mode.yields { 0 } else { FETCH_BYTES / cluster.info().brokers.len().max(1) };
     let request = FetchRequest {
         max_wait_ms: i32::try_from(wait.as_millis()).unwrap_or(i32::MAX),
-        min_bytes: if follows { FOLLOW_BYTES_MIN } else { 1 },
+        min_bytes: if mode.follows { FOLLOW_BYTES_MIN } else { 1 },
         max_bytes: i32::try_from(share.max(FETCH_BYTES_MIN)).unwrap_or(i32::MAX),
         isolation_level: 1,
         topics: vec![FetchTopic { topic: (&*topic.name).into(), topic_id, partitions }],

@@ -111,9 +111,8 @@ async fn compare(round: &Round<'_>) -> Result<Vec<Check>, ClientError> {
 }
 
 async fn deleted_records(round: &Round<'_>, places: &[TopicPartition]) -> Vec<Check> {
-    let at = |cluster, spec| {
-        offsets(cluster, places.iter().cloned(), (spec, Isolation::ReadUncommitted))
-    };
+    let at =
+        |cluster, spec| offsets(cluster, places.iter().cloned(), spec, Isolation::ReadUncommitted);
     let their_starts = at(&round.source.cluster, OffsetSpec::Earliest).await;
     let our_starts = at(&round.own, OffsetSpec::Earliest).await;
     let our_ends = at(&round.own, OffsetSpec::Latest).await;
@@ -149,11 +148,16 @@ async fn of_groups(
     round: &Round<'_>,
     places: &[TopicPartition],
 ) -> Result<Vec<Check>, ClientError> {
-    let latest = (OffsetSpec::Latest, Isolation::ReadUncommitted);
     let groups = Groups {
         round,
         topics: places.iter().map(|place| place.topic.clone()).collect(),
-        source_ends: offsets(&round.source.cluster, places.iter().cloned(), latest).await,
+        source_ends: offsets(
+            &round.source.cluster,
+            places.iter().cloned(),
+            OffsetSpec::Latest,
+            Isolation::ReadUncommitted,
+        )
+        .await,
     };
     let theirs = round.theirs().list_groups_of(true).await?;
     let mut ours = Admin::new(&round.own).list_groups().await?;

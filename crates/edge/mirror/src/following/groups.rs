@@ -84,12 +84,9 @@ pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) ->
     let places = BTreeSet::from_iter(
         read.iter().flatten().flatten().map(|it| it.place.clone()).filter(is_copied),
     );
-    let ends = offsets(
-        &round.own,
-        places.iter().cloned(),
-        (OffsetSpec::Latest, Isolation::ReadUncommitted),
-    )
-    .await;
+    let ends =
+        offsets(&round.own, places.iter().cloned(), OffsetSpec::Latest, Isolation::ReadUncommitted)
+            .await;
 
     let mut followed = Followed { problems: Vec::new(), is_whole: ends.len() == places.len() };
     let copying = groups.iter().zip(read).map(|(group, theirs)| {

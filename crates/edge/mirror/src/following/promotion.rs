@@ -77,8 +77,13 @@ async fn unseal_moved(round: &Round<'_>, sealed: &[Sealed]) -> Result<bool, Stri
 
 async fn source_ends(round: &Round<'_>, sealed: &[Sealed]) -> HashMap<TopicPartition, Offset> {
     let places = Vec::from_iter(sealed.iter().map(|it| it.0.clone()));
-    let latest = (OffsetSpec::Latest, Isolation::ReadUncommitted);
-    offsets(&round.source.cluster, places.into_iter(), latest).await
+    offsets(
+        &round.source.cluster,
+        places.into_iter(),
+        OffsetSpec::Latest,
+        Isolation::ReadUncommitted,
+    )
+    .await
 }
 
 /// Kafka confirms a record with `acks=1` before any reader can have it. The end of the present epoch includes such records.

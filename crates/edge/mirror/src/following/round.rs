@@ -53,7 +53,8 @@ impl Round<'_> {
 pub(super) async fn offsets(
     cluster: &Cluster,
     places: impl Iterator<Item = TopicPartition> + Send,
-    (at, isolation): (OffsetSpec, Isolation),
+    at: OffsetSpec,
+    isolation: Isolation,
 ) -> HashMap<TopicPartition, Offset> {
     let wanted = Vec::from_iter(places.map(|it| (it, at)));
     let listed = Admin::new(cluster).list_offsets_now(isolation, &wanted).await;

@@ -100,7 +100,8 @@ async fn adopt(round: &Round<'_>, theirs: &Topic) -> Result<(), String> {
         let starts = offsets(
             &round.source.cluster,
             places.into_iter(),
-            (OffsetSpec::Earliest, Isolation::ReadUncommitted),
+            OffsetSpec::Earliest,
+            Isolation::ReadUncommitted,
         )
         .await;
 

@@ -49,7 +49,7 @@ fn a_refused_row_holds_up_only_its_key_and_every_key_keeps_its_order() {
                         Outcome::Stored
                     }
                 };
-                planner.learn(batch, (outcome, false), &mut verdicts);
+                planner.learn(batch, outcome, false, &mut verdicts);
             }
 
             held.extend(verdicts.held);
@@ -99,14 +99,12 @@ fn rows_that_cannot_be_sent_are_held_with_their_followers() {
 #[test]
 fn a_sequence_number_that_may_be_used_is_never_given_to_other_rows() {
     let refused = || Outcome::AllRefused("denied".to_owned());
-    for (answer, is_kept) in [
-        ((refused(), false), true),
-        ((refused(), true), false),
-        ((Outcome::Outdated, false), false),
-    ] {
+    for (outcome, was_repeated, is_kept) in
+        [(refused(), false, true), (refused(), true, false), (Outcome::Outdated, false, false)]
+    {
         let mut planner = Planner::default();
         let (batches, mut verdicts) = planner.plan(PRODUCER, &[row(1, "a", 1)], &topics(1));
-        planner.learn(&batches[0], answer, &mut verdicts);
+        planner.learn(&batches[0], outcome, was_repeated, &mut verdicts);
         assert_eq!(planner.producer().is_some(), is_kept);
     }
 }

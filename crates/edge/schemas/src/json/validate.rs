@@ -106,7 +106,7 @@ impl<'a> Validator<'a> {
                 self.check(at.to(if holds { *then } else { *otherwise }), value, marks, depth)
             }
             Kind::Contains { id, min, max } => {
-                self.contains(at.to(*id), (*min, *max), value, marks, depth)
+                self.contains(at.to(*id), *min, *max, value, marks, depth)
             }
             Kind::PropertyNames(id) => self.names(at.to(*id), value, depth),
             Kind::Unevaluated { inner, properties, items } => {
@@ -305,7 +305,8 @@ impl<'a> Validator<'a> {
     fn contains(
         &mut self,
         at: At<'a>,
-        (min, max): (u64, u64),
+        min: u64,
+        max: u64,
         value: &Value,
         marks: &mut Marks,
         depth: usize,

@@ -11,7 +11,7 @@ use super::row::Metric;
 pub fn dashboard(more: &[&'static Metric]) -> Value {
     let shown = all(more).into_iter().filter_map(|metric| Some((metric, metric.panel?)));
     let panels: Vec<_> =
-        shown.enumerate().map(|(at, (metric, look))| panel(at, metric, look)).collect();
+        shown.enumerate().map(|(at, (metric, (title, by)))| panel(at, metric, title, by)).collect();
     json!({
         "uid": "walser",
         "title": "Walser",
@@ -31,7 +31,7 @@ fn source() -> Value {
     json!({ "type": "prometheus", "uid": "${source}" })
 }
 
-fn panel(at: usize, metric: &Metric, (title, by): (&str, &str)) -> Value {
+fn panel(at: usize, metric: &Metric, title: &str, by: &str) -> Value {
     let series = format!(r#"{}{{job="$job"}}"#, sample_name(metric));
     let rate = format!("rate({series}[$__rate_interval])");
     let unit = |of_bytes| if metric.name.ends_with("_bytes") { of_bytes } else { "short" };

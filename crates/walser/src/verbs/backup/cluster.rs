@@ -21,7 +21,7 @@ use crate::cli::OutputFormat;
 use crate::cli::backup::RestoreArgs;
 use crate::failure::Failure;
 use crate::output::{self, Rows, size};
-use crate::verbs::new_folder::NewFolder;
+use crate::verbs::new_folder::{NewFolder, Work};
 
 const NOTE_FILE: &str = "restore.json";
 const NOTE_BYTES_MAX: u64 = 64 << 20;
@@ -56,8 +56,7 @@ pub(super) async fn restore(
 ) -> Result<(), Failure> {
     let env = Env::system();
     let disk = &*env.disk;
-    let into =
-        NewFolder { data: &args.data_dir, node: args.node_id, work: ("a", "restore", "restoring") };
+    let into = NewFolder { data: &args.data_dir, node: args.node_id, work: Work::RESTORE };
     let earlier = Note::read(disk, &into.unfinished()?);
 
     let id = args.id.as_deref().or(earlier.as_ref().map(|it| &*it.backup));

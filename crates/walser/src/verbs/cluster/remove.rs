@@ -32,11 +32,8 @@ pub(super) async fn run(args: &RemoveNodeArgs) -> Result<(), Failure> {
         let is_leaving = |it: &broker::Overview| {
             it.nodes.iter().any(|it| it.node.0 == node && it.service == Service::Leaving)
         };
-        balance::steer_balancer(
-            &args.remote,
-            BalanceCommand::Serve(NodeId(node), Service::Leaving),
-        )
-        .await?;
+        let command = BalanceCommand::Serve(NodeId(node), Service::Leaving);
+        balance::steer_balancer(&args.remote, command).await?;
 
         if args.no_wait {
             return print(

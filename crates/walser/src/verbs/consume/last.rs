@@ -19,7 +19,8 @@ pub(super) async fn newest(
     mut reader: RangeReader,
     extents: &Ranges,
     count: u32,
-    (grep, decoder): (Option<&Regex>, &mut Decoder),
+    grep: Option<&Regex>,
+    decoder: &mut Decoder,
 ) -> Result<Vec<ConsumedRecord>, Failure> {
     let wanted = count as usize;
     let mut newest = Vec::new();

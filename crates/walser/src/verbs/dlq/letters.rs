@@ -22,7 +22,8 @@ pub(super) struct Letters<'a> {
 
 impl<'a> Letters<'a> {
     pub async fn open(
-        (cluster, node): (&Cluster, &Node),
+        cluster: &Cluster,
+        node: &Node,
         target: &GroupTarget,
         filters: &'a LetterArgs,
     ) -> Result<Letters<'a>, Failure> {

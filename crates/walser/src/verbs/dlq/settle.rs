@@ -36,7 +36,7 @@ pub(super) async fn run(args: &SettleArgs, action: Action<'_>) -> Result<(), Fai
         existing(&cluster, topic).await?;
     }
     let node = Node::reach(&args.remote).await?;
-    let letters = Letters::open((&cluster, &node), &args.target, &args.letters).await?;
+    let letters = Letters::open(&cluster, &node, &args.target, &args.letters).await?;
     let settlement = Settlement::begin(&cluster, action, args.dry_run).await?;
     let mut run = Run { args, action, cluster, letters, settlement, node };
     let outcomes = [run.take_all().await, run.save().await, run.report()];

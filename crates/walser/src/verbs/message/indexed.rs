@@ -25,7 +25,8 @@ const PAGED_RECORDS_MAX: usize = 20_000;
 pub(super) async fn search(
     remote: &Remote,
     ranges: &Ranges,
-    (term, max): (Term, usize),
+    term: Term,
+    max: usize,
     matches: impl Fn(&ConsumedRecord) -> bool,
 ) -> Option<Vec<ConsumedRecord>> {
     let topic = &ranges.first_key_value()?.0.topic;

@@ -121,8 +121,7 @@ impl Sender {
     async fn append(&self, place: &TopicPartition, batches: &[Bytes]) -> Result<(), Failure> {
         for batch in batches {
             let mut backoff = Backoff::new(self.target.env(), PAUSE_MIN, PAUSE_MAX, RETRIES_FOR);
-            while let Err(failure) =
-                self.target.append((place, None), batch.clone(), Acks::All).await
+            while let Err(failure) = self.target.append(place, None, batch.clone(), Acks::All).await
             {
                 self.target.forget_topic(&place.topic);
                 if !failure.error.is_retriable() || !backoff.wait().await {
