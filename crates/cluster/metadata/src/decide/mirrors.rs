@@ -50,7 +50,7 @@ fn find<'a>(image: &'a Image, name: &str) -> Result<&'a Mirror, Refusal> {
     image.mirror(name).ok_or_else(|| invalid(format!("There is no mirror '{name}'.")))
 }
 
-/// The same for one that still follows its source.
+/// Finds a mirror that still follows its source. Refuses a promoted one.
 fn following<'a>(image: &'a Image, name: &str) -> Result<&'a Mirror, Refusal> {
     match find(image, name)? {
         Mirror { stage: Stage::Opening | Stage::Promoted, .. } => {
@@ -254,8 +254,9 @@ fn adopt(draft: &mut Draft, name: &str, it: &Adoption, random: &dyn Random) -> R
 
     let view = draft.view();
     let added = (0..).zip(&it.partitions).skip(known);
-    let records =
-        added.flat_map(|(number, from)| mirror_steps::begin(view, id, number, *from)).collect();
+    let records = added
+        .flat_map(|(number, &(start, epoch))| mirror_steps::begin(view, id, number, start, epoch))
+        .collect();
     draft.write(records);
     Ok(())
 }

@@ -54,7 +54,7 @@ impl Decision {
         found.map_or_else(|other| other, |rule| Decision::Rule(rule.clone()))
     }
 
-    /// The same for a subject or a filter of subjects. `topic` is empty unless their messages are stored.
+    /// Decides about a subject or a filter of subjects. `topic` is empty unless their messages are stored.
     #[must_use]
     pub fn of_subjects(
         config: &SecurityConfig,
@@ -167,6 +167,7 @@ fn decide_subjects<'a>(
     action: Action,
     (filter, topic): (&str, &str),
 ) -> Result<&'a Acl, Decision> {
+    let (principal, address) = who;
     let of_topic = match decide(config, acls, who, action, Resource::topic(topic)) {
         of_topic @ (Err(Decision::Open | Decision::SuperUser) | Ok(Acl { allows: false, .. })) => {
             return of_topic;
@@ -174,7 +175,7 @@ fn decide_subjects<'a>(
         Err(Decision::Uncovered) if acls.cover_subjects(filter) => Err(Decision::NoRule),
         of_topic => of_topic,
     };
-    acls.deciding_subjects(who, action, filter).map_or(of_topic, Ok)
+    acls.deciding_subjects(principal, address, action, filter).map_or(of_topic, Ok)
 }
 
 impl Guard {
@@ -193,7 +194,7 @@ impl Guard {
         }
     }
 
-    /// The same with the reason.
+    /// Decides whether a principal may publish or read a subject, and gives the reason.
     #[must_use]
     pub fn explain_subjects(
         &self,
@@ -251,7 +252,7 @@ impl Guard {
                 && !self.is_revoked(caller))
     }
 
-    /// The same for a principal at an address, which may be a caller of another node.
+    /// Whether a principal at an address has a permission. The principal may be a caller of another node.
     #[must_use]
     pub fn permits_to(&self, who: (&str, IpAddr), action: Action, resource: Resource<'_>) -> bool {
         let policy = self.policy.load();
@@ -313,7 +314,7 @@ impl Guard {
         )
     }
 
-    /// The same for a name.
+    /// Decides whether a principal may publish or read a name of MQTT, and gives the reason.
     #[must_use]
     pub fn explain_names(
         &self,
