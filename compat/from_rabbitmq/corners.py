@@ -144,10 +144,10 @@ def limited_keys(lab: Lab) -> None:
     expect("the first copy of an MQTT message", take(channel, "all")[2], "plant/own")
     device.disconnect()
 
-    def policy_status(key: str) -> int:
-        return server.ask("PUT policies/%2F/keys", {"pattern": "^none$", "definition": {"dead-letter-routing-key": key}}, login).status
-
-    expect("a policy with a denied key for dead letters", policy_status("plant.other"), 401)
+    # The arguments of a queue can name another exchange than the policy.
+    for exchange in ({}, {"dead-letter-exchange": "amq.fanout"}):
+        policy = {"pattern": "^none$", "definition": exchange | {"dead-letter-routing-key": "plant.other"}}
+        expect(f"a policy with a denied key and {exchange}", server.ask("PUT policies/%2F/keys", policy, login).status, 401)
     expect("publishing where no key is allowed", server.attempt(lambda it: send(it, "closed", "", "forged"), login), "403")
     expect("the denials of the import", [it["name"] for it in lab.walser("acl", "list", "ann") if "closed" in it["name"]] != [], True)
 
@@ -155,6 +155,14 @@ def limited_keys(lab: Lab) -> None:
     server.api("DELETE users/ann")
     server.api("PUT users/ann", user)
     expect("the topic permissions of the new user", len(server.api("GET topic-permissions/%2F/ann")), 2)
+
+    # So would a pattern for all users.
+    lab.walser("acl", "allow", "*", "--write", "--topic=amqp:/.*")
+    server.api("PUT users/bob", user)
+    server.api("PUT topic-permissions/%2F/bob", {"exchange": "amq.topic", "write": "^bob", "read": ".*"})
+    server.api("DELETE users/bob")
+    server.api("PUT users/bob", user)
+    expect("the topic permissions beside a pattern for all", len(server.api("GET topic-permissions/%2F/bob")), 1)
 
 
 def operator_closes(lab: Lab) -> None:

@@ -9,7 +9,7 @@ use broker::internal::NOTIFY_TOPIC;
 use gateway::{Kind, Result};
 use ledger::{Figures, Reply, Request};
 use templates::limits::{ALL_VERSIONS_MAX, APPS_MAX};
-use templates::{ConsentKind, Definition, Rendering, Secret, Wish, check_name};
+use templates::{CatalogRequest, ConsentKind, Definition, Rendering, Secret, check_name};
 
 use crate::driver::client::{LedgerClient, unexpected};
 use crate::failure::{Outcome, invalid, missing};
@@ -92,13 +92,13 @@ impl NotifyAgent {
     /// Deletes an application with its templates, users and messages.
     pub async fn delete_notify_app(&self, app: &str) -> Outcome<()> {
         self.app(Action::Delete, app)?;
-        self.change_catalog("DeleteNotifyApp", app, Wish::DeleteApp(app.to_owned())).await
+        self.change_catalog("DeleteNotifyApp", app, CatalogRequest::DeleteApp(app.to_owned())).await
     }
 
     /// Ends all tokens of an application's users.
     pub async fn end_user_tokens(&self, app: &str) -> Outcome<()> {
         self.app(Action::Alter, app)?;
-        self.change_catalog("EndUserTokens", app, Wish::EndTokens(app.to_owned())).await
+        self.change_catalog("EndUserTokens", app, CatalogRequest::EndTokens(app.to_owned())).await
     }
 
     /// The channels that an application may use. It need not exist yet.
@@ -153,10 +153,10 @@ impl NotifyAgent {
 
         let mut secret = Secret([0; 32]);
         self.gateway().env().random.fill(&mut secret.0);
-        let wish = Wish::Put(app.to_owned(), name.to_owned(), definition, secret);
-        ledgers.catalog().decide(&wish).map_err(invalid)?;
+        let request = CatalogRequest::Put(app.to_owned(), name.to_owned(), definition, secret);
+        ledgers.catalog().decide(&request).map_err(invalid)?;
         Box::pin(self.ensure_ledgers()).await?;
-        self.change_catalog("PutTemplate", &format!("{app}/{name}"), wish).await?;
+        self.change_catalog("PutTemplate", &format!("{app}/{name}"), request).await?;
         show(&*ledgers.template(app, name)?, None)
     }
 
@@ -167,7 +167,7 @@ impl NotifyAgent {
         self.change_catalog(
             "DeleteTemplate",
             &format!("{app}/{name}"),
-            Wish::DeleteTemplate(app.to_owned(), name.to_owned()),
+            CatalogRequest::DeleteTemplate(app.to_owned(), name.to_owned()),
         )
         .await
     }
@@ -216,9 +216,14 @@ impl NotifyAgent {
     }
 
     /// Returns once all live nodes know the change.
-    async fn change_catalog(&self, change: &str, subject: &str, wish: Wish) -> Outcome<()> {
+    async fn change_catalog(
+        &self,
+        change: &str,
+        subject: &str,
+        request: CatalogRequest,
+    ) -> Outcome<()> {
         let changing = async {
-            Box::pin(self.ledgers().remote.node().change_catalog(wish))
+            Box::pin(self.ledgers().remote.node().change_catalog(request))
                 .await?
                 .map_err(|it| Kind::Invalid.because(it))?;
             self.ledgers.remote.spread_metadata().await;

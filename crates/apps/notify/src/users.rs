@@ -106,8 +106,9 @@ impl NotifyAgent {
         }
 
         let tag = tokens::tag(&person.app, &person.user);
-        let wish = templates::Wish::EndTokensOf(person.app.name.clone(), tag, remote.now_ms());
-        Box::pin(remote.node().change_catalog(wish)).await?.map_err(gateway::unavailable)?;
+        let request =
+            templates::CatalogRequest::EndTokensOf(person.app.name.clone(), tag, remote.now_ms());
+        Box::pin(remote.node().change_catalog(request)).await?.map_err(gateway::unavailable)?;
         remote.spread_metadata().await;
         Ok(())
     }

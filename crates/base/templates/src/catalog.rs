@@ -77,7 +77,7 @@ pub type UserTag = [u8; 16];
 
 /// What a caller asks the controller for. Each names an application first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Wish {
+pub enum CatalogRequest {
     /// Stores a template's definition. The secret is for an application that does not exist yet.
     Put(String, String, Definition, Secret),
     /// Deletes a template.
@@ -180,21 +180,25 @@ impl Catalog {
         (self.last_id as usize).saturating_sub(self.apps.len() + self.templates.len())
     }
 
-    /// The changes that fulfil a wish. Deleting what does not exist needs none.
-    pub fn decide(&self, wish: &Wish) -> Result<Vec<Change>, String> {
+    /// The changes that fulfil a request. Deleting what does not exist needs none.
+    pub fn decide(&self, request: &CatalogRequest) -> Result<Vec<Change>, String> {
         let delete = |it: &Arc<Template>| Change::NoTemplate(it.id);
-        Ok(match wish {
-            Wish::Put(app, name, definition, secret) => {
+        Ok(match request {
+            CatalogRequest::Put(app, name, definition, secret) => {
                 return self.put(app, name, definition, *secret);
             }
-            Wish::DeleteTemplate(app, name) => Vec::from_iter(self.template(app, name).map(delete)),
-            Wish::DeleteApp(app) => self
+            CatalogRequest::DeleteTemplate(app, name) => {
+                Vec::from_iter(self.template(app, name).map(delete))
+            }
+            CatalogRequest::DeleteApp(app) => self
                 .templates(app)
                 .map(delete)
                 .chain(self.app(app).map(|_| Change::NoApp(app.clone())))
                 .collect(),
-            Wish::EndTokensOf(app, user, now_ms) => return self.erase(app, *user, *now_ms),
-            Wish::EndTokens(app) => Vec::from_iter(self.app(app).map(|it| {
+            CatalogRequest::EndTokensOf(app, user, now_ms) => {
+                return self.erase(app, *user, *now_ms);
+            }
+            CatalogRequest::EndTokens(app) => Vec::from_iter(self.app(app).map(|it| {
                 Change::App(App { token_epoch: it.token_epoch.wrapping_add(1), ..App::clone(it) })
             })),
         })
@@ -209,7 +213,7 @@ impl Catalog {
     fn erase(&self, app: &str, user: UserTag, now_ms: i64) -> Result<Vec<Change>, String> {
         let oldest = now_ms.saturating_sub_unsigned(TOKEN_MS_MAX);
         if self.erasures.values().filter(|time| **time >= oldest).count() >= ERASURES_MAX {
-            return self.decide(&Wish::EndTokens(app.to_owned()));
+            return self.decide(&CatalogRequest::EndTokens(app.to_owned()));
         }
 
         // Tokens name the erasure that they follow, so each erasure of a user needs a time of its own.

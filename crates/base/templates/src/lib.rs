@@ -10,6 +10,6 @@ pub mod limits;
 mod tests;
 mod times;
 
-pub use catalog::{App, Catalog, Change, Secret, Template, UserTag, Wish};
+pub use catalog::{App, Catalog, CatalogRequest, Change, Secret, Template, UserTag};
 pub use definition::{BadField, ConsentKind, Definition, FilledField, Rendering};
 pub use field::{FieldType, TemplateField, check_line, check_name};

@@ -76,8 +76,8 @@ fn a_value_is_never_read_as_a_placeholder() {
 #[test]
 fn versions_grow_and_ids_are_never_used_twice() {
     let mut catalog = Catalog::default();
-    let mut wish = |wish: Wish| {
-        catalog.decide(&wish)?.iter().for_each(|it| catalog.apply(it));
+    let mut request = |request: CatalogRequest| {
+        catalog.decide(&request)?.iter().for_each(|it| catalog.apply(it));
         let mut rebuilt = Catalog::default();
         catalog.to_changes().for_each(|it| rebuilt.apply(&it));
         assert_eq!(rebuilt, catalog);
@@ -87,16 +87,16 @@ fn versions_grow_and_ids_are_never_used_twice() {
         ))
     };
 
-    let put = |definition| Wish::Put("a".into(), "t".into(), definition, Secret([1; 32]));
-    assert_eq!(wish(put(definition(&[]))), Ok((Some((2, 1, false)), 0)));
-    assert_eq!(wish(put(definition(&[]))), Ok((Some((2, 1, false)), 0)));
+    let put = |definition| CatalogRequest::Put("a".into(), "t".into(), definition, Secret([1; 32]));
+    assert_eq!(request(put(definition(&[]))), Ok((Some((2, 1, false)), 0)));
+    assert_eq!(request(put(definition(&[]))), Ok((Some((2, 1, false)), 0)));
     assert_eq!(
-        wish(put(Definition { banned: Some(true), ..definition(&[]) })),
+        request(put(Definition { banned: Some(true), ..definition(&[]) })),
         Ok((Some((2, 1, true)), 0))
     );
-    assert_eq!(wish(put(definition(&["thing1"]))), Ok((Some((2, 2, true)), 0)));
-    assert!(wish(put(Definition { kind: ConsentKind::LongTerm, ..definition(&[]) })).is_err());
-    assert_eq!(wish(Wish::DeleteApp("a".into())), Ok((None, 2)));
-    assert_eq!(wish(put(definition(&[]))), Ok((Some((4, 1, false)), 2)));
+    assert_eq!(request(put(definition(&["thing1"]))), Ok((Some((2, 2, true)), 0)));
+    assert!(request(put(Definition { kind: ConsentKind::LongTerm, ..definition(&[]) })).is_err());
+    assert_eq!(request(CatalogRequest::DeleteApp("a".into())), Ok((None, 2)));
+    assert_eq!(request(put(definition(&[]))), Ok((Some((4, 1, false)), 2)));
     assert_eq!([2, 4, 5].map(|it| catalog.has_deleted(it)), [true, false, false]);
 }

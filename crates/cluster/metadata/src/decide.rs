@@ -147,8 +147,8 @@ pub fn decide(
             elections::on_request(&mut draft, partitions.as_deref(), *unclean),
         ),
         Operation::Reassign { partitions, may_change_factor } => {
-            Outcome::Reassigned(draft.each_in_view(partitions, |view, wish| {
-                Ok((moves::reassign(view, wish, *may_change_factor)?, ()))
+            Outcome::Reassigned(draft.each_in_view(partitions, |view, request| {
+                Ok((moves::reassign(view, request, *may_change_factor)?, ()))
             }))
         }
         Operation::ChangeDirectory(change) => Outcome::DirectoryChanged(
@@ -210,13 +210,13 @@ pub fn decide(
             }
             Outcome::Noted(checked.map_err(checks::invalid))
         }
-        Operation::ChangeCatalog(wish) => {
-            let changes = image.catalog().decide(wish).map_err(checks::invalid);
+        Operation::ChangeCatalog(request) => {
+            let changes = image.catalog().decide(request).map_err(checks::invalid);
             Outcome::Noted(changes.map(|all| {
                 draft.write(all.into_iter().map(Box::new).map(MetadataRecord::Catalog).collect());
             }))
         }
-        Operation::ChangeTopology { wish, .. } | Operation::AddRoute { wish, .. } => {
+        Operation::ChangeTopology { request, .. } | Operation::AddRoute { request, .. } => {
             let author = match operation {
                 Operation::AddRoute { author, .. } => Some(author),
                 _ => None,
@@ -226,13 +226,13 @@ pub fn decide(
                     topics::create(&mut draft, std::slice::from_ref(topic), true, random);
                 created.remove(0).map(|it| it.id)
             };
-            let decision = crate::decide::topology::decide(image, wish, create);
+            let decision = crate::decide::topology::decide(image, request, create);
             Outcome::TopologyChanged(decision.map(|change| {
-                let mut records = topology::keep_letters(image, wish);
+                let mut records = topology::keep_letters(image, request);
                 let retention = crate::decide::topology::retain_streams(image, change.as_ref());
                 records.extend(change);
                 records.extend(retention);
-                records.extend(topology::attribute(image, wish, author));
+                records.extend(topology::attribute(image, request, author));
                 draft.write(records);
             }))
         }

@@ -77,6 +77,6 @@ pub use shared_list::SharedList;
 pub use shared_settings::{Keeps, LEFT_OUT, SHARED_SETTINGS, mqtt_stem, unmapped_topics};
 pub use steering::{Balancing, Led, Move, Placing, Reason, Round, Service, Steer, Trouble};
 pub use subjects::service::Mode;
-pub use templates::Wish as CatalogWish;
+pub use templates::CatalogRequest;
 pub use tiers::{Crossing, Generation, Remote, Tier};
 pub use topic_name::check_topic_name;

@@ -29,7 +29,7 @@ pub enum Placement {
     Spread {
         /// The number of partitions.
         partitions: i32,
-        /// The number of replicas per partition. Without [`NewTopic::fixed_factor`] it is a wish:
+        /// The number of replicas per partition. Without [`NewTopic::fixed_factor`] it is only a target:
         /// the topic gets at least [`crate::limits::REPLICAS_DEFAULT`] if that many brokers are
         /// alive, and never more than are alive.
         replication_factor: i16,

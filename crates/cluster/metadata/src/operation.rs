@@ -188,14 +188,14 @@ pub enum Operation {
     /// Change exchanges, queues or bindings.
     ChangeTopology {
         /// What is wanted.
-        wish: crate::topology::wish::Wish,
+        request: crate::topology::request::TopologyRequest,
         /// The log directories of the requesting node, for the topic of a new queue.
         directories: Option<DirectoryLoads>,
     },
     /// Declare the service with this pattern, or delete its declaration.
     Declare(String, Option<subjects::service::Mode>),
     /// Change an application or a template of notices.
-    ChangeCatalog(Box<templates::Wish>),
+    ChangeCatalog(Box<templates::CatalogRequest>),
     /// Record the shared settings with which a node has started. From [`Level::CONTRACT`] on.
     Announce(NodeId, SharedValues),
     /// Change what is in the bucket. From [`Level::TIERS`] on.
@@ -207,7 +207,7 @@ pub enum Operation {
     /// [`Operation::ChangeTopology`] for a route with an author. From [`Level::PROVENANCE`] on.
     AddRoute {
         /// What is wanted.
-        wish: crate::topology::wish::Wish,
+        request: crate::topology::request::TopologyRequest,
         /// The log directories of the requesting node.
         directories: Option<DirectoryLoads>,
         /// The user who asks.

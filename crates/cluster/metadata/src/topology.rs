@@ -14,12 +14,12 @@ pub mod naming;
 pub(crate) mod objection;
 mod parameters;
 mod policy;
+pub(crate) mod request;
 mod routing;
 pub(crate) mod state;
 mod stream;
 #[cfg(test)]
 mod tests;
-pub(crate) mod wish;
 
 pub use self::arguments::{MARKS, Overflow, Rules};
 pub use self::model::{
@@ -30,8 +30,8 @@ pub use self::objection::Objection;
 pub use self::parameters::{
     Description, KeyPatterns, Limit, Parameter, Parameters, TopicPermission, TopicUser,
 };
+pub use self::request::TopologyRequest;
 pub use self::routing::{Envelope, Hop};
 pub use self::state::{Change, Queue, Topology};
 pub use self::stream::{Retention, age_ms};
-pub use self::wish::Wish;
 pub use crate::limits::ARGUMENTS_BYTES_MAX;

@@ -20,7 +20,9 @@ pub(crate) async fn answer(here: Arc<Inspector>, ask: NodeRequest) -> Result<Nod
     Ok(match ask {
         NodeRequest::Connections(selection) => connections(&here, &selection).await,
         NodeRequest::Close(number) => NodeReply::Closed(
-            here.connections.close_with_notice(number).map(|it| format!("{} from {}", it.protocol, it.peer)),
+            here.connections
+                .close_with_notice(number)
+                .map(|it| format!("{} from {}", it.protocol, it.peer)),
         ),
         NodeRequest::Readers => NodeReply::Readers(
             here.readers(true).await.ok_or_else(|| unavailable("the node stops"))?.to_vec(),

@@ -204,9 +204,9 @@ impl Node {
     /// Changes an application or a template of notices.
     pub async fn change_catalog(
         &self,
-        wish: metadata::CatalogWish,
+        request: metadata::CatalogRequest,
     ) -> Result<Result<(), metadata::Refusal>, QuorumUnavailable> {
-        self.note(Operation::ChangeCatalog(Box::new(wish))).await
+        self.note(Operation::ChangeCatalog(Box::new(request))).await
     }
 
     /// Submits a change whose outcome has no value.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use config::ConfigError;
-use metadata::topology::{Objection, Wish};
+use metadata::topology::{Objection, TopologyRequest};
 use metadata::{
     ConfigAlteration, ConfigChange, ConfigEdit, ConfigResource, NewTopic, Operation, Outcome,
 };
@@ -39,19 +39,19 @@ impl Replicas {
         self.new_topic(CreateTopic { name, partitions: Some(1), configs, ..CreateTopic::default() })
     }
 
-    /// Submits a wish, and waits until this node has applied it.
+    /// Submits a request, and waits until this node has applied it.
     #[env::boxed]
     pub async fn change_topology(
         &self,
-        wish: Wish,
+        request: TopologyRequest,
         author: Option<metadata::topology::Author>,
     ) -> Result<Result<(), Objection>, QuorumUnavailable> {
         let directories = self.log_dirs.loads();
         let operation = match author {
             Some(author) if self.node.image().knows(metadata::Level::PROVENANCE) => {
-                Operation::AddRoute { wish, directories, author }
+                Operation::AddRoute { request, directories, author }
             }
-            Some(_) | None => Operation::ChangeTopology { wish, directories },
+            Some(_) | None => Operation::ChangeTopology { request, directories },
         };
         match self.node.submit(operation).await? {
             Outcome::TopologyChanged(outcome) => Ok(outcome),

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::access::{Action, Resource};
-use broker::topology::{Name, Queue, Target, Wish};
+use broker::topology::{Name, Queue, Target, TopologyRequest};
 use env::clock::timeout;
 use futures_util::{StreamExt, stream};
 use gateway::Result;
@@ -106,20 +106,24 @@ impl AmqpAgent {
             return Ok(false);
         }
         self.require(Action::Alter, Resource::CLUSTER)?;
-        self.audit("AddVirtualHost", host, self.routing.grant(Wish::AddHost(host.into())).await)
+        self.audit(
+            "AddVirtualHost",
+            host,
+            self.routing.grant(TopologyRequest::AddHost(host.into())).await,
+        )
     }
 
     /// Sets the type of a virtual host's new queues that name none. Returns whether that is a change.
     pub async fn set_default_type(&self, host: &str, kind: &str) -> Result<bool> {
         self.require(Action::Alter, Resource::CLUSTER)?;
-        let wish = Wish::SetQuorumDefault(host.into(), is_quorum(kind)?);
-        if !self.gateway().image().topology().is_changed_by(&wish)? {
+        let requested = TopologyRequest::SetQuorumDefault(host.into(), is_quorum(kind)?);
+        if !self.gateway().image().topology().is_changed_by(&requested)? {
             return Ok(false);
         }
         self.audit(
             "SetDefaultQueueType",
             &format!("{host}: {kind}"),
-            self.routing.grant(wish).await,
+            self.routing.grant(requested).await,
         )
     }
 
@@ -130,7 +134,7 @@ impl AmqpAgent {
         self.audit(
             "DeleteVirtualHost",
             host,
-            self.routing.grant(Wish::DeleteHost(host.into())).await,
+            self.routing.grant(TopologyRequest::DeleteHost(host.into())).await,
         )
     }
 

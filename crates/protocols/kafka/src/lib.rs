@@ -28,5 +28,4 @@ mod startup_server;
 mod table;
 
 pub use listener::Server;
-pub use startup_server::StartupServer as Door;
 pub use startup_server::StartupServer;

@@ -210,8 +210,8 @@ impl NatsAgent {
     pub(crate) fn take_request(&self, request: Owned) -> crate::session::Pause {
         let agent = self.clone();
         Box::pin(async move {
-            let wish = serde_json::from_slice::<(String, Mode)>(&request.payload);
-            let outcome = match (request.subject.strip_prefix(OWN), wish) {
+            let requested = serde_json::from_slice::<(String, Mode)>(&request.payload);
+            let outcome = match (request.subject.strip_prefix(OWN), requested) {
                 (Some("DECLARE"), Ok((pattern, mode)))
                     if agent.gateway().image().services().get(&pattern) == Some(&mode) =>
                 {

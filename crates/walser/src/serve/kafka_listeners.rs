@@ -6,7 +6,7 @@ use broker::Waiting;
 use broker::config::{BrokerConfig, Listener};
 use env::Env;
 use env::net::Listener as Socket;
-use kafka::Door;
+use kafka::StartupServer;
 use metadata::Endpoint;
 
 use super::failure::{StartError, cannot_listen};
@@ -23,7 +23,7 @@ pub(super) struct KafkaListeners {
 /// The listener for other nodes, while it answers them for a node that waits for its cluster.
 pub(super) struct NodeListener {
     index: usize,
-    door: Door,
+    server: StartupServer,
 }
 
 impl KafkaListeners {
@@ -60,7 +60,10 @@ impl KafkaListeners {
     /// Answers other nodes until [`Self::close_node_listener`]. `None` if no listener is meant for them.
     pub(super) fn open_node_listener(&mut self, waiting: &Waiting) -> Option<NodeListener> {
         let index = self.node_listener?;
-        Some(NodeListener { index, door: Door::open(waiting, self.sockets.remove(index)) })
+        Some(NodeListener {
+            index,
+            server: StartupServer::open(waiting, self.sockets.remove(index)),
+        })
     }
 
     /// Ends the connections of other nodes, and takes the socket back.
@@ -68,7 +71,7 @@ impl KafkaListeners {
         &mut self,
         listener: NodeListener,
     ) -> Result<(), StartError> {
-        let Some(socket) = listener.door.close().await else {
+        let Some(socket) = listener.server.close().await else {
             return Err(StartError::System("the listener for other nodes stopped".to_owned()));
         };
         self.sockets.insert(listener.index, socket);

@@ -4,7 +4,7 @@ mod schedules;
 
 use std::collections::BTreeMap;
 
-use templates::{Catalog, ConsentKind, Definition, Secret, Wish};
+use templates::{Catalog, CatalogRequest, ConsentKind, Definition, Secret};
 
 use super::*;
 use crate::limits::{CHANGES_PER_MINUTE_MAX, DAY_MS, HISTORY_MAX, MESSAGES_MAX, STEP_MAX};
@@ -69,11 +69,11 @@ impl Bench {
     }
 
     fn put(&mut self, name: &str, definition: Definition) {
-        self.wish(&Wish::Put("a".into(), name.into(), definition, Secret([0; 32])));
+        self.requested(&CatalogRequest::Put("a".into(), name.into(), definition, Secret([0; 32])));
     }
 
-    fn wish(&mut self, wish: &Wish) {
-        self.catalog.decide(wish).unwrap().iter().for_each(|it| self.catalog.apply(it));
+    fn requested(&mut self, requested: &CatalogRequest) {
+        self.catalog.decide(requested).unwrap().iter().for_each(|it| self.catalog.apply(it));
     }
 
     fn take(&mut self, request: Request) -> Result<Reply, Refusal> {
@@ -408,7 +408,12 @@ fn limits_refuse_what_grows_and_nothing_that_protects_a_user() {
 #[test]
 fn one_application_leaves_memory_for_others() {
     let mut bench = Bench::new();
-    bench.wish(&Wish::Put("b".into(), "once".into(), Definition::default(), Secret([0; 32])));
+    bench.requested(&CatalogRequest::Put(
+        "b".into(),
+        "once".into(),
+        Definition::default(),
+        Secret([0; 32]),
+    ));
     let taken = ["a", "b"].map(|name| {
         let app = bench.catalog.app(name).unwrap().id;
         let is_taken = |user: &u64| {
@@ -432,7 +437,7 @@ fn a_deleted_application_leaves_nothing_to_its_successor_or_in_the_log() {
     }
 
     bench.send(draft(LONG, None, "1", 0)).unwrap();
-    bench.wish(&Wish::DeleteApp("a".into()));
+    bench.requested(&CatalogRequest::DeleteApp("a".into()));
     bench.put("once", Definition::default());
     assert_eq!(bench.ask("u", Ask::Erase).unwrap_err(), Refusal::Deleted);
 

@@ -215,7 +215,7 @@ impl<'a> Model<'a> {
     pub fn replicas(&self, at: usize) -> &[NodeId] {
         self.planned
             .get(&at)
-            .map_or(&self.parts[at].image.replicas, |wish| &self.plan.moves[*wish].target)
+            .map_or(&self.parts[at].image.replicas, |proposal| &self.plan.moves[*proposal].target)
     }
 
     /// How many of a partition's replicas, apart from `but`, are in the rack of `host`.
@@ -306,13 +306,13 @@ impl<'a> Model<'a> {
             self.occupy(part, self.hosts[to].id, directory);
         }
 
-        let wish = self.wish(at, part.image.replicas.clone(), reason);
-        wish.target = target;
-        wish.directories.extend(new.zip(directory));
+        let proposal = self.proposal(at, part.image.replicas.clone(), reason);
+        proposal.target = target;
+        proposal.directories.extend(new.zip(directory));
     }
 
     /// The partition's move in the plan. A new one changes nothing yet.
-    pub fn wish(&mut self, at: usize, origin: NodeList, reason: Reason) -> &mut Move {
+    pub fn proposal(&mut self, at: usize, origin: NodeList, reason: Reason) -> &mut Move {
         let Part { topic, number, bytes, .. } = self.parts[at];
         let moves = &mut self.plan.moves;
         let place = *self.planned.entry(at).or_insert_with(|| {

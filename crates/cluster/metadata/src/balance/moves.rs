@@ -55,12 +55,14 @@ impl Plan {
                 .for_each(|node| *busy.entry(*node).or_default() += cost(running.bytes));
         }
 
-        let fits = |wish: &&Move| {
-            let fits =
-                wish.added().all(|node| busy.get(&node).is_none_or(|busy| *busy < SMALL_AT_ONCE));
-            wish.added()
+        let fits = |proposal: &&Move| {
+            let fits = proposal
+                .added()
+                .all(|node| busy.get(&node).is_none_or(|busy| *busy < SMALL_AT_ONCE));
+            proposal
+                .added()
                 .filter(|_| fits)
-                .for_each(|node| *busy.entry(node).or_default() += cost(wish.bytes));
+                .for_each(|node| *busy.entry(node).or_default() += cost(proposal.bytes));
             fits
         };
         self.moves.iter().filter(fits).cloned().collect()

@@ -29,7 +29,7 @@ pub(super) fn cancel_hopeless(model: &mut Model<'_>) {
         let has_factor = |nodes: &[NodeId]| matches!(topic.placing, Placing::Factor(factor) if usize::from(factor) == nodes.len());
         let is_taken_back = has_factor(&moving.origin) && !has_factor(&moving.target);
         if is_ours && (is_taken_back || moving.target.iter().any(is_hopeless)) {
-            model.wish(at, moving.origin.clone(), Reason::Cancel);
+            model.proposal(at, moving.origin.clone(), Reason::Cancel);
         } else if is_ours
             && moving.target.iter().all(|node| is_gone(node) || partition.isr.contains(node))
             && let Some(lost) = moving.target.iter().find(|node| !partition.isr.contains(node))
@@ -37,7 +37,7 @@ pub(super) fn cancel_hopeless(model: &mut Model<'_>) {
         {
             // A replica that was to stay is lost, so one that was to go takes its place.
             let swap = |node: &NodeId| if node == lost { *kept } else { *node };
-            model.wish(at, moving.origin.clone(), Reason::Cancel).target =
+            model.proposal(at, moving.origin.clone(), Reason::Cancel).target =
                 moving.target.iter().map(swap).collect();
         }
     }

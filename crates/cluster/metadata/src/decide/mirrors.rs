@@ -38,8 +38,8 @@ pub(super) fn decide(
             });
         }
         Mirroring::Of(name, MirrorChange::Adopt(it)) => adopt(draft, name, it, random)?,
-        Mirroring::Of(name, wish) => {
-            let records = change(draft.view(), name, wish)?;
+        Mirroring::Of(name, request) => {
+            let records = change(draft.view(), name, request)?;
             draft.write(records);
         }
     }
@@ -64,10 +64,14 @@ fn record(name: &str, mirror: Mirror) -> MetadataRecord {
     MetadataRecord::Mirror { name: name.to_owned(), mirror: Some(Box::new(mirror)) }
 }
 
-fn change(view: View<'_>, name: &str, wish: &MirrorChange) -> Result<Vec<MetadataRecord>, Refusal> {
+fn change(
+    view: View<'_>,
+    name: &str,
+    request: &MirrorChange,
+) -> Result<Vec<MetadataRecord>, Refusal> {
     let image = view.image;
     let enter = |stage| Ok(record(name, Mirror { stage, ..find(image, name)?.clone() }));
-    Ok(match wish {
+    Ok(match request {
         MirrorChange::Create(mirror, reversals) => create(view, name, mirror, reversals)?,
         MirrorChange::Choose(choice) => {
             let mirror = Mirror { choice: choice.clone(), ..following(image, name)?.clone() };

@@ -21,15 +21,15 @@ use crate::steering::Placing;
 /// Begins a move, gives it another target, or cancels it.
 pub(super) fn reassign(
     view @ View { image, .. }: View<'_>,
-    wish: &NewReplicas,
+    request: &NewReplicas,
     may_change_factor: bool,
 ) -> Result<Vec<MetadataRecord>, Refusal> {
-    let unknown = || Refusal::UnknownTopic { name: wish.topic.clone() };
+    let unknown = || Refusal::UnknownTopic { name: request.topic.clone() };
     let (topic, partition) =
-        find(image, image.topic(&wish.topic).ok_or_else(unknown)?.id, wish.partition)?;
-    let before = topic.reassignments.get(&wish.partition);
+        find(image, image.topic(&request.topic).ok_or_else(unknown)?.id, request.partition)?;
+    let before = topic.reassignments.get(&request.partition);
     let origin = before.map_or(&partition.replicas, |before| &before.origin).clone();
-    let target = match &wish.replicas {
+    let target = match &request.replicas {
         None => before.ok_or(Refusal::NotMoving)?.origin.clone(),
         Some(target) if before.is_none() && **target == *origin => return Ok(Vec::new()),
         Some(target) => {
@@ -46,13 +46,13 @@ pub(super) fn reassign(
 
     let moving = Reassignment { origin, target };
     let mut records =
-        redirect(view, topic, wish.partition, partition, moving, wish.replicas.is_none())?;
+        redirect(view, topic, request.partition, partition, moving, request.replicas.is_none())?;
 
     // Otherwise the controller would undo what the operator chose.
-    if !topic.fixed_factor && (wish.replicas.is_some() || !image.is_upgraded()) {
+    if !topic.fixed_factor && (request.replicas.is_some() || !image.is_upgraded()) {
         records.push(MetadataRecord::FixedFactor { topic: topic.id });
     }
-    if wish.replicas.is_some() {
+    if request.replicas.is_some() {
         records.extend(crate::decide::balancing::place(image, topic, Placing::Pinned));
     }
     Ok(records)

@@ -1,6 +1,6 @@
 //! Decides what people and the balancer want of the placement. [`crate::balance`] plans the moves.
 //!
-//! The balancer works from an image that may be old, so each of its wishes is checked again here.
+//! The balancer works from an image that may be old, so each of its proposals is checked again here.
 
 use super::balancing::{begin, place, set};
 use super::brokers;
@@ -46,8 +46,8 @@ pub(super) fn steer(draft: &mut Draft, steer: &Steer) -> Result<(), Refusal> {
         }
         Steer::Move(wanted) => {
             // A move that has become void is left out. The next plan knows why.
-            draft.each_in_view(wanted, |view, wish| {
-                begin_move(view, wish).map(|records| (records, ()))
+            draft.each_in_view(wanted, |view, proposal| {
+                begin_move(view, proposal).map(|records| (records, ()))
             });
             Vec::new()
         }
@@ -175,13 +175,13 @@ fn set_factor(
 
 fn begin_move(
     view @ View { image, .. }: View<'_>,
-    wish: &Move,
+    proposal: &Move,
 ) -> Result<Vec<MetadataRecord>, Refusal> {
-    let (topic, partition) = find(image, wish.topic, wish.partition)?;
-    let origin = wish.origin.clone();
-    let target = wish.target.clone();
-    let is_cancel = wish.reason == Reason::Cancel;
-    let is_current = match topic.reassignments.get(&wish.partition) {
+    let (topic, partition) = find(image, proposal.topic, proposal.partition)?;
+    let origin = proposal.origin.clone();
+    let target = proposal.target.clone();
+    let is_cancel = proposal.reason == Reason::Cancel;
+    let is_current = match topic.reassignments.get(&proposal.partition) {
         Some(moving) => {
             let is_copied = target.iter().all(|node| partition.replicas.contains(node));
             is_cancel
@@ -196,7 +196,7 @@ fn begin_move(
     if !is_current
         || !is_allowed
         || target.is_empty()
-        || !wish.added().all(|node| image.takes_replicas(node))
+        || !proposal.added().all(|node| image.takes_replicas(node))
     {
         return Ok(Vec::new());
     }
@@ -204,19 +204,19 @@ fn begin_move(
     let mut records = moves::redirect(
         view,
         topic,
-        wish.partition,
+        proposal.partition,
         partition,
         Reassignment { origin, target },
         is_cancel,
     )?;
 
-    for &(node, directory) in &wish.directories {
+    for &(node, directory) in &proposal.directories {
         let is_beside_home =
             image.directories(node).iter().skip(1).any(|known| known.id == directory);
-        if is_beside_home && wish.added().any(|added| added == node) {
+        if is_beside_home && proposal.added().any(|added| added == node) {
             records.push(MetadataRecord::PartitionDirectory {
                 topic: topic.id,
-                partition: wish.partition,
+                partition: proposal.partition,
                 node,
                 directory,
             });

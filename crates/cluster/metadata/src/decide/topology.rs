@@ -9,26 +9,26 @@ use crate::topology::arguments::Rules;
 use crate::topology::model::Author;
 use crate::topology::naming::topic_of;
 use crate::topology::objection::Objection;
+use crate::topology::request::TopologyRequest;
 use crate::topology::state::{Change, Queue};
-use crate::topology::wish::Wish;
 
-/// The records for a wish. `create` makes those of a topic.
+/// The records for a request. `create` makes those of a topic.
 pub(crate) fn decide(
     image: &Image,
-    wish: &Wish,
+    request: &TopologyRequest,
     create: impl FnOnce(&NewTopic) -> Result<TopicId, crate::refusal::Refusal>,
 ) -> Result<Option<MetadataRecord>, Objection> {
     let topology = image.topology();
-    if !topology.is_changed_by(wish)? {
+    if !topology.is_changed_by(request)? {
         return Ok(None);
     }
 
-    let change = match wish.clone() {
-        Wish::AddHost(host) => Change::AddHost(host),
-        Wish::DeleteHost(host) => Change::RemoveHost(host),
-        Wish::DeclareExchange(exchange) => Change::AddExchange(exchange),
-        Wish::DeleteExchange { name, .. } => Change::RemoveExchange(name),
-        Wish::DeclareQueue { declared, id, topic, may_adopt } => {
+    let change = match request.clone() {
+        TopologyRequest::AddHost(host) => Change::AddHost(host),
+        TopologyRequest::DeleteHost(host) => Change::RemoveHost(host),
+        TopologyRequest::DeclareExchange(exchange) => Change::AddExchange(exchange),
+        TopologyRequest::DeleteExchange { name, .. } => Change::RemoveExchange(name),
+        TopologyRequest::DeclareQueue { declared, id, topic, may_adopt } => {
             let (topic, owns_topic) = match image.topic(&topic.name) {
                 None => (create(&topic).map_err(|it| Objection::Refused(it.to_string()))?, true),
                 Some(it) if may_adopt && topology.queue_of(it.id).is_none() => (it.id, false),
@@ -52,23 +52,29 @@ pub(crate) fn decide(
                 operator_policy: None,
             })
         }
-        Wish::DeleteQueue(id, _) if topology.queue_of(id).is_some_and(|it| it.owns_topic) => {
+        TopologyRequest::DeleteQueue(id, _)
+            if topology.queue_of(id).is_some_and(|it| it.owns_topic) =>
+        {
             return Ok(Some(MetadataRecord::RemoveTopic { id }));
         }
-        Wish::DeleteQueue(topic, _) => Change::RemoveQueue(topic),
-        Wish::NoteConsumer(topic, _) => match topology.queue_of(topic) {
+        TopologyRequest::DeleteQueue(topic, _) => Change::RemoveQueue(topic),
+        TopologyRequest::NoteConsumer(topic, _) => match topology.queue_of(topic) {
             Some(queue) => Change::SetQueue(Queue { was_consumed: true, ..(**queue).clone() }),
             None => return Ok(None),
         },
-        Wish::KeepLetters(topic, partition, end) => Change::KeepLetters(topic, partition, end),
-        Wish::Bind(binding) => Change::Bind(binding),
-        Wish::Unbind(binding) => Change::Unbind(binding),
-        Wish::SetPolicy(policy) => Change::SetPolicy(policy),
-        Wish::DeletePolicy(name) => Change::RemovePolicy(name),
-        Wish::SetQuorumDefault(host, is_quorum) => Change::SetQuorumDefault(host, is_quorum),
-        Wish::SetOperatorPolicy(policy) => Change::SetOperatorPolicy(policy),
-        Wish::DeleteOperatorPolicy(name) => Change::RemoveOperatorPolicy(name),
-        Wish::SetParameter(parameter) => Change::SetParameter(parameter),
+        TopologyRequest::KeepLetters(topic, partition, end) => {
+            Change::KeepLetters(topic, partition, end)
+        }
+        TopologyRequest::Bind(binding) => Change::Bind(binding),
+        TopologyRequest::Unbind(binding) => Change::Unbind(binding),
+        TopologyRequest::SetPolicy(policy) => Change::SetPolicy(policy),
+        TopologyRequest::DeletePolicy(name) => Change::RemovePolicy(name),
+        TopologyRequest::SetQuorumDefault(host, is_quorum) => {
+            Change::SetQuorumDefault(host, is_quorum)
+        }
+        TopologyRequest::SetOperatorPolicy(policy) => Change::SetOperatorPolicy(policy),
+        TopologyRequest::DeleteOperatorPolicy(name) => Change::RemoveOperatorPolicy(name),
+        TopologyRequest::SetParameter(parameter) => Change::SetParameter(parameter),
     };
     Ok(Some(MetadataRecord::Topology(Box::new(change))))
 }
@@ -76,12 +82,12 @@ pub(crate) fn decide(
 /// The record that names the author of a granted route. Repeating a declaration keeps the author, unless a super user repeats it.
 pub(crate) fn attribute(
     image: &Image,
-    wish: &Wish,
+    request: &TopologyRequest,
     author: Option<&Author>,
 ) -> Option<MetadataRecord> {
     let topology = image.topology();
-    let route = wish.route()?;
-    let takes_over = author.is_none() || topology.is_changed_by(wish) == Ok(true);
+    let route = request.route()?;
+    let takes_over = author.is_none() || topology.is_changed_by(request) == Ok(true);
 
     (takes_over && topology.author(&route) != author)
         .then(|| MetadataRecord::Topology(Box::new(Change::SetAuthor(route, author.cloned()))))
@@ -89,11 +95,11 @@ pub(crate) fn attribute(
 
 /// The records that keep the messages of each queue whose at-least-once dead letters a change of a policy ends. They come with
 /// that change, because the queue may have no leader at the moment.
-pub(crate) fn keep_letters(image: &Image, wish: &Wish) -> Vec<MetadataRecord> {
-    let change = match wish {
+pub(crate) fn keep_letters(image: &Image, request: &TopologyRequest) -> Vec<MetadataRecord> {
+    let change = match request {
         _ if !image.knows(crate::level::Level::PROVENANCE) => return Vec::new(),
-        Wish::SetPolicy(policy) => Change::SetPolicy(policy.clone()),
-        Wish::DeletePolicy(name) => Change::RemovePolicy(name.clone()),
+        TopologyRequest::SetPolicy(policy) => Change::SetPolicy(policy.clone()),
+        TopologyRequest::DeletePolicy(name) => Change::RemovePolicy(name.clone()),
         _ => return Vec::new(),
     };
     let mut after = image.topology().clone();

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::model::Name;
 
-/// Why a wish is not granted. The texts are RabbitMQ's, where it has one.
+/// Why a request is not granted. The texts are RabbitMQ's, where it has one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Objection {
     /// Something does not exist.
@@ -16,7 +16,7 @@ pub enum Objection {
     /// The queue belongs to another connection.
     #[error("{0}")]
     Locked(String),
-    /// The wish contradicts what exists, or is past a limit.
+    /// The request contradicts what exists, or is past a limit.
     #[error("{0}")]
     Refused(String),
 }

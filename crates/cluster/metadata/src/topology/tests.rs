@@ -157,7 +157,7 @@ fn the_best_policy_applies_to_old_and_new_queues_until_it_is_removed() {
         policy("some", "der", 1, &[limit(5)]),
         policy("for quorum queues", "", 9, &[limit(1), ("delivery-limit", Value::long(3))]),
     ] {
-        assert_eq!(topology.is_changed_by(&Wish::SetPolicy(policy.clone())), Ok(true));
+        assert_eq!(topology.is_changed_by(&TopologyRequest::SetPolicy(policy.clone())), Ok(true));
         topology.apply(&Change::SetPolicy(policy));
     }
 
@@ -182,8 +182,8 @@ fn a_policy_with_a_typing_error_is_refused() {
         ("", "dead-letter-exchange", Value::long(1)),
         ("", "overflow", Value::text("reject")),
     ] {
-        let wish = Wish::SetPolicy(policy("p", pattern, 0, &[(key, value)]));
-        assert!(Topology::default().is_changed_by(&wish).is_err(), "{pattern} {key}");
+        let request = TopologyRequest::SetPolicy(policy("p", pattern, 0, &[(key, value)]));
+        assert!(Topology::default().is_changed_by(&request).is_err(), "{pattern} {key}");
     }
 }
 
@@ -251,7 +251,7 @@ fn an_operator_policy_only_lowers_the_limits_of_a_policy() {
     assert_eq!(limits(&topology), [50, 90]);
 
     let redirecting = policy("p", "", 0, &[("dead-letter-exchange", Value::text("mine"))]);
-    assert!(topology.is_changed_by(&Wish::SetOperatorPolicy(redirecting)).is_err());
+    assert!(topology.is_changed_by(&TopologyRequest::SetOperatorPolicy(redirecting)).is_err());
 }
 
 #[test]

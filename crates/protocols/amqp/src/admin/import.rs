@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use broker::access::{Acl, Action, Change, Credential, Hash, Resource, principal_of};
 use broker::topology::{
     Binding, Declaration, Exchange, Kind as ExchangeKind, Name, Parameter, QueueType, Topology,
-    Wish,
+    TopologyRequest,
 };
 use futures_util::{StreamExt, stream};
 use gateway::{Accounts, Kind, Result};
@@ -282,11 +282,11 @@ impl AmqpAgent {
     }
 
     fn rehearse(&self, copy: &mut Topology, entry: &Entry) -> Result<bool> {
-        let wish = match entry {
+        let request = match entry {
             _ if entry.is_predeclared() => return Ok(false),
-            Entry::Host(host) => Wish::AddHost(host.as_str().into()),
-            Entry::Policy(it) => Wish::SetPolicy(it.policy()?),
-            Entry::Exchange(it) => Wish::DeclareExchange(Exchange {
+            Entry::Host(host) => TopologyRequest::AddHost(host.as_str().into()),
+            Entry::Policy(it) => TopologyRequest::SetPolicy(it.policy()?),
+            Entry::Exchange(it) => TopologyRequest::DeclareExchange(Exchange {
                 name: Name::new(&*it.vhost, &*it.name),
                 kind: ExchangeKind::named(&it.kind).ok_or_else(|| {
                     Kind::Invalid.because(format_args!("unknown exchange type '{}'", it.kind))
@@ -305,33 +305,33 @@ impl AmqpAgent {
                     owner: None,
                     arguments: table_of(&it.arguments).table().encoded().to_vec(),
                 };
-                self.routing.wish_for(declared, self.gateway().env().random.next_u64(), true)?
+                self.routing.request_for(declared, self.gateway().env().random.next_u64(), true)?
             }
-            Entry::Binding(it) => Wish::Bind(Binding {
+            Entry::Binding(it) => TopologyRequest::Bind(Binding {
                 source: Name::new(&*it.vhost, &*it.source),
                 key: it.routing_key.as_str().into(),
                 target: it.target()?,
                 arguments: table_of(&it.arguments).table().normalized().into(),
             }),
             Entry::DefaultType(host, kind) => {
-                Wish::SetQuorumDefault(host.as_str().into(), is_quorum(kind)?)
+                TopologyRequest::SetQuorumDefault(host.as_str().into(), is_quorum(kind)?)
             }
-            Entry::OperatorPolicy(it) => Wish::SetOperatorPolicy(it.policy()?),
+            Entry::OperatorPolicy(it) => TopologyRequest::SetOperatorPolicy(it.policy()?),
             Entry::Parameters(all) => {
                 let mut is_changed = false;
                 for parameter in all {
-                    is_changed |=
-                        self.rehearse_wish(copy, Wish::SetParameter(parameter.clone()))?;
+                    is_changed |= self
+                        .rehearse_request(copy, TopologyRequest::SetParameter(parameter.clone()))?;
                 }
                 return Ok(is_changed);
             }
         };
-        self.rehearse_wish(copy, wish)
+        self.rehearse_request(copy, request)
     }
 
-    fn rehearse_wish(&self, copy: &mut Topology, wish: Wish) -> Result<bool> {
-        self.routing.require_level(&wish)?;
-        Ok(copy.rehearse(wish)?)
+    fn rehearse_request(&self, copy: &mut Topology, request: TopologyRequest) -> Result<bool> {
+        self.routing.require_level(&request)?;
+        Ok(copy.rehearse(request)?)
     }
 
     /// Sets the topic permissions and the limits of the users whose permissions are about to be imported.
@@ -528,7 +528,7 @@ fn denials_for(
         .filter(|(_, pattern)| is_denied(pattern))
         .map(|(action, _)| action);
     let deny = |action: Action| {
-        notes.push(format!("the user {user} may not {} the exchange {exchange} at all, because of its topic permission: {why}", action.name()));
+        notes.push(format!("the user {user} may not {} the exchange {exchange} at all, because of its topic permission: {why}; `walser acl remove` ends that denial", action.name()));
         Acl {
             allows: false,
             ..Acl::allowing(&principal_of(user), action, Resource::topic(&resource))

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use broker::access::{Action, Resource};
-use broker::topology::{Description, KeyPatterns, Limit, Name, Parameter, TopicUser, Wish};
+use broker::topology::{
+    Description, KeyPatterns, Limit, Name, Parameter, TopicUser, TopologyRequest,
+};
 use gateway::{Kind, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value as Json, json};
@@ -104,7 +106,7 @@ impl AmqpAgent {
     pub(crate) async fn set_parameter(&self, parameter: Parameter) -> Result<bool> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let subject = format!("{parameter:?}");
-        match self.routing.grant(Wish::SetParameter(parameter)).await {
+        match self.routing.grant(TopologyRequest::SetParameter(parameter)).await {
             Ok(false) => Ok(false),
             outcome => self.audit("SetParameter", &subject, outcome),
         }

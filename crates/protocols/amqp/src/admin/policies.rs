@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use broker::access::{Action, MANAGEMENT, Resource};
-use broker::topology::{Name, Policy, Scope, Wish};
+use broker::topology::{Name, Policy, Scope, TopologyRequest};
 use gateway::{Kind, Result, no_such};
 use serde::{Deserialize, Serialize};
 
@@ -114,7 +114,7 @@ impl AmqpAgent {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let policy = definition.policy()?;
         let subject = definition.subject(&policy);
-        match self.routing.grant(Wish::SetOperatorPolicy(policy)).await {
+        match self.routing.grant(TopologyRequest::SetOperatorPolicy(policy)).await {
             Ok(false) => Ok(false),
             outcome => self.audit("SetOperatorPolicy", &subject, outcome),
         }
@@ -124,7 +124,7 @@ impl AmqpAgent {
     pub async fn delete_operator_policy(&self, host: &str, name: &str) -> Result<()> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let wanted = Name::new(host, name);
-        match self.routing.grant(Wish::DeleteOperatorPolicy(wanted.clone())).await {
+        match self.routing.grant(TopologyRequest::DeleteOperatorPolicy(wanted.clone())).await {
             Ok(false) => Err(no_such("operator policy", name)),
             outcome => self.audit("DeleteOperatorPolicy", &wanted.to_string(), outcome.map(drop)),
         }
@@ -138,7 +138,8 @@ impl AmqpAgent {
             self.require_targets(&policy)?;
         }
         let subject = definition.subject(&policy);
-        match self.routing.grant_to(Some(self), Wish::SetPolicy(policy)).await {
+        let image = self.gateway().image();
+        match self.routing.grant_to(Some(self), &image, TopologyRequest::SetPolicy(policy)).await {
             Ok(false) => Ok(false),
             outcome => self.audit("SetPolicy", &subject, outcome),
         }
@@ -148,7 +149,7 @@ impl AmqpAgent {
     pub async fn delete_policy(&self, host: &str, name: &str) -> Result<()> {
         self.require_policymaker(host)?;
         let wanted = Name::new(host, name);
-        match self.routing.grant(Wish::DeletePolicy(wanted.clone())).await {
+        match self.routing.grant(TopologyRequest::DeletePolicy(wanted.clone())).await {
             Ok(false) => Err(no_such("policy", name)),
             outcome => self.audit("DeletePolicy", &wanted.to_string(), outcome.map(drop)),
         }

@@ -20,7 +20,7 @@ use broker::entries::Window;
 use broker::error::ReadRefusal;
 use broker::queues::{DirectQueue, Holder, progress_names};
 use broker::read::wait_for_more;
-use broker::topology::{Queue, QueueType, Rules, Wish};
+use broker::topology::{Queue, QueueType, Rules, TopologyRequest};
 use env::clock::sleep;
 use futures_util::FutureExt;
 use futures_util::future::{self, BoxFuture, OptionFuture};
@@ -285,7 +285,7 @@ impl Dispatcher {
             if is_complete || stalled_at.is_some_and(|since| now >= since + STALL_WAIT) {
                 self.answer_later();
             }
-            self.members.flush(self.epoch);
+            self.answer_takes();
 
             let stall = self.stall.take();
             if stall.is_some() && now >= self.ticks_at {
@@ -367,6 +367,13 @@ impl Dispatcher {
         }
     }
 
+    /// The consumer of a stream queue needs the epoch of each record, to find its place after an unclean election.
+    fn answer_takes(&mut self) {
+        let earlier = if self.queue.rules.is_stream() { &self.earlier_epochs[..] } else { &[] };
+        let current = self.epoch;
+        self.members.flush(|offset| streaming::epoch_of(earlier, current, offset));
+    }
+
     /// Reloads the queue from the metadata. Fails if the queue is deleted, or if its partition has a new leader.
     fn check_lead(&mut self) -> Result<()> {
         let image = self.routing.node().image();
@@ -393,9 +400,10 @@ impl Dispatcher {
 
         self.limits_kept_at = now + TICK;
         if self.routing.node().image().topology().kept_letters_end(topic, index) == i64::MAX {
-            let wish = Wish::KeepLetters(topic, index, self.partition.high_watermark().0);
+            let requested =
+                TopologyRequest::KeepLetters(topic, index, self.partition.high_watermark().0);
             let routing = self.routing.clone();
-            self.routing.remote.spawn(async move { _ = routing.grant(wish).await });
+            self.routing.remote.spawn(async move { _ = routing.grant(requested).await });
         }
     }
 

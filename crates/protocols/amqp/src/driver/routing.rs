@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use broker::activity::Connections;
 use broker::queues::progress_names;
-use broker::topology::{Declaration, Objection, Queue, Wish};
+use broker::topology::{Declaration, Objection, Queue, TopologyRequest};
 use broker::{Node, TopicId, TopicRef};
 use bytes::Bytes;
 use env::clock::sleep;
@@ -155,16 +155,17 @@ impl Routing {
 
     /// Changes the topology. Returns once all live nodes route by it, because the next message may come through any.
     /// Returns false if there was nothing to change.
-    pub(crate) async fn grant(&self, wish: Wish) -> Result<bool> {
-        self.grant_to(None, wish).await
+    pub(crate) async fn grant(&self, request: TopologyRequest) -> Result<bool> {
+        self.grant_to(None, &self.node().image(), request).await
     }
 
-    /// Grants the wish of a client. On a broker with logins, the client becomes the author of a new route, and a super user takes
+    /// Grants the request of a client. On a broker with logins, the client becomes the author of a new route, and a super user takes
     /// an existing one over.
     pub(crate) async fn grant_to(
         &self,
         client: Option<&gateway::Agent>,
-        wish: Wish,
+        image: &broker::Image,
+        request: TopologyRequest,
     ) -> Result<bool> {
         let node = self.node();
         Kind::Unavailable.unless(
@@ -173,9 +174,9 @@ impl Routing {
         )?;
         Kind::Unavailable
             .unless(!node.is_cut_off(), "the node cannot reach a majority of the cluster")?;
-        self.require_level(&wish)?;
+        self.require_level(&request)?;
 
-        let route = wish.route();
+        let route = request.route();
         let user = client
             .filter(|it| route.is_some() && !it.is_super_user(it.caller().name()))
             .and_then(gateway::Agent::sender);
@@ -186,18 +187,18 @@ impl Routing {
         let takes_over = author.is_none()
             && !self.remote.guard.is_open()
             && route.is_some_and(|it| node.image().topology().author(&it).is_some());
-        let is_changed = node.image().topology().is_changed_by(&wish)?;
+        let is_changed = image.topology().is_changed_by(&request)?;
         if !is_changed && !takes_over {
             return Ok(false);
         }
 
-        let adopted = match &wish {
-            Wish::DeleteQueue(topic, _) => {
+        let adopted = match &request {
+            TopologyRequest::DeleteQueue(topic, _) => {
                 node.image().topology().queue_of(*topic).filter(|it| !it.owns_topic).cloned()
             }
             _ => None,
         };
-        self.remote.replicas.change_topology(wish, author).await??;
+        self.remote.replicas.change_topology(request, author).await??;
         self.remote.spread_metadata().await;
         if let Some(queue) = adopted {
             Box::pin(self.forget_progress(&queue)).await;
@@ -205,17 +206,22 @@ impl Routing {
         Ok(is_changed)
     }
 
-    /// The wish for a new queue, with the topic that it would get.
-    pub(crate) fn wish_for(&self, declared: Declaration, id: u64, may_adopt: bool) -> Result<Wish> {
+    /// The request for a new queue, with the topic that it would get.
+    pub(crate) fn request_for(
+        &self,
+        declared: Declaration,
+        id: u64,
+        may_adopt: bool,
+    ) -> Result<TopologyRequest> {
         let name = topic_of(&declared.name.host, &declared.name.local);
         let topic = self.remote.replicas.topic_for_queue(name, declared.owner.is_some());
         let topic = Box::new(topic.map_err(|it| Kind::Invalid.because(it))?);
-        Ok(Wish::DeclareQueue { declared, id, topic, may_adopt })
+        Ok(TopologyRequest::DeclareQueue { declared, id, topic, may_adopt })
     }
 
-    pub(crate) fn require_level(&self, wish: &Wish) -> Result<()> {
+    pub(crate) fn require_level(&self, request: &TopologyRequest) -> Result<()> {
         Kind::Invalid.unless(
-            self.node().image().knows(wish.level()),
+            self.node().image().knows(request.level()),
             "this works once all nodes of the cluster are upgraded",
         )
     }
@@ -233,7 +239,7 @@ impl Routing {
     }
 
     pub(crate) async fn delete(&self, queue: &Queue) -> Result<()> {
-        self.grant(Wish::DeleteQueue(queue.topic, queue.id)).await.map(drop)
+        self.grant(TopologyRequest::DeleteQueue(queue.topic, queue.id)).await.map(drop)
     }
 
     /// Ends all connections, and waits for that.

@@ -156,10 +156,11 @@ impl Request {
         let is_open_to = |user: &str| {
             let principal = principal_of(user);
             policy.acls().iter().any(|rule| {
+                // The user's own patterns go with it.
+                let is_own_and_stays = rule.principal == principal && rule.amqp().is_none();
                 rule.allows
-                    && rule.amqp().is_none()
                     && matches!(rule.action, Action::All | Action::Read | Action::Write)
-                    && (rule.principal == principal || rule.principal == "User:*")
+                    && (rule.principal == "User:*" || is_own_and_stays)
             })
         };
 

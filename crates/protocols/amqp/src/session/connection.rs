@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
+use broker::Image;
 use broker::Level;
 use broker::access::{Action, QuotaKind, Resource};
 use broker::topology::{
     Binding, Declaration, Exchange, Kind as ExchangeKind, Limit, Name, Objection, Owner, Queue,
-    Rules, Target, Wish,
+    Rules, Target, TopologyRequest,
 };
 use fields::Table;
 use gateway::limits::HELD_AFTER;
@@ -300,9 +301,21 @@ impl HostConnection {
     }
 
     /// Applies a change of the topology within the user's limits, and audits it as `what`. Returns whether anything has changed.
-    async fn change(&self, what: &str, name: &str, wish: Wish) -> Result<bool> {
-        self.agent().require_share(&wish)?;
-        let outcome = self.routing().grant_to(Some(self.agent()), wish).await;
+    async fn change(&self, what: &str, name: &str, request: TopologyRequest) -> Result<bool> {
+        let image = self.agent().gateway().image();
+        self.change_as_of(&image, what, name, request).await
+    }
+
+    /// Changes the topology, unless `image` fulfils the request already.
+    async fn change_as_of(
+        &self,
+        image: &Image,
+        what: &str,
+        name: &str,
+        request: TopologyRequest,
+    ) -> Result<bool> {
+        self.agent().require_share(&request)?;
+        let outcome = self.routing().grant_to(Some(self.agent()), image, request).await;
         if !matches!(outcome, Ok(true)) {
             return outcome;
         }
@@ -328,7 +341,9 @@ impl HostConnection {
             counted.or_else(|it| if it.is(Kind::NotFound) { Ok(()) } else { Err(it) })?;
         }
 
-        let exists = self.has_queue(&name);
+        // An existing queue needs fewer rights. With a later image, the request could create it after a deletion.
+        let image = gateway.image();
+        let exists = image.topology().queue(self.host(), &name).is_some();
         Kind::Denied.unless(
             exists || !new.name.starts_with("amq."),
             format_args!("queue name '{name}' contains reserved prefix 'amq.*'"),
@@ -360,8 +375,8 @@ impl HostConnection {
         let topic = topic_of(self.host(), &name);
         let may_adopt = self.agent().may(Action::Read, Resource::topic(&topic));
         let id = gateway.env().random.next_u64();
-        self.change("DeclareQueue", &name, self.routing().wish_for(declared, id, may_adopt)?)
-            .await?;
+        let request = self.routing().request_for(declared, id, may_adopt)?;
+        self.change_as_of(&image, "DeclareQueue", &name, request).await?;
         let queue = self.queue(&name, Action::Create)?;
         Ok((queue.clone(), queue.id == id))
     }
@@ -410,7 +425,7 @@ impl HostConnection {
             }
         }
 
-        self.change("DeleteQueue", name, Wish::DeleteQueue(queue.topic, queue.id))
+        self.change("DeleteQueue", name, TopologyRequest::DeleteQueue(queue.topic, queue.id))
             .await
             .map(|_| depth.ready)
     }
@@ -488,7 +503,7 @@ impl HostConnection {
             self.require_detour(alternate)?;
             self.agent().require_passing_on(self.user(), &self.name(alternate), None)?;
         }
-        self.change("DeclareExchange", name, Wish::DeclareExchange(exchange)).await
+        self.change("DeclareExchange", name, TopologyRequest::DeclareExchange(exchange)).await
     }
 
     /// Deletes an exchange, if it exists.
@@ -497,7 +512,7 @@ impl HostConnection {
         self.change(
             "DeleteExchange",
             name,
-            Wish::DeleteExchange { name: self.name(name), if_unused },
+            TopologyRequest::DeleteExchange { name: self.name(name), if_unused },
         )
         .await
         .map(drop)
@@ -539,9 +554,9 @@ impl HostConnection {
         };
 
         if is_wanted {
-            self.change("Bind", source, Wish::Bind(binding)).await
+            self.change("Bind", source, TopologyRequest::Bind(binding)).await
         } else {
-            self.change("Unbind", source, Wish::Unbind(binding)).await
+            self.change("Unbind", source, TopologyRequest::Unbind(binding)).await
         }
     }
 

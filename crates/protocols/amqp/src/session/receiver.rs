@@ -16,9 +16,10 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use broker::access::Action;
-use broker::topology::Wish;
+use broker::topology::TopologyRequest;
 use env::clock::{Deadline, Timer, timeout};
 use listeners::Outlet;
 
@@ -35,6 +36,9 @@ use crate::message::check_selector;
 use crate::naming::REPLY_QUEUE;
 use gateway::limits::CALL_TIME_MAX;
 use gateway::{Kind, Result};
+
+/// How long a closing channel keeps its consumers, so that its fetched messages are back first.
+const REQUEUE_WAIT: Duration = Duration::from_secs(1);
 
 /// A client's outcome for some of its messages.
 #[derive(Clone, Debug)]
@@ -145,7 +149,7 @@ impl Receiver {
             return Err(error);
         }
         if is_consumer && queue.declared.is_auto_delete && queue.declared.owner.is_none() {
-            Box::pin(routing.grant(Wish::NoteConsumer(queue.topic, queue.id))).await?;
+            Box::pin(routing.grant(TopologyRequest::NoteConsumer(queue.topic, queue.id))).await?;
         }
         Ok(id)
     }
@@ -373,8 +377,8 @@ impl Receiver {
     pub async fn close(&mut self) -> Result<()> {
         // The next consumer takes over as soon as those of this channel have left, and would pass these messages.
         if self.shared.lock().requeue_without_consumer() {
-            // The last wait reports a failure.
-            let _ = self.flush().await;
+            // A queue without a leader must not hold up the others. The last wait reports a failure.
+            let _ = timeout(REQUEUE_WAIT, self.flush()).await;
         }
 
         self.shared.lock().close();

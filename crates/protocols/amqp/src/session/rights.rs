@@ -73,8 +73,8 @@ impl AmqpAgent {
         let image = self.gateway().image();
         let text = |key| policy.keys().get(key).and_then(Value::as_text);
         let letters = text("dead-letter-exchange").map(|it| (it, text("dead-letter-routing-key")));
-        if let (None, Some(key)) = (letters, text("dead-letter-routing-key")) {
-            // The arguments of any queue can name the exchange.
+        if let Some(key) = text("dead-letter-routing-key") {
+            // The arguments of any queue can name the exchange, and they win over the policy.
             let all = image.topology().parameters().topic_permissions().map(|(of, _)| of);
             for of in
                 all.filter(|of| *of.user == *self.caller().name() && *of.exchange.host == *host)

@@ -4,14 +4,14 @@
 
 use crate::agent::AmqpAgent;
 use broker::access::{Action, Resource, share};
-use broker::topology::{Binding, Name, Target, Wish};
+use broker::topology::{Binding, Name, Target, TopologyRequest};
 use gateway::{Kind, Result};
 
 use crate::naming::{exchange_resource, topic_of};
 
 impl AmqpAgent {
-    /// Fails if a wish adds something beyond the caller's share.
-    pub(crate) fn require_share(&self, wish: &Wish) -> Result<()> {
+    /// Fails if a request adds something beyond the caller's share.
+    pub(crate) fn require_share(&self, request: &TopologyRequest) -> Result<()> {
         if !self.caller().is_user() {
             return Ok(());
         }
@@ -32,20 +32,22 @@ impl AmqpAgent {
             }
         };
 
-        let (what, usage, own): (_, _, &dyn Fn() -> usize) = match wish {
-            Wish::DeclareQueue { declared: it, .. }
+        let (what, usage, own): (_, _, &dyn Fn() -> usize) = match request {
+            TopologyRequest::DeclareQueue { declared: it, .. }
                 if all.queue(&it.name.host, &it.name.local).is_none() =>
             {
                 ("queues", queues, &|| {
                     all.queues().filter(|it| creates(&it.declared.name, topic_of)).count()
                 })
             }
-            Wish::DeclareExchange(it) if all.exchange(&it.name.host, &it.name.local).is_none() => {
+            TopologyRequest::DeclareExchange(it)
+                if all.exchange(&it.name.host, &it.name.local).is_none() =>
+            {
                 ("exchanges", exchanges, &|| {
                     all.exchanges().filter(|it| creates(&it.name, exchange_resource)).count()
                 })
             }
-            Wish::Bind(new)
+            TopologyRequest::Bind(new)
                 if !share::admits(bindings, 1, || bindings.0)
                     && all.bindings_to(&new.source.host, &new.target).all(|it| **it != *new) =>
             {

@@ -23,12 +23,12 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AlterConfigsRequ
     let mut altered = Altered::default();
     for resource in &request.resources {
         let key = (resource.resource_type, &resource.resource_name);
-        let wish = if doubled.contains(&key) {
+        let requested = if doubled.contains(&key) {
             Err(doubled_fault())
         } else {
-            wish(&shared.broker, resource)
+            to_request(&shared.broker, resource)
         };
-        altered.take_up(resource.resource_type, &resource.resource_name, wish);
+        altered.take_up(resource.resource_type, &resource.resource_name, requested);
     }
 
     let broker = shared.broker.clone();
@@ -46,7 +46,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AlterConfigsRequ
     })
 }
 
-fn wish(broker: &Broker, resource: &AlterConfigsResource) -> Result<AlterRequest, Fault> {
+fn to_request(broker: &Broker, resource: &AlterConfigsResource) -> Result<AlterRequest, Fault> {
     check_keys(resource.configs.iter().map(|config| (&config.name, config.value.is_some())))?;
     let target = to_alter(broker, resource.resource_type, &resource.resource_name)?;
     let mut all = BTreeMap::new();

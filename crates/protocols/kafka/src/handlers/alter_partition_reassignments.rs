@@ -21,11 +21,11 @@ pub(crate) fn handle(
 ) -> Reply {
     let broker = shared.broker.clone();
     let image = broker.image();
-    let mut wishes = Vec::new();
+    let mut requested = Vec::new();
     for topic in &request.topics {
         // An unknown name may have any length, and is not copied for each partition.
         let name = image.topic(&topic.name).map_or("", |known| &known.name);
-        wishes.extend(topic.partitions.iter().map(|asked| NewReplicas {
+        requested.extend(topic.partitions.iter().map(|asked| NewReplicas {
             topic: name.to_owned(),
             partition: asked.partition_index,
             replicas: asked.replicas.as_ref().map(|all| all.iter().copied().map(NodeId).collect()),
@@ -34,7 +34,7 @@ pub(crate) fn handle(
 
     Reply::later(async move {
         let allow_replication_factor_change = request.allow_replication_factor_change;
-        let outcome = broker.cluster().reassign(&wishes, allow_replication_factor_change).await;
+        let outcome = broker.cluster().reassign(&requested, allow_replication_factor_change).await;
         let error_code = outcome.code().number();
         let error_message = outcome.as_ref().err().and_then(text);
 

@@ -23,8 +23,12 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreatePartitions
     let mut seen = HashSet::new();
     let names = request.topics.iter().map(|topic| &topic.name);
     let doubled: HashSet<&Str> = names.filter(|name| !seen.insert(*name)).collect();
-    let wanted: Vec<GrowTopic> =
-        request.topics.iter().filter(|topic| !doubled.contains(&topic.name)).map(wish).collect();
+    let wanted: Vec<GrowTopic> = request
+        .topics
+        .iter()
+        .filter(|topic| !doubled.contains(&topic.name))
+        .map(requested)
+        .collect();
     let mut results: Vec<_> = doubled
         .iter()
         .map(|name| {
@@ -45,7 +49,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreatePartitions
     })
 }
 
-fn wish(topic: &CreatePartitionsTopic) -> GrowTopic {
+fn to_request(topic: &CreatePartitionsTopic) -> GrowTopic {
     let assignments = topic.assignments.as_ref().map(|assignments| {
         assignments.iter().map(|assignment| assignment.broker_ids.clone()).collect()
     });

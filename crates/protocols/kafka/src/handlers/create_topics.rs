@@ -45,7 +45,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreateTopicsRequ
             _ if topic.name == METADATA_TOPIC => Err(Fault::invalid_request(format!(
                 "Creation of internal topic {METADATA_TOPIC} is prohibited."
             ))),
-            Ok(()) => wish(topic),
+            Ok(()) => to_request(topic),
             Err(refusal) => Err(Fault::of(&refusal)),
         };
         match checked {
@@ -83,7 +83,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreateTopicsRequ
 }
 
 /// What is to be created, or how the request contradicts itself.
-fn wish(topic: &CreatableTopic) -> Result<CreateTopic, Fault> {
+fn to_request(topic: &CreatableTopic) -> Result<CreateTopic, Fault> {
     let mut configs = BTreeMap::new();
     let mut valueless = Vec::new();
     for config in &topic.configs {

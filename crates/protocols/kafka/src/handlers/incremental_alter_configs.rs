@@ -36,12 +36,12 @@ pub(crate) fn handle(
     let mut altered = Altered::default();
     for resource in &request.resources {
         let key = (resource.resource_type, &resource.resource_name);
-        let wish = if doubled.contains(&key) {
+        let requested = if doubled.contains(&key) {
             Err(doubled_fault())
         } else {
-            wish(&shared.broker, resource)
+            to_request(&shared.broker, resource)
         };
-        altered.take_up(resource.resource_type, &resource.resource_name, wish);
+        altered.take_up(resource.resource_type, &resource.resource_name, requested);
     }
 
     let broker = shared.broker.clone();
@@ -59,7 +59,7 @@ pub(crate) fn handle(
     })
 }
 
-fn wish(broker: &Broker, resource: &AlterConfigsResource) -> Result<AlterRequest, Fault> {
+fn to_request(broker: &Broker, resource: &AlterConfigsResource) -> Result<AlterRequest, Fault> {
     let has_value =
         |config: &AlterableConfig| config.config_operation == DELETE || config.value.is_some();
     check_keys(resource.configs.iter().map(|config| (&config.name, has_value(config))))?;

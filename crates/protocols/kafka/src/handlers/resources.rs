@@ -90,8 +90,8 @@ pub(super) fn check_keys<'a>(keys: impl Iterator<Item = (&'a Str, bool)>) -> Res
 #[derive(Default)]
 pub(super) struct Altered {
     outcomes: Vec<(i8, Str, Result<(), Fault>)>,
-    wishes: Vec<AlterRequest>,
-    /// The index in `outcomes` for each of `wishes`.
+    requests: Vec<AlterRequest>,
+    /// The index in `outcomes` for each of `requests`.
     open: Vec<usize>,
 }
 
@@ -101,12 +101,12 @@ impl Altered {
         &mut self,
         resource_type: i8,
         name: &Str,
-        wish: Result<AlterRequest, Fault>,
+        request: Result<AlterRequest, Fault>,
     ) {
-        let outcome = match wish {
-            Ok(wish) => {
+        let outcome = match request {
+            Ok(request) => {
                 self.open.push(self.outcomes.len());
-                self.wishes.push(wish);
+                self.requests.push(request);
                 Ok(())
             }
             Err(fault) => Err(fault),
@@ -120,7 +120,7 @@ impl Altered {
         broker: &Broker,
         validate_only: bool,
     ) -> Vec<(i8, Str, Result<(), Fault>)> {
-        let answers = broker.settings().alter_configs(self.wishes, validate_only).await;
+        let answers = broker.settings().alter_configs(self.requests, validate_only).await;
         for (at, answer) in self.open.into_iter().zip(answers) {
             if let (Some((resource_type, name, outcome)), Err(refusal)) =
                 (self.outcomes.get_mut(at), answer)

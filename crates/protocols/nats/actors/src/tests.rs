@@ -271,10 +271,11 @@ fn a_backlog_of_reminders_drains_at_the_speed_of_its_worker() {
 fn reminders_that_time_out_leave_the_others_their_turn() {
     let mut stage = Stage::new(Keyed { is_durable: true, timeout_ms: 2_000, ..Keyed::default() });
     stage.around.workers = vec![peer(1)];
-    for (key, wish) in [("a.hangs", "wake 10"), ("a.hangs-too", "wake 11"), ("a.works", "wake 12")]
+    for (key, request) in
+        [("a.hangs", "wake 10"), ("a.hangs-too", "wake 11"), ("a.works", "wake 12")]
     {
         stage.call(key, "p");
-        stage.work(&[(headers::REMIND, wish)]);
+        stage.work(&[(headers::REMIND, request)]);
     }
     (0..100).for_each(|_| stage.pass(100));
     assert!(stage.given.iter().any(|it| it.2.subject == "a.works"), "{:?}", stage.given);

@@ -394,7 +394,7 @@ impl World {
 
     /// Moves a partition to up to three brokers, or cancels all moves.
     fn reassign(&mut self) {
-        let wish = |topic: &TopicImage, partition, replicas| NewReplicas {
+        let request = |topic: &TopicImage, partition, replicas| NewReplicas {
             topic: topic.name.to_string(),
             partition,
             replicas,
@@ -404,12 +404,12 @@ impl World {
             let topics = self.image.topics();
             topics
                 .flat_map(|topic| {
-                    topic.reassignments.keys().map(move |number| wish(topic, *number, None))
+                    topic.reassignments.keys().map(move |number| request(topic, *number, None))
                 })
                 .collect()
         } else {
             let replicas = (0..=self.below(3)).map(|_| self.any_node()).collect();
-            vec![wish(self.image.topic_by_id(id.0).unwrap(), id.1, Some(replicas))]
+            vec![request(self.image.topic_by_id(id.0).unwrap(), id.1, Some(replicas))]
         };
         let operation = Operation::Reassign { partitions, may_change_factor: true };
         self.run(&operation, Expect::Anything);

@@ -332,18 +332,21 @@ impl Members {
         }
     }
 
-    /// Answers the takes that have something to get.
-    pub(super) fn flush(&mut self, epoch: LeaderEpoch) {
+    /// Answers the takes that have something to get. An answer has records of one epoch, which `epoch_of` gives for an offset.
+    pub(super) fn flush(&mut self, epoch_of: impl Fn(Offset) -> LeaderEpoch) {
         for member in &mut self.all {
-            if member.outbox.is_empty() {
+            let Some(first) = member.outbox.front() else {
                 // Its turn has come, and the record is gone.
                 member.room.0.count(0);
-            } else if let Some(reply) = member.parked.take() {
-                let _ = reply.send(Answer::Taken {
-                    epoch: epoch.0,
-                    messages: member.outbox.iter().cloned().collect(),
-                });
-            }
+                continue;
+            };
+            let Some(reply) = member.parked.take() else { continue };
+
+            let epoch = epoch_of(Offset(first.offset));
+            let same_epoch =
+                member.outbox.iter().take_while(|it| epoch_of(Offset(it.offset)) == epoch);
+            let messages = member.outbox.range(..same_epoch.count()).cloned().collect();
+            let _ = reply.send(Answer::Taken { epoch: epoch.0, messages });
         }
     }
 }

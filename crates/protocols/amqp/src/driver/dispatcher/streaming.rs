@@ -18,8 +18,8 @@ impl Dispatcher {
     /// After an unclean election, the log can have other records at offsets that a member has had. The member goes back to those.
     pub(super) fn after_cut(&self, mut stream: StreamReading) -> StreamReading {
         let Some(known) = stream.epoch.filter(|epoch| *epoch < self.epoch.0) else { return stream };
-        let has_remote = self.partition.remote().is_some();
-        let end = end_of_epoch(&self.earlier_epochs, LeaderEpoch(known), has_remote);
+        let end =
+            end_of_epoch(&self.earlier_epochs, LeaderEpoch(known), self.partition.local_start());
         stream.position = stream.position.min(end.0);
         stream
     }
@@ -120,14 +120,23 @@ fn passes(filter: &StreamFilter, entry: &Entry) -> bool {
 fn end_of_epoch(
     earlier: &[(Option<LeaderEpoch>, Offset)],
     known: LeaderEpoch,
-    has_remote: bool,
+    local_start: Offset,
 ) -> Offset {
     match earlier.iter().rfind(|(epoch, _)| *epoch <= Some(known)) {
         Some((_, end)) => *end,
-        // The records of that epoch may be in the bucket.
-        None if has_remote => Offset::MAX,
-        None => Offset::ZERO,
+        // Records of that epoch can only be in the bucket.
+        None => local_start,
     }
+}
+
+/// The epoch in which a record was written. A record in the bucket counts as one of the first local epoch.
+pub(super) fn epoch_of(
+    earlier: &[(Option<LeaderEpoch>, Offset)],
+    current: LeaderEpoch,
+    offset: Offset,
+) -> LeaderEpoch {
+    let written_in = earlier.iter().find(|(_, end)| offset < *end);
+    written_in.map_or(current, |(epoch, _)| epoch.unwrap_or(LeaderEpoch(-1)))
 }
 
 #[cfg(test)]
@@ -137,9 +146,20 @@ mod tests {
     #[test]
     fn a_member_goes_back_to_the_first_record_of_a_later_epoch() {
         let earlier = [(Some(LeaderEpoch(2)), Offset(80)), (Some(LeaderEpoch(5)), Offset(110))];
-        let end = |known, has_remote| end_of_epoch(&earlier, LeaderEpoch(known), has_remote);
+        let end = |known| end_of_epoch(&earlier, LeaderEpoch(known), Offset(60)).0;
 
-        assert_eq!([2, 4, 5, 6].map(|known| end(known, false).0), [80, 80, 110, 110]);
-        assert_eq!([end(1, false), end(1, true)], [Offset::ZERO, Offset::MAX]);
+        assert_eq!([2, 4, 5, 6].map(end), [80, 80, 110, 110]);
+        assert_eq!(end(1), 60, "all local records are of later epochs");
+    }
+
+    #[test]
+    fn a_position_has_the_epoch_of_its_record_and_not_that_of_the_leader() {
+        let earlier = [(Some(LeaderEpoch(1)), Offset(100))];
+        let epoch = |offset| epoch_of(&earlier, LeaderEpoch(3), Offset(offset));
+        assert_eq!([epoch(99), epoch(100)], [LeaderEpoch(1), LeaderEpoch(3)]);
+
+        // Another replica has written its own records from 80 on, in epoch 2.
+        let other = [(Some(LeaderEpoch(1)), Offset(80)), (Some(LeaderEpoch(2)), Offset(90))];
+        assert_eq!(end_of_epoch(&other, epoch(99), Offset::ZERO), Offset(80));
     }
 }

@@ -369,12 +369,14 @@ impl ChannelState {
                 } else {
                     self.due.push_back(id);
                 }
-                if is_prefetch_full && subscription.needs_acks() {
+                let needs_acks = subscription.needs_acks();
+                if is_prefetch_full && needs_acks {
                     continue;
                 }
 
                 let delivery = self.deliver(id, now);
-                if self.is_prefetch_full() {
+                // Room is announced late, because a waiting message usually fills it. One without acknowledgement does not.
+                if self.is_prefetch_full() || !needs_acks {
                     self.announce_prefetch();
                 }
                 return delivery.map(Event::Delivery);
@@ -412,8 +414,9 @@ impl ChannelState {
             }
 
             // All messages that were on their way are given back first, so the order holds.
+            let is_held_back = is_prefetch_full && subscription.needs_acks();
             let resumes =
-                !is_prefetch_full && subscription.may_deliver() && subscription.has_received_all();
+                !is_held_back && subscription.may_deliver() && subscription.has_received_all();
             if resumes {
                 subscription.flow = Flow::Flowing;
                 subscription.resend_limits();

@@ -258,3 +258,42 @@ fn the_messages_of_a_cancelled_consumer_go_back_before_the_others_leave() {
     assert_eq!(sent.settlements, [(tickets(0..1), Outcome::Requeue)]);
     assert_eq!(state.tags_of(active.subscription), [2]);
 }
+
+/// A channel whose shared prefetch is used up, and a consumer on it that needs no acknowledgements and has a backlog.
+fn full_beside_no_ack_consumer() -> (ChannelState, SubscribedPartition) {
+    let (mut state, one) = subscribed(Allowance::Prefetch(0));
+    state.share_prefetch(1);
+    arrive(&mut state, one, 0..1);
+    assert_eq!(handed_out(&mut state, 9), 1);
+
+    let no_ack = another_consumer(&mut state);
+    state.subscription(no_ack.subscription).unwrap().terms.is_settled = true;
+    arrive(&mut state, no_ack, 10..20);
+    (state, no_ack)
+}
+
+#[test]
+fn a_busy_no_ack_consumer_does_not_keep_the_others_closed() {
+    let (mut state, _) = full_beside_no_ack_consumer();
+    let other = another_consumer(&mut state);
+    let context = Context::from_waker(Waker::noop());
+    let _ = state.subscription(other.subscription).unwrap().wait::<()>(0, &context);
+
+    state.settle(1..=1, Outcome::Accept, None);
+    assert_eq!(handed_out(&mut state, 1), 1);
+
+    assert!(state.subscription(other.subscription).unwrap().partitions[0].task.is_none());
+}
+
+#[test]
+fn a_parked_no_ack_consumer_resumes_although_the_shared_prefetch_is_full() {
+    let (mut state, no_ack) = full_beside_no_ack_consumer();
+    state.park_stalled();
+    state.park_stalled();
+    assert_eq!(update(&mut state, no_ack).unwrap().limit, 10);
+    state.updated(no_ack, 10, 0);
+
+    assert_eq!(handed_out(&mut state, 9), 0);
+
+    assert!(update(&mut state, no_ack).unwrap().limit > 10);
+}

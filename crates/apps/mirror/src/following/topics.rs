@@ -109,14 +109,14 @@ async fn adopt(round: &Round<'_>, theirs: &Topic) -> Result<(), String> {
         let partitions = Vec::from_iter(theirs.partitions.iter().map(|it| {
             (starts.get(&place(it)).map_or(0, |it| it.0), it.leader_epoch.map_or(0, |it| it.0))
         }));
-        let wish = CreateTopic {
+        let request = CreateTopic {
             name: theirs.name.to_string(),
             partitions: i32::try_from(partitions.len()).ok(),
             configs,
             ..CreateTopic::default()
         };
 
-        let topic = round.mirrors.remote.replicas.new_topic(wish).text()?;
+        let topic = round.mirrors.remote.replicas.new_topic(request).text()?;
         let adoption =
             Adoption { topic, source_id: theirs.id.unwrap_or_default(), settings, partitions };
         round.change(MirrorChange::Adopt(Box::new(adoption))).await

@@ -139,14 +139,14 @@ async fn create(replicas: &Replicas, mirror: &str, topic: NewTopic) -> Result<()
     let NewTopic { name, configs, replication_factor, partitions, sources, queue_topic } = topic;
     Kind::Invalid
         .unless(!broker::is_internal(&name), "An internal topic cannot be restored by itself.")?;
-    let wish = CreateTopic {
+    let requested = CreateTopic {
         name,
         partitions: i32::try_from(partitions.len()).ok(),
         replication_factor,
         configs,
         ..CreateTopic::default()
     };
-    let topic = replicas.new_topic(wish).map_err(|error| Kind::Invalid.because(error))?;
+    let topic = replicas.new_topic(requested).map_err(|error| Kind::Invalid.because(error))?;
 
     for source in &sources {
         replicas.node.protect_copies(source, &topic.name).await?;

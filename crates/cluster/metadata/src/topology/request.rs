@@ -21,7 +21,7 @@ use crate::new_topic::NewTopic;
 
 /// A request about the topology. Repeating one changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Wish {
+pub enum TopologyRequest {
     /// Add a virtual host.
     AddHost(Arc<str>),
     /// Delete a virtual host that has no queues.
@@ -70,22 +70,25 @@ pub enum Wish {
     SetParameter(Parameter),
 }
 
-impl Wish {
+impl TopologyRequest {
     /// The level of the cluster from which all nodes understand it.
     #[must_use]
     pub fn level(&self) -> Level {
         match self {
-            Wish::DeclareExchange(Exchange {
-                kind: Kind::Delayed | Kind::ConsistentHash, ..
+            TopologyRequest::DeclareExchange(Exchange {
+                kind: Kind::Delayed | Kind::ConsistentHash,
+                ..
             })
-            | Wish::SetPolicy(_)
-            | Wish::DeletePolicy(_)
-            | Wish::SetQuorumDefault(..) => Level::FRAMES,
-            Wish::KeepLetters(..) => Level::PROVENANCE,
-            Wish::DeclareQueue { declared, .. } if declared.is_stream() => Level::STREAMS,
-            Wish::SetOperatorPolicy(_) | Wish::DeleteOperatorPolicy(_) | Wish::SetParameter(_) => {
+            | TopologyRequest::SetPolicy(_)
+            | TopologyRequest::DeletePolicy(_)
+            | TopologyRequest::SetQuorumDefault(..) => Level::FRAMES,
+            TopologyRequest::KeepLetters(..) => Level::PROVENANCE,
+            TopologyRequest::DeclareQueue { declared, .. } if declared.is_stream() => {
                 Level::STREAMS
             }
+            TopologyRequest::SetOperatorPolicy(_)
+            | TopologyRequest::DeleteOperatorPolicy(_)
+            | TopologyRequest::SetParameter(_) => Level::STREAMS,
             _ => Level::IDENTITY,
         }
     }
@@ -94,15 +97,15 @@ impl Wish {
     #[must_use]
     pub fn route(&self) -> Option<Route> {
         match self {
-            Wish::DeclareQueue { declared, .. } => {
+            TopologyRequest::DeclareQueue { declared, .. } => {
                 let exchange = table(&declared.arguments).get("x-dead-letter-exchange");
                 exchange.map(|_| Route::Queue(declared.name.clone()))
             }
-            Wish::DeclareExchange(exchange) => {
+            TopologyRequest::DeclareExchange(exchange) => {
                 exchange.alternate().map(|_| Route::Exchange(exchange.name.clone()))
             }
-            Wish::Bind(binding) => Some(Route::Binding(binding.clone())),
-            Wish::SetPolicy(policy) => Some(Route::Policy(policy.name.clone())),
+            TopologyRequest::Bind(binding) => Some(Route::Binding(binding.clone())),
+            TopologyRequest::SetPolicy(policy) => Some(Route::Policy(policy.name.clone())),
             _ => None,
         }
     }
@@ -121,26 +124,26 @@ fn forbid_default(name: &str) -> Result<(), Objection> {
 }
 
 impl Topology {
-    /// Whether a wish would change anything. Clients repeat their declarations all the time, so nodes ask this first.
-    pub fn is_changed_by(&self, wish: &Wish) -> Result<bool, Objection> {
+    /// Whether a request would change anything. Clients repeat their declarations all the time, so nodes ask this first.
+    pub fn is_changed_by(&self, request: &TopologyRequest) -> Result<bool, Objection> {
         let queue = |topic: &TopicId, id: &u64| self.queue_of(*topic).filter(|it| it.id == *id);
-        match wish {
-            Wish::AddHost(host) if self.has_host(host) => Ok(false),
-            Wish::AddHost(host) => {
+        match request {
+            TopologyRequest::AddHost(host) if self.has_host(host) => Ok(false),
+            TopologyRequest::AddHost(host) => {
                 require(
                     (1..=255).contains(&host.len()),
                     format_args!("the name of a vhost has 1 to 255 bytes"),
                 )?;
                 room("exchanges", self.exchanges.len(), EXCHANGES_MAX)
             }
-            Wish::DeleteHost(host) => {
+            TopologyRequest::DeleteHost(host) => {
                 require(**host != *DEFAULT_HOST, format_args!("vhost '/' cannot be deleted"))?;
                 let has_queues = self.queues().any(|it| it.declared.name.host == *host);
                 require(!has_queues, format_args!("vhost '{host}' has queues; delete them first"))?;
                 Ok(self.has_host(host))
             }
-            Wish::DeclareExchange(exchange) => self.check_exchange(exchange),
-            Wish::DeleteExchange { name, if_unused } => {
+            TopologyRequest::DeclareExchange(exchange) => self.check_exchange(exchange),
+            TopologyRequest::DeleteExchange { name, if_unused } => {
                 forbid_default(&name.local)?;
                 if name.local.starts_with("amq.") {
                     return Err(Objection::Forbidden(format!(
@@ -154,7 +157,8 @@ impl Topology {
                 )?;
                 Ok(self.exchanges.get(name).is_some())
             }
-            Wish::DeclareQueue { declared, .. } => match self.queues.get(&declared.name) {
+            TopologyRequest::DeclareQueue { declared, .. } => match self.queues.get(&declared.name)
+            {
                 // A queue that is older than its virtual host's default keeps working.
                 Some(current) if current.rules.kind == QueueType::Quorum => self
                     .with_default_type(declared.clone())
@@ -178,11 +182,11 @@ impl Topology {
                     room("queues", self.queues.len(), QUEUES_MAX)
                 }
             },
-            Wish::DeleteQueue(topic, id) => Ok(queue(topic, id).is_some()),
-            Wish::NoteConsumer(topic, id) => {
+            TopologyRequest::DeleteQueue(topic, id) => Ok(queue(topic, id).is_some()),
+            TopologyRequest::NoteConsumer(topic, id) => {
                 Ok(queue(topic, id).is_some_and(|it| !it.was_consumed))
             }
-            Wish::SetPolicy(policy) => {
+            TopologyRequest::SetPolicy(policy) => {
                 let known = self.policies.get(&policy.name);
                 self.check_new(&policy.name, &policy.definition)?;
                 policy.check()?;
@@ -191,7 +195,7 @@ impl Topology {
                     |it| Ok(**it != *policy),
                 )
             }
-            Wish::SetOperatorPolicy(policy) => {
+            TopologyRequest::SetOperatorPolicy(policy) => {
                 self.check_new(&policy.name, &policy.definition)?;
                 policy.check_as_operator_policy()?;
                 match self.operator_policies.get(&policy.name) {
@@ -199,41 +203,45 @@ impl Topology {
                     None => room("operator policies", self.operator_policies.len(), POLICIES_MAX),
                 }
             }
-            Wish::DeleteOperatorPolicy(name) => Ok(self.operator_policies.get(name).is_some()),
-            Wish::SetParameter(parameter) => {
+            TopologyRequest::DeleteOperatorPolicy(name) => {
+                Ok(self.operator_policies.get(name).is_some())
+            }
+            TopologyRequest::SetParameter(parameter) => {
                 if let Some(host) = parameter.needed_host() {
                     self.check_new(&Name::new(host.clone(), host.clone()), &[])?;
                 }
                 self.parameters().is_changed_by(parameter)
             }
-            Wish::KeepLetters(topic, partition, _) => {
+            TopologyRequest::KeepLetters(topic, partition, _) => {
                 Ok(self.kept_letters_end(*topic, *partition) == i64::MAX)
             }
-            Wish::DeletePolicy(name) => Ok(self.policies.get(name).is_some()),
-            Wish::SetQuorumDefault(host, is_quorum) => {
+            TopologyRequest::DeletePolicy(name) => Ok(self.policies.get(name).is_some()),
+            TopologyRequest::SetQuorumDefault(host, is_quorum) => {
                 self.check_new(&Name::new(host.clone(), host.clone()), &[])?;
                 Ok(self.has_quorum_default(host) != *is_quorum)
             }
-            Wish::Bind(binding) => self.check_binding(binding),
-            Wish::Unbind(binding) => {
+            TopologyRequest::Bind(binding) => self.check_binding(binding),
+            TopologyRequest::Unbind(binding) => {
                 forbid_default(&binding.source.local).map(|()| self.bindings.get(binding).is_some())
             }
         }
     }
 
-    /// Grants a wish that adds something, on a copy of the topology. So an import can name its refusals before it changes anything.
-    pub fn rehearse(&mut self, wish: Wish) -> Result<bool, Objection> {
-        let is_changed = self.is_changed_by(&wish)?;
-        let change = match wish {
-            Wish::AddHost(host) => Change::AddHost(host),
-            Wish::DeclareExchange(exchange) => Change::AddExchange(exchange),
-            Wish::DeclareQueue { declared, id, .. } => Change::SetQueue(Queue::on(
+    /// Grants a request that adds something, on a copy of the topology. So an import can name its refusals before it changes anything.
+    pub fn rehearse(&mut self, request: TopologyRequest) -> Result<bool, Objection> {
+        let is_changed = self.is_changed_by(&request)?;
+        let change = match request {
+            TopologyRequest::AddHost(host) => Change::AddHost(host),
+            TopologyRequest::DeclareExchange(exchange) => Change::AddExchange(exchange),
+            TopologyRequest::DeclareQueue { declared, id, .. } => Change::SetQueue(Queue::on(
                 TopicId(uuid::Uuid::from_u64_pair(0, id)),
                 self.with_default_type(declared),
             )),
-            Wish::Bind(binding) => Change::Bind(binding),
-            Wish::SetQuorumDefault(host, is_quorum) => Change::SetQuorumDefault(host, is_quorum),
-            Wish::SetParameter(parameter) => Change::SetParameter(parameter),
+            TopologyRequest::Bind(binding) => Change::Bind(binding),
+            TopologyRequest::SetQuorumDefault(host, is_quorum) => {
+                Change::SetQuorumDefault(host, is_quorum)
+            }
+            TopologyRequest::SetParameter(parameter) => Change::SetParameter(parameter),
             _ => return Ok(is_changed),
         };
         if is_changed {
