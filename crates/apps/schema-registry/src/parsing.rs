@@ -266,3 +266,6 @@ fn breaks(
     }
     Ok(messages)
 }
+
+#[cfg(test)]
+mod tests;

@@ -106,3 +106,45 @@ pub(crate) fn joined(mut parts: Vec<Reader>) -> Vec<Reader> {
     });
     parts
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn part(name: &str, waiting: Option<i64>, consumers: usize, oldest: Option<i64>) -> Reader {
+        let backlog = crate::protocol::Backlog {
+            kind: "queue".into(),
+            reader: name.into(),
+            waiting,
+            consumers: Some(consumers),
+            oldest,
+            ..Default::default()
+        };
+        Reader { backlog, ..Reader::default() }
+    }
+
+    #[test]
+    fn the_parts_of_one_reader_add_up() {
+        let parts = vec![
+            part("orders", Some(3), 2, None),
+            part("audit", Some(1), 0, Some(5)),
+            part("orders", Some(4), 2, Some(70)),
+            part("orders", Some(1), 1, Some(90)),
+        ];
+
+        let readers = joined(parts);
+
+        assert_eq!(Vec::from_iter(readers.iter().map(|it| &it.backlog.reader)), ["audit", "orders"]);
+        let orders = &readers[1].backlog;
+        assert_eq!(orders.waiting, Some(8));
+        assert_eq!(orders.consumers, Some(2), "each partition has the same consumers");
+        assert_eq!(orders.oldest, Some(70));
+    }
+
+    #[test]
+    fn one_unknown_part_makes_the_sum_unknown() {
+        let readers = joined(vec![part("orders", Some(3), 0, None), part("orders", None, 0, None)]);
+
+        assert_eq!(readers[0].backlog.waiting, None);
+    }
+}

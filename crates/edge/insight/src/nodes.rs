@@ -214,3 +214,18 @@ pub(crate) async fn ask_all_within(agent: &Agent, ask: &NodeRequest, time: Durat
 pub(crate) fn user_of(principal: &str) -> String {
     principal.strip_prefix("User:").unwrap_or(principal).to_owned()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_has_rows_and_ends_within_the_limit() {
+        assert_eq!(page(20, None).ok(), Some(20..120));
+        assert_eq!(page(ROWS_MAX - 1, Some(1)).ok(), Some(ROWS_MAX - 1..ROWS_MAX));
+
+        for (offset, limit) in [(0, 0), (ROWS_MAX, 1), (1, usize::MAX), (usize::MAX, 1)] {
+            assert!(page(offset, Some(limit)).is_err(), "{limit} rows from {offset}");
+        }
+    }
+}

@@ -124,3 +124,18 @@ pub fn is_near(filter: &str, name: &str, separator: char) -> bool {
     let begins = |long: &str, short: &str| long.strip_prefix(short).is_some_and(|it| it.len() <= 1);
     begins(&one, &other) || begins(&other, &one)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::is_near;
+
+    #[test]
+    fn a_filter_with_a_typing_error_is_near_its_name() {
+        for filter in ["sensors/#", "Sensors/#", "/sensors/#", "sensor/#", " sensors/+"] {
+            assert!(is_near(filter, "sensors/hall", '/'), "{filter}");
+        }
+        for filter in ["senso/#", "orders/hall", "#"] {
+            assert!(!is_near(filter, "sensors/hall", '/'), "{filter}");
+        }
+    }
+}

@@ -136,3 +136,40 @@ impl Drops {
 fn key(partition: &Partition) -> (TopicId, i32) {
     (partition.id().topic_id, partition.id().index)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn counted(drops: &Drops, reader: Reader) -> Vec<(&'static str, u64)> {
+        drops.totals(reader).filter(|(_, total)| *total > 0).collect()
+    }
+
+    #[test]
+    fn each_reason_is_counted_under_its_own_label() {
+        let drops = Drops::default();
+        let reasons = [
+            (Reason::Retention, "retention"),
+            (Reason::DeleteRecords, "delete_records"),
+            (Reason::Compaction, "compaction"),
+            (Reason::TopicDeleted, "topic_deleted"),
+            (Reason::Recovery, "recovery"),
+            (Reason::DeliveryLimit, "delivery_limit"),
+        ];
+
+        for (reason, label) in reasons {
+            drops.count(Reader::Group, reason, 2);
+            assert_eq!(counted(&drops, Reader::Group).last(), Some(&(label, 2)));
+        }
+        assert_eq!(counted(&drops, Reader::Queue), []);
+    }
+
+    #[test]
+    fn a_negative_count_takes_nothing_back() {
+        let drops = Drops::default();
+        drops.count(Reader::Timer, Reason::TopicDeleted, 3);
+        drops.count(Reader::Timer, Reason::TopicDeleted, -1);
+
+        assert_eq!(counted(&drops, Reader::Timer), [("topic_deleted", 3)]);
+    }
+}

@@ -148,3 +148,48 @@ impl Ledger {
         removals.chain(added).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_agree_with_a_set_of_offsets() {
+        let all = Vec::from_iter((0..6).flat_map(|first| (first + 1..7).map(move |end| first..end)));
+        for one in &all {
+            for other in &all {
+                let mut ranges = Ranges::default();
+                ranges.add(0, 0, 9);
+                ranges.add(1, one.start, one.end);
+                ranges.add(1, other.start, other.end);
+                let is_settled = |offset: &i64| one.contains(offset) || other.contains(offset);
+
+                for offset in 0..8 {
+                    assert_eq!(ranges.contains(1, offset), is_settled(&offset), "{one:?} {other:?}");
+                }
+                for asked in &all {
+                    let settled: i64 = asked.clone().filter(is_settled).map(|_| 1).sum();
+                    assert_eq!(ranges.count(1, asked), settled, "{one:?} {other:?} in {asked:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn ranges_that_touch_become_one() {
+        let mut ranges = Ranges::default();
+        ranges.add(0, 0, 2);
+        ranges.add(0, 4, 6);
+        ranges.add(0, 2, 4);
+
+        assert_eq!(ranges.0, BTreeMap::from([((0, 0), 6)]));
+    }
+
+    #[test]
+    fn a_key_needs_three_numbers() {
+        assert_eq!(parse_range("2 10 15"), Some((2, 10, 15)));
+        for broken in ["", "2 10", "2 ten 15"] {
+            assert_eq!(parse_range(broken), None, "{broken:?}");
+        }
+    }
+}

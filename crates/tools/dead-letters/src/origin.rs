@@ -84,3 +84,64 @@ impl DeadLetter {
             .any(|it| it.windows(PREFIX.len()).any(|it| it == PREFIX.as_bytes()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use client::{RecordHeader, TopicPartition};
+    use records::{Offset, Timestamp, TimestampType};
+
+    use super::*;
+
+    fn record(key: &'static str, value: &'static str, headers: &[&str]) -> ConsumedRecord {
+        let header = |name: &&str| RecordHeader { name: (*name).to_owned(), value: None };
+        ConsumedRecord {
+            topic: "orders".into(),
+            partition: 0,
+            offset: Offset(3),
+            timestamp: Timestamp(0),
+            timestamp_type: TimestampType::CreateTime,
+            key: Some(key.into()),
+            value: Some(value.into()),
+            headers: headers.iter().map(header).collect(),
+        }
+    }
+
+    fn dead_letter(record: ConsumedRecord) -> DeadLetter {
+        DeadLetter {
+            record,
+            source: TopicPartition::new("orders", 0),
+            source_offset: Offset(3),
+            source_id: None,
+            group: None,
+            deliveries: None,
+            reason: None,
+            is_settled: false,
+        }
+    }
+
+    #[test]
+    fn a_dead_letter_that_contradicts_its_source_is_never_sent() {
+        let letter = dead_letter(record("key", "forged", &[]));
+        for is_forgeable in [false, true] {
+            let source = Source::Has(record("key", "real", &[]));
+            assert_eq!(letter.proven(source, is_forgeable), None);
+            assert_eq!(letter.proven(Source::NeverHad, is_forgeable), None);
+        }
+    }
+
+    #[test]
+    fn a_copy_without_its_source_is_sent_only_if_nobody_could_forge_it() {
+        let letter = dead_letter(record("key", "value", &["own", "__dlq.errors.topic"]));
+
+        assert_eq!(letter.proven(Source::Unknown, false), Some(record("key", "value", &["own"])));
+        assert_eq!(letter.proven(Source::Unknown, true), None);
+    }
+
+    #[test]
+    fn a_forgeable_dead_letter_sends_the_key_and_headers_of_its_source() {
+        let letter = dead_letter(record("forged", "value", &["forged"]));
+        let source = Source::Has(record("key", "value", &["own", AMQP_EXPIRES]));
+
+        assert_eq!(letter.proven(source, true), Some(record("key", "value", &["own"])));
+    }
+}
