@@ -156,7 +156,9 @@ pub(crate) fn dispatch(
 
     let guard = shared.broker.guard();
     if !guard.is_open() || guard.has_quotas() {
-        call.rights = Rights::of(&shared.broker, session, &call).map_err(Ended::Malformed)?;
+        call.rights =
+            Rights::of(&shared.broker, session, call.api, call.version, call.client_id.as_ref())
+                .map_err(Ended::Malformed)?;
     }
 
     // After the login, so that a stranger cannot put findings into health.

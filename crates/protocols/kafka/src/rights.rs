@@ -16,7 +16,6 @@ use wire::messages::fetch::FetchResponse;
 use wire::messages::share_fetch::ShareFetchResponse;
 use wire::{ApiKey, ErrorCode, Response, Str};
 
-use crate::call::Call;
 use crate::session::{LoginState, Peer, Session};
 
 /// Yes, or the error for the client.
@@ -52,19 +51,20 @@ struct Changes {
 }
 
 impl Rights {
-    /// The rights of the sender of `call`, or `None` if nothing limits the request. `Err` says why the connection has to end.
+    /// The rights of the sender of a request, or `None` if nothing limits the request. `Err` says why the connection has to end.
     pub(crate) fn of(
         broker: &Arc<Broker>,
         session: &mut Session,
-        call: &Call,
+        key: ApiKey,
+        version: i16,
+        client_id: Option<&Str>,
     ) -> Result<Option<Arc<Rights>>, String> {
         let guard = broker.guard();
-        let client_id = call.client_id.clone().unwrap_or_default();
+        let client_id = client_id.cloned().unwrap_or_default();
         if guard.is_open() && NODE_CLIENT_IDS.iter().any(|it| client_id.starts_with(it)) {
             return Ok(None);
         }
 
-        let key = call.api;
         let peer = session.peer(broker).clone();
         session.is_changing_users = key == ApiKey::AlterUserScramCredentials;
 
@@ -72,12 +72,12 @@ impl Rights {
         let login_state = peer.login_state.lock().clone();
         let caller = match login_state {
             LoginState::Known(caller) if is_login || guard.is_valid(&caller) => caller,
-            LoginState::Stranger if is_login => guard.anonymous(call.peer.ip()),
+            LoginState::Stranger if is_login => guard.anonymous(session.address.ip()),
             LoginState::Known(caller) => {
                 return Err(deny_connection(guard, &caller, key, "the login has expired"));
             }
             LoginState::Stranger | LoginState::Refused => {
-                let stranger = guard.anonymous(call.peer.ip());
+                let stranger = guard.anonymous(session.address.ip());
                 return Err(deny_connection(guard, &stranger, key, "the client has not logged in"));
             }
         };
@@ -86,7 +86,7 @@ impl Rights {
         Ok(Some(Arc::new(Rights {
             peer,
             caller,
-            version: call.version,
+            version,
             amendment: OnceLock::new(),
             key,
             policy: matches!(key, ApiKey::Fetch | ApiKey::ShareFetch).then(|| guard.policy()),

@@ -354,9 +354,9 @@ impl Log {
                 // before this sync ends. So an older list must be gone before that is written. An empty
                 // list replaces only an empty one, or a file that does not count.
                 if list.is_empty() {
-                    written.push(files::write(disk, &path, &content)?)
+                    written.push(files::write(disk, &path, &content)?);
                 } else {
-                    files::replace(disk, &path, &content)?
+                    files::replace(disk, &path, &content)?;
                 }
             }
             Pending::Snapshot(offset, bytes) => {

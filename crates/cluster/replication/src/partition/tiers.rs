@@ -68,7 +68,8 @@ impl Partition {
     /// Notes whether this replica begins to lead with a log that may not fit the part in the bucket.
     fn owe_comparison(&self, image: &PartitionImage) -> bool {
         let will_lead = image.leader == Some(self.storage.node);
-        let (Some(remote), true) = (image.remote.as_deref(), will_lead) else {
+        let remote = if will_lead { image.remote.as_deref() } else { None };
+        let Some(remote) = remote else {
             *self.owed_comparison.lock() = None;
             return false;
         };
