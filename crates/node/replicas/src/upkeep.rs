@@ -72,7 +72,7 @@ pub async fn run(upkeep: Arc<Upkeep>, wanted: Arc<Wanted>) {
                     upkeep.retain_all(shows_compacted);
                     upkeep.checkpoint_all(false);
                 } else {
-                    upkeep.retain_due()
+                    upkeep.retain_due();
                 }
             };
             round(&upkeep, asked_for).await;

@@ -49,14 +49,14 @@ impl Partition {
                 .is_some_and(|it| it.contains(&(damage.first..damage.end)))
     }
 
-    /// Sets those ranges.
+    /// Sets the ranges of offsets that this replica has lost.
     pub fn set_lost(&self, ranges: Vec<Range<Offset>>) {
         let mut lost = self.context.lost.lock();
         if ranges.is_empty() {
-            lost.remove(&self.id)
+            lost.remove(&self.id);
         } else {
-            lost.insert(self.id.clone(), ranges)
-        };
+            lost.insert(self.id.clone(), ranges);
+        }
     }
 
     /// Stands for the ranges that are quarantined now. It is never 0.
