@@ -100,7 +100,7 @@ impl Attached {
     /// The high watermark or the log start has moved. The follower learns it with the next answer, or at once if it `is_urgent`.
     pub(super) fn note_offsets(&mut self, is_urgent: bool) {
         if !self.has_offset_update && self.is_waiting {
-            X = self.session.add_offset_update(&self.partition);
+            self.has_offset_update = self.session.add_offset_update(&self.partition);
         }
         if is_urgent && self.is_waiting {
             self.session.hurry();
