@@ -126,6 +126,15 @@ def limited_keys(lab: Lab) -> None:
         "exchanges": [{"vhost": "/", "name": "closed", "type": "topic", "durable": True}],
         "topic_permissions": [{"user": "ann", "vhost": "/", "exchange": "amq.topic", "write": "^plant\\.own", "read": ".*"},
                               {"user": "ann", "vhost": "/", "exchange": "closed", "write": "^$", "read": ".*"}]}))
+
+    # A queue's argument can name the default exchange, where the key names a queue.
+    redirection = {"pattern": ".*", "definition": {"dead-letter-routing-key": "plant.own"}}
+    lab.walser("topic", "create", "plant.own")
+    server.api("DELETE topic-permissions/%2F/ann/closed")
+    time.sleep(1)
+    expect("a policy whose key names a Kafka topic", server.ask("PUT policies/%2F/keys", redirection, login).status, 401)
+    server.api("PUT topic-permissions/%2F/ann", {"exchange": "closed", "write": "^$", "read": ".*"})
+
     lab.walser("config", "set", "mqtt.amq.topic.filters=plant/#")
     lab.walser("acl", "allow", "ann", "--read", "--write", "--topic=*", "--group=*")
     channel = server.channel()

@@ -159,8 +159,8 @@ fn check_1(data: &[u8]) {
 }
 
 fn check_stomp(data: &[u8]) {
-    let whole = stomp::codec::Cutter::default().frame_len(data, 1_000).ok().flatten();
-    let mut cutter = stomp::codec::Cutter::default();
+    let whole = stomp::codec::FrameSplitter::default().frame_len(data, 1_000).ok().flatten();
+    let mut cutter = stomp::codec::FrameSplitter::default();
     let in_pieces = (0..=data.len()).find_map(|len| cutter.frame_len(&data[..len], 1_000).transpose());
     assert_eq!(whole, in_pieces.and_then(Result::ok));
 

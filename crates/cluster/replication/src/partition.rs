@@ -447,7 +447,6 @@ impl Partition {
     }
 
     /// Appends to an open log while the role cannot change. Then requests the sync, and tells the followers.
-
     fn append_to(
         self: &Arc<Partition>,
         log: &Arc<Log>,

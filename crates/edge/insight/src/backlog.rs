@@ -134,7 +134,10 @@ mod tests {
 
         let readers = joined(parts);
 
-        assert_eq!(Vec::from_iter(readers.iter().map(|it| &it.backlog.reader)), ["audit", "orders"]);
+        assert_eq!(
+            Vec::from_iter(readers.iter().map(|it| &it.backlog.reader)),
+            ["audit", "orders"]
+        );
         let orders = &readers[1].backlog;
         assert_eq!(orders.waiting, Some(8));
         assert_eq!(orders.consumers, Some(2), "each partition has the same consumers");

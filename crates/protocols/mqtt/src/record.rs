@@ -189,7 +189,7 @@ mod tests {
         };
 
         let mut batch = BatchBuilder::new(Codec::None);
-        push(&mut batch, (Timestamp(1), key_of(&rule("a/"), &sent.name)), &sent, "me", None);
+        push(&mut batch, Timestamp(1), key_of(&rule("a/"), &sent.name), &sent, "me", None);
         let bytes = batch.build().unwrap();
         assert!(bytes.len() <= size_of(&sent) + 64);
 

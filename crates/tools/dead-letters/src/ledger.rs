@@ -155,7 +155,8 @@ mod tests {
 
     #[test]
     fn ranges_agree_with_a_set_of_offsets() {
-        let all = Vec::from_iter((0..6).flat_map(|first| (first + 1..7).map(move |end| first..end)));
+        let all =
+            Vec::from_iter((0..6).flat_map(|first| (first + 1..7).map(move |end| first..end)));
         for one in &all {
             for other in &all {
                 let mut ranges = Ranges::default();
@@ -165,7 +166,11 @@ mod tests {
                 let is_settled = |offset: &i64| one.contains(offset) || other.contains(offset);
 
                 for offset in 0..8 {
-                    assert_eq!(ranges.contains(1, offset), is_settled(&offset), "{one:?} {other:?}");
+                    assert_eq!(
+                        ranges.contains(1, offset),
+                        is_settled(&offset),
+                        "{one:?} {other:?}"
+                    );
                 }
                 for asked in &all {
                     let settled: i64 = asked.clone().filter(is_settled).map(|_| 1).sum();

@@ -43,7 +43,8 @@ fn spaces_and_empty_metadata_make_no_new_schema() {
 #[test]
 fn a_field_or_metadata_makes_a_new_schema() {
     let known = digest_for(order(&[ID]));
-    let owned = Submission { metadata: Some(json!({"properties": {"owner": "a"}})), ..order(&[ID]) };
+    let owned =
+        Submission { metadata: Some(json!({"properties": {"owner": "a"}})), ..order(&[ID]) };
 
     assert_ne!(digest_for(order(&[ID, NOTE])), known);
     assert_ne!(digest_for(owned), known);
@@ -55,7 +56,10 @@ fn a_refusal_names_its_cause() {
     let cases = [
         (Submission { schema: " ".into(), ..order(&[]) }, "it is empty"),
         (Submission { schema: "{".into(), ..order(&[]) }, "Invalid schema"),
-        (Submission { rule_set: Some(json!({"domainRules": [1]})), ..order(&[ID]) }, "no rule sets"),
+        (
+            Submission { rule_set: Some(json!({"domainRules": [1]})), ..order(&[ID]) },
+            "no rule sets",
+        ),
         (Submission { metadata: Some(nested), ..order(&[ID]) }, "levels at most"),
     ];
 
@@ -76,7 +80,10 @@ fn a_new_field_without_a_default_breaks_only_backward_compatibility() {
     };
 
     let backward = breaks_at(Level::Backward);
-    assert!(backward[0].starts_with("The new schema (reader) cannot read version 1"), "{backward:?}");
+    assert!(
+        backward[0].starts_with("The new schema (reader) cannot read version 1"),
+        "{backward:?}"
+    );
     assert_eq!(breaks_at(Level::Full), backward);
     assert_eq!(breaks_at(Level::Forward), [""; 0]);
     assert_eq!(breaks_at(Level::None), [""; 0]);

@@ -52,8 +52,12 @@ impl Request {
             tokio::join!(gateway.surveyor().survey(), self.agent.routing.processes());
 
         let image = gateway.image();
+        let is_cut_off = self.agent.routing.node().is_cut_off();
         let nodes = image.brokers().map(|broker| {
-            let mut node = json!({ "name": node_name(broker.id), "type": "disc", "running": !broker.fenced, "partitions": [] });
+            // Without a majority, nobody can mark a node as down.
+            let is_silent = is_cut_off && !processes.contains_key(&broker.id);
+            let is_running = !broker.fenced && !is_silent;
+            let mut node = json!({ "name": node_name(broker.id), "type": "disc", "running": is_running, "partitions": [] });
             if let Some(process) = processes.get(&broker.id) {
                 add_process(&mut node, process);
             }

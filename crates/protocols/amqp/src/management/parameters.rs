@@ -3,6 +3,7 @@
 use axum::response::Response;
 use broker::access::{Action, Resource, principal_of};
 use broker::topology::Parameter;
+use broker::topology::naming::escaped_host;
 use http::error::{Result, invalid};
 use serde_json::json;
 
@@ -152,19 +153,24 @@ impl Request {
         &self,
         mut all: Vec<TopicPermissionDefinition>,
     ) -> Result<()> {
-        let policy = self.agent.gateway().guard().policy();
-        let is_open_to = |user: &str| {
-            let principal = principal_of(user);
+        let gateway = self.agent.gateway();
+        if gateway.config().security.allows_without_acl && !gateway.guard().is_open() {
+            return Ok(());
+        }
+
+        let policy = gateway.guard().policy();
+        let is_needed = |permission: &TopicPermissionDefinition| {
+            let principal = principal_of(&permission.user);
+            let host = escaped_host(&permission.vhost);
             policy.acls().iter().any(|rule| {
-                // The user's own patterns go with it.
-                let is_own_and_stays = rule.principal == principal && rule.amqp().is_none();
                 rule.allows
                     && matches!(rule.action, Action::All | Action::Read | Action::Write)
-                    && (rule.principal == "User:*" || is_own_and_stays)
+                    && (rule.principal == principal || rule.principal == "User:*")
+                    && rule.amqp().is_none_or(|(rule_host, _)| rule_host == host)
             })
         };
 
-        all.retain(|permission| !is_open_to(&permission.user));
+        all.retain(|permission| !is_needed(permission));
         self.remove_topic_permissions(all).await
     }
 

@@ -24,16 +24,17 @@ pub(super) fn feature_flags() -> Response {
     ok(["quorum_queue", "stream_queue"].map(flag))
 }
 
-fn sum(queues: &[&Json], field: &str) -> i64 {
-    queues.iter().filter_map(|queue| queue[field].as_i64()).sum()
+/// The sums of some fields over all queues. A field that one queue lacks, because it has no leader, has no sum.
+fn sums(queues: &[&Json], fields: &[&str]) -> Json {
+    let sum = |field: &&str| {
+        let total: Option<i64> = queues.iter().map(|queue| queue[*field].as_i64()).sum();
+        Some(((*field).to_owned(), json!(total?)))
+    };
+    Json::Object(fields.iter().filter_map(sum).collect())
 }
 
 fn queue_totals(queues: &[&Json]) -> Json {
-    json!({
-        "messages": sum(queues, "messages"),
-        "messages_ready": sum(queues, "messages_ready"),
-        "messages_unacknowledged": sum(queues, "messages_unacknowledged"),
-    })
+    sums(queues, &["messages", "messages_ready", "messages_unacknowledged"])
 }
 
 impl Request {
@@ -41,7 +42,7 @@ impl Request {
         let gateway = self.agent.gateway();
         let (queues, connections, clients, totals, mut processes) = tokio::join!(
             self.count(self.shown_queues(None)?),
-            self.open_connections(),
+            self.open_connections(false),
             self.clients(None),
             self.totals_of_hosts(),
             self.agent.routing.processes(),
@@ -70,11 +71,13 @@ impl Request {
             "exchange_types": EXCHANGE_TYPES.map(|it| json!({ "name": it.name(), "enabled": true, "description": "" })),
             "object_totals": {
                 "connections": connections?.len(),
-                "consumers": sum(&queues, "consumers"), "exchanges": self.agent.exchanges(None)?.len(), "queues": queues.len(),
+                "exchanges": self.agent.exchanges(None)?.len(), "queues": queues.len(),
             },
             "queue_totals": queue_totals(&queues),
             "message_stats": stats,
         });
+        add_missing(&mut overview["object_totals"], sums(&queues, &["consumers"]));
+
         // Without totals, a node has not answered.
         if totals.is_some() {
             overview["object_totals"]["channels"] =
@@ -115,5 +118,20 @@ impl Request {
             .await;
 
         if name.is_some() { self.found(entries.pop()) } else { self.list(entries) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_queue_without_a_leader_leaves_the_total_out() {
+        let counted = json!({ "messages": 500 });
+        let leaderless = json!({ "name": "orders" });
+
+        assert_eq!(sums(&[&counted, &counted], &["messages"]), json!({ "messages": 1000 }));
+        assert_eq!(sums(&[&counted, &leaderless], &["messages"]), json!({}));
+        assert_eq!(sums(&[], &["messages"]), json!({ "messages": 0 }));
     }
 }

@@ -363,7 +363,13 @@ impl Receiver {
 
     /// Waits until the dispatchers have all settlements so far.
     pub async fn flush(&mut self) -> Result<()> {
-        self.until(|state| state.is_flushed().then_some(())).await
+        self.until(|state| state.is_flushed().then(|| state.has_unflushed = false)).await
+    }
+
+    /// Whether the client has settled, fetched or cancelled anything since the last flush.
+    #[must_use]
+    pub fn has_unflushed(&self) -> bool {
+        self.shared.lock().has_unflushed
     }
 
     /// The tag of the last delivery.

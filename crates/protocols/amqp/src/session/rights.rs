@@ -83,7 +83,9 @@ impl AmqpAgent {
             }
         }
 
-        let mut resources = Vec::new();
+        // With the default exchange as a queue's argument, the key names a queue.
+        let named_queue = text("dead-letter-routing-key");
+        let mut resources = Vec::from_iter(named_queue.map(|queue| topic_of(host, queue)));
         for target in letters.into_iter().chain(text("alternate-exchange").map(|it| (it, None))) {
             self.require_passing_on(self.caller().name(), &Name::new(host, target.0), target.1)?;
             match target {

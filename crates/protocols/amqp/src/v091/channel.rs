@@ -65,7 +65,8 @@ pub(super) struct Channel {
     mode: Mode,
     receiver: Receiver,
     /// The tag of each consumer.
-    consumers: BTreeMap<Subscription, Box<str>>,
+    consumers: BTreeMap<Subscription, Arc<str>>,
+    consumers_by_tag: BTreeMap<Arc<str>, Subscription>,
     /// The prefetch count for new consumers.
     prefetch: u16,
     /// The consumer of direct replies, with its address.
@@ -91,6 +92,7 @@ impl Channel {
             receiver,
             probe,
             consumers: BTreeMap::new(),
+            consumers_by_tag: BTreeMap::new(),
             prefetch: 0,
             replies: None,
             last_queue: None,
@@ -214,7 +216,11 @@ impl Channel {
         let (method, no_wait) = codec::method(id, arguments)?;
         if !matches!(method, Method::Qos { .. }) {
             self.store_unless_held().await?;
-            self.receiver.flush().await?;
+
+            // A flush looks at every consumer, and a program may start thousands in a row.
+            if !matches!(method, Method::Consume { .. }) || self.receiver.has_unflushed() {
+                self.receiver.flush().await?;
+            }
         }
 
         let answer = if no_wait { None } else { Some(answer_to(id)) };

@@ -27,7 +27,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreatePartitions
         .topics
         .iter()
         .filter(|topic| !doubled.contains(&topic.name))
-        .map(requested)
+        .map(to_request)
         .collect();
     let mut results: Vec<_> = doubled
         .iter()

@@ -233,9 +233,11 @@ mod tests {
         let mut shares = Shares { by_name: [("g/a".into(), share)].into(), ..Shares::default() };
         let mut joins = |member, user: Option<&str>| {
             let membership = Membership { share: "g/a".into(), member };
-            let who = (&membership, user.map(Into::into));
+            let founder = user.map(Into::into);
             let scanned = Scanned::new();
-            shares.join(who, Vec::new(), &scanned, &mut Changes::default()).is_some()
+            shares
+                .join(&membership, founder, Vec::new(), &scanned, &mut Changes::default())
+                .is_some()
         };
 
         assert!(joins(8_999, Some("greedy")));

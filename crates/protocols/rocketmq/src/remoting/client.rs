@@ -89,7 +89,6 @@ pub(crate) struct Items {
 }
 
 /// A client's membership in one consumer group.
-
 pub(crate) struct Membership {
     pub agent: Arc<RocketAgent>,
     /// The client's name of the group.

@@ -292,6 +292,10 @@ impl<'a> LevelPass<'a> {
     /// Serves the members that read past the head: those with a filter, and browsers.
     /// Returns an offset if the log has to be read there first.
     fn past_head(&mut self, progress: &mut Progress) -> Option<Offset> {
+        if !self.members.has_cursors {
+            return None;
+        }
+
         let level = self.level;
         let is_single = self.rules.has_single_consumer;
         let ids: Vec<u64> = self
@@ -302,7 +306,8 @@ impl<'a> LevelPass<'a> {
             .collect();
 
         for id in ids {
-            while let Some(member) = self.members.find(id).filter(|it| it.sent < it.limit) {
+            while let Some(member) = self.members.find_receiver(id).filter(|it| it.sent < it.limit)
+            {
                 let is_browser = member.terms.is_browser;
                 let (at, failures) = progress.head(member.cursors[level]);
                 if at >= self.end || !member.has_room() || !(is_browser || progress.reaches(at)) {
@@ -331,7 +336,7 @@ impl<'a> LevelPass<'a> {
                 let owner = found.and_then(|(entry, facts)| self.members.owner(entry, facts.group));
                 let dispatched = found
                     .map(|(entry, _)| self.to_dispatched(entry, failures, at >= progress.end()));
-                let member = self.members.find(id)?;
+                let member = self.members.find_receiver(id)?;
                 let is_wanted = is_alive && found.is_some_and(|(entry, _)| member.wants(entry));
                 let is_for_other = !is_browser && owner.is_some_and(|it| it != id);
                 if is_wanted

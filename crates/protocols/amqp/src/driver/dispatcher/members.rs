@@ -67,6 +67,12 @@ pub(super) struct KeptRead {
 #[derive(Default)]
 pub(super) struct Members {
     all: Vec<Member>,
+    /// The index in `all` for each id.
+    indexes: HashMap<u64, usize>,
+    /// A member may have records in its outbox, or wait for room. Otherwise an idle member's request costs no pass over all others.
+    may_have_output: bool,
+    /// A member has a selector or is a browser.
+    pub has_cursors: bool,
     next: usize,
     priority_max: i64,
     /// The member that has got the last message of each group.
@@ -182,6 +188,7 @@ impl Members {
     }
 
     pub(super) fn all_mut(&mut self) -> impl Iterator<Item = &mut Member> {
+        self.may_have_output = true;
         self.all.iter_mut()
     }
 
@@ -199,25 +206,48 @@ impl Members {
         if active.is_none_or(is_outranked) && !is_handing_over {
             self.active = Some(best.id);
             self.all[..=place].rotate_right(1);
+            self.reindex();
         }
         self.is_handing_over = is_handing_over;
     }
 
+    /// A member, for its own request. Records go to it only through [`Members::find_receiver`].
     pub(super) fn find(&mut self, id: u64) -> Option<&mut Member> {
-        self.all.iter_mut().find(|it| it.id == id)
+        self.all.get_mut(*self.indexes.get(&id)?)
+    }
+
+    /// A member that may get records now.
+    pub(super) fn find_receiver(&mut self, id: u64) -> Option<&mut Member> {
+        self.may_have_output = true;
+        self.find(id)
+    }
+
+    /// Recomputes what follows from the members and their order.
+    fn reindex(&mut self) {
+        self.indexes = self.all.iter().enumerate().map(|(index, it)| (it.id, index)).collect();
+        self.priority_max = self.all.iter().map(|it| it.terms.priority).max().unwrap_or(0);
+        self.has_cursors = self.all.iter().any(|it| !it.cursors.is_empty());
     }
 
     /// The single active consumer of the last leader stays the first.
-    pub(super) fn add(&mut self, member: Member, is_first: bool) {
+    pub(super) fn add(&mut self, member: Member, was_active: bool) {
         self.had_consumer |= !member.terms.is_passing;
+
         // A consumer that was displaced has been active too, but holds nothing.
-        let is_displaced = member.held() == 0 && self.consumers().any(|it| it.held() > 0);
-        let is_first = is_first && !is_displaced;
+        let is_displaced = || member.held() == 0 && self.consumers().any(|it| it.held() > 0);
+        let is_first = was_active && !is_displaced();
         if is_first && !member.terms.is_passing {
             self.active = Some(member.id);
         }
-        self.all.insert(if is_first { 0 } else { self.all.len() }, member);
-        self.priority_max = self.all.iter().map(|it| it.terms.priority).max().unwrap_or(0);
+
+        if is_first || self.all.is_empty() {
+            self.all.insert(0, member);
+            return self.reindex();
+        }
+        self.indexes.insert(member.id, self.all.len());
+        self.priority_max = self.priority_max.max(member.terms.priority);
+        self.has_cursors |= !member.cursors.is_empty();
+        self.all.push(member);
     }
 
     /// Returns the holders of those that are removed.
@@ -230,7 +260,12 @@ impl Members {
             }
             it.holder
         };
-        self.all.extract_if(.., |it| which(it)).map(cancelled).collect()
+        let holders = Vec::from_iter(self.all.extract_if(.., |it| which(it)).map(cancelled));
+
+        if !holders.is_empty() {
+            self.reindex();
+        }
+        holders
     }
 
     /// Works out the rates since the last call, or since `began_at`.
@@ -295,6 +330,7 @@ impl Members {
         has_single_consumer: bool,
         is_last_chance: bool,
     ) -> Option<&mut Member> {
+        self.may_have_output = true;
         let priority_max = self.priority_max;
         let mut best = None::<(usize, i64)>;
         let owner = self.owner(entry, group);
@@ -325,6 +361,10 @@ impl Members {
 
     /// Ready once a member has the room that it was refused.
     pub(super) fn poll_room(&mut self, context: &Context<'_>) -> Poll<()> {
+        if !self.may_have_output {
+            return Poll::Pending;
+        }
+
         let refused = self.all.iter_mut().map(|it| &mut it.room.0).filter(|it| it.is_refused());
         match refused.map(|it| it.poll_turn(context)).filter(Poll::is_ready).count() {
             0 => Poll::Pending,
@@ -334,12 +374,18 @@ impl Members {
 
     /// Answers the takes that have something to get. An answer has records of one epoch, which `epoch_of` gives for an offset.
     pub(super) fn flush(&mut self, epoch_of: impl Fn(Offset) -> LeaderEpoch) {
+        if !std::mem::take(&mut self.may_have_output) {
+            return;
+        }
+
         for member in &mut self.all {
             let Some(first) = member.outbox.front() else {
                 // Its turn has come, and the record is gone.
                 member.room.0.count(0);
+                self.may_have_output |= member.room.0.is_refused();
                 continue;
             };
+            self.may_have_output = true;
             let Some(reply) = member.parked.take() else { continue };
 
             let epoch = epoch_of(Offset(first.offset));

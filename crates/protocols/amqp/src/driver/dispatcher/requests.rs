@@ -197,8 +197,9 @@ impl Dispatcher {
             return Answer::Attached;
         }
 
-        if !terms.is_passing
-            && self.members.consumers().any(|it| it.terms.is_exclusive || terms.is_exclusive)
+        // An exclusive consumer is the only one.
+        let first = self.members.consumers().next();
+        if !terms.is_passing && first.is_some_and(|it| it.terms.is_exclusive || terms.is_exclusive)
         {
             return Answer::InUse;
         }

@@ -18,8 +18,16 @@ impl Dispatcher {
     /// After an unclean election, the log can have other records at offsets that a member has had. The member goes back to those.
     pub(super) fn after_cut(&self, mut stream: StreamReading) -> StreamReading {
         let Some(known) = stream.epoch.filter(|epoch| *epoch < self.epoch.0) else { return stream };
-        let end =
-            end_of_epoch(&self.earlier_epochs, LeaderEpoch(known), self.partition.local_start());
+        let known = LeaderEpoch(known);
+
+        // The bucket does not tell its epochs. After a loss, the member reads it again rather than skip a record.
+        let image = self.routing.node().image();
+        let topic = image.topic_by_id(self.queue.topic);
+        let partition = topic.and_then(|it| it.partition(self.partition.id().index));
+        let has_lost = partition.is_some_and(|it| it.safety.last_loss() > known);
+        let in_bucket = if has_lost { Offset::ZERO } else { self.partition.local_start() };
+
+        let end = end_of_epoch(&self.earlier_epochs, known, in_bucket);
         stream.position = stream.position.min(end.0);
         stream
     }
@@ -117,15 +125,15 @@ fn passes(filter: &StreamFilter, entry: &Entry) -> bool {
 }
 
 /// The offset from which on the log has only records of later epochs. `earlier` has the epochs of the local log, each with its end.
+/// `in_bucket` is the answer if all of those are later.
 fn end_of_epoch(
     earlier: &[(Option<LeaderEpoch>, Offset)],
     known: LeaderEpoch,
-    local_start: Offset,
+    in_bucket: Offset,
 ) -> Offset {
     match earlier.iter().rfind(|(epoch, _)| *epoch <= Some(known)) {
         Some((_, end)) => *end,
-        // Records of that epoch can only be in the bucket.
-        None => local_start,
+        None => in_bucket,
     }
 }
 

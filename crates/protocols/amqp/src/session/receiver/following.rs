@@ -159,6 +159,8 @@ impl Follower<'_> {
         let partition = PartitionId::of(&topic, index.try_into().unwrap_or(0));
         let locate = |at| remote.locate(partition, at);
         let start = if self.is_added { StreamStart::First } else { start };
+        // An election during the search must count as one after it.
+        let epoch = remote.epoch(partition);
         let offset = match start {
             StreamStart::First => 0,
             StreamStart::Last => locate(Position::End).await? - 1,
@@ -169,8 +171,7 @@ impl Follower<'_> {
         };
 
         let is_named = matches!(start, StreamStart::Offset(_));
-        let position =
-            StreamPosition { offset, epoch: (!is_named).then(|| remote.epoch(partition)) };
+        let position = StreamPosition { offset, epoch: (!is_named).then_some(epoch) };
         if let Some(subscription) = self.shared.lock().subscription(id) {
             subscription.partitions[index].position = Some(position);
         }

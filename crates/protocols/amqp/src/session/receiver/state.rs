@@ -51,6 +51,8 @@ pub(super) struct ChannelState {
     abandoned: Vec<Subscription>,
     /// How often a message that the client has settled was bound to come again.
     pub lost_settlements: usize,
+    /// The client has settled, fetched or cancelled something since the last flush.
+    pub has_unflushed: bool,
     pub shared_prefetch: u32,
     /// The partitions were told that the shared prefetch is used up. They must be woken when it has room again.
     was_prefetch_full: bool,
@@ -189,6 +191,7 @@ impl ChannelState {
 
     /// Stops the deliveries of a subscription, and gives its mailbox back. The client keeps what it holds.
     pub(super) fn stop(&mut self, id: Subscription) {
+        self.has_unflushed = true;
         self.ended.retain(|ended| ended.id != id);
         let Some(subscription) = self.subscriptions.get_mut(&id) else { return };
         subscription.phase = Phase::Stopped;
@@ -270,6 +273,7 @@ impl ChannelState {
 
     /// Begins a `basic.get`: drains the subscription with a credit of one message.
     pub(super) fn begin_get(&mut self, id: Subscription) {
+        self.has_unflushed = true;
         if let Some(subscription) = self.subscriptions.get_mut(&id) {
             subscription.role = Role::Getter;
         }
@@ -379,6 +383,9 @@ impl ChannelState {
                 if self.is_prefetch_full() || !needs_acks {
                     self.announce_prefetch();
                 }
+                if !self.parked.is_empty() {
+                    self.resume_parked(self.is_prefetch_full());
+                }
                 return delivery.map(Event::Delivery);
             }
 
@@ -486,6 +493,7 @@ impl ChannelState {
         outcome: Outcome,
         only: Option<Subscription>,
     ) {
+        self.has_unflushed = true;
         if tags.is_empty() {
             return;
         }

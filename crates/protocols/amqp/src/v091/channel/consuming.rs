@@ -1,6 +1,7 @@
 //! The consumers of a channel: deliveries, and what the client says about them.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use broker::topology::QueueType;
@@ -38,7 +39,7 @@ impl Channel {
             Method::Consume { queue, tag, no_ack, is_exclusive, arguments } => {
                 let tag = if tag.is_empty() { self.generate_tag() } else { tag.to_owned() };
                 Code::NOT_ALLOWED.unless(
-                    self.consumers.values().all(|it| **it != tag),
+                    !self.consumers_by_tag.contains_key(&*tag),
                     format_args!("attempt to reuse consumer tag '{tag}'"),
                 )?;
 
@@ -50,10 +51,12 @@ impl Channel {
                 };
                 let id = self.subscribe(&self.queue_named(queue)?, terms, arguments).await?;
                 self.answer(answer, &[Field::Text(&tag)]);
-                self.consumers.insert(id, tag.into());
+                let tag = Arc::<str>::from(tag);
+                self.consumers_by_tag.insert(tag.clone(), id);
+                self.consumers.insert(id, tag);
             }
             Method::Cancel { tag } => {
-                if let Some((&id, _)) = self.consumers.iter().find(|(_, own)| own.as_ref() == tag) {
+                if let Some(id) = self.consumers_by_tag.remove(tag) {
                     self.consumers.remove(&id);
                     self.replies.take_if(|(consumer, _)| *consumer == id);
                     self.receiver.cancel(id).await?;
@@ -184,9 +187,9 @@ impl Channel {
                 }
                 Event::Ended(id, _) => {
                     self.replies.take_if(|(consumer, _)| *consumer == id);
-                    if let Some(tag) = self.consumers.remove(&id)
-                        && self.terms.knows_cancel
-                    {
+                    let Some(tag) = self.consumers.remove(&id) else { continue };
+                    self.consumers_by_tag.remove(&tag);
+                    if self.terms.knows_cancel {
                         self.send(BASIC_CANCEL, &[Field::Text(&tag), Field::Byte(1)]);
                     }
                 }

@@ -64,7 +64,7 @@ fn what_a_wrong_clock_has_stamped_outranks_nothing_once_it_is_corrected() {
 fn a_retained_message_names_its_topic_after_a_failover_and_on_another_node() {
     let mut lab = Lab::new();
     lab.scan_one(PARTITION.number, 20, "m", 70);
-    lab.step(|shard, changes| shard.rewind(PARTITION, (0, 1), changes));
+    lab.step(|shard, changes| shard.rewind(PARTITION, 0, 1, changes));
     lab.fail_over();
 
     let sent = postcard::to_stdvec(&lab.ask(Request::after(Vec::new())).sourced()).unwrap();
