@@ -327,8 +327,10 @@ class Player:
         if deliveries:
             self.finish(client, commits=False)
             for delivery in sorted(deliveries):
-                client.held.remove(delivery)
-                client.call(PING, self.settlement(client, delivery, "ack"))
+                # The broker may have closed the channel meanwhile.
+                if delivery in client.held:
+                    client.held.remove(delivery)
+                    client.call(PING, self.settlement(client, delivery, "ack"))
             self.finish(client, commits=True)
 
     def share(self, client: Client, prefetch: int) -> None:
