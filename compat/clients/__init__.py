@@ -1,1 +1,1 @@
-"""The clients under test, each in its own directory."""
+"""Unmodified clients and applications of each protocol work with the broker."""

@@ -5,7 +5,7 @@ pins, so checkouts with different pins never disturb each other. Invariant: a di
 file is half installed; it is removed and installed again, never used. That file is written last, after a sync.
 Does not: know any tool, or hold what a run writes (`install.RUNS`).
 
-`cargo xtask` keeps the builds of the fuzz targets and of `compat/differential` in the same cache (`xtask/src/cache.rs`).
+`cargo xtask` keeps the builds of the fuzz targets and of `compat/peers/differential` in the same cache (`xtask/src/cache.rs`).
 """
 
 import contextlib

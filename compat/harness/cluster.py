@@ -10,8 +10,8 @@ import subprocess
 import time
 from contextlib import closing
 
-from chaos import messages
-from crash import wire
+from faults.chaos import messages
+from faults.crash import wire
 from harness import brokers
 
 # For nodes that start on a busy machine and copy what they have missed.

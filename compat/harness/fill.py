@@ -5,7 +5,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from flows import crowd  # noqa: E402
+from clients.kafka.flows import crowd  # noqa: E402
 
 SECONDS_MAX = 120
 AT_ONCE = 500

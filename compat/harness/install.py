@@ -22,7 +22,7 @@ ROOT = Path(__file__).resolve().parents[2]
 WALSER = Path(os.environ.get("XTASK_BINARY", ROOT / "target" / "release" / "walser")).resolve()
 # What runs leave behind: logs, results, and the brokers' data.
 RUNS = ROOT / "target" / "checks"
-CLIENTS = ROOT / "compat" / "clients"
+CLIENTS = ROOT / "compat" / "clients" / "kafka" / "adapters"
 KAFKA_CLIENTS = CLIENTS / "kafka_clients"
 LOG4J = CLIENTS / "kafka_tools" / "log4j2.properties"
 

@@ -6,7 +6,7 @@ that the client lacks (`flows.table`) is n/a and has a reason. Everything else i
 
 import json
 
-from flows import table
+from clients.kafka.flows import table
 from harness import install, results
 
 DETAIL_MAX = 300

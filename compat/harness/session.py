@@ -15,7 +15,7 @@ import time
 from harness import brokers, install, kills
 from harness.report import plain
 
-WORKER = install.ROOT / "compat" / "worker.py"
+WORKER = install.ROOT / "compat" / "clients" / "kafka" / "worker.py"
 FILL = install.ROOT / "compat" / "harness" / "fill.py"
 FILL_SECONDS_MAX = 300
 # How many clients work at once. A client that waits at a barrier makes room for another.

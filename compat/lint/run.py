@@ -11,15 +11,18 @@ sys.path.insert(0, str(HERE.parent))
 from harness import install
 
 # A new folder belongs here.
-FOLDERS = ["alerts", "amqp", "amqp10", "avro", "balance", "bounds", "chaos", "containers", "contract", "endurance",
-           "export", "find", "from_mosquitto", "from_rabbitmq", "gateway", "http_api", "insight", "levels", "lint", "mirror", "mqtt", "outbox", "pairs",
-           "peers", "quickstart", "rocketmq", "nats", "notify", "release", "remoting", "site", "../packaging/python/walser",
-           "schemas", "security", "slips", "stomp", "tiers", "upgrade", "../examples/alarm-clock", "../examples/auction", "../examples/bank",
-           "../examples/course-reminder", "../examples/once", "../examples/sensors",
-           "guide/protocols.py", "harness/local_address.py",
-           "harness/natsserver.py", "harness/ports.py", "harness/results.py", "harness/scenarios.py", "harness/suite.py"]
+FOLDERS = [
+    *(f"clients/{it}" for it in ("amqp", "amqp10", "http_api", "mqtt", "nats", "notify", "pairs", "remoting", "rocketmq", "schemas", "stomp")),
+    *(f"faults/{it}" for it in ("alerts", "bounds", "chaos", "contract", "gateway", "levels", "slips", "upgrade")),
+    *(f"peers/{it}" for it in ("avro", "from_mosquitto", "from_rabbitmq", "random_programs")),
+    *(f"tools/{it}" for it in ("balance", "export", "find", "insight", "mirror", "outbox", "security", "tiers")),
+    *(f"packages/{it}" for it in ("containers", "guide/protocols.py", "quickstart", "release", "site")),
+    *(f"harness/{it}.py" for it in ("local_address", "natsserver", "ports", "results", "scenarios", "suite")),
+    *(f"../examples/{it}" for it in ("alarm-clock", "auction", "bank", "course-reminder", "once", "sensors")),
+    "../bench/scripts", "../packaging/python/walser", "lint",
+]
 # Fault tests record whatever a client raises.
-RUFF = ["check", "--quiet", "--no-cache", "--line-length=132", "--per-file-ignores=chaos/**:BLE001"]
+RUFF = ["check", "--quiet", "--no-cache", "--line-length=132", "--per-file-ignores=faults/chaos/**:BLE001"]
 # The clients are not installed here, and the harness has no types.
 MYPY = ["--strict", "--ignore-missing-imports", "--follow-imports=silent", "--allow-untyped-calls", "--allow-subclassing-any",
         "--no-namespace-packages", "--no-error-summary", "--exclude=/test_", f"--cache-dir={install.RUNS / 'mypy'}"]

@@ -11,12 +11,12 @@ use crate::tidy;
 
 /// The benchmarks that need real clients.
 const SCRIPTS: [(&str, &str); 6] = [
-    ("--endurance", "compat/endurance/run.py"),
-    ("--tls", "compat/security/cost.py"),
-    ("--rocketmq", "compat/rocketmq/bench.py"),
-    ("--mqtt", "compat/mqtt/bench.py"),
-    ("--amqp", "compat/amqp/bench.py"),
-    ("--nats", "compat/nats/bench.py"),
+    ("--endurance", "bench/scripts/endurance/run.py"),
+    ("--tls", "bench/scripts/tls_cost.py"),
+    ("--rocketmq", "bench/scripts/rocketmq_speed.py"),
+    ("--mqtt", "bench/scripts/mqtt_speed.py"),
+    ("--amqp", "bench/scripts/amqp_speed.py"),
+    ("--nats", "bench/scripts/nats_speed.py"),
 ];
 
 /// Runs the verb; the arguments are those of the program (`--help` lists them).

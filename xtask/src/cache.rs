@@ -1,5 +1,5 @@
 //! The cache of what only checks need, outside the checkout: here the builds of the fuzz targets and of
-//! `compat/differential`. `compat/harness/cache.py` keeps the installed clients in the same place.
+//! `compat/peers/differential`. `compat/harness/cache.py` keeps the installed clients in the same place.
 //!
 //! All checkouts share one target directory for each of these builds, so the libraries are compiled once
 //! on a machine. Cargo sees a change by a file's path and time, which is not enough here: another

@@ -1,6 +1,6 @@
 //! `cargo xtask chaos`: a cluster of real processes under faults, and the check of everything its clients saw.
 //!
-//! Owns the sizes of its runs. The programs are in `compat/chaos`. They write their figures as JSON to `target/reliability`.
+//! Owns the sizes of its runs. The programs are in `compat/faults/chaos`. They write their figures as JSON to `target/reliability`.
 
 use std::process::ExitCode;
 
@@ -28,7 +28,7 @@ const FULL: [&str; 12] = [
 
 /// Runs the verb.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
-    python::build_and_run("compat/chaos/run.py", arguments, &["--binary", "--kafka", "--self-test"])
+    python::build_and_run("compat/faults/chaos/run.py", arguments, &["--binary", "--kafka", "--self-test"])
 }
 
 /// Runs everything in its full size.

@@ -78,7 +78,7 @@ const HTTP: Step = Step {
     name: "http",
     about: "the HTTP API and the metrics, on one node and on three",
     needs: &[&PYTHON],
-    run: || scripts(&[("compat/http_api/run.py", "--ignore=compat/http_api/test_schema.py")]),
+    run: || scripts(&[("compat/clients/http_api/run.py", "--ignore=compat/clients/http_api/test_schema.py")]),
 };
 const ROCKETMQ: Step = Step {
     name: "rocketmq",
@@ -88,38 +88,38 @@ const ROCKETMQ: Step = Step {
         let part = words(
             "--nodes 3 --client python --check types together leases hidden resets trims subscriptions rights owners",
         );
-        crate::python::build_and_run("compat/rocketmq/run.py", &part, &[])
+        crate::python::build_and_run("compat/clients/rocketmq/run.py", &part, &[])
     },
 };
 const REMOTING: Step = Step {
     name: "remoting",
     about: "RocketMQ's classic Java client on three nodes",
     needs: &[&PYTHON],
-    run: || scripts(&[("compat/remoting/run.py", "--quick")]),
+    run: || scripts(&[("compat/clients/remoting/run.py", "--quick")]),
 };
 const SCHEMAS: Step = Step {
     name: "schemas",
     about: "the registry with confluent-kafka's serializers, and DuckDB on an export",
     needs: &[&PYTHON],
-    run: || scripts(&[("compat/schemas/run.py", "--short"), ("compat/export/run.py", "--short")]),
+    run: || scripts(&[("compat/clients/schemas/run.py", "--short"), ("compat/tools/export/run.py", "--short")]),
 };
 const OUTBOX: Step = Step {
     name: "outbox",
     about: "the outbox and the inbox with PostgreSQL, under crashes",
     needs: &[&PYTHON],
-    run: || scripts(&[("compat/outbox/run.py", "--short")]),
+    run: || scripts(&[("compat/tools/outbox/run.py", "--short")]),
 };
 const TIERS: Step = Step {
     name: "tiers",
     about: "tiered storage and backups with SeaweedFS",
     needs: &[&PYTHON],
-    run: || scripts(&[("compat/tiers/run.py", "--short")]),
+    run: || scripts(&[("compat/tools/tiers/run.py", "--short")]),
 };
 const MIRROR: Step = Step {
     name: "mirror",
     about: "a mirror of Kafka and of Walser, its promotion and its reversal",
     needs: &[&PYTHON],
-    run: || scripts(&[("compat/mirror/run.py", "--short")]),
+    run: || scripts(&[("compat/tools/mirror/run.py", "--short")]),
 };
 const MQTT: Step = Step {
     name: "mqtt",
@@ -129,7 +129,7 @@ const MQTT: Step = Step {
         let part = words(
             "--nodes 3 --client python --check statements exchange records neighbours operating newcomers rights retired leftovers",
         );
-        crate::python::build_and_run("compat/mqtt/run.py", &part, &[])
+        crate::python::build_and_run("compat/clients/mqtt/run.py", &part, &[])
     },
 };
 const QUEUES: Step = Step {
@@ -148,7 +148,7 @@ const NOTIFY: Step = Step {
     name: "notify",
     about: "notices on three nodes: consents, the inbox, a webhook, mail and a kill",
     needs: &[&PYTHON],
-    run: || scripts(&[("compat/notify/run.py", "--quick")]),
+    run: || scripts(&[("compat/clients/notify/run.py", "--quick")]),
 };
 const KILLS: Step = Step {
     name: "kills",
@@ -166,13 +166,13 @@ pub(crate) const QUICKSTART: Step = Step {
     name: "quickstart",
     about: "the command that the quickstart prints for each protocol, on one node and on three",
     needs: &[&PYTHON, &IP],
-    run: || scripts(&[("compat/quickstart/run.py", "")]),
+    run: || scripts(&[("compat/packages/quickstart/run.py", "")]),
 };
 const SLIPS: Step = Step {
     name: "slips",
     about: "forgotten options, denials on the broker's own writes, and printed advice, on one node",
     needs: &[&PYTHON, &IP],
-    run: || scripts(&[("compat/slips/run.py", "--nodes 1")]),
+    run: || scripts(&[("compat/faults/slips/run.py", "--nodes 1")]),
 };
 const SIMULATION: Step = Step {
     name: "sim",
@@ -257,17 +257,17 @@ fn ensure_room() -> Result<()> {
 fn nats() -> Result<ExitCode> {
     let checks = "programs framing differences actors durable timed bound calling rights";
     scripts(&[
-        ("compat/nats/run.py", &format!("--nodes 3 --client python frames --check {checks}")),
-        ("compat/nats/examples.py", "--nodes 1"),
+        ("compat/clients/nats/run.py", &format!("--nodes 3 --client python frames --check {checks}")),
+        ("compat/clients/nats/examples.py", "--nodes 1"),
     ])
 }
 
 fn queues() -> Result<ExitCode> {
     scripts(&[
-        ("compat/amqp/run.py", "--nodes 3 --check scenarios rights"),
-        ("compat/stomp/run.py", "--nodes 3 --client frames python --check scenarios"),
-        ("compat/amqp10/run.py", "--nodes 3 --client proton --check scenarios"),
-        ("compat/pairs/run.py", "--nodes 1"),
+        ("compat/clients/amqp/run.py", "--nodes 3 --check scenarios rights"),
+        ("compat/clients/stomp/run.py", "--nodes 3 --client frames python --check scenarios"),
+        ("compat/clients/amqp10/run.py", "--nodes 3 --client proton --check scenarios"),
+        ("compat/clients/pairs/run.py", "--nodes 1"),
     ])
 }
 

@@ -1,6 +1,6 @@
 //! `cargo xtask contract`: every rule, for every way in, under every event.
 //!
-//! Owns the runs of the full check. The program is in `compat/contract`, and writes `docs/contract.md`.
+//! Owns the runs of the full check. The program is in `compat/faults/contract`, and writes `docs/contract.md`.
 
 use std::process::ExitCode;
 
@@ -11,7 +11,7 @@ use crate::python;
 
 /// Runs the verb.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
-    python::build_and_run("compat/contract/run.py", arguments, &["--binary"])
+    python::build_and_run("compat/faults/contract/run.py", arguments, &["--binary"])
 }
 
 /// Runs the upgrade from the newest release, every event, and the planted bugs, which prove that each rule can fail.

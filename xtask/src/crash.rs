@@ -1,7 +1,7 @@
 //! `cargo xtask crash`: six ways to check that crashes and disk faults lose no acknowledged record.
 //!
 //! Owns the list of ways. The simulated trials are tests in `crates/base/log` and `crates/cluster/metadata`; the other
-//! ways are programs in `compat/crash` that run the release binary. Each writes its figures as JSON to
+//! ways are programs in `compat/faults/crash` that run the release binary. Each writes its figures as JSON to
 //! `target/reliability`, from which `cargo xtask reliability` makes its page.
 
 mod trials;
@@ -66,12 +66,12 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
         _ => ("kills", arguments),
     };
     match way {
-        "kills" => python::build_and_run("compat/crash/run.py", rest, &["--kafka", "--self-test"]),
+        "kills" => python::build_and_run("compat/faults/crash/run.py", rest, &["--kafka", "--self-test"]),
         "trials" => trials::run(rest),
-        "calls" => python::build_and_run("compat/crash/calls.py", rest, &[]),
-        "log-dirs" => python::build_and_run("compat/crash/log_dirs.py", rest, &[]),
-        "damage" => python::build_and_run("compat/crash/damage.py", rest, &[]),
-        "power" => python::build_and_run("compat/crash/power.py", rest, &[]),
+        "calls" => python::build_and_run("compat/faults/crash/calls.py", rest, &[]),
+        "log-dirs" => python::build_and_run("compat/faults/crash/log_dirs.py", rest, &[]),
+        "damage" => python::build_and_run("compat/faults/crash/damage.py", rest, &[]),
+        "power" => python::build_and_run("compat/faults/crash/power.py", rest, &[]),
         "help" => {
             print!("{HELP}");
             Ok(ExitCode::SUCCESS)

@@ -1,4 +1,4 @@
-//! `cargo xtask differential`: the tests of `compat/differential`, which hold our codec against others.
+//! `cargo xtask differential`: the tests of `compat/peers/differential`, which hold our codec against others.
 
 use std::process::{Command, ExitCode};
 
@@ -14,7 +14,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
         "no test fits {arguments:?}"
     );
     let passed =
-        build.run("compat/differential", Command::new("cargo").arg("test").args(arguments))?;
+        build.run("compat/peers/differential", Command::new("cargo").arg("test").args(arguments))?;
     Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
@@ -26,7 +26,7 @@ fn selects_a_test(build: &Build, arguments: &[String]) -> Result<bool> {
     if !arguments.iter().any(|argument| argument == "--") {
         list.arg("--");
     }
-    build.run("compat/differential", list.arg("--list").stdout(writer))?;
+    build.run("compat/peers/differential", list.arg("--list").stdout(writer))?;
     drop(list);
     Ok(std::io::read_to_string(listing)?.lines().any(|line| line.ends_with(": test")))
 }

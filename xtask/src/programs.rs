@@ -1,11 +1,11 @@
 //! `cargo xtask programs`: builds the release binary and runs whole applications against it
-//! (`compat/programs/run.py`).
+//! (`compat/clients/programs/run.py`).
 
 use std::process::ExitCode;
 
 use crate::python;
 
-/// Runs the verb; the arguments are `compat/programs/run.py`'s own (`--help` lists them).
+/// Runs the verb; the arguments are `compat/clients/programs/run.py`'s own (`--help` lists them).
 pub(crate) fn run(arguments: &[String]) -> anyhow::Result<ExitCode> {
-    python::build_and_run("compat/programs/run.py", arguments, &["--binary"])
+    python::build_and_run("compat/clients/programs/run.py", arguments, &["--binary"])
 }

@@ -1,6 +1,6 @@
 //! `cargo xtask release`: makes the files of a release from one commit, with their checksums.
 //!
-//! Writes them into `target/release-files`, and publishes nothing. `compat/release/run.py` installs and tries each.
+//! Writes them into `target/release-files`, and publishes nothing. `compat/packages/release/run.py` installs and tries each.
 
 mod files;
 mod notices;
@@ -73,7 +73,7 @@ pub fn run(arguments: &[String]) -> Result<ExitCode> {
     }
     print!("{}", files::write_checksums(&folder)?);
     if checks {
-        done(Command::new("python3").arg(root.join("compat/release/run.py")).arg(&folder))?;
+        done(Command::new("python3").arg(root.join("compat/packages/release/run.py")).arg(&folder))?;
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -1,6 +1,6 @@
 //! `cargo xtask upgrade`: a cluster of each release is upgraded node by node under load.
 //!
-//! Owns the runs of the full check. The program is in `compat/upgrade`.
+//! Owns the runs of the full check. The program is in `compat/faults/upgrade`.
 
 use std::process::ExitCode;
 
@@ -11,7 +11,7 @@ use crate::python;
 
 /// Runs the verb.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
-    python::build_and_run("compat/upgrade/run.py", arguments, &["--new"])
+    python::build_and_run("compat/faults/upgrade/run.py", arguments, &["--new"])
 }
 
 /// Runs every order from a release, and then one with planted faults, which proves that the check sees them.
@@ -28,7 +28,7 @@ pub(crate) fn full(commit: &str) -> Result<ExitCode> {
 pub(crate) fn slim() -> Result<ExitCode> {
     match crate::ci::cargo(&["build", "--no-default-features", "--target-dir", "target/slim"])? {
         code if code == ExitCode::SUCCESS => {
-            python::build_and_run("compat/upgrade/slim.py", &words("target/slim/debug/walser"), &[])
+            python::build_and_run("compat/faults/upgrade/slim.py", &words("target/slim/debug/walser"), &[])
         }
         code => Ok(code),
     }

@@ -56,19 +56,19 @@ const STEPS: &[&Step] = &[
         name: "security",
         about: "three nodes with TLS: certificates, every way to log in, Kafka's tools for ACLs and quotas",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/security/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/tools/security/run.py", &[], &[]),
     },
     &Step {
         name: "balance",
         about: "Kafka's --throttle, reads from a follower in the rack, and producers while a node is filled",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/balance/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/tools/balance/run.py", &[], &[]),
     },
     &Step {
         name: "containers",
         about: "the Compose file and the StatefulSet, as processes in network namespaces (root, Linux)",
         needs: &[&PYTHON, &IP],
-        run: || crate::python::build_and_run("compat/containers/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/packages/containers/run.py", &[], &[]),
     },
     &Step {
         name: "programs",
@@ -88,7 +88,7 @@ const STEPS: &[&Step] = &[
         name: "http",
         about: "the HTTP API and the metrics, on one node and on three; schemathesis",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/http_api/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/clients/http_api/run.py", &[], &[]),
     },
     &Step {
         name: "import",
@@ -100,19 +100,19 @@ const STEPS: &[&Step] = &[
         name: "queues",
         about: "share consumers and their tools, on one node and on three",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/queues/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/clients/queues/run.py", &[], &[]),
     },
     &Step {
         name: "from-rabbitmq",
         about: "an import and the management API beside RabbitMQ, and its tools (needs micromamba)",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/from_rabbitmq/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/peers/from_rabbitmq/run.py", &[], &[]),
     },
     &Step {
         name: "from-mosquitto",
         about: "an import and a bridge beside Mosquitto, special names, and HAProxy (needs micromamba)",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/from_mosquitto/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/peers/from_mosquitto/run.py", &[], &[]),
     },
     &Step {
         name: "insight",
@@ -120,7 +120,7 @@ const STEPS: &[&Step] = &[
         needs: &[&PYTHON],
         run: || {
             let all = "--check connections backlogs routes traces shares actors corners subscribers rights rollout size";
-            crate::python::build_and_run("compat/insight/run.py", &words(all), &[])
+            crate::python::build_and_run("compat/tools/insight/run.py", &words(all), &[])
         },
     },
     &Step {
@@ -128,80 +128,80 @@ const STEPS: &[&Step] = &[
         about: "the dashboard's queries and the alert rules in a real Prometheus",
         needs: &[&PYTHON],
         run: || {
-            crate::python::build_and_run("compat/http_api/run.py", &words("--part prometheus"), &[])
+            crate::python::build_and_run("compat/clients/http_api/run.py", &words("--part prometheus"), &[])
         },
     },
     &Step {
         name: "alerts",
         about: "each alert rule, raised by a real cause in a real Prometheus (root, Linux)",
         needs: &[&PYTHON, &IP],
-        run: || crate::python::build_and_run("compat/alerts/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/faults/alerts/run.py", &[], &[]),
     },
     &Step {
         name: "rocketmq",
         about: "the official RocketMQ clients, on one node and on three",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/rocketmq/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/clients/rocketmq/run.py", &[], &[]),
     },
     &Step {
         name: "remoting",
         about: "RocketMQ's classic clients and mqadmin, on one node and on three",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/remoting/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/clients/remoting/run.py", &[], &[]),
     },
     &Step {
         name: "edges",
         about: "corner cases of Remoting, with raw frames",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/remoting/edges.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/clients/remoting/edges.py", &[], &[]),
     },
     &Step {
         name: "find",
         about: "the index of keys with quotas and moves",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/find/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/tools/find/run.py", &[], &[]),
     },
     &Step {
         name: "find-mixed",
         about: "searches by key beside a node of the released binary",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/find/run.py", &words("--check mixed"), &[]),
+        run: || crate::python::build_and_run("compat/tools/find/run.py", &words("--check mixed"), &[]),
     },
     &Step {
         name: "schemas",
         about: "the schema registry with five real clients, kills and rights",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/schemas/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/clients/schemas/run.py", &[], &[]),
     },
     &Step {
         name: "avro",
         about: "our verdicts on 100,000 pairs of schemas against Apache Avro's",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/avro/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/peers/avro/run.py", &[], &[]),
     },
     &Step {
         name: "export",
         about: "DuckDB reads exports, through kills and changes of schemas",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/export/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/tools/export/run.py", &[], &[]),
     },
     &Step {
         name: "outbox",
         about: "the outbox, the inbox and their examples with PostgreSQL, also on three nodes and on Kafka",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/outbox/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/tools/outbox/run.py", &[], &[]),
     },
     &Step {
         name: "tiers",
         about: "tiered storage and backups with SeaweedFS, also on three nodes",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/tiers/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/tools/tiers/run.py", &[], &[]),
     },
     &Step {
         name: "mirror",
         about: "the traps of a mirror, and a Streams application that moves from three nodes of Kafka",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/mirror/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/tools/mirror/run.py", &[], &[]),
     },
     &Step {
         name: "mirror-faults",
@@ -209,7 +209,7 @@ const STEPS: &[&Step] = &[
         needs: &[&PYTHON],
         run: || {
             crate::python::build_and_run(
-                "compat/mirror/run.py",
+                "compat/tools/mirror/run.py",
                 &["--planted".to_owned()],
                 &["--planted"],
             )
@@ -219,61 +219,61 @@ const STEPS: &[&Step] = &[
         name: "levels",
         about: "each level of delivery keeps its promise under kills and splits (root, Linux)",
         needs: &[&PYTHON, &IP],
-        run: || crate::python::build_and_run("compat/levels/run.py", &words("--repeats 1"), &[]),
+        run: || crate::python::build_and_run("compat/faults/levels/run.py", &words("--repeats 1"), &[]),
     },
     &Step {
         name: "mqtt",
         about: "MQTT's statements and clients on one node, on three and on Mosquitto (needs micromamba)",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/mqtt/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/clients/mqtt/run.py", &[], &[]),
     },
     &Step {
         name: "amqp",
         about: "the clients of AMQP 0-9-1 on one node, on three and on RabbitMQ (needs micromamba)",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/amqp/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/clients/amqp/run.py", &[], &[]),
     },
     &Step {
         name: "amqp10",
         about: "Qpid JMS, Proton and rhea, also on Artemis and RabbitMQ (needs micromamba)",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/amqp10/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/clients/amqp10/run.py", &[], &[]),
     },
     &Step {
         name: "stomp",
         about: "the clients of STOMP, also on RabbitMQ (needs micromamba)",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/stomp/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/clients/stomp/run.py", &[], &[]),
     },
     &Step {
         name: "nats",
         about: "the clients of NATS, also on nats-server, and services",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/nats/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/clients/nats/run.py", &[], &[]),
     },
     &Step {
         name: "peers",
         about: "random client programs beside RabbitMQ, Mosquitto, nats-server and RocketMQ",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/peers/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/peers/random_programs/run.py", &[], &[]),
     },
     &Step {
         name: "notify",
         about: "notices: their rules, rights and channels, and kills at each step",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/notify/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/clients/notify/run.py", &[], &[]),
     },
     &Step {
         name: "limits",
         about: "each limit and just above, and 200 clients of each protocol that read nothing",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/bounds/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/faults/bounds/run.py", &[], &[]),
     },
     &Step {
         name: "slips",
         about: "forgotten options, denials on the broker's own writes, and printed advice, on one node and on three",
         needs: &[&PYTHON, &IP],
-        run: || crate::python::build_and_run("compat/slips/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/faults/slips/run.py", &[], &[]),
     },
     &Step {
         name: "sim",
@@ -285,13 +285,13 @@ const STEPS: &[&Step] = &[
         name: "pairs",
         about: "a message through every pair of protocols",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/pairs/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/clients/pairs/run.py", &[], &[]),
     },
     &Step {
         name: "admin",
         about: "Kafka's tools: the table of APIs beside Kafka's, settings, moves under load",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/admin/run.py", &[], &[]),
+        run: || crate::python::build_and_run("compat/tools/admin/run.py", &[], &[]),
     },
     &Step {
         name: "upgrade-0.2",

@@ -1,7 +1,7 @@
 //! Every protocol and every internal topic has a way in the contract.
 
 /// Lists the ways, and imports no client.
-pub(super) const TABLE: &str = "compat/contract/ways/table.py";
+pub(super) const TABLE: &str = "compat/faults/contract/ways/table.py";
 const PROTOCOLS: &str = "crates/cluster/config/src/protocols.rs";
 const INTERNAL_TOPICS: &str = "crates/cluster/metadata/src/internal.rs";
 

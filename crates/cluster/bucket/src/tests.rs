@@ -1,4 +1,4 @@
-//! The settings of a bucket, and the directory. `compat/tiers` has a real S3 server.
+//! The settings of a bucket, and the directory. `compat/tools/tiers` has a real S3 server.
 
 use access::Secret;
 use config::BucketLogin;

@@ -1,6 +1,6 @@
 //! The address of each protocol that the quickstart serves, with a command that speaks it.
 //!
-//! `compat/quickstart` runs these commands as they are printed.
+//! `compat/packages/quickstart` runs these commands as they are printed.
 
 use std::net::SocketAddr;
 

@@ -1,0 +1,1 @@
+"""Kafka's clients: the flows, and an adapter for each client."""

@@ -1,0 +1,1 @@
+"""The clients under test, each in its own directory."""

@@ -1,0 +1,1 @@
+"""MQTT: its numbered statements, five clients, and what only Walser does."""

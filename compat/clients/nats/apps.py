@@ -1,0 +1,79 @@
+"""The scenarios that each real client takes. Builds the programs in Go, TypeScript and Rust, and runs them.
+
+A program gets a scenario, a token for its subjects, and the URLs of three nodes. It exits with 0, or prints what broke.
+"""
+
+import os
+import shutil
+import subprocess
+from collections.abc import Awaitable
+from functools import cache
+from pathlib import Path
+
+from clients.nats import python_app, tool
+from clients.nats.scene import Scene
+from harness import install
+from harness.cache import CACHE, Tool
+from harness.lab import PATIENCE_SECONDS
+from harness.suite import node_program
+
+HERE = Path(__file__).resolve().parent
+SCENARIOS = {
+    "publish": "1,000 messages arrive in order.",
+    "wildcards": "`*` and `>` match.",
+    "queue": "The members of a queue group share the messages.",
+    "headers": "Headers arrive.",
+    "request": "A request gets its reply.",
+    "parallel": "10,000 parallel requests get their own replies.",
+    "unanswered": 'A request to nobody gets "no responders".',
+    "drain": "A worker drains under load, and no request is lost.",
+    "micro": "The services API serves, reports errors, and answers `$SRV`.",
+    "jetstream": "The client reports that JetStream is absent, without a timeout.",
+    "counter": "The client hosts durable counters, and a second worker finds their state.",
+}
+WALSER_ONLY = ("jetstream", "counter")
+CLIENTS = ("python", "go", "node", "websocket", "rust", "tool")
+
+
+def build(folder: str, directory: Path) -> None:
+    """Fetches a client, and compiles its program to `app`."""
+    shutil.copytree(HERE / folder, directory, dirs_exist_ok=True, copy_function=shutil.copy)
+    if folder == "go":
+        steps = [[install.go(), "vet", "."], [install.go(), "build", "-buildvcs=false", "-o", "app", "."]]
+    else:
+        target = CACHE / "nats-rust-target"
+        steps = [["nice", "cargo", "build", "--locked", "--quiet", f"--target-dir={target}"], ["cp", f"{target}/debug/app", "app"]]
+    for step in steps:
+        install.run(
+            f"the NATS client for {folder}", step, directory, os.environ | {"GOTOOLCHAIN": "local"}, install.RUST_SECONDS_MAX
+        )
+
+
+@cache
+def command(client: str) -> list[str]:
+    """Installs a client, and returns what starts its program."""
+    if client in ("node", "websocket"):
+        return node_program(HERE / "node")
+    if client in ("go", "rust"):
+        return [str(Tool(f"nats-{client}", sorted((HERE / client).glob("*.*")), lambda it: build(client, it)).ready() / "app")]
+    return [str(tool.program())] if client == "tool" else []
+
+
+def takes(client: str, name: str) -> bool:
+    """Whether a client has this scenario."""
+    return client != "tool" or name in tool.SCENARIOS
+
+
+def run(client: str, name: str, scene: Scene) -> Awaitable[None] | None:
+    """Runs one scenario of a client."""
+    if name == "counter":
+        scene.declare("--keyed --durable")
+    if client in ("python", "tool"):
+        return (python_app.SCENARIOS if client == "python" else tool.SCENARIOS)[name](scene)
+    scheme, protocol = ("ws", "nats.websocket") if client == "websocket" else ("nats", "nats")
+    urls = [f"{scheme}://127.0.0.1:{scene.port(protocol)}" for _ in range(3)]
+    done = subprocess.run([*command(client), name, scene.name, *urls], stdin=subprocess.DEVNULL, capture_output=True, text=True,
+                          timeout=3 * PATIENCE_SECONDS, check=False)
+    if done.returncode:
+        raise RuntimeError(f"exit code {done.returncode}: {' '.join(done.stderr.split()):.400}")
+    return None

@@ -1,0 +1,1 @@
+"""Subscription messages, with Mailpit, the standardwebhooks package and a mock of WeChat."""

@@ -1,0 +1,1 @@
+"""RocketMQ's classic protocol with its clients and with raw frames."""

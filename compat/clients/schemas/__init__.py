@@ -1,0 +1,1 @@
+"""The schema registry with the clients of Python, Node and Go."""

@@ -1,0 +1,1 @@
+"""A real cause for each alert rule."""

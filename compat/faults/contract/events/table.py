@@ -1,0 +1,22 @@
+"""All events."""
+
+from faults.contract.events import (
+         backlogs,
+         bucket,
+         clocks,
+         files,
+         machines,
+         mirrors,
+         neighbours,
+         operators,
+         rights,
+         slowness,
+         topics,
+)
+
+KINDS = {"machines": machines.EVENTS + slowness.EVENTS,
+         "operators": operators.EVENTS + backlogs.EVENTS, "clocks": clocks.EVENTS, "files": files.EVENTS,
+         "topics": topics.EVENTS, "rights": rights.EVENTS, "neighbours": neighbours.EVENTS, "bucket": bucket.EVENTS, "mirrors": mirrors.EVENTS}
+EVENTS = {event.name: event for events in KINDS.values() for event in events}
+# What CI runs, on one cluster.
+QUICK = ("kill", "clock-slow", "backlog")

@@ -1,0 +1,133 @@
+"""The rules, and the checks of a lane's history and of a count against them. No I/O."""
+
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from faults.contract import history
+from faults.contract.history import History, Message, Span
+from faults.contract.ways.table import LIFETIME_SECONDS, Way
+
+DELIVERED, NOT_DELIVERED, COUNTED, RIGHTS, BOUNDED, GO_ON, NAMED, AGREES, KEEPS_ID = range(1, 10)
+RULES = {
+    DELIVERED: "What was acknowledged is delivered, unless a person gave it up. A person can give up only the past.",
+    NOT_DELIVERED: "What was refused or rolled back is never delivered. What was settled does not return, and nothing comes "
+                   "twice or out of order, beyond the way's promise.",
+    COUNTED: "A message that the broker drops by a rule is counted, with its reason.",
+    RIGHTS: "Nobody reads or changes what the rules deny, and nobody without rights takes anything from others.",
+    BOUNDED: "Memory stays inside the configured budget, and an idle cluster takes no processor time.",
+    GO_ON: "Other clients go on.",
+    NAMED: "Status, health and metrics name the trouble while it lasts.",
+    AGREES: "Each backlog count agrees with what a client then receives.",
+    KEEPS_ID: "Every delivery has an id. A message keeps its id, and no other message has it.",
+}
+
+
+class Count(NamedTuple):
+    """What waits for a reader or is in flight. `messages` is `None` if the broker does not know."""
+
+    messages: int | None
+    is_estimate: bool
+
+    def fits(self, received: int) -> bool:
+        """Whether the reader may receive so many. An estimate is an upper bound."""
+        return self.messages is not None and (received <= self.messages if self.is_estimate else received == self.messages)
+
+    def __str__(self) -> str:
+        return "unknown" if self.messages is None else "~" * self.is_estimate + str(self.messages)
+
+
+def count_of(rows: list[dict[str, Any]]) -> Count:
+    """Adds up a reader's rows of `walser backlog`. A reader without rows has no backlog."""
+    is_known = all(it["waiting"] is not None for it in rows)
+    return Count(sum(it["waiting"] + (it["in_flight"] or 0) for it in rows) if is_known else None, any(it["estimated"] for it in rows))
+
+
+class Breach(NamedTuple):
+    """`what` completes the sentence "these messages ..."."""
+
+    rule: int
+    what: str
+    message: str
+
+
+def lost(message: Message) -> Breach:
+    """The breach of a message that is still owed in the end."""
+    return Breach(DELIVERED, "were acknowledged and not delivered", f"#{message.number}")
+
+
+def owed(lane: History, until: float) -> list[Message]:
+    """The messages that were acknowledged before `until`, and that the broker still has to deliver."""
+    found, overtaken = [], history.NEVER
+    for message in lane.since(0):
+        if message.deliveries:
+            overtaken = min(overtaken, message.deliveries[0].at)
+        elif message.outcome == history.ACKNOWLEDGED and message.answered < until and message.kind != history.BRIEF:
+            # A message may expire if its reader got nothing newer during its lifetime.
+            has_expired = message.kind == history.MORTAL and message.sent + LIFETIME_SECONDS < overtaken < history.NEVER
+            # The first parts of a message are acknowledged before the whole.
+            stored = message.sent if message.parts > 1 else message.answered
+            if not has_expired and not _within(lane.lost_messages, stored, message.answered):
+                found.append(message)
+    return found[::-1]
+
+
+def breaches(way: Way, lane: History, until: float, troubles: list[Span], ids_since: float = 0) -> Iterator[Breach]:
+    """All that is wrong in a lane whose reader had the time to get what was acknowledged before `until`."""
+    for message in owed(lane, until):
+        yield lost(message)
+    for body in lane.strangers:
+        yield Breach(NOT_DELIVERED, "were delivered and never sent", body)
+    for span in lane.forgotten:
+        if not _within(lane.lost_messages, *span):
+            yield Breach(DELIVERED, "needed a consent that was acknowledged and forgotten", f"{span.end:.1f}")
+    yield from _wrong_ids(lane, ids_since)
+    given_up, latest = lane.lost_messages + lane.lost_progress, 0.0
+    for message in reversed(lane.since(0)):
+        if not message.deliveries:
+            continue
+        name, first = f"#{message.number}", message.deliveries[0].at
+        if message.outcome == history.REFUSED and not _within(lane.lost_messages, message.sent, message.answered):
+            yield Breach(NOT_DELIVERED, f"were delivered although they were {way.forbidden}", name)
+        if message.kind == history.BRIEF:
+            yield Breach(NOT_DELIVERED, "were delivered after their lifetime", name)
+        done = message.settled.end if message.settled else first + way.settle_seconds
+        if _within(given_up, message.sent, done):
+            continue
+        copies = [it.copy for it in message.deliveries]
+        if way.is_once and len(copies) > 1 and (len(set(copies)) > 1 or "-" in copies):
+            yield Breach(NOT_DELIVERED, "came twice", name)
+        elif _has_returned(way, message, troubles):
+            yield Breach(NOT_DELIVERED, "returned after they were settled", name)
+        if way.is_ordered and message.outcome == history.ACKNOWLEDGED:
+            if first < latest:
+                yield Breach(NOT_DELIVERED, "overtook an earlier one", name)
+            latest = first
+
+
+def _wrong_ids(lane: History, since: float) -> Iterator[Breach]:
+    owners: dict[str, int] = {}
+    for message in reversed(lane.since(since)):
+        name, ids = f"#{message.number}", set(message.ids)
+        # A delayed message gets its place, and with that its id, when it is due.
+        stored = max([message.answered, *(it.at for it in message.deliveries[:1])])
+        if not all(seen for _, seen in ids):
+            yield Breach(KEEPS_ID, "came without an id", name)
+        elif len(ids) > len({copy for copy, _ in ids}) and not _within(lane.lost_messages, message.sent, stored):
+            yield Breach(KEEPS_ID, "changed their id", name)
+        elif any(owners.setdefault(seen, message.number) != message.number for _, seen in ids):
+            yield Breach(KEEPS_ID, "had the id of another", name)
+
+
+def _has_returned(way: Way, message: Message, troubles: list[Span]) -> bool:
+    settled = message.settled
+    if settled is None or len(message.deliveries) < 2:
+        return False
+    # A failing node may take a settlement along that it has not confirmed.
+    if way.settle_seconds and _within(troubles, *settled):
+        return False
+    before = {it.copy for it in message.deliveries if it.at <= settled.begin}
+    return any(it.at > settled.end and it.copy in before for it in message.deliveries)
+
+
+def _within(spans: list[Span], begin: float, end: float) -> bool:
+    return any(it.meets(begin, end) for it in spans)

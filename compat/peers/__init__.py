@@ -1,0 +1,1 @@
+"""Walser gives the same results as other brokers and libraries, and takes over their data."""

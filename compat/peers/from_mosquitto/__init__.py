@@ -1,0 +1,1 @@
+"""A move from Mosquitto or EMQX that changes no device."""

@@ -1,0 +1,1 @@
+"""The commands and features for operators do what the guide says."""

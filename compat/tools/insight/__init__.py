@@ -1,0 +1,1 @@
+"""What an operator sees, against what real clients do."""
