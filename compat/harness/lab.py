@@ -94,6 +94,11 @@ class Lab:
                 raise RuntimeError(f"{error}:\n{self.brokers.tail()}") from None
         return self.login["WALSER_CA"]
 
+    def finish(self) -> None:
+        """Stops the nodes, whose logs must have no error."""
+        self.brokers.stop()
+        expect("errors in the logs", self.brokers.complaints(), [])
+
     def _are_ready(self) -> bool:
         """Whether all nodes that were started have said so."""
         expect("the exit code of a node", self.brokers.ended(), None)
@@ -123,8 +128,7 @@ def on_walser(new_lab: Callable[[ExitStack], L], check: Callable[[L], None], cle
     """Runs a check on new nodes, whose logs must have no error."""
     lab = new_lab(cleanup)
     check(lab)
-    lab.brokers.stop()
-    expect("errors in the logs", lab.brokers.complaints(), [])
+    lab.finish()
 
 
 def origin(error: BaseException) -> str:

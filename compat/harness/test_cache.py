@@ -1,4 +1,4 @@
-"""Tests of the cache: `python3 -m unittest discover compat/harness`, which `cargo xtask ci` runs."""
+"""Tests of the cache of installed clients."""
 
 import os
 import tempfile
@@ -7,7 +7,11 @@ import unittest
 from pathlib import Path
 from unittest import mock
 
-import cache
+import pytest
+
+from harness import cache
+
+pytestmark = pytest.mark.ci
 
 
 class Directory(unittest.TestCase):

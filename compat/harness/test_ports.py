@@ -5,10 +5,12 @@ import sys
 import unittest
 from pathlib import Path
 
-COMPAT = Path(__file__).resolve().parents[1]
-sys.path.insert(0, str(COMPAT))
+import pytest
 
-from harness.brokers import free_port  # noqa: E402
+from harness.brokers import free_port
+
+pytestmark = pytest.mark.ci
+COMPAT = Path(__file__).resolve().parents[1]
 
 
 class Ports(unittest.TestCase):

@@ -2,16 +2,17 @@
 
 import json
 import shutil
-import sys
 import tempfile
 import unittest
 from pathlib import Path
 from unittest import mock
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+import pytest
 
 from harness import publishing, results
 from harness.lab import PEER
+
+pytestmark = pytest.mark.ci
 
 
 def read(name: str) -> str:

@@ -8,10 +8,12 @@ from contextlib import ExitStack
 from pathlib import Path
 from unittest import mock
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+import pytest
 
 from harness import install, rabbitmq, suite
 from harness.lab import PEER, Outcomes
+
+pytestmark = pytest.mark.ci
 
 
 def passes(printed: str, *arguments: str) -> bool:

@@ -1,6 +1,7 @@
 //! `cargo xtask ci`: what every change must pass.
 //!
 //! It has the lints, the tests, a real client for each protocol, and kills. `cargo xtask full` has everything else.
+//! A step with real clients names files below `compat`, and runs their tests that have the marker `ci`.
 //! `.ci/run` has run README's test command before, so it passes `--after-tests`.
 //!
 //! The checks start the unoptimized broker that the tests have built. Checks with real clients mostly wait, and others
@@ -14,7 +15,7 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::packages::{self, IP, NPM, PYTHON};
 use crate::parts::Part;
 use crate::steps::{self, Step};
-use crate::{compat, crash, guide, tidy};
+use crate::{pytest, tidy};
 
 pub(crate) const FMT: Step = Step {
     name: "fmt",
@@ -30,18 +31,9 @@ pub(crate) const TIDY: Step = Step {
 };
 pub(crate) const HARNESS: Step = Step {
     name: "harness",
-    about: "the tests of the cache of installed clients, and the pages against docs/results",
+    about: "the tests of the harness, and the pages against docs/results",
     needs: &[&PYTHON],
-    run: || {
-        done(Command::new("python3").args([
-            "-m",
-            "unittest",
-            "discover",
-            "--start-directory",
-            "compat/harness",
-            "--buffer",
-        ]))
-    },
+    run: || pytest::without_broker("harness"),
 };
 pub(crate) const CLIPPY: Step = Step {
     name: "clippy",
@@ -51,9 +43,9 @@ pub(crate) const CLIPPY: Step = Step {
 };
 pub(crate) const PYTHON_LINTS: Step = Step {
     name: "python",
-    about: "ruff and mypy on the typed folders of compat/",
+    about: "ruff and mypy on the typed Python code",
     needs: &[&PYTHON],
-    run: || done(Command::new("python3").arg("compat/lint/run.py")),
+    run: || pytest::without_broker("test_lints.py"),
 };
 pub(crate) const TESTS: Step = Step {
     name: "tests",
@@ -66,7 +58,7 @@ const CLIENTS: Step = Step {
     name: "clients",
     about: "librdkafka and Kafka's Java client, all flows",
     needs: &[&PYTHON],
-    run: || compat::run(&words("--client=confluent-kafka --client=kafka-clients")),
+    run: || pytest::ci("clients/test_kafka.py"),
 };
 const CONSOLE: Step = Step {
     name: "console",
@@ -78,101 +70,95 @@ const HTTP: Step = Step {
     name: "http",
     about: "the HTTP API and the metrics, on one node and on three",
     needs: &[&PYTHON],
-    run: || scripts(&[("compat/clients/http_api/run.py", "--ignore=compat/clients/http_api/test_schema.py")]),
+    run: || pytest::ci("clients/http_api"),
 };
 const ROCKETMQ: Step = Step {
     name: "rocketmq",
     about: "RocketMQ's Python client on three nodes",
     needs: &[&PYTHON],
-    run: || {
-        let part = words(
-            "--nodes 3 --client python --check types together leases hidden resets trims subscriptions rights owners",
-        );
-        crate::python::build_and_run("compat/clients/rocketmq/run.py", &part, &[])
-    },
+    run: || pytest::ci("clients/test_rocketmq.py"),
 };
 const REMOTING: Step = Step {
     name: "remoting",
     about: "RocketMQ's classic Java client on three nodes",
     needs: &[&PYTHON],
-    run: || scripts(&[("compat/clients/remoting/run.py", "--quick")]),
+    run: || pytest::ci("clients/test_remoting.py"),
 };
 const SCHEMAS: Step = Step {
     name: "schemas",
     about: "the registry with confluent-kafka's serializers, and DuckDB on an export",
     needs: &[&PYTHON],
-    run: || scripts(&[("compat/clients/schemas/run.py", "--short"), ("compat/tools/export/run.py", "--short")]),
+    run: || pytest::ci("clients/test_schemas.py tools/test_export.py"),
 };
 const OUTBOX: Step = Step {
     name: "outbox",
     about: "the outbox and the inbox with PostgreSQL, under crashes",
     needs: &[&PYTHON],
-    run: || scripts(&[("compat/tools/outbox/run.py", "--short")]),
+    run: || pytest::ci("tools/test_outbox.py"),
 };
 const TIERS: Step = Step {
     name: "tiers",
     about: "tiered storage and backups with SeaweedFS",
     needs: &[&PYTHON],
-    run: || scripts(&[("compat/tools/tiers/run.py", "--short")]),
+    run: || pytest::ci("tools/test_tiers.py"),
 };
 const MIRROR: Step = Step {
     name: "mirror",
     about: "a mirror of Kafka and of Walser, its promotion and its reversal",
     needs: &[&PYTHON],
-    run: || scripts(&[("compat/tools/mirror/run.py", "--short")]),
+    run: || pytest::ci("tools/test_mirror.py"),
 };
 const MQTT: Step = Step {
     name: "mqtt",
     about: "the statements of MQTT and Paho for Python on three nodes; rights and crashes",
     needs: &[&PYTHON],
-    run: || {
-        let part = words(
-            "--nodes 3 --client python --check statements exchange records neighbours operating newcomers rights retired leftovers",
-        );
-        crate::python::build_and_run("compat/clients/mqtt/run.py", &part, &[])
-    },
+    run: || pytest::ci("clients/test_mqtt.py"),
 };
 const QUEUES: Step = Step {
     name: "amqp",
     about: "pika, stomp.py and Proton on three nodes, and a message through every pair of protocols",
     needs: &[&PYTHON],
-    run: queues,
+    run: || {
+        pytest::ci(
+            "clients/test_amqp.py clients/test_stomp.py clients/test_amqp10.py clients/test_pairs.py",
+        )
+    },
 };
 const NATS: Step = Step {
     name: "nats",
     about: "nats-py on three nodes: the protocol, actors, pushes, rights, and the examples",
     needs: &[&PYTHON],
-    run: nats,
+    run: || pytest::ci("clients/test_nats.py clients/test_nats_examples.py"),
 };
 const NOTIFY: Step = Step {
     name: "notify",
     about: "notices on three nodes: consents, the inbox, a webhook, mail and a kill",
     needs: &[&PYTHON],
-    run: || scripts(&[("compat/clients/notify/run.py", "--quick")]),
+    run: || pytest::ci("clients/test_notify.py"),
 };
 const KILLS: Step = Step {
     name: "kills",
     about: "kill -9 under load, 30 times",
     needs: &[&PYTHON],
-    run: || crash::run(&words("kills --cycles 30")),
+    run: || pytest::ci("faults/test_crash.py"),
 };
 const CONTRACT: Step = Step {
     name: "contract",
     about: "every way in under a kill and a slow clock, and its backlog (root, Linux)",
     needs: &[&PYTHON, &IP],
-    run: || crate::contract::run(&words("--quick")),
+    run: || pytest::ci("faults/test_contract.py"),
 };
 pub(crate) const QUICKSTART: Step = Step {
     name: "quickstart",
     about: "the command that the quickstart prints for each protocol, on one node and on three",
     needs: &[&PYTHON, &IP],
-    run: || scripts(&[("compat/packages/quickstart/run.py", "")]),
+    run: || pytest::ci("packages/test_quickstart.py"),
 };
 const SLIPS: Step = Step {
     name: "slips",
     about: "forgotten options, denials on the broker's own writes, and printed advice, on one node",
     needs: &[&PYTHON, &IP],
-    run: || scripts(&[("compat/faults/slips/run.py", "--nodes 1")]),
+    run: || pytest::ci("faults/test_slips.py"),
 };
 const SIMULATION: Step = Step {
     name: "sim",
@@ -184,7 +170,7 @@ pub(crate) const GUIDE: Step = Step {
     name: "guide",
     about: "the commands of docs/guide",
     needs: &[&PYTHON],
-    run: || guide::run(&[]),
+    run: || pytest::ci("packages/test_guide.py"),
 };
 
 /// A broker keeps up to 5 GiB free, and the checks write some more.
@@ -252,34 +238,6 @@ fn ensure_room() -> Result<()> {
         "the checks need {FREE_GIB_MIN} GiB on the disk, but {free_gib} are free"
     );
     Ok(())
-}
-
-fn nats() -> Result<ExitCode> {
-    let checks = "programs framing differences actors durable timed bound calling rights";
-    scripts(&[
-        ("compat/clients/nats/run.py", &format!("--nodes 3 --client python frames --check {checks}")),
-        ("compat/clients/nats/examples.py", "--nodes 1"),
-    ])
-}
-
-fn queues() -> Result<ExitCode> {
-    scripts(&[
-        ("compat/clients/amqp/run.py", "--nodes 3 --check scenarios rights"),
-        ("compat/clients/stomp/run.py", "--nodes 3 --client frames python --check scenarios"),
-        ("compat/clients/amqp10/run.py", "--nodes 3 --client proton --check scenarios"),
-        ("compat/clients/pairs/run.py", "--nodes 1"),
-    ])
-}
-
-/// Runs Python scripts with their arguments, until one fails.
-fn scripts(all: &[(&str, &str)]) -> Result<ExitCode> {
-    for (script, part) in all {
-        ensure!(
-            crate::python::build_and_run(script, &words(part), &[])? == ExitCode::SUCCESS,
-            "{script} failed"
-        );
-    }
-    Ok(ExitCode::SUCCESS)
 }
 
 /// A command line as a verb takes it.

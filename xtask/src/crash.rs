@@ -11,7 +11,8 @@ use std::process::ExitCode;
 
 use anyhow::{Result, bail};
 
-use crate::{python, tidy};
+use crate::ci::words;
+use crate::{pytest, python, tidy};
 
 const HELP: &str = "cargo xtask crash [WAY] [ARGUMENTS]; WAY --help tells more
 
@@ -23,35 +24,15 @@ const HELP: &str = "cargo xtask crash [WAY] [ARGUMENTS]; WAY --help tells more
   power     power cut: the disk under the log directory is cloned while the broker writes (root, Linux)
 ";
 
-/// Each way in its full size, as a person would run it. `--plant` proves that the check sees a fault.
-const FULL: [&[&str]; 12] = [
-    &["trials", "--trials", "200000"],
-    &["kills", "--cycles", "300"],
-    &["kills", "--cycles", "5", "--plant"],
-    &["damage"],
-    &["damage", "--plant"],
-    &["power", "--cycles", "100"],
-    &["power", "--cycles", "30", "--plant", "no-syncs"],
-    &["power", "--cycles", "30", "--plant", "no-journal-syncs"],
-    &["calls"],
-    &["calls", "--plant"],
-    &["log-dirs"],
-    &["log-dirs", "--plant"],
-];
 /// The ways, in the order in which the full runs come.
 pub(crate) const WAYS: [&str; 6] = ["trials", "kills", "damage", "power", "calls", "log-dirs"];
 
 /// Runs one way in its full size.
 pub(crate) fn full(way: &str) -> Result<ExitCode> {
-    for arguments in FULL.iter().filter(|arguments| arguments.first() == Some(&way)) {
-        println!("-- cargo xtask crash {}", arguments.join(" "));
-        let arguments: Vec<String> = arguments.iter().map(|word| (*word).to_owned()).collect();
-        let code = run(&arguments)?;
-        if code != ExitCode::SUCCESS {
-            return Ok(code);
-        }
+    if way == "trials" {
+        return trials::run(&words("--trials 200000"));
     }
-    Ok(ExitCode::SUCCESS)
+    pytest::full(&format!("faults/test_crash.py::test_{}", way.replace('-', "_")))
 }
 
 /// The directory of the figures.
@@ -66,7 +47,9 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
         _ => ("kills", arguments),
     };
     match way {
-        "kills" => python::build_and_run("compat/faults/crash/run.py", rest, &["--kafka", "--self-test"]),
+        "kills" => {
+            python::build_and_run("compat/faults/crash/run.py", rest, &["--kafka", "--self-test"])
+        }
         "trials" => trials::run(rest),
         "calls" => python::build_and_run("compat/faults/crash/calls.py", rest, &[]),
         "log-dirs" => python::build_and_run("compat/faults/crash/log_dirs.py", rest, &[]),

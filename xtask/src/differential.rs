@@ -13,8 +13,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
         arguments.is_empty() || selects_a_test(&build, arguments)?,
         "no test fits {arguments:?}"
     );
-    let passed =
-        build.run("compat/peers/differential", Command::new("cargo").arg("test").args(arguments))?;
+    let passed = build
+        .run("compat/peers/differential", Command::new("cargo").arg("test").args(arguments))?;
     Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 

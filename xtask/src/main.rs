@@ -20,6 +20,7 @@ mod limits;
 mod packages;
 mod parts;
 mod programs;
+mod pytest;
 mod python;
 mod release;
 mod reliability;
@@ -55,6 +56,11 @@ const VERBS: &[Verb] = &[
         name: "limits",
         about: "writes docs/guide/limits.md from the constants",
         run: limits::run,
+    },
+    Verb {
+        name: "pytest",
+        about: "the checks under compat/, such as `cargo xtask pytest -k mqtt`",
+        run: pytest::run,
     },
     Verb {
         name: "compat",

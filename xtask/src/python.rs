@@ -46,7 +46,6 @@ pub(crate) fn build_and_run(
     arguments: &[String],
     without_binary: &[&str],
 ) -> anyhow::Result<ExitCode> {
-    let root = tidy::root()?;
     let needless = |argument: &String| {
         let name = argument.split('=').next().unwrap_or_default();
         ["--help", "-h"].contains(&name) || without_binary.contains(&name)
@@ -54,6 +53,12 @@ pub(crate) fn build_and_run(
     if !arguments.iter().any(needless) {
         build_broker()?;
     }
+    run(program, arguments)
+}
+
+/// Runs `program` in the root of the checkout.
+pub(crate) fn run(program: &str, arguments: &[String]) -> anyhow::Result<ExitCode> {
+    let root = tidy::root()?;
     let ended = Command::new("python3")
         .arg(root.join(program))
         .args(arguments)

@@ -73,7 +73,9 @@ pub fn run(arguments: &[String]) -> Result<ExitCode> {
     }
     print!("{}", files::write_checksums(&folder)?);
     if checks {
-        done(Command::new("python3").arg(root.join("compat/packages/release/run.py")).arg(&folder))?;
+        done(
+            Command::new("python3").arg(root.join("compat/packages/release/run.py")).arg(&folder),
+        )?;
     }
     Ok(ExitCode::SUCCESS)
 }

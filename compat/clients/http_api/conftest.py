@@ -1,39 +1,28 @@
-"""The brokers that the tests use."""
+"""The brokers that the tests use. They start with port 0 and no other listener, and the tests read their greetings."""
 
-import shutil
+import os
+import sys
 from collections.abc import Iterator
+from pathlib import Path
+from unittest import mock
 
 import pytest
 
-from clients.http_api.lab import Node, Start, eventually
+from clients.http_api.lab import CLIENTS, Node, Start, starting, three
+from harness import environments, install
 
 
 @pytest.fixture(scope="module")
-def start(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Start]:
+def start(request: pytest.FixtureRequest, binary: Path) -> Iterator[Start]:
     """Starts brokers, which end with the module."""
-    nodes: list[Node] = []
-
-    def start_one(*options: str, default_port: bool = False) -> Node:
-        nodes.append(Node(tmp_path_factory.mktemp("node"), *options, default_port=default_port))
-        return nodes[-1]
-
-    yield start_one
-    for node in nodes:
-        node.kill()
-        shutil.rmtree(node.data)
-    assert not [node.log for node in nodes if "panicked" in node.log.read_text()]
+    python = str(environments.activate(CLIENTS))
+    work = install.RUNS / "http" / request.path.stem.removeprefix("test_")
+    with (install.alone("http"), mock.patch.dict(os.environ, no_proxy="*"), mock.patch.object(sys, "executable", python),
+          starting(work) as start_one):
+        yield start_one
 
 
-def three(start: Start, *options: str) -> list[Node]:
-    """A cluster in which all nodes vote."""
-    first = start(*options)
-    nodes = [first, *(start(f"--join={first.kafka}", *options) for _ in range(2))]
-    eventually(lambda: all([it["alive"] and it["role"] != "observer" for it in node("GET nodes")["items"]] == [True] * 3
-                           for node in nodes))
-    return nodes
-
-
-@pytest.fixture(scope="module", params=["one", "three"])
+@pytest.fixture(scope="module", params=[1, 3], ids="nodes{}".format)
 def api(request: pytest.FixtureRequest, start: Start) -> Node:
     """A lone broker, and then the last of three behind a path prefix."""
-    return start() if request.param == "one" else three(start, "http.path.prefix=/a/b")[-1]
+    return start() if request.param == 1 else three(start, "http.path.prefix=/a/b")[-1]

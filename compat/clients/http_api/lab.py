@@ -1,16 +1,21 @@
 """Brokers on free ports, and requests to them."""
 
 import json
-import os
 import re
+import shutil
 import subprocess
 import time
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
-import requests
+from harness import brokers, environments
 
+if TYPE_CHECKING:
+    import requests
+
+CLIENTS = environments.of("clients/http_api", "http")
 # Only a broken broker takes this long, even on a loaded machine.
 PATIENCE = 120
 
@@ -32,11 +37,14 @@ class Api:
     """One user of one node."""
 
     def __init__(self, url: str, auth: tuple[str, str] | None = None, verify: str | bool = True) -> None:
+        # pytest imports this module before the package is installed.
+        import requests
+
         self.url = url
         self.session = requests.Session()
         self.session.auth, self.session.verify, self.session.trust_env = auth, verify, False
 
-    def send(self, line: str, **options: Any) -> requests.Response:
+    def send(self, line: str, **options: Any) -> "requests.Response":
         """Sends `METHOD PATH`. A path without a leading slash is part of the API."""
         method, path = line.split(" ", 1)
         url = self.url + (path[1:] if path.startswith("/") else f"api/v1/{path}")
@@ -73,7 +81,7 @@ class Api:
         return stream
 
 
-def events(response: requests.Response) -> Iterator[Event]:
+def events(response: "requests.Response") -> Iterator[Event]:
     """The events of a response, without the idle ones."""
     assert response.ok, response.text
     deadline = time.monotonic() + PATIENCE
@@ -99,7 +107,7 @@ class Node(Api):
                   "offsets.topic.num.partitions=3", *([] if default_port else ["http.listeners=127.0.0.1:0"])]
         arguments = [it if it.startswith("--") else f"--set={it}" for it in [*common, *options]]
         with self.log.open("w") as log:
-            self.process = subprocess.Popen([os.environ["HTTP_BINARY"], "start", *arguments], stdout=subprocess.PIPE,
+            self.process = subprocess.Popen([brokers.Broker.binary, "start", *arguments], stdout=subprocess.PIPE,
                                             stderr=log, text=True)
         assert self.process.stdout
         greeting = ""
@@ -121,3 +129,33 @@ class Node(Api):
 
 
 Start = Callable[..., Node]
+
+
+@contextmanager
+def starting(work: Path) -> Iterator[Start]:
+    """Starts brokers, and kills them at the end. None of them may have panicked."""
+    nodes: list[Node] = []
+
+    def start(*options: str, default_port: bool = False) -> Node:
+        directory = work / f"node-{len(nodes)}"
+        directory.mkdir(parents=True)
+        nodes.append(Node(directory, *options, default_port=default_port))
+        return nodes[-1]
+
+    shutil.rmtree(work, ignore_errors=True)
+    try:
+        yield start
+    finally:
+        for node in nodes:
+            node.kill()
+            shutil.rmtree(node.data)
+    assert not [node.log for node in nodes if "panicked" in node.log.read_text()]
+
+
+def three(start: Start, *options: str) -> list[Node]:
+    """A cluster in which all nodes vote."""
+    first = start(*options)
+    nodes = [first, *(start(f"--join={first.kafka}", *options) for _ in range(2))]
+    eventually(lambda: all([it["alive"] and it["role"] != "observer" for it in node("GET nodes")["items"]] == [True] * 3
+                           for node in nodes))
+    return nodes

@@ -2,7 +2,6 @@
 
 import base64
 import json
-import os
 import re
 import socket
 import subprocess
@@ -14,6 +13,9 @@ import pytest
 
 from clients.http_api.lab import Api, Node, Start, eventually
 from clients.http_api.test_admin import letter
+from harness import brokers
+
+pytestmark = pytest.mark.ci
 
 SECURE = ["--secure", "admin.password=admin-secret", "http.listeners=https://127.0.0.1:0"]
 
@@ -139,7 +141,7 @@ def test_quotas_hold_a_producer_back(admin: Node) -> None:
 
 def test_any_node_of_a_protected_cluster_answers(start: Start) -> None:
     first = start(*SECURE)
-    token = subprocess.check_output([os.environ["HTTP_BINARY"], "cluster", "token", f"--data-dir={first.data}"], text=True)
+    token = subprocess.check_output([brokers.Broker.binary, "cluster", "token", f"--data-dir={first.data}"], text=True)
     last = [start(f"--join={token.strip()}", SECURE[-1]) for _ in range(2)][-1]
     last.session.auth, last.session.verify = ("admin", "admin-secret"), str(next(first.data.rglob("ca.pem")))
     last.create("t", 3)

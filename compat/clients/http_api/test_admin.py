@@ -1,17 +1,17 @@
 """Topics, settings, groups, dead letters and metrics."""
 
 import json
-import os
 import re
 import subprocess
 from pathlib import Path
 from typing import Any
 
-from confluent_kafka import AcknowledgeType, Consumer, ShareConsumer, TopicPartition
-from prometheus_client.openmetrics.parser import text_string_to_metric_families
+import pytest
 
-from clients.http_api.conftest import three
-from clients.http_api.lab import PATIENCE, Node, Start, eventually
+from clients.http_api.lab import PATIENCE, Node, Start, eventually, three
+from harness import brokers
+
+pytestmark = pytest.mark.ci
 
 
 def letter(source: str, offset: int, reason: str) -> dict[str, Any]:
@@ -22,6 +22,8 @@ def letter(source: str, offset: int, reason: str) -> dict[str, Any]:
 
 def samples(node: Node, view: str) -> list[Any]:
     """The samples of a scrape, as the strict parser of Prometheus reads them."""
+    from prometheus_client.openmetrics.parser import text_string_to_metric_families
+
     families = text_string_to_metric_families(node.send(f"GET /metrics?view={view}").text)
     return [sample for family in families for sample in family.samples]
 
@@ -58,6 +60,8 @@ def test_settings_have_a_preview(api: Node) -> None:
 
 
 def test_groups_show_their_lag_and_are_reset(api: Node) -> None:
+    from confluent_kafka import Consumer, TopicPartition
+
     api.create("jobs", 3, {"retention.ms": "-1"})
     api.produce("jobs", [{"partition": n % 3, "timestamp": 1000 + n} for n in range(30)])
     path = "groups/a%2Fb"
@@ -104,6 +108,8 @@ def test_dead_letters_are_grouped_and_settled(api: Node) -> None:
 
 
 def test_a_queue_has_lag_and_its_letters_come_back(api: Node) -> None:
+    from confluent_kafka import AcknowledgeType, ShareConsumer
+
     api.create("queue")
     api.create("dlq.queue", 1, {"errors.deadletterqueue.group.enable": "true"})
     api("PATCH groups/pool/settings", {"changes": {"share.auto.offset.reset": "earliest",
@@ -123,6 +129,8 @@ def test_a_queue_has_lag_and_its_letters_come_back(api: Node) -> None:
 
 
 def test_a_queue_counts_its_records_by_state(api: Node) -> None:
+    from confluent_kafka import AcknowledgeType, ShareConsumer
+
     api.create("states", 1, {"delivery.delay": "true"})
     api.create("dlq.states", 1, {"errors.deadletterqueue.group.enable": "true"})
     api("PATCH groups/counted/settings", {"changes": {
@@ -210,7 +218,7 @@ def test_metrics_count_everything_once(start: Start, tmp_path: Path) -> None:
     assert len(samples(first, "node")) < 180
     first("POST amqp/queues", {"name": "jobs"})
     eventually(lambda: "walser_backlog_in_flight" in {it.name for node in nodes for it in samples(node, "node")})
-    subprocess.run([os.environ["HTTP_BINARY"], "backup", "create", tmp_path / "backups", "-b", first.kafka], check=True)
+    subprocess.run([brokers.Broker.binary, "backup", "create", tmp_path / "backups", "-b", first.kafka], check=True)
     eventually(lambda: "walser_backup_age_seconds" in {it.name for it in samples(first, "node")})
     used = re.findall(r"\b(?:walser|process)_\w+", json.dumps([first("GET dashboard.json"), first("GET alerts.json")]))
     # A healthy cluster has no series of walser_problems. The contract reads it during each trouble.

@@ -3,11 +3,11 @@
 import subprocess
 from pathlib import Path
 
-from confluent_kafka import TopicPartition
-from confluent_kafka.admin import AdminClient
+import pytest
 
-from clients.http_api.conftest import three
-from clients.http_api.lab import PATIENCE, Node, Start, eventually
+from clients.http_api.lab import PATIENCE, Node, Start, eventually, three
+
+pytestmark = pytest.mark.ci
 
 
 def findings(node: Node) -> set[str]:
@@ -15,6 +15,9 @@ def findings(node: Node) -> set[str]:
 
 
 def test_a_finding_goes_away_with_its_fix(start: Start) -> None:
+    from confluent_kafka import TopicPartition
+    from confluent_kafka.admin import AdminClient
+
     node = start()
     node.produce("t", [{"partition": 0}] * 3)
     node("POST groups/g/reset", {"to": "start", "topic": "t"})

@@ -1,7 +1,6 @@
 """Records in and out."""
 
 import json
-import os
 import random
 import subprocess
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -9,17 +8,18 @@ from itertools import islice
 from typing import Any
 
 import pytest
-import requests
-from confluent_kafka import Consumer, Producer, TopicPartition
-from websockets.sync.client import connect
 
-from clients.http_api.conftest import three
-from clients.http_api.lab import PATIENCE, Api, Node, Start, eventually
+from clients.http_api.lab import PATIENCE, Api, Node, Start, eventually, three
+from harness import brokers
+
+pytestmark = pytest.mark.ci
 
 FORWARDS: dict[str, Any] = {"from": "start"}
 
 
 def test_bytes_reach_kafka_clients_and_survive_a_resend(api: Node) -> None:
+    from confluent_kafka import Consumer, TopicPartition
+
     value = bytes(range(256))
     stored = api.send("POST topics/raw/record?key=k&header=a:1&header=a:2:3&timestamp=1700000000000", data=value).json()
     path = f"GET topics/raw/partitions/{stored['partition']}/records"
@@ -35,7 +35,7 @@ def test_bytes_reach_kafka_clients_and_survive_a_resend(api: Node) -> None:
 
 def walser(api: Node, line: str, text: str = "") -> str:
     """The output of a command."""
-    return subprocess.check_output([os.environ["HTTP_BINARY"], *line.split(), "-b", api.kafka], input=text, text=True)
+    return subprocess.check_output([brokers.Broker.binary, *line.split(), "-b", api.kafka], input=text, text=True)
 
 
 def test_the_command_line_and_the_api_read_each_other(api: Node) -> None:
@@ -49,6 +49,8 @@ def test_the_command_line_and_the_api_read_each_other(api: Node) -> None:
 
 
 def test_the_command_line_can_leave_out_aborted_records(api: Node, tmp_path: Any) -> None:
+    from confluent_kafka import Producer
+
     api.create("aborts")
     producer = Producer({"bootstrap.servers": api.kafka, "transactional.id": "aborts"})
     producer.init_transactions(PATIENCE)
@@ -86,6 +88,8 @@ def test_batches_are_split_and_failures_are_named(api: Node) -> None:
 
 
 def test_pages_have_each_match_once_whatever_the_budget(api: Node) -> None:
+    from confluent_kafka import Producer
+
     api.create("many", 5, {"retention.ms": "-1"})
     assert api.search("many") == []
     producer = Producer({"bootstrap.servers": api.kafka, "compression.type": "zstd", "batch.num.messages": 37,
@@ -105,6 +109,8 @@ def test_pages_have_each_match_once_whatever_the_budget(api: Node) -> None:
 
 
 def test_aborted_and_delayed_records_are_hidden(api: Node) -> None:
+    from confluent_kafka import Producer
+
     api.create("hidden")
     producer = Producer({"bootstrap.servers": api.kafka, "transactional.id": "t"})
     producer.init_transactions(PATIENCE)
@@ -124,6 +130,8 @@ def test_aborted_and_delayed_records_are_hidden(api: Node) -> None:
 
 
 def test_streams_resume_and_see_new_partitions(api: Node) -> None:
+    from websockets.sync.client import connect
+
     api.create("live", 3)
     api.produce("live", [{"value": "old"}])
     stream = api.follow("live/follow")
@@ -149,6 +157,8 @@ def test_a_rate_skips_and_counts(api: Node) -> None:
 
 
 def test_a_slow_reader_is_cut_off(start: Start) -> None:
+    import requests
+
     node = start("http.write.timeout.ms=1000")
     node.create("big")
     slow, other = node.follow("big/follow"), node.follow("big/follow?key=last")

@@ -1,6 +1,5 @@
 """schemathesis sends requests that it makes from the served OpenAPI document, and checks the answers against it."""
 
-import os
 import subprocess
 import sys
 from pathlib import Path
@@ -17,7 +16,7 @@ parameters = { "path.topic" = "t", "path.group" = "g", "path.node" = 1, "path.pa
 """
 
 
-def test_answers_match_the_document(start: Start, tmp_path: Path) -> None:
+def test_answers_match_the_document(start: Start, tmp_path: Path, pytestconfig) -> None:
     node = start()
     node.create("t", 1, {"errors.deadletterqueue.group.enable": "true"})
     node.produce("t", [{"value_base64": "/w=="}, letter("t", 0, "failed")])
@@ -29,7 +28,7 @@ def test_answers_match_the_document(start: Start, tmp_path: Path) -> None:
     for selection in [f"--exclude-operation-id-regex=follow$|get_subscribe|post_call|{last}", f"--include-operation-id-regex={last}"]:
         subprocess.run(
             [Path(sys.executable).with_name("schemathesis"), "run", f"{node.url}api/v1/openapi.json", selection,
-             f"--url={node.url}", f"--checks={CHECKS}", f"--max-examples={os.environ['HTTP_EXAMPLES']}", "--seed=1",
+             f"--url={node.url}", f"--checks={CHECKS}", f"--max-examples={pytestconfig.getoption('examples')}", "--seed=1",
              "--phases=fuzzing", "--suppress-health-check=all", "--request-timeout=120", "--no-shrink"],
             cwd=tmp_path, check=True,
         )

@@ -18,21 +18,6 @@ from harness.lab import PATIENCE_SECONDS
 from harness.suite import node_program
 
 HERE = Path(__file__).resolve().parent
-SCENARIOS = {
-    "publish": "1,000 messages arrive in order.",
-    "wildcards": "`*` and `>` match.",
-    "queue": "The members of a queue group share the messages.",
-    "headers": "Headers arrive.",
-    "request": "A request gets its reply.",
-    "parallel": "10,000 parallel requests get their own replies.",
-    "unanswered": 'A request to nobody gets "no responders".',
-    "drain": "A worker drains under load, and no request is lost.",
-    "micro": "The services API serves, reports errors, and answers `$SRV`.",
-    "jetstream": "The client reports that JetStream is absent, without a timeout.",
-    "counter": "The client hosts durable counters, and a second worker finds their state.",
-}
-WALSER_ONLY = ("jetstream", "counter")
-CLIENTS = ("python", "go", "node", "websocket", "rust", "tool")
 
 
 def build(folder: str, directory: Path) -> None:
@@ -57,11 +42,6 @@ def command(client: str) -> list[str]:
     if client in ("go", "rust"):
         return [str(Tool(f"nats-{client}", sorted((HERE / client).glob("*.*")), lambda it: build(client, it)).ready() / "app")]
     return [str(tool.program())] if client == "tool" else []
-
-
-def takes(client: str, name: str) -> bool:
-    """Whether a client has this scenario."""
-    return client != "tool" or name in tool.SCENARIOS
 
 
 def run(client: str, name: str, scene: Scene) -> Awaitable[None] | None:

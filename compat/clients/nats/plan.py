@@ -1,30 +1,36 @@
-"""Which scenario runs on which servers."""
+"""Which scenario runs with which client on which servers. It imports no client."""
 
-import importlib
-import inspect
-from collections.abc import Callable
 from dataclasses import dataclass
-from functools import partial
 
-from clients.nats import apps, limits, scene
-from harness.lab import PEER, Lab
+from harness.cases import scenarios_in
+from harness.lab import PEER
 
-
-@dataclass(frozen=True)
-class Stage:
-    """Servers that scenarios share."""
-
-    name: str
-    start: Callable[[Lab], object]
-    peer_settings: str = ""
+# The scenarios that each real client takes.
+SCENARIOS = {
+    "publish": "1,000 messages arrive in order.",
+    "wildcards": "`*` and `>` match.",
+    "queue": "The members of a queue group share the messages.",
+    "headers": "Headers arrive.",
+    "request": "A request gets its reply.",
+    "parallel": "10,000 parallel requests get their own replies.",
+    "unanswered": 'A request to nobody gets "no responders".',
+    "drain": "A worker drains under load, and no request is lost.",
+    "micro": "The services API serves, reports errors, and answers `$SRV`.",
+    "jetstream": "The client reports that JetStream is absent, without a timeout.",
+    "counter": "The client hosts durable counters, and a second worker finds their state.",
+}
+WALSER_ONLY = ("jetstream", "counter")
+CLIENTS = ("python", "go", "node", "websocket", "rust", "tool")
+# The `nats` tool cannot take these.
+NOT_FOR_TOOL = ("parallel", "drain")
 
 
 @dataclass(frozen=True)
 class Group:
-    """The scenarios of one file. Without a stage, each gets nodes of its own, and starts them."""
+    """The scenarios of one file. Those of a stage share servers. Without a stage, each gets nodes of its own, and starts them."""
 
     heading: str
-    stage: Stage | None
+    stage: str | None
     sizes: tuple[int, ...] = (1, 3)
 
 
@@ -35,19 +41,17 @@ class Case:
     group: str
     name: str
     client: str
-    check: scene.Check
-    stage: Stage
+    description: str
+    stage: str
     sizes: tuple[int, ...]
 
     @property
     def title(self) -> str:
-        """Its name among the outcomes."""
-        return f"{self.client if self.group == 'programs' else self.group} {self.name}"
+        """Its name among the tests and the outcomes."""
+        return f"{self.client if self.group == 'programs' else self.group}.{self.name}"
 
 
-PLAIN = Stage("plain", Lab.start)
-SMALL = Stage("limits", partial(Lab.start, settings=limits.SETTINGS), limits.PEER_SETTINGS)
-SECURED = Stage("rights", Lab.start_secured)
+PLAIN, SMALL, SECURED = "plain", "limits", "rights"
 EVERYWHERE = (1, 3, PEER)
 GROUPS = {
     "framing": Group("Frames", PLAIN, EVERYWHERE),
@@ -66,27 +70,12 @@ GROUPS = {
 
 
 def cases() -> list[Case]:
-    """All scenarios. The importing of a group's file registers its scenarios."""
-    found = [
-        Case("programs", name, client, partial(apps.run, client, name), PLAIN, (1, 3) if name in apps.WALSER_ONLY else EVERYWHERE)
-        for client in apps.CLIENTS
-        for name in apps.SCENARIOS
-        if apps.takes(client, name)
-    ]
+    """All scenarios."""
+    found = [Case("programs", name, client, description, PLAIN, (1, 3) if name in WALSER_ONLY else EVERYWHERE)
+             for client in CLIENTS for name, description in SCENARIOS.items() if client != "tool" or name not in NOT_FOR_TOOL]
     for module, group in GROUPS.items():
-        importlib.import_module(f"clients.nats.{module}")
-        found += [
-            Case(
-                module,
-                it.__name__,
-                "python" if inspect.iscoroutinefunction(it) else "frames",
-                it,
-                group.stage or Stage(it.__name__, lambda _: None),
-                group.sizes,
-            )
-            for it in scene.ALL
-            if it.__module__ == f"clients.nats.{module}"
-        ]
+        found += [Case(module, it.name, "python" if it.is_async else "frames", it.description, group.stage or it.name, group.sizes)
+                  for it in scenarios_in("clients.nats", module)]
     return found
 
 

@@ -1,4 +1,4 @@
-"""The scene of one scenario, with its names and connections, and the list of all scenarios."""
+"""The scene of one scenario, with its names and connections."""
 
 import asyncio
 import inspect
@@ -234,12 +234,10 @@ async def flush(connection: Connection) -> None:
 
 
 Check = Callable[[Scene], Awaitable[None] | None]
-ALL: list[Check] = []
 
 
 def scenario(check: Check) -> Check:
-    """Registers a scenario. Its docstring describes it on the page of results."""
-    ALL.append(check)
+    """Marks a scenario for `harness.cases.scenarios_in`. Its docstring describes it on the page of results."""
     return check
 
 

@@ -27,11 +27,6 @@ class Case:
     check: scene.Check
     stage: Stage
 
-    @property
-    def names(self) -> list[str]:
-        """The names that choose it: its part, its file and its own."""
-        return [*self.module.split("."), self.check.__name__]
-
 
 def start_secured(lab: Lab, outside: Outside) -> None:
     """Nodes with a login. The channel `private` lists one application."""
@@ -88,7 +83,6 @@ MODULES = {
     **{f"kills.{it}": KILLS for it in ("canary", "steps", "load")},
     "quick": Stage("quick", start_for_kills),
 }
-PARTS = ["requirements", "rights", "channels", "kills"]
 
 
 def cases() -> list[Case]:

@@ -1,11 +1,9 @@
 """The scene of one scenario, with its own application and users, and the list of all scenarios."""
 
-import traceback
 import uuid
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
-from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import quote
 
@@ -186,13 +184,3 @@ def scenario(check: Check) -> Check:
     """Registers a scenario."""
     ALL.append(check)
     return check
-
-
-def play(check: Check, lab: Lab, outside: Outside, seed: int, cleanup: ExitStack) -> None:
-    """Runs a scenario. A failure names the scenario's line."""
-    try:
-        check(Scene(check.__name__.replace("_", "-"), lab, outside, cleanup, seed))
-    except Exception as error:
-        place = next(it for it in traceback.extract_tb(error.__traceback__) if it.name == check.__name__)
-        text = str(error) if isinstance(error, RuntimeError) else f"expected no exception, found {error!r}"
-        raise RuntimeError(f"{text} ({Path(place.filename).name}:{place.lineno})") from error

@@ -11,10 +11,9 @@ import os
 import shutil
 import subprocess
 from base64 import b64decode, b64encode
-from collections.abc import Callable
 from pathlib import Path
 
-from clients.schemas.scene import SCENARIOS, Json, Scene, avro
+from clients.schemas.scene import Json, Scene, avro
 from clients.schemas.serializers import closed
 from harness import cache, install
 from harness.lab import PATIENCE_SECONDS, expect
@@ -96,20 +95,3 @@ def references(client: str, schema_type: str, scene: Scene) -> None:
     scene.api(f"POST /topics/{scene.topic}/records", {"records": [record], "value_schema": {}})
     [found] = ask(client, scene, {"format": schema_type, "values": [b64encode(scene.consume(1)[0].value()).decode()]})["orders"]
     expect("the order", {key: found[key] for key in order}, order)
-
-
-def add(play: Callable[[str, str, Scene], None], client: str, schema_type: str) -> None:
-    """Adds a scenario such as `franz_go_avro_exchange`."""
-    def check(scene: Scene) -> None:
-        play(client, schema_type, scene)
-
-    check.__name__ = f"{client.replace('-', '_')}_{schema_type.lower()}_{play.__name__}"
-    SCENARIOS.append(check)
-
-
-for library in ("kafkajs", "confluent-node", "franz-go", "confluent-go"):
-    for kind in SCHEMAS:
-        add(exchange, library, kind)
-        # franz-go parses no schemas.
-        if library != "franz-go":
-            add(references, library, kind)

@@ -17,12 +17,10 @@ from harness.lab import PASSWORD, PATIENCE_SECONDS, Lab, expect, until
 
 Json = dict[str, Any]
 Check = Callable[["Scene"], None]
-SCENARIOS: list[Check] = []
 
 
 def scenario(check: Check) -> Check:
-    """Adds a function to the scenarios."""
-    SCENARIOS.append(check)
+    """Marks a function for `harness.cases.scenarios_in`."""
     return check
 
 

@@ -19,7 +19,7 @@ class Node(brokers.Broker):
     """It runs until `kill`."""
 
     def __init__(self, name: str, settings: dict[str, object], second_listener: str = "") -> None:
-        super().__init__(install.RUNS / "limits" / name, {"queued.max.request.bytes": crowd.BUDGET_BYTES, "mqtt.rules": crowd.RULE,
+        super().__init__(install.RUNS / "bounds" / name, {"queued.max.request.bytes": crowd.BUDGET_BYTES, "mqtt.rules": crowd.RULE,
                                                           "socket.request.max.bytes": 20 << 20, **settings})
         self.ports = {it: brokers.free_port() for it in crowd.PORTS if it != "kafka"}
         self.settings |= {f"{it.replace('remoting', 'rocketmq.remoting')}.listeners": f"{HOST}:{port}" for it, port in self.ports.items()}

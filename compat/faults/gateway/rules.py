@@ -1,7 +1,8 @@
 """What has to be true of the messages of a run. No I/O."""
 
-from collections import Counter
 from dataclasses import dataclass, field
+
+from harness.history import compare
 
 
 @dataclass
@@ -19,15 +20,15 @@ class History:
 
 def faults(history: History, may_repeat: bool) -> list[str]:
     """One line for each broken rule."""
-    counts, places = Counter(body for body, _ in history.stored), set(history.stored)
+    log = compare(list(history.acknowledged.items()), history.stored)
+    stored = {body for body, _ in history.stored}
     broken = {
-        "stored twice": [body for body, count in counts.items() if count > 1 and not may_repeat],
-        "acknowledged and lost": [body for body in history.acknowledged if body not in counts],
-        "not at their acknowledged offset": [body for body, offset in history.acknowledged.items()
-                                             if offset is not None and body in counts and (body, offset) not in places],
-        "never received by the consumer": [body for body in counts if body not in history.received],
-        "received but not stored": [body for body in history.received if body not in counts],
-        "read differently during the run": [body for body, _ in places ^ set(history.followed)],
+        "stored twice": [] if may_repeat else log.doubled,
+        "acknowledged and lost": log.lost,
+        "not at their acknowledged offset": log.moved,
+        "never received by the consumer": [body for body in stored if body not in history.received],
+        "received but not stored": [body for body in history.received if body not in stored],
+        "read differently during the run": [body for body, _ in set(history.stored) ^ set(history.followed)],
     }
     return [f"{len(bodies)} messages are {what}, such as {min(bodies)}" for what, bodies in broken.items() if bodies]
 

@@ -7,7 +7,7 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from faults.slips.site import Checks, Site, says
+from faults.slips.site import Site, says
 from harness import brokers
 from harness.lab import PASSWORD, PATIENCE_SECONDS, expect, until
 
@@ -122,6 +122,3 @@ def new_addresses(site: Site) -> None:
         node.join = site.brokers.bootstrap
     site.restart()
     says(site.do("topic consume salaries"), "secret")
-
-
-CHECKS: Checks = {mosquitto_options: (1,), forgotten_secure: (1,), mosquitto_size: (1,), restored_cluster: (1,), new_addresses: (3,)}

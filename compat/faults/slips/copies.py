@@ -5,7 +5,7 @@ from contextlib import closing
 
 from confluent_kafka import Consumer, KafkaError, TopicPartition
 
-from faults.slips.site import Checks, Site, is_refused, says
+from faults.slips.site import Site, is_refused, says
 from harness.lab import PASSWORD, PATIENCE_SECONDS, expect, until
 
 RETRY = {"x-message-ttl": 1, "x-dead-letter-exchange": ""}
@@ -199,7 +199,3 @@ def shared_names(site: Site) -> None:
     for user, name in (("admin", "secret"), ("eve", "forged"), ("admin", "open")):
         site.device(name, user)[0].publish(f"plant/{name}", name, qos=1).wait_for_publish()
     expect("the copies", [eve.basic_get("tap")[2] for _ in range(2)], [b"open", None])
-
-
-CHECKS: Checks = {later_queue: (1, 3), later_denial: (1, 3), expiring_queue: (1,), closed_letters: (1, 3), shared_names: (1, 3),
-                  shared_retries: (1,), redeclared_queue: (1,), mirrored_letters: (1,)}

@@ -8,7 +8,7 @@ import ssl
 import subprocess
 import time
 
-from faults.slips.site import Checks, Site, says
+from faults.slips.site import Site, says
 from harness import brokers
 from harness.lab import PASSWORD, PATIENCE_SECONDS, expect, until
 
@@ -106,6 +106,3 @@ def denied_neighbour(site: Site) -> None:
     until("the first message", lambda: payloads)
     time.sleep(0.5)
     expect("the messages", payloads, [b"door/open"])
-
-
-CHECKS: Checks = {forgotten_login: (1, 3), deleted_user: (1, 3), erased_user: (1, 3), terminal: (1,), denied_neighbour: (1,)}

@@ -10,7 +10,7 @@ from urllib.request import Request, urlopen
 from confluent_kafka import Producer
 from pika import frame, spec
 
-from faults.slips.site import Checks, Site, says
+from faults.slips.site import Site, says
 from harness.lab import PATIENCE_SECONDS, expect, until
 
 
@@ -178,7 +178,3 @@ def clean_close(site: Site) -> None:
         expect("the method", struct.unpack_from(">HH", send(spec.Connection.Close(200, "done", 0, 0)), 7), (10, 51))
         expect("the end for a client that never closes", line.recv(1), b"")
         expect("whether the broker has waited", time.monotonic() - began > 1, True)
-
-
-CHECKS: Checks = {forgotten_settings: (1, 3), early_retention: (1, 3), recreated_topic: (1, 3), previews: (1, 3),
-                  deleted_policy: (1, 3), tiered_delays: (1,), short_transaction: (1,), clean_close: (1,)}

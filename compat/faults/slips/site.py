@@ -103,10 +103,6 @@ class Site(Lab):
         return row["ready"], row["unacknowledged"]
 
 
-# Each check with the numbers of nodes that it runs on.
-Checks = dict[Callable[[Site], None], tuple[int, ...]]
-
-
 def says(text: str, *parts: str) -> None:
     """Fails unless a text has all parts."""
     expect(f"what is missing in {text!r}", [it for it in parts if it not in text], [])

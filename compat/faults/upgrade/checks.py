@@ -11,6 +11,7 @@ from confluent_kafka import Consumer, KafkaError, TopicPartition
 
 from faults.upgrade.load import COMPACTED, GROUP, PLAIN, TRANSACTIONAL, Load, Place, Record, place_of, record_of
 from faults.upgrade.nodes import STUCK_SECONDS, Node, Stuck
+from harness import history
 
 # Base offset, length, attributes and the number of records in the header of a batch.
 BATCH_HEADER = struct.Struct(">qi9xh34xi")
@@ -82,20 +83,19 @@ def _read(consumer: Consumer, places: list[Place]) -> dict[Place, list[Record]]:
 
 
 def _doubled(place: Place, log: list[Record]) -> list[Finding]:
-    counts = Counter(record.value for record in log if record.value is not None)
-    return _some("doubled", place, "records are there more than once", (value for value, count in counts.items() if count > 1))
+    values = [(it.value, it.offset) for it in log if it.value is not None]
+    return _some("doubled", place, "records are there more than once", history.compare([], values).doubled)
 
 
 def _complete(place: Place, acknowledged: list[Record], log: list[Record]) -> list[Finding]:
     """The log has exactly the acknowledged records, in their order and at their offsets."""
-    stored, promised = {record.value for record in log}, {record.value for record in acknowledged}
+    found = history.compare([((it.key, it.value), it.offset) for it in acknowledged], [((it.key, it.value), it.offset) for it in log])
     findings = [
-        *_some("lost", place, "acknowledged records are missing", (it for it in acknowledged if it.value not in stored)),
-        *_some("unknown", place, "records were not acknowledged", (it for it in log if it.value not in promised)),
+        *_some("lost", place, "acknowledged records are missing", found.lost),
+        *_some("unknown", place, "records were not acknowledged", found.unacknowledged),
         *_doubled(place, log),
     ]
-    moved = (ours for ours, theirs in zip(acknowledged, log) if ours not in (theirs, theirs._replace(offset=None)))
-    return findings or _some("moved", place, "records are not where they were acknowledged", moved)
+    return findings or _some("moved", place, "records are not where they were acknowledged", found.moved or found.reordered)
 
 
 def _newest(records: Iterable[Record]) -> set[tuple[bytes | None, bytes]]:

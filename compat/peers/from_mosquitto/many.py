@@ -15,12 +15,6 @@ STATES = 1_000
 QUOTA_EXCEEDED = 0x97
 
 
-class Size:
-    """The command line sets it."""
-
-    count = 5_000
-
-
 @contextmanager
 def timed(what: str) -> Iterator[None]:
     """Prints how long a step takes."""
@@ -37,7 +31,7 @@ def subscribe_all(hub: Device, names: list[str]) -> None:
     expect("the granted subscriptions", sum(it.value == 1 for packet in packets for it in hub.answer(packet) or ()), len(names))
 
 
-def subscriptions(lab: Lab) -> None:
+def subscriptions(lab: Lab, count: int) -> None:
     """Each subscription gets its retained message and new ones. A lasting session keeps all, also over a restart."""
     def publish(text: str, retain: bool = False) -> None:
         writer = lab.device("writer")
@@ -51,8 +45,8 @@ def subscriptions(lab: Lab) -> None:
         settles(f"the messages '{text}'", hub.heard, sorted(f"{it}={text}" for it in some))
         hub.got.clear()
 
-    names = [f"zigbee2mqtt/0x{it:016x}/state" for it in range(Size.count)]
-    some = names[::-max(Size.count // STATES, 1)]
+    names = [f"zigbee2mqtt/0x{it:016x}/state" for it in range(count)]
+    some = names[::-max(count // STATES, 1)]
     lab.start()
     publish("kept", retain=True)
     for is_lasting in (False, True):
@@ -96,6 +90,3 @@ def subscription_limit(lab: Lab) -> None:
         old.send(name)
     settles("the messages", lambda: (old.heard(), new.heard()), (["a=x", "b=x", "c=x"], ["a=x", "c=x", "d=x", "e=x"]))
     expect("the codes if a packet has a filter twice", lab.device("twice").codes("a", "b", "c", "d", "a"), [1] * 5)
-
-
-ALL = (subscriptions, subscription_limit)

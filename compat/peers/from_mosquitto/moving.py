@@ -207,6 +207,3 @@ def bridge(lab: Lab) -> None:
     for device in (local, centre):
         settles(f"the messages of {device.name}", device.heard, ["site/down=x", "site/plan=kept", "site/up=x"])
     expect("how often the bridge has connected", (folder / "log").read_text().count("Connecting bridge"), 1)
-
-
-ALL = (moving, without_rules, dollar_names, precedence, files, bridge)

@@ -119,6 +119,3 @@ def proxy(lab: Lab) -> None:
 def proxy_tls(lab: Lab) -> None:
     """The same holds if the balancer passes TLS through."""
     behind_balancer(lab, has_tls=True)
-
-
-ALL = (proxy, proxy_tls)

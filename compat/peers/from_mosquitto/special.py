@@ -97,6 +97,3 @@ def delayed_kill(lab: Lab) -> None:
     assert reader
     settles("the messages", reader.heard, ["lamps/1=off", "lamps/2=off"])
     expect("early messages", [it.topic for it in reader.got if it.timestamp < began + seconds], [])
-
-
-ALL = (figures, queue, delayed, delayed_kill)

@@ -33,13 +33,12 @@ def catch_up(lake: Lake) -> None:
     until("the exports to find the new leader", lambda: all(len(lake.exported("t", it)) >= count for it in FORMATS))
 
 
-def kills(lake: Lake) -> None:
+def kills(lake: Lake, rounds: int = 20) -> None:
     """Exports are killed at random moments while transactions commit and abort. Of three nodes, one is killed too."""
     lake.create("t", 3)
     plain = lake.producer({"compression.type": "lz4"})
     transactional = lake.producer({"transactional.id": "x"})
     transactional.init_transactions(60)
-    rounds = 4 * lake.scale
     for number in range(rounds):
         runs = [lake.spawn(*lake.arguments("t", it, "--follow", "--file-size=4KiB", "--file-age=50ms")) for it in FORMATS]
         transactional.begin_transaction()

@@ -40,9 +40,9 @@ def either(text: str | None, encoded: str | None) -> bytes | None:
 class Lake(Lab):
     """One node of Walser, three, or Apache Kafka, and a folder for exports."""
 
-    def __init__(self, work: Path, size: int, cleanup: ExitStack, scale: int) -> None:
+    def __init__(self, work: Path, size: int, cleanup: ExitStack) -> None:
         super().__init__(work, size or 1, cleanup, [])
-        self.size, self.scale, self.random = size, scale, random.Random()
+        self.size, self.random = size, random.Random()
         if size == PEER:
             install.kafka()
             self.brokers = brokers.KafkaBroker(work)

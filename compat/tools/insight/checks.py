@@ -428,6 +428,3 @@ def rollout(lab: Lab) -> None:
     lab.nodes[2].stop()
     lab.settles("a partition without a leader", code, 1)
     lab.nodes[2].start()
-
-
-ALL = [connections, backlogs, routes, traces, shares, actors, corners, subscribers, rights, rollout]

@@ -187,16 +187,20 @@ class Side(Lab):
 class Pair:
     """Both clusters, which a check starts. Each has a file for the other."""
 
-    def __init__(self, work: Path, shape: tuple[str, int, int], cleanup: ExitStack) -> None:
+    def __init__(self, work: Path, size: int, cleanup: ExitStack, source: tuple[str, int]) -> None:
         shutil.rmtree(work, ignore_errors=True)
-        self.work, self.cleanup, self.is_kafka = work, cleanup, shape[0] == "kafka"
-        self.old, self.new = Side(work / "old", shape[0], shape[1], cleanup), Side(work / "new", "walser", shape[2], cleanup)
+        self.work, self.cleanup, self.is_kafka = work, cleanup, source[0] == "kafka"
+        self.old, self.new = Side(work / "old", *source, cleanup), Side(work / "new", "walser", size, cleanup)
         self.sources = work / "sources"
         self.sources.mkdir()
         for name, side in (("old", self.old), ("new", self.new)):
             (self.sources / f"{name}.properties").write_text(f"bootstrap.servers={side.brokers.bootstrap}\n")
             for node in side.nodes if side is self.new or not self.is_kafka else ():
                 node.settings |= {"mirror.sources.dir": str(self.sources)}
+
+    def finish(self) -> None:
+        """The logs of both clusters must have no error."""
+        expect("errors in the logs", [it for side in (self.old, self.new) for it in side.brokers.complaints()], [])
 
     def start(self) -> tuple[Side, Side]:
         """Returns the old one and the new one."""

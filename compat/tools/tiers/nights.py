@@ -14,8 +14,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from harness.lab import expect, until
 from harness.publishing import circumstances
 from tools.tiers.backups import backup, begin, done, finish, lose_all
-from tools.tiers.site import Site, beside, numbers, refused
-from tools.tiers.speed import produce
+from tools.tiers.site import Site, beside, numbers, produce, refused
 from tools.tiers.store import Answer, Request, refusal
 
 PARTITIONS = 4

@@ -46,6 +46,11 @@ class Site(Lab):
         # The words of the errors that the nodes may log.
         self.expected: list[str] = []
 
+    def finish(self) -> None:
+        """Stops the nodes, whose logs must have no other errors than the expected ones."""
+        self.brokers.stop()
+        expect("errors in the logs", [it for it in self.brokers.complaints() if not any(words in it for words in self.expected)], [])
+
     def restart(self) -> None:
         """Kills all nodes and starts them again, with empty caches."""
         self.brokers.kill()
@@ -160,3 +165,8 @@ def beside(work: Callable[[], object]) -> Iterator[None]:
         finally:
             is_over.set()
         running.result()
+
+
+def produce(site: Site, topic: str, *words: str) -> Any:
+    """The report of `walser bench produce`."""
+    return site.walser("bench", "produce", topic, "--size=1000", *words)

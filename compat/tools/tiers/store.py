@@ -2,10 +2,11 @@
 
 import http.client
 import json
+import shutil
 import subprocess
 import threading
-from collections.abc import Callable
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import NamedTuple
@@ -50,6 +51,20 @@ class Store:
             name = entry["FullPath"].removeprefix(f"/buckets/{BUCKET}/")
             found |= self.sizes(name) if entry["Mode"] >> 31 else {name: entry["FileSize"]}
         return found
+
+
+@contextmanager
+def running_store(work: Path) -> Iterator[Store]:
+    """An empty server. Its folder is removed afterwards."""
+    shutil.rmtree(work, ignore_errors=True)
+    store = Store(work)
+    try:
+        store.wait()
+        yield store
+    finally:
+        store.process.kill()
+        store.process.wait()
+        shutil.rmtree(work)
 
 
 class Request(NamedTuple):

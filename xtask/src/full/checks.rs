@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use crate::ci::{CLIPPY, FMT, GUIDE, HARNESS, PYTHON_LINTS, QUICKSTART, TESTS, TIDY, cargo, words};
 use crate::packages::{BUILDAH, CXX, IP, PYTHON, SYSTEMD, VALGRIND};
 use crate::steps::Step;
-use crate::{chaos, compat, contract, crash, differential, dist, fuzz, import, programs, upgrade};
+use crate::{crash, differential, dist, fuzz, pytest};
 
 const STEPS: &[&Step] = &[
     &FMT,
@@ -32,49 +32,49 @@ const STEPS: &[&Step] = &[
         name: "clients",
         about: "all real clients, all flows; docs/compatibility.md must not change",
         needs: &[&PYTHON],
-        run: || compat::run(&words("--check")),
+        run: || pytest::full("clients/test_kafka.py::test_flows"),
     },
     &Step {
         name: "failover",
         about: "all real clients against three nodes that die and come back",
         needs: &[&PYTHON],
-        run: || compat::run(&words("--nodes 3")),
+        run: || pytest::full("clients/test_kafka.py::test_failover"),
     },
     &Step {
         name: "scram",
         about: "all real clients over SASL_SSL",
         needs: &[&PYTHON],
-        run: || compat::run(&words("--login scram")),
+        run: || pytest::full("clients/test_kafka.py::test_login[scram]"),
     },
     &Step {
         name: "certificates",
         about: "all real clients with a client certificate",
         needs: &[&PYTHON],
-        run: || compat::run(&words("--login certificate")),
+        run: || pytest::full("clients/test_kafka.py::test_login[certificate]"),
     },
     &Step {
         name: "security",
         about: "three nodes with TLS: certificates, every way to log in, Kafka's tools for ACLs and quotas",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/tools/security/run.py", &[], &[]),
+        run: || pytest::full("tools/test_security.py"),
     },
     &Step {
         name: "balance",
-        about: "Kafka's --throttle, reads from a follower in the rack, and producers while a node is filled",
+        about: "Kafka's --throttle, and reads from a follower in the rack",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/tools/balance/run.py", &[], &[]),
+        run: || pytest::full("tools/test_balance.py"),
     },
     &Step {
         name: "containers",
         about: "the Compose file and the StatefulSet, as processes in network namespaces (root, Linux)",
         needs: &[&PYTHON, &IP],
-        run: || crate::python::build_and_run("compat/packages/containers/run.py", &[], &[]),
+        run: || pytest::full("packages/test_containers.py"),
     },
     &Step {
         name: "programs",
         about: "Kafka Streams, Connect, MirrorMaker 2 and others, while processes are killed",
         needs: &[&PYTHON],
-        run: || programs::run(&[]),
+        run: || pytest::full("clients/test_programs.py"),
     },
     &QUICKSTART,
     &GUIDE,
@@ -88,192 +88,191 @@ const STEPS: &[&Step] = &[
         name: "http",
         about: "the HTTP API and the metrics, on one node and on three; schemathesis",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/clients/http_api/run.py", &[], &[]),
+        run: || {
+            pytest::full(
+                "clients/http_api/test_access.py clients/http_api/test_admin.py clients/http_api/test_health.py clients/http_api/test_records.py clients/http_api/test_schema.py",
+            )
+        },
     },
     &Step {
         name: "import",
         about: "a real Kafka's log directory, imported and compared",
         needs: &[&PYTHON],
-        run: || import::run(&[]),
+        run: || pytest::full("peers/test_importing.py"),
     },
     &Step {
         name: "queues",
         about: "share consumers and their tools, on one node and on three",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/clients/queues/run.py", &[], &[]),
+        run: || pytest::full("clients/test_queues.py"),
     },
     &Step {
         name: "from-rabbitmq",
         about: "an import and the management API beside RabbitMQ, and its tools (needs micromamba)",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/peers/from_rabbitmq/run.py", &[], &[]),
+        run: || pytest::full("peers/test_from_rabbitmq.py"),
     },
     &Step {
         name: "from-mosquitto",
         about: "an import and a bridge beside Mosquitto, special names, and HAProxy (needs micromamba)",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/peers/from_mosquitto/run.py", &[], &[]),
+        run: || pytest::full("peers/test_from_mosquitto.py"),
     },
     &Step {
         name: "insight",
         about: "the views for operators on one node and on three, and with 10,000 queues and connections",
         needs: &[&PYTHON],
-        run: || {
-            let all = "--check connections backlogs routes traces shares actors corners subscribers rights rollout size";
-            crate::python::build_and_run("compat/tools/insight/run.py", &words(all), &[])
-        },
+        run: || pytest::full("tools/test_insight.py"),
     },
     &Step {
         name: "prometheus",
         about: "the dashboard's queries and the alert rules in a real Prometheus",
         needs: &[&PYTHON],
-        run: || {
-            crate::python::build_and_run("compat/clients/http_api/run.py", &words("--part prometheus"), &[])
-        },
+        run: || pytest::full("clients/http_api/test_prometheus.py"),
     },
     &Step {
         name: "alerts",
         about: "each alert rule, raised by a real cause in a real Prometheus (root, Linux)",
         needs: &[&PYTHON, &IP],
-        run: || crate::python::build_and_run("compat/faults/alerts/run.py", &[], &[]),
+        run: || pytest::full("faults/test_alerts.py"),
     },
     &Step {
         name: "rocketmq",
         about: "the official RocketMQ clients, on one node and on three",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/clients/rocketmq/run.py", &[], &[]),
+        run: || pytest::full("clients/test_rocketmq.py"),
     },
     &Step {
         name: "remoting",
         about: "RocketMQ's classic clients and mqadmin, on one node and on three",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/clients/remoting/run.py", &[], &[]),
+        run: || pytest::full("clients/test_remoting.py::test_remoting"),
     },
     &Step {
         name: "edges",
         about: "corner cases of Remoting, with raw frames",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/clients/remoting/edges.py", &[], &[]),
+        run: || pytest::full("clients/test_remoting.py::test_edges"),
     },
     &Step {
         name: "find",
         about: "the index of keys with quotas and moves",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/tools/find/run.py", &[], &[]),
+        run: || {
+            pytest::full(
+                "tools/test_find.py::test_quota tools/test_find.py::test_frequent_key tools/test_find.py::test_move_between_log_dirs tools/test_find.py::test_move_between_nodes",
+            )
+        },
     },
     &Step {
         name: "find-mixed",
         about: "searches by key beside a node of the released binary",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/tools/find/run.py", &words("--check mixed"), &[]),
+        run: || pytest::full("tools/test_find.py::test_mixed_versions"),
     },
     &Step {
         name: "schemas",
         about: "the schema registry with five real clients, kills and rights",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/clients/schemas/run.py", &[], &[]),
+        run: || pytest::full("clients/test_schemas.py"),
     },
     &Step {
         name: "avro",
         about: "our verdicts on 100,000 pairs of schemas against Apache Avro's",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/peers/avro/run.py", &[], &[]),
+        run: || pytest::full("peers/test_avro.py"),
     },
     &Step {
         name: "export",
         about: "DuckDB reads exports, through kills and changes of schemas",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/tools/export/run.py", &[], &[]),
+        run: || pytest::full("tools/test_export.py"),
     },
     &Step {
         name: "outbox",
         about: "the outbox, the inbox and their examples with PostgreSQL, also on three nodes and on Kafka",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/tools/outbox/run.py", &[], &[]),
+        run: || pytest::full("tools/test_outbox.py"),
     },
     &Step {
         name: "tiers",
         about: "tiered storage and backups with SeaweedFS, also on three nodes",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/tools/tiers/run.py", &[], &[]),
+        run: || pytest::full("tools/test_tiers.py"),
     },
     &Step {
         name: "mirror",
         about: "the traps of a mirror, and a Streams application that moves from three nodes of Kafka",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/tools/mirror/run.py", &[], &[]),
+        run: || pytest::full("tools/test_mirror.py::test_mirror"),
     },
     &Step {
         name: "mirror-faults",
         about: "the check of each trap fails when its guard is off",
         needs: &[&PYTHON],
         run: || {
-            crate::python::build_and_run(
-                "compat/tools/mirror/run.py",
-                &["--planted".to_owned()],
-                &["--planted"],
-            )
+            pytest::without_broker("tools/test_mirror.py::test_a_check_fails_without_its_guard")
         },
     },
     &Step {
         name: "levels",
         about: "each level of delivery keeps its promise under kills and splits (root, Linux)",
         needs: &[&PYTHON, &IP],
-        run: || crate::python::build_and_run("compat/faults/levels/run.py", &words("--repeats 1"), &[]),
+        run: || pytest::full("faults/test_levels.py"),
     },
     &Step {
         name: "mqtt",
         about: "MQTT's statements and clients on one node, on three and on Mosquitto (needs micromamba)",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/clients/mqtt/run.py", &[], &[]),
+        run: || pytest::full("clients/test_mqtt.py"),
     },
     &Step {
         name: "amqp",
         about: "the clients of AMQP 0-9-1 on one node, on three and on RabbitMQ (needs micromamba)",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/clients/amqp/run.py", &[], &[]),
+        run: || pytest::full("clients/test_amqp.py"),
     },
     &Step {
         name: "amqp10",
         about: "Qpid JMS, Proton and rhea, also on Artemis and RabbitMQ (needs micromamba)",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/clients/amqp10/run.py", &[], &[]),
+        run: || pytest::full("clients/test_amqp10.py"),
     },
     &Step {
         name: "stomp",
         about: "the clients of STOMP, also on RabbitMQ (needs micromamba)",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/clients/stomp/run.py", &[], &[]),
+        run: || pytest::full("clients/test_stomp.py"),
     },
     &Step {
         name: "nats",
         about: "the clients of NATS, also on nats-server, and services",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/clients/nats/run.py", &[], &[]),
+        run: || pytest::full("clients/test_nats.py clients/test_nats_examples.py"),
     },
     &Step {
         name: "peers",
         about: "random client programs beside RabbitMQ, Mosquitto, nats-server and RocketMQ",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/peers/random_programs/run.py", &[], &[]),
+        run: || pytest::full("peers/test_random_programs.py"),
     },
     &Step {
         name: "notify",
         about: "notices: their rules, rights and channels, and kills at each step",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/clients/notify/run.py", &[], &[]),
+        run: || pytest::full("clients/test_notify.py"),
     },
     &Step {
         name: "limits",
         about: "each limit and just above, and 200 clients of each protocol that read nothing",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/faults/bounds/run.py", &[], &[]),
+        run: || pytest::full("faults/test_bounds.py"),
     },
     &Step {
         name: "slips",
         about: "forgotten options, denials on the broker's own writes, and printed advice, on one node and on three",
         needs: &[&PYTHON, &IP],
-        run: || crate::python::build_and_run("compat/faults/slips/run.py", &[], &[]),
+        run: || pytest::full("faults/test_slips.py"),
     },
     &Step {
         name: "sim",
@@ -285,37 +284,49 @@ const STEPS: &[&Step] = &[
         name: "pairs",
         about: "a message through every pair of protocols",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/clients/pairs/run.py", &[], &[]),
+        run: || pytest::full("clients/test_pairs.py"),
     },
     &Step {
         name: "admin",
         about: "Kafka's tools: the table of APIs beside Kafka's, settings, moves under load",
         needs: &[&PYTHON],
-        run: || crate::python::build_and_run("compat/tools/admin/run.py", &[], &[]),
+        run: || pytest::full("tools/test_admin.py"),
     },
     &Step {
         name: "upgrade-0.2",
         about: "a cluster of release 0.2.0 is upgraded node by node under load",
         needs: &[&PYTHON],
-        run: || upgrade::full("4ae1dc5"),
+        run: || {
+            pytest::full(
+                "faults/test_upgrade.py::test_release[0.2] faults/test_upgrade.py::test_release[0.2-planted]",
+            )
+        },
     },
     &Step {
         name: "upgrade-0.3",
         about: "a cluster of release 0.3.0 is upgraded node by node under load",
         needs: &[&PYTHON],
-        run: || upgrade::full("4a70d7a"),
+        run: || {
+            pytest::full(
+                "faults/test_upgrade.py::test_release[0.3] faults/test_upgrade.py::test_release[0.3-planted]",
+            )
+        },
     },
     &Step {
         name: "upgrade-0.4",
         about: "a cluster of release 0.4.0 is upgraded node by node under load",
         needs: &[&PYTHON],
-        run: || upgrade::full("b71702a"),
+        run: || {
+            pytest::full(
+                "faults/test_upgrade.py::test_release[0.4] faults/test_upgrade.py::test_release[0.4-planted]",
+            )
+        },
     },
     &Step {
         name: "slim",
         about: "a cluster in which two nodes are built without a protocol that it uses",
         needs: &[&PYTHON],
-        run: upgrade::slim,
+        run: || pytest::full("faults/test_upgrade.py::test_nodes_without_their_optional_protocols"),
     },
     &Step {
         name: "package",
@@ -349,7 +360,7 @@ const STEPS: &[&Step] = &[
         name: "site",
         about: "the manual as a site, and the links in it",
         needs: &[&PYTHON],
-        run: || crate::site::run(&[]),
+        run: || pytest::without_broker("packages/test_site.py"),
     },
     &Step {
         name: "instructions",
@@ -373,49 +384,49 @@ const STEPS: &[&Step] = &[
         name: "kills",
         about: "kill -9 of the release binary under load",
         needs: &[&PYTHON],
-        run: || crash::full("kills"),
+        run: || pytest::full("faults/test_crash.py::test_kills"),
     },
     &Step {
         name: "power",
         about: "power cuts while the broker writes (root, Linux)",
         needs: &[&PYTHON],
-        run: || crash::full("power"),
+        run: || pytest::full("faults/test_crash.py::test_power"),
     },
     &Step {
         name: "damage",
         about: "truncation and flipped bits in every kind of file",
         needs: &[&PYTHON],
-        run: || crash::full("damage"),
+        run: || pytest::full("faults/test_crash.py::test_damage"),
     },
     &Step {
         name: "calls",
         about: "each system call on the log directory fails once",
         needs: &[&PYTHON],
-        run: || crash::full("calls"),
+        run: || pytest::full("faults/test_crash.py::test_calls"),
     },
     &Step {
         name: "log-dirs",
         about: "each system call on one of two log directories fails once",
         needs: &[&PYTHON],
-        run: || crash::full("log-dirs"),
+        run: || pytest::full("faults/test_crash.py::test_log_dirs"),
     },
     &Step {
         name: "contract",
         about: "every rule, for every way in, under every event (root, Linux)",
         needs: &[&PYTHON, &IP],
-        run: contract::full,
+        run: || pytest::full("faults/test_contract.py::test_events"),
     },
     &Step {
         name: "contract-hour",
         about: "the contract's events in random order for an hour, under load (root, Linux)",
         needs: &[&PYTHON, &IP],
-        run: || contract::run(&words("--chaos 60 --rate 7000")),
+        run: || pytest::full("faults/test_contract.py::test_random_events_for_an_hour"),
     },
     &Step {
         name: "chaos",
         about: "clusters of real processes under faults (root, Linux)",
         needs: &[&PYTHON, &IP],
-        run: chaos::full,
+        run: || pytest::full("faults/test_chaos.py"),
     },
     &Step {
         name: "fuzz",

@@ -2,8 +2,6 @@
 
 from base64 import b64encode
 
-from standardwebhooks import Webhook, WebhookVerificationError
-
 from clients.notify.servers.endpoint import Endpoint, Request
 from clients.notify.servers.script import Reply
 
@@ -12,6 +10,9 @@ SECRET, NEXT_SECRET, OTHER_SECRET = (f"whsec_{b64encode(it * 32).decode()}" for 
 
 def is_signed(request: Request, secret: str = SECRET) -> bool:
     """Whether the package accepts a request with this secret."""
+    # pytest imports this module before the package is installed.
+    from standardwebhooks import Webhook, WebhookVerificationError
+
     try:
         Webhook(secret).verify(request.body, request.headers)
     except WebhookVerificationError:
