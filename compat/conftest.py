@@ -10,7 +10,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Collection, Generator, Hashable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
@@ -181,6 +181,11 @@ def cluster(request: pytest.FixtureRequest, binary: Path, lab_class: Callable[..
         lab.finish()
 
 
+def is_difference(error: BaseException) -> bool:
+    """Whether the peer can have caused an error. A missing program and a mistake in a check are not its doing."""
+    return isinstance(error, RuntimeError | OSError | subprocess.SubprocessError) and not isinstance(error, FileNotFoundError)
+
+
 @pytest.fixture(scope="module")
 def played() -> Played:
     """The outcomes that `side_by_side` has for a file's tests. A test has `None` until its servers have started."""
@@ -207,9 +212,18 @@ def side_by_side(request: pytest.FixtureRequest, played: Played) -> Callable[...
             with ExitStack() as cleanup:
                 play(check, cleanup)
 
-        for is_alone in (False, True):
-            with ThreadPoolExecutor(1 if is_alone else threads) as pool:
-                played.update({item: pool.submit(play_one, check) for item, check in checks.items() if (check in alone) == is_alone})
+        def play_all(items: list[pytest.Item], threads: int) -> None:
+            pool = ThreadPoolExecutor(threads)
+            try:
+                outcomes = {it: pool.submit(play_one, checks[it]) for it in items}
+                played.update(outcomes)
+                wait(outcomes.values())
+            finally:
+                # After an interrupt, no further check begins.
+                pool.shutdown(wait=False, cancel_futures=True)
+
+        play_all([it for it in checks if checks[it] not in alone], threads)
+        play_all([it for it in checks if checks[it] in alone], 1)
 
     def run(start: Callable[[Any], Play], threads: int, servers: str = "cluster", alone: Collection[Hashable] = ()) -> None:
         """`start` takes the fixture named `servers`, and returns what runs one check. The checks in `alone` run last, one at a time."""
@@ -221,7 +235,7 @@ def side_by_side(request: pytest.FixtureRequest, played: Played) -> Callable[...
             pytest.fail("the servers of this stage did not start; its first test has the cause", pytrace=False)
 
         error = outcome.exception()
-        if error and parameters(request.node)["nodes"] == PEER and not isinstance(error, install.CannotInstall):
+        if error and parameters(request.node)["nodes"] == PEER and is_difference(error):
             pytest.xfail(f"the peer differs: {error}")
         if error:
             raise error

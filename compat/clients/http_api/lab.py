@@ -1,5 +1,6 @@
 """Brokers on free ports, and requests to them."""
 
+import itertools
 import json
 import re
 import shutil
@@ -135,9 +136,10 @@ Start = Callable[..., Node]
 def starting(work: Path) -> Iterator[Start]:
     """Starts brokers, and kills them at the end. None of them may have panicked."""
     nodes: list[Node] = []
+    numbers = itertools.count(1)
 
     def start(*options: str, default_port: bool = False) -> Node:
-        directory = work / f"node-{len(nodes)}"
+        directory = work / f"node-{next(numbers)}"
         directory.mkdir(parents=True)
         nodes.append(Node(directory, *options, default_port=default_port))
         return nodes[-1]
