@@ -75,14 +75,17 @@ impl Poller {
                 None
             }
         };
+
         self.events.clear();
         match epoll::wait(&self.epoll, spare_capacity(&mut self.events), timeout) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
+
         let mut rang = false;
         for event in &self.events {
-            let (flags, data) = (event.flags, event.data);
+            let flags = event.flags;
+            let data = event.data;
             match usize::try_from(data.u64()) {
                 _ if data.u64() == TIMER => rang = true,
                 Ok(token) => ready.push(Ready {
@@ -95,6 +98,7 @@ impl Poller {
                 Err(_) => {}
             }
         }
+
         if rang {
             // Reading the timer silences it until it is armed again.
             let mut expirations = [0_u8; 8];
@@ -108,6 +112,7 @@ impl Poller {
         if self.armed == until {
             return Ok(());
         }
+
         let zero = Timespec { tv_sec: 0, tv_nsec: 0 };
         let at = until.unwrap_or(0);
         let it_value = Timespec {

@@ -53,6 +53,7 @@ pub(crate) fn build_and_run(
     if !arguments.iter().any(needless) {
         build_broker()?;
     }
+
     run(program, arguments)
 }
 
@@ -65,6 +66,7 @@ pub(crate) fn run(program: &str, arguments: &[String]) -> anyhow::Result<ExitCod
         .current_dir(&root)
         .status()
         .context("cannot start python3; install Python 3.11 or newer")?;
+
     Ok(match ended.code() {
         Some(code) => ExitCode::from(u8::try_from(code).unwrap_or(1)),
         None => ExitCode::FAILURE,

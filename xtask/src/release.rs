@@ -26,7 +26,9 @@ Makes an archive, a Debian package, a container image and a Python wheel in targ
 ";
 
 pub fn run(arguments: &[String]) -> Result<ExitCode> {
-    let (mut checks, mut may_be_dirty, mut profile) = (false, false, "dist");
+    let mut checks = false;
+    let mut may_be_dirty = false;
+    let mut profile = "dist";
     let mut architectures = Architecture::ALL.to_vec();
     let mut arguments = arguments.iter().map(String::as_str);
     while let Some(argument) = arguments.next() {
@@ -54,23 +56,27 @@ pub fn run(arguments: &[String]) -> Result<ExitCode> {
             other => bail!("unknown argument {other}\n\n{HELP}"),
         }
     }
+
     let root = &tidy::root()?;
     let changes = git(root, &["status", "--porcelain"])?;
     ensure!(
         may_be_dirty || changes.is_empty(),
         "a release is one commit; commit this, or give --dirty:\n{changes}"
     );
+
     // Before the first build, which takes long.
     architectures.iter().try_for_each(|it| it.prepare())?;
     packages::install(&[&BUILDAH, &DPKG, &PYTHON])?;
     let folder = root.join("target/release-files");
     files::empty(&folder)?;
+
     let time = git(root, &["log", "-1", "--format=%ct"])?;
     for architecture in architectures {
         let dist = Dist::build(root, profile, architecture)?;
         dist.is_static()?;
         Release { root, folder: &folder, dist: &dist, architecture, time: time.trim() }.make()?;
     }
+
     print!("{}", files::write_checksums(&folder)?);
     if checks {
         done(

@@ -48,6 +48,7 @@ impl Copies {
         if len == 0 {
             return Ok(());
         }
+
         let head = u32::try_from(len).map_err(io::Error::other)?.to_be_bytes();
         self.round[..HEAD_LEN].copy_from_slice(&head);
         self.followers.iter_mut().try_for_each(|it| it.write_all(&self.round))?;
@@ -104,8 +105,8 @@ impl SyncedFile {
     /// Writes and syncs the first `len` bytes of [`SyncedFile::pages`].
     fn sync(&mut self, len: usize) -> io::Result<()> {
         self.pages(len);
-        let (skip, len) =
-            (self.memory.as_ptr().align_offset(PAGE_BYTES), len.next_multiple_of(PAGE_BYTES));
+        let skip = self.memory.as_ptr().align_offset(PAGE_BYTES);
+        let len = len.next_multiple_of(PAGE_BYTES);
         if self.position + len > FILE_BYTES {
             self.position = 0;
         }

@@ -112,7 +112,8 @@ impl Results {
 /// The minimum, median and maximum; `None` if there are no values.
 pub(crate) fn spread(mut values: Vec<f64>) -> Option<Spread> {
     values.sort_by(f64::total_cmp);
-    let (min, max) = (*values.first()?, *values.last()?);
+    let min = *values.first()?;
+    let max = *values.last()?;
     let middle = values.len() / 2;
     let median = if values.len() % 2 == 1 {
         *values.get(middle)?
@@ -143,6 +144,7 @@ mod tests {
             rate_missed: false,
             figures: BTreeMap::from([("cpu_us_per_request".to_owned(), value)]),
         };
+
         let runs = [2.0, 4.0, 90.0]
             .iter()
             .flat_map(|value| [run(Kind::Kafka, value * 10.0), run(Kind::Floor, *value)])
@@ -155,6 +157,7 @@ mod tests {
             seconds: 1.0,
             runs,
         };
+
         let mut results = Results::default();
         results.scenarios.insert("x".to_owned(), measured);
         let ratio = results.ratio("x", "cpu_us_per_request", Kind::Floor, Kind::Kafka);

@@ -64,6 +64,7 @@ fn row<T>(name: &str, work: impl Fn() -> T, describe: impl Fn(&T) -> String) -> 
             (begun.elapsed(), describe(&result))
         })
         .collect();
+
     let time = spread(runs.iter().map(|(time, _)| time.as_secs_f64() * 1e3).collect())
         .context("no run")?;
     println!("| {name} | {:.0} | {} |", time.median, runs.last().map_or("", |(_, text)| text));
@@ -114,17 +115,20 @@ fn usage(image: &Image) -> BTreeMap<NodeId, Usage> {
 /// Prints the table of `docs/design/scale.md`.
 pub(crate) fn run() -> Result<()> {
     let resident = || crate::usage::footprint(std::process::id()).map(|it| it.rss_mb);
-    let (before, image) = (resident()?, cluster());
+    let before = resident()?;
+    let image = cluster();
     println!(
         "The image takes {:.0} MB.\n\n| step | ms | result |\n|---|--:|---|",
         resident()? - before
     );
+
     let size = |records: &Vec<MetadataRecord>| {
         format!("{} records, {} KB", records.len(), encoded(records).len() / 1_000)
     };
     let epoch = image.broker(NodeId(1)).context("no node")?.epoch;
     let fence = Operation::FenceBroker { node: NodeId(1), epoch };
     row("decide the failover of one node", || records(&image, &fence), size)?;
+
     let entry = records(&image, &fence);
     row(
         "replay it, on each node",
@@ -142,14 +146,17 @@ pub(crate) fn run() -> Result<()> {
         || encoded(&image.to_records()),
         |bytes| format!("{} MB", bytes.len() / 1_000_000),
     )?;
+
     let snapshot = image.to_records();
     row(
         "replay a snapshot",
         || Image::default().apply(&snapshot),
         |(image, _)| format!("{} topics", image.topic_count()),
     )?;
+
     let grown = after(&image, &registration(NODES + 1));
-    let (usage, dead) = (usage(&grown), BTreeSet::new());
+    let usage = usage(&grown);
+    let dead = BTreeSet::new();
     let situation = Situation {
         usage: &usage,
         dead: &dead,
@@ -157,6 +164,7 @@ pub(crate) fn run() -> Result<()> {
         sheds: true,
         evening: Some(Tolerance::TIGHT),
     };
+
     for (name, moves_max) in [
         ("plan the next moves to a new node", 1_024),
         ("plan all of them, as a dry run does", 100_000),

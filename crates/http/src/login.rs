@@ -52,7 +52,8 @@ impl Logins {
 
     /// At a limit, the oldest login makes room.
     pub fn remember(&self, secret: Secret<'_>, peer: Peer, caller: &Caller) {
-        let (digest, mut known) = (self.digest(secret, peer), self.known.lock());
+        let digest = self.digest(secret, peer);
+        let mut known = self.known.lock();
         let is_own = |other: &Caller| other.principal() == caller.principal();
         let has_many = known.values().filter(|it| is_own(&it.0)).count() >= LOGINS_MAX.1;
         if has_many || known.len() >= LOGINS_MAX.0 {
@@ -119,11 +120,13 @@ impl Logins {
         // The cookie comes first: a proxy in front of the console may have a login of its own.
         let secrets =
             cookie(headers, peer).into_iter().chain(authorization.map(Secret::Authorization));
+
         if let Some(caller) =
             secrets.filter_map(|it| self.find(it, peer)).find(|it| guard.is_current(it))
         {
             return Ok(caller);
         }
+
         let required =
             || Code::LoginRequired.says("Log in, or send a user and password or a bearer token.");
         let authorization = authorization.ok_or_else(required)?;

@@ -35,12 +35,12 @@ pub async fn serve_waiting(waiting: &Waiting, listener: &mut Listener, tls: Tls)
             Box::pin(serve(waiting.clone(), stream, Entrance::new(FrontEnd::Http, from.ip()), tls));
         async move { drop((timeout(RECEIVE_WAIT, serving).await, place)) }
     };
-    listeners::accept(listener, (&socket::counts(), None), serve).await
+    listeners::accept(listener, &socket::counts(), None, serve).await
 }
 
 async fn serve(waiting: Waiting, stream: Stream, mut entrance: Entrance, tls: Tls) -> Option<()> {
     let offer = (tls, socket::PROTOCOLS);
-    let stream = listeners::secure(waiting.guard(), (stream, &mut entrance), offer, RECEIVE_WAIT)
+    let stream = listeners::secure(waiting.guard(), stream, &mut entrance, offer, RECEIVE_WAIT)
         .await
         .ok()?;
     let service = service_fn(move |request: hyper::Request<Incoming>| {
@@ -64,6 +64,7 @@ fn answer(waiting: &Waiting, path: &str, headers: &HeaderMap) -> Response {
             .map(|it| Problem { summary: summary.to_owned(), command: None, ..it })
             .collect();
     }
+
     let reasons = problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
     match path.strip_prefix(&config.path_prefix).unwrap_or(path) {
         "/livez" => typed("text/plain", "ok\n".into()),

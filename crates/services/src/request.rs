@@ -44,7 +44,8 @@ impl Bus {
         A: Serialize,
         F: Future<Output = Result<A, Failure>>,
     {
-        let (inbox, payload) = (self.client().new_inbox(), json::encode(value)?);
+        let inbox = self.client().new_inbox();
+        let payload = json::encode(value)?;
         let mut questions = Feed::open(self, &inbox, None).await?;
         let block = Block::default().with(headers::CALLBACK, &inbox);
         let mut replied = pin!(self.exchange(subject, block, &payload));
@@ -59,6 +60,7 @@ impl Bus {
                 answer(self, &question.reply, outcome, Block::default()).await;
             }
         };
+
         tokio::select! {
             reply = &mut replied => reply,
             () = answering => replied.await,
@@ -90,10 +92,12 @@ impl Bus {
         id: &str,
         payload: &[u8],
     ) -> Result<R, Error> {
-        let (clock, limit) = (&self.env().clock, self.timeout.min(REPEATS));
+        let clock = &self.env().clock;
+        let limit = self.timeout.min(REPEATS);
         let until = clock.monotonic() + limit;
         let left = || until.saturating_sub(clock.monotonic());
-        let (mut pause, mut unknown) = (PAUSE_MIN, None);
+        let mut pause = PAUSE_MIN;
+        let mut unknown = None;
         loop {
             // A node that dies sends no error, so one attempt must not take all the time.
             let attempt = self.with_timeout(left().min(limit / 3));
@@ -103,6 +107,7 @@ impl Bus {
                 Err(error @ (Error::Service(_) | Error::Json(_))) => return Err(error),
                 Err(error) => error,
             };
+
             // After one attempt that may have run, the caller must not hear that the call did not.
             if error.is_outcome_unknown() {
                 unknown = Some(error.clone());
@@ -110,6 +115,7 @@ impl Bus {
             if !error.is_retriable() || left() <= 2 * pause {
                 return Err(unknown.unwrap_or(error));
             }
+
             sleep(pause).await;
             pause = env::doubled(pause, PAUSE_MAX, 1);
         }

@@ -58,9 +58,11 @@ impl Bus {
         F: Future<Output = Result<R, Failure>> + Send,
     {
         let (mut intake, stop) = Intake::open(self, filter, None).await?;
-        let (listing, handler) = (intake.listing.clone(), Arc::new(handler));
+        let listing = intake.listing.clone();
+        let handler = Arc::new(handler);
         let run = move |call: Owned| {
-            let (listing, handler) = (listing.clone(), handler.clone());
+            let listing = listing.clone();
+            let handler = handler.clone();
             async move {
                 let began = listing.now();
                 let handling = async {
@@ -74,6 +76,7 @@ impl Bus {
                 answer(&listing.bus, &call.reply, outcome, Block::default()).await;
             }
         };
+
         let task = tokio::spawn(async move {
             let mut running = JoinSet::new();
             while let Some(event) = intake.next().await {

@@ -100,10 +100,12 @@ impl Options {
         let temporary =
             self.folder.is_none().then(|| Temporary::new(folder.clone())).transpose()?;
         let config = self.config(&folder.to_string_lossy())?;
-        let ((ready, started), (stop, stopped)) = (mpsc::channel(), oneshot::channel());
+        let (ready, started) = mpsc::channel();
+        let (stop, stopped) = oneshot::channel();
         let thread = std::thread::Builder::new().name("walser".to_owned());
         let thread =
             thread.spawn(move || run(config, self.patience, &ready, stopped)).map_err(system)?;
+
         match started.recv() {
             Ok(addresses) => {
                 Ok(Broker { addresses, stop: Some(stop), thread: Some(thread), _folder: temporary })
@@ -120,13 +122,16 @@ impl Options {
                 "the name of the folder {folder} has a comma"
             )));
         }
+
         let mut own = vec![("log.dirs", folder), ("listeners", "PLAINTEXT://127.0.0.1:0")];
         // `protocols` would have no effect on a protocol with its own listeners.
         if self.settings.iter().all(|(name, _)| name != "protocols") {
             own.extend(cfg!(feature = "http").then_some(("http.listeners", "127.0.0.1:0")));
             own.extend(cfg!(feature = "rocketmq").then_some(("rocketmq.listeners", "127.0.0.1:0")));
         }
-        let (mut settings, source) = (Settings::new(), Source::Flag(Arc::from("Options::set")));
+
+        let mut settings = Settings::new();
+        let source = Source::Flag(Arc::from("Options::set"));
         for (name, value) in
             own.into_iter().chain(self.settings.iter().map(|(name, value)| (&**name, &**value)))
         {
@@ -134,6 +139,7 @@ impl Options {
                 .set(name, value, source.clone())
                 .map_err(|it| StartError::Settings(it.to_string()))?;
         }
+
         BrokerConfig::from_settings(settings).map_err(|errors| {
             StartError::Settings(
                 errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "),
@@ -231,6 +237,7 @@ fn run(
             stomp: running.stomp.first().copied(),
             nats: running.nats.first().copied(),
         });
+
         let failure = tokio::select! {
             _ = stopped => None,
             () = running.removed() => None,

@@ -109,6 +109,7 @@ pub async fn serve_on(
         addresses.push(socket.local_address().map_err(|error| cannot_listen(listener, &error))?);
         sockets.push(listeners::proxy::behind(socket, &config.security));
     }
+
     #[cfg(feature = "http")]
     let mut http = http::bind(&env, &config).await?;
     #[cfg(feature = "rocketmq")]
@@ -131,6 +132,7 @@ pub async fn serve_on(
         &config.amqp.management_listeners,
     )
     .await?;
+
     #[cfg(feature = "stomp")]
     let stomp =
         sockets::Sockets::bind(&env, &config, Protocol::STOMP, &config.amqp.stomp_listeners)
@@ -146,7 +148,8 @@ pub async fn serve_on(
     let for_nodes = listeners.iter().position(|listener| listener.name == config.node_listener);
     let failed = |error| translate(directory.clone(), error);
     let starting = Broker::open(env.clone(), config, endpoints).await.map_err(failed)?;
-    let (waiting, mut start) = (starting.waiting(), starting.finish());
+    let waiting = starting.waiting();
+    let mut start = starting.finish();
     let broker = tokio::select! {
         started = &mut start => started.map_err(failed)?,
         () = waiting.begun() => {
@@ -171,6 +174,7 @@ pub async fn serve_on(
         broker.stop().await;
         return Err(StartError::Settings(reason));
     }
+
     let admin_password = broker.accounts().ensure_admin().await.unwrap_or_else(|error| {
         tracing::error!(%error, "cannot store the password of the first user; start again with admin.password");
         None
@@ -183,8 +187,11 @@ pub async fn serve_on(
     for (listener, socket) in listeners.iter().zip(sockets) {
         front.listen_as(&listener.name, socket);
     }
+
     #[cfg(feature = "http")]
-    let (urls, http_server) = (http.urls.clone(), http.serve(&gateway));
+    let urls = http.urls.clone();
+    #[cfg(feature = "http")]
+    let http_server = http.serve(&gateway);
     #[cfg(not(feature = "http"))]
     let urls = Vec::new();
     #[cfg(feature = "rocketmq")]
@@ -193,15 +200,14 @@ pub async fn serve_on(
         rocketmq.serve(|| rocketmq::Server::new(gateway.clone()), rocketmq::Server::listen),
     );
     #[cfg(not(feature = "rocketmq"))]
-    let (rocketmq, rocketmq_remoting) = (Vec::new(), Vec::new());
+    let rocketmq = Vec::new();
+    #[cfg(not(feature = "rocketmq"))]
+    let rocketmq_remoting = Vec::new();
     #[cfg(feature = "rocketmq")]
-    let (rocketmq_remoting, remoting_server) = (
-        remoting.addresses(),
-        remoting.serve(
-            || rocketmq::RemotingServer::new(gateway.clone()),
-            rocketmq::RemotingServer::listen,
-        ),
-    );
+    let rocketmq_remoting = remoting.addresses();
+    #[cfg(feature = "rocketmq")]
+    let remoting_server = remoting
+        .serve(|| rocketmq::RemotingServer::new(gateway.clone()), rocketmq::RemotingServer::listen);
     #[cfg(feature = "mqtt")]
     let (mqtt, mqtt_server) = (
         mqtt.addresses(),
@@ -210,6 +216,7 @@ pub async fn serve_on(
             mqtt::Server::listen,
         ),
     );
+
     #[cfg(not(feature = "mqtt"))]
     let mqtt = Vec::new();
     #[cfg(feature = "amqp")]
@@ -223,25 +230,28 @@ pub async fn serve_on(
             },
         ),
     );
+
     #[cfg(not(feature = "amqp"))]
-    let (amqp, amqp_service) = (Vec::new(), None);
+    let amqp = Vec::new();
+    #[cfg(not(feature = "amqp"))]
+    let amqp_service = None;
     #[cfg(all(feature = "amqp", feature = "http"))]
-    let (amqp_management, management_server) = (
-        management.addresses(),
-        management.serve(
-            || {
-                ::http::Server::new(
-                    gateway.clone(),
-                    open_files::open_files_max(),
-                    amqp::management::additions(),
-                )
-            },
-            |it, socket, tls| {
-                amqp::note_listener(&gateway, "http", &socket, tls);
-                it.listen(socket, tls);
-            },
-        ),
+    let amqp_management = management.addresses();
+    #[cfg(all(feature = "amqp", feature = "http"))]
+    let management_server = management.serve(
+        || {
+            ::http::Server::new(
+                gateway.clone(),
+                open_files::open_files_max(),
+                amqp::management::additions(),
+            )
+        },
+        |it, socket, tls| {
+            amqp::note_listener(&gateway, "http", &socket, tls);
+            it.listen(socket, tls);
+        },
     );
+
     #[cfg(not(all(feature = "amqp", feature = "http")))]
     let amqp_management = Vec::new();
     #[cfg(all(not(feature = "amqp"), feature = "http"))]
@@ -257,13 +267,18 @@ pub async fn serve_on(
             },
         ),
     );
+
     #[cfg(not(feature = "stomp"))]
-    let (stomp, stomp_service) = (Vec::new(), None);
+    let stomp = Vec::new();
+    #[cfg(not(feature = "stomp"))]
+    let stomp_service = None;
     #[cfg(feature = "nats")]
     let ((nats, nats_websocket), nats_server) =
         (nats.addresses(), nats.serve(&gateway, open_files::open_files_max()));
     #[cfg(not(feature = "nats"))]
-    let (nats, nats_websocket) = (Vec::new(), Vec::new());
+    let nats = Vec::new();
+    #[cfg(not(feature = "nats"))]
+    let nats_websocket = Vec::new();
     Ok(Some(Running {
         addresses,
         admin_password,
@@ -295,7 +310,8 @@ pub async fn serve_on(
 
 /// Refuses a protocol that does not exist, or that this build lacks.
 fn check_protocols(config: &BrokerConfig) -> Result<(), StartError> {
-    let (named, names) = (config.protocols(), Protocol::ALL.map(|it| it.name));
+    let named = config.protocols();
+    let names = Protocol::ALL.map(|it| it.name);
     if let Some(name) =
         named.iter().find(|it| !names.iter().chain(&["kafka", "all"]).any(|name| it == name))
     {
@@ -304,6 +320,7 @@ fn check_protocols(config: &BrokerConfig) -> Result<(), StartError> {
             "protocols cannot have '{name}': there are kafka, {known} and all"
         )));
     }
+
     let built = [
         (Protocol::ROCKETMQ, cfg!(feature = "rocketmq"), config.rocketmq.listeners.is_empty()),
         (
@@ -327,6 +344,7 @@ fn check_protocols(config: &BrokerConfig) -> Result<(), StartError> {
             config.nats.websocket_listeners.is_empty(),
         ),
     ];
+
     for (protocol @ Protocol { name, .. }, is_built, is_off) in built {
         let is_wanted = config.beside_kafka(protocol).is_some()
             || (config.has_listeners_of(protocol) && !is_off);
@@ -394,6 +412,7 @@ impl Running {
         if let Some(mqtt) = self.mqtt_server {
             mqtt.stop().await;
         }
+
         // Their clients' last messages and acknowledgements need this node's partitions.
         self.services.iter().for_each(listeners::Service::close);
         self.gateway.leave();
@@ -402,12 +421,14 @@ impl Running {
         for service in self.services {
             service.stop().await;
         }
+
         notify::finish_attempts(&self.gateway).await;
         self.broker.membership().hand_over().await;
         #[cfg(feature = "http")]
         for http in self.http_servers {
             http.stop().await;
         }
+
         #[cfg(feature = "rocketmq")]
         if let Some(rocketmq) = self.rocketmq_server {
             rocketmq.stop().await;
@@ -416,6 +437,7 @@ impl Running {
         if let Some(remoting) = self.remoting_server {
             remoting.stop().await;
         }
+
         self.gateway.stop().await;
         self.front.stop().await;
         self.broker.stop().await;

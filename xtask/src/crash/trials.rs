@@ -55,7 +55,10 @@ const COMPACTION: Kind = Kind {
 };
 
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
-    let (mut trials, mut from, mut seed, mut only) = (TRIALS, 0, None, None);
+    let mut trials = TRIALS;
+    let mut from = 0;
+    let mut seed = None;
+    let mut only = None;
     let mut rest = arguments.iter();
     while let Some(name) = rest.next() {
         let mut value = || rest.next().with_context(|| format!("{name} needs a value"));
@@ -144,6 +147,7 @@ impl Kind {
         let counts = (trials.to_string(), from.to_string());
         let seeds = [(&*names.0, &*counts.0), (&*names.1, &*counts.1)];
         let (passed, lines) = test(&self.command(), self.trials, &seeds)?;
+
         if !passed {
             println!(
                 "a trial failed; `cargo xtask crash trials --only {} --seed SEED` replays it",
@@ -151,6 +155,7 @@ impl Kind {
             );
             return Ok(None);
         }
+
         let report = lines.iter().find_map(|line| line.strip_prefix("REPORT "));
         Ok(Some(serde_json::from_str(report.context("the trials printed no report")?)?))
     }
@@ -173,6 +178,7 @@ fn test(command: &[&str], name: &str, seeds: &[(&str, &str)]) -> Result<(bool, V
         .stdout(Stdio::piped())
         .spawn()
         .context("cargo cannot be started")?;
+
     let mut lines = Vec::new();
     for line in BufReader::new(child.stdout.take().context("the tests have no output")?).lines() {
         let line = line?;

@@ -65,7 +65,8 @@ impl NotifyAgent {
 
     /// Lists the applications that the caller may describe.
     pub async fn notify_apps(&self) -> Outcome<Vec<App>> {
-        let (ledgers, mut figures) = (self.ledgers(), BTreeMap::<String, Figures>::new());
+        let ledgers = self.ledgers();
+        let mut figures = BTreeMap::<String, Figures>::new();
         let catalog = ledgers.catalog();
         let visible =
             Vec::from_iter(catalog.apps().filter(|it| self.may_on_app(Action::Describe, &it.name)));
@@ -77,6 +78,7 @@ impl NotifyAgent {
             let Reply::Figures(of_apps) = reply else { return Err(unexpected()) };
             of_apps.into_iter().for_each(|(app, more)| *figures.entry(app).or_default() += more);
         }
+
         let show = |app: &Arc<templates::App>| App {
             name: app.name.clone(),
             templates: catalog.templates(&app.name).count(),
@@ -133,17 +135,20 @@ impl NotifyAgent {
         definition: Definition,
     ) -> Outcome<Template> {
         self.require_on_app(Action::Alter, app)?;
-        let (ledgers, definition) = (self.ledgers(), definition.complete()?);
+        let ledgers = self.ledgers();
+        let definition = definition.complete()?;
         let known = ledgers
             .catalog()
             .template(app, name)
             .map(|it| Definition { banned: definition.banned, ..Definition::clone(&it.latest) });
+
         // A ban must work also after the settings have changed.
         if known.as_ref() != Some(&definition) {
             ledgers.require_channels(app, &definition.channels, &definition)?;
             self.require_category(&definition)?;
             self.require_catalog_share(app)?;
         }
+
         let mut secret = Secret([0; 32]);
         self.gateway().env().random.fill(&mut secret.0);
         let wish = Wish::Put(app.to_owned(), name.to_owned(), definition, secret);

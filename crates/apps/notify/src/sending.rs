@@ -68,12 +68,15 @@ impl LedgerClient {
 
     /// Checks a request against its template.
     fn draft(&self, app: &str, sending: &Sending) -> Outcome<ledger::Message> {
-        let (template, data) = (self.template(app, &sending.template)?, texts(&sending.data)?);
+        let template = self.template(app, &sending.template)?;
+        let data = texts(&sending.data)?;
         check_item(sending.item.as_ref())?;
         sending.page.iter().try_for_each(|it| check_page(it))?;
+
         let version = sending.version.unwrap_or(template.number());
         let definition =
             template.version(version).ok_or_else(|| missing("version", &version.to_string()))?;
+
         // The template's channels were checked with it. A node that lacks one for a while must not refuse messages.
         let channels = match &sending.channels {
             None => definition.channels.clone(),
@@ -83,6 +86,7 @@ impl LedgerClient {
                 named
             }
         };
+
         let created = self.remote.now_ms();
         let (due, expires) = sending.times(created)?;
         // A lifetime counts from the latest that it may be.
@@ -129,12 +133,14 @@ impl NotifyAgent {
         sending: &Sending,
         key: Option<&[u8]>,
     ) -> Outcome<(Message, bool)> {
-        let (ledgers, app) = (self.ledgers(), self.app(Action::Write, app)?);
+        let ledgers = self.ledgers();
+        let app = self.app(Action::Write, app)?;
         let person = Person::new(
             app,
             sending.user.as_deref().ok_or_else(|| invalid("A message needs a user."))?,
         )?;
         let own_key = ledgers.key_or_random(key)?;
+
         match ledgers.draft(&person.app.name, sending) {
             Ok(message) => {
                 self.pay(QuotaKind::Produce, size(&message)).await;
@@ -175,18 +181,22 @@ impl NotifyAgent {
         sending: &Sending,
         key: Option<&[u8]>,
     ) -> Outcome<Broadcast> {
-        let (ledgers, app) = (self.ledgers(), self.app(Action::Write, app)?);
+        let ledgers = self.ledgers();
+        let app = self.app(Action::Write, app)?;
         if sending.user.is_some() {
             return Err(invalid("A broadcast has no user."));
         }
+
         let draft =
             Draft { key: ledgers.key_or_random(key)?, message: ledgers.draft(&app.name, sending)? };
         if ledgers.template(&app.name, &sending.template)?.is_banned() {
             return Err(Refusal::Banned.into());
         }
+
         let bytes = size(&draft.message);
         self.pay(QuotaKind::Produce, bytes).await;
         let counts = ledgers.scan(&app, &Scan::Broadcast(draft)).await?;
+
         // The next request waits for this.
         self.charge(
             QuotaKind::Produce,
@@ -201,15 +211,18 @@ impl NotifyAgent {
         app: &str,
         Cancel { template, item, user, all_users }: Cancel,
     ) -> Outcome<Cancelled> {
-        let (ledgers, app) = (self.ledgers(), self.app(Action::Write, app)?);
+        let ledgers = self.ledgers();
+        let app = self.app(Action::Write, app)?;
         check_item(item.as_ref())?;
         if user.is_some() == all_users {
             return Err(invalid("Give either a user, or all_users as true."));
         }
+
         let which = Cancellation { template: ledgers.template(&app.name, &template)?.id, item };
         let Some(user) = user else {
             return Ok(ledgers.scan(&app, &Scan::Cancel(which, ledgers.random())).await?.into());
         };
+
         match ledgers.ask(&Person::new(app, &user)?, Ask::Cancel(which)).await? {
             Reply::Counts(counts, _) => Ok(counts.into()),
             _ => Err(unexpected()),
@@ -218,7 +231,7 @@ impl NotifyAgent {
 
     /// Cancels one message. The answer has its data only if the caller may read it.
     pub async fn cancel_notice(&self, app: &str, user: &str, id: &str) -> Outcome<Message> {
-        self.change_notice((app, user), Ask::CancelOne(id_of(id)?)).await
+        self.change_notice(app, user, Ask::CancelOne(id_of(id)?)).await
     }
 
     /// Opens a delivery again that its channel has given up.
@@ -226,12 +239,13 @@ impl NotifyAgent {
         &self,
         app: &str,
         user: &str,
-        (id, channel): (&str, String),
+        id: &str,
+        channel: String,
     ) -> Outcome<Message> {
-        self.change_notice((app, user), Ask::Resend(id_of(id)?, channel)).await
+        self.change_notice(app, user, Ask::Resend(id_of(id)?, channel)).await
     }
 
-    async fn change_notice(&self, (app, user): (&str, &str), ask: Ask) -> Outcome<Message> {
+    async fn change_notice(&self, app: &str, user: &str, ask: Ask) -> Outcome<Message> {
         let (mut message, _) = self
             .ledgers()
             .ask_message(&Person::new(self.app(Action::Write, app)?, user)?, ask)
@@ -256,9 +270,12 @@ impl NotifyAgent {
         filter: Option<Filter>,
         (cursor, limit): (Option<&str>, usize),
     ) -> Outcome<Paged<Message>> {
-        let (ledgers, app) = (self.ledgers(), self.app(Action::Read, app)?);
-        let (mut at, mut items, until) =
-            (Cursor::read(&app.name, cursor)?, Vec::new(), Deadline::after(LIST_TIME_MAX));
+        let ledgers = self.ledgers();
+        let app = self.app(Action::Read, app)?;
+        let mut at = Cursor::read(&app.name, cursor)?;
+        let mut items = Vec::new();
+        let until = Deadline::after(LIST_TIME_MAX);
+
         while items.len() < limit && ledgers.partitions().contains(&at.0) && !until.has_passed() {
             let scan = Scan::Messages { filter, skip: at.1, limit: limit - items.len() };
             let Reply::Messages(found, next) = ledgers.step(at.0, &app, at.2.clone(), scan).await?

@@ -58,6 +58,7 @@ impl LedgerClient {
                 sleep(RETRY_PAUSE).await;
                 continue;
             };
+
             mark = Some(next);
             if let Some(Feed { by_tag, .. }) = self.feeds.lock().get(&partition) {
                 match tags {
@@ -77,7 +78,8 @@ impl LedgerClient {
 impl Subscriber {
     /// Follows the inbox after a position, or else from now on.
     pub async fn follow(self, after: Option<i64>) -> Outcome<InboxStream> {
-        let (ledgers, bell) = (self.ledgers.clone(), Arc::new(Notify::new()));
+        let ledgers = self.ledgers.clone();
+        let bell = Arc::new(Notify::new());
         let place = (ledgers.partition_of(&self.person.key)?, ledger::tag_of(&self.person.key));
         {
             let mut feeds = ledgers.feeds.lock();
@@ -93,6 +95,7 @@ impl Subscriber {
             )?;
             bells.push(bell.clone());
         }
+
         let mut stream = InboxStream {
             subscriber: self,
             place,
@@ -101,10 +104,12 @@ impl Subscriber {
             unread: 0,
             events: VecDeque::new(),
         };
+
         let Inbox { items: newest, unread, .. } =
             Box::pin(stream.subscriber.notices(Reading::Before(i64::MAX, 1))).await?;
         let end = newest.first().map_or(0, |it| it.position);
-        (stream.position, stream.unread) = (after.map_or(end, |it| it.min(end)), unread);
+        stream.position = after.map_or(end, |it| it.min(end));
+        stream.unread = unread;
         stream.events.push_back(InboxEvent::Ready(unread, stream.position));
         if stream.position < end {
             stream.bell.notify_one();
@@ -126,12 +131,14 @@ impl InboxStream {
             {
                 return InboxEvent::Expired;
             }
+
             if let Some(event) = self.events.pop_front() {
                 return event;
             }
             if quiet.has_passed() {
                 return InboxEvent::Idle;
             }
+
             if timeout(IDLE_PERIOD.min(Duration::from_millis(left)), self.bell.notified())
                 .await
                 .is_some()
@@ -152,6 +159,7 @@ impl InboxStream {
         if next.is_some() {
             self.bell.notify_one();
         }
+
         self.events.extend(notices.into_iter().map(Box::new).map(InboxEvent::Notice));
         if std::mem::replace(&mut self.unread, unread) != unread {
             self.events.push_back(InboxEvent::Unread(unread));
@@ -162,7 +170,8 @@ impl InboxStream {
 
 impl Drop for InboxStream {
     fn drop(&mut self) {
-        let (mut feeds, (partition, tag)) = (self.subscriber.ledgers.feeds.lock(), self.place);
+        let mut feeds = self.subscriber.ledgers.feeds.lock();
+        let (partition, tag) = self.place;
         let Some(feed) = feeds.get_mut(&partition) else { return };
         let bells = feed.by_tag.entry(tag).or_default();
         bells.retain(|it| !Arc::ptr_eq(it, &self.bell));

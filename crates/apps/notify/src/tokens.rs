@@ -64,12 +64,11 @@ mod tests {
     #[test]
     fn a_token_with_any_bit_changed_or_of_an_earlier_application_is_refused() {
         let app = App { id: 1, name: "a".repeat(64), secret: Secret([7; 32]), token_epoch: 0 };
-        let (mut catalog, user, grant) = (
-            Catalog::default(),
-            "u".repeat(128),
-            Grant::User { epoch: u32::MAX, expires: i64::MAX },
-        );
+        let mut catalog = Catalog::default();
+        let user = "u".repeat(128);
+        let grant = Grant::User { epoch: u32::MAX, expires: i64::MAX };
         catalog.apply(&Change::App(app.clone()));
+
         let token = sign(&app, &user, grant);
         assert_eq!(verify(&catalog, &token), Some((Arc::new(app.clone()), user, grant)));
         let bytes = decode(&token).unwrap();
@@ -79,6 +78,7 @@ mod tests {
             assert_eq!(verify(&catalog, &encode(&changed)), None, "bit {bit}");
             assert_eq!(verify(&catalog, &encode(&bytes[..bit / 8])), None, "{} bytes", bit / 8);
         }
+
         catalog.apply(&Change::App(App { id: 2, secret: Secret([8; 32]), ..app }));
         assert_eq!(verify(&catalog, &token), None);
     }

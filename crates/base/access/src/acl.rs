@@ -43,7 +43,9 @@ impl Acl {
     /// A rule that allows a principal an action on one resource, from every address.
     #[must_use]
     pub fn allowing(principal: &str, action: Action, Resource { kind, name }: Resource<'_>) -> Acl {
-        let (name, principal, host) = (name.to_owned(), principal.to_owned(), WILDCARD.to_owned());
+        let name = name.to_owned();
+        let principal = principal.to_owned();
+        let host = WILDCARD.to_owned();
         Acl { kind, name, is_prefix: false, principal, host, action, allows: true }
     }
 
@@ -104,7 +106,8 @@ pub fn is_in_network(text: &str, address: IpAddr) -> Option<bool> {
         Some((network, prefix)) => (network, Some(prefix.parse().ok()?)),
         None => (text, None),
     };
-    let ((network, width), (address, address_width)) = (bits(network.parse().ok()?), bits(address));
+    let (network, width) = bits(network.parse().ok()?);
+    let (address, address_width) = bits(address);
     let free = width.checked_sub(prefix.unwrap_or(width))?;
     Some(width == address_width && (network ^ address).unbounded_shr(free) == 0)
 }
@@ -218,6 +221,7 @@ impl Acls {
             let own = self.of_amqp.entry(acl.principal.clone()).or_default();
             own.entry(acl.clone()).or_insert_with(|| regex.to_owned().into());
         }
+
         let by_name = self.rules.entry((acl.kind, acl.is_prefix)).or_default();
         let denied = acl.hides_topics().then(|| acl.principal.clone());
         if by_name.entry(acl.name.clone()).or_default().insert(acl) {
@@ -233,28 +237,33 @@ impl Acls {
         {
             self.of_amqp.remove(&acl.principal);
         }
+
         if let Some(rules) = self.of_names.get_mut(&acl.principal)
             && rules.remove(acl)
             && rules.is_empty()
         {
             self.of_names.remove(&acl.principal);
         }
+
         let Some(by_name) = self.rules.get_mut(&(acl.kind, acl.is_prefix)) else { return };
         let Some(rules) = by_name.get_mut(&acl.name) else { return };
         if !rules.remove(acl) {
             return;
         }
+
         self.count -= 1;
         if !acl.allows
             && let Some((principal, count @ 2..)) = self.denials.remove_entry(&acl.principal)
         {
             self.denials.insert(principal, count - 1);
         }
+
         if acl.hides_topics()
             && let Some((principal, count @ 2..)) = self.hiding.remove_entry(&acl.principal)
         {
             self.hiding.insert(principal, count - 1);
         }
+
         if rules.is_empty() {
             by_name.remove(&acl.name);
         }
@@ -390,7 +399,8 @@ impl Acls {
         &self,
         (principal, address): (&str, IpAddr),
         action: Action,
-        (host, name): (&str, &str),
+        host: &str,
+        name: &str,
     ) -> Option<&Acl> {
         let action = if action == Action::Delete { Action::Create } else { action };
         let own = [principal, EVERY_PRINCIPAL].into_iter().filter_map(|it| self.of_amqp.get(it));

@@ -8,10 +8,12 @@ use super::{Connections, Registration, Totals, note_client, note_filter, note_to
 
 #[tokio::test]
 async fn a_connection_is_listed_with_its_traffic_until_it_is_closed() {
-    let (env, address) = (Env::system(), "127.0.0.1:0".parse().unwrap());
+    let env = Env::system();
+    let address = "127.0.0.1:0".parse().unwrap();
     let mut listener = env.net.listen(address).await.unwrap();
     let mut client = env.net.connect(listener.local_address().unwrap()).await.unwrap();
-    let ((mut stream, peer), table) = (listener.accept().await.unwrap(), Connections::new(env));
+    let (mut stream, peer) = listener.accept().await.unwrap();
+    let table = Connections::new(env);
     let registration = table.register("echo", peer, stream.socket());
     let serving =
         tokio::spawn(Registration::scope(Some(registration), |registration| async move {
@@ -50,9 +52,11 @@ fn a_flood_of_drops_stays_bounded_and_hides_no_other_reason() {
             About { topic: Some("q"), place: Some((0, offset)), detail: "" },
         );
     }
+
     for number in 0..1000 {
         drops::note("test", "unroutable", 1, About::detail(&number.to_string().repeat(500)));
     }
+
     let (expired, flood): (Vec<_>, Vec<_>) =
         drops::all().into_iter().partition(|it| it.reason == "expired");
     let places = Vec::from_iter(expired.into_iter().map(|it| (it.place.unwrap().1, it.count)));

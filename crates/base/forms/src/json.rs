@@ -3,7 +3,8 @@
 /// Valid JSON without the white space between its tokens.
 #[must_use]
 pub fn compact(json: &str) -> String {
-    let (mut is_in_string, mut is_escaped) = (false, false);
+    let mut is_in_string = false;
+    let mut is_escaped = false;
     let mut compact = json.to_owned();
     compact.retain(|it| {
         is_in_string ^= it == '"' && !is_escaped;
@@ -26,6 +27,7 @@ pub fn unescaped(mut rest: &[u8]) -> Option<Vec<u8>> {
         plain.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
         rest = escape.get(len..).unwrap_or_default();
     }
+
     plain.extend_from_slice(rest);
     Some(plain)
 }

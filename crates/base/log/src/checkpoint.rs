@@ -32,7 +32,8 @@ pub(crate) fn encode<'a>(entries: impl Iterator<Item = (&'a Key, Offset)>) -> St
 
 /// The content of the file, with the checksum of what it would be without.
 pub(crate) fn encode_checked(entries: &BTreeMap<Key, Offset>) -> String {
-    let (key, checksum) = ((CHECKSUM.to_owned(), 0), checksum(entries));
+    let key = (CHECKSUM.to_owned(), 0);
+    let checksum = checksum(entries);
     encode(entries.iter().map(|(key, offset)| (key, *offset)).chain([(&key, checksum)]))
 }
 
@@ -53,6 +54,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<BTreeMap<Key, Offset>, usize> {
     if lines.next() != Some("0") {
         return Err(1);
     }
+
     let count: usize = lines.next().and_then(|line| line.parse().ok()).ok_or(2_usize)?;
     let mut entries = BTreeMap::new();
     for (number, line) in (3_usize..).zip(lines) {

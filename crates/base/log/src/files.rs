@@ -24,6 +24,7 @@ pub(crate) fn write(
     if !file.is_empty().map_err(failed)? {
         file.set_len(0).map_err(failed)?;
     }
+
     if let Err(error) = file.write_all_at(&[IoSlice::new(content)], 0) {
         // Free the space of the partial file. It is useless, and may hold the last free blocks.
         let _ = file.set_len(0);
@@ -113,12 +114,15 @@ mod tests {
     fn files_shrink_in_steps_and_missing_ones_are_ignored() {
         let sim = Sim::new(1);
         let env = sim.env();
-        let (disk, path): (&dyn Disk, _) = (&*sim.disk, Path::new("/large"));
+        let disk: &dyn Disk = &*sim.disk;
+        let path = Path::new("/large");
         write(disk, path, &[7; 120]).unwrap();
+
         let before = sim.disk.changes();
         shrink(&env, path);
         assert_eq!(disk.read(path, 1000).unwrap(), [7; 20]);
         assert_eq!(sim.disk.changes() - before, 2);
+
         shrink(&env, path);
         assert_eq!(sim.disk.changes() - before, 2, "the file is already small");
         shrink(&env, Path::new("/missing"));

@@ -52,7 +52,8 @@ fn segment_of(segments: &[Arc<Segment>], offset: Offset) -> Option<&Arc<Segment>
 
 /// The parts of `whole` outside of `covered`, which is sorted by its starts.
 fn gaps(whole: Range<Offset>, covered: impl Iterator<Item = Range<Offset>>) -> Vec<Range<Offset>> {
-    let (mut gaps, mut next) = (Vec::new(), whole.start);
+    let mut gaps = Vec::new();
+    let mut next = whole.start;
     for range in covered.take_while(|range| range.start < whole.end) {
         gaps.push(next..range.start);
         next = next.max(range.end);
@@ -103,6 +104,7 @@ impl Log {
             segment.is_none_or(|segment| Arc::as_ptr(segment) != run.segment.as_ptr())
         };
         unchecked.extend(checked.extract_if(.., is_stale).map(|run| run.head.offsets));
+
         // A crash during a merge leaves a run and its parts. The larger one wins.
         unchecked.sort_by_key(|offsets| (offsets.start, Reverse(offsets.end)));
         for offsets in std::mem::take(unchecked) {
@@ -124,9 +126,11 @@ impl Log {
     ) -> Option<Run> {
         let segment = segment_of(segments, offsets.start)?;
         let head = self.open_run(offsets).ok()?.1.head;
-        let (extent, mut last) = (segment.extent(), [0; HEADER_LEN]);
+        let extent = segment.extent();
+        let mut last = [0; HEADER_LEN];
         let file = segment.file(&*self.env.disk, &self.warm).ok()?;
         file.read_exact_at(&mut last, head.last_position.into()).ok()?;
+
         let is_there = head.last_position < extent.size
             && offsets.end <= extent.next
             && self.fingerprint(headers, &last) == head.fingerprint
@@ -144,11 +148,13 @@ impl LogDir {
         let Some(log) = self.resting(key.0, key.1).filter(|log| log.bytes >= tail) else {
             return false;
         };
+
         let dir = self.path().join(names::partition_dir(topic, key.1));
         let names = self.disk().read_dir(&dir).unwrap_or_default();
         if !is_indexed {
             return files_in(&names).next().is_some();
         }
+
         let count =
             |offsets: &Range<Offset>| u128::from((offsets.end - offsets.start).unsigned_abs());
         let whole = log.log_start..log.log_end;

@@ -60,6 +60,7 @@ impl Log {
             let known = self.damages();
             let result = self.truncate_unless_damaged(to);
             let Err(LogError::Damaged { path, .. }) = &result else { return result };
+
             // The next attempt skips what is quarantined.
             let scrubbed = self.scrub_file(path, &FullSpeed);
             self.check_open()?;
@@ -75,10 +76,12 @@ impl Log {
     fn truncate_unless_damaged(&self, to: Offset) -> Result<(), LogError> {
         let _one_at_a_time = self.syncing.lock();
         self.check_open()?;
-        let (log_start, log_end) = (self.log_start(), self.log_end());
+        let log_start = self.log_start();
+        let log_end = self.log_end();
         if to < log_start {
             return Err(LogError::OutOfRange { offset: to, log_start, log_end });
         }
+
         if to >= log_end {
             // This replica may have begun an epoch as the leader without appending a record. Other
             // replicas do not know that epoch.
@@ -87,6 +90,7 @@ impl Log {
             self.epochs.change(|epochs| epochs.truncate_from_end(log_end));
             return Ok(());
         }
+
         // After this, no sync has to write files for segments that are removed now.
         self.sync_locked()?;
         let mut writer = self.writer.lock();
@@ -99,6 +103,7 @@ impl Log {
             // The log starts inside a batch or a gap, and nothing is left after its start.
             return self.restart(writer, log_start);
         }
+
         self.lower_ends(&mut writer, cut.end)?;
         self.replayed_with.store(self.quarantine.load_full());
         self.fencing(self.truncate_files(&mut writer, cut))
@@ -136,7 +141,7 @@ impl Log {
         quarantine.retain(|range| range.end <= limit);
         active.set_holes(quarantine.holes(kept.base));
         let interval = self.config.load().index_interval_bytes;
-        resume(&active, &*file, (index, later.is_empty()), limit, position);
+        resume(&active, &*file, index, later.is_empty(), limit, position);
         let mut walk = active.headers(&*file, active.extent().size, position);
         loop {
             active.skip_hole();
@@ -161,7 +166,8 @@ impl Log {
         left.push(active.clone());
         let (producers, snapshots) = self.producers_before(&left, end)?;
         let first_timestamp = first_timestamp(&*file, &active)?;
-        let (kept, later) = (kept.clone(), later.to_vec());
+        let kept = kept.clone();
+        let later = later.to_vec();
         Ok(Some(Truncation {
             end,
             position,
@@ -179,11 +185,13 @@ impl Log {
     /// Durably records the new end of the log, so that nothing after it counts as durable. Restores
     /// the old state if the disk is full or there is no file descriptor.
     fn lower_ends(&self, writer: &mut Writer, end: Offset) -> Result<(), LogError> {
-        let (log_end, durable_end) = (self.log_end(), self.durable_end());
+        let log_end = self.log_end();
+        let durable_end = self.durable_end();
         self.durable_end.fetch_min(end.0, Ordering::AcqRel);
         self.synced_end.fetch_min(end.0, Ordering::AcqRel);
         self.compaction.cut(end);
         self.log_end.store(end.0, Ordering::Release);
+
         let lowered = self.journal.as_ref().map_or(Ok(()), |joined| joined.cut(self.marks()));
         let lowered = self.fenced_unless_passing(lowered);
         if lowered.is_err() {
@@ -209,25 +217,30 @@ impl Log {
         // Do this before the files change, because new records will reuse these offsets.
         self.retain_damage(|range| range.end <= end)?;
         kept.set_holes(self.holes(kept.base));
+
         for segment in cut.later.iter().rev() {
             for kind in [names::LOG, names::INDEX, names::TIME_INDEX, names::TXN_INDEX] {
                 files::remove(disk, &segment.sibling(kind))?;
             }
         }
+
         for kind in [names::INDEX, names::TIME_INDEX] {
             files::remove(disk, &kept.sibling(kind))?;
         }
+
         if active.aborted.complete().is_none_or(|list| list.is_empty()) {
             // Otherwise the file stays, because snapshots before the end rely on it. Its later
             // entries are ignored until it is written again.
             files::remove(disk, &kept.sibling(names::TXN_INDEX))?;
         }
+
         let failed = |error| LogError::io(&kept.path(), "truncate", error);
         file.set_len(u64::from(position)).map_err(failed)?;
         file.sync_data().map_err(failed)?;
         for snapshot in &cut.snapshots {
             files::remove(disk, snapshot)?;
         }
+
         self.sync_names()?;
         self.transactions.change(|ongoing| ongoing.truncate(end, &cut.producers));
         writer.producers = cut.producers;
@@ -265,15 +278,18 @@ impl Log {
         let mut producers = Producers::default();
         let mut later = Vec::new();
         let compacted_to = self.config.load().cleanup.compact.then_some(end);
+
         for entry in &entries {
             let Some((offset, names::SNAPSHOT)) = names::parse_segment_file(&entry.name) else {
                 continue;
             };
+
             let path = self.dir.join(&entry.name);
             if offset > end {
                 later.push(path);
                 continue;
             }
+
             match disk.read(&path, SNAPSHOT_MAX).map_err(|error| LogError::io(&path, "read", error))
             {
                 // Do not skip this snapshot: it may have the only trace of batches that were
@@ -281,13 +297,15 @@ impl Log {
                 Err(error) if error.is_too_many_open() => return Err(error),
                 Ok(bytes)
                     if let Ok(read) = Producers::decode(&bytes, now)
-                        && can_resume((offset, &read), segments, compacted_to) =>
+                        && can_resume(offset, &read, segments, compacted_to) =>
                 {
-                    (from, producers) = (offset, read);
+                    from = offset;
+                    producers = read;
                 }
                 Ok(_) | Err(_) => {}
             }
         }
+
         let mut state = Replayed { producers, ..Replayed::default() };
         replay(disk, &self.warm, segments, from, end, &mut state, now)?;
         state.producers.void_verifications();
@@ -302,7 +320,8 @@ impl Log {
 pub(crate) fn resume(
     segment: &Segment,
     file: &dyn File,
-    (mut index, is_sure): (Index, bool),
+    mut index: Index,
+    is_sure: bool,
     end: Offset,
     size: u32,
 ) {
@@ -314,11 +333,13 @@ pub(crate) fn resume(
     if position != last.position {
         return;
     }
+
     index.times.retain(|entry| entry.relative <= last.relative);
     let covered = base.plus(i64::from(last.relative)).next();
     if !is_sure && matches!(segment.confirms(file, Newest::of(&index), covered, size), Ok(false)) {
         return;
     }
+
     index.times.retain(|entry| entry.relative < last.relative);
     let next =
         index.offsets.last().map_or(base, |entry| base.plus(i64::from(entry.relative)).next());

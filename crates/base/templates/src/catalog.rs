@@ -185,7 +185,7 @@ impl Catalog {
         let delete = |it: &Arc<Template>| Change::NoTemplate(it.id);
         Ok(match wish {
             Wish::Put(app, name, definition, secret) => {
-                return self.put((app, name), definition, *secret);
+                return self.put(app, name, definition, *secret);
             }
             Wish::DeleteTemplate(app, name) => Vec::from_iter(self.template(app, name).map(delete)),
             Wish::DeleteApp(app) => self
@@ -219,13 +219,15 @@ impl Catalog {
 
     fn put(
         &self,
-        (app, name): (&str, &str),
+        app: &str,
+        name: &str,
         definition: &Definition,
         secret: Secret,
     ) -> Result<Vec<Change>, String> {
         check_name("The name of an application", app)?;
         check_name("The name of a template", name)?;
         let known = self.template(app, name);
+
         // A program that stores its templates at each start must not lift a ban.
         let banned = definition.banned.or(Some(known.is_some_and(|it| it.is_banned())));
         let definition = &Definition { banned, ..definition.clone() };
@@ -235,6 +237,7 @@ impl Catalog {
             number,
             definition: definition.clone(),
         };
+
         let below = |count: usize, limit: usize, what: &str| match count < limit {
             true => Ok(()),
             false => Err(format!("There are {limit} {what}, which is the limit.")),
@@ -250,6 +253,7 @@ impl Catalog {
                 ));
             }
         }
+
         below(
             self.templates.values().map(|it| it.number() as usize).sum(),
             ALL_VERSIONS_MAX,
@@ -263,6 +267,7 @@ impl Catalog {
             below(self.templates(app).count(), TEMPLATES_MAX, "templates in this application")?;
             return Ok(vec![version(self.last_id + 1, 1)]);
         }
+
         below(self.apps.len(), APPS_MAX, "applications")?;
         let new = App { id: self.last_id + 1, name: app.to_owned(), secret, token_epoch: 0 };
         Ok(vec![Change::App(new), version(self.last_id + 2, 1)])
@@ -322,6 +327,7 @@ impl Catalog {
                 },
             )
         });
+
         let last = (self.last_id > 0).then_some(Change::LastId(self.last_id));
         let erasures = self.erasures.iter().map(|(user, time)| Change::Erasure(*user, *time));
         self.apps()

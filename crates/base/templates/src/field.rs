@@ -108,6 +108,7 @@ impl TemplateField {
         if (kind == FieldType::Enum) == self.values.is_empty() {
             return Err("An enum needs values, and no other type takes them.".to_owned());
         }
+
         match self.max_length {
             Some(length) if kind != FieldType::Text || !(1..=TEXT_CHARS.1).contains(&length) => {
                 Err(format!("Only a text takes a max_length, from 1 to {}.", TEXT_CHARS.1))
@@ -119,7 +120,8 @@ impl TemplateField {
     /// Checks a value.
     pub(crate) fn check(&self, value: &str) -> Result<(), String> {
         check_line("The value", value, usize::MAX)?;
-        let (kind, count) = (self.kind.unwrap_or(FieldType::Text), value.chars().count());
+        let kind = self.kind.unwrap_or(FieldType::Text);
+        let count = value.chars().count();
         let all =
             |limit: usize, takes: fn(char) -> bool| count <= limit && value.chars().all(takes);
         let length = self.max_length.unwrap_or(TEXT_CHARS.0) as usize;
@@ -148,6 +150,7 @@ impl TemplateField {
             FieldType::Enum => self.values.iter().any(|it| it == value),
             FieldType::Text => count <= length,
         };
+
         match kind {
             _ if fits => Ok(()),
             FieldType::Enum => Err(format!("It takes one of: {}.", self.values.join(", "))),

@@ -12,7 +12,8 @@ fn definition(names: &[&str]) -> Definition {
 
 #[test]
 fn each_type_takes_its_values_and_refuses_others_by_name() {
-    let (wide, digits) = (|count| "课".repeat(count), |count| "7".repeat(count));
+    let wide = |count| "课".repeat(count);
+    let digits = |count| "7".repeat(count);
     #[rustfmt::skip]
     let cases: [(&str, &[&str], &[&str]); 14] = [
         ("thing1", &[&wide(20), "<b>"], &[&wide(21), "", " ", "a\nb", "a\u{202e}b"]),
@@ -30,6 +31,7 @@ fn each_type_takes_its_values_and_refuses_others_by_name() {
         ("date2", &["10月1日", "01-01", "02/29", "10月1日 15:01", "10月1日~10月7日", "2019年10月", "2018-01"], &["13月1日", "02-30", "2018-13", "10月", "2018-01-", "2019"]),
         ("text1", &[&wide(200)], &[&wide(201)]),
     ];
+
     for (name, good, bad) in cases {
         let definition = definition(&[name]).complete().unwrap();
         let check = |value: &str| definition.values_of([(name.into(), value.into())].into());
@@ -61,8 +63,8 @@ fn missing_unknown_and_doubled_fields_are_named() {
 
 #[test]
 fn a_value_is_never_read_as_a_placeholder() {
-    let (plain, values) =
-        (definition(&["thing1", "thing2"]), ["{{thing2}}".to_owned(), "b".to_owned()]);
+    let plain = definition(&["thing1", "thing2"]);
+    let values = ["{{thing2}}".to_owned(), "b".to_owned()];
     assert_eq!(plain.render(&values).text, "thing1: {{thing2}}\nthing2: b");
     let text = Some("{{thing1}}\r\n{{ thing2.DATA }} {{".into());
     assert_eq!(
@@ -84,6 +86,7 @@ fn versions_grow_and_ids_are_never_used_twice() {
             catalog.deletions(),
         ))
     };
+
     let put = |definition| Wish::Put("a".into(), "t".into(), definition, Secret([1; 32]));
     assert_eq!(wish(put(definition(&[]))), Ok((Some((2, 1, false)), 0)));
     assert_eq!(wish(put(definition(&[]))), Ok((Some((2, 1, false)), 0)));

@@ -125,15 +125,14 @@ impl Cache {
     /// The default is for a node without a bucket.
     #[must_use]
     pub fn new(env: &Env, bucket: Bucket, bytes_max: u64) -> Cache {
-        let (lists, state, turn) = Default::default();
         Cache(Some(Arc::new(Shared {
             env: env.clone(),
             runtime: Handle::current(),
             bucket,
             bytes_max,
-            lists,
-            state,
-            turn,
+            lists: Default::default(),
+            state: Default::default(),
+            turn: Default::default(),
         })))
     }
 
@@ -157,16 +156,16 @@ impl Cache {
 
     /// The object with the first of these offsets. It downloads ahead up to their end.
     pub fn object(&self, manifest: &Arc<str>, offsets: Range<Offset>) -> Result<Arc<Object>, Miss> {
-        let (shared, folder) = (
-            self.shared().map_err(Miss::Failed)?,
-            self.folder(Folder::name_of(manifest)).map_err(Miss::Failed)?,
-        );
-        let (offset, mut state) = (offsets.start, shared.state.lock());
+        let shared = self.shared().map_err(Miss::Failed)?;
+        let folder = self.folder(Folder::name_of(manifest)).map_err(Miss::Failed)?;
+        let offset = offsets.start;
+        let mut state = shared.state.lock();
         let next = state
             .slots
             .range_mut((folder.name.clone(), offset.next())..)
             .next()
             .filter(|(place, _)| place.0 == folder.name);
+
         if let Some((_, slot)) = next
             && let Some(object) = slot.cell.get().filter(|it| it.offsets.start <= offset).cloned()
         {
@@ -184,6 +183,7 @@ impl Cache {
             }
             return Ok(object);
         }
+
         let place = (folder.name.clone(), offset);
         if let Some(download) = state.downloads.get(&place) {
             return Err(download
@@ -192,14 +192,17 @@ impl Cache {
                 .clone()
                 .map_or_else(|| Miss::Pending(download.clone()), Miss::Failed));
         }
+
         if state.downloads.len() >= DOWNLOADS_MAX {
             return Err(Miss::Failed(BucketError::Failed(
                 "too many readers wait for it".to_owned(),
             )));
         }
+
         let (failure, download) = watch::channel(None);
         state.downloads.insert(place.clone(), Download(download.clone()));
-        let (task, manifest) = (shared.clone(), manifest.clone());
+        let task = shared.clone();
+        let manifest = manifest.clone();
         shared.spawn(async move {
             if let Err(error) = task.download(&folder, &manifest, offset).await {
                 failure.send_replace(Some(error));
@@ -228,7 +231,8 @@ impl Cache {
         offsets: Range<Offset>,
         time: Timestamp,
     ) -> Result<Option<TimedOffset>, BucketError> {
-        let (folder, mut from) = (self.folder(Folder::name_of(manifest))?, offsets.start);
+        let folder = self.folder(Folder::name_of(manifest))?;
+        let mut from = offsets.start;
         loop {
             from = match next_since(&folder, manifest, from..offsets.end, time).await {
                 Ok(Some(next)) => next,
@@ -302,6 +306,7 @@ impl Shared {
                         None => env::clock::sleep(ROOM_CHECK).await,
                     }
                 };
+
                 drop(turn);
                 match self.fill(folder, &entry, &cell).await {
                     Ok(()) => return Ok(()),
@@ -328,8 +333,10 @@ impl Shared {
                 Err(other) => BucketError::Failed(other.to_string()),
             },
         };
+
         let lack = if matches!(error, BucketError::Failed(_)) { Lack::Answer } else { lack };
-        let (manifest, seen) = (manifest.clone(), self.env.clock.monotonic());
+        let manifest = manifest.clone();
+        let seen = self.env.clock.monotonic();
         let loss = Loss { offsets, error: error.clone(), lack, manifest, seen };
         self.state.lock().losses.insert(folder.name.clone(), loss);
         // The leader makes a new list from the names of the objects, so the reader only has to wait.
@@ -347,6 +354,7 @@ impl Shared {
             if offsets.is_empty() {
                 return;
             }
+
             // The reader meets any failure again.
             let Ok(Some(entry)) = entry_at(&folder, &manifest, offsets.start).await else { return };
             let Some(cell) =
@@ -354,9 +362,11 @@ impl Shared {
             else {
                 return;
             };
+
             offsets.start = Offset(entry.end);
             if !cell.initialized() {
-                let (task, folder) = (self.clone(), folder.clone());
+                let task = self.clone();
+                let folder = folder.clone();
                 self.spawn(async move { drop(task.fill(&folder, &entry, &cell).await) });
             }
         }
@@ -364,16 +374,16 @@ impl Shared {
 
     /// The place for an object, if there is room for it.
     fn admit(&self, folder: &Folder, entry: &Entry) -> Option<Cell> {
-        let (place, now, mut state) = (
-            (folder.name.clone(), Offset(entry.end)),
-            self.env.clock.monotonic(),
-            self.state.lock(),
-        );
+        let place = (folder.name.clone(), Offset(entry.end));
+        let now = self.env.clock.monotonic();
+        let mut state = self.state.lock();
+
         // A rebuilt manifest can give an earlier first offset to the object with this end.
         let is_same = |it: &&Slot| it.cell.get().is_none_or(|it| it.offsets.start.0 <= entry.first);
         if let Some(slot) = state.slots.get(&place).filter(is_same) {
             return Some(slot.cell.clone());
         }
+
         while !state.slots.is_empty()
             && state.slots.values().map(|it| it.bytes).sum::<u64>() + entry.bytes > self.bytes_max
         {
@@ -389,6 +399,7 @@ impl Shared {
                 .clone();
             state.slots.remove(&oldest);
         }
+
         let cell = Cell::default();
         state.slots.insert(
             place,
@@ -406,15 +417,18 @@ impl Shared {
     async fn fill(&self, folder: &Folder, entry: &Entry, cell: &Cell) -> Result<(), BucketError> {
         let outcome =
             cell.get_or_try_init(async || folder.object(entry).await.map(Arc::new)).await.map(drop);
-        let (place, mut state) = ((folder.name.clone(), Offset(entry.end)), self.state.lock());
+        let place = (folder.name.clone(), Offset(entry.end));
+        let mut state = self.state.lock();
         match state.slots.get_mut(&place).filter(|it| Arc::ptr_eq(&it.cell, cell)) {
             // The reader that has waited for it gets its turn.
             Some(slot) if outcome.is_ok() => {
-                (slot.used, slot.is_finished) = (self.env.clock.monotonic(), false);
+                slot.used = self.env.clock.monotonic();
+                slot.is_finished = false;
             }
             Some(_) => drop(state.slots.remove(&place)),
             None => {}
         }
+
         if outcome.is_ok()
             && state
                 .losses

@@ -86,15 +86,18 @@ impl Connections {
     }
 
     async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, Failure> {
-        let (Shared { plain, with_tls, idle, .. }, (head, body)) = (&*self.0, request.into_parts());
+        let Shared { plain, with_tls, idle, .. } = &*self.0;
+        let (head, body) = request.into_parts();
         let server = format!("{:?}{:?}", head.uri.scheme(), head.uri.authority());
         let kept = {
-            let (mut idle, now) = (idle.lock(), plain.clock.monotonic());
+            let mut idle = idle.lock();
+            let now = plain.clock.monotonic();
             idle.retain(|(_, connection, used)| {
                 now.saturating_sub(*used) < IDLE_MAX && !connection.is_closed()
             });
             idle.iter().rposition(|it| it.0 == server).map(|at| idle.remove(at).1)
         };
+
         let mut connection = match kept {
             Some(connection) => connection,
             None if head.uri.scheme_str() == Some("https") => {
@@ -106,6 +109,7 @@ impl Connections {
             }
             None => Connection::open(plain, &head.uri).await?,
         };
+
         // The connection adds the host itself.
         let headers = head.headers.iter().filter(|(name, _)| *name != "host");
         let headers = headers
@@ -120,6 +124,7 @@ impl Connections {
         if idle.len() < KEPT_MAX {
             idle.push((server, connection, plain.clock.monotonic()));
         }
+
         Ok(Response::from_parts(
             head,
             HttpResponseBody::new(Full::new(body).map_err(|never| match never {})),

@@ -14,7 +14,8 @@ use crate::topic_keys::TOPIC_KEYS;
 #[must_use]
 pub fn acknowledgement(durability: &str, flush_messages: &str, flush_ms: &str) -> Option<String> {
     let bounded = |text: &str| text.parse::<i64>().ok().filter(|bound| *bound < i64::MAX);
-    let (messages, ms) = (bounded(flush_messages), bounded(flush_ms));
+    let messages = bounded(flush_messages);
+    let ms = bounded(flush_ms);
     match durability {
         "fsync" => Some("once on stable storage".to_owned()),
         "relaxed" if messages == Some(1) || ms == Some(0) => {
@@ -92,6 +93,7 @@ impl TopicConfig {
                 None => (key.name, inherited(settings, key).0),
             })
             .collect();
+
         let text = |name: &str| match values.get(name) {
             Some(value) => value.as_str(),
             None => unreachable!("{name} is read but not in the registry"),
@@ -121,6 +123,7 @@ impl TopicConfig {
                 is_uploading,
             }
         });
+
         // The broker's default can change at any time, and must not make such a topic compacted.
         let may_compact =
             !(delivery_delay || tiering.is_some()) || overrides.contains_key("cleanup.policy");
@@ -137,6 +140,7 @@ impl TopicConfig {
             "zstd" => Compression::Codec(Codec::Zstd, Some(int("compression.zstd.level"))),
             _ => Compression::Producer,
         };
+
         TopicConfig {
             log: LogConfig {
                 segment_bytes: bytes("segment.bytes"),

@@ -18,7 +18,8 @@ impl TopicConfig {
     #[must_use]
     pub fn in_force(broker: &BrokerConfig, overrides: &BTreeMap<String, String>) -> TopicConfig {
         let mut config = TopicConfig::unchecked(broker, overrides);
-        let (min, max) = (config.log.min_compaction_lag_ms, config.log.max_compaction_lag_ms);
+        let min = config.log.min_compaction_lag_ms;
+        let max = config.log.max_compaction_lag_ms;
         match overrides.contains_key("min.compaction.lag.ms") {
             true => config.log.max_compaction_lag_ms = max.max(min),
             false => config.log.min_compaction_lag_ms = min.min(max),
@@ -30,6 +31,7 @@ impl TopicConfig {
         if overrides.is_empty() {
             return broker.topic_defaults.clone();
         }
+
         let at = At::source(Source::DynamicTopic);
         let mut checked = BTreeMap::new();
         for (name, value) in overrides {
@@ -50,12 +52,14 @@ impl TopicConfig {
         broker: &BrokerConfig,
         overrides: &BTreeMap<String, String>,
     ) -> Result<TopicConfig, ConfigError> {
-        let (built, at) =
-            (TopicConfig::unchecked(broker, overrides), At::source(Source::DynamicTopic));
+        let built = TopicConfig::unchecked(broker, overrides);
+        let at = At::source(Source::DynamicTopic);
         if overrides.is_empty() {
             return Ok(built);
         }
-        let (min, max) = (built.log.min_compaction_lag_ms, built.log.max_compaction_lag_ms);
+
+        let min = built.log.min_compaction_lag_ms;
+        let max = built.log.max_compaction_lag_ms;
         if min > max {
             return Err(ConfigError::Conflict {
                 problem: format!(
@@ -65,6 +69,7 @@ impl TopicConfig {
                 at,
             });
         }
+
         if built.delivery_delay && built.log.cleanup.compact {
             return Err(ConfigError::Conflict {
                 problem: "compaction would drop records that delivery.delay holds back".to_owned(),
@@ -72,11 +77,13 @@ impl TopicConfig {
                 at,
             });
         }
+
         if built.log.tiering.is_some() {
             check_tiering(broker, &built, overrides).map_err(|(problem, fix)| {
                 ConfigError::Conflict { problem, fix: fix.to_owned(), at: at.clone() }
             })?;
         }
+
         if built.dead_letter_enabled && (built.demands_key_schema || built.demands_value_schema) {
             return Err(ConfigError::Conflict {
                 problem:

@@ -118,6 +118,7 @@ impl GroupMembers {
         let Attendance { member, queues, mut filters, connection, is_renewal, is_guest } =
             attendance;
         let known = self.members.get(&member.id);
+
         // An old connection that nobody has closed must not take the member back.
         if is_renewal && known.is_some_and(|it| it.connection.is_some_and(|it| it != connection)) {
             return Ok(());
@@ -125,10 +126,12 @@ impl GroupMembers {
         if is_guest && known.is_some_and(|it| !it.is_guest) {
             return Err(GroupError::InconsistentGroupProtocol);
         }
+
         let known = known.filter(|it| it.is_guest == is_guest);
         if known.is_none() && self.of_kind(is_guest).count() >= MEMBER_LIST_MEMBERS_MAX {
             return Err(GroupError::GroupMaxSizeReached);
         }
+
         filters.sort_unstable();
         if !is_guest && known.is_none_or(|it| it.member != member || it.filters != filters) {
             let others = self.of_kind(false).filter(|it| it.0.id != member.id);
@@ -138,7 +141,9 @@ impl GroupMembers {
             }
             records.push(put(group, &Entry::Member(member.id.clone()), &(&member, &filters)));
         }
-        let (connection, until) = (Some(connection), now + MEMBER_TIME);
+
+        let connection = Some(connection);
+        let until = now + MEMBER_TIME;
         self.members.insert(
             member.id.clone(),
             Present { member, filters, queues, connection, is_guest, until },
@@ -172,7 +177,8 @@ impl GroupMembers {
     pub(crate) fn lock(
         &mut self,
         (group, now): (&str, Duration),
-        (client, mut queues): (&Arc<str>, Vec<Queue>),
+        client: &Arc<str>,
+        mut queues: Vec<Queue>,
         records: &mut Records,
     ) -> Vec<Queue> {
         queues.retain(|queue| {
@@ -193,7 +199,8 @@ impl GroupMembers {
     pub(crate) fn unlock(
         &mut self,
         group: &str,
-        (client, queues): (&str, Vec<Queue>),
+        client: &str,
+        queues: Vec<Queue>,
         records: &mut Records,
     ) {
         for queue in queues {
@@ -215,7 +222,8 @@ impl GroupMembers {
         let until = Duration::ZERO;
         match (entry, value) {
             (Entry::Member(id), Some(value)) => {
-                let ((member, filters), queues) = (stored::value(value)?, Queues::new());
+                let (member, filters) = stored::value(value)?;
+                let queues = Queues::new();
                 self.members.insert(
                     id,
                     Present { member, filters, queues, connection: None, is_guest: false, until },

@@ -96,7 +96,8 @@ impl GroupShard {
         token: Token,
         request: GroupRequest,
     ) -> Effects {
-        let (wall, mut effects) = (wall.plus_ms(self.doubt_ms), Effects::default());
+        let wall = wall.plus_ms(self.doubt_ms);
+        let mut effects = Effects::default();
         let refused = match self.phase {
             Phase::Loaded => self.refusal_by_member_list(&request),
             Phase::Loading => Some(GroupError::CoordinatorLoadInProgress),
@@ -106,17 +107,22 @@ impl GroupShard {
             effects.replies.push((token, request.refuse(error)));
             return effects;
         }
+
         let group = request.group_id().and_then(|id| self.groups.get_mut(id));
         if let Some(group) = group.filter(|it| it.managed.is_none() && !it.has_member_list()) {
-            let (config, timers, effects) = (&self.config, &mut self.timers, &mut effects);
+            let config = &self.config;
+            let timers = &mut self.timers;
+            let effects = &mut effects;
             let turn = &mut Turn { config, timers, now, wall, effects };
             group.follow_recoveries(turn, &*self.cluster.topics());
         }
+
         // A commit takes its records back, or puts them into a transaction. That must not happen to the record of the removal.
         if !effects.records.is_empty() && matches!(request, GroupRequest::CommitOffsets(_)) {
             effects.replies.push((token, request.refuse(GroupError::UnknownMemberId)));
             return effects;
         }
+
         let reply = match request {
             GroupRequest::Join(request) => {
                 self.join(now, wall, token, request, &mut effects);
@@ -167,7 +173,8 @@ impl GroupShard {
             GroupRequest::MemberList { group_id, call } => {
                 effects.barrier = true;
                 Some(GroupReply::MemberList(self.call_member_list(
-                    (now, wall),
+                    now,
+                    wall,
                     &group_id,
                     *call,
                     &mut effects,
@@ -210,12 +217,15 @@ impl GroupShard {
         | TimerKey::Sync { group }
         | TimerKey::MemberList { group }
         | TimerKey::Offsets { group }) = &key;
+
         let group_id = Arc::clone(group);
         if let TimerKey::MemberList { .. } = key {
             return self.sweep_member_list(&group_id, now, key, effects);
         }
+
         let Some(group) = self.groups.get_mut(&group_id) else { return };
-        let (config, timers) = (&self.config, &mut self.timers);
+        let config = &self.config;
+        let timers = &mut self.timers;
         let turn = &mut Turn { config, timers, now, wall, effects };
         if let Some(managed) = &mut group.managed
             && let TimerKey::Session { member, .. } | TimerKey::Rebalance { member, .. } = &key
@@ -223,6 +233,7 @@ impl GroupShard {
             managed.fire(turn, member, &key);
             return group.downgrade_if_all_classic(turn, &*self.cluster);
         }
+
         let timer = match &key {
             TimerKey::Rebalance { .. } | TimerKey::MemberList { .. } => None,
             TimerKey::Session { member, .. } => group.session_timer(member),
@@ -230,10 +241,12 @@ impl GroupShard {
             TimerKey::Sync { .. } => Some(&mut group.sync_timer),
             TimerKey::Offsets { .. } => Some(&mut group.offsets_timer),
         };
+
         let Some(timer) = timer else { return };
         if !turn.timers.fires(timer, now, key.clone()) {
             return;
         }
+
         match key {
             TimerKey::Rebalance { .. } | TimerKey::MemberList { .. } => {}
             TimerKey::Session { member, .. } => group.session_expired(turn, &member),
@@ -261,6 +274,7 @@ impl GroupShard {
         for group in self.groups.values_mut() {
             group.release(error, &mut replies);
         }
+
         self.groups.clear();
         self.leftovers.clear();
         self.timers.clear();

@@ -237,6 +237,7 @@ pub fn decide(
             }))
         }
     };
+
     let mut records = if operation.is_validation() { Vec::new() } else { draft.records };
     match operation {
         Operation::CreateTopics { directories, .. }
@@ -275,7 +276,7 @@ fn settle(
     if partition.is_whole() || is_planted(Mutant::SettlesWithoutAll) {
         next.safety = next.safety.settled_at(Offset(*offset));
     }
-    Ok((view.change((topic, led.partition), next, None), ()))
+    Ok((view.change(topic, led.partition, next, None), ()))
 }
 
 fn bootstrap(
@@ -294,7 +295,8 @@ fn bootstrap(
 
 /// The records that raise the cluster to a level. They also do what each level on the way demands once.
 fn upgrade(image: &Image, to: Level, random: &dyn Random) -> Vec<MetadataRecord> {
-    let (reaches, mut records) = (|level: Level| !image.knows(level) && level <= to, Vec::new());
+    let reaches = |level: Level| !image.knows(level) && level <= to;
+    let mut records = Vec::new();
     if reaches(Level::IDENTITY) {
         let id = Uuid::from_bytes(random.id());
         records.push(MetadataRecord::Identity(Identity { id, recovery: None }));
@@ -334,11 +336,13 @@ fn producer_ids(
     if image.broker(node).is_none() {
         return Err(Refusal::UnknownBroker { node });
     }
+
     if !(1..=PRODUCER_ID_BLOCK_MAX).contains(&count) {
         return Err(Refusal::InvalidRequest {
             reason: format!("A block has 1 to {PRODUCER_ID_BLOCK_MAX} producer ids, not {count}."),
         });
     }
+
     let first = image.next_producer_id;
     let next = first.checked_add(i64::from(count)).ok_or(Refusal::ProducerIdsExhausted)?;
     Ok((vec![MetadataRecord::ProducerIds { next }], ProducerIdBlock { first, count }))

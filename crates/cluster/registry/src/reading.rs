@@ -176,7 +176,8 @@ impl Registry {
     }
 
     pub(crate) fn several(&self, uses: &[Use]) -> Result<Reply, Refusal> {
-        let (mut versions, mut bytes) = (Vec::new(), 0);
+        let mut versions = Vec::new();
+        let mut bytes = 0;
         for Use { subject, version } in uses {
             let Some(entry) = self.entry(subject, *version) else { continue };
             // Damage may have taken the schema.
@@ -228,6 +229,7 @@ impl Registry {
                 ids.find(|id| self.body(*id).is_ok()).ok_or_else(|| no_schema(mark))?
             }
         };
+
         let references = if with_imports { &self.body(id)?.references[..] } else { &[] };
         let Gathered { imports, subjects, .. } = self.gather(references)?;
         Ok(Reply::Schema {
@@ -257,6 +259,7 @@ impl Registry {
                 })?;
             Ok((Reference { version, ..reference }, entry.id))
         };
+
         let found = references.into_iter().map(with_id).collect::<Result<Vec<_>, Refusal>>()?;
         let Gathered { imports, subjects, seen: imported, .. } = self.gather(&found)?;
         let (references, referred) = found.into_iter().unzip();
@@ -285,6 +288,7 @@ impl Registry {
             if all.seen.contains_key(&reference.name) {
                 continue;
             }
+
             all.seen.insert(reference.name.clone(), *id);
             let body = self.body(*id)?;
             all.bytes += body.bytes();
@@ -324,7 +328,10 @@ impl Registry {
                 versions = vec![found.map_err(|it| Code::NO_VERSION.because(it))?];
             }
         }
-        let (stamp, mut bundles, mut bytes) = (stamp(level, &versions), Vec::new(), 0);
+
+        let stamp = stamp(level, &versions);
+        let mut bundles = Vec::new();
+        let mut bytes = 0;
         for (number, entry) in versions {
             let body = self.body(entry.id)?;
             let gathered = self.gather(&body.references)?;

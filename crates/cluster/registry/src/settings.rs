@@ -28,13 +28,15 @@ impl Registry {
         subject: Option<&str>,
         default_to_global: bool,
     ) -> Result<Config, Refusal> {
-        let (own, global) = (self.own(subject), self.own(None));
+        let own = self.own(subject);
+        let global = self.own(None);
         let Some(subject) = subject.filter(|_| !default_to_global) else {
             return Ok(Config {
                 compatibility_level: Some(own.level.or(global.level).unwrap_or_default()),
                 normalize: own.normalize.or(global.normalize),
             });
         };
+
         Code::NO_LEVEL.unless(
             own.level.is_some() || own.normalize.is_some(),
             format_args!(
@@ -52,8 +54,8 @@ impl Registry {
         self.require_writable(subject.as_deref())?;
         self.require_room()?;
         let old = self.own(subject.as_deref());
-        let (level, normalize) =
-            (config.compatibility_level.or(old.level), config.normalize.or(old.normalize));
+        let level = config.compatibility_level.or(old.level);
+        let normalize = config.normalize.or(old.normalize);
         self.put(subject, Settings { level, normalize, ..old });
         Ok(Reply::Config(config))
     }
@@ -107,6 +109,7 @@ impl Registry {
             mode != Mode::ReadOnlyOverride || subject.is_none(),
             "READONLY_OVERRIDE is a mode of the whole registry.",
         )?;
+
         let is_live = |name: &String| self.versions(name, Shown::Live).next().is_some();
         let begins_import =
             mode == Mode::Import && self.mode_in_force(subject.as_deref()) != Mode::Import;
@@ -119,6 +122,7 @@ impl Registry {
         if subject.is_some() && !self.settings.contains_key(&subject) {
             self.require_room()?;
         }
+
         let old = self.own(subject.as_deref());
         self.put(subject, Settings { mode: Some(mode), ..old });
         Ok(Reply::Mode(mode))

@@ -33,6 +33,7 @@ impl Led {
         let Reply::Resolved(Resolved { references, referred, .. }) = self.ask(request)? else {
             panic!()
         };
+
         let mut digest = [text; 32];
         digest[1..]
             .iter_mut()
@@ -46,7 +47,8 @@ impl Led {
 
     /// Returns the id and the version.
     fn submit(&mut self, subject: &str, draft: Draft) -> Result<(i32, i32), u32> {
-        let (draft, mut checked) = (Box::new(draft), None);
+        let draft = Box::new(draft);
+        let mut checked = None;
         loop {
             match self.ask(Request::Register {
                 subject: subject.to_owned(),
@@ -74,10 +76,12 @@ impl Led {
         &mut self,
         subject: &str,
         text: u8,
-        (id, version): (i32, i32),
+        id: i32,
+        version: i32,
     ) -> Result<(i32, i32), u32> {
         let mut draft = self.draft(subject, text, &[])?;
-        (draft.definition.id, draft.version) = (id, Some(version));
+        draft.definition.id = id;
+        draft.version = Some(version);
         self.submit(subject, draft)
     }
 
@@ -149,9 +153,11 @@ fn a_check_counts_only_while_the_subject_is_as_it_was() {
         |checked| Request::Register { subject: "a".to_owned(), draft: draft.clone(), checked };
     let Ok(Reply::Earlier(first)) = led.ask(request(None)) else { panic!("it was not checked") };
     led.register("a", 3, &[]).unwrap();
+
     let Ok(Reply::Earlier(second)) = led.ask(request(Some(first.stamp))) else {
         panic!("an old check counted")
     };
+
     assert_eq!(second.versions[0].0, 2);
     assert!(matches!(led.ask(request(Some(second.stamp))), Ok(Reply::Version(_))));
 }
@@ -168,9 +174,11 @@ fn a_reference_keeps_its_schema() {
         ["a", "b"]
     );
     assert_eq!(led.delete("b", None, false), Err(42206));
+
     led.delete("c", None, false).unwrap();
     led.delete("b", None, false).unwrap();
     assert_eq!(led.delete("b", None, true), Err(42206));
+
     led.delete("c", None, true).unwrap();
     assert_eq!(led.delete("b", None, true), Ok(()));
 }
@@ -179,15 +187,17 @@ fn a_reference_keeps_its_schema() {
 fn modes_decide_who_chooses_ids() {
     let mut led = Led::default();
     led.register("a", 1, &[]).unwrap();
-    assert_eq!(led.import("a", 2, (50, 2)), Err(42205));
+    assert_eq!(led.import("a", 2, 50, 2), Err(42205));
     assert_eq!(led.set_mode(None, Mode::Import, false), Err(42205));
+
     led.set_mode(Some("b"), Mode::Import, false).unwrap();
     assert_eq!(led.register("b", 2, &[]), Err(42205));
-    assert_eq!(led.import("b", 2, (1, 1)), Err(42205), "the id is taken");
-    assert_eq!(led.import("b", 2, (50, 4)), Ok((50, 4)));
-    assert_eq!(led.import("b", 2, (50, 4)), Ok((50, 4)));
-    assert_eq!(led.import("b", 3, (51, 4)), Err(42205), "the version is taken");
+    assert_eq!(led.import("b", 2, 1, 1), Err(42205), "the id is taken");
+    assert_eq!(led.import("b", 2, 50, 4), Ok((50, 4)));
+    assert_eq!(led.import("b", 2, 50, 4), Ok((50, 4)));
+    assert_eq!(led.import("b", 3, 51, 4), Err(42205), "the version is taken");
     assert_eq!(led.register("a", 3, &[]), Ok((51, 2)));
+
     led.set_mode(Some("a"), Mode::ReadWrite, false).unwrap();
     led.set_mode(None, Mode::ReadOnlyOverride, false).unwrap();
     assert_eq!(led.register("a", 3, &[]), Ok((51, 2)), "a known schema needs no change");
@@ -204,7 +214,7 @@ fn reserved_ids_are_only_for_imports() {
     led.registry = led.replayed();
     assert_eq!(led.register("a", 1, &[]), Ok((41, 1)));
     led.set_mode(Some("b"), Mode::Import, false).unwrap();
-    assert_eq!(led.import("b", 2, (40, 1)), Ok((40, 1)));
+    assert_eq!(led.import("b", 2, 40, 1), Ok((40, 1)));
 }
 
 #[test]
@@ -252,6 +262,7 @@ fn the_format_of_records_stays() {
     led.set_mode(None, Mode::ReadOnly, false).unwrap();
     let mut digest = [1; 32];
     digest[15] = 0;
+
     let schema = [&[0][..], &digest, &[16], &digest[..16], &[1, 0, 1, b'1', 0, 0, 0]].concat();
     let expected = [
         (vec![0, 2], Some(schema)),
@@ -287,7 +298,7 @@ proptest! {
                 2 => drop(led.register(subject, text, &[(other, -1)])),
                 3 => drop(led.delete(subject, Some(number), text > 2)),
                 4 | 5 => drop(led.delete(subject, None, kind == 5)),
-                6 => drop(led.import(subject, text, (number + i32::from(text), number))),
+                6 => drop(led.import(subject, text, number + i32::from(text), number)),
                 7 => drop(led.set_mode(Some(subject), if text == 1 { Mode::Import } else { Mode::ReadWrite }, true)),
                 8 => led.compact(),
                 _ => led.registry = led.replayed(),
@@ -321,6 +332,7 @@ fn an_id_that_a_recovery_has_lost_is_not_given_again() {
             led.registry = Registry::default();
             led.log.iter().for_each(|it| assert!(led.registry.replay(&it.0, it.1.as_deref())));
         }
+
         let draft = led.draft("s", 1, &[]).unwrap();
         let (id, _) = led.submit("s", draft).unwrap();
         assert!(id > last, "{id} after {last}");

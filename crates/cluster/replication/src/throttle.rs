@@ -103,7 +103,9 @@ mod tests {
 
     #[test]
     fn pieces_follow_the_rate_also_when_it_changes() {
-        let (throttle, mut now, mut sent) = (Throttle::default(), Duration::from_secs(5), 0);
+        let throttle = Throttle::default();
+        let mut now = Duration::from_secs(5);
+        let mut sent = 0;
         throttle.set_rate(1_000_000, now);
         while now < Duration::from_secs(15) {
             match throttle.wait(now) {
@@ -114,10 +116,12 @@ mod tests {
                 wait => now += wait + Duration::from_millis(1),
             }
         }
+
         assert!((9_950_000..10_050_000).contains(&sent), "{sent}");
         throttle.set_rate(1, now);
         throttle.charge(1 << 20, 0, now);
         assert_eq!(throttle.wait(now + Duration::from_secs(60)), WAIT_MAX);
+
         throttle.set_rate(u64::MAX, now);
         assert_eq!(throttle.wait(now + Duration::from_secs(61)), Duration::ZERO);
     }

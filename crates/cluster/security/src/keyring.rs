@@ -50,14 +50,16 @@ impl Keyring {
         authority: Option<&Authority>,
         folder: &Folder,
     ) -> Result<Keyring, SetupError> {
-        let (mut settings, mut first, mut managed) =
-            (listener.tls.clone(), listener.tls.clone(), None);
+        let mut settings = listener.tls.clone();
+        let mut first = listener.tls.clone();
+        let mut managed = None;
         if let Some(authority) = authority.filter(|_| listener.is_managed()) {
             settings.keys = Some(Store::File(folder.node(), Secret::default()));
             first.keys =
                 Some(Store::Text(authority.issue_for_node(env, &["localhost".to_owned()])?));
             managed = Some(Store::Text(Secret::new(authority.certificate_pem())));
         }
+
         let issues_all = managed.is_some() && settings.trust.is_none();
         let default_rules = if issues_all { "RULE:CN=(.*)/$1/" } else { "DEFAULT" };
         let seen = Mutex::new(contents(env, &first));
@@ -102,6 +104,7 @@ impl Loaded {
         let trust = settings.trust.as_ref().or(managed).cloned();
         let has_trust = trust.is_some();
         let material = Material::load(env, &TlsSettings { trust, ..settings.clone() })?;
+
         // Managed nodes trust their own authority alone. It issues server certificates only to nodes, so any host will do.
         let own = managed.map(|it| TlsSettings {
             trust: Some(it.clone()),

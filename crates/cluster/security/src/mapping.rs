@@ -22,14 +22,18 @@ impl Mapping {
         let regex = |text: &str| Regex::new(text).map_err(because("ssl.principal.mapping.rules"));
         let syntax =
             regex(r"^\s*(?:DEFAULT|RULE:((?:\\.|[^\\/])*)/((?:\\.|[^\\/])*)/([LU]?))\s*(?:,|$)")?;
-        let (group, escaped) = (regex(r"\$(\d)")?, regex(r"\\(.)")?);
-        let (mut rules, mut rest) = (Vec::new(), text.trim());
+        let group = regex(r"\$(\d)")?;
+        let escaped = regex(r"\\(.)")?;
+
+        let mut rules = Vec::new();
+        let mut rest = text.trim();
         while !rest.is_empty() {
             let Some(found) = syntax.captures(rest) else {
                 return Err(SetupError(format!(
                     "ssl.principal.mapping.rules: '{rest}' is neither RULE:pattern/replacement/ nor DEFAULT"
                 )));
             };
+
             let part = |number, default| found.get(number).map_or(default, |it| it.as_str());
             // In Java, letters may follow the number of a group.
             let replacement = group.replace_all(part(2, "$0"), "$${$1}");

@@ -54,10 +54,12 @@ impl<K: Hash + Eq> Meters<K> {
             self.buckets.retain(|_, bucket| bucket.level_at(now) > 0.0);
             self.swept_at = now;
         }
+
         let key = Some(key);
         let has_room = self.buckets.len() < METERED_MAX || self.buckets.contains_key(&key);
         let bucket = self.buckets.entry(key.filter(|_| has_room)).or_default();
         let level = bucket.level_at(now) + amount;
+
         // A rate below one still lets one through.
         let over = level - (rate * BURST_SECONDS).max(1.0);
         let pause =
@@ -75,7 +77,8 @@ mod tests {
 
     #[test]
     fn a_client_that_pauses_as_told_gets_its_rate() {
-        let (mut meters, mut now) = (Meters::default(), Duration::ZERO);
+        let mut meters = Meters::default();
+        let mut now = Duration::ZERO;
         for _ in 0..404 {
             now += meters.charge("a", 250.0, 1000.0, now, Duration::MAX);
         }

@@ -132,6 +132,7 @@ impl<'a> Settlement<'a> {
             self.skipped += 1;
             return Ok(None);
         }
+
         // A caller who names the target decides for itself.
         let trust = if is_for_source {
             self.trusts.get(&letter.claim()).copied()
@@ -160,13 +161,15 @@ impl<'a> Settlement<'a> {
     /// Sends the record of a letter. [`Settlement::save`] settles the letter.
     #[env::boxed]
     pub async fn take(&mut self, letter: DeadLetter) -> Result<(), Error> {
-        let (source, mut delivery) = ((letter.source.clone(), letter.source_offset), None);
+        let source = (letter.source.clone(), letter.source_offset);
+        let mut delivery = None;
         if let Action::Redrive { to } = self.action
             && !self.sent.contains(&source)
         {
             let Some(original) = self.record_of(&letter, to.is_none()).await? else {
                 return Ok(());
             };
+
             let original = with_id(original, &source);
             let record = NewRecord {
                 partition: to.is_none().then_some(letter.source.partition),
@@ -186,6 +189,7 @@ impl<'a> Settlement<'a> {
             // The letters of RocketMQ's ordered consumers all have the offset -1.
             self.sent.extend(Some(source).filter(|it| it.1 >= Offset::ZERO));
         }
+
         self.unsaved.push((letter.record.partition, letter.record.offset, delivery));
         Ok(())
     }
@@ -193,7 +197,9 @@ impl<'a> Settlement<'a> {
     /// Waits for the records that were sent, and enters their letters in the ledger.
     #[env::boxed]
     pub async fn save(&mut self, letters: &mut Letters) -> Result<(), Error> {
-        let (mut ranges, mut count, mut outcome) = (Ranges::default(), 0, Ok(()));
+        let mut ranges = Ranges::default();
+        let mut count = 0;
+        let mut outcome = Ok(());
         for (partition, offset, delivery) in std::mem::take(&mut self.unsaved) {
             let sent = match delivery {
                 Some(delivery) => delivery.wait().await.map(drop),
@@ -206,6 +212,7 @@ impl<'a> Settlement<'a> {
             }
             outcome = outcome.and(sent);
         }
+
         if !self.dry_run {
             let mut deliveries = Vec::new();
             for entry in letters.ledger.entries(&ranges, self.action.outcome()) {
@@ -215,6 +222,7 @@ impl<'a> Settlement<'a> {
                 delivery.wait().await?;
             }
         }
+
         self.settled += count;
         Ok(outcome?)
     }

@@ -75,11 +75,13 @@ impl Agent {
 
     /// Fails unless the caller has the permission. A refusal goes to the audit log.
     pub fn require(&self, action: Action, resource: Resource<'_>) -> Result<()> {
-        let (user, name) = (self.caller.principal(), action.name());
+        let user = self.caller.principal();
+        let name = action.name();
         Kind::Denied.unless(
             self.gateway.guard().allows(&self.caller, action, resource),
             format_args!("{user} lacks the permission '{name}' on {resource}."),
         )?;
+
         match (action, resource.kind) {
             (Action::Read, ResourceKind::Topic) => activity::note_topic(resource.name),
             (Action::Write, ResourceKind::Topic) => activity::note_write(resource.name),

@@ -43,13 +43,16 @@ fn one(time: i64, key: &str, value_bytes: usize, headers: &[(&str, &str)]) -> Ba
 impl Bench {
     /// A node with a topic of two partitions.
     async fn start(is_indexed: bool) -> Bench {
-        let (sim, mut settings) = (Sim::new(7), Settings::new());
+        let sim = Sim::new(7);
+        let mut settings = Settings::new();
         settings.set_flag("log.dirs=/data").unwrap();
         let config = BrokerConfig::from_settings(settings).unwrap();
-        let (name, host) = ("PLAINTEXT".to_owned(), "127.0.0.1".to_owned());
+        let name = "PLAINTEXT".to_owned();
+        let host = "127.0.0.1".to_owned();
         let endpoint = Endpoint { name, host, port: 1, security: Security::Plaintext };
         let starting = Broker::open(sim.env(), config, vec![endpoint]).await.unwrap();
         let broker = starting.finish().await.unwrap();
+
         // A search asks no Kafka front end.
         let pipes = client::Pipes(Arc::new(|| env::net::Stream::Simulated(tokio::io::duplex(1).0)));
         let gateway = Gateway::start(broker.clone(), pipes);
@@ -61,6 +64,7 @@ impl Bench {
             ("segment.bytes", (4 << 20).to_string()),
             ("durability", "relaxed".to_owned()),
         ];
+
         let configs = configs.map(|(name, value)| (name.to_owned(), value)).into();
         let new = CreateTopic { name: "t".into(), partitions: Some(2), configs, ..<_>::default() };
         let topic = agent.create_topic(new).await.unwrap();
@@ -130,28 +134,31 @@ async fn the_newest_matches_of_all_partitions_come_first() {
 #[tokio::test]
 async fn only_what_a_committed_reader_sees_is_found() {
     let bench = Bench::start(true).await;
-    let (now, partition) = (bench.sim.env().clock.wall_ms(), bench.partition(0));
+    let now = bench.sim.env().clock.wall_ms();
+    let partition = bench.partition(0);
     let send = async |headers: &[(&str, &str)], hiding| {
         let batch = one(now, "a", 1, headers).build().unwrap();
-        bench.agent.send((&bench.topic, 0), batch, hiding, WITHIN).await.unwrap()
+        bench.agent.send(&bench.topic, 0, batch, hiding, WITHIN).await.unwrap()
     };
     send(&[("walser-deliver-after", "3600000")], Hiding::Delayed).await;
     let half = send(&[(ID_HEADER, "half")], Hiding::Half { check_after_ms: 3_600_000 }).await;
     bench.index().await;
     assert_eq!(bench.all(key("a")).await, []);
     let place = (bench.topic.name.clone(), 0);
-    bench.agent.end_hidden(place, (half, "half"), Ending::Commit, WITHIN).await.unwrap();
+    bench.agent.end_hidden(place, half, "half", Ending::Commit, WITHIN).await.unwrap();
     let mut visible = bench.all(Term::Id("half".into())).await;
     assert!(matches!(visible[..], [(0, copy)] if copy > half), "{visible:?}");
 
     for (producer, committed) in [(1, false), (2, true)] {
-        let (producer_id, epoch) = (ProducerId(producer), ProducerEpoch(0));
+        let producer_id = ProducerId(producer);
+        let epoch = ProducerEpoch(0);
         let batch = one(now, "a", 1, &[]).producer(producer_id, epoch, 0).transactional();
         let admission = partition.verification(producer_id, epoch).unwrap();
         let offset = partition.high_watermark().0;
         append(&partition, &batch.build().unwrap(), Acks::Leader, admission).unwrap();
         bench.index().await;
         assert_eq!(bench.all(key("a")).await, visible, "the transaction is open");
+
         let marker = Marker { producer_id, epoch, committed, coordinator_epoch: 0, version: 1 };
         partition.append_marker(&marker).unwrap();
         bench.index().await;
@@ -167,9 +174,11 @@ async fn an_answer_that_is_cut_short_says_so() {
     for time in 0..12 {
         bench.put(0, &one(time, "a", 1_000_000, &[])).await;
     }
+
     let large = bench.find(&Sought::ever(key("a"), 100)).await;
     assert_eq!(places(&large), Vec::from_iter((7..12).rev().map(|offset| (0, offset))));
     assert!(!large.is_complete);
+
     let absent = Sought::ever(key("b"), 1);
     assert!(bench.find(&absent).await.is_complete);
     assert!(!bench.agent.find(&bench.topic, &absent, Duration::ZERO).await.unwrap().is_complete);
@@ -179,7 +188,8 @@ async fn an_answer_that_is_cut_short_says_so() {
 #[tokio::test]
 async fn the_pages_of_any_stretch_have_each_match_once() {
     for (seed, is_indexed) in [(1, true), (2, false)] {
-        let (bench, random) = (Bench::start(is_indexed).await, Sim::new(seed).env().random);
+        let bench = Bench::start(is_indexed).await;
+        let random = Sim::new(seed).env().random;
         let below = |end: usize| usize::try_from(random.next_u64() % end as u64).unwrap();
         let mut keys = Vec::new();
         for round in 0..70 {
@@ -192,15 +202,18 @@ async fn the_pages_of_any_stretch_have_each_match_once() {
                 batch.push(Timestamp(1), Some(key.as_bytes()), Some(&vec![0; size]), &[]);
                 keys.push(key);
             }
+
             bench.put(0, &batch).await;
             if round == 60 {
                 bench.index().await;
                 keys.push("filler".to_owned());
             }
         }
+
         for case in 0..24 {
             let (wanted, count) = if case < 4 { (20, 700) } else { (below(20), 1 + below(9)) };
-            let (wanted, is_backward) = (wanted.to_string(), case % 2 == 0);
+            let wanted = wanted.to_string();
+            let is_backward = case % 2 == 0;
             let ends = [below(keys.len() / 2), keys.len() / 2 + below(keys.len())];
             let offsets = i64::try_from(ends[0]).unwrap()..i64::try_from(ends[1]).unwrap();
             let matching = (0..).zip(&keys).filter(|it| offsets.contains(&it.0) && *it.1 == wanted);
@@ -208,6 +221,7 @@ async fn the_pages_of_any_stretch_have_each_match_once() {
             if is_backward {
                 expected.reverse();
             }
+
             let sought = Sought::ever(key(&wanted), count);
             let mut rest =
                 vec![Stretch { partition: 0, offsets, is_backward, is_uncommitted: false }];

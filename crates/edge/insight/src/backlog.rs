@@ -40,9 +40,11 @@ pub struct Wanted {
 /// Lists them, the longest first.
 #[env::boxed]
 pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Backlog>> {
-    let (page, text) = (page(wanted.offset, wanted.limit)?, wanted.q.to_lowercase());
+    let page = page(wanted.offset, wanted.limit)?;
+    let text = wanted.q.to_lowercase();
     let is_known = wanted.kind.as_deref().is_none_or(|it| KINDS.contains(&it));
     Kind::Invalid.unless(is_known, format_args!("The kinds are {}.", KINDS.join(", ")))?;
+
     let (answers, survey) =
         tokio::join!(ask_all(agent, &Ask::Readers), agent.gateway().surveyor().survey());
     let parts = answers
@@ -55,6 +57,7 @@ pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Backlog>> {
             && (text.is_empty() || it.reader.to_lowercase().contains(&text))
             && need.is_met(agent, &it.reader, it.topic.as_deref())
     });
+
     let open_letters = |topic: &String| {
         let topic = survey
             .image
@@ -62,6 +65,7 @@ pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Backlog>> {
             .filter(|_| agent.may(Action::Describe, Resource::topic(topic)))?;
         survey.topic(topic.id).open_letters
     };
+
     let mut all = Vec::from_iter(joined(shown.collect()).into_iter().map(|it| {
         Backlog {
             dead_letters: it
@@ -87,7 +91,8 @@ pub(crate) fn joined(mut parts: Vec<Reader>) -> Vec<Reader> {
     parts.dedup_by(|part, sum| {
         let is_same = name(part) == name(sum);
         if is_same {
-            let (part, sum) = (&part.backlog, &mut sum.backlog);
+            let part = &part.backlog;
+            let sum = &mut sum.backlog;
             (sum.waiting, sum.in_flight) =
                 (both(sum.waiting, part.waiting), both(sum.in_flight, part.in_flight));
             (sum.delayed, sum.consumers) =

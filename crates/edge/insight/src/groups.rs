@@ -28,7 +28,8 @@ type Subscription<'a> = (&'a Group, &'a Arc<str>, &'a [Position]);
 impl Groups {
     /// A user without rights can cause this call, so the cache limits the CPU time that it takes.
     async fn list(here: &Inspector) -> Arc<[Group]> {
-        let (remote, mut last) = (&here.remote, here.groups.lock().await);
+        let remote = &here.remote;
+        let mut last = here.groups.lock().await;
         let began = remote.router.now();
         if began >= last.1 {
             let (mut groups, _) = monitor::groups(remote.node(), &remote.drivers, true).await;
@@ -77,7 +78,8 @@ fn warning(group: &Group) -> Option<&'static str> {
 impl Inspect for Groups {
     fn readers<'a>(&'a self, here: &'a Inspector, _: bool) -> BoxFuture<'a, Vec<Reader>> {
         Box::pin(async move {
-            let (node, image) = (here.remote.node(), here.remote.node().image());
+            let node = here.remote.node();
+            let image = here.remote.node().image();
             let groups = Groups::list(here).await;
             let (queues, offsets): (Vec<_>, Vec<_>) =
                 subscriptions(&groups).partition(|it| is_share(it.0));
@@ -89,6 +91,7 @@ impl Inspect for Groups {
                         .collect(),
                 )
                 .await;
+
             let counting =
                 Vec::from_iter(queues.into_iter().map(|it| count_queues(here, &image, it)));
             let mut readers: Vec<_> = stream::iter(counting).buffered(AT_ONCE).collect().await;
@@ -136,7 +139,8 @@ impl Inspect for Groups {
 
     fn pending<'a>(&'a self, here: &'a Inspector, name: &'a str) -> BoxFuture<'a, Vec<Pending>> {
         Box::pin(async move {
-            let (node, image) = (here.remote.node(), here.remote.node().image());
+            let node = here.remote.node();
+            let image = here.remote.node().image();
             let groups = Groups::list(here).await;
             let own = subscriptions(&groups).filter(|it| *it.0.name == *name);
             let pending = |(group, topic, _): Subscription<'_>, (partition, offset)| {
@@ -209,6 +213,7 @@ fn reader(node: &Node, group: &Group, topic: Option<&str>) -> Reader {
         topic,
         Need::Group,
     );
+
     reader.backlog.consumers = Some(group.members);
     reader.backlog.warning = warning(group).map(str::to_owned);
     let own =
@@ -229,11 +234,13 @@ async fn count_queues(
         .filter_map(|it| Some(((topic.clone(), it.partition), (Offset(it.offset), it.lag?))));
     let counting = here.remote.drivers.queues.count_queues(&group.name, known.collect());
     let counts = timeout(LEADER_WAIT, counting).await.unwrap_or_default();
-    let (backlog, is_whole) = (&mut reader.backlog, counts.len() == at.len());
+    let backlog = &mut reader.backlog;
+    let is_whole = counts.len() == at.len();
     backlog.waiting = is_whole.then(|| counts.values().map(|it| it.ready + it.retrying).sum());
     backlog.in_flight = is_whole.then(|| counts.values().map(|it| it.held).sum());
     backlog.delayed = counts.values().map(|it| it.delayed).sum();
     backlog.estimated = counts.values().any(|it| it.is_estimate);
+
     let is_open = |number| {
         counts.get(&(topic.clone(), number)).is_some_and(|it| it.ready + it.retrying + it.held > 0)
     };
@@ -252,6 +259,7 @@ async fn standing(
         .filters
         .iter()
         .filter(|it| it.0 == *topic && !matches!(it.1.trim(), "" | "*"));
+
     for (_, text) in filters.take(FILTERS_MAX) {
         let separator = if standing.detail.is_empty() { "" } else { "; " };
         standing.detail = format!(
@@ -276,6 +284,7 @@ async fn standing_by_progress(
             ..standing
         };
     }
+
     let committed = at.iter().find(|it| it.partition == spot.partition.number).map(|it| it.offset);
     match (committed, spot.offset) {
         (_, None) => Standing::new(reader, State::Waiting, ""),

@@ -89,19 +89,29 @@ enum First {
 
 impl Inspector {
     pub(crate) fn new(gateway: &Gateway) -> Inspector {
-        let (protocols, groups, counted, finished, times) = Default::default();
-        let (remote, connections) = (gateway.remote().clone(), gateway.connections().clone());
-        Inspector { remote, connections, protocols, groups, counted, finished, times }
+        let remote = gateway.remote().clone();
+        let connections = gateway.connections().clone();
+        Inspector {
+            remote,
+            connections,
+            protocols: Default::default(),
+            groups: Default::default(),
+            counted: Default::default(),
+            finished: Default::default(),
+            times: Default::default(),
+        }
     }
 
     /// The readers of this node. `None` if it stops. The count goes on if the caller leaves.
     pub(crate) async fn readers(self: &Arc<Inspector>, all: bool) -> Option<Arc<[Reader]>> {
-        let (here, (done, counted)) = (self.clone(), oneshot::channel());
+        let here = self.clone();
+        let (done, counted) = oneshot::channel();
         self.remote.spawn(async move {
             let mut last = here.counted[usize::from(all)].lock().await;
             let began = here.remote.router.now();
             if began >= last.1 && !done.is_closed() {
-                let (readers, now) = (here.count(all).await, here.remote.router.now());
+                let readers = here.count(all).await;
+                let now = here.remote.router.now();
                 *last = (readers.into(), expiry(began, now));
                 if !all {
                     *here.finished.lock() = (last.0.clone(), now);
@@ -149,7 +159,8 @@ impl Inspector {
         &self,
         mut places: Vec<(PartitionId, i64)>,
     ) -> HashMap<(PartitionId, i64), Head> {
-        let (image, mut by_leader) = (self.remote.node().image(), BTreeMap::<_, Vec<_>>::new());
+        let image = self.remote.node().image();
+        let mut by_leader = BTreeMap::<_, Vec<_>>::new();
         places.sort_unstable();
         places.dedup();
         for place in places {
@@ -157,6 +168,7 @@ impl Inspector {
                 by_leader.entry(leader).or_default().push(place);
             }
         }
+
         let asking = by_leader.into_iter().map(|(leader, places)| async move {
             let ask = Ask::Heads(places.clone());
             match timeout(LEADER_WAIT, self.remote.router.at_node(leader, &ask)).await {
@@ -174,6 +186,7 @@ impl Inspector {
         let Some(offset) = spot.offset else {
             return Standing::in_queue(reader, Some((broker::queues::Standing::Ready, 0)));
         };
+
         let ask = Ask::InQueue(name.to_owned(), spot.partition, offset);
         let asking = async { self.remote.router.at_node(leader?, &ask).await.ok() };
         let told = timeout(LEADER_WAIT, asking).await.flatten();
@@ -209,13 +222,15 @@ impl Inspector {
 
     async fn head(&self, (id, offset): (PartitionId, i64)) -> Option<Head> {
         let partition = self.led(id)?;
-        let (from, end) = (Offset(offset).max(partition.log_start()), partition.high_watermark());
+        let from = Offset(offset).max(partition.log_start());
+        let end = partition.high_watermark();
         let mut head = Head {
             offsets: (end - from).max(0),
             timestamp: None,
             has_gaps: false,
             is_held_up: false,
         };
+
         if (partition.last_stable()..end).contains(&from) {
             let window = self
                 .remote
@@ -228,6 +243,7 @@ impl Inspector {
                 .is_some_and(|it| self.remote.now_ms().saturating_sub(it) >= TRANSACTION_AGE_MS);
             return Some(Head { timestamp, has_gaps: true, is_held_up, ..head });
         }
+
         let first =
             if from < end { Some(self.first(id, &partition, from..end).await?) } else { None };
         match first {
@@ -235,6 +251,7 @@ impl Inspector {
             Some(First::NoneBefore(offset)) if offset >= end => head.offsets = 0,
             _ => {}
         }
+
         head.has_gaps = head.offsets > 0
             && (partition.config().cleanup.compact
                 || partition.delays_delivery()
@@ -259,6 +276,7 @@ impl Inspector {
         if known.is_some() {
             return known;
         }
+
         let reading =
             self.remote.replicas.read_entries(partition, offsets.start, Isolation::Committed);
         let window = reading.await.ok()?;
@@ -270,6 +288,7 @@ impl Inspector {
         if times.len() >= TIMES_MAX {
             *times = HashMap::new();
         }
+
         times.insert(place, first);
         Some(first)
     }

@@ -127,20 +127,24 @@ impl Counts {
     /// `None` if a limit is reached.
     pub(crate) fn take(self: &Arc<Counts>, peer: SocketAddr) -> Option<Place> {
         let address = peer.ip();
-        let (Limits { total, of_address }, mut open) = ((self.limits)(address), self.open.lock());
+        let Limits { total, of_address } = (self.limits)(address);
+        let mut open = self.open.lock();
         let here = open.by_address.get(&address).copied().unwrap_or(0);
         let reached = [(open.total, total), (here, of_address)]
             .into_iter()
             .find(|(count, it)| *count >= it.0);
+
         if let Some((_, (_, limit))) = reached {
             broker::refusals::count(self.protocol, limit);
             open.refused += 1;
             if open.silent_until.is_none_or(Deadline::has_passed) {
                 tracing::warn!(%peer, limit, count = open.refused, "connection refused: limit reached");
-                (open.refused, open.silent_until) = (0, Some(Deadline::after(REFUSALS_PERIOD)));
+                open.refused = 0;
+                open.silent_until = Some(Deadline::after(REFUSALS_PERIOD));
             }
             return None;
         }
+
         open.by_address.insert(address, here + 1);
         open.total += 1;
         self.gauge.inspect(|it| _ = it.fetch_add(1, Relaxed));

@@ -29,7 +29,8 @@ pub struct Input {
 impl Input {
     /// Counts its memory for a user, from the next read on.
     pub fn charge_to(&mut self, payer: Payer) {
-        (self.grant, self.payer) = (None, payer);
+        self.grant = None;
+        self.payer = payer;
     }
 
     /// What has arrived, and is no frame yet.
@@ -75,17 +76,20 @@ impl Input {
         &mut self,
         context: &mut Context<'_>,
         budget: &Budget,
-        (requests, rest): (usize, usize),
+        requests: usize,
+        rest: usize,
     ) -> Poll<()> {
         let held = self.buffer.len() + requests;
         if held <= UNCOUNTED_BYTES {
             self.grant = None;
             return Poll::Ready(());
         }
+
         let whole = requests + rest;
         let grant =
             self.grant.get_or_insert_with(|| Box::new(budget.grant_for(self.payer.clone())));
         ready!(grant.poll_hold(context, held, whole));
+
         // It needs less than it has queued for.
         self.grant.take_if(|it| it.is_waiting());
         Poll::Ready(())

@@ -90,6 +90,7 @@ impl Output {
         if payload.len() <= COPIED_BYTES_MAX {
             return self.tail.extend_from_slice(payload);
         }
+
         self.seal();
         self.part_bytes += payload.len();
         self.shared_bytes += payload.len();
@@ -139,19 +140,25 @@ impl Output {
             if self.parts.is_empty() && self.tail_after <= saved {
                 self.seal();
             }
-            let (mut slices, mut count) = ([IoSlice::new(&[]); PARTS_MAX], 0);
+
+            let mut slices = [IoSlice::new(&[]); PARTS_MAX];
+            let mut count = 0;
             for (slice, part) in
                 slices.iter_mut().zip(self.parts.iter().take_while(|it| it.after <= saved))
             {
                 let len = part.bytes.len().min(room);
-                (*slice, count, room) = (IoSlice::new(&part.bytes[..len]), count + 1, room - len);
+                *slice = IoSlice::new(&part.bytes[..len]);
+                count += 1;
+                room -= len;
                 if room == 0 {
                     break;
                 }
             }
+
             if count == 0 {
                 break;
             }
+
             let written = match &slices[..count] {
                 [only] => ready!(Pin::new(&mut *stream).poll_write(context, only))?,
                 several => ready!(Pin::new(&mut *stream).poll_write_vectored(context, several))?,
@@ -159,11 +166,13 @@ impl Output {
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
+
             self.advance(written);
             if unit.is_none() {
                 self.handed = self.sent;
             }
         }
+
         if self.len() == 0 {
             (self.parts, self.tail) = Default::default();
         }
@@ -177,7 +186,8 @@ impl Output {
     ) -> Poll<io::Result<()>> {
         if self.needs_flush {
             ready!(Pin::new(stream).poll_flush(context))?;
-            (self.needs_flush, self.handed) = (false, self.sent);
+            self.needs_flush = false;
+            self.handed = self.sent;
         }
         Poll::Ready(Ok(()))
     }

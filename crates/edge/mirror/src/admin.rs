@@ -107,12 +107,14 @@ impl Operator {
     pub(crate) async fn list(&self, name: Option<&str>) -> Result<Vec<Status>> {
         self.agent.require(Action::Describe, Resource::CLUSTER)?;
         name.map(|it| self.find(it)).transpose()?;
-        let (image, mut all) = (self.mirrors.node().image(), Vec::new());
+        let image = self.mirrors.node().image();
+        let mut all = Vec::new();
         for name in Vec::from_iter(
             image.mirrors().map(|it| it.0).filter(|it| name.is_none_or(|name| name == *it)),
         ) {
             all.extend(self.mirrors.status(&image, name).await);
         }
+
         for status in &mut all {
             status.partitions.retain(|it| self.sees(&it.topic));
             if !self.agent.may(Action::DescribeConfigs, Resource::CLUSTER) {
@@ -136,6 +138,7 @@ impl Operator {
             if !matches!(change, MirrorChange::Create(..)) {
                 self.find(name)?;
             }
+
             let locks_subjects =
                 || self.find(name).is_ok_and(|it| it.choice.schemas && it.stage != Stage::Promoted);
             let had_locked = locks_subjects();
@@ -260,6 +263,7 @@ impl Operator {
                 !image.mirrored(name).any(|it| matches!(it.1.phase, Phase::Stopped(_))),
                 "Partitions have stopped; see 'walser mirror status'. Resume them, delete their topics here, or give --force.",
             )?;
+
             let without = |error: gateway::Error| {
                 unavailable(format_args!("{} Only --force works without it.", error.message))
             };
@@ -300,8 +304,10 @@ impl Operator {
     /// The choice of the promoted mirrors of a cluster, the rules that they have copied, and their topics.
     fn promoted(&self, cluster_id: &str) -> Result<(Choice, BTreeSet<Acl>, Vec<Reversal>)> {
         self.agent.require(Action::DescribeConfigs, Resource::CLUSTER)?;
-        let (image, mut choice, mut acls, mut topics) =
-            (self.mirrors.node().image(), Choice::default(), BTreeSet::new(), Vec::new());
+        let image = self.mirrors.node().image();
+        let mut choice = Choice::default();
+        let mut acls = BTreeSet::new();
+        let mut topics = Vec::new();
         for (name, mirror) in image
             .mirrors()
             .filter(|it| it.1.cluster_id == cluster_id && it.1.stage == Stage::Promoted)
@@ -312,6 +318,7 @@ impl Operator {
                 true => choice.excluded.clone_from(&mirror.choice.excluded),
                 false => choice.excluded.retain(|it| mirror.choice.excluded.contains(it)),
             }
+
             choice.groups.extend_from_slice(&mirror.choice.groups);
             acls.extend(
                 mirror
@@ -320,8 +327,8 @@ impl Operator {
                     .filter(|_| self.agent.may(Action::Describe, Resource::CLUSTER))
                     .cloned(),
             );
-            (choice.acls, choice.schemas) =
-                (choice.acls || mirror.choice.acls, choice.schemas || mirror.choice.schemas);
+            choice.acls = choice.acls || mirror.choice.acls;
+            choice.schemas = choice.schemas || mirror.choice.schemas;
             topics.extend(
                 image.topics_of_mirror(name).filter(|it| self.sees(&it.name)).filter_map(|topic| {
                     // A mark is about this copy, and not about the log of the former source.
@@ -341,6 +348,7 @@ impl Operator {
                 }),
             );
         }
+
         Kind::NotFound.unless(
             !topics.is_empty(),
             "The other cluster has no promoted mirror of this one. Run this at the former source.",
@@ -361,15 +369,19 @@ impl Operator {
             self.find(name).is_err(),
             format_args!("There is a mirror '{name}' already. If it is promoted, remove it with 'walser mirror delete'."),
         )?;
-        let (other, image) = (self.connect(&source).await?, self.mirrors.node().image());
+
+        let other = self.connect(&source).await?;
+        let image = self.mirrors.node().image();
         let connection = other.cluster.any().await?;
         Kind::Invalid.unless(
             connection.versions().feature(wire::WALSER).is_some(),
             "Run this at the former source, with a file that names the promoted cluster. Both have to be Walser.",
         )?;
+
         let request = MirrorRequest::Promoted(image.cluster_id().to_owned());
         let (choice, mut acls, mut reversals): (Choice, BTreeSet<Acl>, Vec<Reversal>) =
             admin::read(&connection.ask_node(request.encode(), SOURCE_WAIT).await?)?;
+
         // The rules that the other cluster has copied go here if they have gone there.
         acls.retain(|it| choice.acls && rules::is_copied(it));
         // A topic that is gone here is copied anew.
@@ -386,6 +398,7 @@ impl Operator {
                 }
             }));
         }
+
         if is_meant {
             let mirror = Mirror {
                 source,

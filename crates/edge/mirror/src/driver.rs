@@ -9,7 +9,8 @@ use crate::mirrors::Mirrors;
 use crate::{copying, following};
 
 pub(crate) async fn run(mirrors: Arc<Mirrors>) {
-    let (mut applied, mut running) = (mirrors.node().applied.subscribe(), HashMap::new());
+    let mut applied = mirrors.node().applied.subscribe();
+    let mut running = HashMap::new();
     loop {
         let image = mirrors.node().image();
         // A mirror can be deleted and created again between two looks.
@@ -17,6 +18,7 @@ pub(crate) async fn run(mirrors: Arc<Mirrors>) {
             Vec::from_iter(image.mirrors().map(|(name, it)| (name.to_owned(), it.source.clone())));
         running.retain(|key, _| wanted.contains(key));
         mirrors.problems.lock().retain(|(name, _), _| image.mirror(name).is_some());
+
         for key in wanted {
             running.entry(key).or_insert_with_key(|(name, _)| {
                 let mut tasks = JoinSet::supervised(&mirrors.node().env.supervisor);
@@ -25,6 +27,7 @@ pub(crate) async fn run(mirrors: Arc<Mirrors>) {
                 tasks
             });
         }
+
         if applied.changed().await.is_err() {
             return;
         }

@@ -135,7 +135,9 @@ impl Planner {
         if self.producer.replace(producer) != Some(producer) {
             self.sequences.clear();
         }
-        let (mut verdicts, mut held_keys) = (Verdicts::default(), HashSet::new());
+
+        let mut verdicts = Verdicts::default();
+        let mut held_keys = HashSet::new();
         let mut batches = BTreeMap::<Place, (Batch, i64)>::new();
         for row in rows {
             let key = row.key.as_deref().map(|key| (&*row.topic, key));
@@ -146,6 +148,7 @@ impl Planner {
                 }
                 found => found.as_ref().map_err(|reason| Some(reason.clone())),
             };
+
             let topic = match topic {
                 Ok(topic) => topic,
                 Err(reason) => {
@@ -154,6 +157,7 @@ impl Planner {
                     continue;
                 }
             };
+
             let run = (row.number / KEYLESS_RUN).to_be_bytes();
             let hashed = row.key.as_deref().unwrap_or(&run);
             let place = (topic.name.clone(), partition_for_key(hashed, topic.partitions.len()));
@@ -171,6 +175,7 @@ impl Planner {
                 };
                 (batch, 0)
             });
+
             // Rows that are left out count too, so that no later one overtakes them.
             *bytes += row.bytes;
             if batch.rows.is_empty() || (batch.rows.len() < rows_max && *bytes <= ROUND_BYTES_MAX) {
@@ -188,11 +193,13 @@ impl Planner {
         (outcome, was_repeated): (Outcome, bool),
         verdicts: &mut Verdicts,
     ) {
-        let (place, last) = (batch.place(), batch.rows.last().copied().unwrap_or(0));
+        let place = batch.place();
+        let last = batch.rows.last().copied().unwrap_or(0);
         // That attempt may still arrive, and the broker would then take the next batch for a copy of it.
         if was_repeated && !matches!(outcome, Outcome::Stored) {
             self.producer = None;
         }
+
         match outcome {
             Outcome::Stored => {
                 verdicts.stored.extend(&batch.rows);

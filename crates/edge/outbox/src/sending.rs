@@ -93,8 +93,8 @@ impl<'a> Sender<'a> {
         rows: &[Row],
         mut is_repeated: bool,
     ) -> Result<(Outcome, bool), ClientError> {
-        let (env, place) =
-            (self.cluster.env(), TopicPartition::new(batch.topic.clone(), batch.partition));
+        let env = self.cluster.env();
+        let place = TopicPartition::new(batch.topic.clone(), batch.partition);
         let records = encode(batch, rows, Timestamp(env.clock.wall_ms()))?;
         let mut backoff = Backoff::new(env, PAUSES.0, PAUSES.1 / 4, BROKER_WAIT);
         let mut unknown_until = None;
@@ -104,6 +104,7 @@ impl<'a> Sender<'a> {
             else {
                 return Ok((Outcome::Stored, is_repeated));
             };
+
             self.cluster.forget_topic(&place.topic);
             let may_appear = is_unknown(&failure.error)
                 && !unknown_until
@@ -114,6 +115,7 @@ impl<'a> Sender<'a> {
             }
             is_repeated = true;
         };
+
         let reason = error.to_string();
         let is_forgotten = is_unknown(&error) || error.code() == Some(ErrorCode::UnknownProducerId);
         let is_blamed_by_policy =

@@ -89,7 +89,8 @@ impl Rest {
         match call {
             // Before version 8, Confluent's registry answers with the id alone.
             Call::Register { subject, submission, normalize } if answer["schema"].is_null() => {
-                let (subject, normalize) = (subject.clone(), *normalize);
+                let subject = subject.clone();
+                let normalize = *normalize;
                 let submission =
                     registry::Submission { id: None, version: None, ..submission.clone() };
                 let call = Call::LookUp { subject, submission, normalize, shown: Shown::Live };
@@ -115,17 +116,20 @@ impl Rest {
         let mut all = BTreeSet::new();
         loop {
             let more: Vec<T> = serde_json::from_value(page).map_err(|_| self.is_other())?;
-            let (before, is_full) = (all.len(), more.len() >= FULL_PAGE);
+            let before = all.len();
+            let is_full = more.len() >= FULL_PAGE;
             all.extend(more);
             if !is_full || all.len() == before {
                 return Ok(Ok(all));
             }
+
             if all.len() > LISTED_MAX {
                 let base = &self.base;
                 return Err(Failure::failed(format!(
                     "a list of {base} has over {LISTED_MAX} items"
                 )));
             }
+
             page = match self.exchange(&request.clone().with("offset", all.len())).await? {
                 Ok(page) => page,
                 Err(refusal) => return Ok(Err(refusal)),
@@ -147,6 +151,7 @@ impl Rest {
             let line = format!("the registry at {} does not answer: {cause}", self.base);
             Failure::new(Meaning::Unreachable, line)
         })?;
+
         match status {
             StatusCode::NO_CONTENT => Ok(Ok(Value::Null)),
             _ if status.is_success() => {
@@ -165,6 +170,7 @@ impl Rest {
             vec![("accept", "application/vnd.schemaregistry.v1+json, application/json")];
         headers.extend(request.body.as_ref().map(|_| ("content-type", MEDIA_TYPE)));
         headers.extend(self.authorization.as_ref().map(|it| ("authorization", it.expose_text())));
+
         let body = Bytes::from(request.body.as_ref().map(Value::to_string).unwrap_or_default());
         let mut idle = self.idle.lock().await;
         loop {
@@ -175,6 +181,7 @@ impl Rest {
                     .await
                     .ok_or("the connection timed out")??,
             };
+
             let response =
                 match connection.send(request.method.clone(), url, &headers, body.clone()).await {
                     // The server may have closed an idle connection.
@@ -188,7 +195,8 @@ impl Rest {
     }
 
     fn refusal(&self, status: StatusCode, body: &[u8]) -> Refusal {
-        let (base, option) = (&self.base, self.option);
+        let base = &self.base;
+        let option = self.option;
         let plain = Code(status.as_u16().into());
         match serde_json::from_slice::<Refusal>(body) {
             _ if status == StatusCode::UNAUTHORIZED => plain.because(match self.authorization {
@@ -243,6 +251,7 @@ fn authorization(
             secret(&access.password).map(|it| format!("{user}:{it}"))
         }
     };
+
     let pair = pair.ok_or_else(|| {
         let name = variable(option, "PASSWORD");
         Failure::usage(format!("the login at the registry needs a password; set {name}"))

@@ -25,13 +25,15 @@ fn answer(question: &Value) -> Result<Value, Box<dyn Error>> {
         let breaks = reader.breaks(writer, &mut Budget::default())?;
         answer["rules"] = breaks.iter().map(|it| it.rule).collect();
     }
+
     if let (Ok(writer), Some(payload)) = (&writer, question["payload"].as_str()) {
         let payload = STANDARD.decode(payload)?;
         let both = writer.row(&payload).and_then(|_| writer.decode(&payload));
         match both.and_then(|value| Ok((writer.encode(&value, None)?, value))) {
             Ok((encoded, value)) => {
                 answer["again"] = writer.decode(&encoded)?;
-                (answer["payload"], answer["value"]) = (STANDARD.encode(encoded).into(), value);
+                answer["payload"] = STANDARD.encode(encoded).into();
+                answer["value"] = value;
             }
             Err(misfit) => answer["misfit"] = misfit.to_string().into(),
         }

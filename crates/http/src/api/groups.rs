@@ -81,7 +81,8 @@ pub(crate) struct Listing {
 
 pub(crate) async fn list(call: Call, Query(listing): Query<Listing>) -> Result<Json<Page<Group>>> {
     let survey = call.gateway().surveyor().survey().await;
-    let (matches, mut groups) = (page::containing(&listing.q), Vec::new());
+    let matches = page::containing(&listing.q);
+    let mut groups = Vec::new();
     for group in survey
         .groups
         .iter()
@@ -93,6 +94,7 @@ pub(crate) async fn list(call: Call, Query(listing): Query<Listing>) -> Result<J
             groups.push((group, lag, topics));
         }
     }
+
     page::sort(
         &mut groups,
         listing.sort.as_deref(),
@@ -102,6 +104,7 @@ pub(crate) async fn list(call: Call, Query(listing): Query<Listing>) -> Result<J
             ("state", |a, b| a.0.state.cmp(&b.0.state)),
         ],
     )?;
+
     let page =
         Page::of(&survey, &groups, (listing.offset, listing.limit), |(group, lag, topics)| Group {
             name: group.name.clone(),
@@ -116,7 +119,8 @@ pub(crate) async fn list(call: Call, Query(listing): Query<Listing>) -> Result<J
 
 pub(crate) async fn show(call: Call, (): ()) -> Result<Json<GroupDetails>> {
     let (group, mut committed, sees_all) = call.agent.describe_group(call.name("group")).await?;
-    let (survey, image) = (call.gateway().surveyor().survey().await, call.gateway().image());
+    let survey = call.gateway().surveyor().survey().await;
+    let image = call.gateway().image();
     let owners: HashMap<_, _> = group
         .members
         .iter()
@@ -125,6 +129,7 @@ pub(crate) async fn show(call: Call, (): ()) -> Result<Json<GroupDetails>> {
     for &place in owners.keys() {
         committed.entry(place.clone()).or_default();
     }
+
     let offsets = committed.iter().map(|(place, &(committed, lag))| {
         let extent =
             image.topic(&place.topic).and_then(|it| survey.topic(it.id).extent(place.partition));
@@ -137,6 +142,7 @@ pub(crate) async fn show(call: Call, (): ()) -> Result<Json<GroupDetails>> {
             member: owners.get(place).map(|id| id.to_string()),
         }
     });
+
     let offsets: Vec<_> = offsets.collect();
     let members = group.members.iter().map(|member| {
         let seen = member.partitions.iter();
@@ -149,6 +155,7 @@ pub(crate) async fn show(call: Call, (): ()) -> Result<Json<GroupDetails>> {
             partitions,
         }
     });
+
     let coordinator = call.agent.coordinator_of(&group.id);
     Ok(Json(GroupDetails {
         members: members.collect(),

@@ -101,14 +101,18 @@ impl Search {
             reached: None,
             window: WINDOW_MIN,
         };
+
         let mut lanes: Vec<_> = ranges.into_iter().map(lane).collect();
         // The first window is read whatever the budget says.
         if let Some(first) = lanes.last_mut().filter(|_| self.is_backward) {
             first.window = 1;
         }
+
         let mut turns: BinaryHeap<_> = (0..lanes.len()).map(|at| (i64::MAX, at)).collect();
-        let (mut records, mut scanned, mut held, mut stopped) =
-            (Vec::new(), Scanned::default(), 0, None);
+        let mut records = Vec::new();
+        let mut scanned = Scanned::default();
+        let mut held = 0;
+        let mut stopped = None;
         let mut has_moved = false;
         while records.len() < self.limit
             && let Some((_, at)) = turns.pop()
@@ -122,6 +126,7 @@ impl Search {
                 if stopped.is_some() || lane.unread.is_empty() {
                     continue;
                 }
+
                 let wanted = self.limit - records.len();
                 held += match &self.indexed {
                     Some(term) => self.look_up(app, lane, term, &mut scanned).await?,
@@ -129,9 +134,11 @@ impl Search {
                 };
                 has_moved = true;
             }
+
             let time = lane.found.front().map(|it| it.timestamp).or(lane.reached);
             turns.push((time.map_or(i64::MAX, |it| if self.is_backward { it } else { !it }), at));
         }
+
         let rest: Vec<_> = lanes
             .iter()
             .map(|it| (it.partition, self.rest(it)))
@@ -168,22 +175,26 @@ impl Search {
         term: &Term,
         scanned: &mut Scanned,
     ) -> Result<usize> {
-        let (partition, count) = (lane.partition, lane.window.try_into().unwrap_or(usize::MAX));
+        let partition = lane.partition;
+        let count = lane.window.try_into().unwrap_or(usize::MAX);
         let unread = (partition, lane.unread.clone());
-        let mut page = self.source.look_up((term, count), unread, self.is_backward).await?;
+        let mut page = self.source.look_up(term, count, unread, self.is_backward).await?;
         lane.unread = match page.rest.pop() {
             Some(rest) => rest.offsets,
             None if self.is_backward => lane.unread.start..lane.unread.start,
             None => lane.unread.end..lane.unread.end,
         };
         lane.window = lane.window.saturating_mul(4);
+
         let Some(last) = page.messages.last() else { return Ok(0) };
         lane.reached = Some(last.timestamp);
         let filter = self.filter.clone();
         let filtering = app.work(move || {
             let mut window = Window::default();
             for stored in page.messages {
-                let (entry, offset, timestamp) = (stored.entry(), stored.offset, stored.timestamp);
+                let entry = stored.entry();
+                let offset = stored.offset;
+                let timestamp = stored.timestamp;
                 let records::Record { key, value, headers, .. } = entry.record();
                 let headers: Vec<_> = headers.take(HEADERS_MAX).collect();
                 let seen = Seen { partition, offset, timestamp, key, value, headers: &headers };
@@ -192,6 +203,7 @@ impl Search {
             }
             Ok(window)
         });
+
         let window = filtering.await?;
         scanned.records += window.records;
         scanned.bytes += window.bytes;
@@ -208,12 +220,15 @@ impl Search {
         may_give_up: bool,
         scanned: &mut Scanned,
     ) -> Result<usize> {
-        let (Range { start, end }, is_backward) = (lane.unread.clone(), self.is_backward);
+        let Range { start, end } = lane.unread.clone();
+        let is_backward = self.is_backward;
         let (start, end) = match is_backward {
             true => (start.max(end - lane.window), end),
             false => (start, end.min(start.saturating_add(lane.window))),
         };
-        let (mut window, mut next) = (Window::default(), start);
+
+        let mut window = Window::default();
+        let mut next = start;
         let mut fetch_bytes = i32::try_from(lane.window.min(1024) << 10).unwrap_or(i32::MAX);
         while next < end && (is_backward || !window.is_full) {
             if (may_give_up || next > start)
@@ -221,8 +236,9 @@ impl Search {
             {
                 break;
             }
-            let (mut chunk, filter) =
-                (self.source.read(lane.partition, next, fetch_bytes).await?, self.filter.clone());
+
+            let mut chunk = self.source.read(lane.partition, next, fetch_bytes).await?;
+            let filter = self.filter.clone();
             let until = self.until;
             let visiting = app.work(move || {
                 let turn = Deadline::after(TURN);
@@ -235,6 +251,7 @@ impl Search {
             (window, next) = visiting.await?;
             fetch_bytes = (fetch_bytes * 2).min(1 << 20);
         }
+
         scanned.bytes += window.bytes;
         if !is_backward {
             lane.unread.start = next;
@@ -245,6 +262,7 @@ impl Search {
             // The newest part of the window is unread, so none of it counts.
             return Ok(0);
         }
+
         scanned.records += window.records;
         lane.window = match window.bytes < WINDOW_BYTES && !window.is_full && !window.is_slow {
             true => lane.window.saturating_mul(4),
@@ -267,6 +285,7 @@ impl Window {
         // An empty record takes time too.
         self.bytes += seen.size().max(8);
         self.reached = self.reached.filter(|_| is_backward).or(Some(seen.timestamp));
+
         let Some(record) = filter.select(seen) else { return ControlFlow::Continue(()) };
         self.cost += record.cost();
         if !is_backward {
@@ -274,12 +293,14 @@ impl Window {
             self.is_full = self.found.len() >= wanted || self.cost > WINDOW_BYTES;
             return if self.is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
         }
+
         self.found.push_front(record);
         while (self.found.len() > wanted || (self.cost > WINDOW_BYTES && self.found.len() > 1))
             && let Some(oldest) = self.found.pop_back()
         {
-            (self.cost, self.reached, self.is_full) =
-                (self.cost - oldest.cost(), Some(oldest.timestamp), true);
+            self.cost -= oldest.cost();
+            self.reached = Some(oldest.timestamp);
+            self.is_full = true;
         }
         ControlFlow::Continue(())
     }

@@ -46,7 +46,8 @@ struct Balancer {
 
 /// Runs until the task is aborted. Has a timer only on the controller of a cluster.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
-    let (node, mut applied) = (cluster.node.clone(), cluster.node.applied.subscribe());
+    let node = cluster.node.clone();
+    let mut applied = cluster.node.applied.subscribe();
     let looked = (node.env.clock.monotonic(), 0);
     let mut balancer = Balancer {
         vetting: Vetting::new(cluster.replicas.clone()),
@@ -56,8 +57,10 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         uneven_since: None,
         is_round_due: false,
     };
+
     loop {
-        let (image, begun) = (node.image(), node.env.clock.monotonic());
+        let image = node.image();
+        let begun = node.env.clock.monotonic();
         balancer.note_nodes(&image);
         if image.controller() == Some(node.id) && image.is_upgraded() && !node.quorum.is_alone() {
             if !node.is_cut_off() {
@@ -103,7 +106,8 @@ impl Balancer {
 
     fn note_nodes(&mut self, image: &Image) {
         self.is_round_due |= self.cluster.dead().into_iter().any(|node| image.is_alive(node));
-        let (now, mut since) = (self.now(), self.cluster.down_since.lock());
+        let now = self.now();
+        let mut since = self.cluster.down_since.lock();
         let down = image.brokers().filter(|broker| broker.fenced).map(|broker| broker.id);
         *since = down.map(|node| (node, since.get(&node).copied().unwrap_or(now))).collect();
     }
@@ -117,8 +121,8 @@ impl Balancer {
     }
 
     async fn is_look_due(&mut self, image: &Image, may_begin: bool) -> bool {
-        let (age, dead_count) =
-            (self.now().saturating_sub(self.looked.0), self.cluster.dead().len());
+        let age = self.now().saturating_sub(self.looked.0);
+        let dead_count = self.cluster.dead().len();
         let has_died = std::mem::replace(&mut self.dead_count, dead_count) < dead_count;
         if self.vetting.has_news() || has_died || (may_begin && age >= COMPARED_EVERY) {
             return true;
@@ -126,6 +130,7 @@ impl Balancer {
         if age < FRUITLESS_FOR && image.version() == self.looked.1 {
             return false;
         }
+
         let full_percent = self.cluster.node.config().balance.full_percent;
         let is_full = |used: replicas::among_nodes::NodeUsage| {
             used.usage.disks.iter().any(|disk| disk.percent_with(0) >= full_percent)
@@ -136,8 +141,8 @@ impl Balancer {
     }
 
     async fn step(&mut self, image: &Image) {
-        let (state, is_enabled) =
-            (image.balancing(), self.cluster.node.config().balance.is_enabled);
+        let state = image.balancing();
+        let is_enabled = self.cluster.node.config().balance.is_enabled;
         if state.round == Some(Round::Due) && !is_enabled {
             self.steer(Steer::End).await;
             return;
@@ -145,10 +150,12 @@ impl Balancer {
         if self.is_round_due && self.steer(Steer::Begin(Round::Due)).await {
             self.is_round_due = false;
         }
+
         let may_begin = is_enabled && state.is_awake;
         if !self.is_look_due(image, may_begin).await {
             return;
         }
+
         let evening = if state.round.is_some() {
             Some(Tolerance::TIGHT)
         } else {
@@ -158,6 +165,7 @@ impl Balancer {
         else {
             return;
         };
+
         // A node that has not answered is asked again soon.
         let is_complete =
             image.brokers().all(|broker| broker.fenced || usage.contains_key(&broker.id));
@@ -168,6 +176,7 @@ impl Balancer {
         self.is_round_due |=
             self.uneven_since.is_some_and(|since| self.now() >= since + UNEVEN_FOR);
         plan.moves.retain(|it| state.round.is_some() || !is_for_evenness(it.reason));
+
         let is_even = plan.moves.is_empty()
             && plan.running.is_empty()
             && !plan.waits_for_node
@@ -178,6 +187,7 @@ impl Balancer {
                 || it.added().next().is_some()
                 || self.vetting.has_intact(it.topic, it.partition, &it.target)
         });
+
         let moves = plan.next_moves();
         if let Some(first) = moves.first() {
             let bytes: u64 = moves.iter().map(|it| it.bytes).sum();
@@ -186,6 +196,7 @@ impl Balancer {
         } else if is_even && state.round.is_some() && !state.is_paused {
             self.steer(Steer::End).await;
         }
+
         self.dismiss(&image).await;
         self.vetting.forget_unused();
     }
@@ -196,6 +207,7 @@ impl Balancer {
         let defaults = defaults(&node.config_at_start, node.id);
         let may_go = |id: &NodeId| !image.balancing().is_paused && may_leave(image, &defaults, *id);
         let mut leaving = Vec::from_iter(image.brokers().map(|broker| broker.id).filter(may_go));
+
         // This node last, because it stops then.
         leaving.sort_by_key(|id| *id == node.id);
         let is_staying = |id: &NodeId| image.service(*id) != Service::Leaving;

@@ -29,20 +29,25 @@ impl Accounts {
         if changes.is_empty() {
             return Ok(Vec::new());
         }
+
         if changes.iter().any(|it| matches!(it, Change::EndLogins(..)))
             && !self.node.image().knows(metadata::Level::CONTRACT)
         {
             let why = "Logins can be ended once all nodes of the cluster are upgraded.";
             return Ok(vec![Err(Invalid::Value(why.to_owned())); changes.len()]);
         }
+
         let is_import =
             |it: &Change| matches!(it, Change::SetCredential { hash: access::Hash::Imported, .. });
         if changes.iter().any(is_import) && !self.node.image().knows(metadata::Level::FRAMES) {
             let why = "Hashes can be imported once all nodes of the cluster are upgraded.";
             return Ok(vec![Err(Invalid::Value(why.to_owned())); changes.len()]);
         }
-        let (quorum, guard, caller) =
-            (self.node.quorum.clone(), self.guard.clone(), caller.clone());
+
+        let quorum = self.node.quorum.clone();
+        let guard = self.guard.clone();
+        let caller = caller.clone();
+
         // In a task of its own, so that a client cannot escape the audit log by leaving.
         let audited = env::spawn(async move {
             let outcome = match quorum.submit(Operation::ChangePolicy(changes.clone())).await {
@@ -76,13 +81,15 @@ impl Accounts {
     /// in which nobody could log in makes up a password, and returns it.
     #[env::boxed]
     pub async fn ensure_admin(&self) -> Result<Option<Secret>, QuorumUnavailable> {
-        let (config, policy) = (self.node.config(), self.guard.policy());
+        let config = self.node.config();
+        let policy = self.guard.policy();
         let listeners = &config.security.listeners;
         let has_passwords =
             listeners.iter().flat_map(|it| &it.mechanisms).any(|it| *it != Mechanism::OauthBearer);
         let Some(admin) = config.security.admin().filter(|_| has_passwords) else {
             return Ok(None);
         };
+
         let known = policy.users().get(admin);
         let is_stored = |it: &String| {
             it.strip_prefix("User:").is_some_and(|name| policy.users().contains_key(name))
@@ -101,6 +108,7 @@ impl Accounts {
             None if has_others || !config.cluster_join.is_empty() => return Ok(None),
             None => Secret::new(security::random_text(&self.node.env)),
         };
+
         let changes = Change::password(admin, password.expose_text(), self.node.env.random.id());
         let results = self
             .change_policy(&self.guard.anonymous(Ipv4Addr::UNSPECIFIED.into()), changes)

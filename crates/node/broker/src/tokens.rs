@@ -47,7 +47,9 @@ impl Accounts {
         if !renewers.iter().chain([&owner]).all(|it| it.starts_with("User:")) {
             return Err(TokenRefusal::NotUser);
         }
-        let (config, now_ms) = (self.node.config(), self.node.env.clock.wall_ms());
+
+        let config = self.node.config();
+        let now_ms = self.node.env.clock.wall_ms();
         let lifetime_ms =
             lifetime_ms.unwrap_or(i64::MAX).min(config.security.token_lifetime_ms_max);
         let token = Token {
@@ -59,6 +61,7 @@ impl Accounts {
             expires_ms: now_ms.saturating_add(lifetime_ms.min(config.security.token_lifetime_ms)),
             expires_ms_max: now_ms.saturating_add(lifetime_ms),
         };
+
         let policy = self.guard.policy();
         let expired = policy.tokens().values().filter(|it| it.expires_ms <= now_ms);
         let removals =
@@ -77,7 +80,8 @@ impl Accounts {
         period_ms: Option<i64>,
     ) -> Result<i64, TokenRefusal> {
         self.token_secret(caller, "")?;
-        let (policy, now_ms) = (self.newest_policy().await?, self.node.env.clock.wall_ms());
+        let policy = self.newest_policy().await?;
+        let now_ms = self.node.env.clock.wall_ms();
         let has_secret = |token: &&Token| {
             self.guard.token_secret(&token.id).is_some_and(|it| it.matches(secret))
         };
@@ -88,6 +92,7 @@ impl Accounts {
         if period_ms.is_some() && token.expires_ms <= now_ms {
             return Err(TokenRefusal::Expired);
         }
+
         let expires_ms = period_ms.map(|ms| now_ms.saturating_add(ms).min(token.expires_ms_max));
         let change = Change::SetTokenExpiry { id: token.id.clone(), expires_ms };
         self.change_policy(caller, vec![change]).await?.pop().transpose()?;
@@ -97,7 +102,8 @@ impl Accounts {
     /// The valid tokens that a caller may see. It gets the secrets of its own alone.
     pub fn tokens(&self, caller: &Caller) -> Result<Vec<(Token, Secret)>, TokenRefusal> {
         self.token_secret(caller, "")?;
-        let (policy, now_ms) = (self.guard.policy(), self.node.env.clock.wall_ms());
+        let policy = self.guard.policy();
+        let now_ms = self.node.env.clock.wall_ms();
         let may =
             |action, kind, name: &str| self.guard.permits(caller, action, Resource { kind, name });
         let valid = policy.tokens().values().filter(|it| now_ms < it.expires_ms);

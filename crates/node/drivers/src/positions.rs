@@ -63,6 +63,7 @@ pub(crate) async fn end_of_epoch(
     if let Some((_, end)) = partition.at_rest().filter(|(start, end)| start == end) {
         return Ok(end);
     }
+
     let partition = partition.clone();
     let search = move || {
         let log = partition.log()?;
@@ -80,7 +81,8 @@ pub(crate) async fn ends_of_epochs(
     replicas: &Replicas,
     epochs: &[Epoch],
 ) -> BTreeMap<Epoch, Offset> {
-    let (image, mut by_leader) = (replicas.node.image(), BTreeMap::<NodeId, Vec<Epoch>>::new());
+    let image = replicas.node.image();
+    let mut by_leader = BTreeMap::<NodeId, Vec<Epoch>>::new();
     for epoch in epochs {
         if let Some(leader) =
             image.topic_by_id(epoch.0).and_then(|it| it.partition(epoch.1)?.leader)
@@ -88,6 +90,7 @@ pub(crate) async fn ends_of_epochs(
             by_leader.entry(leader).or_default().push(*epoch);
         }
     }
+
     let asking = by_leader.into_iter().map(async |(leader, epochs)| {
         if leader == replicas.node.id {
             return ends_of_led_epochs(replicas, epochs).await;

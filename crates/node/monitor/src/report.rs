@@ -137,7 +137,8 @@ fn partitions(broker: &Broker) -> Report {
                 report.disks[at].used_bytes += bytes;
             }
             if replica.is_leader() {
-                let (start, end) = (replica.log_start().0, replica.high_watermark().0);
+                let start = replica.log_start().0;
+                let end = replica.high_watermark().0;
                 led.push((replica.id().index, Extent { start, end: end.max(start), bytes }));
             }
         }
@@ -145,6 +146,7 @@ fn partitions(broker: &Broker) -> Report {
             report.topics.push((topic.id, led));
         }
     }
+
     report.disks.extend(broker.log_dirs().offline().iter().map(|dir| Disk {
         path: dir.path.display().to_string(),
         error: Some(dir.reason.clone()),
@@ -168,14 +170,17 @@ fn disk(dir: &LogDir) -> Disk {
 /// The groups that this node coordinates, and whether some or their offsets are missing. Only share groups have a lag yet.
 #[env::boxed]
 pub async fn groups(node: &Node, drivers: &Drivers, has_interests: bool) -> (Vec<Group>, bool) {
-    let (image, until) = (node.image(), Deadline::after(GROUPS_WAIT));
+    let image = node.image();
+    let until = Deadline::after(GROUPS_WAIT);
     let listed = timeout(
         GROUPS_WAIT,
         drivers.groups.list(&ListFilter { has_interests, ..ListFilter::default() }),
     )
     .await
     .and_then(Result::ok);
-    let (mut groups, mut lacks_some) = (Vec::new(), listed.is_none());
+
+    let mut groups = Vec::new();
+    let mut lacks_some = listed.is_none();
     for group in listed.unwrap_or_default() {
         let wait = if until.has_passed() { Duration::ZERO } else { GROUP_WAIT };
         let topics = timeout(wait, positions(drivers, &image, &group)).await.flatten();
@@ -207,17 +212,20 @@ async fn positions(drivers: &Drivers, image: &Image, group: &ListedGroup) -> Opt
     if group.group_type.eq_ignore_ascii_case("share") {
         return Box::pin(queue_positions(drivers, image, &group.group_id)).await;
     }
+
     let all = FetchOffsets {
         group_id: group.group_id.to_string(),
         topics: None,
         require_stable: false,
         member: None,
     };
+
     let GroupReply::FetchOffsets(Ok(topics)) =
         drivers.groups.request(GroupRequest::FetchOffsets(all)).await
     else {
         return None;
     };
+
     let topics = topics.iter().map(|topic| {
         let positions = topic.partitions.iter().filter_map(|it| {
             Some(Position {

@@ -126,16 +126,19 @@ impl Survey {
         reports: Vec<(NodeId, Option<Report>)>,
         before: &Survey,
     ) -> Survey {
-        let (image, time_ms) = (broker.image(), broker.env().clock.wall_ms());
+        let image = broker.image();
+        let time_ms = broker.env().clock.wall_ms();
         let nodes = image.brokers().map(|node| (node.id, NodeFigures::default())).collect();
         let mut survey =
             Survey { taken, time_ms, image: image.clone(), nodes, ..Survey::default() };
+
         for (node, report) in reports {
             if report.as_ref().is_none_or(|it| it.lacks_groups) {
                 survey.missing.push(node.0);
             }
             survey.add_report(node, report.unwrap_or_default());
         }
+
         image.topics().for_each(|topic| survey.count_replicas(broker, topic));
         survey.add_up(before);
         survey.compute_lags();
@@ -230,7 +233,8 @@ impl Survey {
         self.rated = if window.is_some() { self.taken } else { before.rated };
         let mut total_growth = 0;
         for (id, figures) in &mut self.topics {
-            let (earlier, mut growth) = (before.topic(*id), 0);
+            let earlier = before.topic(*id);
+            let mut growth = 0;
             let is_new = before.time_ms > 0 && before.image.topic_by_id(*id).is_none();
             for (number, extent) in (0..).zip(&figures.partitions) {
                 let Some(extent) = extent else { continue };
@@ -239,6 +243,7 @@ impl Survey {
                 let old_end = earlier.extent(number).map(|it| it.end).or(is_new.then_some(0));
                 growth += old_end.map_or(0, |old| (extent.end - old).max(0));
             }
+
             figures.continue_from(earlier, growth, window);
             if self.image.topic_by_id(*id).is_some_and(|topic| !topic.internal) {
                 self.total.records += figures.records;

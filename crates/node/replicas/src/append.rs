@@ -40,6 +40,7 @@ pub fn append(
     };
     let origin = admission.map_or(Origin::Client, Origin::Transaction);
     let count = |appended: &Appended| partition.count_in(&appended.info);
+
     if partition.delays_delivery()
         && let Some(held) = hide_delayed(partition, batches)?
     {
@@ -52,10 +53,12 @@ pub fn append(
 #[cold]
 fn hide_delayed(partition: &Partition, batch: &[u8]) -> Result<Option<Vec<u8>>, AppendError> {
     let config = partition.config();
-    let (size, max) = (batch.len(), config.max_message_bytes);
+    let size = batch.len();
+    let max = config.max_message_bytes;
     if size > usize::try_from(max).unwrap_or(usize::MAX) {
         return Err(AppendError::BatchTooLarge { size, max });
     }
+
     let held = coordinators::delay::hold(batch, partition.now(), config.decompressed_bytes_max);
     held.map_err(|(index, refusal)| {
         let records = vec![RecordFault { index, message: refusal.to_string() }];
@@ -128,7 +131,8 @@ impl Acknowledgement {
     /// Why the wait is given up.
     #[must_use]
     pub fn too_late(&self) -> TooLate {
-        let (in_sync, needed) = (self.partition.in_sync_count(), self.partition.min_in_sync());
+        let in_sync = self.partition.in_sync_count();
+        let needed = self.partition.min_in_sync();
         if in_sync < needed { TooLate::NotEnoughReplicas } else { TooLate::TimedOut }
     }
 
@@ -140,6 +144,7 @@ impl Acknowledgement {
                 true => (Partition::outcome_here, partition.own_waiters()),
                 false => (Partition::outcome, partition.waiters()),
             };
+
         if let Some(outcome) = decide(partition, *offset, *epoch) {
             if outcome.is_ok() {
                 // The partition removed the entry when it moved the high watermark.
@@ -147,6 +152,7 @@ impl Acknowledgement {
             }
             return Poll::Ready(outcome);
         }
+
         // Registers before it checks again: tasks are woken when the log directory fails, the topic is
         // deleted or another broker leads.
         *place = waiters.register(*place, *offset, context.waker());

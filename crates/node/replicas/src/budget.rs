@@ -125,7 +125,10 @@ impl Budget {
             lines: Lines::default(),
             gates: Gates::default(),
         };
-        let (replies, pool, users) = (AtomicI64::new(0), Mutex::new(pool), Mutex::default());
+
+        let replies = AtomicI64::new(0);
+        let pool = Mutex::new(pool);
+        let users = Mutex::default();
         Budget(Arc::new(Shared { total, replies, pool, users, deliveries, outboxes }))
     }
 
@@ -238,7 +241,7 @@ impl Pool {
     fn first_served(&self) -> Option<Waker> {
         let mut heads = self.lines.heads().take(LINES_AHEAD_MAX).enumerate();
         heads.find_map(|(at, (payer, wish))| {
-            self.source(payer, (wish.whole, wish.whole), at == 0).map(|_| wish.waker.clone())
+            self.source(payer, wish.whole, wish.whole, at == 0).map(|_| wish.waker.clone())
         })
     }
 
@@ -249,7 +252,7 @@ impl Pool {
 
     /// Which part would provide `more` bytes. The reserve lends the `whole` rest of a frame or nothing, and only to the
     /// payer that `has_turn`. A request larger than the reserve may borrow when nobody else does.
-    fn source(&self, payer: &Payer, (more, whole): (i64, i64), has_turn: bool) -> Option<Source> {
+    fn source(&self, payer: &Payer, more: i64, whole: i64, has_turn: bool) -> Option<Source> {
         let free = self.free();
         if free >= more && payer.may_take(more, free) {
             Some(Source::Open)
@@ -274,13 +277,14 @@ impl Grant {
         if more <= 0 {
             return Poll::Ready(());
         }
+
         let whole = signed(whole.max(bytes)) - self.held();
         let Grant { budget, payer, open, lent, ticket } = self;
         let mut has_share = false;
         let held = budget.change(|pool, _| {
             let place = pool.lines.place_of(payer, *ticket);
             let more = if ticket.is_some() { whole } else { more };
-            match place.and_then(|has_turn| pool.source(payer, (more, whole), has_turn)) {
+            match place.and_then(|has_turn| pool.source(payer, more, whole, has_turn)) {
                 Some(Source::Open) => {
                     pool.open -= more;
                     *open += more;
@@ -299,6 +303,7 @@ impl Grant {
                     return Poll::Pending;
                 }
             }
+
             if let Some(ticket) = ticket.take() {
                 pool.lines.leave(payer, ticket, true);
             }
@@ -331,6 +336,7 @@ impl Grant {
         if more <= 0 {
             return true;
         }
+
         let total = self.budget.total();
         let mut pool = self.budget.0.pool.lock();
         // What others hold, or wait for, must not get a user refused.
@@ -341,6 +347,7 @@ impl Grant {
         if pool.open - more < room / part || has_line {
             return false;
         }
+
         pool.open -= more;
         self.payer.add_requests(more);
         drop(pool);
@@ -354,6 +361,7 @@ impl Grant {
         if surplus <= 0 {
             return;
         }
+
         let lent = surplus.min(self.lent);
         let open = surplus - lent;
         self.lent -= lent;
@@ -403,6 +411,7 @@ impl Tally {
         if self.ticket.is_none() && !self.budget.is_crowded() {
             return Poll::Ready(());
         }
+
         self.count(bytes);
         let Tally { budget, payer, bytes, ticket } = self;
         let free = budget.total() - budget.0.replies.load(Ordering::Relaxed);
@@ -410,6 +419,7 @@ impl Tally {
         if has_share && ticket.is_none() {
             payer.note_share();
         }
+
         budget.change(|pool, _| {
             let number = match ticket.take() {
                 Some(number) => {
@@ -418,12 +428,14 @@ impl Tally {
                 }
                 None => pool.ticket(),
             };
+
             let with = *bytes > 0 || has_share;
             let gate = if with { &mut pool.gates.with } else { &mut pool.gates.without };
             let is_first = gate.keys().next().is_none_or(|first| *first > number);
             if is_first && budget.has_room_for_replies(with) {
                 return Poll::Ready(());
             }
+
             gate.insert(number, context.waker().clone());
             *ticket = Some(number);
             Poll::Pending

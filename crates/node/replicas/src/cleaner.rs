@@ -75,9 +75,11 @@ pub fn start(cleaners: &Cleaners, replicas: &Arc<Replicas>) {
     if !config.log_cleaner_enable {
         return;
     }
+
     let supervisor = &replicas.node.env.supervisor;
     let start = |n: usize| {
-        let (shared, replicas) = (cleaners.shared.clone(), Arc::downgrade(replicas));
+        let shared = cleaners.shared.clone();
+        let replicas = Arc::downgrade(replicas);
         match supervisor.spawn_thread(format!("cleaner-{n}"), move || run(&shared, &replicas)) {
             Ok(thread) => Some(thread),
             Err(error) => {
@@ -97,6 +99,7 @@ fn run(shared: &Shared, replicas: &Weak<Replicas>) {
         let threads = u32::try_from(config.log_cleaner_threads.max(1)).unwrap_or(u32::MAX);
         let rate = config.log_cleaner_io_max_bytes_per_second / f64::from(threads);
         let mut round = Round::Nothing;
+
         // Log directories take turns, so that a busy disk does not hold up the others.
         for _ in &shared.cleaners {
             let turn = shared.turn.fetch_add(1, Ordering::Relaxed) % shared.cleaners.len();
@@ -108,6 +111,7 @@ fn run(shared: &Shared, replicas: &Weak<Replicas>) {
                 break;
             }
         }
+
         drop(replicas);
         let wait = match round {
             Round::Done(log, done) => {
@@ -149,11 +153,13 @@ impl Replicas {
         }
 
         // A restored reader may still be before a tombstone whose time is over.
-        let (topics, is_held) = (self.topics.topics(), self.node.config().remote.holds_retention);
+        let topics = self.topics.topics();
+        let is_held = self.node.config().remote.holds_retention;
         let compacted =
             topics.iter().filter(|it| it.config().log.cleanup.compact && (it.internal || !is_held));
         let of_topic = |topic: &Arc<crate::topic_table::Topic>| {
-            let (name, is_internal) = (topic.name.clone(), topic.internal);
+            let name = topic.name.clone();
+            let is_internal = topic.internal;
             topic.partitions().into_iter().filter_map(move |partition| {
                 if !Arc::ptr_eq(partition.storage(), storage) {
                     return None;

@@ -80,22 +80,27 @@ impl Window {
             Cow::Owned(section) => section.into(),
         };
         self.bytes += section.len();
-        let (mut records, mut position) = (batch.records(&section), 0);
+
+        let mut records = batch.records(&section);
+        let mut position = 0;
         while let Some(record) = records.next() {
-            let (record, end) = (record?, section.len() - records.rest().len());
+            let record = record?;
+            let end = section.len() - records.rest().len();
             let offset = batch.header.base_offset.plus(record.offset_delta.into());
             if self.entries.len() >= ENTRIES_MAX {
                 return Ok(());
             }
+
             if offset >= self.offsets.end {
-                let (timestamp, bytes) =
-                    (record.timestamp(&batch.header), section.slice(position..end));
+                let timestamp = record.timestamp(&batch.header);
+                let bytes = section.slice(position..end);
                 self.entries.push(Entry { offset, timestamp, bytes });
                 self.offsets.end = offset.next();
                 self.bytes += size_of::<Entry>();
             }
             position = end;
         }
+
         self.offsets.end = self.offsets.end.max(batch.header.next_offset());
         Ok(())
     }
@@ -134,7 +139,8 @@ impl Replicas {
     ) -> Result<Window, ReadRefusal> {
         let outcome = match window(&self.downloads, partition, from, isolation, Wait::Never) {
             Err(ReadRefusal::NotInMemory) => {
-                let (downloads, partition) = (self.downloads.clone(), partition.clone());
+                let downloads = self.downloads.clone();
+                let partition = partition.clone();
                 downloaded(&self.cold_reads, wait, move || {
                     window(&downloads, &partition, from, isolation, Wait::ForDisk)
                 })
@@ -164,12 +170,15 @@ impl Replicas {
             replica.storage().dir.examine_suspects(&log::FullSpeed);
             log.damages().into_iter().find(|it| (it.first..it.end).contains(&from))
         };
+
         let damage = self.cold_reads.run(examine).await.ok().flatten();
         if partition.report_damage() {
             return Err(ReadRefusal::Repairing);
         }
+
         let Some(damage) = damage.filter(|it| partition.is_lost(it)) else { return Ok(None) };
-        let (id, end) = (partition.id(), damage.end.min(partition.high_watermark()));
+        let id = partition.id();
+        let end = damage.end.min(partition.high_watermark());
         self.mended.passed.fetch_add((end - from).unsigned_abs(), Ordering::Relaxed);
         tracing::warn!(topic = %id.topic, partition = id.index, %from, %end, "a reader passes over damaged records");
         Ok(Some(Window { offsets: from..end, ..Window::default() }))
@@ -189,11 +198,13 @@ fn window(
         }
         other => other?,
     };
+
     fetched.aborted.sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.last));
     let mut window = Window::at(from);
     let Some(region) = fetched.slice.regions.first() else {
         return Ok(Window { offsets: from..fetched.slice.next.max(from), ..window });
     };
+
     let stored = load(region, wait)?;
     for batch in batches(&stored) {
         let added = match batch {
@@ -225,6 +236,7 @@ fn window(
             }
         }
     }
+
     window.bytes = window.bytes.max(stored.len());
     Ok(window)
 }

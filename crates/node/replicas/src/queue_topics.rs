@@ -83,12 +83,16 @@ impl Replicas {
         if partition.at_rest().is_some_and(|(start, end)| start == end) {
             return Ok(Vec::new());
         }
+
         let partition = partition.clone();
         let search = move || {
             let log = partition.log()?;
-            let (mut found, mut low, end) = (Vec::new(), log.log_start(), log.log_end());
+            let mut found = Vec::new();
+            let mut low = log.log_start();
+            let end = log.log_end();
             while low < end && log.epoch_of(low) < Some(epoch) {
-                let (earlier, mut high) = (log.epoch_of(low), end);
+                let earlier = log.epoch_of(low);
+                let mut high = end;
                 low = low.next();
                 while low < high {
                     let middle = low + (high - low) / 2;
@@ -100,6 +104,7 @@ impl Replicas {
                 }
                 found.push((earlier, low));
             }
+
             // Only an upper bound is known for the epochs in the bucket.
             if found.is_empty() && epoch > LeaderEpoch::ZERO && partition.log_start() < low {
                 let last = partition.remote().and_then(|it| it.last_epoch);
@@ -107,6 +112,7 @@ impl Replicas {
             }
             Ok(found)
         };
+
         self.cold_reads
             .run(search)
             .await

@@ -105,6 +105,7 @@ impl SchemaGate {
         if self.knows(topic, batches) {
             return Ok(());
         }
+
         if let Some(fault) = foreign_names::find(
             &self.node.config(),
             (&topic.name, topic.config().log.decompressed_bytes_max),
@@ -112,19 +113,23 @@ impl SchemaGate {
         ) {
             return Err(Barred::refused(fault));
         }
+
         for side in demanded(topic) {
             let subject = side.subject(&topic.name);
             // No answer helps a record without an id.
             if let Err((fault, false)) = check(topic, side, &self.known(&subject), batches) {
                 return Err(Barred::refused(fault));
             }
+
             let answer = self.registry.get().ok_or(Barred::Unknown)?(subject.clone()).await;
-            let (is_answered, now) = (answer.is_some(), self.node.env.clock.monotonic());
+            let is_answered = answer.is_some();
+            let now = self.node.env.clock.monotonic();
             let marks = answer.map_or_else(
                 || self.known(&subject).marks,
                 |it| Arc::new(it.into_iter().collect()),
             );
             let known = Known { marks, until: now + TRUST };
+
             {
                 let mut all = self.known.lock();
                 if all.len() == all.capacity() {
@@ -132,6 +137,7 @@ impl SchemaGate {
                 }
                 all.insert(subject, known.clone());
             }
+
             check(topic, side, &known, batches).map_err(|(fault, has_mark)| {
                 match has_mark && !is_answered {
                     true => Barred::Unknown,
@@ -154,6 +160,7 @@ fn check(
         (RecordFault { index: 0, message: format!("its schema cannot be checked: {cause}") }, false)
     };
     let bytes_max = topic.config().log.decompressed_bytes_max;
+
     // The log refuses a damaged batch, with an error that makes the producer send it again.
     for batch in batches(bytes).map_while(Result::ok).take_while(|it| it.check_crc().is_ok()) {
         let section = batch.uncompressed_records(bytes_max).map_err(|it| unreadable(&it))?;
@@ -164,7 +171,8 @@ fn check(
             if mark.is_none_or(|it| !known.marks.contains(&it)) {
                 let has = mark
                     .map_or_else(|| "no schema id".to_owned(), |it| format!("the schema id {it}"));
-                let (part, subject) = (side.name(), side.subject(&topic.name));
+                let part = side.name();
+                let subject = side.subject(&topic.name);
                 let message = format!(
                     "the record's {part} has {has}, and the topic demands one of the subject {subject}"
                 );

@@ -55,9 +55,11 @@ impl Scrub {
         if threads.is_empty() {
             return;
         }
+
         for thread in threads {
             thread.join();
         }
+
         for (shared, _) in
             self.directories.iter().zip(dirs).filter(|(_, dir)| dir.fenced().is_none())
         {
@@ -70,7 +72,8 @@ impl Scrub {
 pub fn start(scrub: &Scrub, replicas: &Arc<Replicas>) {
     let supervisor = &replicas.node.env.supervisor;
     let start = |(n, shared): (usize, &Arc<Shared>)| {
-        let (shared, weak) = (shared.clone(), Arc::downgrade(replicas));
+        let shared = shared.clone();
+        let weak = Arc::downgrade(replicas);
         match supervisor.spawn_thread(format!("scrub-{n}"), move || run(&shared, &weak, n)) {
             Ok(thread) => Some(thread),
             Err(error) => {
@@ -94,20 +97,24 @@ fn run(shared: &Shared, replicas: &Weak<Replicas>, directory: usize) {
 
 /// Checks some partitions of the pass if one is due. Returns how long to wait.
 fn step(shared: &Shared, replicas: &Replicas, storage: &Arc<Storage>) -> Duration {
-    let (config, dir) = (replicas.node.config(), &storage.dir);
+    let config = replicas.node.config();
+    let dir = &storage.dir;
     let pace =
         Throttle::new(&shared.stop, &replicas.node.env, dir, config.log_scrub_bytes_per_second);
     examine_suspects(shared, replicas, dir);
+
     let Some(interval) = config.log_scrub_interval_ms.map(Duration::from_millis) else {
         return LOOKS_EVERY;
     };
     if dir.fenced().is_some() {
         return LOOKS_EVERY;
     }
+
     let up = replicas.node.env.clock.monotonic().saturating_sub(shared.started);
     if up < BEGINS_AFTER.min(interval) || !shared.scrubber.wait(interval).is_zero() {
         return LOOKS_EVERY;
     }
+
     let topics = replicas.topics.topics();
     let all = topics.iter().flat_map(|topic| topic.partitions());
     let here = all.filter(|partition| Arc::ptr_eq(partition.storage(), storage));
@@ -117,6 +124,7 @@ fn step(shared: &Shared, replicas: &Replicas, storage: &Arc<Storage>) -> Duratio
         shared.scrubber.end();
         return LOOKS_EVERY;
     }
+
     for partition in chosen {
         let id = partition.id();
         match scrub(dir, &partition, &pace) {
@@ -167,6 +175,7 @@ fn scrub(
     if let Some(log) = partition.open_log() {
         return scrub(&log);
     }
+
     let id = partition.id();
     let resting = dir.resting(id.topic_id.0, id.index);
     if resting.is_some_and(|resting| resting.bytes == 0)
@@ -174,6 +183,7 @@ fn scrub(
     {
         return Ok(Scrubbed::default());
     }
+
     let log = partition.log()?;
     let end = log.log_end();
     let done = scrub(&log);

@@ -87,7 +87,9 @@ impl Replicas {
         if self.node.may_be_deposed() {
             return Err(PartitionError::NotLeader.into());
         }
-        let (image, id) = (self.node.image(), partition.id());
+
+        let image = self.node.image();
+        let id = partition.id();
         let safety = image
             .topic_by_id(id.topic_id)
             .and_then(|it| it.partition(id.index))
@@ -95,11 +97,13 @@ impl Replicas {
         let doubted = last.filter(|last| {
             is_old || safety.is_none_or(|it| it.may_be_cut_after(LeaderEpoch(last.epoch)))
         });
-        let (downloads, replica, clock) =
-            (self.downloads.clone(), partition.clone(), self.node.env.clock.clone());
+        let downloads = self.downloads.clone();
+        let replica = partition.clone();
+        let clock = self.node.env.clock.clone();
         let reading = downloaded(&self.cold_reads, BUCKET_WAIT, move || {
             let began = clock.monotonic();
-            let (stored, now) = (read(&downloads, &replica, from, doubted)?, clock.monotonic());
+            let stored = read(&downloads, &replica, from, doubted)?;
+            let now = clock.monotonic();
             let pause = replica.storage().dir.budget().pause_after(
                 stored.batches.len() as u64,
                 now.saturating_sub(began),
@@ -107,6 +111,7 @@ impl Replicas {
             );
             Ok((stored, pause))
         });
+
         let (stored, pause) = reading.await?;
         if !pause.is_zero() {
             env::clock::sleep(pause).await;
@@ -134,11 +139,14 @@ fn read(
             ..StoredBatches::default()
         });
     }
+
     let log = partition.log().map_err(|error| storage(&error))?;
     if !partition.knows_high_watermark() {
         return Err(PartitionError::EndUnknown.into());
     }
-    let (start, end) = (partition.log_start(), partition.high_watermark());
+
+    let start = partition.log_start();
+    let end = partition.high_watermark();
     let batches_at = |at: Offset, bytes_max| {
         let slice = match log.try_read(at..end, (bytes_max, true), Wait::ForDisk, true) {
             // The caller asks again, and hears of the new start.
@@ -157,6 +165,7 @@ fn read(
             .map_err(|error| storage(&error))?
             .unwrap_or_default())
     };
+
     // Two logs that have a batch with the same end, epoch and checksum are the same up to there.
     let is_last = |it: BatchHeader| (it.next_offset(), Some(LastBatch::of(&it))) == (from, doubted);
     let has_diverged = from > end
@@ -168,6 +177,7 @@ fn read(
     if has_diverged || from < start {
         return Ok(stored);
     }
+
     let batches = batches_at(from, READ_BYTES)?;
     // After the batches, because the cleaner may have run just before them.
     let may_be_cleaned = log.config().cleanup.compact && from < log.active_segment();

@@ -128,7 +128,8 @@ impl Tiers {
 
     /// The tiered partitions that this node leads.
     fn jobs(&self, notes: &mut HashMap<(PartitionId, u32), Notes>) -> Vec<Job> {
-        let (image, mut jobs) = (self.node().image(), Vec::new());
+        let image = self.node().image();
+        let mut jobs = Vec::new();
         for topic in
             self.replicas.topics.topics().iter().filter(|it| it.config().log.tiering.is_some())
         {
@@ -154,6 +155,7 @@ impl Tiers {
         for job in &mut *jobs {
             outcomes.push(self.measure(job).await);
         }
+
         // The image has the setting of a copy before this node's configuration does.
         self.node().catch_up().await;
         let may_write = self.may_write();
@@ -176,6 +178,7 @@ impl Tiers {
             }
             other => outcomes.push(other.map(drop)),
         }
+
         outcomes
             .into_iter()
             .filter_map(Result::err)
@@ -197,6 +200,7 @@ impl Tiers {
                 bucket.delete(&[marker_of(&id.to_string())]).await?;
             }
         }
+
         let Some(id) = node.image().bucket_folder() else { return Ok(None) };
         match bucket.get(&marker_of(&id.to_string()), MARKER_BYTES_MAX).await {
             Err(BucketError::Missing(marker)) => {
@@ -240,7 +244,9 @@ impl Tiers {
         previous: Option<&Remote>,
         remote: Remote,
     ) -> Result<(), Setback> {
-        let (of, generation, previous) = (job.led, job.generation, previous.map(|it| it.revision));
+        let of = job.led;
+        let generation = job.generation;
+        let previous = previous.map(|it| it.revision);
         submit(self.node(), Tier::Commit { of, generation, previous, remote: Box::new(remote) })
             .await
             .map_err(Setback::Passing)

@@ -31,7 +31,8 @@ impl Replicas {
 
     /// Keeps the metadata's lists of this node's ailing directories and damaged replicas true. A node that is alone has no timer.
     pub async fn watch_disks(self: Arc<Replicas>) {
-        let (mut applied, mut seen) = (self.node.applied.subscribe(), 0);
+        let mut applied = self.node.applied.subscribe();
+        let mut seen = 0;
         loop {
             let image = self.node.image();
             let is_well =
@@ -41,16 +42,19 @@ impl Replicas {
                 let _ = applied.changed().await;
                 continue;
             }
+
             let ailing = self.ailing();
             if ailing != image.ailing(self.node.id) {
                 self.report(Trouble::Ailing(ailing)).await;
             }
+
             let unrepaired = Vec::from_iter(
                 self.mended.unrepaired.lock().iter().copied().take(PARTITIONS_PER_OPERATION_MAX),
             );
             if unrepaired != image.damaged(self.node.id) {
                 self.report(Trouble::Unrepaired(unrepaired)).await;
             }
+
             if !self.log_dirs.offline().is_empty()
                 && std::mem::replace(&mut seen, image.version()) != image.version()
             {

@@ -90,8 +90,8 @@ impl AmqpAgent {
     /// The virtual hosts.
     #[must_use]
     pub fn hosts(&self) -> Vec<Arc<str>> {
-        let (image, sees_all) =
-            (self.gateway().image(), self.may(Action::Describe, Resource::CLUSTER));
+        let image = self.gateway().image();
+        let sees_all = self.may(Action::Describe, Resource::CLUSTER);
         image
             .topology()
             .hosts()
@@ -137,9 +137,10 @@ impl AmqpAgent {
     /// The exchanges of a virtual host, or of all.
     pub fn exchanges(&self, host: Option<&str>) -> Result<Vec<ExchangeDefinition>> {
         self.require_host(host)?;
-        let (image, is_shown) = (self.gateway().image(), |it: &Name| {
+        let image = self.gateway().image();
+        let is_shown = |it: &Name| {
             host.is_none_or(|host| *it.host == *host) && self.sees_exchange(&it.host, &it.local)
-        });
+        };
         Ok(image
             .topology()
             .exchanges()
@@ -181,6 +182,7 @@ impl AmqpAgent {
                 && (&**its, &**local) > after
                 && self.sees_queue(its, local)
         };
+
         let image = self.gateway().image();
         let shown = image
             .topology()
@@ -237,10 +239,12 @@ impl AmqpAgent {
         // A queue on the dead-letter topic of a group only reads it.
         let queue = queue
             .filter(|it| it.owns_topic || self.topics_of_dead_letters().contains(&*topic.name));
+
         // Without that topic, no queue has stored anything.
         let Some(queue) = queue.filter(|_| self.gateway().topic(SHARE_STATE_TOPIC).is_ok()) else {
             return Ok(consumed);
         };
+
         self.routing.open(&queue).await?;
         for partition in (0..).take(topic.partitions.len()) {
             let done = self.routing.remote.drivers.queues.done_offsets(&queue, partition).await?;
@@ -261,8 +265,9 @@ impl AmqpAgent {
         let is_step = |Queue { rules, .. }: &Queue| {
             are_final && rules.message_ttl_ms.is_some() && rules.dead_letter_exchange.is_some()
         };
-        let (image, mut exchanges, mut queues) =
-            (self.gateway().image(), BTreeSet::new(), BTreeSet::new());
+        let image = self.gateway().image();
+        let mut exchanges = BTreeSet::new();
+        let mut queues = BTreeSet::new();
         for Queue { declared, rules, .. } in
             image.topology().queues().map(|it| &**it).filter(|it| !is_step(it))
         {
@@ -274,6 +279,7 @@ impl AmqpAgent {
                 (None, _) => false,
             };
         }
+
         for binding in image
             .topology()
             .bindings()
@@ -283,6 +289,7 @@ impl AmqpAgent {
                 queues.insert((&binding.source.host, name));
             }
         }
+
         let shown = queues.into_iter().filter(|(host, name)| {
             image.topology().queue(host, name).is_some_and(|it| !is_step(it))
                 && self.sees_queue(host, name)

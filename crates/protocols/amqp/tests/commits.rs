@@ -59,11 +59,14 @@ impl Bench {
         ] {
             settings.set_flag(flag).unwrap();
         }
+
         let config = BrokerConfig::from_settings(settings).unwrap();
-        let (name, host) = ("PLAINTEXT".to_owned(), "127.0.0.1".to_owned());
+        let name = "PLAINTEXT".to_owned();
+        let host = "127.0.0.1".to_owned();
         let endpoint = Endpoint { name, host, port: 1, security: Security::Plaintext };
         let starting = Broker::open(sim.env(), config, vec![endpoint]).await.unwrap();
         let broker = starting.finish().await.unwrap();
+
         // A commit asks no Kafka front end.
         let pipes = client::Pipes(Arc::new(|| env::net::Stream::Simulated(tokio::io::duplex(1).0)));
         let gateway = Gateway::start(broker.clone(), pipes);
@@ -85,6 +88,7 @@ impl Bench {
         for message in messages {
             assert!(commit.add(message).await?);
         }
+
         let accept =
             |tag: &u64| Settlement { tags: *tag..=*tag, outcome: Outcome::Accept, only: None };
         Box::pin(commit.finish(&mut self.receiver, &Vec::from_iter(acks.iter().map(accept))))
@@ -122,7 +126,9 @@ fn a_power_cut_at_any_step_leaves_a_commit_whole_or_absent() {
             bench.commit(&QUEUES.map(message), &[]).await.unwrap();
             let order = bench.receiver.get("orders", false).await.unwrap().unwrap().0.tag;
             sim.disk.stop_at(step);
-            let (transfer, acks) = (TRANSFER.map(message), [order]);
+            let transfer = TRANSFER.map(message);
+            let acks = [order];
+
             let mut committing = pin!(bench.commit(&transfer, &acks));
             loop {
                 match timeout(PAUSE, &mut committing).await {
@@ -132,16 +138,19 @@ fn a_power_cut_at_any_step_leaves_a_commit_whole_or_absent() {
                 }
             }
         });
+
         let is_last = !sim.disk.stopped();
         sim.disk.crash(CrashLoss::Everything);
         sim.clock.advance(Duration::from_secs(5));
         let counts = live(&sim, async |mut bench| bench.counts().await);
         assert!(!is_answered || counts == [2, 2, 0], "step {step}: {counts:?}");
+
         seen.push(counts);
         if is_last {
             break;
         }
     }
+
     seen.sort_unstable();
     seen.dedup();
     // The last of these is the order that comes again although its transfer is stored.
@@ -262,15 +271,17 @@ fn clients_reach_no_transactional_id_of_a_gateway() {
 fn a_queue_is_not_empty_while_a_message_waits_behind_an_open_transaction() {
     live(&Sim::new(1), async |mut bench| {
         let agent = bench.connection.agent().clone();
-        let (gateway, flow) = (agent.gateway(), agent.flow());
-        let (transactor, topic) =
-            (Transactor::new(gateway.remote().router.clone()), gateway.topic("debits").unwrap());
+        let gateway = agent.gateway();
+        let flow = agent.flow();
+        let transactor = Transactor::new(gateway.remote().router.clone());
+        let topic = gateway.topic("debits").unwrap();
         let places = vec![(topic.name.clone(), 0)];
         let open = transactor.begin(&flow, places, Duration::from_secs(50)).await.unwrap();
         let mut batch = BatchBuilder::new(Codec::None);
         batch.push(Timestamp(gateway.env().clock.wall_ms()), None, Some(b"open"), &[]);
         open.append((&topic, 0), (batch.build().unwrap(), false), 0).await.unwrap();
         bench.commit(&[message("debits")], &[]).await.unwrap();
+
         let refusal = bench.connection.delete_queue("debits", false, true).await.unwrap_err();
         assert_eq!(refusal.kind, Kind::Conflict);
         let aborting = async {

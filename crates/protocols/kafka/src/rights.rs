@@ -52,10 +52,12 @@ impl Rights {
         (key, version): (ApiKey, i16),
         (address, client_id): (SocketAddr, Option<&Str>),
     ) -> Result<Option<Arc<Rights>>, String> {
-        let (guard, client_id) = (broker.guard(), client_id.cloned().unwrap_or_default());
+        let guard = broker.guard();
+        let client_id = client_id.cloned().unwrap_or_default();
         if guard.is_open() && NODE_CLIENT_IDS.iter().any(|it| client_id.starts_with(it)) {
             return Ok(None);
         }
+
         let peer = session.peer(broker).clone();
         session.is_changing_users = key == ApiKey::AlterUserScramCredentials;
         let is_login = matches!(key, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate);
@@ -75,6 +77,7 @@ impl Rights {
                 ));
             }
         };
+
         let began = (guard.has_quotas() && !is_login).then(|| broker.env().clock.monotonic());
         Ok(Some(Arc::new(Rights {
             peer,
@@ -255,11 +258,13 @@ impl Rights {
                 response.measure(self.version).map_or(0, |size| size.total()) as f64,
             );
         }
+
         if let (subjects, result) = &mut *self.changes.lock()
             && !subjects.is_empty()
         {
             *result = Some(ErrorCode::from_wire(response.first_error().unwrap_or(0)));
         }
+
         let pause = self.peer.pause_left();
         (self.amendment.get().is_some() || !pause.is_zero()).then(|| {
             let mut response = response.clone();

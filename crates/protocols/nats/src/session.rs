@@ -63,21 +63,22 @@ impl NatsAgent {
         )?;
         self.require_service()?;
         router.until_in_step().await;
+
         let who = Arc::new(Who {
             principal: self.caller().principal().into(),
             address: self.caller().address(),
         });
-        let (is_known, subscriptions, grants) = Default::default();
         let client = Arc::new(ClientState {
             id: router.next_id(),
             sink,
             who,
             caller: self.caller().clone(),
             has_echo,
-            is_known,
-            subscriptions,
-            grants,
+            is_known: Default::default(),
+            subscriptions: Default::default(),
+            grants: Default::default(),
         });
+
         let mut table = router.table.write();
         Kind::Unavailable.unless(!table.is_leaving, "The node stops.")?;
         table.clients.insert(client.id, client.clone());
@@ -101,22 +102,22 @@ impl Client {
 
     /// Publishes a message. Its subscribers are woken by [`Client::end_round`]. A request to the broker runs as a pause.
     pub fn publish(&mut self, message: Message<'_>) -> std::result::Result<Option<Pause>, Refusal> {
-        let (
-            Client { agent, client, round, published, backlog, .. },
-            Message { subject, reply, .. },
-        ) = (self, message);
+        let Client { agent, client, round, published, backlog, .. } = self;
+        let Message { subject, reply, .. } = message;
         let router = &agent.router;
         *published = (published.0 + 1, published.1 + message.size());
         if subject.starts_with(RESULTS) {
             router.answer_call(client.id, message, round);
             return Ok(None);
         }
+
         let checked = headers::checked(message.headers);
-        let (message, table) = (Message { headers: &checked, ..message }, router.table.read());
+        let message = Message { headers: &checked, ..message };
+        let table = router.table.read();
         let tell = |table: &Table, headers: &[u8], round: &mut Round| {
             let status = Message { subject: reply, headers, ..Message::default() };
             subjects::is_subject(reply)
-                .then(|| router.hand_to_client((table, client.id), status, |_| true, round));
+                .then(|| router.hand_to_client(table, client.id, status, |_| true, round));
         };
         let nobody = |table: &Table, round: &mut Round| tell(table, headers::NO_RESPONDERS, round);
         if !subjects::is_subject(subject) || !(reply.is_empty() || subjects::is_subject(reply)) {
@@ -127,15 +128,18 @@ impl Client {
             nobody(&table, round);
             return Ok(None);
         }
+
         // A worker that answers such a request would end a call of somebody else.
         if is_brokers(reply) || callbacks(&message).flatten().any(is_brokers) {
             return Err(Refusal::DeniedReply);
         }
+
         let service = table.services.of(subject);
         if !router.guard().is_open() {
             check(agent, client, &table, &message, service.is_some())
                 .inspect_err(|_| Dropped::Denied.count())?;
         }
+
         match service {
             None if subject.starts_with(OWN) => {
                 return Ok(Some(agent.take_request(message.owned())));
@@ -173,6 +177,7 @@ impl Client {
                     tell(&table, &headers::error(400, "A key has at most 256 bytes."), round);
                     return Ok(None);
                 };
+
                 client.is_known.fetch_or(options.per == Per::Session, Relaxed);
                 drop(table);
                 router.call(
@@ -196,10 +201,12 @@ impl Client {
         filter: &str,
         queue: Option<&str>,
     ) -> std::result::Result<Option<Pause>, Refusal> {
-        let (router, client) = (self.agent.router.clone(), self.client.clone());
+        let router = self.agent.router.clone();
+        let client = self.client.clone();
         if !subjects::is_filter(filter) {
             return Err(Refusal::Invalid);
         }
+
         let may_read = {
             let table = router.table.read();
             let would_work = queue.is_some()
@@ -215,12 +222,16 @@ impl Client {
         if queue.is_some_and(|it| self.agent.require(Action::Read, Resource::group(it)).is_err()) {
             return Err(Refusal::Denied);
         }
+
         broker::activity::note_filter(if subjects::inbox_of(filter).is_some() {
             "_INBOX"
         } else {
             filter
         });
-        let (delivered, most, filter) = (0.into(), u64::MAX.into(), Arc::<str>::from(filter));
+
+        let delivered = 0.into();
+        let most = u64::MAX.into();
+        let filter = Arc::<str>::from(filter);
         let size = 64 + sid.len() + filter.len() + queue.map_or(0, str::len);
         let share =
             router.table.read().bytes.take(self.agent.caller(), size, SUBSCRIPTIONS_BYTES_MAX);
@@ -234,6 +245,7 @@ impl Client {
             delivered,
             most,
         };
+
         match if may_read {
             router.subscribe(subscription, &mut self.round)
         } else {
@@ -242,6 +254,7 @@ impl Client {
             Err(Refusal::Denied) => return Err(deny(&self.agent, Action::Read, &filter)),
             outcome => outcome?,
         }
+
         self.has_changed = true;
         Ok((!router.are_feeds_placed(&filter))
             .then(|| async move { router.until_feeds_are_placed(&filter).await }.boxed()))
@@ -257,10 +270,8 @@ impl Client {
     pub fn flush(&mut self) -> Option<Pause> {
         let must_ask = std::mem::take(&mut self.has_changed)
             && self.agent.gateway().image().brokers().nth(1).is_some();
-        let (router, backlog) = (
-            must_ask.then(|| self.router().clone()),
-            self.backlog.clone().filter(|it| it.bytes() > 0),
-        );
+        let router = must_ask.then(|| self.router().clone());
+        let backlog = self.backlog.clone().filter(|it| it.bytes() > 0);
         (router.is_some() || backlog.is_some()).then(|| {
             let flushing = async move {
                 OptionFuture::from(router.as_ref().map(SubjectRouter::flush)).await;
@@ -278,11 +289,12 @@ impl Client {
 
     /// Wakes the subscribers of what it has published. It has to pause if they, the log or its quota cannot keep up.
     pub fn end_round(&mut self) -> Option<Pause> {
-        let (Round { is_crowded, bytes: delivered, .. }, (count, bytes)) =
-            (std::mem::take(&mut self.round), std::mem::take(&mut self.published));
+        let Round { is_crowded, bytes: delivered, .. } = std::mem::take(&mut self.round);
+        let (count, bytes) = std::mem::take(&mut self.published);
         if count == 0 {
             return None;
         }
+
         PUBLISHED.fetch_add(count, Relaxed);
         self.router().reap();
         let lacks_memory = self.router().budget.is_crowded();
@@ -292,6 +304,7 @@ impl Client {
         } else {
             Duration::ZERO
         });
+
         // A backlog outlives its connection, so a full disk could gather any number of them.
         let most = if lacks_memory { 0 } else { BACKLOG_BYTES_MAX };
         let backlog = self.backlog.as_ref().filter(|it| it.bytes() > most).cloned();
@@ -340,7 +353,8 @@ fn check(
     message: &Message<'_>,
     is_service: bool,
 ) -> std::result::Result<(), Refusal> {
-    let (Message { subject, reply, .. }, Who { principal, address }) = (*message, &*client.who);
+    let Message { subject, reply, .. } = *message;
+    let Who { principal, address } = &*client.who;
     let may_write = |subject: &str| {
         (subjects::inbox_of(subject).is_some() && client.is_granted(subject))
             || agent.gateway().guard().permits_subjects(
@@ -349,21 +363,25 @@ fn check(
                 (subject, table.services.topic_of(subject)),
             )
     };
+
     let is_own = subject.starts_with(OWN);
     if !is_own && !may_write(subject) {
         return Err(deny(agent, Action::Write, subject));
     }
+
     let may_name = |it: &str, is_for_broker: bool| match subjects::inbox_of(it) {
         Some(_) => !table.inboxes.is_foreign(it, &client.who) || client.is_granted(it),
         None => {
             it.is_empty() || !(is_for_broker || table.services.of(it).is_some()) || may_write(it)
         }
     };
+
     if may_name(reply, is_service || is_own)
         && callbacks(message).all(|it| it.is_some_and(|it| may_name(it, false)))
     {
         return Ok(());
     }
+
     deny(agent, Action::Write, reply);
     Err(Refusal::DeniedReply)
 }

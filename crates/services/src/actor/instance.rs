@@ -30,7 +30,8 @@ pub(super) struct Instance {
 impl Instance {
     pub(super) fn new(
         listing: Arc<Listing>,
-        (key, epoch): (&str, &str),
+        key: &str,
+        epoch: &str,
         first: &Owned,
         mailbox: mpsc::UnboundedReceiver<Box<Owned>>,
     ) -> Instance {
@@ -39,7 +40,9 @@ impl Instance {
             true => Some(pattern.replacen('*', key, 1)),
             false => (key == "-").then(|| pattern.clone()),
         };
-        let (bus, key, epoch) = (listing.bus.clone(), key.to_owned(), epoch.to_owned());
+        let bus = listing.bus.clone();
+        let key = key.to_owned();
+        let epoch = epoch.to_owned();
         let activation = Activation { bus, key, epoch, timers: Vec::new() };
         Instance { listing, activation, mailbox, own }
     }
@@ -58,6 +61,7 @@ impl Instance {
             _ = self.live(&mut active, create, first) => {}
         }
         self.mailbox.close();
+
         if let Some(actor) = active {
             let ending = async { actor.deactivate(&self.activation).await };
             let ending = chain::within(&[], self.own.as_deref(), Box::pin(ending));
@@ -110,6 +114,7 @@ impl Instance {
             };
             Ok((turn.end()?, payload))
         };
+
         let outcome = guarded(chain::within(&call.headers, self.own.as_deref(), handling)).await;
         let is_sound = outcome.is_ok();
         self.answer(call, began, outcome.flatten(), !is_sound).await;
@@ -133,11 +138,13 @@ impl Instance {
             if active.is_some() && !Box::pin(self.tick(active.as_mut()?)).await {
                 *active = None;
             }
+
             let now = self.activation.now();
             // After this, the host starts another instance. Only a call that is already here can still come.
             if active.is_none() || now >= idle {
                 self.mailbox.close();
             }
+
             let due = self.activation.timers.iter().map(|it| it.due).fold(idle, Ord::min);
             if let Some(call) = timeout(due.saturating_sub(now), self.mailbox.recv()).await {
                 return call;

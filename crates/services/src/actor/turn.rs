@@ -108,7 +108,8 @@ impl<'a, S: Serialize + DeserializeOwned + Default> Turn<'a, S> {
                 .map_err(|it| Failure::new(500, format!("The stored state is unreadable: {it}")))?,
             None => S::default(),
         };
-        let (before, caller) = (json::encode(&state)?, Caller::of(&activation.bus, call));
+        let before = json::encode(&state)?;
+        let caller = Caller::of(&activation.bus, call);
         Ok(Turn { state, activation, caller, before, reminders: BTreeMap::new(), is_last: false })
     }
 
@@ -124,6 +125,7 @@ impl<'a, S: Serialize + DeserializeOwned + Default> Turn<'a, S> {
             };
             block = block.with(headers::SET_STATE, text);
         }
+
         for (name, after) in &self.reminders {
             if name.is_empty() || name.contains(|it: char| it == ',' || it.is_whitespace()) {
                 return Err(Error::InvalidName(name.clone()).into());

@@ -80,9 +80,13 @@ impl Listing {
         });
         let mut endpoint =
             json!({ "name": self.name, "subject": self.filter, "queue_group": self.bus.group() });
+
         match verb {
             "PING" => return Some(reply),
-            "INFO" => (reply["description"], endpoint["metadata"]) = (json!(""), json!({})),
+            "INFO" => {
+                reply["description"] = json!("");
+                endpoint["metadata"] = json!({});
+            }
             "STATS" => {
                 let figures = self.figures.lock();
                 let busy_ns = u64::try_from(figures.busy.as_nanos()).unwrap_or(u64::MAX);
@@ -95,6 +99,7 @@ impl Listing {
             }
             _ => return None,
         }
+
         reply["endpoints"] = json!([endpoint]);
         Some(reply)
     }

@@ -20,7 +20,8 @@ async fn a_hub_does_not_pretend_to_be_protected() {
 
 #[tokio::test]
 async fn a_hub_replaces_only_the_socket_of_a_dead_process() {
-    let (path, disk) = (SocketPath::new(), Env::system().disk);
+    let path = SocketPath::new();
+    let disk = Env::system().disk;
     drop(std::os::unix::net::UnixListener::bind(&path.0).unwrap());
     let hub = Bus::listen(&path.address()).await.unwrap();
     assert_refused(Bus::listen(&path.address()).await, "in use");
@@ -46,6 +47,7 @@ async fn a_bus_reconnects_and_subscribes_again() {
     assert!(matches!(lost, Err(Error::Unknown(_))), "{lost:?}");
     assert_eq!(last_words.next().await.unwrap().value.len(), 900_000);
     assert_eq!(bus.with_timeout(ms(10)).publish("echo", &1).await, Err(Error::Disconnected));
+
     let hub = Bus::listen(&path.address()).await.unwrap();
     bus.flush().await.unwrap();
     assert_eq!(hub.request("echo", &7).await, Ok(7));

@@ -27,7 +27,8 @@ pub(super) struct Bound {
 }
 
 pub(super) async fn bind(env: &Env, config: &BrokerConfig) -> Result<Bound, StartError> {
-    let (http, mut bound) = (config.http(), Bound::default());
+    let http = config.http();
+    let mut bound = Bound::default();
     if !http.path_prefix.bytes().all(|it| it.is_ascii_alphanumeric() || b"/-_.".contains(&it)) {
         return Err(invalid(
             "http.path.prefix",
@@ -35,6 +36,7 @@ pub(super) async fn bind(env: &Env, config: &BrokerConfig) -> Result<Bound, Star
             "use letters, digits and / - _ .",
         ));
     }
+
     let is_origin =
         |text: &&String| text.split_once("://").is_some_and(|it| !it.1.contains(['/', '*']));
     if let Some(origin) = http.allowed_origins.iter().find(|it| !is_origin(it)) {
@@ -44,12 +46,14 @@ pub(super) async fn bind(env: &Env, config: &BrokerConfig) -> Result<Bound, Star
             "name each origin, such as https://app.example.com",
         ));
     }
+
     let beside = config.beside_kafka(Protocol::HTTP).map(|(listener, has_tls)| {
         vec![
             Listener { name: if has_tls { "HTTPS" } else { "HTTP" }.to_owned(), ..listener }
                 .to_string(),
         ]
     });
+
     for text in beside.as_ref().unwrap_or(&http.listeners) {
         let mut listener = parse(text, config)?;
         let (socket, address) =
@@ -70,15 +74,18 @@ pub(super) async fn bind(env: &Env, config: &BrokerConfig) -> Result<Bound, Star
                     ));
                 }
             };
+
         listener.port = address.port();
         if listener.is_every_address() {
             "localhost".clone_into(&mut listener.host);
         }
+
         bound.urls.push(format!(
             "{}{}/",
             listener.to_string().to_ascii_lowercase(),
             http.path_prefix
         ));
+
         let socket = listeners::proxy::behind(socket, &config.security);
         bound
             .sockets
@@ -96,10 +103,12 @@ fn parse(text: &str, config: &BrokerConfig) -> Result<Listener, StartError> {
     let Some(listener) = listener.filter(|it| ["HTTP", "HTTPS"].contains(&it.name.as_str())) else {
         return Err(invalid("http.listeners", text, "write HOST:PORT or https://HOST:PORT"));
     };
+
     let is_protected = listener.name == "HTTPS" && config.security.is_enforced;
     if listener.is_loopback() || is_protected || config.security.allows_insecure {
         return Ok(listener);
     }
+
     Err(invalid(
         "http.listeners",
         text,

@@ -31,14 +31,15 @@ pub(crate) async fn run(verb: AclVerb) -> Result<(), Failure> {
 }
 
 async fn add(args: &RuleArgs, allows: bool) -> Result<(), Failure> {
-    let (actions, mut acls) = (actions(args), Vec::new());
+    let actions = actions(args);
+    let mut acls = Vec::new();
     for (kind, name, is_prefix) in patterns(args)? {
         let name = name.as_str();
         if let Some((kind, name, is_prefix)) =
-            purge_pattern((kind, name, is_prefix)).filter(|_| args.no_purge)
+            purge_pattern(kind, name, is_prefix).filter(|_| args.no_purge)
         {
-            let (principal, host) =
-                (principal_of(&args.of.name), args.host.as_deref().unwrap_or(WILDCARD).to_owned());
+            let principal = principal_of(&args.of.name);
+            let host = args.host.as_deref().unwrap_or(WILDCARD).to_owned();
             acls.push(Acl {
                 kind,
                 name,
@@ -49,6 +50,7 @@ async fn add(args: &RuleArgs, allows: bool) -> Result<(), Failure> {
                 allows: false,
             });
         }
+
         let applying = actions
             .iter()
             .filter(|action| **action == Action::All || kind.actions().contains(action));
@@ -60,6 +62,7 @@ async fn add(args: &RuleArgs, allows: bool) -> Result<(), Failure> {
                 names.join(", ")
             )));
         }
+
         acls.extend(applying.map(|action| Acl {
             kind,
             name: name.to_owned(),
@@ -70,18 +73,22 @@ async fn add(args: &RuleArgs, allows: bool) -> Result<(), Failure> {
             allows,
         }));
     }
+
     if acls.is_empty() {
         return Err(Failure::usage(
             "name a resource with --topic, --group, --transactional-id, --mqtt, --subject, --notify, --schema, --queue, --exchange or --cluster",
         ));
     }
+
     Admin::new(&connect(&args.of.remote).await?).add_acls(&acls).await.map_err(advise)?;
     print(&acls, &args.of.remote, "added\n")
 }
 
 /// The pattern of a rule about purging the queues of some topics.
 fn purge_pattern(
-    (kind, name, is_prefix): (ResourceKind, &str, bool),
+    kind: ResourceKind,
+    name: &str,
+    is_prefix: bool,
 ) -> Option<(ResourceKind, String, bool)> {
     let (name, is_prefix) = if name == WILDCARD { ("", true) } else { (name, is_prefix) };
     (kind == ResourceKind::Topic && !name.contains(['@', ':']))
@@ -89,10 +96,11 @@ fn purge_pattern(
 }
 
 async fn remove(args: &RuleArgs) -> Result<(), Failure> {
-    let (actions, mut patterns) = (actions(args), patterns(args)?);
+    let actions = actions(args);
+    let mut patterns = patterns(args)?;
     if args.no_purge {
         let purges =
-            Vec::from_iter(patterns.iter().filter_map(|it| purge_pattern((it.0, &it.1, it.2))));
+            Vec::from_iter(patterns.iter().filter_map(|it| purge_pattern(it.0, &it.1, it.2)));
         if purges.is_empty() {
             return Err(Failure::usage("--no-purge needs --queue or --topic"));
         }
@@ -143,7 +151,8 @@ async fn list(args: &ListAclsArgs) -> Result<(), Failure> {
 async fn test(args: &TestAclArgs) -> Result<(), Failure> {
     let cluster = connect(&args.of.remote).await?;
     let admin = Admin::new(&cluster);
-    let (mut config, mut acls) = (BrokerConfig::default().security, Acls::default());
+    let mut config = BrokerConfig::default().security;
+    let mut acls = Acls::default();
     let mut rules = Settings::new();
     match admin.acls().await {
         Err(error) if error.code() == Some(ErrorCode::SecurityDisabled) => {}
@@ -155,6 +164,7 @@ async fn test(args: &TestAclArgs) -> Result<(), Failure> {
             let value = |name| {
                 settings.iter().find(|it| it.name == name).and_then(|it| it.value.as_deref())
             };
+
             for (name, value) in
                 ["mqtt.rules", "mqtt.topic"].into_iter().filter_map(|it| Some((it, value(it)?)))
             {
@@ -162,6 +172,7 @@ async fn test(args: &TestAclArgs) -> Result<(), Failure> {
                     .set(name, value, Source::DynamicBroker)
                     .map_err(|error| Failure::settings(&[error]))?;
             }
+
             config = SecurityConfig {
                 is_enforced: true,
                 super_users: value("super.users")
@@ -174,6 +185,7 @@ async fn test(args: &TestAclArgs) -> Result<(), Failure> {
             };
         }
     }
+
     let resource = args
         .resource
         .as_ref()
@@ -186,6 +198,7 @@ async fn test(args: &TestAclArgs) -> Result<(), Failure> {
             sources.iter().for_each(|source| acls.add_copy(source, &target));
         }
     }
+
     let address = args.host.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
     let principal = principal_of(&args.of.name);
     let decision = match resource.names() {
@@ -215,18 +228,20 @@ async fn test(args: &TestAclArgs) -> Result<(), Failure> {
             let (host, name) = text.split_once('/').ok_or_else(|| {
                 Failure::usage("write amqp:VHOST/NAME, or amqp:/NAME for the virtual host /")
             })?;
-            let (host, who) = (if host.is_empty() { "/" } else { host }, (&*principal, address));
+            let host = if host.is_empty() { "/" } else { host };
+            let who = (&*principal, address);
             let found = [topic_of, exchange_resource].map(|it| {
                 Decision::of(&config, &acls, who, args.action, Resource::topic(&it(host, name)))
             });
             let denial = found.iter().find(|it| matches!(it, Decision::Rule(rule) if !rule.allows));
             let pattern =
-                || acls.allowing_amqp(who, args.action, (&escaped_host(host), name)).cloned();
+                || acls.allowing_amqp(who, args.action, &escaped_host(host), name).cloned();
             let direct = denial.or(found.iter().find(|it| it.is_allowed())).cloned();
             direct.or_else(|| pattern().map(Decision::Rule)).unwrap_or(Decision::NoRule)
         }
         None => Decision::of(&config, &acls, (&principal, address), args.action, resource),
     };
+
     if decision == Decision::NoRule
         && !resource.name.contains(':')
         && acls.amqp_of(&principal).next().is_some()
@@ -235,6 +250,7 @@ async fn test(args: &TestAclArgs) -> Result<(), Failure> {
             "note: the user's patterns count only for AMQP and STOMP; test them with amqp:VHOST/NAME"
         );
     }
+
     let answer = if decision.is_allowed() { "yes" } else { "no" };
     let value = json!({"allowed": decision.is_allowed(), "reason": decision.to_string()});
     report(&args.of.remote, &value, &format!("{answer}: {decision}\n"))?;
@@ -274,6 +290,7 @@ fn patterns(args: &RuleArgs) -> Result<Vec<(ResourceKind, String, bool)>, Failur
             ))),
         }
     });
+
     let names = args.mqtt.iter().map(|it| match it.ends_with('*') {
         true => Err(Failure::usage(format!("'{it}' has no wildcard: those of MQTT are + and #"))),
         false => Ok((ResourceKind::Topic, format!("{NAMES}{it}"), false)),

@@ -58,8 +58,8 @@ pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
         AmqpVerb::Exchanges(args) => exchanges(args).await,
         AmqpVerb::Bindings(args) => bindings(args).await,
         AmqpVerb::Queue(QueueVerb::Declare(args)) => {
-            let (NameArgs { name, of }, arguments) =
-                (args.queue, args.arguments.into_iter().collect());
+            let NameArgs { name, of } = args.queue;
+            let arguments = args.arguments.into_iter().collect();
             let queue = QueueDefinition {
                 vhost: of.vhost,
                 name,
@@ -84,8 +84,8 @@ pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
             drop_messages(&of.remote, AmqpRequest::DeleteQueue(of.vhost, name), "deleted").await
         }
         AmqpVerb::Exchange(ExchangeVerb::Declare(args)) => {
-            let (NameArgs { name, of }, arguments) =
-                (args.exchange, args.arguments.into_iter().collect());
+            let NameArgs { name, of } = args.exchange;
+            let arguments = args.arguments.into_iter().collect();
             let exchange = ExchangeDefinition {
                 vhost: of.vhost,
                 name,
@@ -123,6 +123,7 @@ pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
             } else {
                 "nothing to change\n"
             };
+
             Ok(output::report(
                 host.remote.output,
                 &json!({ "added": is_new, "changed": is_changed }),
@@ -199,7 +200,8 @@ fn flags<const N: usize>(flags: [(&str, bool); N]) -> Value {
 async fn all_queues(
     ListQueuesArgs { prefix, of }: &ListQueuesArgs,
 ) -> Result<Vec<QueueView>, Failure> {
-    let (node, mut all) = (Node::reach(&of.remote).await?, Vec::<QueueView>::new());
+    let node = Node::reach(&of.remote).await?;
+    let mut all = Vec::<QueueView>::new();
     loop {
         let after = all
             .last()
@@ -240,6 +242,7 @@ async fn queues(args: &ListQueuesArgs) -> Result<(), Failure> {
             ("auto-delete", it.auto_delete),
             ("on-existing-topic", !owns_topic),
         ]);
+
         rows.push([
             json!(it.vhost),
             json!(it.name),
@@ -341,6 +344,7 @@ async fn policy(verb: PolicyVerb) -> Result<(), Failure> {
                 priority,
                 definition: keys.into_iter().collect(),
             };
+
             if let Ok(policy) = policy.policy() {
                 policy.unserved().for_each(|it| {
                     eprintln!("warning: the key {} has no effect", output::harmless(&it));
@@ -355,6 +359,7 @@ async fn policy(verb: PolicyVerb) -> Result<(), Failure> {
                     }
                 }
             }
+
             warn_of_limits(&of.remote, std::slice::from_ref(&policy)).await;
             if super::waiting::stops(dry_run) {
                 return Ok(());
@@ -373,6 +378,7 @@ async fn policy(verb: PolicyVerb) -> Result<(), Failure> {
                     Readers::all(&of.remote).await.filter(|it| covers(policy, it)).with_messages();
                 readers.warn("without the policy's dead-letter exchange, messages that expire or are rejected from now on are dropped in");
             }
+
             if super::waiting::stops(dry_run) {
                 return Ok(());
             }
@@ -448,8 +454,8 @@ async fn import(
     }
     warn_of_limits(&remote, &policies_in(&definitions, &vhost)).await;
 
-    let (node, rehearsal) =
-        (Node::reach(&remote).await?, AmqpRequest::Rehearse(definitions.clone(), vhost.clone()));
+    let node = Node::reach(&remote).await?;
+    let rehearsal = AmqpRequest::Rehearse(definitions.clone(), vhost.clone());
     // An older node has no dry run, and a user who may only declare gets none.
     let mut imported: Imported = match node.administer(rehearsal).await {
         Err(_) if !consent.dry_run => Imported::default(),

@@ -65,6 +65,7 @@ async fn status(remote: &Remote) -> Result<(), Failure> {
     for (prefix, topic) in node.administer::<Vec<(String, String)>>(MqttRequest::Rules).await? {
         rules.push([json!(format!("{prefix}#")), json!(topic)]);
     }
+
     let value = json!({
         "sessions": sessions, "connected": connected, "shared_subscriptions": shares,
         "retained": retained, "retained_bytes": retained_bytes, "rules": rules.json(),
@@ -72,6 +73,7 @@ async fn status(remote: &Remote) -> Result<(), Failure> {
     if node.administer_if_known(MqttRequest::IsServed).await? == Some(false) {
         eprintln!("this node has no listener for MQTT; start it with --protocols mqtt");
     }
+
     let size = output::size(retained_bytes as u64);
     let text = format!(
         "sessions   {sessions}, {connected} connected\nshares     {shares}\nretained   {retained}, {size}\n\n"
@@ -112,7 +114,8 @@ fn rows_of(sessions: &[Summary]) -> Rows {
 }
 
 async fn clients(args: &ListClientsArgs) -> Result<(), Failure> {
-    let (node, mut all) = (Node::reach(&args.remote).await?, Vec::<Summary>::new());
+    let node = Node::reach(&args.remote).await?;
+    let mut all = Vec::<Summary>::new();
     while all.len() <= args.max {
         let after = all.last().map(|it| it.client.to_string()).unwrap_or_default();
         let page: Vec<Summary> =
@@ -147,6 +150,7 @@ async fn describe(args: &ClientArgs) -> Result<(), Failure> {
             json!(it.id),
         ]);
     }
+
     let session = rows_of(&[summary]);
     let mut value = session.json()[0].take();
     value["subscriptions"] = subscriptions.json();
@@ -163,13 +167,15 @@ fn payload(kept: &Kept) -> Value {
 }
 
 async fn retained(args: &RetainedArgs) -> Result<(), Failure> {
-    let (node, mut all, mut resume) =
-        (Node::reach(&args.remote).await?, Vec::new(), Some(String::new()));
+    let node = Node::reach(&args.remote).await?;
+    let mut all = Vec::new();
+    let mut resume = Some(String::new());
     while let Some(after) = resume.filter(|_| all.len() <= args.max) {
         let page: Page = node.administer(MqttRequest::Retained(args.filter.clone(), after)).await?;
         all.extend(page.found);
         resume = page.resume;
     }
+
     let mut rows = Rows::new(&["name", "qos", "time", "payload"]);
     for it in first(&all, args.max) {
         rows.push([json!(it.message.name), json!(it.message.qos), time(it.timestamp), payload(it)]);
@@ -186,6 +192,7 @@ async fn tree(TreeArgs { prefix, remote }: &TreeArgs) -> Result<(), Failure> {
     };
     let (branches, has_more): (Vec<Branch>, bool) =
         Node::reach(remote).await?.administer(MqttRequest::Branches(prefix)).await?;
+
     let mut rows = Rows::new(&["name", "bytes", "payload"]);
     for Branch { path, kept } in branches {
         rows.push([
@@ -194,6 +201,7 @@ async fn tree(TreeArgs { prefix, remote }: &TreeArgs) -> Result<(), Failure> {
             json!(kept.map(|it| payload(&it.0))),
         ]);
     }
+
     if has_more {
         eprintln!("this level has more names; 'walser mqtt retained' lists them all");
     }

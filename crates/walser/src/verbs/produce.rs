@@ -41,6 +41,7 @@ pub(crate) async fn run(args: &ProduceArgs) -> Result<(), Failure> {
         let (records, bytes) = Box::pin(follow::run(args, file)).await?;
         return report(args, records, bytes, clock.monotonic().saturating_sub(began));
     }
+
     let mut signals = StopSignals::listen()?;
     let gives_up = async {
         signals.asked().await;
@@ -55,7 +56,8 @@ pub(crate) async fn run(args: &ProduceArgs) -> Result<(), Failure> {
 
 async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
-    let (clock, producer) = (&cluster.env().clock, producer(args, &cluster));
+    let clock = &cluster.env().clock;
+    let producer = producer(args, &cluster);
     let encoder = Box::pin(Encoder::new(args)).await?;
     let is_json = args.json || encoder.has_values();
     // Create the topic before the user types the first line.
@@ -79,6 +81,7 @@ async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
             () = signals.asked() => None,
         };
         let Some(chunk) = chunk else { break };
+
         let mut sending = Vec::with_capacity(chunk.lines.len());
         for line in chunk.lines {
             bytes += line.len() as u64 + 1;
@@ -89,6 +92,7 @@ async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
             if !is_json {
                 oddities.see(&line);
             }
+
             let record = match record(args, &encoder, line) {
                 Ok(record) => record,
                 Err(what) => {
@@ -97,6 +101,7 @@ async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
                     break;
                 }
             };
+
             match producer.send(record).await {
                 Ok(delivery) => sending.push(delivery),
                 Err(error) => {
@@ -105,9 +110,11 @@ async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
                 }
             }
         }
+
         if !is_json {
             oddities.blank = chunk.blank;
         }
+
         let unread = if chunk.is_unreadable { Problem::Reading } else { Problem::Input };
         problem = problem.or(chunk.failure.map(unread));
         // The counting task ends at the first failure, and so does sending.

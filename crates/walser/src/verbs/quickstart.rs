@@ -41,8 +41,9 @@ pub(crate) fn run(args: &QuickstartArgs) -> Result<(), Failure> {
     if args.nodes > 1 {
         return super::on_client_runtime(failover::run(args));
     }
-    let (mut dir, mut port) =
-        (args.data_dir.clone().unwrap_or(USUAL_DIR.into()), args.port.unwrap_or(USUAL_PORT));
+
+    let mut dir = args.data_dir.clone().unwrap_or(USUAL_DIR.into());
+    let mut port = args.port.unwrap_or(USUAL_PORT);
     // Only what the user has left open may change.
     loop {
         match alone(args, &dir, port)? {
@@ -67,7 +68,8 @@ fn alone(args: &QuickstartArgs, dir: &Path, port: u16) -> Result<Option<Failure>
     let env = Env::system();
     let began = env.clock.monotonic();
     let config = configuration(dir, port)?;
-    let (runtime, data) = (start::runtime(&config)?, config.log_dirs.clone());
+    let runtime = start::runtime(&config)?;
+    let data = config.log_dirs.clone();
     let mut signals = runtime.block_on(async { StopSignals::listen() })?;
     let mut is_stopped = false;
     let gives_up = async { is_stopped = timeout(CLUSTER_WAIT, signals.asked()).await.is_some() };
@@ -82,6 +84,7 @@ fn alone(args: &QuickstartArgs, dir: &Path, port: u16) -> Result<Option<Failure>
         }
         Err(error) => return Ok(Some(error.into())),
     };
+
     let shown = runtime.block_on(async {
         let took = env.clock.monotonic().saturating_sub(began);
         output::print(&format!(
@@ -106,7 +109,8 @@ fn alone(args: &QuickstartArgs, dir: &Path, port: u16) -> Result<Option<Failure>
             output::print(&protocols::examples(kafka, console, &start::served(&running)))?;
         }
 
-        let (walser, bootstrap) = (output::program(), start::bootstrap(&running));
+        let walser = output::program();
+        let bootstrap = start::bootstrap(&running);
         output::print(&format!(
             "\nThe broker keeps serving; Ctrl-C stops it. In another terminal:\n\
              \x20 {walser} topic create hello --if-not-exists{bootstrap}\n\
@@ -131,6 +135,7 @@ fn configuration(dir: &Path, port: u16) -> Result<BrokerConfig, Failure> {
     set("--data-dir", "log.dirs", &dir.to_string_lossy());
     set("--port", "listeners", &format!("PLAINTEXT://127.0.0.1:{port}"));
     set("quickstart", "protocols", protocols::SETTING);
+
     // The group has one member, which need not wait for others.
     set("quickstart", "group.initial.rebalance.delay.ms", "0");
     if !errors.is_empty() {
@@ -196,6 +201,7 @@ async fn send(cluster: &Cluster, run: u64, count: u64) -> Result<(), Failure> {
         let record = NewRecord::new(TOPIC, Bytes::copy_from_slice(text.as_bytes()))
             .with_key(format!("key-{}", number % 1000));
         let delivery = producer.send(record).await?;
+
         // Check every delivery, so that no failure goes unnoticed.
         last.push(delivery);
         if last.len() == 10_000 {
@@ -204,6 +210,7 @@ async fn send(cluster: &Cluster, run: u64, count: u64) -> Result<(), Failure> {
             }
         }
     }
+
     producer.flush().await?;
     for delivery in last {
         delivery.wait().await?;

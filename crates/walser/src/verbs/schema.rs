@@ -45,12 +45,14 @@ pub(crate) async fn run(verb: SchemaVerb) -> Result<(), Failure> {
 }
 
 async fn list(args: &ListArgs) -> Result<(), Failure> {
-    let (server, prefix) = (open(&args.target)?, args.prefix.clone().unwrap_or_default());
+    let server = open(&args.target)?;
+    let prefix = args.prefix.clone().unwrap_or_default();
     let subjects =
         |shown| server.get::<Vec<String>>(Call::Subjects { prefix: prefix.clone(), shown });
     let live = subjects(Shown::Live).await?;
     let mut names = if args.deleted { subjects(Shown::All).await? } else { live.clone() };
     names.sort();
+
     // Pages save calls. Not every registry has them, so what they leave out is fetched by itself.
     let summary = |it: &Version| (it.version, it.definition.id, it.definition.schema_type);
     let mut latest = BTreeMap::new();
@@ -61,21 +63,25 @@ async fn list(args: &ListArgs) -> Result<(), Failure> {
         let Ok(page) = server.call::<Vec<Version>>(call).await? else { break };
         latest.extend(page.iter().map(|it| (it.subject.clone(), summary(it))));
     }
+
     let live = std::collections::BTreeSet::from_iter(live);
     let mut rows = Rows::new(&["subject", "version", "id", "type", "state"]);
     for subject in names {
         let is_live = live.contains(&subject);
         let mut found = latest.remove(&subject);
         if found.is_none() && is_live {
-            let (subject, which) = (subject.clone(), Which::Latest);
+            let subject = subject.clone();
+            let which = Which::Latest;
             // A user may be allowed to see a subject's name, and not its schemas.
             let answer = server.call(Call::Version { subject, which, shown: Shown::Live }).await?;
             found = answer.ok().as_ref().map(summary);
         }
+
         let [version, id, format] =
             found.map(|it| [json!(it.0), json!(it.1), json!(it.2)]).unwrap_or_default();
         rows.push([json!(subject), version, id, format, state(!is_live)]);
     }
+
     if rows.is_empty() && args.target.remote.output == OutputFormat::Table {
         eprintln!("there are no such subjects; 'walser schema register SUBJECT FILE' adds one");
         return Ok(());
@@ -100,11 +106,13 @@ async fn show(args: &ShowArgs) -> Result<(), Failure> {
             (json!(found), found)
         }
     };
+
     if args.target.remote.output == OutputFormat::Table {
         for it in &definition.references {
             eprintln!("{}", harmless(&format!("uses {}={}:{}", it.name, it.subject, it.version)));
         }
     }
+
     let text = pretty(definition.schema_type, &definition.schema);
     Ok(output::report(args.target.remote.output, &value, &text)?)
 }
@@ -116,6 +124,7 @@ async fn versions(args: &VersionsArgs) -> Result<(), Failure> {
     if numbers.is_empty() {
         return Err(no_subject(&server, &args.subject).await);
     }
+
     let mut rows = Rows::new(&["version", "id", "type", "registered", "state", "references"]);
     for (number, is_deleted) in numbers {
         let found = version(&server, &args.subject, Some(Which::Number(number))).await?;
@@ -136,25 +145,30 @@ async fn versions(args: &VersionsArgs) -> Result<(), Failure> {
 async fn register(args: &RegisterArgs) -> Result<(), Failure> {
     let server = open(&args.target)?;
     let submission = file::submission(&server, &args.file, &args.how).await?;
-    let (subject, normalize) = (args.subject.clone(), args.how.normalize);
+    let subject = args.subject.clone();
+    let normalize = args.how.normalize;
     let it: Version = server.get(Call::Register { subject, submission, normalize }).await?;
-    let (subject, id) = (harmless(&it.subject), it.definition.id);
+    let subject = harmless(&it.subject);
+    let id = it.definition.id;
     let text = format!("the schema is version {} of {subject}, with id {id}\n", it.version);
     Ok(output::report(args.target.remote.output, &json!(it), &text)?)
 }
 
 async fn check(args: &CheckArgs) -> Result<(), Failure> {
     let server = open(&args.target)?;
-    let (subject, against) = (args.place.subject.clone(), args.place.version);
+    let subject = args.place.subject.clone();
+    let against = args.place.version;
     let submission = file::submission(&server, &args.file, &args.how).await?;
     let call = Call::Check { subject, submission, normalize: args.how.normalize, against };
     let verdict: Verdict = server.get(call).await?;
+
     // Any schema passes under a mistyped name.
     if verdict.is_compatible
         && server.numbers(&args.place.subject).await.is_ok_and(|it| it.values().all(|it| *it))
     {
         eprintln!("{} has no version to compare with", harmless(&args.place.subject));
     }
+
     let mut text = if verdict.is_compatible { "compatible\n" } else { "incompatible\n" }.to_owned();
     text.extend(verdict.messages.iter().map(|it| format!("  {}\n", harmless(it))));
     let printed = output::report(args.target.remote.output, &json!(verdict), &text);
@@ -165,21 +179,25 @@ async fn check(args: &CheckArgs) -> Result<(), Failure> {
 }
 
 async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
-    let (server, name) = (open(&args.target)?, &args.place.subject);
+    let server = open(&args.target)?;
+    let name = &args.place.subject;
     let mut doomed = server.numbers(name).await?;
     if doomed.is_empty() {
         return Err(no_subject(&server, name).await);
     }
+
     // The person agrees to a number, whatever is the latest by then.
     let only = match args.place.version {
         None => None,
         which => Some(version(&server, name, which).await?.version),
     };
     doomed.retain(|number, _| only.is_none_or(|only| only == *number));
+
     let has_live = doomed.values().any(|is_deleted| !is_deleted);
     if !has_live && !args.permanent {
         return Err(Failure::not_found("that is soft-deleted already; --permanent removes it"));
     }
+
     doomed.retain(|_, is_deleted| args.permanent || !*is_deleted);
     let listed = Vec::from_iter(doomed.keys().map(ToString::to_string)).join(", ");
     let noun = if doomed.len() == 1 { "version" } else { "versions" };
@@ -191,6 +209,7 @@ async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
     if !args.consent.yes && !args.consent.dry_run {
         eprintln!("this deletes {what} {effect}");
     }
+
     let is_agreed = has_consent(&args.consent, "delete?")?;
     // The API removes only what is soft-deleted.
     let steps = [has_live.then_some(false), args.permanent.then_some(true)];
@@ -202,6 +221,7 @@ async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
         };
         server.get::<Value>(call).await?;
     }
+
     let (key, verb) =
         if is_agreed { ("deleted", "deleted") } else { ("would_delete", "would delete") };
     let value =

@@ -29,7 +29,8 @@ fn clients_that_hold_the_whole_budget_between_them_all_finish() {
     std::thread::scope(|scope| {
         for _ in 0..count {
             scope.spawn(|| {
-                let (frame, mut peer) = (large(), target.connect());
+                let frame = large();
+                let mut peer = target.connect();
                 let (first, second) = frame.split_at(450_000);
                 assert!(peer.send(first));
                 // All have sent half of their request, together fourteen times the budget.
@@ -53,6 +54,7 @@ fn who_stops_in_the_middle_is_cut_and_the_others_go_on() {
     for holder in &mut holders {
         assert!(holder.send(&frame[..450_000]));
     }
+
     std::thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| {
@@ -65,6 +67,7 @@ fn who_stops_in_the_middle_is_cut_and_the_others_go_on() {
     for holder in &mut holders {
         holder.expect_closed("half a request that others waited for");
     }
+
     target.expect_peak(BOUND, "a budget of 1 MiB");
     target.expect_unharmed();
 }

@@ -78,7 +78,8 @@ fn numbers(bytes: &[u8], end: &[u8]) -> Vec<usize> {
 }
 
 fn fill(fleet: &Fleet, queue: &str, numbers: std::ops::Range<usize>) {
-    let (mut line, padding) = (Line::stomp(fleet, 1), "x".repeat(1_000));
+    let mut line = Line::stomp(fleet, 1);
+    let padding = "x".repeat(1_000);
     for number in numbers {
         line.send(format!("SEND\ndestination:/queue/{queue}\n\n{padding}[{number:04}]\0"));
     }
@@ -103,11 +104,13 @@ impl Consumer {
     }
 
     fn subscribe(&mut self, has_heartbeats: bool) {
-        let (queue, line) = (self.queue.clone(), &mut self.line);
+        let queue = self.queue.clone();
+        let line = &mut self.line;
         if self.way == Way::WebSocket {
             line.send("GET / HTTP/1.1\r\nhost: localhost\r\nconnection: upgrade\r\nupgrade: websocket\r\nsec-websocket-version: 13\r\nsec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n");
             line.expect("\r\n\r\n");
         }
+
         match self.way {
             Way::Stomp | Way::WebSocket => {
                 let period = if has_heartbeats { 2_000 } else { 0 };
@@ -251,6 +254,7 @@ fn a_stop_neither_loses_nor_doubles() {
     let [early, late] = ["early", "late"].map(|when| {
         each(ways, |way| Consumer::paused(&fleet, way, format!("{way:?}-{when}"), false))
     });
+
     // Some send a heartbeat and read while the node stops, and the others read after its end.
     let mut seen = std::thread::scope(|scope| {
         scope.spawn(|| fleet.stop(1));
@@ -260,6 +264,7 @@ fn a_stop_neither_loses_nor_doubles() {
             it.read()
         })
     });
+
     seen.extend(late.into_iter().map(Consumer::read));
     fleet.start(&[1]);
     let faults = each(seen, |it| judge(&fleet, it));

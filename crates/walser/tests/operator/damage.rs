@@ -45,10 +45,12 @@ fn flipped_bytes_on_all_nodes_are_repaired() {
         let file = disk().open(&segment(&fleet, node), OpenMode::Write).unwrap();
         file.write_all_at(&[IoSlice::new(&[intact[at] ^ 4])], at as u64).unwrap();
     }
+
     for node in 1..=3 {
         read_from(&fleet, node);
         assert_eq!(content(&fleet, node), intact, "node {node}");
     }
+
     assert!(fleet.problem(1, "repaired").is_some());
     assert!(fleet.get(2, "/metrics").contains("walser_damage_repaired_total 1"));
 }
@@ -93,10 +95,8 @@ fn a_lower_factor_keeps_an_intact_copy() {
 fn damage_on_all_replicas_does_not_make_other_damage_count_as_hopeless() {
     let (fleet, intact) = filled();
     let flip = |node: i32, batch: usize| {
-        let (at, file) = (
-            batch * intact.len() / 6 - 2,
-            disk().open(&segment(&fleet, node), OpenMode::Write).unwrap(),
-        );
+        let at = batch * intact.len() / 6 - 2;
+        let file = disk().open(&segment(&fleet, node), OpenMode::Write).unwrap();
         file.write_all_at(&[IoSlice::new(&[content(&fleet, node)[at] ^ 4])], at as u64).unwrap();
     };
     (1..=3).for_each(|node| flip(node, 1));

@@ -109,7 +109,8 @@ pub(crate) async fn http(
 ) -> (String, Arc<Mutex<Vec<Request>>>) {
     let (mut listener, address) = listen().await;
     let requests = Arc::new(Mutex::new(Vec::new()));
-    let (seen, script) = (requests.clone(), Arc::new(script));
+    let seen = requests.clone();
+    let script = Arc::new(script);
     let (last, mut ended) = tokio::sync::mpsc::unbounded_channel();
     env::spawn(async move {
         for connection in 0.. {
@@ -117,8 +118,10 @@ pub(crate) async fn http(
                 accepted = listener.accept() => accepted.unwrap().0,
                 _ = ended.recv() => return,
             };
-            let (seen, script, tls, last) =
-                (seen.clone(), script.clone(), tls.clone(), last.clone());
+            let seen = seen.clone();
+            let script = script.clone();
+            let tls = tls.clone();
+            let last = last.clone();
             env::spawn(async move {
                 let mut stream = BufStream::<Box<dyn Io>>::new(match tls {
                     Some(tls) => Box::new(tls.accept(stream).await.ok()?),
@@ -130,6 +133,7 @@ pub(crate) async fn http(
                     while !request.head.ends_with("\r\n\r\n") {
                         stream.read_line(&mut request.head).await.ok().filter(|read| *read > 0)?;
                     }
+
                     let len = request.header("content-length").parse().unwrap();
                     (&mut stream).take(len).read_to_string(&mut request.body).await.ok()?;
                     seen.lock().push(request);
@@ -137,6 +141,7 @@ pub(crate) async fn http(
                     if count == script.len() {
                         _ = last.send(());
                     }
+
                     match script.get(count - 1)?.as_str() {
                         CLOSE => return Some(()),
                         HANG => std::future::pending().await,

@@ -107,6 +107,7 @@ impl Ledger {
         else {
             return false;
         };
+
         let account = match self.users.get_mut(user) {
             Some(account) => account,
             None => self.users.entry(user.into()).or_default(),
@@ -126,6 +127,7 @@ impl Ledger {
             }
             _ => return false,
         }
+
         if account.is_empty() {
             self.users.remove(user);
         }
@@ -172,7 +174,7 @@ impl Ledger {
                     Scan::Cancel(which, number) => Ok(self.cancel_all(turn, range, &which, number)),
                     Scan::Users(limit) => Ok(self.list_users(turn.catalog, range, limit)),
                     Scan::Messages { filter, skip, limit } => {
-                        Ok(self.list_messages(range, filter, (skip, limit)))
+                        Ok(self.list_messages(range, filter, skip, limit))
                     }
                 }
             }
@@ -270,6 +272,7 @@ impl Ledger {
         if before == after {
             return;
         }
+
         let app = app_of(key);
         let of_app = match self.by_app.get_mut(app) {
             Some(figures) => figures,
@@ -279,6 +282,7 @@ impl Ledger {
             *figures += after;
             *figures -= before;
         }
+
         if of_app.users == 0 {
             self.by_app.remove(app);
         }
@@ -294,7 +298,8 @@ impl Ledger {
     }
 
     fn changes_since(&mut self, since: Option<Mark>) -> Reply {
-        let (changes, (life, end)) = (self.changes.get_or_insert_default(), self.mark);
+        let changes = self.changes.get_or_insert_default();
+        let (life, end) = self.mark;
         let count = since
             .filter(|it| it.0 == life)
             .and_then(|it| usize::try_from(end.checked_sub(it.1)?).ok());

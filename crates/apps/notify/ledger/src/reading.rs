@@ -57,6 +57,7 @@ impl Ledger {
             Reading::Before(position, _) => it.is_in_inbox() && it.time < position,
             Reading::After(position, _) => it.is_in_inbox() && it.time > position,
         }));
+
         slots.sort_by_key(|it| it.time);
         let count = slots.len();
         let (head, history) = match reading {
@@ -81,12 +82,13 @@ impl Ledger {
                 (None, Vec::new())
             }
         };
+
         let shown = |slot: &Slot| match reading {
             Reading::Standing => Message { values: Vec::new(), page: None, ..slot.message() },
             _ => slot.message(),
         };
-        let (has_more, messages) =
-            (slots.len() < count, slots.into_iter().map(|it| (it.id, shown(it))).collect());
+        let has_more = slots.len() < count;
+        let messages = slots.into_iter().map(|it| (it.id, shown(it))).collect();
         Ok(Reply::Account { head, history, messages, unread: account.unread(catalog), has_more })
     }
 
@@ -109,9 +111,11 @@ impl Ledger {
         &self,
         range: (&str, &str),
         filter: Option<Filter>,
-        (skip, limit): (usize, usize),
+        skip: usize,
+        limit: usize,
     ) -> Reply {
-        let (mut found, mut seen) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut seen = 0;
         let figures = self.by_app.get(range.0).copied().unwrap_or_default();
         let count = match filter {
             None => figures.waiting + figures.ended,
@@ -120,11 +124,13 @@ impl Ledger {
             Some(Filter::Retrying) => figures.open_deliveries,
             Some(_) => figures.ended,
         };
+
         for (key, account) in self.users_of(range).take_while(|_| count > 0) {
             let skip = if **key == *range.1 { skip } else { 0 };
             if seen >= STEP_MESSAGES_MAX {
                 return Reply::Messages(found, Some((key.to_string(), skip)));
             }
+
             seen += 1 + account.slots.len();
             for (at, slot) in account
                 .slots

@@ -32,8 +32,8 @@ fn ms(time: Duration) -> i64 {
 
 /// Ends all senders once their attempts have reported.
 pub(crate) async fn finish(client: &LedgerClient) {
-    let (closing, (closed, is_closed)) =
-        (client.is_closed.clone(), tokio::sync::oneshot::channel());
+    let closing = client.is_closed.clone();
+    let (closed, is_closed) = tokio::sync::oneshot::channel();
     // A writer that waits keeps new attempts from beginning, so it must outlast this call.
     client.remote.spawn(async move {
         *closing.write().await = true;
@@ -47,7 +47,8 @@ pub(crate) async fn patrol(client: Arc<LedgerClient>) {
     let mut quiet = 0;
     loop {
         sleep(PATROL.0).await;
-        let (mut stranded, mut full) = (BTreeMap::<String, usize>::new(), 0);
+        let mut stranded = BTreeMap::<String, usize>::new();
+        let mut full = 0;
         client.ledgers.look(|ledger, bytes_max| {
             full += usize::from(ledger.total().bytes >= bytes_max);
             for (channel, count) in
@@ -58,6 +59,7 @@ pub(crate) async fn patrol(client: Arc<LedgerClient>) {
         });
         crate::metrics::STRANDED.store(stranded.values().sum(), Relaxed);
         quiet = usize::saturating_sub(quiet, 1);
+
         if quiet == 0 && (full > 0 || !stranded.is_empty()) {
             quiet = PATROL.1;
             for (channel, count) in stranded {
@@ -79,10 +81,12 @@ pub(crate) async fn patrol(client: Arc<LedgerClient>) {
 
 pub(crate) async fn run(client: Arc<LedgerClient>, channel: Arc<Channel>) {
     let ledgers = &client.ledgers;
-    let (mut news, mut running) = (ledgers.news(), JoinSet::new());
+    let mut news = ledgers.news();
+    let mut running = JoinSet::new();
     loop {
         news.mark_unchanged();
-        let (now, mut next) = (client.remote.now_ms(), ledgers.next_attempts(&channel.name));
+        let now = client.remote.now_ms();
+        let mut next = ledgers.next_attempts(&channel.name);
         next.sort_unstable_by_key(|it| it.1);
         for (partition, _) in next.iter().filter(|it| it.1 <= now) {
             while running.try_join_next().is_some() {}
@@ -90,6 +94,7 @@ pub(crate) async fn run(client: Arc<LedgerClient>, channel: Arc<Channel>) {
             if **open {
                 return;
             }
+
             let terms = Terms {
                 channel: channel.name.clone(),
                 count: channel.parallel - running.len(),
@@ -101,17 +106,20 @@ pub(crate) async fn run(client: Arc<LedgerClient>, channel: Arc<Channel>) {
             if terms.count == 0 {
                 break;
             }
+
             let (parcels, is_recorded) = match ledgers.ask(*partition, Request::Take(terms)).await {
                 Ok(Ok(Reply::Parcels(parcels))) => (parcels, true),
                 Ok(Ok(Reply::Unconfirmed(parcels))) => (parcels, false),
                 _ => continue,
             };
+
             for parcel in parcels {
-                let (attempt, open) =
-                    (deliver(client.clone(), channel.clone(), parcel, is_recorded), open.clone());
+                let attempt = deliver(client.clone(), channel.clone(), parcel, is_recorded);
+                let open = open.clone();
                 running.spawn(attempt.map(|()| drop(open)));
             }
         }
+
         let wait = next.first().map_or(i64::MAX, |it| it.1 - now).clamp(WAIT_MS.0, WAIT_MS.1);
         let is_full = running.len() == channel.parallel;
         tokio::select! {
@@ -131,6 +139,7 @@ async fn deliver(
     else {
         return;
     };
+
     let retry = |not_before: Option<Duration>| match channel.retries.get(delivery.failures as usize)
     {
         // Up to a tenth more, so that the deliveries that failed together do not return together.
@@ -139,6 +148,7 @@ async fn deliver(
             .max(*pause + *pause / 1000 * (client.random() % 100) as u32))),
         None => Verdict::Failed,
     };
+
     let (verdict, result) = match notice_of(&client, &parcel) {
         _ if !is_recorded => (Verdict::Untried, String::new()),
         None => (retry(None), "This node does not know the template.".to_owned()),
@@ -157,6 +167,7 @@ async fn deliver(
             (verdict, outcome.result)
         }
     };
+
     let report = Report {
         id: parcel.id,
         channel: channel.name.clone(),
@@ -164,10 +175,11 @@ async fn deliver(
         verdict,
         result,
     };
+
     let number = client.random();
     // The partition may have another leader by now. Without the report, that would repeat the attempt or call it unknown.
     while let Err(failure) =
-        client.ask_as((parcel.app, &parcel.key), number, Ask::Report(report.clone())).await
+        client.ask_as(parcel.app, &parcel.key, number, Ask::Report(report.clone())).await
         && matches!(
             failure.error.kind,
             gateway::Kind::Unavailable | gateway::Kind::TimedOut | gateway::Kind::Busy
@@ -181,13 +193,15 @@ fn notice_of(
     client: &LedgerClient,
     Parcel { app, key, contact, id, message }: &Parcel,
 ) -> Option<Notice> {
-    let (catalog, user) = (client.catalog(), user_in(key));
+    let catalog = client.catalog();
+    let user = user_in(key);
     let (template, definition) = version_of(&catalog, message).ok()??;
     let app = catalog.app(&catalog.by_id(message.template)?.app).filter(|it| it.id == *app)?;
     let (State::Sent { position, .. }, shown) = (message.state, definition.render(&message.values))
     else {
         return None;
     };
+
     // So an operator can correct a wrong id for messages that exist.
     let latest = &*catalog.by_id(message.template)?.latest;
     let has_same_fields =

@@ -43,7 +43,9 @@ pub(crate) struct Hosted {
 
 impl Ledgers {
     pub(crate) fn new(node: Arc<Node>) -> Ledgers {
-        let (news, env, quorum) = (watch::Sender::new(()), node.env.clone(), node.quorum.clone());
+        let news = watch::Sender::new(());
+        let env = node.env.clone();
+        let quorum = node.quorum.clone();
         let coordinator = Coordinator::new(
             env,
             (node, news.clone()),
@@ -109,21 +111,25 @@ impl Hosted {
 
     fn step(
         &mut self,
-        (now, Timestamp(wall)): (Duration, Timestamp),
+        now: Duration,
+        Timestamp(wall): Timestamp,
         change: impl FnOnce(&mut Ledger, &mut Turn<'_>) -> Option<(Token, Answer)>,
     ) -> Step<Hosted> {
         let image = self.node.image();
         let mut turn = Turn::new(wall, image.catalog(), self.bytes_max());
         turn.doubt_ms = self.node.quorum.time_doubt_ms();
         turn.has_logins = self.node.config().security.is_enforced;
+
         let replies = Vec::from_iter(change(&mut self.ledger, &mut turn));
         let due =
             self.ledger.next_tick(&turn).map(|ms| now + Duration::from_millis(ms.unsigned_abs()));
+
         // A stream of requests must not push the next tick away.
         self.due = if replies.is_empty() { due } else { due.into_iter().chain(self.due).min() };
         if turn.has_news {
             self.news.send_replace(());
         }
+
         let records =
             turn.records.into_iter().map(|(key, value)| CoordinatorRecord { key, value }).collect();
         Step { records, transaction: None, replies, barrier: true, tasks: Vec::new() }
@@ -165,7 +171,7 @@ impl Machine for Hosted {
         token: Token,
         request: Request,
     ) -> Step<Self> {
-        self.step((now, wall), |ledger, turn| Some((token, Ok(ledger.take(turn, request)))))
+        self.step(now, wall, |ledger, turn| Some((token, Ok(ledger.take(turn, request)))))
     }
 
     fn deadline(&self) -> Option<Duration> {
@@ -173,7 +179,7 @@ impl Machine for Hosted {
     }
 
     fn run_timers(&mut self, now: Duration, wall: Timestamp) -> Step<Self> {
-        self.step((now, wall), |ledger, turn| {
+        self.step(now, wall, |ledger, turn| {
             ledger.tick(turn);
             None
         })

@@ -184,10 +184,12 @@ impl Chain {
                 files.push(file);
             }
         }
+
         files.sort_by_key(|file| file.first.sequence);
         let skip = files.partition_point(|file| file.first.sequence <= start).saturating_sub(1);
         files.drain(..skip);
         files.iter().for_each(|file| file.prefetch(0));
+
         let mut chain = Chain { files, start, next: start.max(1), ..Chain::default() };
         match journal_dir.parent() {
             Some(dir) if disk.threads_max() > 1 => {
@@ -195,6 +197,7 @@ impl Chain {
             }
             _ => chain.walk(directory, |_, _| {})?,
         }
+
         chain.damage.retain(|damage| damage.entries.1 >= start);
         Ok(chain)
     }
@@ -216,6 +219,7 @@ impl Chain {
             let find_owners = move || Owners::find(disk, dir, mentioned);
             let finder =
                 std::thread::Builder::new().name("replay".into()).spawn_scoped(scope, find_owners);
+
             // If the thread could not be started, this goes nowhere, and all owners are looked up
             // later.
             let walked = self.walk(directory, |key, topic| {
@@ -239,7 +243,8 @@ impl Chain {
     ) -> Result<(), LogError> {
         let mut expected = None;
         let mut bytes = Vec::new();
-        let (forgotten, defined) = (&mut self.forgotten, &mut self.defined);
+        let forgotten = &mut self.forgotten;
+        let defined = &mut self.defined;
         let mut see = |header: &Header, bytes: &[u8]| {
             let body = bytes.get(HEADER_LEN..).unwrap_or_default();
             for (at, record) in records(body).flatten().enumerate() {
@@ -258,12 +263,14 @@ impl Chain {
                 }
             }
         };
+
         for (number, file) in self.files.iter().enumerate() {
             let next_file_begins = self.files.get(number + 1).map(|file| file.first.sequence);
             let first = file.first.sequence;
             // The file with the first entry that is needed is missing, and with it everything
             // before `first`.
             let lost = (first > self.start).then_some(self.start.max(1));
+
             if let Some(expected) = expected.or(lost)
                 && expected != first
             {
@@ -275,6 +282,7 @@ impl Chain {
                     entries: (expected, first - 1),
                 });
             }
+
             let mut position = 0;
             let mut next = first;
             let mut life = file.first.life;
@@ -290,6 +298,7 @@ impl Chain {
                     true => file.entry_into(&mut bytes, position, directory, is_next)?,
                     false => file.header(position, directory, is_next)?,
                 };
+
                 match found {
                     Some(header) => {
                         if is_needed {
@@ -324,6 +333,7 @@ impl Chain {
             }
             expected = Some(next);
         }
+
         self.next = self.next.max(expected.unwrap_or(0));
         Ok(())
     }
@@ -347,12 +357,14 @@ impl Chain {
             // Somebody may want to examine the damage.
             return Ok(());
         }
+
         let mut ends: BTreeMap<&Path, u64> = BTreeMap::new();
         for found in &self.entries {
             if let Some(file) = self.files.get(found.file) {
                 ends.insert(&file.path, found.position + found.header.footprint());
             }
         }
+
         for path in ring::paths(disk, journal_dir)? {
             let failed = |error| LogError::io(&path, "shorten", error);
             let end = ends.get(&*path).copied().unwrap_or(0);
@@ -421,8 +433,11 @@ pub(crate) fn describe(
     let Some(first) = first else { return Ok(Vec::new()) };
     let prefetched = AtomicU64::new(0);
     let file = JournalFile { path: path.to_owned(), file, len, first, prefetched };
+
     let mut described = Vec::new();
-    let (mut position, mut next, mut life) = (0, first.sequence, first.life);
+    let mut position = 0;
+    let mut next = first.sequence;
+    let mut life = first.life;
     while position < len {
         let found = file.entry(position, first.directory, |header| header.sequence == next)?;
         if let Some((header, bytes)) = found {
@@ -433,13 +448,15 @@ pub(crate) fn describe(
             });
             described.push((position, Described::Entry(header.to_string(), all.collect())));
             position += header.footprint();
-            (next, life) = (next + 1, header.life);
+            next += 1;
+            life = header.life;
         } else if let Some(Later { at, header, is_proof: true }) =
             find_later(&file, position, next, life, first.directory)?
         {
             let what = format!("entries {next} to {} are not whole", header.sequence - 1);
             described.push((position, Described::Damage(what)));
-            (position, next) = (at, header.sequence);
+            position = at;
+            next = header.sequence;
         } else {
             break;
         }
@@ -461,10 +478,12 @@ fn check_owner(file: &JournalFile, directory: Uuid) -> Result<(), LogError> {
     if file.file.read_exact_at(&mut head, 0).is_err() {
         return Ok(());
     }
+
     let Some(header) = Header::parse(&head) else { return Ok(()) };
     let foreign = header.directory != directory && u64::from(header.len) <= file.len;
     if foreign && header.is_whole(&file.load(&header, 0)?) {
-        let (owner, ours) = (id_text(header.directory), id_text(directory));
+        let owner = id_text(header.directory);
+        let ours = id_text(directory);
         return Err(LogError::Damaged {
             path: file.path.clone(),
             position: 0,

@@ -156,6 +156,7 @@ impl Header {
             }
             at += part.len();
         };
+
         put(&MAGIC.to_be_bytes());
         put(&[0; 4]);
         put(&self.sequence.to_be_bytes());
@@ -163,6 +164,7 @@ impl Header {
         put(&self.len.to_be_bytes());
         put(&self.behind.to_be_bytes());
         put(self.directory.as_bytes());
+
         let covered = bytes.get(COVERED_FROM..).unwrap_or_default();
         let parts: Vec<&[u8]> = std::iter::once(covered).chain(body.iter().copied()).collect();
         let crc = records::crc::crc32c_parts(&parts);
@@ -178,8 +180,11 @@ impl Header {
         if from.u32()? != MAGIC {
             return None;
         }
+
         from.u32()?;
-        let (sequence, life, len) = (from.u64()?, from.u64()?, from.u32()?);
+        let sequence = from.u64()?;
+        let life = from.u64()?;
+        let len = from.u32()?;
         let behind = from.u32()?;
         let directory = Uuid::from_bytes(from.array()?);
         let fits = (HEADER_LEN..=ENTRY_MAX).contains(&usize::try_from(len).ok()?);
@@ -234,23 +239,28 @@ fn take_record<'a>(from: &mut Cursor<'a>) -> Option<Record<'a>> {
     let [kind] = from.array()?;
     Some(match kind {
         DEFINE => {
-            let (log, topic_id, partition) =
-                (from.u32()?, Uuid::from_bytes(from.array()?), from.i32()?);
+            let log = from.u32()?;
+            let topic_id = Uuid::from_bytes(from.array()?);
+            let partition = from.i32()?;
             let len = from.u16()?;
             let topic = std::str::from_utf8(from.take(usize::from(len))?).ok()?;
             Record::Define { log, topic_id, partition, topic }
         }
         WRITE => {
-            let (log, base, position) = (from.u32()?, Offset(from.i64()?), from.u32()?);
+            let log = from.u32()?;
+            let base = Offset(from.i64()?);
+            let position = from.u32()?;
             Record::Write { log, base, position, batches: from.sized()? }
         }
         FORGET => {
-            let (topic_id, partition) = (Uuid::from_bytes(from.array()?), from.i32()?);
+            let topic_id = Uuid::from_bytes(from.array()?);
+            let partition = from.i32()?;
             Record::Forget { topic_id, partition, below: Offset(from.i64()?) }
         }
         MARKS => {
             let log = from.u32()?;
-            let (log_start, recovery_point) = (Offset(from.i64()?), Offset(from.i64()?));
+            let log_start = Offset(from.i64()?);
+            let recovery_point = Offset(from.i64()?);
             let durable_end = Offset(from.i64()?);
             Record::Marks { log, marks: Marks { log_start, recovery_point, durable_end } }
         }

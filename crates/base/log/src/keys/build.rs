@@ -50,9 +50,10 @@ impl Log {
         if (headers.is_none() && !had_files) || self.check_open().is_err() {
             return Ok(false);
         }
+
         let mut progress = self.keys.progress.lock();
-        let (seen, now) =
-            ((self.log_end(), Arc::downgrade(&self.segments.load())), self.env.clock.monotonic());
+        let seen = (self.log_end(), Arc::downgrade(&self.segments.load()));
+        let now = self.env.clock.monotonic();
         let outcome = match headers {
             Some(_) if now < progress.retry_at => Ok(false),
             Some(headers) => self.fill_a_gap(headers, &mut progress, pace),
@@ -64,10 +65,12 @@ impl Log {
                 Ok(false)
             }
         };
+
         let outcome = self.remove_void_runs().and(outcome);
         if outcome.is_err() {
             progress.retry_at = now + RETRY_AFTER;
         }
+
         self.keys.has_files.store(headers.is_some(), Ordering::Release);
         *self.keys.seen.lock() = headers.filter(|_| !matches!(outcome, Ok(true))).map(|_| seen);
         outcome.or_else(|error| if self.is_closed() { Ok(false) } else { Err(error) })
@@ -85,18 +88,22 @@ impl Log {
         progress: &mut Progress,
         pace: &dyn Pace,
     ) -> Result<bool, LogError> {
-        let (log_end, damages) = (self.log_end(), self.damages());
+        let log_end = self.log_end();
+        let damages = self.damages();
         let (runs, segments) = self.current_runs(headers);
+
         // A new run may get the name of a void one.
         self.remove_void_runs()?;
         let mut state = Some((log_end, runs.len(), damages.len()));
         if progress.settled == state || self.is_short_of_room() {
             return Ok(false);
         }
+
         progress.settled = None;
         let mut covered: Vec<_> = runs.iter().map(|run| run.head.offsets.clone()).collect();
         covered.extend(damages.iter().map(|damage| damage.first..damage.end));
         covered.sort_by_key(|offsets| offsets.start);
+
         // The newest records are those that people look for.
         for (age, segment) in segments.iter().rev().enumerate() {
             let whole = segment.base..segment.extent().next;
@@ -106,11 +113,12 @@ impl Log {
             {
                 let is_tail = age == 0 && gap.end == whole.end;
                 let bytes_min = if is_tail { TAIL_BYTES } else { 1 };
-                let draft = self.read_gap(headers, segment, (gap, bytes_min), pace);
+                let draft = self.read_gap(headers, segment, gap, bytes_min, pace);
                 if !self.has_segment(segment) {
                     // Its file may have been cut and written again meanwhile.
                     return Ok(true);
                 }
+
                 if let Some(draft) = draft? {
                     let is_whole_tail = is_tail && draft.head.offsets.end == gap.end;
                     self.add_run(draft, segment, &runs)?;
@@ -122,6 +130,7 @@ impl Log {
                 }
             }
         }
+
         progress.settled = state;
         Ok(false)
     }
@@ -132,20 +141,25 @@ impl Log {
         &self,
         headers: IndexedHeaders,
         segment: &Segment,
-        (gap, bytes_min): (&Range<Offset>, u32),
+        gap: &Range<Offset>,
+        bytes_min: u32,
         pace: &dyn Pace,
     ) -> Result<Option<Draft>, LogError> {
-        let (file, extent) = (segment.file(&*self.env.disk, &self.warm)?, segment.extent());
+        let file = segment.file(&*self.env.disk, &self.warm)?;
+        let extent = segment.extent();
         let found = self.find(segment, &*file, extent, gap.start, Wait::ForDisk);
         let found = self.reporting_damage(found)?;
         let Some((from, _)) = found.filter(|(from, _)| extent.size - from >= bytes_min) else {
             return Ok(None);
         };
-        let (offsets, times) =
-            (gap.start..gap.start, std::ops::RangeInclusive::new(i64::MAX, i64::MIN));
+
+        let offsets = gap.start..gap.start;
+        let times = std::ops::RangeInclusive::new(i64::MAX, i64::MIN);
         let head = Head { offsets, times, last_position: 0, fingerprint: 0, entries: 0 };
-        let (mut draft, mut last) = (Draft { head, entries: Vec::new() }, [0; HEADER_LEN]);
-        let (mut walk, mut unpaced) = (segment.batches(&*file, from, extent.size), 0);
+        let mut draft = Draft { head, entries: Vec::new() };
+        let mut last = [0; HEADER_LEN];
+        let mut walk = segment.batches(&*file, from, extent.size);
+        let mut unpaced = 0;
         while draft.head.offsets.end < gap.end && draft.entries.len() < RUN_ENTRIES {
             let end = draft.head.offsets.end;
             let (position, batch) = match walk.next() {
@@ -162,28 +176,33 @@ impl Log {
                 // No checksum covers the offset of a batch.
                 break;
             }
+
             unpaced += batch.bytes.len().max(self.add_batch(headers, &batch, &mut draft));
-            (draft.head.offsets.end, draft.head.last_position) =
-                (batch.header.next_offset(), position);
+            draft.head.offsets.end = batch.header.next_offset();
+            draft.head.last_position = position;
             last = batch.bytes.first_chunk().copied().unwrap_or(last);
             if unpaced >= STEP_BYTES && !pace.spent(std::mem::take(&mut unpaced) as u64) {
                 return Ok(None);
             }
         }
+
         draft.head.fingerprint = self.fingerprint(headers, &last);
         Ok(Some(draft).filter(|draft| !draft.head.offsets.is_empty()))
     }
 
     /// Returns the unpacked size. Records that nobody can read get no entries.
     fn add_batch(&self, headers: IndexedHeaders, batch: &Batch<'_>, draft: &mut Draft) -> usize {
-        let (header, Draft { head, entries }) = (&batch.header, draft);
+        let header = &batch.header;
+        let Draft { head, entries } = draft;
         let section = batch.uncompressed_records(self.config.load().decompressed_bytes_max);
         let Some(section) = section.ok().filter(|_| !header.attributes.is_control()) else {
             return 0;
         };
+
         for record in batch.records(&section).map_while(Result::ok) {
             let offset = header.base_offset.plus(record.offset_delta.into());
-            let (at, time) = (relative(head.offsets.start, offset), record.timestamp(header).0);
+            let at = relative(head.offsets.start, offset);
+            let time = record.timestamp(header).0;
             head.times = time.min(*head.times.start())..=time.max(*head.times.end());
             let is_indexed = |name: &[u8]| headers.iter().any(|it| it.as_bytes() == name);
             let values = record.headers.filter(|it| is_indexed(it.0)).filter_map(|it| it.1);
@@ -207,6 +226,7 @@ impl Log {
             {
                 break;
             }
+
             let read = self.open_run(&older.offsets);
             let mut merged = match read.and_then(|(file, table)| table.entries(&*file)) {
                 Ok(merged) => merged,
@@ -215,16 +235,21 @@ impl Log {
                     break;
                 }
             };
+
             let shift = u64::from(relative(older.offsets.start, older.offsets.end));
             merged.reserve_exact(entries.len());
             merged.extend(entries.iter().map(|entry| entry + shift));
-            (entries, head.offsets.start) = (merged, older.offsets.start);
-            let (own, its) = (&head.times, &older.times);
+            entries = merged;
+            head.offsets.start = older.offsets.start;
+            let own = &head.times;
+            let its = &older.times;
             head.times = *own.start().min(its.start())..=*own.end().max(its.end());
         }
+
         entries.sort_unstable();
         entries.dedup();
         head.entries = u32::try_from(entries.len()).unwrap_or(u32::MAX);
+
         // The directory of a deleted log may belong to a new topic by now.
         self.check_open()?;
         let path = self.dir.join(names::keys_file(&head.offsets));
@@ -239,6 +264,7 @@ impl Log {
             void.push(head.offsets);
             return written;
         }
+
         let is_absorbed = |run: &mut Run| head.offsets.contains(&run.head.offsets.start);
         void.extend(checked.extract_if(.., is_absorbed).map(|run| run.head.offsets));
         let at = checked.partition_point(|run| run.head.offsets.start < head.offsets.start);

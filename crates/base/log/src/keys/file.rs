@@ -65,7 +65,8 @@ impl Head {
         let checksum = rest.u32()?;
         rest.array().filter(|magic| *magic == MAGIC)?;
         let mut long = || rest.i64();
-        let (offsets, times) = (Offset(long()?)..Offset(long()?), long()?..=long()?);
+        let offsets = Offset(long()?)..Offset(long()?);
+        let times = long()?..=long()?;
         let mut int = || rest.u32();
         let head =
             Head { offsets, times, last_position: int()?, fingerprint: int()?, entries: int()? };
@@ -85,9 +86,11 @@ impl Head {
     /// Writes a run into an empty file. `entries` are sorted, and as many as the head says.
     pub fn write(&self, file: &dyn File, entries: &[Entry]) -> io::Result<()> {
         let mut table = MAGIC.to_vec();
-        let (offsets, times) = (&self.offsets, &self.times);
+        let offsets = &self.offsets;
+        let times = &self.times;
         let longs = [offsets.start.0, offsets.end.0, *times.start(), *times.end()];
         table.extend(longs.into_iter().flat_map(i64::to_be_bytes));
+
         let ints = [self.last_position, self.fingerprint, self.entries];
         table.extend(ints.into_iter().flat_map(u32::to_be_bytes));
         for (number, block) in entries.chunks(BLOCK_ENTRIES).enumerate() {
@@ -97,6 +100,7 @@ impl Head {
             table.extend(bytes.first().into_iter().flatten());
             table.extend(crc::crc32c(bytes.as_flattened()).to_be_bytes());
         }
+
         // The head comes last, so that a killed process leaves no file that looks whole.
         let checksum = crc::crc32c(&table).to_be_bytes();
         file.write_all_at(&[IoSlice::new(&checksum), IoSlice::new(&table)], 0)
@@ -113,11 +117,13 @@ impl Table {
         if file.len()? != head.position_of(to_usize(head.entries)) {
             return Err(damaged("its length is wrong"));
         }
+
         bytes.resize(head.table_len(), 0);
         file.read_exact_at(&mut bytes, 0)?;
         if crc::crc32c(bytes.get(size_of::<u32>()..).unwrap_or_default()) != checksum {
             return Err(damaged("the checksum of its table is wrong"));
         }
+
         let mut rest = Cursor(bytes.get(HEAD_LEN..).unwrap_or_default());
         let row = || Some((rest.u64()?, rest.u32()?));
         Ok(Table { head, rows: std::iter::from_fn(row).collect() })

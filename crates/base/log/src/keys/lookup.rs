@@ -81,14 +81,17 @@ impl Log {
             let bases = segments.iter().skip(after).map(|segment| segment.base..segment.base);
             parts.extend(gaps(gap, bases).into_iter().map(|part| (part, None)));
         }
+
         parts.extend(runs.into_iter().filter_map(|run| {
-            let (its, of_run) = (&run.head.offsets, &run.head.times);
+            let its = &run.head.offsets;
+            let of_run = &run.head.times;
             let part = its.start.max(offsets.start)..its.end.min(offsets.end);
             let is_in_time = of_run.start() <= times.end() && times.start() <= of_run.end();
             (is_in_time && !part.is_empty()).then_some((part, Some(run.head)))
         }));
         parts.sort_by_key(|(part, _)| part.start);
-        let (hash, parts) = (self.hash_of_term(term), parts.into_iter());
+        let hash = self.hash_of_term(term);
+        let parts = parts.into_iter();
         Lookup { log: self, segments, hash, times, direction, parts, reading: None }
     }
 }
@@ -101,7 +104,8 @@ impl Lookup<'_> {
         }
         let at = |offset| entry(self.hash, relative(head.offsets.start, offset));
         let wanted = at(rest.start)..=at(rest.end.plus(-1));
-        let (blocks, hits) = (table.blocks_with(&wanted), Vec::new().into_iter());
+        let blocks = table.blocks_with(&wanted);
+        let hits = Vec::new().into_iter();
         Ok(Reading { file, table, rest, wanted, blocks, hits })
     }
 
@@ -124,6 +128,7 @@ impl Reading {
                 }
                 return Ok(Some(offset));
             }
+
             let Some(number) = direction.next_of(&mut self.blocks) else { return Ok(None) };
             let mut block = self.table.block(&*self.file, number)?;
             block.retain(|entry| self.wanted.contains(entry));

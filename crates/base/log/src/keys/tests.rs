@@ -23,7 +23,8 @@ fn config() -> LogConfig {
 fn put(bench: &Bench, numbers: &[u8]) {
     let mut batch = BatchBuilder::new(if numbers.len() > 5 { Codec::Lz4 } else { Codec::None });
     for number in numbers {
-        let (key, id) = (format!("k{number}"), format!("i{}", number + 1));
+        let key = format!("k{number}");
+        let id = format!("i{}", number + 1);
         let headers = [("other", Some(&b"k0"[..])), ("id", Some(id.as_bytes()))];
         batch.push(bench.now(), Some(key.as_bytes()), Some(b"value"), &headers);
     }
@@ -63,7 +64,8 @@ fn cost(bench: &Bench, term: &str) -> i64 {
 /// Checks that the candidates are in order and have every record of every term.
 #[track_caller]
 fn check(bench: &Bench) {
-    let (bytes, mut places) = (bench.bytes(), BTreeMap::<String, Vec<Offset>>::new());
+    let bytes = bench.bytes();
+    let mut places = BTreeMap::<String, Vec<Offset>>::new();
     for batch in batches(&bytes).map(Result::unwrap) {
         let section = batch.uncompressed_records(1 << 20).unwrap();
         for record in batch.records(&section).map(Result::unwrap) {
@@ -74,6 +76,7 @@ fn check(bench: &Bench) {
             }
         }
     }
+
     for (term, offsets) in places {
         let mut backward = candidates(bench, &term, Direction::Backward);
         backward.reverse();
@@ -91,7 +94,8 @@ fn check(bench: &Bench) {
 }
 
 fn reopen(bench: Bench, loss: CrashLoss) -> Bench {
-    let (sim, config) = (bench.sim.clone(), (*bench.log.config()).clone());
+    let sim = bench.sim.clone();
+    let config = (*bench.log.config()).clone();
     sim.disk.crash(loss);
     drop(bench);
     Bench::on(sim, config)
@@ -103,14 +107,17 @@ fn a_lookup_reads_one_record_and_the_tail() {
     assert_eq!(cost(&bench, "k7"), 200);
     index(&bench);
     check(&bench);
+
     let tail = cost(&bench, "absent");
     assert!(tail < 4, "{tail}");
     for term in ["k0", "k7", "i7", "k150"] {
         assert_eq!(cost(&bench, term), tail + 1, "{term}");
     }
+
     let later = bench.now().0 + 1..=i64::MAX;
     let all = Offset::ZERO..bench.log.log_end();
     assert_eq!(bench.log.look_up(b"k7", &all, later, Direction::Forward).count(), 0);
+
     let before = bench.sim.disk.changes();
     index(&bench);
     assert_eq!(bench.sim.disk.changes(), before, "nothing is written twice");
@@ -131,22 +138,28 @@ fn small_runs_are_merged() {
 fn no_flipped_bit_hides_a_record_and_the_run_is_built_again() {
     let bench = filled();
     index(&bench);
-    let (before, tail) = (runs(&bench), cost(&bench, "absent"));
-    let (file, disk) = (path(&bench, &before[0]), &*bench.log.env.disk);
+    let before = runs(&bench);
+    let tail = cost(&bench, "absent");
+    let file = path(&bench, &before[0]);
+    let disk = &*bench.log.env.disk;
     let intact = disk.read(&file, 1 << 20).unwrap();
+
     for position in 0..intact.len() as u64 {
         assert!(bench.sim.disk.flip_bit(&file, position, 3));
         let mut dumped = dump::open(disk, &file).unwrap();
         assert!(matches!(dumped.next(), Some(dump::Entry::Damage { .. })), "{position}");
+
         for number in 0..before[0].end.0 {
             for term in [format!("k{number}"), format!("i{}", number + 1)] {
                 let found = candidates(&bench, &term, Direction::Backward);
                 assert!(found.iter().any(|it| it.contains(&Offset(number))), "{position}");
             }
         }
+
         index(&bench);
         assert_eq!(disk.read(&file, 1 << 20).unwrap(), intact, "{position}");
     }
+
     disk.remove_file(&file).unwrap();
     check(&bench);
     index(&bench);
@@ -170,12 +183,15 @@ fn repaired_records_are_indexed() {
     let intact = bench.bytes();
     let segment = bench.log.dir().join(names::segment_file(Offset::ZERO, names::LOG));
     assert!(bench.sim.disk.flip_bit(&segment, 1000, 0));
+
     bench.log.scrub(&FullSpeed).unwrap();
     index(&bench);
     let damage = bench.log.damages().remove(0);
-    let (number, tail) = (damage.first.0, cost(&bench, "absent") - 1);
+    let number = damage.first.0;
+    let tail = cost(&bench, "absent") - 1;
     let bytes = &intact[damage.position as usize..damage.end_position as usize];
     assert_eq!(bench.log.repair(&mut Repair::of(damage), bytes).unwrap(), Repaired::Wholly);
+
     check(&bench);
     index(&bench);
     assert!(tail < 4, "the records after the damage were indexed");
@@ -190,9 +206,11 @@ fn a_log_at_rest_is_opened_only_to_build_or_remove_its_index() {
         [true, false].map(|is_indexed| bench.dir.are_keys_due("t", (TOPIC, 0), is_indexed))
     };
     assert_eq!(due(&bench), [true, false]);
+
     bench.log = bench.dir.open_log("t", 0, TOPIC, config()).unwrap();
     index(&bench);
     assert_eq!(due(&bench), [false, true]);
+
     bench.log = bench.dir.open_log("t", 0, TOPIC, LogConfig::default()).unwrap();
     index(&bench);
     assert_eq!(runs(&bench), []);
@@ -206,12 +224,15 @@ fn an_idle_log_stays_open_until_its_index_has_caught_up() {
         bench.log.is_closed()
     };
     assert!(!rests(), "it has no index yet");
+
     index(&bench);
     put(&bench, &[7; 50]);
     assert!(!rests(), "it has new records");
+
     index(&bench);
     bench.log.set_config(LogConfig::default());
     assert!(!rests(), "it still has the files");
+
     bench.log.set_config(config());
     assert!(rests());
 }
@@ -245,7 +266,9 @@ fn event() -> impl Strategy<Value = Event> {
 }
 
 fn apply(bench: Bench, event: Event) -> Bench {
-    let (log, (start, end)) = (&bench.log, (bench.log.log_start(), bench.log.log_end()));
+    let log = &bench.log;
+    let start = bench.log.log_start();
+    let end = bench.log.log_end();
     match event {
         Event::Put(numbers) => put(&bench, &numbers),
         Event::IndexOnce => drop(log.index_keys(&FullSpeed).unwrap()),
@@ -271,6 +294,7 @@ fn apply(bench: Bench, event: Event) -> Bench {
             }
         }
     }
+
     // Two batches of a log differ at least in their times.
     bench.sim.clock.advance(std::time::Duration::from_millis(1));
     bench

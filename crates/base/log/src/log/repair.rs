@@ -56,25 +56,31 @@ impl Log {
     pub fn repair(&self, repair: &mut Repair, bytes: &[u8]) -> Result<Repaired, LogError> {
         let _one_at_a_time = self.syncing.lock();
         self.check_open()?;
-        let (damage, segments) = (&repair.damage, self.segments.load_full());
+        let damage = &repair.damage;
+        let segments = self.segments.load_full();
         if !self.damages().contains(damage) {
             return Ok(Repaired::Gone);
         }
-        let (mut next, mut has_gap) = (repair.next, false);
+
+        let mut next = repair.next;
+        let mut has_gap = false;
         for batch in batches(bytes) {
             let Ok(header) = batch.and_then(|batch| batch.check_crc().map(|()| batch.header))
             else {
                 return Ok(Repaired::Misfit);
             };
+
             if header.base_offset < next
                 || self.epoch_of(header.base_offset) != Some(header.leader_epoch)
                 || (self.has_missed(damage) && header.attributes.is_transactional())
             {
                 return Ok(Repaired::Misfit);
             }
+
             has_gap |= header.base_offset > next;
             next = header.next_offset();
         }
+
         let end = u64::from(repair.position) + bytes.len() as u64;
         let is_whole = end == u64::from(damage.end_position);
         let fits = match is_whole {
@@ -82,11 +88,13 @@ impl Log {
             false => end < u64::from(damage.end_position) && next < damage.end && !has_gap,
         };
         let segment = segments.iter().find(|segment| segment.base == damage.segment);
+
         let Some(segment) =
             segment.filter(|it| fits && !bytes.is_empty() && self.env.disk.exists(&it.path()))
         else {
             return Ok(Repaired::Misfit);
         };
+
         let path = segment.path();
         let write = || {
             let file = self.env.disk.open(&path, OpenMode::Write)?;
@@ -96,13 +104,16 @@ impl Log {
             file.set_modified_ms(modified)?;
             file.sync_data()
         };
+
         self.fenced_unless_passing(
             write().map_err(|error| LogError::of_write(&path, "repair", error)),
         )?;
         if !is_whole {
-            (repair.position, repair.next) = (u32::try_from(end).unwrap_or(u32::MAX), next);
+            repair.position = u32::try_from(end).unwrap_or(u32::MAX);
+            repair.next = next;
             return Ok(Repaired::Partly);
         }
+
         // The holes first: a reader that is let into the range must not skip it.
         let others = self
             .holes(segment.base)

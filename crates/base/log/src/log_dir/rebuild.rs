@@ -35,15 +35,18 @@ pub(super) fn rebuild(
         if !disk.exists(&metadata) {
             continue;
         }
+
         let bytes = disk.read(&metadata, METADATA_MAX);
         let bytes = bytes.map_err(|error| LogError::io(&metadata, "read", error))?;
         let Some((topic_id, found)) = parse_metadata(&bytes).zip(marks_of(disk, &dir)?) else {
             continue;
         };
+
         let marks = &mut catalogue.entry((topic_id, partition), topic).marks;
         *marks = marks.highest(found);
         partitions += 1;
     }
+
     if partitions > 0 {
         disk.sync_all(path).map_err(|error| LogError::io(path, "sync", error))?;
         tracing::warn!(
@@ -71,7 +74,8 @@ fn marks_of(disk: &dyn Disk, dir: &Path) -> Result<Option<Marks>, LogError> {
 fn end_of(file: &dyn File, path: &Path, base: Offset) -> Result<Offset, LogError> {
     let failed = |error| LogError::io(path, "read", error);
     let size = u32::try_from(file.len().map_err(failed)?).unwrap_or(u32::MAX);
-    let (end, contiguous_from) = (Offset::MAX, Offset::MAX);
+    let end = Offset::MAX;
+    let contiguous_from = Offset::MAX;
     let plot =
         Plot { file, base, size, end, is_exact: false, contiguous_from, epoch_of: &|_| None };
     let flaws = match examine(&plot, &mut |_| true) {

@@ -90,6 +90,7 @@ impl<'a> Transfer<'a> {
                 copied => copied?,
             }
         }
+
         self.remove_outdated(log)?;
         let missing = |segment: &Arc<Segment>| {
             let copied = self.len_of(&names::segment_file(segment.base, names::LOG));
@@ -106,13 +107,16 @@ impl<'a> Transfer<'a> {
         progress: &Transferred,
     ) -> Result<(), LogError> {
         let disk = &*log.env.disk;
-        let (synced_end, extent) = (log.synced_end(), segment.extent());
+        let synced_end = log.synced_end();
+        let extent = segment.extent();
         let name = names::segment_file(segment.base, names::LOG);
-        let (from, to) = (self.len_of(&name), u64::from(extent.size));
+        let from = self.len_of(&name);
+        let to = u64::from(extent.size);
         progress.bytes.fetch_add(from, Ordering::Relaxed);
+
         if from < to {
             self.copied.insert(name.clone(), (Arc::downgrade(segment), from));
-            self.copy(&*segment.file(disk, &log.warm)?, &name, (from, to), |bytes| {
+            self.copy(&*segment.file(disk, &log.warm)?, &name, from, to, |bytes| {
                 // A log that is closed as idle gets new segments, which would all be copied again.
                 log.touch();
                 progress.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -120,6 +124,7 @@ impl<'a> Transfer<'a> {
             })?;
             self.copied.insert(name, (Arc::downgrade(segment), to));
         }
+
         progress.end.store(extent.next.0, Ordering::Relaxed);
         // The indexes are final once a later record is synced.
         for kind in
@@ -130,7 +135,7 @@ impl<'a> Transfer<'a> {
                 && let Some((file, len)) = open_index(log, segment, kind)
             {
                 self.copied.insert(name.clone(), (Arc::downgrade(segment), 0));
-                self.copy(&*file, &name, (0, len), |bytes| pace.spent(bytes))?;
+                self.copy(&*file, &name, 0, len, |bytes| pace.spent(bytes))?;
                 self.copied.insert(name, (Arc::downgrade(segment), len));
             }
         }
@@ -145,6 +150,7 @@ impl<'a> Transfer<'a> {
         let disk = &*source.env.disk;
         let entries =
             disk.read_dir(&log.dir).map_err(|error| LogError::io(&log.dir, "list", error))?;
+
         for entry in entries {
             // The target builds its own index of keys. Copying it would keep the partition closed for longer.
             if entry.is_dir
@@ -154,22 +160,27 @@ impl<'a> Transfer<'a> {
             {
                 continue;
             }
+
             let path = log.dir.join(&entry.name);
             let failed = |error| LogError::io(&path, "read", error);
             let file = disk.open(&path, OpenMode::Read).map_err(failed)?;
-            let (copied, len) = (self.len_of(&entry.name), file.len().map_err(failed)?);
+            let copied = self.len_of(&entry.name);
+            let len = file.len().map_err(failed)?;
+
             if copied != len || len == 0 {
                 let has_grown = copied < len && entry.name.ends_with(names::LOG);
                 let from = if has_grown { copied } else { 0 };
-                self.copy(&*file, &entry.name, (from, len), |_| true)?;
+                self.copy(&*file, &entry.name, from, len, |_| true)?;
             }
         }
+
         files::sync_dir(disk, &self.staging)?;
         self.install(listed)
     }
 
     fn install(&self, listed: Listed) -> Result<(), LogError> {
-        let (target, disk) = (self.target, &*self.target.env.disk);
+        let target = self.target;
+        let disk = &*self.target.env.disk;
         let dir = target.path.join(names::partition_dir(self.topic, self.key.1));
         if disk.exists(&dir) {
             let aside = target.set_aside(&dir, self.key)?;
@@ -178,6 +189,7 @@ impl<'a> Transfer<'a> {
                 "a directory was in the way of a partition; delete it unless you need it"
             );
         }
+
         // The partition may have been here before. Nothing that the journal has of that time counts.
         target.journal.forget(&[self.key], Offset::MAX)?;
         target.forget_unwritten(&[self.key]);
@@ -187,6 +199,7 @@ impl<'a> Transfer<'a> {
             logs.catalogue.marks_from = logs.catalogue.marks_from.max(next);
             *logs.catalogue.entry(self.key, self.topic) = listed;
         }
+
         let installed = target.write_catalogue(next, false).and_then(|()| {
             disk.rename(&self.staging, &dir)
                 .map_err(|error| LogError::io(&dir, "rename", error))?;
@@ -220,19 +233,22 @@ impl<'a> Transfer<'a> {
         &self,
         source: &(dyn File + 'static),
         name: &str,
-        (mut at, end): (u64, u64),
+        mut at: u64,
+        end: u64,
         spent: impl Fn(u64) -> bool,
     ) -> Result<(), LogError> {
         let path = self.staging.join(name);
         let failed = |error: io::Error| LogError::of_write(&path, "copy to", error);
         let file = self.target.env.disk.open(&path, OpenMode::Create).map_err(failed)?;
         file.set_len(at).map_err(failed)?;
+
         let mut buffer = Vec::new();
         while at < end {
             self.target.check_fence()?;
             if self.target.is_full() {
                 return Err(LogError::Full { path, doing: "copy to" });
             }
+
             let len = STEP_BYTES.min(end - at);
             buffer.resize(usize::try_from(len).unwrap_or_default(), 0);
             source.read_exact_at(&mut buffer, at).map_err(failed)?;
@@ -245,6 +261,7 @@ impl<'a> Transfer<'a> {
                 return Err(LogError::Closed);
             }
         }
+
         // The age of a segment without timestamps counts from this time.
         source.modified_ms().and_then(|ms| file.set_modified_ms(ms)).map_err(failed)?;
         file.sync_data().map_err(failed)

@@ -86,7 +86,8 @@ impl Opening<'_> {
         segments: &[Arc<Segment>],
         log_start: Offset,
     ) -> Result<Epochs, LogError> {
-        let (point, listed_to) = (self.recovery_point, self.epochs_to);
+        let point = self.recovery_point;
+        let listed_to = self.epochs_to;
         if listed_to < point {
             let last = point.max(log_start.next()) - 1;
             let seen = self.epochs_from(segments, last, Epochs::default())?;
@@ -95,6 +96,7 @@ impl Opening<'_> {
                 return Ok(list.followed_by(&seen));
             }
         }
+
         let sure = point.min(listed_to);
         self.epochs_from(segments, sure.max(log_start), list.cut(sure))
     }
@@ -111,6 +113,7 @@ impl Opening<'_> {
         let Some(file) = file else {
             return self.epochs_from(segments, log_start, Epochs::default());
         };
+
         let sure = self.recovery_point.min(self.epochs_to);
         let mut read = file.clone().cut(sure);
         let mut agrees = true;

@@ -23,10 +23,14 @@ impl Opening<'_> {
         let Some(start) = restart::find_unfinished(entries) else { return Ok(None) };
         self.check_fence()?;
         restart::finish(self.disk(), self.dir, self.journal, start)?;
+
         // What is known about the log is about records that are gone.
         self.clean = false;
-        (self.recovery_point, self.durable, self.epochs_to) = (start, start, start);
-        (self.index, self.epochs) = (None, None);
+        self.recovery_point = start;
+        self.durable = start;
+        self.epochs_to = start;
+        self.index = None;
+        self.epochs = None;
         Ok(Some(start))
     }
 
@@ -43,6 +47,7 @@ impl Opening<'_> {
                 None => self.remove(&self.dir.join(&entry.name))?,
             }
         }
+
         for swap in swaps {
             self.check_fence()?;
             for entry in entries {

@@ -89,6 +89,7 @@ fn seen_after(folder: &Sim, paths: &[PathBuf], harm: Harm) -> Vec<String> {
             }
         }
     }
+
     let dir = match LogDir::open(&env, Path::new(DATA), 1) {
         Err(LogDirError::Damaged { path, what }) if what.contains("remove the file") => {
             env.disk.remove_file(&path).unwrap();
@@ -96,6 +97,7 @@ fn seen_after(folder: &Sim, paths: &[PathBuf], harm: Harm) -> Vec<String> {
         }
         opened => opened,
     };
+
     // What the start has rebuilt must survive a kill.
     drop(dir.unwrap());
     sim.disk.crash(CrashLoss::Nothing);
@@ -136,7 +138,8 @@ fn check(end: End) {
         let seen = seen_after(&folder, paths, *harm);
         if let Some((seen, expected)) = seen.iter().zip(&expected).find(|(one, other)| one != other)
         {
-            let (first, count) = (paths[0].display(), paths.len());
+            let first = paths[0].display();
+            let count = paths.len();
             wrong
                 .push(format!("{first} ({count} files) {harm:?}\n  {seen}\n  {expected} is right"));
         }

@@ -56,12 +56,14 @@ impl Segment {
         if let Some(max) = self.state.read().max {
             return Ok(max);
         }
+
         let newest = self.with_index(disk, warm, Newest::of)?;
         let claimed = newest.entry.map(|entry| MaxTimestamp {
             timestamp: entry.timestamp,
             offset: self.base.plus(i64::from(entry.relative)),
         });
-        let (file, Extent { size, next }) = (self.file(disk, warm)?, self.extent());
+        let file = self.file(disk, warm)?;
+        let Extent { size, next } = self.extent();
         let checked =
             self.confirms(&*file, newest, next, size).and_then(|is_right| match is_right {
                 true => Ok(claimed),

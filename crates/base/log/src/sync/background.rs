@@ -91,10 +91,13 @@ impl Piece {
         if level.written - self.from < PIECE_BYTES && level.held <= least {
             return tasks;
         }
-        let (logs, catalogue) = (dir.open_count() as u64, dir.catalogue_len() as u64);
+
+        let logs = dir.open_count() as u64;
+        let catalogue = dir.catalogue_len() as u64;
         let worthwhile = (logs * PIECE_BYTES).max(catalogue * CHECKPOINT_AT_CATALOGUES);
         tasks.checkpoint =
             level.held > worthwhile.clamp(least, limit(CHECKPOINT_AT_BYTES_MAX, least));
+
         if level.written - self.from >= PIECE_BYTES {
             let bytes = level.written - std::mem::replace(&mut self.from, level.written);
             let (fullest, log) = std::mem::take(&mut self.fullest);
@@ -107,9 +110,11 @@ impl Piece {
             } else {
                 self.spread += bytes;
             }
+
             tasks.write_behind =
                 self.spread > WRITE_BEHIND_BYTES.max(logs * WRITE_BEHIND_BYTES_PER_LOG);
         }
+
         if tasks.checkpoint || tasks.write_behind {
             self.spread = 0;
         }
@@ -130,6 +135,7 @@ impl Background {
         if level.held > JOURNAL_BYTES_MAX {
             return self.make_checkpoint(dir);
         }
+
         let Tasks { fill, write_back, write_behind, checkpoint } = piece.complete(dir, level);
         let mut due = self.due.lock();
         let Due { tasks, is_checkpointing, .. } = &mut *due;
@@ -150,9 +156,11 @@ impl Background {
             while due.tasks.is_empty() && !due.stopping {
                 self.changed.wait(&mut due);
             }
+
             if due.stopping {
                 return;
             }
+
             let tasks = std::mem::take(&mut due.tasks);
             due.is_checkpointing = tasks.checkpoint;
             drop(due);
@@ -163,6 +171,7 @@ impl Background {
             if let Some(log) = tasks.write_back.as_ref().and_then(Weak::upgrade) {
                 dir.write_back(&log);
             }
+
             if tasks.checkpoint {
                 self.make_checkpoint(dir);
             } else if tasks.write_behind
@@ -208,13 +217,16 @@ mod tests {
 
     /// Writes batches of `size` bytes to the first `busy` of `logs` logs in turn, `total` bytes in all. Returns the size of each
     /// write-back, and the number of syncs of the file system.
-    fn write((busy, logs): (usize, i32), size: usize, total: usize) -> (Vec<u64>, usize) {
+    fn write(busy: usize, logs: i32, size: usize, total: usize) -> (Vec<u64>, usize) {
         let bench = Bench::new(LogConfig::default());
         let open =
             |partition| bench.dir.open_log("t", partition, TOPIC, LogConfig::default()).unwrap();
         let logs = Vec::from_iter((0..logs).map(open));
         let batch = bench.builder(&["a".repeat(size).as_str()]).build().unwrap();
-        let (mut piece, mut pieces, mut whole) = (Piece::default(), Vec::new(), 0);
+
+        let mut piece = Piece::default();
+        let mut pieces = Vec::new();
+        let mut whole = 0;
         for log in logs[..busy].iter().cycle().take(total / size) {
             produce(log, &batch, records::LeaderEpoch(0)).unwrap();
             log.commit().unwrap();
@@ -232,7 +244,7 @@ mod tests {
 
     #[test]
     fn few_logs_are_written_back_in_even_pieces() {
-        let (pieces, whole) = write((12, 12), 16_000, 8 << 20);
+        let (pieces, whole) = write(12, 12, 16_000, 8 << 20);
         assert_eq!(whole, 0, "the file system is not synced");
         assert!((25..=32).contains(&pieces.len()), "{pieces:?}");
         assert!(pieces.iter().all(|it| *it < 2 * PIECE_BYTES), "{pieces:?}");
@@ -240,13 +252,13 @@ mod tests {
 
     #[test]
     fn many_logs_with_little_in_each_are_synced_together() {
-        assert_eq!(write((300, 300), 8_000, 6 << 20), (Vec::new(), 1));
-        assert_eq!(write((300, 300), 8_000, 25 << 20), (Vec::new(), 5), "also when each has grown");
+        assert_eq!(write(300, 300, 8_000, 6 << 20), (Vec::new(), 1));
+        assert_eq!(write(300, 300, 8_000, 25 << 20), (Vec::new(), 5), "also when each has grown");
     }
 
     #[test]
     fn idle_logs_cause_no_sync_of_the_file_system() {
-        assert_eq!([1, 4].map(|busy| write((busy, 300), 16_000, 16 << 20).1), [0, 0]);
+        assert_eq!([1, 4].map(|busy| write(busy, 300, 16_000, 16 << 20).1), [0, 0]);
     }
 
     #[test]
@@ -261,6 +273,7 @@ mod tests {
             [CHECKPOINT_AT_BYTES_MIN, CHECKPOINT_AT_BYTES_MIN + 1].map(is_due),
             [false, true]
         );
+
         (1..256).for_each(|partition| {
             drop(bench.dir.open_log("t", partition, TOPIC, LogConfig::default()).unwrap());
         });

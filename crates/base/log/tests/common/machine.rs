@@ -56,6 +56,7 @@ impl Machine {
         if let Some(lie) = lie {
             sim.disk.lie(lie);
         }
+
         Machine {
             sim,
             env,
@@ -170,6 +171,8 @@ impl Machine {
     pub fn die(&mut self, loss: CrashLoss) {
         self.sim.disk.crash(loss);
         self.env = self.sim.env();
-        (self.squeezed, self.was_squeezed, self.faults_passed) = (false, false, 0);
+        self.squeezed = false;
+        self.was_squeezed = false;
+        self.faults_passed = 0;
     }
 }

@@ -14,7 +14,8 @@ use crate::model::{Appended, Kind, Model, Sequenced};
 pub fn encode(batch: &Appended, codec: Codec) -> Vec<u8> {
     let mut builder = BatchBuilder::new(codec);
     if let Some(by) = batch.producer {
-        let (id, epoch) = (ProducerId(by.id), ProducerEpoch(by.epoch));
+        let id = ProducerId(by.id);
+        let epoch = ProducerEpoch(by.epoch);
         if batch.is_marker() {
             let committed = batch.kind == Kind::Commit;
             let marker = EndTxnMarker { committed, coordinator_epoch: 1 };
@@ -22,9 +23,11 @@ pub fn encode(batch: &Appended, codec: Codec) -> Vec<u8> {
         }
         builder = builder.producer(id, epoch, by.sequence);
     }
+
     if batch.kind == Kind::Transactional {
         builder = builder.transactional();
     }
+
     for (value, timestamp) in batch.values.iter().zip(&batch.timestamps) {
         builder.push(*timestamp, Some(b"key"), Some(value.as_bytes()), &[]);
     }
@@ -41,6 +44,7 @@ pub fn encode_copy(batch: &Appended, codec: Codec) -> Vec<u8> {
         let header = BatchHeader { record_count: 0, ..header };
         return recompress_section(&Batch { header, bytes: &[] }, Codec::None, None, &[]).unwrap();
     }
+
     let codec = if batch.is_marker() { Codec::None } else { codec };
     let mut copy = BatchBuilder::new(codec)
         .base_offset(batch.base)
@@ -55,6 +59,7 @@ pub fn encode_copy(batch: &Appended, codec: Codec) -> Vec<u8> {
     if let Some(id) = header.producer_id {
         copy = copy.producer(id, header.producer_epoch, header.base_sequence);
     }
+
     for record in whole.records(whole.record_section()).flatten() {
         if batch.deltas.contains(&record.offset_delta) {
             copy.push_record(record.timestamp(&header), &record);
@@ -70,7 +75,9 @@ pub fn contents(log: &Log, from: Offset, bytes_max: usize) -> Result<Vec<Appende
 
 /// Reads all batches like a consumer that continues after each damaged range.
 pub fn undamaged(log: &Log) -> Result<Vec<Appended>, String> {
-    let (mut at, end, mut found) = (log.log_start(), log.log_end(), Vec::new());
+    let mut at = log.log_start();
+    let end = log.log_end();
+    let mut found = Vec::new();
     for damage in log.damages() {
         if at < damage.first {
             found.extend(contents_to(log, at, damage.first, usize::MAX)?);
@@ -85,6 +92,7 @@ pub fn undamaged(log: &Log) -> Result<Vec<Appended>, String> {
         }
         at = at.max(damage.end);
     }
+
     found.extend(contents_to(log, at, end, usize::MAX)?);
     Ok(found)
 }
@@ -118,6 +126,7 @@ pub fn contents_to(
                     false => Kind::Plain,
                 },
             };
+
             for record in batch.records(section) {
                 let record = record.map_err(|error| error.to_string())?;
                 if header.attributes.is_control() {
@@ -128,9 +137,11 @@ pub fn contents_to(
                     let value = String::from_utf8_lossy(record.value.unwrap_or_default());
                     read.values.push(value.into_owned());
                 }
+
                 read.timestamps.push(record.timestamp(&header));
                 read.deltas.push(record.offset_delta);
             }
+
             if let Some(before) = found.last()
                 && before.next() > read.base
             {
@@ -140,9 +151,11 @@ pub fn contents_to(
                     before.next()
                 ));
             }
+
             found.push(read);
             Ok(())
         })?;
+
         let next = found.last().map_or(at, Appended::next);
         if goes_on < next || goes_on > end {
             return Err(format!("the slice continues at {goes_on}, expected {next}"));
@@ -154,23 +167,27 @@ pub fn contents_to(
 
 /// Checks after a crash that all promises were kept. Then sets the model to what the log contains.
 pub fn recovered(log: &Log, model: &mut Model) -> Result<(), String> {
-    let (start, end) = (log.log_start(), log.log_end());
+    let start = log.log_start();
+    let end = log.log_end();
     if end < model.acknowledged {
         let promised = model.acknowledged;
         return Err(format!("acknowledged up to {promised}, but the log ends at {end}"));
     }
+
     if start < model.log_start_min || start > model.log_start_max {
         return Err(format!(
             "the log starts at {start}, expected between {} and {}",
             model.log_start_min, model.log_start_max
         ));
     }
+
     if log.durable_end() != end {
         return Err(format!(
             "the log was recovered up to {end}, but is durable only up to {}",
             log.durable_end()
         ));
     }
+
     model.history.append(&mut model.uncertain);
     if end > model.end() {
         return Err(format!(
@@ -178,15 +195,18 @@ pub fn recovered(log: &Log, model: &mut Model) -> Result<(), String> {
             model.end()
         ));
     }
+
     model.truncate(end);
     if model.end() != end {
         return Err(format!("the log ends at {end}, which is inside a batch"));
     }
+
     model.acknowledged = end;
     model.log_start_min = start;
     model.log_start_max = start;
     model.log_start_refused = start;
     matches(log, model, usize::MAX)?;
+
     match log.scrub(&FullSpeed) {
         Ok(done) if done.found == 0 && log.damages().is_empty() => {}
         other => {
@@ -196,11 +216,12 @@ pub fn recovered(log: &Log, model: &mut Model) -> Result<(), String> {
             ));
         }
     }
+
     epochs(log, model)?;
     let middle = model.end_before(start.plus((end - start) / 2)).max(start);
-    transactions(log, model, (start, middle), false)?;
-    transactions(log, model, (middle, end), true)?;
-    transactions(log, model, (start, end), true)?;
+    transactions(log, model, start, middle, false)?;
+    transactions(log, model, middle, end, true)?;
+    transactions(log, model, start, end, true)?;
     producers(log, model)
 }
 
@@ -209,7 +230,8 @@ pub fn recovered(log: &Log, model: &mut Model) -> Result<(), String> {
 pub fn transactions(
     log: &Log,
     model: &Model,
-    (from, high_watermark): (Offset, Offset),
+    from: Offset,
+    high_watermark: Offset,
     is_known: bool,
 ) -> Result<(), String> {
     let stable = log.last_stable(high_watermark);
@@ -219,6 +241,7 @@ pub fn transactions(
             "the last stable offset is {stable}, expected {expected} at {high_watermark}"
         ));
     }
+
     let found = log.aborted(from, stable).map_err(|error| error.to_string())?;
     let found: Vec<_> = found.iter().map(|it| (it.producer_id.0, it.first, it.last)).collect();
     let aborted = model.transactions().into_iter().filter_map(|it| match it.end {
@@ -229,11 +252,13 @@ pub fn transactions(
         from < stable && *first < stable && *marker >= from
     };
     let expected: Vec<_> = aborted.filter(is_here).collect();
+
     if found != expected {
         return Err(format!(
             "the aborted transactions in {from}..{stable} are {found:?}, expected {expected:?}"
         ));
     }
+
     let is_aborted = |batch: &Appended| {
         let is_of = |(producer, first, marker): &(i64, Offset, Offset)| {
             batch.producer.is_some_and(|by| by.id == *producer)
@@ -241,6 +266,7 @@ pub fn transactions(
         };
         batch.kind != Kind::Plain && (batch.is_marker() || expected.iter().any(is_of))
     };
+
     let offsets = |batch: &Appended| {
         let base = batch.base;
         batch.deltas.iter().map(move |delta| base.plus(i64::from(*delta))).collect::<Vec<_>>()
@@ -252,6 +278,7 @@ pub fn transactions(
         .flat_map(offsets)
         .filter(|offset| (from..stable).contains(offset))
         .collect();
+
     let found = committed(log, from, stable, 900)?;
     if found != expected {
         return Err(format!("committed records are at {found:?}, expected {expected:?}"));
@@ -279,12 +306,14 @@ pub fn matches(log: &Log, model: &Model, bytes_max: usize) -> Result<(), String>
 
 /// Checks that all durable batches can be read, even if the log is fenced.
 pub fn durable(log: &Log, model: &Model) -> Result<(), String> {
-    let (start, end) = (log.log_start(), log.durable_end());
+    let start = log.log_start();
+    let end = log.durable_end();
     let found = contents_to(log, start, end, usize::MAX)?;
     let expected = model.history.iter().filter(|batch| batch.next() > start && batch.base < end);
     if found.iter().eq(expected) {
         return Ok(());
     }
+
     Err(format!(
         "the {} batches from {start} to {end} differ from those that were written",
         found.len()
@@ -316,6 +345,7 @@ pub fn producers(log: &Log, model: &Model) -> Result<(), String> {
             .take_while(|batch| batch.producer.map(|by| by.epoch) == last_epoch)
             .take(5)
             .take_while(|batch| batch.base >= log.log_start());
+
         for batch in known {
             let again = log.append_as_leader(
                 &encode(&batch.whole(), Codec::None),
@@ -332,13 +362,16 @@ pub fn producers(log: &Log, model: &Model) -> Result<(), String> {
                 }
             }
         }
+
         if last.base < log.log_start() {
             continue;
         }
+
         let mut gap = last.whole();
         if let Some(by) = &mut gap.producer {
             by.sequence = sequence::add(by.sequence, last.span + 1);
         }
+
         match log.append_as_leader(&encode(&gap, Codec::None), model.epoch, Origin::Client) {
             Err(AppendError::OutOfOrderSequence { .. }) => {}
             other => {
@@ -362,12 +395,14 @@ pub fn times(log: &Log, model: &Model, at: Timestamp) -> Result<(), String> {
             })
             .filter(|(offset, _)| *offset >= log.log_start())
     };
+
     let expected = records().find(|(_, timestamp)| *timestamp >= at);
     let found = log.offset_for_time(at, end).map_err(|error| error.to_string())?;
     let found = found.map(|found| (found.offset, found.timestamp));
     if found != expected {
         return Err(format!("a lookup of time {at} found {found:?}, expected {expected:?}"));
     }
+
     let greatest = records().map(|(_, timestamp)| timestamp).max();
     let expected = records().find(|(_, timestamp)| Some(*timestamp) == greatest);
     let found = log.max_timestamp(end).map_err(|error| error.to_string())?;

@@ -51,6 +51,7 @@ impl Trial {
         let disk = self.sim.disk.clone();
         let nth = 1 + self.dice(SYNCS);
         self.note(|| format!("{n}: {stalled:?}, stalling at sync {nth}"));
+
         let work = || match stalled {
             Stalled::Sync => log.sync().map(Some),
             Stalled::Commit => log.commit().map(Some),
@@ -63,6 +64,7 @@ impl Trial {
             |path| others = self.run_others(dir, n, stalled, path),
         );
         others?;
+
         match self.ok(done)? {
             Some(end) => {
                 let promised = match self.mutant {
@@ -79,6 +81,7 @@ impl Trial {
                 }
             }
         }
+
         if self.dice(3) == 0 && !self.sim.disk.stopped() {
             // Crash soon afterwards, before much else is synced.
             self.sim.disk.stop_at(1 + self.dice(3));
@@ -92,6 +95,7 @@ impl Trial {
         let disk = self.sim.disk.clone();
         let nth = 1 + self.dice(SYNCS);
         self.note(|| format!("{n}: come to rest, stalling at sync {nth}"));
+
         let mut others = Ok(());
         during(
             |meanwhile| disk.stall_sync(nth, meanwhile),
@@ -105,12 +109,14 @@ impl Trial {
     /// Stalls a reader. It must still get exactly the batches that existed when it began.
     fn stall_read(&mut self, dir: &LogDir, n: usize) -> Result<(), Stop> {
         let log = self.log(n);
-        let (start, end) = (log.log_start(), log.log_end());
+        let start = log.log_start();
+        let end = log.log_end();
         let there = |batch: &&Appended| batch.next() > start && batch.base < end;
         let expected: Vec<Appended> =
             self.parts[n].model.history.iter().filter(there).cloned().collect();
         let disk = self.sim.disk.clone();
         disk.forget_pages();
+
         let nth = 1 + self.dice(3);
         let bytes_max = usize::try_from(1 + self.dice(1500)).unwrap();
         self.note(|| format!("{n}: a reader from {start} to {end} stalls at its cold read {nth}"));
@@ -121,9 +127,11 @@ impl Trial {
             |path| others = self.run_others(dir, n, Stalled::Read, path),
         );
         others?;
+
         let read = read.map_err(|what| Stop::Wrong(format!("a stalled reader failed: {what}")))?;
         if read != expected {
-            let (read, expected) = (read.len(), expected.len());
+            let read = read.len();
+            let expected = expected.len();
             let what = format!("a stalled reader got {read} batches, expected {expected}");
             return Err(Stop::Wrong(what));
         }
@@ -153,6 +161,7 @@ impl Trial {
                     path != Path::new(LOG_DIR) && !path.starts_with(Path::new(LOG_DIR).join(name))
                 }
             };
+
             self.work.count("steps during a stall", 1);
             match self.dice(8) {
                 // The log that comes to rest takes no more appends.
@@ -171,7 +180,8 @@ impl Trial {
                     self.checkpoint(dir)?;
                     for (at, (acknowledged, marked, proven)) in before.into_iter().enumerate() {
                         let part = &mut self.parts[at];
-                        (part.marked, part.proven) = (marked, proven);
+                        part.marked = marked;
+                        part.proven = proven;
                         if at == n {
                             part.model.acknowledged = acknowledged;
                         }
@@ -180,6 +190,7 @@ impl Trial {
                 _ => self.look(other)?,
             }
         }
+
         self.perhaps_stop();
         Ok(())
     }

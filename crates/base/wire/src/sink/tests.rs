@@ -11,13 +11,15 @@ fn large(fill: u8) -> Bytes {
 
 #[test]
 fn large_bytes_are_shared_and_small_ones_copied() {
-    let (large, small) = (large(1), Bytes::from(vec![2; SHARE_MIN - 1]));
+    let large = large(1);
+    let small = Bytes::from(vec![2; SHARE_MIN - 1]);
     let mut encoder = Encoder::default();
     encoder.put(b"head");
     encoder.put_shared(&large);
     encoder.put_shared(&small);
     encoder.put_external(7, 1 << 20);
     encoder.put(b"tail");
+
     let encoded = encoder.finish();
     assert_eq!(encoded.len(), 4 + SHARE_MIN + SHARE_MIN - 1 + (1 << 20) + 4);
     assert_eq!(
@@ -30,6 +32,7 @@ fn large_bytes_are_shared_and_small_ones_copied() {
             Piece::Bytes(Bytes::from_static(b"tail")),
         ]
     );
+
     match encoded.pieces() {
         [_, Piece::Bytes(passed_on), ..] => assert_eq!(passed_on.as_ptr(), large.as_ptr()),
         pieces => panic!("{pieces:?}"),
@@ -47,6 +50,7 @@ fn counter_matches_encoder() {
             sink.put_uvarint(value);
         }
     }
+
     let mut counter = Counter::default();
     put(&mut counter);
     let mut encoder = Encoder::with_capacity(counter.copied());

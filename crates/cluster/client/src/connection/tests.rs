@@ -36,7 +36,8 @@ async fn answers_reach_who_asked() {
     let connection = connect(&broker).await;
     let asking: Vec<_> = (0..200)
         .map(|i| {
-            let (connection, broker) = (connection.clone(), broker.clone());
+            let connection = connection.clone();
+            let broker = broker.clone();
             tokio::spawn(async move {
                 let name = format!("topic-{i}");
                 broker.create_topic(&name, i % 7 + 1);
@@ -67,6 +68,7 @@ async fn a_deadline_ends_the_connection_and_what_waits_behind() {
     let Err(ClientError::Timeout { api: "Heartbeat", address, after: SOON }) = late else {
         panic!("{late:?}");
     };
+
     assert_eq!(address, broker.address);
     let text = behind.unwrap_err().to_string();
     assert!(text.contains("Heartbeat was not answered within 50 ms"), "{text}");
@@ -123,6 +125,7 @@ async fn check_refused(answer: &'static [u8], expected: &str) {
         assert!(stream.read(&mut request).await.unwrap() > 0);
         stream.write_all(answer).await.unwrap();
     });
+
     let error =
         Connection::connect(&broker.env, &address, &ClientOptions::default()).await.unwrap_err();
     let text = error.to_string();

@@ -26,6 +26,7 @@ pub fn range_assignment(
     let mut assignment: BTreeMap<String, Vec<TopicPartition>> =
         subscribers.iter().map(|member| (member.member_id.clone(), Vec::new())).collect();
     let mut ordered: Vec<_> = subscribers.iter().collect();
+
     // Static members come first, sorted by instance id, then the others by member id.
     ordered.sort_by_key(|member| {
         (member.instance_id.is_none(), member.instance_id.as_deref(), member.member_id.as_str())
@@ -38,6 +39,7 @@ pub fn range_assignment(
         else {
             continue;
         };
+
         let mut partitions = 0_i32..;
         for (index, member) in takers.iter().enumerate() {
             let len = each + usize::from(index < extra);
@@ -76,7 +78,8 @@ mod tests {
 
     #[test]
     fn runs_in_the_order_of_ids() {
-        let (b, a) = (member("b", None, &["t"]), member("a", None, &["t"]));
+        let b = member("b", None, &["t"]);
+        let a = member("a", None, &["t"]);
         check(&[b.clone(), a.clone()], &[("t", 5)], "a: t-0 t-1 t-2 | b: t-3 t-4");
         check(&[b.clone(), a.clone()], &[("t", 1)], "a: t-0 | b: ");
         check(&[b, a], &[], "a:  | b: ");

@@ -16,13 +16,16 @@ impl Group {
         if self.recoveries.version.replace(topics.version()) == Some(topics.version()) {
             return;
         }
-        let (mut epochs, mut is_outdated) = (0, false);
+
+        let mut epochs = 0;
+        let mut is_outdated = false;
         for (topic, partition, offset) in self.offsets.iter() {
             let recovery = topics.last_recovery(topic, partition);
             epochs += i64::from(recovery.0);
             is_outdated |=
                 offset.committed_in.max(LeaderEpoch::ZERO) < recovery && self.is_subscribed(topic);
         }
+
         if std::mem::replace(&mut self.recoveries.epochs, epochs) != epochs && is_outdated {
             let ids = self.members.keys().map(ToString::to_string);
             let all = ids.map(|member_id| LeavingMember { member_id, instance_id: None });

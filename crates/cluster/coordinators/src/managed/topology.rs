@@ -126,12 +126,14 @@ impl Topology {
                 "a streams group cannot read topics by pattern; use group.protocol=classic";
             return Err(GroupError::InvalidRequest.because(message));
         }
+
         if self.topic_names().count() > limits::TOPOLOGY_TOPICS_MAX {
             return invalid(format!(
                 "the topology has over {} topics",
                 limits::TOPOLOGY_TOPICS_MAX
             ));
         }
+
         let sizes = self.propagate(self.sources().map(|name| (Arc::clone(name), 1)).collect());
         let mut ids = BTreeSet::new();
         for sub in &self.subtopologies {
@@ -174,7 +176,9 @@ impl Topology {
         sizes.extend(set.map(|topic| (Arc::clone(&topic.name), topic.partitions)));
         let mut open: BTreeSet<_> =
             sizes.iter().map(|(name, &size)| (size, name.clone())).collect();
-        let (readers, mut visited) = (self.readers(), BTreeSet::new());
+        let readers = self.readers();
+
+        let mut visited = BTreeSet::new();
         while let Some((size, name)) = open.pop_last() {
             let reached = readers.get(&name).into_iter().flatten().filter(|&&s| visited.insert(s));
             for sink in reached.flat_map(|&sub| &self.subtopologies[sub].repartition_sinks) {
@@ -206,6 +210,7 @@ impl Topology {
         for sub in &self.subtopologies {
             sub.copartitions.iter().try_for_each(|join| sub.align(join, &mut sizes))?;
         }
+
         let mut tasks = 0;
         for sub in &self.subtopologies {
             let count = sub.task_count(&sizes);
@@ -215,15 +220,18 @@ impl Topology {
                 *size = count.max(*size);
             }
         }
+
         if tasks > limits::TASKS_MAX {
             return Err(format!(
                 "the topology has {tasks} tasks; the limit is {}",
                 limits::TASKS_MAX
             ));
         }
+
         let mut missing = BTreeMap::new();
         for topic in self.internal() {
-            let (name, partitions) = (&topic.name, sizes.get(&topic.name).copied().unwrap_or(0));
+            let name = &topic.name;
+            let partitions = sizes.get(&topic.name).copied().unwrap_or(0);
             match actual(name) {
                 Some(size) if size == partitions => {}
                 Some(size) => {
@@ -234,6 +242,7 @@ impl Topology {
                 None => missing.extend([(name, InternalTopic { partitions, ..topic.clone() })]),
             }
         }
+
         let obstacle = (!missing.is_empty()).then(|| {
             let detail =
                 format!("these internal topics do not exist yet: {}", listed(missing.keys()));

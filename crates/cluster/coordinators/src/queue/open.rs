@@ -80,13 +80,16 @@ impl OpenRecords {
         if run.offsets.is_empty() {
             return;
         }
+
         let is_alike = |it: &Run| it.deliveries == run.deliveries && it.phase == run.phase;
         if self.runs.get(&run.offsets.start).is_some_and(is_alike)
             && let Some(before) = self.remove(run.offsets.start)
         {
             run.offsets.start = before.offsets.start;
         }
-        let (end, len) = (run.offsets.end, run.offsets.end - run.offsets.start);
+
+        let end = run.offsets.end;
+        let len = run.offsets.end - run.offsets.start;
         self.count += len;
         self.held += if matches!(run.phase, Phase::Held { .. }) { len } else { 0 };
         match run.phase {

@@ -26,7 +26,8 @@ impl GroupShard {
         effects: &mut Effects,
     ) {
         let has_room = self.has_room_for_group(&request.group_id);
-        let (config, timers) = (&self.config, &mut self.timers);
+        let config = &self.config;
+        let timers = &mut self.timers;
         let turn = &mut Turn { config, timers, now, wall, effects };
         let session = Duration::from_millis(u64::try_from(request.session_timeout_ms).unwrap_or(0));
         let error = if request.group_id.is_empty() {
@@ -39,6 +40,7 @@ impl GroupShard {
         if let Some(error) = error {
             return refuse_join(turn, token, error, &request.member_id);
         }
+
         if let Some(group) = self.groups.get_mut(request.group_id.as_str()) {
             if let Some(managed) = &mut group.managed {
                 let view = View::of(&*self.cluster, &group.id, managed.kind);
@@ -53,12 +55,14 @@ impl GroupShard {
             }
             return group.join(turn, token, request);
         }
+
         if !request.member_id.is_empty() {
             return refuse_join(turn, token, GroupError::UnknownMemberId, &request.member_id);
         }
         if !has_room {
             return refuse_join(turn, token, GroupError::GroupMaxSizeReached, "");
         }
+
         let mut group = Group::new(request.group_id.as_str().into(), wall);
         let new_record = group.to_new_record();
         group.join(turn, token, request);
@@ -79,11 +83,13 @@ impl GroupShard {
         request: SyncRequest,
         effects: &mut Effects,
     ) {
-        let (config, timers) = (&self.config, &mut self.timers);
+        let config = &self.config;
+        let timers = &mut self.timers;
         let turn = &mut Turn { config, timers, now, wall, effects };
         if request.group_id.is_empty() {
             return turn.reply(token, GroupReply::Sync(Err(GroupError::InvalidGroupId)));
         }
+
         match self.groups.get_mut(request.group_id.as_str()) {
             Some(Group { id, managed: Some(managed), .. }) => {
                 let view = View::of(&*self.cluster, id, managed.kind);
@@ -105,7 +111,9 @@ impl GroupShard {
         if request.group_id.is_empty() {
             return Err(GroupError::InvalidGroupId);
         }
-        let (config, timers) = (&self.config, &mut self.timers);
+
+        let config = &self.config;
+        let timers = &mut self.timers;
         let turn = &mut Turn { config, timers, now, wall, effects };
         let group = self.groups.get_mut(request.group_id.as_str());
         match group.ok_or(GroupError::UnknownMemberId)? {
@@ -127,7 +135,9 @@ impl GroupShard {
         if request.group_id.is_empty() {
             return Err(GroupError::InvalidGroupId);
         }
-        let (config, timers) = (&self.config, &mut self.timers);
+
+        let config = &self.config;
+        let timers = &mut self.timers;
         let turn = &mut Turn { config, timers, now, wall, effects };
         let group = self.groups.get_mut(request.group_id.as_str());
         let group = group.ok_or(GroupError::UnknownMemberId)?;

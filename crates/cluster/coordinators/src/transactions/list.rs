@@ -16,6 +16,7 @@ impl TransactionShard {
         if transactional_id.is_empty() {
             return Err(TransactionError::InvalidRequest);
         }
+
         let entry =
             self.entries.get(transactional_id).ok_or(TransactionError::TransactionalIdNotFound)?;
         let state = &entry.state;
@@ -34,7 +35,8 @@ impl TransactionShard {
     }
 
     pub(super) fn list(&self, wall: Timestamp, request: ListRequest) -> TransactionList {
-        let (mut states, mut unknown_states) = (Vec::new(), Vec::new());
+        let mut states = Vec::new();
+        let mut unknown_states = Vec::new();
         let all = request.states.is_empty();
         for name in request.states {
             match TransactionState::ALL.into_iter().find(|state| state.as_str() == name) {
@@ -42,6 +44,7 @@ impl TransactionShard {
                 None => unknown_states.push(name),
             }
         }
+
         let matches = |id: &str, entry: &Entry| {
             let state = &entry.state;
             (all || states.contains(&state.phase.name()))
@@ -51,6 +54,7 @@ impl TransactionShard {
                     || state.phase.is_open() && wall.ms_since(state.started) > request.duration_ms)
                 && request.pattern.as_ref().is_none_or(|pattern| (pattern.0)(id))
         };
+
         let transactions = self
             .entries
             .iter()

@@ -30,19 +30,21 @@ pub(crate) fn recover(image: &Image, survivors: &NodeList, id: Uuid) -> Vec<Meta
             next: image.next_producer_id.saturating_add(PRODUCER_IDS_SKIPPED),
         },
     ];
+
     let view = View { image, defaults: &Defaults::default() };
     let survives = |node: &NodeId| survivors.contains(node);
     for topic in image.topics_by_id() {
         for (number, partition) in (0..).zip(&topic.partitions) {
             let mut next = partition.clone();
-            (next.leader, next.isr) = (None, NodeList::default());
+            next.leader = None;
+            next.isr = NodeList::default();
             next.leader_epoch = LeaderEpoch(next.leader_epoch.0.saturating_add(EPOCHS_SKIPPED));
             next.safety = next.safety.forced(next.leader_epoch, Offset::MAX);
             next.safety.awaits_longest = true;
             if !topic.fixed_factor && next.replicas.iter().any(survives) {
                 next.replicas = next.replicas.iter().copied().filter(survives).collect();
             }
-            records.extend(view.change((topic, number), next, None));
+            records.extend(view.change(topic, number, next, None));
         }
         // A move to a lost node would never end. The partition keeps the replicas of both lists.
         records.extend(topic.reassignments.keys().map(|&partition| MetadataRecord::Reassignment {
@@ -51,6 +53,7 @@ pub(crate) fn recover(image: &Image, survivors: &NodeList, id: Uuid) -> Vec<Meta
             moving: None,
         }));
     }
+
     records.extend(crate::shared_settings::outlast(image, survives));
     let gone = image.brokers().map(|broker| broker.id).filter(|node| !survives(node));
     records.extend(gone.map(|node| MetadataRecord::UnregisterBroker { node }));

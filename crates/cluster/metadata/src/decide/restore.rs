@@ -22,7 +22,9 @@ const PART_BYTES: usize = 4 << 20;
 
 /// The operations that give the new cluster of `node` the image that `saved` builds.
 pub fn restoring(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Operation>, Refusal> {
-    let (mut parts, mut part, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut part = Vec::new();
+    let mut bytes = 0;
     for group in restored(node, saved)? {
         if bytes >= PART_BYTES {
             parts.push(Operation::Restore(std::mem::take(&mut part)));
@@ -31,6 +33,7 @@ pub fn restoring(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Operation
         bytes += records_len(&group);
         part.extend(group);
     }
+
     parts.push(Operation::Restore(part));
     Ok(parts)
 }
@@ -64,13 +67,17 @@ fn restored(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Vec<MetadataRe
             name: topic.name.to_string(),
             internal: topic.internal,
         }];
+
         for (number, partition) in (0..).zip(&topic.partitions) {
             // The first cluster may have been recovered since the backup, and have skipped as many.
             let leader_epoch =
                 LeaderEpoch(partition.leader_epoch.0.saturating_add(10 * EPOCHS_SKIPPED));
             let mut safety = partition.safety.forced(leader_epoch, Offset::ZERO);
             safety.losses = safety.losses.and(leader_epoch.0);
-            let (leader, replicas, isr) = (Some(node), [node].into(), [node].into());
+
+            let leader = Some(node);
+            let replicas = [node].into();
+            let isr = [node].into();
             let restored = PartitionImage {
                 leader,
                 leader_epoch,
@@ -84,9 +91,11 @@ fn restored(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Vec<MetadataRe
             records.push(MetadataRecord::partition(topic.id, number, &restored));
             records.extend(restored.safety.records(&Safety::default(), topic.id, number));
         }
+
         records.extend(topic.mirror_records());
         groups.push(records);
     }
+
     let others = old.to_records().into_iter().filter(|record| match record {
         MetadataRecord::SetConfig { resource, .. } => {
             !matches!(resource, ConfigResource::Broker(_))
@@ -104,6 +113,7 @@ fn restored(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Vec<MetadataRe
     if was_secured(&old) {
         groups.push(vec![MetadataRecord::Policy(Box::new(access::Change::MarkSecured))]);
     }
+
     let next = old.next_producer_id.saturating_add(PRODUCER_IDS_SKIPPED);
     let last = crate::shared_settings::outlast(&old, |_| false)
         .into_iter()

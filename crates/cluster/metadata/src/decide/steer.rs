@@ -23,6 +23,7 @@ pub(super) fn steer(draft: &mut Draft, steer: &Steer) -> Result<(), Refusal> {
     if !image.is_upgraded() {
         return Err(invalid("A node runs an older release, or has not answered.".to_owned()));
     }
+
     let balancing = image.balancing();
     let records = match steer {
         Steer::Serve(node, service) => {
@@ -107,11 +108,13 @@ fn serve(
     if before == Service::Leaving && service == Service::Drained {
         return Err(invalid(format!("Node {node} is being removed. Undrain it to end that.")));
     }
+
     if service == Service::Leaving {
         let others = staying(image).filter(|other| *other != node).count();
         if others == 0 {
             return Err(invalid(format!("Node {node} is the last node that stays.")));
         }
+
         let is_short = |&(topic, number, _): &(&TopicImage, i32, _)| {
             topic.factor(number) > others && needed(view, topic, number, others) > others
         };
@@ -122,6 +125,7 @@ fn serve(
             )));
         }
     }
+
     let mut records = vec![MetadataRecord::Service { node, service }];
     if before == Service::Leaving {
         records.extend(begin(view, Round::Asked));
@@ -132,7 +136,8 @@ fn serve(
 /// Whether a node that is leaving can go. It may keep replicas that no other node can take, if enough others are in sync, and two if there are two.
 #[must_use]
 pub fn may_leave(image: &Image, defaults: &Defaults, node: NodeId) -> bool {
-    let (view, others) = (View { image, defaults }, Vec::from_iter(staying(image)));
+    let view = View { image, defaults };
+    let others = Vec::from_iter(staying(image));
     let is_spare = |(topic, number, partition): (&TopicImage, i32, &PartitionImage)| {
         let in_sync =
             others.iter().filter(|other| partition.isr.contains(other) && image.is_alive(**other));
@@ -151,7 +156,8 @@ fn set_factor(
     factor: u16,
 ) -> Result<Vec<MetadataRecord>, Refusal> {
     let topic = image.topic(name).ok_or_else(|| Refusal::UnknownTopic { name: name.to_owned() })?;
-    let (wanted, nodes) = (usize::from(factor), staying(image).count());
+    let wanted = usize::from(factor);
+    let nodes = staying(image).count();
     let min = defaults.min_in_sync_with(image, topic, wanted);
     let reason = if wanted > nodes {
         format!(
@@ -172,8 +178,9 @@ fn begin_move(
     wish: &Move,
 ) -> Result<Vec<MetadataRecord>, Refusal> {
     let (topic, partition) = find(image, wish.topic, wish.partition)?;
-    let (origin, target, is_cancel) =
-        (wish.origin.clone(), wish.target.clone(), wish.reason == Reason::Cancel);
+    let origin = wish.origin.clone();
+    let target = wish.target.clone();
+    let is_cancel = wish.reason == Reason::Cancel;
     let is_current = match topic.reassignments.get(&wish.partition) {
         Some(moving) => {
             let is_copied = target.iter().all(|node| partition.replicas.contains(node));
@@ -183,6 +190,7 @@ fn begin_move(
         }
         None => !is_cancel && partition.replicas == origin && !image.balancing().is_paused,
     };
+
     let is_allowed = topic.placing != Placing::Pinned
         || origin.iter().any(|node| image.service(*node) == Service::Leaving);
     if !is_current
@@ -192,13 +200,16 @@ fn begin_move(
     {
         return Ok(Vec::new());
     }
+
     let mut records = moves::redirect(
         view,
-        (topic, wish.partition),
+        topic,
+        wish.partition,
         partition,
         Reassignment { origin, target },
         is_cancel,
     )?;
+
     for &(node, directory) in &wish.directories {
         let is_beside_home =
             image.directories(node).iter().skip(1).any(|known| known.id == directory);

@@ -36,6 +36,7 @@ impl Quorum {
                 Beginning::Return => self.up_to_date().await,
             }
         };
+
         let ready = tokio::select! {
             ready = begin => ready,
             halted = self.halted() => Err(halted),
@@ -49,12 +50,14 @@ impl Quorum {
 
     /// Becomes leader of a quorum that needs nobody else, and waits until the log has been replayed.
     async fn lead(&self, is_new: bool, led_before: bool) -> Result<(), QuorumError> {
-        let (raft, node) = (&self.inner.raft, self.inner.node.id);
+        let raft = &self.inner.raft;
+        let node = self.inner.node.id;
         let failed = |error: String| QuorumError::Open { reason: error };
         self.inner.node.folder.accept_copy();
         self.inner.node.folder.serve();
         self.inner.node.contact.needs_nobody();
         self.inner.node.clock.stand_alone();
+
         if raft
             .with_raft_state(|state| state.membership_state.effective().voter_ids().count())
             .await?
@@ -68,6 +71,7 @@ impl Quorum {
         } else if !led_before {
             raft.trigger().elect().await?;
         }
+
         raft.wait(Some(START_WAIT))
             .metrics(|now| now.current_leader == Some(node), "this node leads")
             .await
@@ -81,13 +85,16 @@ impl Quorum {
     }
 
     async fn listen(&self) -> Result<(), QuorumError> {
-        let (node, until) = (&self.inner.node, env::clock::Deadline::after(LISTEN_FOR));
+        let node = &self.inner.node;
+        let until = env::clock::Deadline::after(LISTEN_FOR);
         while node.folder.trust() == Trust::Copied && !until.has_passed() {
             env::clock::sleep(LOOK_LATER_EVERY).await;
         }
+
         if node.folder.trust() != Trust::Lost {
             return self.lead(false, false).await;
         }
+
         node.alone.store(false, Ordering::Release);
         node.has_company.notify_one();
         self.up_to_date().await
@@ -118,6 +125,7 @@ impl Quorum {
         if self.inner.node.last_entry().is_some() {
             return self.up_to_date().await;
         }
+
         let members = self.inner.config.join.join(", ");
         Err(QuorumError::Join {
             reason: format!(
@@ -132,7 +140,8 @@ impl Quorum {
     /// Waits until this node has what the leader has, and the leader knows who else runs.
     async fn up_to_date(&self) -> Result<(), QuorumError> {
         let node = &self.inner.node;
-        let (begun, mut arrived) = (node.contact.now(), None);
+        let begun = node.contact.now();
+        let mut arrived = None;
         loop {
             node.check_running()?;
             let now = node.contact.now();
@@ -143,6 +152,7 @@ impl Quorum {
                     return Ok(());
                 }
             }
+
             env::clock::sleep(if now < begun + SETTLE_WITHIN {
                 LOOK_EVERY
             } else {

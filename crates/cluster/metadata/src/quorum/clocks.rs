@@ -151,7 +151,8 @@ impl ClusterClock {
 
     /// Reads the clock for the answer to a ping.
     pub(super) fn read(&self) -> Reading {
-        let (mut state, wall_ms) = (self.state.lock(), self.machine.wall_ms());
+        let mut state = self.state.lock();
+        let wall_ms = self.machine.wall_ms();
         state.answered = Some((wall_ms, ms(self.monotonic())));
         Reading { wall_ms, agreed_ms: self.counted_ms().filter(|_| state.is_agreed) }
     }
@@ -189,21 +190,26 @@ impl ClusterClock {
     /// The leader takes in the answer of `node` to a ping that it has `sent`, and finds the time of a majority of all `members`.
     pub(super) fn compare(
         &self,
-        (own, members): (NodeId, usize),
-        (node, reading): (NodeId, Reading),
+        own: NodeId,
+        members: usize,
+        node: NodeId,
+        reading: Reading,
         sent: Duration,
     ) {
-        let (mut state, now_ms) = (self.state.lock(), ms(self.monotonic()));
+        let mut state = self.state.lock();
+        let now_ms = ms(self.monotonic());
         state.answers.insert(node, Answer { reading, sent_ms: ms(sent), arrived_ms: now_ms });
         state.answers.retain(|_, answer| now_ms - answer.sent_ms < FRESH_MS);
         if state.answers.is_empty() {
             return;
         }
+
         let machine = self.machine.wall_ms().saturating_sub(now_ms);
         let before = self.origin().unwrap_or(machine);
         let others = state.answers.values().map(|it| it.origin(it.reading.wall_ms, before));
         let mut origins = Vec::from_iter(others.chain([machine]));
         origins.sort_unstable();
+
         let median = origins[(origins.len() - 1) / 2];
         let agreeing = origins.iter().filter(|it| it.abs_diff(median) <= AGREE_MS).count();
         let told = |answer: &Answer| Some(answer.origin(answer.reading.agreed_ms?, before));
@@ -214,6 +220,7 @@ impl ClusterClock {
         let origin = agreed.unwrap_or(origins[0]);
         state.is_agreed = agreed.is_some();
         self.origin.store(origin, Ordering::Relaxed);
+
         let latest = agreed.unwrap_or(origins[origins.len() - 1]);
         self.doubt_ms.store(latest.saturating_sub(origin), Ordering::Relaxed);
         let ahead = state.answers.iter().map(|(node, answer)| (*node, answer.ahead_ms(origin)));

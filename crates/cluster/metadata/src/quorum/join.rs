@@ -28,6 +28,7 @@ pub(super) fn enrol(node: &Node, wanted: Option<NodeId>, address: &str, levels: 
         );
         return Reply::Refused { reason };
     }
+
     let was_there =
         |other: &NodeId| node.peers.address(*other).is_some_and(|known| known == address);
     match choose_id(node, wanted.or_else(|| node.others().into_iter().rfind(was_there))) {
@@ -58,6 +59,7 @@ fn choose_id(node: &Node, wanted: Option<NodeId>) -> Reply {
     if !node.leads() || !is_current || node.published.image().cluster_id().is_empty() {
         return Reply::Leader(node.known_leader());
     }
+
     let image = node.published.image();
     let now = node.contact.now();
     if let Some(wanted) = wanted {
@@ -69,6 +71,7 @@ fn choose_id(node: &Node, wanted: Option<NodeId>) -> Reply {
             return Reply::Refused { reason };
         }
     }
+
     let mut used: BTreeSet<NodeId> = node.others();
     used.insert(node.id);
     // A node that was removed may still be a replica somewhere.
@@ -84,11 +87,13 @@ pub(super) fn welcome(node: &Arc<Node>, from: Option<NodeId>, address: &str) -> 
     if !node.standing().leads {
         return Reply::Leader(node.known_leader());
     }
+
     let members = node.raft.server_metrics().borrow().membership_config.clone();
     if let Some(from) = from
         && members.membership().get_node(&from).is_none()
     {
-        let (node, member) = (node.clone(), voter(address));
+        let node = node.clone();
+        let member = voter(address);
         // The caller introduces itself again if this fails.
         env::spawn(async move {
             tracing::info!(node = %from, host = member.host, port = member.port, "a node joins the cluster");
@@ -116,7 +121,8 @@ pub(super) fn is_up_to_date(node: &Node) -> bool {
 /// Whether every other broker that counts as alive follows the leader. After a power cut, a node that registered
 /// earlier would leave its places in in-sync sets to a machine that stays off.
 pub(super) fn is_settled(node: &Node) -> bool {
-    let (status, image) = (node.status(), node.published.image());
+    let status = node.status();
+    let image = node.published.image();
     let limit = u64::try_from(VOTER_SILENCE.as_millis()).unwrap_or(u64::MAX);
     let mut members = status.voters.iter().chain(&status.observers);
     members.all(|it| {

@@ -56,7 +56,9 @@ pub(super) async fn run(node: Arc<Node>) {
 
 /// Saves what the node hears of others, and raises its own incarnation while it writes.
 async fn keep_folder(node: &Node) {
-    let (folder, mut advanced_at, mut is_told) = (&node.folder, Duration::ZERO, false);
+    let folder = &node.folder;
+    let mut advanced_at = Duration::ZERO;
+    let mut is_told = false;
     let mut saved = folder.stored();
     loop {
         let counts = || !node.alone.load(Ordering::Acquire) && folder.is_confirmed();
@@ -79,8 +81,12 @@ async fn keep_folder(node: &Node) {
             }
             continue;
         };
+
         match written {
-            Ok(()) => (saved, is_told) = (before, false),
+            Ok(()) => {
+                saved = before;
+                is_told = false;
+            }
             Err(error) if !std::mem::replace(&mut is_told, true) => tracing::warn!(
                 dir = %folder.path.display(), %error,
                 "cannot write the file incarnation; until this works again, an old copy of a folder may go unnoticed"
@@ -96,6 +102,7 @@ async fn do_duty(node: Arc<Node>) {
         // The others may know that this folder is old. A node that needs no vote of theirs would not hear it in time.
         search(&node).await;
     }
+
     let mut metrics = node.raft.server_metrics();
     let mut old_leader: Option<NodeId> = None;
     loop {
@@ -112,6 +119,7 @@ async fn do_duty(node: Arc<Node>) {
                 }
             }
         };
+
         let work = async {
             match duty {
                 Duty::Nothing => std::future::pending().await,
@@ -119,6 +127,7 @@ async fn do_duty(node: Arc<Node>) {
                 Duty::Follow(standing) => follow(node.clone(), standing).await,
             }
         };
+
         let is_running = tokio::select! {
             is_running = changes => is_running,
             () = work => true,

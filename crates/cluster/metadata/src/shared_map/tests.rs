@@ -26,7 +26,8 @@ fn behaves_like_a_btree_map() {
             match random.next_u64() % 4 {
                 0 => assert_eq!(map.remove(&key), model.remove(&key)),
                 1 => {
-                    let (mine, theirs) = (map.get_mut(&key), model.get_mut(&key));
+                    let mine = map.get_mut(&key);
+                    let theirs = model.get_mut(&key);
                     assert_eq!(mine, theirs);
                     if let (Some(mine), Some(theirs)) = (mine, theirs) {
                         *mine += 1;
@@ -35,11 +36,13 @@ fn behaves_like_a_btree_map() {
                 }
                 _ => assert_eq!(map.insert(key, step), model.insert(key, step)),
             }
+
             assert_eq!(map.get(&key), model.get(&key));
             if step % 500 == 0 {
                 copies.push((map.clone(), model.clone()));
             }
         }
+
         check(&map, &model);
         for (copy, model) in &copies {
             check(copy, model);
@@ -49,17 +52,20 @@ fn behaves_like_a_btree_map() {
 
 #[test]
 fn equality_ignores_chunk_boundaries() {
-    let (mut up, mut down) = (SharedMap::default(), SharedMap::default());
+    let mut up = SharedMap::default();
+    let mut down = SharedMap::default();
     for key in 0..1_000_u64 {
         up.insert(key, key);
         down.insert(999 - key, 999 - key);
     }
+
     assert_ne!(
         up.chunks.len(),
         down.chunks.len(),
         "the two insertion orders should give different chunks"
     );
     assert_eq!(up, down);
+
     down.insert(3, 4);
     assert_ne!(up, down);
 }
@@ -70,6 +76,7 @@ fn change_copies_one_chunk() {
     for key in 0..10_000_u64 {
         map.insert(key, key);
     }
+
     let before = map.clone();
     map.insert(5_000, 0);
     let fresh = map

@@ -43,7 +43,8 @@ impl Queue {
     /// A queue on an existing topic, which no topology has yet. Its id comes from that of the topic.
     #[must_use]
     pub fn on(topic: TopicId, declared: Declaration) -> Queue {
-        let (id, rules) = (topic.0.as_u64_pair().1, Rules::default());
+        let id = topic.0.as_u64_pair().1;
+        let rules = Rules::default();
         Queue {
             declared,
             id,
@@ -286,7 +287,8 @@ impl Topology {
         match change {
             Change::AddHost(host) => {
                 for (name, kind) in PREDECLARED {
-                    let (name, arguments) = (Name::new(host.clone(), name), Vec::new());
+                    let name = Name::new(host.clone(), name);
+                    let arguments = Vec::new();
                     let exchange = Exchange {
                         name,
                         kind,
@@ -306,16 +308,19 @@ impl Topology {
                     .map(|it| it.name.clone())
                     .collect();
                 self.remove_exchanges(names);
+
                 for policy in
                     Vec::from_iter(self.policies().filter(|it| it.name.host == *host).cloned())
                 {
                     self.policies.remove(&policy.name);
                     self.authors.remove(&Route::Policy(policy.name.clone()));
                 }
+
                 let imposed = self.operator_policies().filter(|it| it.name.host == *host);
                 for policy in Vec::from_iter(imposed.cloned()) {
                     self.operator_policies.remove(&policy.name);
                 }
+
                 self.quorum_hosts.remove(host);
                 self.parameters.remove_host(host);
             }
@@ -399,6 +404,7 @@ impl Topology {
             had_it(&it.policy) || new.is_some_and(|new| new.is_for_exchange(&it.name))
         });
         let queues = queues.map(|it| Change::SetQueue((**it).clone()));
+
         for change in
             Vec::from_iter(queues.chain(exchanges.map(|it| Change::AddExchange((**it).clone()))))
         {

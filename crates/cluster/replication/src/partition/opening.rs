@@ -36,6 +36,7 @@ impl Partition {
         if let Some(log) = self.log_at_hand() {
             return Ok(log);
         }
+
         let mut opening = self.opening.lock();
         match &*opening {
             Opening::Allowed | Opening::Retriable => {}
@@ -45,16 +46,20 @@ impl Partition {
             }
             Opening::Deleted => return Err(LogError::Closed),
         }
+
         if let Some(log) = self.open_log() {
             return Ok(log);
         }
+
         let opened = self.open();
         if let Err(LogError::Closed) = opened {
             // The broker is stopping.
             return opened;
         }
+
         let failed_before = matches!(&*opening, Opening::Retriable);
-        let (topic, partition) = (&self.id.topic, self.id.index);
+        let topic = &self.id.topic;
+        let partition = self.id.index;
         *opening = match &opened {
             Ok(_) => {
                 if failed_before {
@@ -104,12 +109,14 @@ impl Partition {
                 Err(error) => return Err(error),
             }
         };
+
         let listener: Weak<dyn DurableListener> = Arc::downgrade(self) as Weak<_>;
         log.set_listener(listener);
         // Sets the high watermark before other threads can find the log.
         self.change(|replica| replica.opened(ends_of(&log)));
         self.keep_marks(&log);
         self.log.store(Some(log.clone()));
+
         // The settings and the role may have changed since they were read above.
         log.set_config(self.config.load_full());
         self.keep_marks(&log);
@@ -119,6 +126,7 @@ impl Partition {
             let _ = self.begin_epoch(leading.epoch);
             self.change(|replica| replica.opened(ends_of(&log)));
         }
+
         self.known.store(true, Ordering::Release);
         if !log.damages().is_empty() {
             self.report_damage();
@@ -185,11 +193,13 @@ impl Partition {
         if self.log.load().is_some() {
             return None;
         }
+
         let last_epoch = self.last_epoch.load(Ordering::Acquire);
         let resting = match last_epoch {
             NO_LOG => None,
             _ => self.storage.dir.resting(self.id.topic_id.0, self.id.index),
         };
+
         let Some(resting) = resting else {
             if last_epoch != NO_LOG {
                 if !self.is_unused() {
@@ -197,7 +207,8 @@ impl Partition {
                 }
                 // Spares the next caller a look at the disk. If the log was opened and closed meanwhile,
                 // its epoch stays.
-                let (known, relaxed) = (UNKNOWN_EPOCH, Ordering::Relaxed);
+                let known = UNKNOWN_EPOCH;
+                let relaxed = Ordering::Relaxed;
                 let _ = self.last_epoch.compare_exchange(known, NO_LOG, relaxed, relaxed);
             }
             return Some(Tail {
@@ -206,6 +217,7 @@ impl Partition {
                 last_epoch: LeaderEpoch::NONE,
             });
         };
+
         let last_epoch = match last_epoch {
             // The last process may have reopened the log, and crashed before it listed that in the catalogue.
             UNKNOWN_EPOCH => return None,
@@ -222,7 +234,8 @@ impl Partition {
 
     /// The size of all segments.
     pub fn size_bytes(self: &Arc<Partition>) -> Result<u64, LogError> {
-        let (topic_id, index) = (self.id.topic_id.0, self.id.index);
+        let topic_id = self.id.topic_id.0;
+        let index = self.id.index;
         if let Some(log) = self.open_log() {
             Ok(log.size_bytes())
         } else if let Some(resting) = self.storage.dir.resting(topic_id, index) {

@@ -37,10 +37,12 @@ impl Partition {
             _ if image.is_whole() => image.safety.settled(),
             _ => Offset::ZERO,
         };
+
         self.marks_kept_from.store(kept_from.0, Ordering::SeqCst);
         if let Some(log) = self.open_log() {
             self.keep_marks(&log);
         }
+
         self.compared_epoch.store(image.safety.compared_epoch().0, Ordering::Release);
         if image.isr.contains(&self.storage.node) {
             self.is_doubted.store(false, Ordering::Release);
@@ -69,7 +71,8 @@ impl Partition {
     pub(super) fn give_up_lead(&self) {
         let leading = *self.leading.read();
         if let Some(leading) = leading.filter(|_| self.replica_count.load(Ordering::Relaxed) > 1) {
-            let (topic, partition) = (self.id.topic_id, self.id.index);
+            let topic = self.id.topic_id;
+            let partition = self.id.index;
             self.context.dispute(Led { topic, partition, leader_epoch: leading.epoch.0 });
         }
     }

@@ -63,6 +63,7 @@ impl Partition {
             *self.owed_comparison.lock() = None;
             return false;
         };
+
         let is_doubted =
             remote.last_epoch.is_some_and(|it| image.safety.may_be_cut_after(LeaderEpoch(it)));
         if (image.leader_epoch <= self.leader_epoch() && self.is_leader())
@@ -72,6 +73,7 @@ impl Partition {
         {
             return false;
         }
+
         // A mirror gets the markers from its source.
         let is_mirror = image.mirror.as_ref().is_some_and(|it| it.is_read_only());
         let own_epoch = (!is_mirror).then_some(image.leader_epoch);
@@ -127,24 +129,27 @@ impl Partition {
         remote: &Remote,
         (epoch, is_doubted): (Option<LeaderEpoch>, bool),
     ) -> Result<(), LogError> {
-        let (end, last_epoch) =
-            (Offset(remote.end), remote.last_epoch.filter(|_| is_doubted).map(LeaderEpoch));
+        let end = Offset(remote.end);
+        let last_epoch = remote.last_epoch.filter(|_| is_doubted).map(LeaderEpoch);
         let has_others =
             log.log_start() < end && last_epoch.is_some_and(|it| log.epoch_of(end - 1) != Some(it));
         if log.log_end() >= end && !has_others {
-            return end_crossing(log, remote, (epoch, is_doubted));
+            return end_crossing(log, remote, epoch, is_doubted);
         }
+
         tracing::warn!(
             topic = %self.id.topic, partition = self.id.index, own_end = %log.log_end(), %end,
             "the new leader lacks records that the bucket has, and continues after them"
         );
+
         // The last leader may have moved a waiting record to the end that is lost now.
         if log.log_end() >= end || self.delays_delivery() {
             self.set_aside(log, log.log_start())?;
         }
+
         log.restart_at(end)?;
         log.advance_log_start(end)?;
-        end_crossing(log, remote, (epoch, is_doubted))?;
+        end_crossing(log, remote, epoch, is_doubted)?;
         self.note_cut(log)
     }
 }
@@ -153,12 +158,16 @@ impl Partition {
 fn end_crossing(
     log: &Log,
     remote: &Remote,
-    (epoch, is_doubted): (Option<LeaderEpoch>, bool),
+    epoch: Option<LeaderEpoch>,
+    is_doubted: bool,
 ) -> Result<(), LogError> {
-    let (end, producers) = (Offset(remote.end), log.active_producers());
-    let (is_bare, mut has_written) = (log.log_end() == end, false);
+    let end = Offset(remote.end);
+    let producers = log.active_producers();
+    let is_bare = log.log_end() == end;
+    let mut has_written = false;
     for (it, epoch) in remote.crossing.iter().zip(epoch.into_iter().cycle()) {
-        let (producer_id, producer_epoch) = (ProducerId(it.producer), ProducerEpoch(it.epoch));
+        let producer_id = ProducerId(it.producer);
+        let producer_epoch = ProducerEpoch(it.epoch);
         let open = producers.iter().find(|it| {
             // A new replica may have begun inside the transaction. It has then seen no marker of that producer.
             let goes_on = |start| {
@@ -170,6 +179,7 @@ fn end_crossing(
             it.producer_id == producer_id
                 && it.txn_start.is_some_and(|start| start < end || goes_on(start))
         });
+
         // A new replica may have begun after the transaction's last batch.
         if is_bare || open.is_some() || (is_doubted && !log.knows_producer(producer_id)) {
             let marker = Marker {
@@ -200,7 +210,8 @@ mod tests {
     /// The bucket ends at offset 100, inside a committed transaction. The replica has copied one more batch of it.
     #[test]
     fn a_recovered_replica_that_began_inside_a_transaction_ends_it_once() {
-        let (sim, epoch) = (Sim::new(1), LeaderEpoch(3));
+        let sim = Sim::new(1);
+        let epoch = LeaderEpoch(3);
         let dir = LogDir::open(&sim.env(), "/data".as_ref(), 1).unwrap();
         let log = dir.open_log("t", 0, Default::default(), LogConfig::default()).unwrap();
         let copy = |sequence| {
@@ -212,14 +223,16 @@ mod tests {
             log.append_as_follower(&batch.push(Timestamp(1), None, None, &[]).build().unwrap())
                 .unwrap();
         };
+
         let crossing = vec![Crossing { producer: 7, epoch: 0, is_committed: true }];
         let remote = Remote { end: 100, last_epoch: Some(epoch.0), crossing, ..Remote::default() };
         log.restart_at(Offset(100)).unwrap();
         copy(1);
-        end_crossing(&log, &remote, (Some(epoch), true)).unwrap();
+        end_crossing(&log, &remote, Some(epoch), true).unwrap();
         assert_eq!(log.last_stable(log.log_end()), Offset(102), "the marker is missing");
+
         copy(2);
-        end_crossing(&log, &remote, (Some(epoch), true)).unwrap();
+        end_crossing(&log, &remote, Some(epoch), true).unwrap();
         assert_eq!(log.last_stable(log.log_end()), Offset(102), "the next transaction has ended");
     }
 }

@@ -29,7 +29,8 @@ impl Guard {
         let mut checked_on = None;
         while self.has_certificate() {
             let today = self.env.clock.wall_ms() / DAY_MS;
-            let (guard, is_new_day) = (self.clone(), checked_on.replace(today) != Some(today));
+            let guard = self.clone();
+            let is_new_day = checked_on.replace(today) != Some(today);
             let _ = env::blocking(move || guard.tend_certificates(is_new_day)).await;
             env::clock::sleep(RELOAD_EVERY).await;
         }
@@ -41,6 +42,7 @@ impl Guard {
         {
             tracing::error!(%error, "cannot renew the certificate");
         }
+
         let mut is_reloaded = false;
         for keyring in self.keyrings() {
             match keyring.reload(&self.env) {
@@ -50,11 +52,13 @@ impl Guard {
                 }
             }
         }
+
         if is_reloaded {
             tracing::info!("loaded new certificates");
         } else if !is_new_day {
             return;
         }
+
         for Certificate { subject, expires_ms, .. } in self.certificates() {
             match expires_ms - self.env.clock.wall_ms() {
                 ..=0 => tracing::error!(subject, "a certificate has expired; replace it"),

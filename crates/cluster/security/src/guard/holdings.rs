@@ -28,13 +28,15 @@ impl Guard {
     /// It must do no harm if the thing has another holder by then, and must not keep the broker alive.
     pub fn hold<F: Future<Output = ()> + Send + 'static>(
         &self,
-        (caller, what): (&Caller, impl Hash),
+        caller: &Caller,
+        what: impl Hash,
         lasts: Duration,
         release: impl FnOnce() -> F,
     ) {
         if !is_revocable(caller) {
             return;
         }
+
         // A token that has expired is removed later, when its client may have logged in with another.
         let left_ms = self.end_ms(caller).map(|it| it.saturating_sub(self.env.clock.wall_ms()));
         let left = left_ms.map_or(lasts, |ms| Duration::from_millis(ms.try_into().unwrap_or(0)));
@@ -45,16 +47,19 @@ impl Guard {
             runtime: Handle::current(),
             release: Box::pin(release()),
         };
+
         let Table { all, swept_at } = &mut *self.holdings.0.lock();
         // The revocation may have come during the request.
         if self.is_revoked(caller) {
             return drop(holding.runtime.spawn(holding.release));
         }
+
         if now >= *swept_at + SWEEP_PERIOD {
             *swept_at = now;
             all.values_mut().for_each(|own| own.retain(|_, it| it.ends_at > now));
             all.retain(|_, own| !own.is_empty());
         }
+
         let key = all.hasher().hash_one(what);
         let has_room = match all.get(caller.principal()) {
             Some(own) if own.contains_key(&key) => true,
@@ -67,7 +72,7 @@ impl Guard {
     }
 
     /// The caller holds a thing no longer.
-    pub fn let_go(&self, (caller, what): (&Caller, impl Hash)) {
+    pub fn let_go(&self, caller: &Caller, what: impl Hash) {
         if is_revocable(caller) {
             let all = &mut self.holdings.0.lock().all;
             let key = all.hasher().hash_one(what);
@@ -76,7 +81,8 @@ impl Guard {
     }
 
     pub(super) fn release_revoked(&self) {
-        let (all, now) = (&mut self.holdings.0.lock().all, self.env.clock.monotonic());
+        let all = &mut self.holdings.0.lock().all;
+        let now = self.env.clock.monotonic();
         let is_due = |_: &u64, it: &mut Holding| it.ends_at > now && self.is_revoked(&it.caller);
         for (_, it) in all.values_mut().flat_map(|own| own.extract_if(is_due)) {
             it.runtime.spawn(it.release);

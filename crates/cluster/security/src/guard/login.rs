@@ -98,6 +98,7 @@ impl Guard {
             credential.signing_key().as_bytes(),
         );
         let checked = judge(user, caller, hmac::verify(&key, message, signature).is_ok());
+
         // Such clients sign every request, so only failures go to the audit log.
         if let Ok(caller) = checked {
             return Ok(caller);
@@ -118,7 +119,8 @@ impl Guard {
         hash: Hash,
         address: IpAddr,
     ) -> (Credential, Option<Caller>) {
-        let (decoy, policy) = (self.decoy(user, hash), self.policy.load());
+        let decoy = self.decoy(user, hash);
+        let policy = self.policy.load();
         let Some(found) = policy.users().get(user).and_then(|all| all.get(&hash)) else {
             return (decoy, None);
         };
@@ -143,11 +145,12 @@ impl Guard {
         if in_settings.is_some_and(|known| known.matches(password.as_bytes())) {
             return Ok(Caller::new(user, address, Proof::External));
         }
+
         let strongest =
             self.policy.load().users().get(user).and_then(|all| all.keys().max().copied());
         let hash = strongest.unwrap_or(Hash::Sha512);
-        let ((credential, caller), password) =
-            (self.look_up(user, hash, address), Secret::new(password));
+        let (credential, caller) = self.look_up(user, hash, address);
+        let password = Secret::new(password);
         let is_right = env::blocking(move || credential.accepts(hash, password.expose())).await;
         judge(user, caller, is_right.unwrap_or(false))
     }
@@ -171,6 +174,7 @@ impl Guard {
                     &Caller::new(&user, address, Proof::None),
                     [how, listener, &reason],
                 );
+
                 let earlier =
                     self.failures.lock().count(address.to_canonical(), self.env.clock.monotonic());
                 let delay =

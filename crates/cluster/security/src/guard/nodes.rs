@@ -35,7 +35,9 @@ impl Guard {
         if self.is_node(gate, keyring, shown) {
             return Ok(());
         }
-        let (subject, hosts) = (shown.subject.escape_debug(), shown.hosts.join(","));
+
+        let subject = shown.subject.escape_debug();
+        let hosts = shown.hosts.join(",");
         let refusal = match gate.settings.is_managed() {
             true => format!("{subject} is not a node"),
             false => format!(
@@ -74,6 +76,7 @@ impl Guard {
         if !self.config.node_hosts.is_empty() {
             return is_listed(shown, &self.config.node_hosts);
         }
+
         let user = keyring.mapping.user(&shown.subject).unwrap_or_else(|| shown.subject.clone());
         let is_login = !gate.settings.protocol.has_sasl() || shown.subject != own.subject;
         (is_login && shown.is_for_clients && self.is_super_user(&principal_of(&user)))
@@ -133,8 +136,8 @@ mod tests {
 
     #[test]
     fn a_shared_subject_needs_the_host_of_a_member() {
-        let (own, members) =
-            (certificate("O=acme", "a.example 127.0.0.1"), list("a.example b.example 127.0.0.1"));
+        let own = certificate("O=acme", "a.example 127.0.0.1");
+        let members = list("a.example b.example 127.0.0.1");
         for (subject, hosts, expected) in [
             ("O=acme", "B.example lb.example", true),
             ("O=acme", "a.example 127.0.0.1", true),

@@ -19,7 +19,8 @@ impl Reader {
     /// For each partition, a time that none of its records is after.
     pub(super) async fn newest_ms(&self) -> Result<Vec<i64>, ClientError> {
         let places = (0..self.states.len()).map(|it| (self.place(it), OffsetSpec::MaxTimestamp));
-        let (admin, places) = (Admin::new(&self.cluster), Vec::from_iter(places));
+        let admin = Admin::new(&self.cluster);
+        let places = Vec::from_iter(places);
         let listed = match admin.list_offsets(Isolation::ReadUncommitted, &places).await {
             Err(error) if error.is_retriable() => return Err(error),
             // Kafka knows this question since 3.0.
@@ -46,6 +47,7 @@ impl Reader {
         if let Some(offset) = cut {
             return Err(self.cut(partition, offset).await);
         }
+
         self.states[partition].is_compared = true;
         Ok(())
     }
@@ -72,9 +74,11 @@ impl Reader {
     async fn is_hidden(&self, partition: usize, offset: i64) -> Result<bool, ExportError> {
         let place = self.place(partition);
         let Some(leader) = self.topic.partitions.get(partition).and_then(|it| it.leader) else {
-            let (topic, partition) = (place.topic.to_string(), place.partition);
+            let topic = place.topic.to_string();
+            let partition = place.partition;
             return Err(ClientError::NoLeader { topic, partition }.into());
         };
+
         let connection = self.cluster.node(leader).await?;
         let wanted = vec![FetchPartition {
             partition: place.partition,
@@ -82,6 +86,7 @@ impl Reader {
             partition_max_bytes: 1,
             ..FetchPartition::default()
         }];
+
         let answer = requests::fetch(
             &self.cluster,
             &connection,
@@ -91,6 +96,7 @@ impl Reader {
             Duration::ZERO,
         )
         .await?;
+
         let Answer::Records(all, _) = answer else { return Ok(false) };
         let Some(data) = all.first() else { return Ok(false) };
         requests::check("Fetch", &place, data.error_code)?;
@@ -104,11 +110,14 @@ impl Reader {
         if let Err(error @ ExportError::OtherTopic(_)) = self.read_metadata().await {
             return error;
         }
+
         let offset = match self.first_unseen(partition).await {
             Ok(unseen) => unseen.map_or(offset, |it| it.min(offset)),
             Err(error) => return error,
         };
-        let (place, next) = (self.place(partition), self.sink.parts[partition].cursor.next);
+        let place = self.place(partition);
+        let next = self.sink.parts[partition].cursor.next;
+
         match self.sink.mark_cut(partition, offset) {
             Ok(names) => {
                 ExportError::Cut { place, next, offset, dir: self.sink.folder.of(partition), names }

@@ -87,6 +87,7 @@ impl Nest {
                     Nest::Map => format!("map<string, {it}> f = 1;"),
                     Nest::Record => format!("message Inner {{ {it} g = 1; }} Inner f = 1;"),
                 };
+
                 let file = match it.trim_start_matches("google.protobuf.") {
                     "Any" => "any",
                     "Duration" => "duration",
@@ -128,6 +129,7 @@ fn meaning(json: &str) -> String {
     if let Ok(items) = serde_json::from_str::<Vec<&RawValue>>(json) {
         return format!("{:?}", Vec::from_iter(items.iter().map(|it| meaning(it.get()))));
     }
+
     // Decimals and 64-bit integers are strings in some places.
     let text = serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
     exact(&text).unwrap_or_else(|| match text.split_once('.') {
@@ -146,7 +148,8 @@ fn exact(text: &str) -> Option<String> {
     let (sign, number) = number.strip_prefix('-').map_or(("", number), |it| ("-", it));
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let all = format!("{whole}{fraction}");
-    let (digits, power) = (all.trim_start_matches('0'), power.parse::<isize>().ok()?);
+    let digits = all.trim_start_matches('0');
+    let power = power.parse::<isize>().ok()?;
     let power = power.checked_add_unsigned(digits.len())?.checked_sub_unsigned(fraction.len())?;
     (!all.is_empty() && all.bytes().all(|it| it.is_ascii_digit())).then(|| match digits {
         "" => "0".to_owned(),
@@ -206,14 +209,18 @@ impl Exported {
 
 /// Each record is its own key too.
 async fn export(format: Format, registry: &Registry, records: &[Vec<u8>]) -> Vec<Exported> {
-    let (sim, mut batch, mut rows) = (Sim::new(0), BatchBuilder::new(Codec::None), Vec::new());
+    let sim = Sim::new(0);
+    let mut batch = BatchBuilder::new(Codec::None);
+    let mut rows = Vec::new();
     for record in records {
         batch.push(Timestamp(5), Some(record), Some(record), &[]);
     }
+
     let mut sink = open(&sim, format, TOPIC).unwrap();
     sink.options.file_bytes = u64::MAX;
     sink.take(0, &batch.build().unwrap(), &[], registry).await.unwrap();
     sink.finish().await.unwrap();
+
     let disk = sim.env().disk;
     for entry in disk.read_dir(Path::new(DIR)).unwrap() {
         let bytes = disk.read(&Path::new(DIR).join(&entry.name), 1 << 20).unwrap();
@@ -228,6 +235,7 @@ async fn export(format: Format, registry: &Registry, records: &[Vec<u8>]) -> Vec
             rows.extend(str::from_utf8(&bytes).unwrap().lines().map(members).map(Exported));
         }
     }
+
     assert_eq!(rows.len(), records.len());
     rows
 }
@@ -235,7 +243,7 @@ async fn export(format: Format, registry: &Registry, records: &[Vec<u8>]) -> Vec
 fn write(schema: &Schema, json: &str) -> Result<Vec<u8>, Misfit> {
     let value = serde_json::from_str(json)
         .map_err(|it| Misfit { path: String::new(), problem: it.to_string() })?;
-    schema.encode_parsed((&value, json), None)
+    schema.encode_parsed(&value, json, None)
 }
 
 fn document(field: &str) -> String {
@@ -272,12 +280,16 @@ fn is_narrow(row: &Exported, kind: schemas::ColumnType, wanted: &str) -> bool {
 }
 
 async fn check(language: Language) {
-    let (mut dice, mut faults) = (Dice(1), Vec::new());
+    let mut dice = Dice(1);
+    let mut faults = Vec::new();
     for (name, class) in cases::types(language) {
-        let (before, mut taken) = (faults.len(), 0);
+        let before = faults.len();
+        let mut taken = 0;
         for nest in [Nest::Plain, Nest::Optional, Nest::List, Nest::Map, Nest::Record] {
             let registry = Registry(vec![nest.schema(language, &name)]);
-            let (schema, mut cases, mut records) = (&registry.0[0], Vec::new(), Vec::new());
+            let schema = &registry.0[0];
+            let mut cases = Vec::new();
+            let mut records = Vec::new();
             for _ in 0..VALUES_PER_SCHEMA {
                 let Case { written, read, fits } = dice.case(class);
                 let case = Case { written: nest.value(&written), read: nest.value(&read), fits };
@@ -290,6 +302,7 @@ async fn check(language: Language) {
                     Err(fault) => faults.push(format!("{name}: {} {fault}", case.written)),
                 }
             }
+
             taken += records.len();
             for format in [PARQUET, Format::Ndjson].into_iter().filter(|_| !records.is_empty()) {
                 let rows = export(format, &registry, &records).await;
@@ -306,6 +319,7 @@ async fn check(language: Language) {
                 }
             }
         }
+
         assert!(taken >= 5, "{name} takes only {taken} values: {faults:?}");
         faults.truncate(before + 3);
     }
@@ -367,6 +381,7 @@ fn a_writer_refuses_two_values_under_one_name() {
         assert!(write(&schema, &document(r#"{"g":1,"\":":2}"#)).is_ok(), "{language}");
         assert!(write(&schema, &document(field)).is_err(), "{language}");
     }
+
     let text = r#"syntax = "proto3"; message M { map<int32, bool> f = 1; }"#;
     let schema = Schema::parse(Language::Protobuf, text, &[]).unwrap();
     assert!(write(&schema, r#"{"f":{"1":true,"01":false}}"#).is_err());

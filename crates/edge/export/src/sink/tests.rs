@@ -56,10 +56,12 @@ pub(super) fn open(sim: &Sim, format: Format, topic: Uuid) -> Result<Sink, Expor
         bucket: None,
         skips_missing: false,
     };
+
     let mut sink = Sink::open(&sim.env(), &options)?;
     if sink.folder.is_new()? {
         sink.folder.begin(&[Cursor::at(0, 0, topic)])?;
     }
+
     sink.grow(1, topic)?;
     Ok(sink)
 }
@@ -84,7 +86,8 @@ async fn export(sim: &Sim, format: Format) -> Result<Progress, ExportError> {
 
 /// The offsets in all files. `None` if one is not whole.
 fn offsets(sim: &Sim) -> Option<Vec<i64>> {
-    let (disk, mut offsets) = (sim.env().disk, Vec::new());
+    let disk = sim.env().disk;
+    let mut offsets = Vec::new();
     for entry in disk.read_dir(Path::new(DIR)).unwrap_or_default() {
         let bytes = disk.read(&Path::new(DIR).join(&entry.name), 1 << 20).unwrap();
         if entry.name.ends_with(".parquet") {
@@ -120,6 +123,7 @@ async fn survives_crashes(format: Format, lie: Option<Lie>) -> bool {
                     return false;
                 }
             }
+
             let done = export(&sim, format).await;
             sim.disk.crash(CrashLoss::Everything);
             if done.is_err() || offsets(&sim) != Some((0..30).collect()) {
@@ -194,12 +198,14 @@ async fn without_the_files_beyond_a_cut_the_export_continues_at_or_before_it() {
         export(&sim, format).await.unwrap();
         let names = open(&sim, format, TOPIC).unwrap().mark_cut(0, cut).unwrap();
         names.iter().for_each(|it| disk.remove_file(&dir.join(it)).unwrap());
+
         let kept = i64::try_from(offsets(&sim).unwrap().len()).unwrap();
         assert!(kept <= cut && kept + 12 > cut.min(30), "{kept} records stay after a cut at {cut}");
         // The user has moved the older files away.
         for entry in disk.read_dir(dir).unwrap().iter().filter(|it| !it.name.starts_with('_')) {
             disk.remove_file(&dir.join(&entry.name)).unwrap();
         }
+
         let next = open(&sim, format, TOPIC).unwrap().parts[0].cursor.next;
         assert_eq!(next, if cut > 30 { cut } else { kept }, "{format:?}, cut at {cut}");
     }
@@ -216,8 +222,8 @@ async fn a_registry_that_is_down_holds_the_cursor() {
 
 #[tokio::test]
 async fn binary_values_do_not_flood_the_registry() {
-    let (mut sink, registry) =
-        (open(&Sim::new(0), Format::Ndjson, TOPIC).unwrap(), Empty::default());
+    let mut sink = open(&Sim::new(0), Format::Ndjson, TOPIC).unwrap();
+    let registry = Empty::default();
     let ids = (0..300).chain([299]).chain(100..200).map(|it| Mark::Id(i32::MAX - it).before(b""));
     sink.take(0, &batch(0, ids), &[], &registry).await.unwrap();
     assert_eq!((registry.asked.get(), sink.progress.undecoded), (101, 401));
@@ -230,6 +236,7 @@ fn columns_get_distinct_names_and_only_widen() {
         ["ID", "id", "Key", "value_key", "partition"].map(|it| column(it, ColumnType::Int));
     let names: Vec<_> = columns::renamed(fields.into()).into_iter().map(|it| it.name).collect();
     assert_eq!(names, ["ID_2", "id", "value_Key", "value_value_key", "value_partition"]);
+
     let mut union = columns::Union::default();
     let kinds =
         [ColumnType::Int, ColumnType::Long, ColumnType::Int, ColumnType::Date, ColumnType::Long];

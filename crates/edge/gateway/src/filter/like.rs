@@ -6,7 +6,9 @@ pub(crate) struct Like(Vec<Vec<Option<char>>>);
 
 impl Like {
     pub(super) fn new(pattern: &str, escape: Option<char>) -> Like {
-        let (mut pieces, mut piece, mut chars) = (Vec::new(), Vec::new(), pattern.chars());
+        let mut pieces = Vec::new();
+        let mut piece = Vec::new();
+        let mut chars = pattern.chars();
         while let Some(next) = chars.next() {
             match next {
                 _ if Some(next) == escape => piece.push(chars.next().or(escape)),
@@ -15,6 +17,7 @@ impl Like {
                 _ => piece.push(Some(next)),
             }
         }
+
         pieces.push(piece);
         Like(pieces)
     }
@@ -29,6 +32,7 @@ impl Like {
         let [first, middle @ .., last] = &self.0[..] else {
             return self.0.iter().all(|it| fits(it, &text));
         };
+
         let Some((head, mut rest)) = text.split_at_checked(first.len()) else { return false };
         for piece in middle.iter().filter(|it| !it.is_empty()) {
             let Some(place) = rest.windows(piece.len()).position(|it| fits(piece, it)) else {

@@ -26,6 +26,7 @@ impl<'a> Properties<'a> {
         if name == "TAGS" {
             return last(TAG_HEADER);
         }
+
         last(name).or_else(|| match name {
             "KEYS" => {
                 let of_kafka =
@@ -35,7 +36,7 @@ impl<'a> Properties<'a> {
                     .reduce(|all, key| format!("{all} {key}").into())
             }
             "UNIQ_KEY" => {
-                Some(id_of(&record, self.place, (self.entry.offset.0, self.entry.timestamp.0)))
+                Some(id_of(&record, self.place, self.entry.offset.0, self.entry.timestamp.0))
             }
             "__SHARDINGKEY" => message_group(&record, false)
                 .filter(|_| last(LITE_HEADER).is_none())

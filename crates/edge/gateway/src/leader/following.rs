@@ -38,12 +38,14 @@ impl Leader {
         Read { partition: id, from, wait }: Read,
     ) -> Result<Response> {
         let from = Offset(from);
-        let (until, mut is_doubted) = (self.now().saturating_add(wait), false);
+        let until = self.now().saturating_add(wait);
+        let mut is_doubted = false;
         loop {
             let partition = self.led_by_id(id)?;
             if from < partition.log_start() {
                 return Ok(Response { is_early: true, ..partition.log_start().into() });
             }
+
             let seen = [(partition.clone(), partition.high_watermark())];
             let window =
                 match self.replicas.read_entries(&partition, from, Isolation::Committed).await {
@@ -61,6 +63,7 @@ impl Leader {
                     }
                     Err(refusal) => return Err(refusal.into()),
                 };
+
             let left = until.saturating_sub(self.now());
             if !window.offsets.is_empty() || left.is_zero() {
                 let messages =

@@ -20,22 +20,26 @@ impl Leader {
         &self,
         (place, topic): (Place, Option<TopicId>),
         batch: Bytes,
-        (is_delayed, is_transactional): (bool, bool),
+        is_delayed: bool,
+        is_transactional: bool,
     ) -> Result<Response> {
         self.require_schemas(&place, &batch).await?;
         let partition = self.led(&place)?;
         Kind::Unavailable
             .unless(!self.node.is_cut_off(), "the leader has lost contact to its cluster")?;
+
         let is_meant = topic.is_none_or(|it| it == partition.id().topic_id);
         Kind::Unavailable.unless(is_meant, "this node has another topic of that name")?;
         Kind::Unavailable.unless(
             !is_delayed || partition.delays_delivery(),
             "delivery.delay is not in force yet",
         )?;
+
         let admission = if is_transactional { admission(&partition, &batch)? } else { None };
         let Appended { info, acknowledged_at, epoch, .. } =
             append(&partition, &batch, Acks::All, admission)?;
         acknowledged(&partition, acknowledged_at, epoch).await.map_err(unavailable)?;
+
         let mut time = info.append_time;
         // The caller's own repetition has a later time than what is stored.
         if info.duplicate
@@ -63,11 +67,12 @@ impl Leader {
             it.value == other.value
                 && [ID_HEADER, OWNER_HEADER].iter().all(|name| text(it, name) == text(other, name))
         };
-        let (partition, is_same) = (self.led(&place)?, is_repeated.then_some(is_same));
+        let partition = self.led(&place)?;
+        let is_same = is_repeated.then_some(is_same);
         Ok(self
             .drivers
             .delays
-            .prepare_half(&partition, batch, (first_check, user_of), is_same)
+            .prepare_half(&partition, batch, first_check, user_of, is_same)
             .await?
             .into())
     }
@@ -80,7 +85,7 @@ impl Leader {
         commits: bool,
     ) -> Result<Response> {
         let end = if commits { End::Committed } else { End::RolledBack };
-        self.drivers.delays.end_half(&self.led(&place)?, (Offset(offset), end), is(meant)).await?;
+        self.drivers.delays.end_half(&self.led(&place)?, Offset(offset), end, is(meant)).await?;
         Ok(Response::default())
     }
 

@@ -86,11 +86,10 @@ impl Agent {
     pub async fn import_accounts(&self, accounts: Accounts) -> Result<ImportedAccounts> {
         self.require_for_cluster(Action::Alter)?;
         let Accounts { users, mut rules, mut replaced, taken, is_dry_run } = accounts;
-        let (policy, mut done) = (
-            self.gateway.guard().policy(),
-            ImportedAccounts { kept: taken, ..ImportedAccounts::default() },
-        );
-        let (mut count, mut credentials) = (0, Vec::new());
+        let policy = self.gateway.guard().policy();
+        let mut done = ImportedAccounts { kept: taken, ..ImportedAccounts::default() };
+        let mut count = 0;
+        let mut credentials = Vec::new();
         for (user, new) in users {
             let known = policy.users().get(&user).map(|all| all.get(&Hash::Imported));
             let is_of_same_broker =
@@ -101,6 +100,7 @@ impl Agent {
                 done.kept.push(user);
                 continue;
             }
+
             count += 1;
             if known != Some(Some(&new)) {
                 done.changed.extend(known.map(|_| user.clone()));
@@ -111,11 +111,13 @@ impl Agent {
                 });
             }
         }
+
         let strangers = BTreeSet::from_iter(done.kept.iter().map(|it| principal_of(it)));
         rules.retain(|it| !strangers.contains(&it.principal));
         rules.sort_unstable_by(|one, other| (one.allows, one).cmp(&(other.allows, other)));
         rules.dedup();
         count += rules.len();
+
         let wanted = BTreeSet::from_iter(&rules);
         replaced.retain(|it| {
             policy.acls().contains(it) && !wanted.contains(it) && !strangers.contains(&it.principal)
@@ -127,14 +129,17 @@ impl Agent {
             credentials.is_empty() || self.gateway.image().knows(broker::Level::FRAMES),
             "Hashes can be imported once all nodes of the cluster are upgraded.",
         )?;
+
         let mut changes = Vec::from_iter(rules.into_iter().map(Change::AddAcl).chain(credentials));
         done.is_idle = count > 0 && self.gateway.guard().is_open();
-        (done.added, done.unchanged) = (changes.len(), count - changes.len());
+        done.added = changes.len();
+        done.unchanged = count - changes.len();
         changes.splice(..0, BTreeSet::from_iter(replaced).into_iter().map(Change::RemoveAcl));
         for change in &changes {
             let refuse = |why| Kind::Invalid.because(format_args!("Cannot {change}: {why}"));
             policy.check(change).map_err(refuse)?;
         }
+
         for some in changes.chunks(CHANGES_MAX).filter(|_| !is_dry_run) {
             self.change_policy(some.to_vec()).await?;
         }

@@ -58,6 +58,7 @@ impl Agent {
             is_backward: true,
             is_uncommitted: false,
         };
+
         let partitions = (0..).take(topic.partitions.len());
         if !self.has_key_index(topic) {
             // A derived id names its place, which spares the scan.
@@ -70,6 +71,7 @@ impl Agent {
                 return Ok(found);
             }
         }
+
         let all = Vec::from_iter(partitions.map(|partition| stretch(partition, 0..i64::MAX)));
         if let Term::Any(text) = &sought.term
             && self.has_key_index(topic)
@@ -96,8 +98,10 @@ impl Agent {
     ) -> Result<Found> {
         let most = sought.count.min(ANSWER_RECORDS_MAX);
         let mut waiting: VecDeque<_> = stretches.into_iter().map(|it| (it, most)).collect();
-        let (mut running, mut failure) = (FuturesUnordered::new(), None);
-        let (mut messages, mut is_complete) = (Vec::new(), true);
+        let mut running = FuturesUnordered::new();
+        let mut failure = None;
+        let mut messages = Vec::new();
+        let mut is_complete = true;
         loop {
             while running.len() < STEPS_AT_ONCE
                 && let Some((stretch, count)) = waiting.pop_front()
@@ -106,6 +110,7 @@ impl Agent {
                 running
                     .push(async move { (self.step(topic, sought, stretch, until).await, count) });
             }
+
             let left = until.saturating_sub(self.gateway.router.now());
             let next = timeout(left, running.next()).await;
             let Some((outcome, count)) = next.flatten() else { break };
@@ -120,10 +125,12 @@ impl Agent {
                 Err(error) if error.is(Kind::TimedOut) => is_complete = false,
                 Err(error) => failure = Some(error),
             }
+
             if left.is_zero() {
                 break;
             }
         }
+
         is_complete &= waiting.is_empty() && running.is_empty() && failure.is_none();
         is_complete &= sought.count == most || messages.len() < most;
         failure.filter(|_| messages.is_empty()).map_or(Ok(Found { messages, is_complete }), Err)
@@ -141,20 +148,25 @@ impl Agent {
         let is_known = |it: &Stretch| topic.partition(it.partition).is_some();
         let are_known = stretches.len() <= topic.partitions.len() && stretches.iter().all(is_known);
         Kind::Invalid.unless(are_known, "the topic has no such partition")?;
+
         let until = self.gateway.router.now() + CALL_TIME_MAX;
         let steps = stream::iter(stretches.clone());
         let mut steps =
             steps.map(|it| self.step(topic, sought.clone(), it, until)).buffered(STEPS_AT_ONCE);
-        let (mut all, mut done, mut bytes) = (Page::default(), 0, 0);
+        let mut all = Page::default();
+        let mut done = 0;
+        let mut bytes = 0;
         while bytes < ANSWER_BYTES
             && all.messages.len() < ANSWER_RECORDS_MAX
             && let Some(page) = steps.next().await
         {
             let page = page?;
-            (done, bytes) = (done + 1, bytes + size_of_all(&page.messages));
+            done += 1;
+            bytes += size_of_all(&page.messages);
             all.messages.extend(page.messages);
             all.rest.extend(page.rest);
         }
+
         all.rest.extend(stretches.into_iter().skip(done));
         Ok(all)
     }
@@ -174,9 +186,11 @@ impl Agent {
         mut stretch: Stretch,
         until: Duration,
     ) -> Result<Page> {
-        let (router, place) = (&self.gateway.router, (topic.name.clone(), stretch.partition));
+        let router = &self.gateway.router;
+        let place = (topic.name.clone(), stretch.partition);
         // The pause for earlier steps comes first, so that no match waits for it.
         self.pay(QuotaKind::Fetch, 0).await;
+
         let ask = Ask { topic: (topic.name.clone(), topic.id), stretch: stretch.clone(), sought };
         let patience = router.within(until.saturating_sub(router.now()));
         let done = router.at_leader(&place, &ask, patience).await?;
@@ -186,6 +200,7 @@ impl Agent {
             true => stretch.offsets.end = done.offset,
             false => stretch.offsets.start = done.offset,
         }
+
         let rest = Some(stretch).filter(|it| !it.offsets.is_empty());
         Ok(Page { messages: done.messages, rest: rest.into_iter().collect() })
     }
@@ -204,7 +219,8 @@ impl Agent {
 fn keep_newest(messages: &mut Vec<Stored>, count: usize) -> bool {
     messages.sort_by_key(|it| Reverse((it.timestamp, it.offset, it.partition)));
     messages.truncate(count);
-    let (before, mut bytes) = (messages.len(), 0);
+    let before = messages.len();
+    let mut bytes = 0;
     messages.retain(|it| {
         let has_room = bytes < ANSWER_BYTES;
         bytes += it.record.len();

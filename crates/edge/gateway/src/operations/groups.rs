@@ -29,8 +29,8 @@ impl Agent {
     #[env::boxed]
     pub async fn register(&self, group: Arc<str>, topic: Arc<str>) -> Result<()> {
         self.require_reading(&group, &topic)?;
-        let (router, task) =
-            (&self.gateway.router, Request::Register { group: group.clone(), topic });
+        let router = &self.gateway.router;
+        let task = Request::Register { group: group.clone(), topic };
         router.at_coordinator(&group, &task, router.within(CALL_TIME_MAX)).await.map(drop)
     }
 
@@ -44,8 +44,8 @@ impl Agent {
         within: Duration,
     ) -> Result<()> {
         self.require_reading(&group, &place.0)?;
-        let (router, task) =
-            (&self.gateway.router, Request::CommitOffset { group: group.clone(), place, offset });
+        let router = &self.gateway.router;
+        let task = Request::CommitOffset { group: group.clone(), place, offset };
         router.at_coordinator(&group, &task, router.within(within)).await.map(drop)
     }
 
@@ -59,8 +59,8 @@ impl Agent {
     ) -> Result<i64> {
         self.require_sight(Resource::group(&group))?;
         self.require_sight(Resource::topic(&place.0))?;
-        let (router, task) =
-            (&self.gateway.router, Request::FetchOffset { group: group.clone(), place });
+        let router = &self.gateway.router;
+        let task = Request::FetchOffset { group: group.clone(), place };
         Ok(router.at_coordinator(&group, &task, router.within(within)).await?.offset)
     }
 
@@ -84,6 +84,7 @@ impl Agent {
             }
             described => described?,
         };
+
         let mut committed: Committed = if group.kind == GroupKind::Share {
             let starts = admin.share_offsets(name).await?.into_iter();
             starts.map(|it| (it.place, (Some(it.start.0), it.lag))).collect()
@@ -91,6 +92,7 @@ impl Agent {
             let offsets = admin.group_offsets(name, None).await?.into_iter();
             offsets.map(|it| (it.place, (Some(it.offset.0), None))).collect()
         };
+
         let mut is_all = true;
         let mut sees = |place: &TopicPartition| {
             let sees = self.may(Action::Describe, Resource::topic(&place.topic));
@@ -114,6 +116,7 @@ impl Agent {
         offsets
             .iter()
             .try_for_each(|(place, _)| self.require(Action::Read, Resource::topic(&place.topic)))?;
+
         let admin = self.admin().await?;
         let outcome = match kind {
             GroupKind::Share => admin.set_share_offsets(name, offsets).await,

@@ -31,7 +31,9 @@ struct News {
 
 impl News {
     fn of(bytes: &Bytes, mut next: Offset) -> Result<News, String> {
-        let (mut news, mut from, mut to) = (News::default(), 0, 0);
+        let mut news = News::default();
+        let mut from = 0;
+        let mut to = 0;
         for batch in batches(bytes).tolerating_partial_tail() {
             let batch = batch.map_err(|error| match error {
                 BatchError::OldMagic { magic } => format!(
@@ -40,16 +42,19 @@ impl News {
                 ),
                 error => format!("the source's batch at offset {next} cannot be copied: {error}"),
             })?;
+
             let header = batch.header;
             to += batch.bytes.len();
             if header.next_offset() <= next && news.last.is_none() {
                 from = to;
                 continue;
             }
+
             news.has_gap |=
                 header.base_offset > next || header.record_count <= header.last_offset_delta;
             news.has_hidden |= has_hidden(&header);
-            (news.last, next) = (Some(header), header.next_offset());
+            news.last = Some(header);
+            next = header.next_offset();
             news.highest_epoch = news.highest_epoch.max(Some(header.leader_epoch));
         }
         Ok(News { batches: bytes.slice(from..to), ..news })
@@ -80,7 +85,7 @@ pub(super) async fn run(
     );
     let asked_ms = mirrors.remote.now_ms();
     let pending = mirrors.begin_fetch(name, node);
-    let fetched = link::fetch(&connection, &wanted, (size, FETCH_WAIT)).await;
+    let fetched = link::fetch(&connection, &wanted, size, FETCH_WAIT).await;
     drop(pending);
     let (answers, mut pause) = match fetched {
         Ok(answered) => answered,
@@ -91,7 +96,8 @@ pub(super) async fn run(
     };
 
     // The source may have got these records after the mirror was paused.
-    let (image, mut bytes) = (mirrors.node().image(), 0);
+    let image = mirrors.node().image();
+    let mut bytes = 0;
     let mirror = image.mirror(name);
     if mirror.is_some_and(|it| it.stage == Stage::Paused) {
         return (lanes, 0);
@@ -130,12 +136,14 @@ pub(super) async fn run(
 async fn take(lane: &mut Lane, answer: PartitionData, asked_ms: i64) -> Result<Duration, String> {
     ErrorCode::from_wire(answer.error_code).ok().map_err(refused)?;
     let Some(next) = lane.route.as_ref().map(|it| it.next) else { return Ok(Duration::ZERO) };
-    let (start, end) = (Offset(answer.log_start_offset), Offset(answer.high_watermark));
+    let start = Offset(answer.log_start_offset);
+    let end = Offset(answer.high_watermark);
     let has_open_transaction = (0..answer.high_watermark).contains(&answer.last_stable_offset);
-    (lane.progress.source_end, lane.progress.has_open_transaction) =
-        (Some(end.0), has_open_transaction);
+    lane.progress.source_end = Some(end.0);
+    lane.progress.has_open_transaction = has_open_transaction;
     lane.source_start = start;
     lane.deletions.has_turn = true;
+
     let outcome =
         match News::of(&answer.records.and_then(|it| it.to_bytes()).unwrap_or_default(), next) {
             Ok(News { last: None, .. }) => {
@@ -146,6 +154,7 @@ async fn take(lane: &mut Lane, answer: PartitionData, asked_ms: i64) -> Result<D
             Ok(news) => append(lane, news, end).await?,
             Err(reason) => Err(reason),
         };
+
     match outcome {
         Ok(_) if lane.route.is_none() => {}
         Ok(_) => {
@@ -160,7 +169,8 @@ async fn take(lane: &mut Lane, answer: PartitionData, asked_ms: i64) -> Result<D
 
 /// Nothing else would delete the records of a topic for repartitioning.
 async fn follow_trims(lane: &mut Lane, start: Offset) -> Result<(), String> {
-    let (partition, now) = (lane.partition.clone(), lane.now());
+    let partition = lane.partition.clone();
+    let now = lane.now();
     if start <= partition.log_start() || !lane.is_repartition() || partition.remote().is_some() {
         return Ok(());
     }
@@ -177,9 +187,12 @@ async fn append(
     news: News,
     source_end: Offset,
 ) -> Result<Result<Duration, String>, String> {
-    let (mirrors, partition, epoch) = (lane.mirrors.clone(), lane.partition.clone(), lane.epoch);
+    let mirrors = lane.mirrors.clone();
+    let partition = lane.partition.clone();
+    let epoch = lane.epoch;
     let behind_ms = mirrors.remote.now_ms().saturating_sub(lane.synced_ms());
     let is_empty = lane.route.as_ref().is_some_and(|it| it.end == partition.log_start());
+
     if is_empty {
         lane.empty_ms = mirrors.remote.now_ms();
     } else if news.has_gap
@@ -189,10 +202,12 @@ async fn append(
     {
         return Ok(Err(reason));
     }
+
     if let Some(theirs) = news.highest_epoch.filter(|it| *it >= epoch && !is_off("epochs")) {
         mirrors.take(vec![(lane.led(), Step::Pass(theirs.0))]).await.map_err(|it| it.message)?;
         return Err("the source has a new leader epoch".to_owned());
     }
+
     if news.has_hidden && !partition.delays_delivery() {
         mirrors
             .remote
@@ -207,7 +222,9 @@ async fn append(
             ));
         }
     }
-    let (began, batches) = (lane.now(), news.batches);
+
+    let began = lane.now();
+    let batches = news.batches;
     let appending =
         mirrors.remote.replicas.cold_reads.run(move || partition.append_mirrored(&batches, epoch));
     let info = match appending.await.map_err(|it| it.to_string())? {
@@ -219,13 +236,19 @@ async fn append(
         }
         Err(refusal) => return Err(refusal.to_string()),
     };
+
     let now = lane.now();
     lane.partition.count_in(&info);
-    (lane.still_since, lane.served_at) = (None, now);
+    lane.still_since = None;
+    lane.served_at = now;
     lane.progress.newest_ms = news.last.map(|it| it.max_timestamp.0).filter(|it| *it > 0);
+
     if let Some(route) = &mut lane.route {
-        (route.awaited, route.end, route.next) = (route.end, info.log_end, info.log_end);
+        route.awaited = route.end;
+        route.end = info.log_end;
+        route.next = info.log_end;
     }
+
     let budget = lane.partition.storage().dir.budget();
     Ok(Ok(match info.log_end < source_end {
         true => budget.pause_after(info.bytes, now.saturating_sub(began), now),

@@ -99,26 +99,24 @@ impl Lane {
         earlier: Option<Lane>,
     ) -> Lane {
         let (progress, empty_ms) = earlier.map(|it| (it.progress, it.empty_ms)).unwrap_or_default();
-        let (known, route, mark, still_since, doubted_since, rests_until, verdict, served_at) =
-            Default::default();
         let epoch = partition.leader_epoch();
         Lane {
             mirrors,
             partition,
             epoch,
-            known,
-            route,
+            known: Default::default(),
+            route: Default::default(),
             progress,
-            mark,
-            still_since,
-            doubted_since,
-            rests_until,
+            mark: Default::default(),
+            still_since: Default::default(),
+            doubted_since: Default::default(),
+            rests_until: Default::default(),
             empty_ms,
             noted_ms: 0,
             noted_empty: None,
             step: None,
-            verdict,
-            served_at,
+            verdict: Default::default(),
+            served_at: Default::default(),
             trim: None,
             source_start: Offset::ZERO,
             deletions: DeletionCheck::default(),
@@ -170,13 +168,15 @@ impl Lane {
         let now = self.now();
         self.fail(&reason);
         if now >= *self.doubted_since.get_or_insert(now) + DOUBT {
-            (self.verdict, self.rests_until) = (Some(reason), now);
+            self.verdict = Some(reason);
+            self.rests_until = now;
         }
     }
 
     /// The source has given an answer that fits.
     pub(super) fn trust(&mut self) {
-        (self.doubted_since, self.verdict) = (None, None);
+        self.doubted_since = None;
+        self.verdict = None;
         if !self.deletions.is_failing {
             self.progress.problem = None;
             self.progress.failing_ms = None;
@@ -250,11 +250,14 @@ impl Lane {
             .filter(|it| it.leader_epoch == self.epoch);
         let known =
             topic.and_then(|it| it.mirror.clone()).zip(own.and_then(|it| it.mirror.clone()));
+
         if known.as_ref().map(|it| &it.1.phase) != self.known.as_ref().map(|it| &it.1.phase) {
             // A person may have resumed the partition before this lane has seen it stopped.
-            (self.doubted_since, self.verdict) = (None, None);
+            self.doubted_since = None;
+            self.verdict = None;
             self.deletions = DeletionCheck::default();
         }
+
         self.known = known;
         let noted = own.and_then(|own| {
             own.mirror
@@ -262,14 +265,17 @@ impl Lane {
                 .filter(|it| !own.safety.may_be_cut_after(LeaderEpoch(it.synced_epoch)))
         });
         self.noted_ms = noted.map_or(0, |it| it.synced_ms);
+
         let end = self.partition.high_watermark();
         // After a gap at the end, the copy has all although its log is shorter.
         let has_all = |mark: &Mark| {
             end >= mark.end
                 || self.route.as_ref().is_some_and(|it| it.next >= mark.end && end >= it.end)
         };
+
         if let Some(mark) = self.mark.filter(has_all) {
-            (self.mark, self.progress.synced_ms) = (None, Some(mark.time_ms));
+            self.mark = None;
+            self.progress.synced_ms = Some(mark.time_ms);
             self.partition.set_source_start(mark.start);
             self.publish();
         }
@@ -282,6 +288,7 @@ impl Lane {
         if let Some(step) = &self.step {
             return Need::Step(step.clone());
         }
+
         let end = self.partition.high_watermark();
         match (&known.phase, stage) {
             (Phase::Open(_), _) => return Need::Nothing,
@@ -299,7 +306,8 @@ impl Lane {
             }
             (_, Stage::Opening) => return Need::Opening,
             (Phase::Sealed(_) | Phase::Stopped(_), _) | (_, Stage::Paused | Stage::Promoted) => {
-                (self.doubted_since, self.verdict) = (None, None);
+                self.doubted_since = None;
+                self.verdict = None;
                 if self.route.take().is_some() {
                     self.publish();
                 }
@@ -307,12 +315,14 @@ impl Lane {
             }
             (Phase::Copying | Phase::Skipping, Stage::Copying | Stage::Promoting) => {}
         }
+
         if let Some(reason) = &self.verdict {
             return Need::Step(Step::Stop(reason.clone()));
         }
         let Some(route) = self.route.as_ref().filter(|it| !it.connection.is_lost()) else {
             return Need::Comparison;
         };
+
         let is_overdue = |kept: i64, synced: i64| {
             synced - self.noted_ms >= (kept / 4).clamp(*NOTE_MS.start(), *NOTE_MS.end())
         };
@@ -323,11 +333,13 @@ impl Lane {
         let marks = if known.phase == Phase::Copying { self.marks() } else { Marks::default() };
         let is_new =
             known.phase == Phase::Copying && known.synced_ms == 0 && route.end.0 <= known.start;
+
         // The first time ends the first copy. From then on, the partition skips nothing by itself.
         let is_due = match marks.is_first_copy || is_new {
             true => has_caught_up,
             false => self.tombstones_ms().is_some_and(|kept| is_overdue(kept, synced)),
         };
+
         // An empty log has no batch to compare, so the next comparison needs the time of the last sync.
         let is_emptied = end.0 > known.start
             && self.partition.log_start() == end

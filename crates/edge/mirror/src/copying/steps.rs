@@ -46,6 +46,7 @@ pub(super) async fn prepare(
             if routed.is_err() {
                 link.source.cluster.forget_topic(&lane.partition.id().topic);
             }
+
             match routed {
                 Ok(route) => lane.route = Some(route),
                 Err(Obstacle::Passing(problem)) => lane.fail_since(began_ms, problem),
@@ -59,7 +60,8 @@ pub(super) async fn prepare(
 
 /// Takes the steps of many lanes in one operation.
 pub(super) async fn take(mirrors: &Mirrors, wanted: Vec<(Lane, Step)>) -> Vec<Lane> {
-    let (mut lanes, mut steps) = (Vec::new(), Vec::new());
+    let mut lanes = Vec::new();
+    let mut steps = Vec::new();
     for (lane, step) in wanted {
         if let Step::Stop(reason) = &step {
             let id = lane.partition.id();
@@ -68,6 +70,7 @@ pub(super) async fn take(mirrors: &Mirrors, wanted: Vec<(Lane, Step)>) -> Vec<La
         steps.push((lane.led(), step));
         lanes.push(lane);
     }
+
     let outcome = mirrors.take(steps).await;
     for lane in &mut lanes {
         lane.step = None;
@@ -82,7 +85,8 @@ pub(super) async fn take(mirrors: &Mirrors, wanted: Vec<(Lane, Step)>) -> Vec<La
 
 /// Seals the copy where it ends, or aborts the open transactions of a sealed one. Returns the step once the replicas have all.
 async fn end(lane: &Lane) -> Result<Step, String> {
-    let (partition, epoch) = (lane.partition.clone(), lane.epoch);
+    let partition = lane.partition.clone();
+    let epoch = lane.epoch;
     let (end, step) = match lane.known.as_ref().map(|it| &it.1.phase) {
         Some(Phase::Sealed(seal)) if Tail::of(lane).await?.end.0 < seal.end => {
             return Ok(Step::Unseal);
@@ -102,6 +106,7 @@ async fn end(lane: &Lane) -> Result<Step, String> {
             (end, Step::Seal(end.0, lane.progress.source_end.unwrap_or(0).max(end.0), epoch.0))
         }
     };
+
     match timeout(SOURCE_WAIT, acknowledged(&lane.partition, end, epoch)).await {
         Some(outcome) => outcome.map(|()| step).map_err(|it| it.to_string()),
         None => Err("too few replicas are in sync".to_owned()),

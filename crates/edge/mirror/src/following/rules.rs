@@ -41,7 +41,9 @@ pub(super) async fn follow(round: &Round<'_>) -> Result<Vec<String>, String> {
             BTreeSet::from_iter(round.theirs().acls().await.text()?.into_iter().filter(is_copied));
         let connection = round.source.cluster.any().await.text()?;
         copy_sources::follow(round.mirrors, round.mirror, &connection).await?;
-        let (image, guard) = (round.image(), &round.mirrors.remote.guard);
+
+        let image = round.image();
+        let guard = &round.mirrors.remote.guard;
         let own = &image.mirror(round.name).unwrap_or(round.mirror).acls;
         let (wanted, refused) = usable(theirs, own, image.policy());
         let removed = own.difference(&wanted).map(|it| format!("remove the rule: {it}"));
@@ -53,6 +55,7 @@ pub(super) async fn follow(round: &Round<'_>) -> Result<Vec<String>, String> {
         if !changes.is_empty() {
             round.change(MirrorChange::Rules(wanted)).await?;
         }
+
         for change in changes {
             guard.changed(
                 &guard.own_node(),
@@ -61,6 +64,7 @@ pub(super) async fn follow(round: &Round<'_>) -> Result<Vec<String>, String> {
                 &format!("done by the mirror {}", round.name),
             );
         }
+
         match refused.iter().find(|it| !it.allows) {
             Some(it) => Err(format!(
                 "none that allows is added, because this cluster refuses the rule: {it}"

@@ -19,12 +19,14 @@ pub(super) async fn follow(round: &Round<'_>) -> Vec<String> {
         Ok(topics) => (topics, round.image()),
         Err(error) => return vec![error.to_string()],
     };
+
     // After the list, so that it has no queue's topic that is missing here.
     let of_queues = match queue_topics(round).await {
         Ok(of_queues) => of_queues,
         Err(problem) => return vec![problem],
     };
-    let (mut problems, mut adopting) = (Vec::new(), Vec::new());
+    let mut problems = Vec::new();
+    let mut adopting = Vec::new();
     let mut acls = None;
     for theirs in topics.iter().filter(|it| !it.is_internal && !it.partitions.is_empty()) {
         let known = image.topic(&theirs.name);
@@ -48,6 +50,7 @@ pub(super) async fn follow(round: &Round<'_>) -> Vec<String> {
             },
         }
     }
+
     problems.extend(all(adopting).await.into_iter().filter_map(Result::err));
     problems
 }
@@ -100,6 +103,7 @@ async fn adopt(round: &Round<'_>, theirs: &Topic) -> Result<(), String> {
             (OffsetSpec::Earliest, Isolation::ReadUncommitted),
         )
         .await;
+
         // The leader makes up for what is unknown now.
         let partitions = Vec::from_iter(theirs.partitions.iter().map(|it| {
             (starts.get(&place(it)).map_or(0, |it| it.0), it.leader_epoch.map_or(0, |it| it.0))
@@ -110,6 +114,7 @@ async fn adopt(round: &Round<'_>, theirs: &Topic) -> Result<(), String> {
             configs,
             ..CreateTopic::default()
         };
+
         let topic = round.mirrors.remote.replicas.new_topic(wish).text()?;
         let adoption =
             Adoption { topic, source_id: theirs.id.unwrap_or_default(), settings, partitions };

@@ -29,8 +29,11 @@ fn a_refused_row_holds_up_only_its_key_and_every_key_keeps_its_order() {
     for (partitions, blames) in [(1, false), (3, false), (3, true)] {
         let all: Vec<Row> = (0..2_000).map(|it| row(it, &(it % 50).to_string(), 100)).collect();
         let is_bad = |number: &i64| [333, 1_201].contains(number);
-        let (mut queue, mut planner, mut rounds) = (all.clone(), Planner::default(), 0);
-        let (mut logs, mut held) = (HashMap::<i32, Vec<i64>>::new(), Vec::new());
+        let mut queue = all.clone();
+        let mut planner = Planner::default();
+        let mut rounds = 0;
+        let mut logs = HashMap::<i32, Vec<i64>>::new();
+        let mut held = Vec::new();
         while !queue.is_empty() {
             let (batches, mut verdicts) = planner.plan(PRODUCER, &queue, &topics(partitions));
             for batch in &batches {
@@ -48,6 +51,7 @@ fn a_refused_row_holds_up_only_its_key_and_every_key_keeps_its_order() {
                 };
                 planner.learn(batch, (outcome, false), &mut verdicts);
             }
+
             held.extend(verdicts.held);
             queue.retain(|it| {
                 !verdicts.stored.contains(&it.number) && held.iter().all(|held| held.0 != it.number)
@@ -58,11 +62,13 @@ fn a_refused_row_holds_up_only_its_key_and_every_key_keeps_its_order() {
             }
             rounds += 1;
         }
+
         let mut refused: Vec<i64> =
             held.iter().filter(|it| it.1.is_some()).map(|it| it.0).collect();
         refused.sort_unstable();
         assert_eq!(refused, [333, 1_201]);
         assert!(logs.values().all(|it| it.is_sorted()) && rounds < 70, "{rounds} rounds");
+
         let mut stored: Vec<i64> = logs.into_values().flatten().collect();
         stored.sort_unstable();
         let is_free = |it: &i64| refused.iter().all(|bad| it < bad || it % 50 != bad % 50);

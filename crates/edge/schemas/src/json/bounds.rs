@@ -10,14 +10,16 @@ pub(super) const WIDEN: &str = "Let the reader accept at least what the writer a
 
 /// The types, and the keywords for those types that both sides have.
 pub(super) fn checks(written: Types, reader: &Checks, writer: &Checks, found: &mut Breaks) {
-    let (lost, types) = (written & reader.refused, written & !reader.refused);
+    let lost = written & reader.refused;
+    let types = written & !reader.refused;
     if lost != 0 {
         let rule = if lost == FRACTION && reader.refused & INTEGER == 0 {
             "TYPE_NARROWED"
         } else {
             "TYPE_CHANGED"
         };
-        let (own, other) = (type_words(ALL_TYPES & !reader.refused), type_words(written));
+        let own = type_words(ALL_TYPES & !reader.refused);
+        let other = type_words(written);
         found.add(
             rule,
             "",
@@ -25,6 +27,7 @@ pub(super) fn checks(written: Types, reader: &Checks, writer: &Checks, found: &m
             "List the writer's type among the reader's types",
         );
     }
+
     for (bound, limits) in BOUNDS.iter().zip(reader.bounds.iter().zip(&writer.bounds)) {
         let keyword = bound.keyword;
         match limits {
@@ -46,6 +49,7 @@ pub(super) fn checks(written: Types, reader: &Checks, writer: &Checks, found: &m
             _ => {}
         }
     }
+
     match (&reader.multiple_of, &writer.multiple_of) {
         _ if types & NUMBER == 0 => {}
         (Some(own), None) => found.add(
@@ -69,6 +73,7 @@ pub(super) fn checks(written: Types, reader: &Checks, writer: &Checks, found: &m
         }
         _ => {}
     }
+
     if let Some(own) =
         reader.pattern.as_ref().filter(|_| types & STRING != 0 && reader.pattern != writer.pattern)
     {
@@ -80,6 +85,7 @@ pub(super) fn checks(written: Types, reader: &Checks, writer: &Checks, found: &m
             "Keep the writer's pattern, or use none",
         );
     }
+
     if types & ARRAY != 0 && reader.is_unique && !writer.is_unique {
         found.add("UNIQUE_ITEMS_ADDED", "", "only the reader requires unique items", WIDEN);
     }

@@ -76,6 +76,7 @@ impl<'a> Validator<'a> {
         if depth > WALK_DEPTH_MAX {
             return Err(Failure::TooMuchWork);
         }
+
         let depth = depth + 1;
         match at.kind() {
             Kind::Any | Kind::Ref(_) => Ok(()),
@@ -83,7 +84,7 @@ impl<'a> Validator<'a> {
             Kind::Plain(plain) => {
                 self.checks(&plain.checks, value)?;
                 match value {
-                    Value::Object(map) => self.object(at, plain, (value, map), marks, depth),
+                    Value::Object(map) => self.object(at, plain, value, map, marks, depth),
                     Value::Array(items) => self.array(at, plain, items, marks, depth),
                     _ => Ok(()),
                 }
@@ -94,7 +95,7 @@ impl<'a> Validator<'a> {
                 ids.iter().try_for_each(|&id| self.check(at.to(id), value, marks, depth))
             }
             Kind::Union { branches, is_exclusive } => {
-                self.union(at, (branches, *is_exclusive), value, marks, depth)
+                self.union(at, branches, *is_exclusive, value, marks, depth)
             }
             Kind::Not(id) => match self.attempt(at.to(*id), value, &mut Marks::new(), depth)? {
                 None => fail("it fits the schema under \"not\""),
@@ -145,13 +146,15 @@ impl<'a> Validator<'a> {
     fn union(
         &mut self,
         at: At<'a>,
-        (branches, is_exclusive): (&[Id], bool),
+        branches: &[Id],
+        is_exclusive: bool,
         value: &Value,
         marks: &mut Marks,
         depth: usize,
     ) -> Outcome {
         self.budget.spend(branches.len())?;
-        let (mut fitting, mut misfits) = (0, Vec::new());
+        let mut fitting = 0;
+        let mut misfits = Vec::new();
         for branch in
             branches.iter().map(|&id| at.to(id)).filter(|it| it.types() & type_of(value) != 0)
         {
@@ -160,6 +163,7 @@ impl<'a> Validator<'a> {
                 None => fitting += 1,
             }
         }
+
         match (fitting, misfits.as_slice()) {
             (2.., _) if is_exclusive => {
                 fail(format!("it fits {fitting} branches of oneOf, and must fit one"))
@@ -224,6 +228,7 @@ impl<'a> Validator<'a> {
         for (name, others) in &checks.needs {
             wanted.extend(self.has(map, name)?.then_some(others));
         }
+
         for name in wanted.into_iter().flatten() {
             if !self.has(map, name)? {
                 return fail("this required property is missing")
@@ -237,7 +242,8 @@ impl<'a> Validator<'a> {
         &mut self,
         at: At<'a>,
         plain: &'a Plain,
-        (whole, map): (&Value, &Map<String, Value>),
+        whole: &Value,
+        map: &Map<String, Value>,
         marks: &mut Marks,
         depth: usize,
     ) -> Outcome {
@@ -248,6 +254,7 @@ impl<'a> Validator<'a> {
             for (pattern, &id) in &plain.patterns {
                 ids.extend(self.finds(pattern, name).map_err(place)?.then_some(id));
             }
+
             if ids.is_empty() && plain.additional == NEVER {
                 let problem =
                     format!("the schema has no such property; it has {}", listed(&plain.order));
@@ -258,9 +265,11 @@ impl<'a> Validator<'a> {
                 })
                 .map_err(place);
             }
+
             if ids.is_empty() && (plain.additional != ANY || plain.evaluates & OBJECT != 0) {
                 ids.push(plain.additional);
             }
+
             for id in ids {
                 self.value(at.to(id), value, depth).map_err(place)?;
                 marks.push(index);
@@ -309,6 +318,7 @@ impl<'a> Validator<'a> {
                 found += 1;
             }
         }
+
         let (side, limit) = if found < min { ("least", min) } else { ("most", max) };
         if (min..=max).contains(&found) {
             return Ok(());

@@ -124,7 +124,8 @@ impl Delays {
         deletable: bool,
         before: Option<Offset>,
     ) -> Result<Offset, OffsetRefusal> {
-        let (earlier, check) = (partition.log_start(), |end| self.check_deletion(partition, end));
+        let earlier = partition.log_start();
+        let check = |end| self.check_deletion(partition, end);
         let start = delete_records(&self.replicas.node, partition, deletable, before, check)?;
         if start > earlier {
             self.drops.note_request(partition, start);
@@ -183,11 +184,13 @@ impl Delays {
         if partition.is_mirror() {
             return Ok(partition.source_start().max(log.log_start()).min(high_watermark));
         }
+
         // A follower deletes only what its leader has deleted.
         let Some(lane) = self.lane(partition) else { return Ok(log.log_start()) };
         let (end, bytes) = log.expired(high_watermark)?;
         let mut schedule = lane.schedule.lock();
         let Some(schedule) = schedule.as_mut() else { return Ok(log.log_start()) };
+
         // Segments that only wait for their upload are no gain of a move.
         let (_, free) = log.expired(schedule.floor().min(high_watermark))?;
         if schedule.plan_move(end, bytes.saturating_sub(free)) {
@@ -204,6 +207,7 @@ impl Delays {
         if !partition.delays_delivery() {
             return Ok(());
         }
+
         let lane = self.lane(partition).ok_or(PartitionError::EndUnknown)?;
         let mut schedule = lane.schedule.lock();
         let schedule = schedule.as_mut().ok_or(PartitionError::EndUnknown)?;
@@ -239,6 +243,7 @@ impl Lane {
             if !self.is_current() || self.partition.fenced().is_some() {
                 return;
             }
+
             if std::mem::replace(&mut last_error, error.to_string()) != last_error {
                 let id = self.partition.id();
                 tracing::warn!(
@@ -295,7 +300,8 @@ impl Lane {
         permits: &Semaphore,
         work: fn(&Lane) -> Result<T, Setback>,
     ) -> Result<T, Setback> {
-        let (_permit, lane) = (permits.acquire().await, self.clone());
+        let _permit = permits.acquire().await;
+        let lane = self.clone();
         env::blocking(move || work(&lane)).await.map_err(|_| Setback::Interrupted)?
     }
 

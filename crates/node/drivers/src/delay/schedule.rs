@@ -64,11 +64,15 @@ impl Schedule {
     /// Reads the log from its last snapshot on.
     pub fn load(partition: Arc<Partition>, epoch: LeaderEpoch) -> Result<Schedule, Setback> {
         let log = partition.log()?;
-        let (start, end) = (log.log_start(), log.log_end());
-        let (mut marks, mut restored) = (Timers::default(), None);
+        let start = log.log_start();
+        let end = log.log_end();
+        let mut marks = Timers::default();
+        let mut restored = None;
         marks.mark(Mark::all_below(start));
+
         // A log can only be read forwards, so this searches ever larger ranges before its end.
-        let (mut to, mut width) = (end, 16_i64);
+        let mut to = end;
+        let mut width = 16_i64;
         let mut has_notes = false;
         while to > start && restored.is_none() {
             let from = (to - width).max(start);
@@ -80,8 +84,10 @@ impl Schedule {
                 Hidden::Note(..) => has_notes = true,
                 Hidden::Waiting(..) => {}
             })?;
-            (to, width) = (from, width.saturating_mul(2));
+            to = from;
+            width = width.saturating_mul(2);
         }
+
         let (mut timers, since) = restored.unwrap_or((Timers::default(), start));
         if has_notes {
             // Unlike marks, notes have to be applied in order.
@@ -91,6 +97,7 @@ impl Schedule {
                 }
             })?;
         }
+
         timers.adopt_marks(&marks);
         let mut schedule = Schedule {
             partition,
@@ -130,6 +137,7 @@ impl Schedule {
         if !timers.pending.has_room_for(note) {
             return Err(PendingRefusal::Full);
         }
+
         let batch = note_batch(note, record, partition.stamp()).map_err(Setback::from)?;
         let appended = match note {
             // The limits of the topic and the disk apply to new records.
@@ -139,6 +147,7 @@ impl Schedule {
         if appended.epoch != self.epoch {
             return Err(AppendRefusal::NotLeader.into());
         }
+
         timers.pending.apply(note, appended.info.first);
         self.noted = appended.acknowledged_at;
         Ok(appended.info.first)
@@ -156,16 +165,19 @@ impl Schedule {
         })?;
         timers.scanned_to(stable);
         if is_acknowledged {
-            (self.floor, self.under_way) = (timers.floor(), 0);
+            self.floor = timers.floor();
+            self.under_way = 0;
         }
         if stable >= self.marked {
             timers.forget_recalls();
         }
+
         // Under load the latest note is never acknowledged, so the floor follows one step behind.
         let latest = (timers.pending.floor().unwrap_or(stable).min(stable), self.noted);
         for (floor, noted) in [self.next_half_floor, latest] {
             if partition.outcome(noted, self.epoch) == Some(Ok(())) {
-                (self.half_floor, self.next_half_floor) = (floor, latest);
+                self.half_floor = floor;
+                self.next_half_floor = latest;
             }
         }
         Ok(is_acknowledged)
@@ -219,11 +231,13 @@ impl Schedule {
             // A backlog is delivered no faster than the replicas store it.
             return Ok(None);
         }
+
         let marked = self.marked;
         if self.bytes_since_snapshot >= env::scheduler::limit(SNAPSHOT_EACH_BYTES, 2 << 10) {
             self.append(&snapshot_batch(&self.timers, now)?)?;
             self.bytes_since_snapshot = 0;
         }
+
         self.round(Purpose::Fire(now))?;
         if self.has_to_move() {
             self.round(Purpose::Move(self.move_below))?;
@@ -231,6 +245,7 @@ impl Schedule {
         if self.marked != marked {
             return Ok(None);
         }
+
         // The rounds may have dropped spans of an old snapshot.
         self.floor = self.timers.floor();
         Ok(self.timers.next_due())
@@ -246,6 +261,7 @@ impl Schedule {
                 }
             })?;
         }
+
         let taken = round.finish();
         self.handled += taken.len();
         self.under_way += taken.len();

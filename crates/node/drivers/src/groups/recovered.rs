@@ -22,14 +22,17 @@ impl Groups {
         mut topics: Vec<FetchedTopic>,
         is_listed: bool,
     ) -> Result<Vec<FetchedTopic>, GroupError> {
-        let (Groups(coordinator, replicas), mut epochs) = (self, Vec::new());
+        let Groups(coordinator, replicas) = self;
+        let mut epochs = Vec::new();
         let image = replicas.node.image();
         for FetchedTopic { topic, partitions, .. } in &topics {
             epochs.extend(partitions.iter().filter_map(|it| outdated(&image, topic, it)));
         }
+
         if epochs.is_empty() {
             return Ok(topics);
         }
+
         let ends = ends_of_epochs(replicas, &epochs).await;
         let shard =
             coordinator.shard_of(group).filter(|it| is_listed && !it.partition().lacks_replicas());
@@ -38,6 +41,7 @@ impl Groups {
                 let Some(epoch @ (id, number, _)) = outdated(&image, topic, found) else {
                     continue;
                 };
+
                 let Some(stored) = &mut found.offset else { continue };
                 let Some(&end) = ends.get(&epoch) else {
                     if is_listed {
@@ -45,6 +49,7 @@ impl Groups {
                     }
                     continue;
                 };
+
                 let corrected = CommittedOffset {
                     offset: stored.offset.min(end),
                     leader_epoch: if end < stored.offset {
@@ -55,9 +60,10 @@ impl Groups {
                     committed_in: last_loss(&image, id, number),
                     ..stored.clone()
                 };
+
                 if let Some(shard) = &shard {
                     coordinator.change(shard, |machine, _, _| {
-                        machine.correct_offset((group, topic, number), (stored, &corrected)).into()
+                        machine.correct_offset(group, topic, number, stored, &corrected).into()
                     });
                 }
                 *stored = corrected;
@@ -72,7 +78,8 @@ impl Groups {
         group: &str,
         topic: TopicId,
     ) -> Result<bool, String> {
-        let (node, image) = (&self.1.node, self.1.node.image());
+        let node = &self.1.node;
+        let image = self.1.node.image();
         let recovery = last_state_recovery(&image, group).0;
         let shard =
             shard_of(&image, OFFSETS_TOPIC, group).filter(|_| recovery > 0 && may_ask(&image));
@@ -81,6 +88,7 @@ impl Groups {
         if coordinator == node.id {
             return self.used_before_here(group, topic, recovery).await;
         }
+
         let question = DriverQuestion::UsedBefore(group.to_owned(), topic, recovery);
         ask(&node.quorum, coordinator, &question, ANSWER_WITHIN).await
     }

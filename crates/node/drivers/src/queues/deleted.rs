@@ -33,6 +33,7 @@ impl Queues {
         if extents.is_empty() {
             return;
         }
+
         let mut waiting = BTreeMap::new();
         for group in self.open.lock().values() {
             for queue in group.queues.lock().values().filter(|it| it.id.topic == id) {
@@ -50,6 +51,7 @@ impl Queues {
                 );
             }
         }
+
         self.deleted.lock().push(Deleted {
             id: topic.id,
             name: topic.name.clone(),
@@ -78,10 +80,12 @@ impl Queues {
     /// Reports deleted topics, as long as the broker runs.
     pub(super) async fn count_deleted(self: Arc<Queues>) {
         // The topology from before a deletion tells whether the topic had a queue.
-        let (mut applied, mut before) = (self.node.applied.subscribe(), self.node.image());
+        let mut applied = self.node.applied.subscribe();
+        let mut before = self.node.image();
         let mut reports = JoinSet::new();
         while applied.changed().await.is_ok() {
-            let (version, image) = (*applied.borrow_and_update(), self.node.image());
+            let version = *applied.borrow_and_update();
+            let image = self.node.image();
             for deleted in std::mem::take(&mut *self.deleted.lock()) {
                 let queue = before.topology().queue_of(deleted.id).cloned();
                 reports.spawn(self.clone().report_deleted(deleted, queue));
@@ -104,16 +108,19 @@ impl Queues {
         if !may_ask(&image) && leaders.iter().any(|it| *it != self.node.id) {
             return;
         }
+
         let question = DriverQuestion::CountWaiting(deleted.id, deleted.extents.clone());
         let others = leaders.into_iter().filter(|it| *it != self.node.id);
         let asking =
             others.map(|node| ask::<Vec<_>>(&self.node.quorum, node, &question, ANSWER_WITHIN));
         let answers = join_all(Vec::from_iter(asking)).await.into_iter().flatten().flatten();
+
         for (name, partition, count) in
             answers.chain(self.stored_waiting(deleted.id, &deleted.extents))
         {
             deleted.waiting.entry((name, partition)).or_insert(count);
         }
+
         let report = |reader, partition, count| {
             self.delays.drops.report(
                 reader,
@@ -122,17 +129,34 @@ impl Queues {
                 count,
             );
         };
+
+        let is_temporary = queue
+            .as_ref()
+            .is_some_and(|it| it.declared.owner.is_some() || it.declared.is_auto_delete);
         for &(partition, start, end) in &deleted.extents {
             // Each priority passes over all offsets. One that was never opened has done nothing.
             let levels = queue.iter().flat_map(|it| progress_names(it));
             let counts = levels
                 .map(|name| deleted.waiting.remove(&(name, partition)).unwrap_or(end - start));
-            report((Reader::Queue, ""), partition, counts.max().unwrap_or(0));
+            let count = counts.max().unwrap_or(0);
+            if is_temporary {
+                note_temporary_queue(&deleted.name, count);
+            } else {
+                report((Reader::Queue, ""), partition, count);
+            }
         }
+
         for ((name, partition), count) in &deleted.waiting {
             report((reader_of(name, false), keyed::group_of(name)), *partition, *count);
         }
     }
+}
+
+/// An exclusive or auto-delete queue ends with its messages, as its client has asked. So they cause no warning and no alert.
+fn note_temporary_queue(topic: &str, messages: i64) {
+    let detail = "an exclusive or auto-delete queue has ended";
+    let about = activity::drops::About { topic: Some(topic), place: None, detail };
+    activity::drops::note("", "queue_ended", messages.try_into().unwrap_or(0), about);
 }
 
 fn held(extents: &[Extent], partition: i32) -> Option<std::ops::Range<Offset>> {

@@ -37,6 +37,7 @@ impl DirectQueue {
         let mut consumer = Consumer::new(driver, name, Holder::default());
         consumer.style = Style::Direct;
         consumer.subscribe(id).map_err(|_| PartitionError::NotLeader)?;
+
         loop {
             if let Some(queue) = consumer.source(id)? {
                 return Ok(DirectQueue { rules: consumer.rules(), consumer, queue });
@@ -77,7 +78,8 @@ impl DirectQueue {
 
     /// Waits until all changes so far are stored. Returns false if the queue is closed instead.
     pub fn stored(&self) -> impl Future<Output = bool> + Send + use<> {
-        let (queue, version) = (self.queue.clone(), self.with(|it| it.version()));
+        let queue = self.queue.clone();
+        let version = self.with(|it| it.version());
         async move { queue.stored(version).await }
     }
 }

@@ -68,7 +68,8 @@ pub(super) fn isolation(settings: &QueueSettings) -> Isolation {
 impl Consumer {
     /// Acquires records. If the future is dropped, their locks expire.
     pub async fn fetch(&self, demand: Demand) -> Fetched {
-        let (driver, turn) = (&self.driver, self.next_turn());
+        let driver = &self.driver;
+        let turn = self.next_turn();
         let until = Deadline::after(demand.wait);
         while self.turn.load(Ordering::Acquire) == turn {
             let is_last = until.has_passed();
@@ -76,6 +77,7 @@ impl Consumer {
             // Each queue is first in turn, so none starves.
             let first = turn.checked_rem(sources.len()).unwrap_or(0);
             sources.rotate_left(first);
+
             // Taken before the pass, so that a record that arrives during it ends the wait.
             let seen: Vec<(Arc<Partition>, Offset)> = ready(&sources)
                 .map(|queue| (queue.partition.clone(), queue.partition.high_watermark()))
@@ -86,6 +88,7 @@ impl Consumer {
             if !is_last && !pass.has_enough(&sources) {
                 sources.retain(|(_, source)| source.is_err());
             }
+
             let mut fetched = pass.run(sources).await;
             let in_bucket = Vec::from_iter(
                 fetched
@@ -94,11 +97,13 @@ impl Consumer {
             let retries = FuturesUnordered::from_iter(
                 in_bucket.iter().filter_map(|(_, it)| Some(it.as_ref().err()?.retry())),
             );
+
             // As in a plain fetch, a partition that does not exist does not end the wait.
             let can_wait = |(_, it): &(_, Result<_, _>)| matches!(it, Err(ReadRefusal::Partition(error)) if error.is_unknown());
             if is_last || !fetched.iter().all(can_wait) {
                 return fetched;
             }
+
             tokio::select! {
                 () = self.woken.notified() => {}
                 () = wait_for_more(&seen) => {}
@@ -106,6 +111,7 @@ impl Consumer {
                 () = sleep_until(until) => {}
             }
         }
+
         // This fetch may have taken a notification from the next one.
         self.woken.notify_one();
         Fetched::new()
@@ -176,12 +182,15 @@ impl Pass<'_> {
                 Err(ReadRefusal::OutOfRange { .. }) => return Ok(()),
                 other => other?,
             };
+
             let Some(last) = found.last().filter(|_| queue.is_current()) else { return Ok(()) };
             cursor = last.offsets.end;
-            let (rules, bytes) = (self.rules, self.bytes);
-            queue.change(&rules, |machine| self.take((queue, machine), from, found, acquired));
+            let rules = self.rules;
+            let bytes = self.bytes;
+            queue.change(&rules, |machine| self.take(queue, machine, from, found, acquired));
             queue.partition.count_out(self.bytes - bytes);
         }
+
         drop(reading);
         // There is more to look at, so the fetch must not wait.
         self.consumer.woken.notify_one();
@@ -204,7 +213,8 @@ impl Pass<'_> {
         let replicas = &self.consumer.driver.replicas;
         match scan.run(&replicas.downloads, partition, Wait::Never) {
             Err(ReadRefusal::NotInMemory) => {
-                let (downloads, partition) = (replicas.downloads.clone(), partition.clone());
+                let downloads = replicas.downloads.clone();
+                let partition = partition.clone();
                 // The locks of the records in this answer would run out during a wait.
                 downloaded(&replicas.cold_reads, Duration::ZERO, move || {
                     scan.run(&downloads, &partition, Wait::ForDisk)
@@ -217,13 +227,15 @@ impl Pass<'_> {
 
     fn take(
         &mut self,
-        (queue, machine): (&LedQueue, &mut Queue),
+        queue: &LedQueue,
+        machine: &mut Queue,
         mut at: Offset,
         found: Vec<Found>,
         acquired: &mut Acquired,
     ) {
         let when = (self.consumer.driver.node.env.clock.monotonic(), &self.rules);
-        let (name, allowance) = (&self.consumer.name, &mut self.demand.allowance);
+        let name = &self.consumer.name;
+        let allowance = &mut self.demand.allowance;
         for Found { offsets, region, holes } in found {
             // Compaction leaves gaps between batches.
             queue.pass(machine, at..offsets.start);
@@ -238,6 +250,7 @@ impl Pass<'_> {
                     false
                 }
             };
+
             if holes > 0
                 && is_new
                 && machine.end() >= at
@@ -245,6 +258,7 @@ impl Pass<'_> {
             {
                 queue.missed.lock().compacted += holes;
             }
+
             let Some(region) = region.filter(|_| is_acquired) else { continue };
             self.bytes += region.len;
             let adjoins = |last: &&mut Region| {

@@ -118,7 +118,8 @@ impl Leases {
         topic: TopicId,
         partitions: &[i32],
     ) -> Result<Arc<Subscription>, TooManyQueues> {
-        let (mut open, key) = (self.open.lock(), (group.clone(), topic));
+        let mut open = self.open.lock();
+        let key = (group.clone(), topic);
         let subscription = open.get(&key).cloned().unwrap_or_else(|| {
             let mut consumer = Consumer::new(self.queues.clone(), group.clone(), Holder::default());
             consumer.style = Style::Leases;
@@ -130,6 +131,7 @@ impl Leases {
                 idle_sweeps: 0.into(),
             })
         });
+
         subscription.idle_sweeps.store(0, Ordering::Relaxed);
         partitions
             .iter()
@@ -156,12 +158,14 @@ impl Leases {
     /// A new leader refuses this until it has loaded the leases.
     pub fn dispose(
         &self,
-        (group, id): (&Arc<str>, QueueId),
-        (offset, token): (Offset, i64),
+        group: &Arc<str>,
+        id: QueueId,
+        offset: Offset,
+        token: i64,
         disposal: Disposal,
     ) -> impl Future<Output = Result<(), SettleError>> + Send + use<> {
-        let (now, rules) =
-            (self.queues.node.env.clock.monotonic(), self.queues.queue_rules(group, Style::Leases));
+        let now = self.queues.node.env.clock.monotonic();
+        let rules = self.queues.queue_rules(group, Style::Leases);
         let change = |machine: &mut Queue| {
             match disposal {
                 Disposal::Settle(verdict) => machine.settle(
@@ -175,6 +179,7 @@ impl Leases {
             }
             .map(|()| machine.version())
         };
+
         let load = || {
             let subscription =
                 self.subscription(group, topic_id(id.topic), &[id.partition]).ok()?;
@@ -195,7 +200,8 @@ impl Subscription {
     #[env::boxed]
     pub async fn lease(
         &self,
-        (partitions, is_strict): (&[i32], bool),
+        partitions: &[i32],
+        is_strict: bool,
         lease: &Lease,
         records_max: usize,
         selector: &dyn Selector,
@@ -203,7 +209,7 @@ impl Subscription {
         // Only an empty answer waits for the bucket, because leases would run out meanwhile.
         let began = env::clock::Deadline::after(Duration::ZERO);
         loop {
-            match self.try_lease((partitions, is_strict), lease, records_max, selector).await {
+            match self.try_lease(partitions, is_strict, lease, records_max, selector).await {
                 Err(refusal) if refusal.awaits_bucket() && began.elapsed() < DOWNLOAD_WAIT => {
                     env::clock::timeout(
                         DOWNLOAD_WAIT.saturating_sub(began.elapsed()),
@@ -219,17 +225,20 @@ impl Subscription {
 
     async fn try_lease(
         &self,
-        (partitions, is_strict): (&[i32], bool),
+        partitions: &[i32],
+        is_strict: bool,
         lease: &Lease,
         records_max: usize,
         selector: &dyn Selector,
     ) -> Result<Option<Vec<Leased>>, ReadRefusal> {
-        let (rules, key) = (self.consumer.rules(), self.key().map(str::as_bytes));
+        let rules = self.consumer.rules();
+        let key = self.key().map(str::as_bytes);
         let mut answer =
             Answer { lease, selector, key, rules, records_max, bytes: 0, leased: Vec::new() };
         let mut outcome = Ok(Some(()));
         let sources: Vec<_> =
             partitions.iter().map(|it| self.consumer.source(self.id(*it))).collect();
+
         for source in sources {
             match source {
                 _ if answer.is_full() => break,
@@ -247,6 +256,7 @@ impl Subscription {
                 Err(error) => outcome = Err(error.into()),
             }
         }
+
         // The next request reports a failure that came with these records.
         if answer.leased.is_empty() && outcome?.is_none() {
             return Ok(None);
@@ -261,7 +271,8 @@ impl Subscription {
         partitions: &[i32],
         holder: &Holder,
     ) -> Result<Vec<Leased>, ReadRefusal> {
-        let (mut leased, driver) = (Vec::new(), &self.consumer.driver);
+        let mut leased = Vec::new();
+        let driver = &self.consumer.driver;
         for &partition in partitions {
             let Some(queue) = driver.find(&self.consumer.group, self.id(partition)) else {
                 continue;
@@ -286,8 +297,9 @@ impl Subscription {
         loop {
             let mut by_other = pin!(self.woken.notified());
             by_other.as_mut().enable();
-            let (rules, isolation, mut seen) =
-                (self.consumer.rules(), self.isolation(), Vec::new());
+            let rules = self.consumer.rules();
+            let isolation = self.isolation();
+            let mut seen = Vec::new();
             for &partition in partitions {
                 let Ok(Some(queue)) = self.consumer.source(self.id(partition)) else { continue };
                 seen.push((queue.partition.clone(), queue.partition.high_watermark()));
@@ -295,6 +307,7 @@ impl Subscription {
                     return;
                 }
             }
+
             tokio::select! {
                 () = self.consumer.woken.notified() => self.woken.notify_waiters(),
                 () = by_other => {}
@@ -304,7 +317,9 @@ impl Subscription {
     }
 
     async fn drain(&self, queue: &LedQueue, answer: &mut Answer<'_>) -> Result<(), ReadRefusal> {
-        let (driver, rules, isolation) = (&self.consumer.driver, answer.rules, self.isolation());
+        let driver = &self.consumer.driver;
+        let rules = answer.rules;
+        let isolation = self.isolation();
         let mut cached = queue.reading.lock().await;
         let mut window = cached.take().map(|(window, _)| window).unwrap_or_default();
         for _ in 0..READS_MAX {
@@ -312,6 +327,7 @@ impl Subscription {
             if answer.is_full() {
                 break;
             }
+
             // A trim or retention may have deleted what the window holds.
             if !window.offsets.contains(&from) || from < queue.partition.log_start() {
                 window = driver.replicas.try_entries(&queue.partition, from, isolation).await?;
@@ -321,6 +337,7 @@ impl Subscription {
             }
             queue.change(&rules, |machine| answer.take(queue, machine, &window));
         }
+
         let bytes = u32::try_from(window.bytes).unwrap_or(u32::MAX);
         let permit = self.cache.clone().try_acquire_many_owned(bytes);
         *cached = permit.ok().map(|permit| (window, permit));

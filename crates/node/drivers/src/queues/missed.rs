@@ -16,7 +16,8 @@ const DROPS_QUIET: Duration = Duration::from_secs(60);
 impl Group {
     /// Counts and logs the records that a queue has found gone.
     pub(super) fn report_missed(&self, driver: &Queues, queue: &LedQueue) {
-        let (now, mut missed) = (driver.node.env.clock.monotonic(), queue.missed.lock());
+        let now = driver.node.env.clock.monotonic();
+        let mut missed = queue.missed.lock();
         let (deleted, log_start) = std::mem::take(&mut missed.deleted);
         let single = [
             (Reason::Compaction, std::mem::take(&mut missed.compacted)),
@@ -26,11 +27,13 @@ impl Group {
         if !is_quiet && single.iter().any(|it| it.1 > 0) {
             missed.quiet_until = now + DROPS_QUIET;
         }
+
         drop(missed);
         let drops = &driver.delays.drops;
         if deleted > 0 {
             self.report(driver, queue, drops.reason_below(&queue.partition, log_start), deleted);
         }
+
         for (reason, count) in single.into_iter().filter(|it| it.1 > 0) {
             match is_quiet {
                 true => drops.count(reader_of(&self.id, self.is_direct), reason, count),

@@ -57,7 +57,8 @@ impl Transactions {
         participant: &Participant,
         partitions: &[Arc<Partition>],
     ) -> Vec<Result<Admission, NoMember>> {
-        let (until, mut failures) = (Deadline::after(RETRY_FOR), 0);
+        let until = Deadline::after(RETRY_FOR);
+        let mut failures = 0;
         loop {
             let outcomes = self.try_to_join(participant, partitions).await;
             if !outcomes.contains(&Err(NoMember::Concurrent)) || until.has_passed() {
@@ -90,6 +91,7 @@ impl Transactions {
                 Err(_) => Ok(None),
             })
             .collect();
+
         let places = partitions.iter().zip(&admissions);
         let asked: Vec<TopicPartition> = places
             .filter(|(_, admission)| matches!(admission, Ok(Some(_))))
@@ -98,6 +100,7 @@ impl Transactions {
         if asked.is_empty() {
             return admissions;
         }
+
         let mut answers = self.ask_coordinator(participant, &asked).await.into_iter();
         let settle = |admission: Result<Admission, NoMember>| match admission {
             Ok(Some(verification)) => {
@@ -122,8 +125,10 @@ impl Transactions {
         let Some(leader) = leader else { return all(NoMember::Unavailable) };
         let verify_only = participant.version < ADDED_BY_LEADERS_SINCE;
         let Participant { transactional_id, producer, version } = participant.clone();
+
         if leader != self.node.id {
-            let (producer_id, producer_epoch) = (producer.id, producer.epoch);
+            let producer_id = producer.id;
+            let producer_epoch = producer.epoch;
             let member =
                 TransactionMember { transactional_id, producer_id, producer_epoch, verify_only };
             let answer = self.replicas.peers.join_transaction(leader, &member, partitions).await;
@@ -132,6 +137,7 @@ impl Transactions {
                 all(NoMember::Unavailable)
             });
         }
+
         let request = TransactionRequest::AddPartitions(AddPartitionsRequest {
             transactional_id,
             producer,
@@ -140,6 +146,7 @@ impl Transactions {
             verify_only,
             losses: Vec::new(),
         });
+
         match self.transaction(request).await {
             TransactionReply::AddPartitions(Ok(missing)) => {
                 let outcome = |partition| match missing.contains(partition) {

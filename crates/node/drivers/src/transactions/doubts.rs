@@ -43,20 +43,26 @@ impl Transactions {
         &self,
         request: &mut EndRequest,
     ) -> Result<(), TransactionError> {
-        let (image, id, mut places) = (self.node.image(), &request.transactional_id, Vec::new());
+        let image = self.node.image();
+        let id = &request.transactional_id;
+        let mut places = Vec::new();
         let has_one_epoch = request.version < 2;
         let matters = |(topic, number): &&Place| {
             has_one_epoch
                 || image.topic(topic).is_some_and(|it| forced_epoch(&image, it.id, *number).0 > 0)
         };
+
         // A shard that is still loading matches no transaction.
-        let (mut checked, mut losses) = ((u64::MAX, records::Timestamp::NONE), 0);
+        let mut checked = (u64::MAX, records::Timestamp::NONE);
+        let mut losses = 0;
         if let Some(shard) = self.coordinator.shard_of(id) {
             shard.look(|it| {
-                (checked, losses) = (it.shard.mark_of(id), it.shard.losses_of(id));
+                checked = it.shard.mark_of(id);
+                losses = it.shard.losses_of(id);
                 places.extend(it.shard.open_partitions(id).filter(matters).cloned());
             });
         }
+
         request.checked = Some(checked);
         let until = Deadline::after(LEADERS_WITHIN);
         let open = loop {
@@ -66,6 +72,7 @@ impl Transactions {
                 None => env::clock::sleep(ASK_EVERY).await,
             }
         };
+
         // A partition may have lost all records of the transaction, or its first ones.
         let has_new_loss =
             self.losses_in(&places).iter().map(|it| i64::from(it.1)).sum::<i64>() != losses;
@@ -88,6 +95,7 @@ impl Transactions {
         if !ending.committed || !(may_have_lost || ending.may_be_over) {
             return Some(false);
         }
+
         let places = std::slice::from_ref(place);
         let open = Box::pin(self.ask_leaders(ending.producer_id, places)).await?;
         Some(open.first().is_some_and(|(_, open)| {
@@ -106,12 +114,14 @@ impl Transactions {
         producer: ProducerId,
         places: &[Place],
     ) -> Option<Vec<(Place, Open)>> {
-        let (image, mut by_leader) = (self.node.image(), BTreeMap::<NodeId, Vec<Place>>::new());
+        let image = self.node.image();
+        let mut by_leader = BTreeMap::<NodeId, Vec<Place>>::new();
         for place in places.iter().filter(|_| may_ask(&image)) {
             if let Some(partition) = image.topic(&place.0).and_then(|it| it.partition(place.1)) {
                 by_leader.entry(partition.leader?).or_default().push(place.clone());
             }
         }
+
         let asking = by_leader.into_iter().map(async |(leader, places)| {
             let open: Vec<Option<Open>> = if leader == self.node.id {
                 self.open_in_led(producer, &places).await.ok()?
@@ -140,6 +150,7 @@ impl Transactions {
             if !partition.is_leader() || self.node.is_cut_off() {
                 return Err(format!("this node does not lead {topic}-{number}"));
             }
+
             let loss = self.loss_of(&partition);
             let log = match partition.open_log() {
                 Some(log) => log,

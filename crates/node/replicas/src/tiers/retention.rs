@@ -41,8 +41,8 @@ impl Tiers {
         known: &Remote,
         config: &LogConfig,
     ) -> Result<(), Setback> {
-        let (now_ms, local_bytes) =
-            (self.node().env.clock.wall_ms(), job.notes.backlog.bytes_beside(known));
+        let now_ms = self.node().env.clock.wall_ms();
+        let local_bytes = job.notes.backlog.bytes_beside(known);
         // `bytes` includes the object.
         let is_due = |(newest_ms, size): (i64, u64), bytes: u64| {
             let age = u64::try_from(now_ms.saturating_sub(newest_ms)).unwrap_or(0);
@@ -55,21 +55,26 @@ impl Tiers {
         if known.oldest.is_some_and(|oldest| !is_due(oldest, known.bytes)) {
             return Ok(());
         }
+
         let Some(manifest) = self.manifest(job, folder, Some(known)).await? else { return Ok(()) };
-        let (limit, mut start) = (self.limit(job).await?, known.start);
+        let limit = self.limit(job).await?;
+        let mut start = known.start;
         let mut bytes = folder.size_from(&manifest, start).await?;
         let oldest = loop {
             match folder.find(&manifest, start, i64::MIN).await? {
                 Some(it) if it.end <= limit.0 && is_due((it.newest_ms(), it.bytes), bytes) => {
-                    (start, bytes) = (it.end, bytes.saturating_sub(it.bytes));
+                    start = it.end;
+                    bytes = bytes.saturating_sub(it.bytes);
                 }
                 other => break other.map(|it| (it.newest_ms(), it.bytes)),
             }
         };
+
         let next = match start < known.end {
             true => Remote { start, bytes, oldest, ..known.clone() },
             false => known.trimmed(Offset(start)),
         };
+
         // Settings that keep more may have come meanwhile.
         if next != *known
             && *job.partition.config() == *config
@@ -86,6 +91,7 @@ impl Tiers {
         if job.partition.open_log().is_none() {
             return Ok(());
         }
+
         let limit = self.limit(job).await?;
         let end = self.with_log(job, move |partition, log| {
             let remote = partition
@@ -94,6 +100,7 @@ impl Tiers {
             let end = log.expired_in_all_tiers(limit, Timestamp(remote.max_timestamp))?;
             Ok(Some(end).filter(|it| *it > log.log_start() && it.0 > remote.end))
         });
+
         match end.await?.filter(|end| *end > job.partition.log_start()) {
             Some(end) => {
                 submit(self.node(), Tier::Trim(job.led, end.0)).await.map_err(Setback::Passing)

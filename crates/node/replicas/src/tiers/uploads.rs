@@ -47,11 +47,13 @@ impl Tiers {
             }
             _ => {}
         }
+
         let observer = self.observer.clone();
         let measuring = self.with_log(job, move |partition, log| {
-            let (from, high_watermark) =
-                (uploaded.map_or(log.log_start(), Offset), partition.high_watermark());
+            let from = uploaded.map_or(log.log_start(), Offset);
+            let high_watermark = partition.high_watermark();
             let stable = log.last_stable(high_watermark);
+
             // The active segment counts too once the local retention has passed it.
             let closed = log.active_segment().max(log.expired(stable)?.0);
             // No schedule finds a record that waits only in the bucket, as it could after a recovery.
@@ -73,11 +75,13 @@ impl Tiers {
                 false => Backlog { empty_at: Some(high_watermark), ..empty },
             })
         });
+
         job.notes.backlog = measuring.await?;
         // A replica that is behind may have a delayed record, and lack the copy that was moved or delivered. If a recovery
         // made it the leader, it would continue after the bucket, where no schedule finds that record.
         let image = self.node().image();
         let known = image.topic_by_id(job.led.topic).and_then(|it| it.partition(job.led.partition));
+
         if job.partition.delays_delivery() && !known.is_some_and(PartitionImage::is_whole) {
             job.notes.backlog.end = Offset::ZERO;
             if job.notes.backlog.bytes >= HELD_BYTES_MAX {
@@ -89,7 +93,8 @@ impl Tiers {
 
     /// Rebuilds the manifest if it is lost, or if the metadata has forgotten an upload, as after `cluster recover`.
     pub(super) async fn repair(&self, job: &mut Job, folder: &Folder) -> Result<(), Setback> {
-        let (local_start, known) = (job.partition.local_start().0, job.partition.remote());
+        let local_start = job.partition.local_start().0;
+        let known = job.partition.remote();
         let lack = known.as_deref().and_then(|it| self.take_lack(it));
         let now = self.node().env.clock.monotonic();
         match known.as_deref() {
@@ -168,6 +173,7 @@ impl Tiers {
         if folder.size_from(&manifest, i64::MIN).await? < bytes_min {
             return Ok(());
         }
+
         let next = match (known, manifest.objects.first()) {
             (Some(known), _) => Remote {
                 end,
@@ -181,17 +187,19 @@ impl Tiers {
         };
         let id = job.partition.id();
         tracing::warn!(topic = %id.topic, partition = id.index, objects = manifest.objects.len(), "rebuilt the list of the records in the bucket");
-        self.publish(job, folder, &mut manifest, (known, next)).await
+        self.publish(job, folder, &mut manifest, known, next).await
     }
 
     /// Uploads the beginning of the backlog. Returns whether more of it is left.
     pub(super) async fn upload(&self, job: &mut Job, folder: &Folder) -> Result<bool, Setback> {
-        let (local_start, known) = (job.partition.local_start(), job.partition.remote());
+        let local_start = job.partition.local_start();
+        let known = job.partition.remote();
         let mut next = known.as_deref().cloned().unwrap_or_else(|| Remote::empty(0, local_start));
         let offsets = Offset(next.end)..job.notes.backlog.end;
         if offsets.is_empty() {
             return Ok(false);
         }
+
         let mut manifest = match self.manifest(job, folder, known.as_deref()).await? {
             Some(manifest) => (*manifest).clone(),
             None => Manifest::default(),
@@ -204,11 +212,13 @@ impl Tiers {
             .topic_by_id(job.led.topic)
             .and_then(|it| it.partition(job.led.partition))
             .map(|it| &it.safety);
+
         for Packed { entry, epochs, transactions } in stored {
             for (producer, crossing) in transactions {
                 next.crossing.retain(|it| it.producer != producer);
                 next.crossing.extend(crossing);
             }
+
             for (epoch, first) in epochs {
                 let before = next.last_epoch.replace(epoch.0).unwrap_or(-1);
                 if before < epoch.0
@@ -217,13 +227,15 @@ impl Tiers {
                     next.cuts.push((epoch.0, first.0));
                 }
             }
+
             next.end = entry.end;
             manifest.objects.push(entry);
         }
+
         next.cuts.drain(..next.cuts.len().saturating_sub(CUTS_MAX));
         let has_more = count == OBJECTS_PER_COMMIT && next.end < offsets.end.0;
         if count > 0 {
-            self.publish(job, folder, &mut manifest, (known.as_deref(), next)).await?;
+            self.publish(job, folder, &mut manifest, known.as_deref(), next).await?;
         }
         outcome.map(|()| has_more)
     }
@@ -259,7 +271,8 @@ impl Tiers {
         job: &Job,
         folder: &Folder,
         manifest: &mut Manifest,
-        (known, next): (Option<&Remote>, Remote),
+        known: Option<&Remote>,
+        next: Remote,
     ) -> Result<(), Setback> {
         manifest.drop_below(next.start);
         let revision = next.revision + 1;
@@ -267,15 +280,18 @@ impl Tiers {
         let oldest =
             folder.find(manifest, next.start, i64::MIN).await?.map(|it| (it.newest_ms(), it.bytes));
         let bytes = folder.size_from(manifest, next.start).await?;
+
         // A lost object may have the latest time. A search for that has to meet the hole.
         let is_whole = next.end == next.start
             || folder.find(manifest, next.end - 1, i64::MIN).await?.is_some();
         let max_timestamp =
             manifest.max_timestamp().max(if is_whole { -1 } else { next.max_timestamp });
+
         // A directory that was unmounted meanwhile has taken the objects too.
         if let Some(bucket) = self.replicas.downloads.bucket() {
             self.cluster_folder(bucket, false).await?;
         }
+
         self.commit(
             job,
             known,
@@ -292,15 +308,19 @@ impl Tiers {
         mut offsets: Range<Offset>,
         epoch: LeaderEpoch,
     ) -> (Vec<Packed>, Result<(), Setback>) {
-        let (env, mut uploads, mut outcome) = (&self.node().env, Vec::new(), Ok(()));
+        let env = &self.node().env;
+        let mut uploads = Vec::new();
+        let mut outcome = Ok(());
         let has_failed = Arc::new(AtomicBool::new(false));
         while !offsets.is_empty() && uploads.len() < OBJECTS_PER_COMMIT {
             let place = self.uploads.clone().acquire_owned().await;
             if has_failed.load(Ordering::Relaxed) {
                 break;
             }
-            let (began, rest, now_ms) =
-                (env.clock.monotonic(), offsets.clone(), env.clock.wall_ms());
+
+            let began = env.clock.monotonic();
+            let rest = offsets.clone();
+            let now_ms = env.clock.wall_ms();
             let (packed, content) =
                 match self.with_log(job, move |_, log| pack(log, rest, epoch, now_ms)).await {
                     Ok(Some(packed)) => packed,
@@ -311,6 +331,7 @@ impl Tiers {
                         break;
                     }
                 };
+
             let entry = &packed.entry;
             offsets.start = Offset(entry.end);
             let now = env.clock.monotonic();
@@ -320,14 +341,17 @@ impl Tiers {
                 now,
             );
             let pause = pause.max(self.charge(entry.bytes, now));
-            let (folder, has_failed) = (folder.clone(), has_failed.clone());
+            let folder = folder.clone();
+            let has_failed = has_failed.clone();
             uploads.push(env::spawn(async move {
-                let (_place, outcome) = (place, folder.put(&packed.entry, content).await);
+                let _place = place;
+                let outcome = folder.put(&packed.entry, content).await;
                 has_failed.fetch_or(outcome.is_err(), Ordering::Relaxed);
                 outcome.map(|()| packed)
             }));
             env::clock::sleep(pause).await;
         }
+
         let mut stored = Vec::new();
         for upload in uploads {
             match upload.await {
@@ -341,8 +365,8 @@ impl Tiers {
 
     /// The pause that keeps the uploads of all partitions at their rate.
     fn charge(&self, bytes: u64, now: Duration) -> Duration {
-        let (rate, mut paid_until) =
-            (self.node().config().remote.upload_rate, self.paid_until.lock());
+        let rate = self.node().config().remote.upload_rate;
+        let mut paid_until = self.paid_until.lock();
         *paid_until =
             now.max(*paid_until) + Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
         *paid_until - now
@@ -377,9 +401,11 @@ fn pack(
     if log.doubts_transactions() {
         return Err("damaged records may have ended a transaction".into());
     }
+
     let mut draft = Draft::at(offsets.start);
     loop {
-        let (rest, is_first) = (draft.offsets().end..offsets.end, draft.offsets().is_empty());
+        let rest = draft.offsets().end..offsets.end;
+        let is_first = draft.offsets().is_empty();
         let slice = match log.try_read(rest, (draft.room(), is_first), Wait::ForDisk, true) {
             // The records before the damage get their object.
             Err(_) if !is_first => None,
@@ -388,18 +414,23 @@ fn pack(
         let (Some(slice), end) = (slice.filter(|it| !it.is_empty()), draft.offsets().end) else {
             break;
         };
+
         draft.reserve(slice.regions.iter().map(|it| it.len).sum());
         for region in &slice.regions {
             batches(&region.load()?).try_for_each(|batch| draft.add(&batch?))?;
         }
+
         if draft.offsets().end != slice.next || slice.next == end {
             return Err(format!("the batches from offset {end} on have wrong offsets").into());
         }
     }
-    let (taken, epochs) = (draft.offsets(), std::mem::take(&mut draft.epochs));
+
+    let taken = draft.offsets();
+    let epochs = std::mem::take(&mut draft.epochs);
     if taken.is_empty() {
         return Ok(None);
     }
+
     let aborted = log.aborted(taken.start, taken.end)?;
     let transactions = Vec::from_iter(draft.transactions.iter().map(|(id, open)| {
         let is_committed = !aborted.iter().any(|it| it.producer_id == *id && it.last >= taken.end);

@@ -19,8 +19,8 @@ impl AmqpAgent {
     pub fn export_definitions(&self, host: Option<&str>) -> Result<Json> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         self.require_host(host)?;
-        let (image, is_wanted) =
-            (self.gateway().image(), |its: &str| host.is_none_or(|it| it == its));
+        let image = self.gateway().image();
+        let is_wanted = |its: &str| host.is_none_or(|it| it == its);
         let all = image.topology();
         let is_lasting = |it: &Binding| match &it.target {
             Target::Queue(name) => {
@@ -28,6 +28,7 @@ impl AmqpAgent {
             }
             Target::Exchange(_) => true,
         };
+
         let is_own = |name: &str| name.is_empty() || name.starts_with("amq.");
         let policies = all.policies().filter(|it| is_wanted(&it.name.host));
         let exchanges =
@@ -49,6 +50,7 @@ impl AmqpAgent {
             "queues": Vec::from_iter(queues.map(|it| typed(it.into()))),
             "bindings": Vec::from_iter(bindings.map(|it| BindingDefinition::from(&**it))),
         });
+
         if let Some(host) = host {
             let sections = file.as_object_mut().into_iter().flat_map(|it| it.values_mut());
             let entries =
@@ -61,6 +63,7 @@ impl AmqpAgent {
             file["limits"] = json!(self.limits(Limited::Host).remove(host).unwrap_or_default());
             return Ok(file);
         }
+
         file["vhosts"] = all.hosts().map(|it| self.describe_host(it)).collect();
         (file["users"], file["permissions"]) = (json!(self.users()?), json!(self.permissions()?));
         (file["topic_permissions"], file["walser_notes"]) =
@@ -84,7 +87,8 @@ impl AmqpAgent {
 
     /// Adds to the topic permissions one that no key passes for each denial on a topic exchange. RabbitMQ has nothing for others, so they get notes.
     fn denials(&self, known: &[TopicPermissionDefinition]) -> (Json, Json) {
-        let (image, policy) = (self.gateway().image(), self.gateway().guard().policy());
+        let image = self.gateway().image();
+        let policy = self.gateway().guard().policy();
         let topical = image.topology().exchanges().filter(|it| it.kind == Kind::Topic);
         let exchanges = BTreeMap::from_iter(
             topical.map(|it| (exchange_resource(&it.name.host, &it.name.local), &it.name)),
@@ -97,6 +101,7 @@ impl AmqpAgent {
         let mut notes = Vec::new();
         let is_about_queues =
             |it: &&Acl| it.kind == ResourceKind::Topic && it.names().or(it.subjects()).is_none();
+
         for rule in policy.acls().iter().filter(|it| !it.allows).filter(is_about_queues) {
             let user =
                 rule.principal.strip_prefix("User:").filter(|it| policy.users().contains_key(*it));
@@ -112,6 +117,7 @@ impl AmqpAgent {
                 None => notes.push(format!("RabbitMQ has no such denial: {rule}")),
             }
         }
+
         let lacking = policy
             .users()
             .iter()

@@ -99,7 +99,7 @@ impl Imported {
         *(if is_new { &mut self.added } else { &mut self.unchanged }) += 1;
     }
 
-    fn refuse(&mut self, (section, index): (&str, usize), entry: &Json, why: &str) {
+    fn refuse(&mut self, section: &str, index: usize, entry: &Json, why: &str) {
         let name = ["name", "source", "user"]
             .into_iter()
             .find_map(|it| entry[it].as_str())
@@ -120,6 +120,7 @@ impl Entry {
         if entry["vhost"].is_null() {
             entry["vhost"] = json!(host);
         }
+
         let name = text(&entry, "name").to_owned();
         Ok(Some(match step {
             Step::Host => Entry::Host(name),
@@ -185,7 +186,8 @@ impl AmqpAgent {
         Kind::Invalid.unless(is_known, "a definitions file is a JSON object with lists of vhosts, exchanges, queues or bindings")?;
         self.require_service()?;
         let may_alter = self.may(Action::Alter, Resource::CLUSTER);
-        let (mut done, mut copy) = (Imported::default(), self.gateway().image().topology().clone());
+        let mut done = Imported::default();
+        let mut copy = self.gateway().image().topology().clone();
         let known = BTreeMap::from_iter(copy.policies().map(|it| (it.name.clone(), it.clone())));
         let policies = entries(file, "policies").iter().filter(|_| may_alter);
         let policies = policies.filter_map(|it| match Entry::read(Step::Policy, it, host) {
@@ -195,6 +197,7 @@ impl AmqpAgent {
         let replaced = Vec::from_iter(
             policies.filter(|new| known.get(&new.name).is_some_and(|it| **it != *new)),
         );
+
         if may_alter {
             self.import_users(file, host, is_dry_run, &mut done).await?;
         } else {
@@ -203,6 +206,7 @@ impl AmqpAgent {
                 .chain(["policies", "parameters"])
                 .for_each(|it| done.leave_out(file, it));
         }
+
         // A rehearsal would tell anybody what exists.
         Kind::Denied.unless(
             may_alter || !is_dry_run,
@@ -226,16 +230,18 @@ impl AmqpAgent {
                 match outcome {
                     Ok(None) => {}
                     Ok(Some(is_new)) => done.count(is_new),
-                    Err(error) => done.refuse((section, index), entry, &error.message),
+                    Err(error) => done.refuse(section, index, entry, &error.message),
                 }
             }
         }
+
         for queue in entries(file, "queues").iter().filter(|_| may_alter) {
             let name = text(queue, "name");
             if self.is_foreign(&topic_of(queue["vhost"].as_str().unwrap_or(host), name)) {
                 done.notes.push(format!("the queue {name} reads a topic of another protocol, so no policy and no imported permission applies to it"));
             }
         }
+
         done.notes.extend(
             replaced
                 .iter()
@@ -390,7 +396,7 @@ impl AmqpAgent {
             };
             match outcome {
                 Ok(is_changed) => done.count(is_changed),
-                Err(error) => done.refuse(("users", index), entry, &error.message),
+                Err(error) => done.refuse("users", index, entry, &error.message),
             }
         }
         Ok(())
@@ -403,8 +409,8 @@ impl AmqpAgent {
         is_dry_run: bool,
         done: &mut Imported,
     ) -> Result<()> {
-        let (mut accounts, mut passwords) =
-            (Accounts { is_dry_run, ..Accounts::default() }, Vec::new());
+        let mut accounts = Accounts { is_dry_run, ..Accounts::default() };
+        let mut passwords = Vec::new();
         let policy = self.gateway().guard().policy();
         for section in ACCOUNTS {
             for (index, entry) in entries(file, section).iter().enumerate() {
@@ -427,6 +433,7 @@ impl AmqpAgent {
                             Some(all) if all.iter().take(1).any(is_same) => {}
                             Some(_) => accounts.taken.push(user.to_owned()),
                         }
+
                         accounts.replaced.extend(self.rules_of_tags(user));
                         read_user(entry, &mut accounts, &mut done.notes)
                     }
@@ -440,10 +447,10 @@ impl AmqpAgent {
                     }
                     _ => Ok(()),
                 });
-                outcome
-                    .unwrap_or_else(|error| done.refuse((section, index), entry, &error.message));
+                outcome.unwrap_or_else(|error| done.refuse(section, index, entry, &error.message));
             }
         }
+
         let listed = BTreeSet::from_iter(entries(file, "users").iter().map(|it| text(it, "name")));
         let named =
             BTreeSet::from_iter(entries(file, "permissions").iter().map(|it| text(it, "user")));
@@ -455,9 +462,11 @@ impl AmqpAgent {
                 "there is no user {user}, so its permissions wait for one of that name"
             ));
         }
+
         if entries(file, "users").iter().any(|it| it["name"] == GUEST) {
             done.notes.push("the user guest is left out with its permissions, because RabbitMQ lets it in only on loopback".to_owned());
         }
+
         self.restrict_users(file, host, &mut accounts, done).await?;
         let mut imported = self.import_accounts(accounts).await?;
         for (user, password) in passwords {
@@ -471,6 +480,7 @@ impl AmqpAgent {
                 .await?;
             }
         }
+
         done.added += imported.added;
         done.unchanged += imported.unchanged;
         done.notes.extend(imported.notes());
@@ -492,6 +502,7 @@ fn read_user(entry: &Json, accounts: &mut Accounts, notes: &mut Vec<String>) -> 
                 .push((name.to_owned(), credential.map_err(|it| Kind::Invalid.because(it))?));
         }
     }
+
     for tag in tags_in(entry) {
         accounts.rules.extend(rules_of_tag(name, tag));
         match tag {

@@ -112,10 +112,12 @@ async fn bindings(call: Call, (): ()) -> Result<Json<All<BindingDefinition>>> {
 }
 
 async fn queues(call: Call, Query(wanted): Query<Queues>) -> Result<Json<AmqpQueues>> {
-    let (host, count) = (call.name("vhost"), limit(wanted.limit, 100)?);
+    let host = call.name("vhost");
+    let count = limit(wanted.limit, 100)?;
     if count > LISTED_MAX {
         return Err(invalid("A page has at most 500 queues."));
     }
+
     let mut items =
         agent(&call).queues(Some(host), &wanted.prefix, (host, &wanted.cursor), count + 1).await?;
     let has_more = items.len() > count;

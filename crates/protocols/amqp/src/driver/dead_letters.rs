@@ -96,7 +96,9 @@ pub(crate) async fn write(
     mut dead: Vec<Dead>,
     is_last: bool,
 ) -> Attempt {
-    let (mut round, mut window, mut outcomes) = (Round::default(), Window::default(), Vec::new());
+    let mut round = Round::default();
+    let mut window = Window::default();
+    let mut outcomes = Vec::new();
     round.exceeds_limits = is_last;
     for it in &dead {
         if !window.offsets.contains(&it.offset) {
@@ -110,6 +112,7 @@ pub(crate) async fn write(
             };
             window = read;
         }
+
         // The headers of KIP-1191, for `walser dlq`.
         let origin = [
             ("__dlq.errors.topic", partition.id().topic.to_string()),
@@ -118,26 +121,30 @@ pub(crate) async fn write(
             ("__dlq.errors.delivery.count", it.deliveries.to_string()),
             ("__dlq.errors.message", it.cause.name().to_owned()),
         ];
+
         let entry = window.since(it.offset).filter(|entry| entry.offset == it.offset);
         outcomes.push(entry.map_or(Outcome::Dropped, |entry| {
             let place = (&*partition.id().topic, partition.id().index);
-            let id = full_id_of(&entry.record(), place, (entry.offset.0, entry.timestamp.0));
+            let id = full_id_of(&entry.record(), place, entry.offset.0, entry.timestamp.0);
             let origin = [&origin[..], &[(FIRST_ID, id.into_owned())]].concat();
-            add(&routing, &mut round, (&queue, entry), (it.cause, &it.owed), &origin)
+            add(&routing, &mut round, &queue, entry, it.cause, &it.owed, &origin)
         }));
         if round.bytes() >= PACKED_BYTES_MAX {
             break;
         }
     }
+
     drop(window);
     if protect_copies(&routing, &queue, &round).await.is_err() {
         return Attempt { left: dead, has_failed: true, is_last, ..Attempt::default() };
     }
+
     let untried = dead.split_off(outcomes.len());
     let kept_end =
         routing.node().image().topology().kept_letters_end(queue.topic, partition.id().index);
     let Report { mut missed, error, .. } = round.store(routing.clone()).await.confirm(&routing);
     missed.sort_unstable_by_key(|it| it.0);
+
     let waits = |it: &Outcome| *it == Outcome::Unroutable && queue.rules.keeps_unroutable_letters;
     let has_failed = missed.iter().any(|it| it.2 != Miss::Refused)
         || outcomes.is_empty()
@@ -179,6 +186,7 @@ pub(crate) async fn write(
             attempt.left.push(it);
         }
     }
+
     attempt.left.extend(untried);
     attempt
 }
@@ -200,7 +208,7 @@ pub(crate) async fn of_overflow(routing: &Arc<Routing>, refused: Vec<(Arc<Queue>
 
     while let Some((queue, bytes)) = refused.next() {
         let entry = Entry { offset: Offset::ZERO, timestamp, bytes };
-        let outcome = add(routing, &mut round, (&queue, &entry), (Cause::Full, &[]), &[]);
+        let outcome = add(routing, &mut round, &queue, &entry, Cause::Full, &[], &[]);
         if !matches!(outcome, Outcome::Added(_)) {
             Dropped::count_refused(1, &queue.declared.name);
         }
@@ -223,12 +231,15 @@ pub(crate) async fn of_overflow(routing: &Arc<Routing>, refused: Vec<(Arc<Queue>
 fn add(
     routing: &Routing,
     round: &mut Round,
-    (queue, entry): (&Queue, &Entry),
-    (cause, owed): (Cause, &[u64]),
+    queue: &Queue,
+    entry: &Entry,
+    cause: Cause,
+    owed: &[u64],
     origin: &[(&str, String)],
 ) -> Outcome {
-    let (image, name, now) =
-        (routing.node().image(), &queue.declared.name, Timestamp(routing.remote.stamp_ms()));
+    let image = routing.node().image();
+    let name = &queue.declared.name;
+    let now = Timestamp(routing.remote.stamp_ms());
     let Some(exchange) = queue
         .rules
         .dead_letter_exchange
@@ -237,16 +248,16 @@ fn add(
     else {
         return Outcome::Unroutable;
     };
+
     let old = Message::of(&entry.record(), entry.timestamp, &name.local);
     let own_deaths = deaths_after(&old, (queue, cause));
-    let (headers, key) = (
-        headers_after(&old, (queue, cause), now),
-        queue.rules.dead_letter_key.as_deref().unwrap_or(old.key),
-    );
+    let headers = headers_after(&old, queue, cause, now);
+    let key = queue.rules.dead_letter_key.as_deref().unwrap_or(old.key);
     let properties =
         Properties { headers: Some(headers.table()), expiration: None, ..old.parsed() };
     let blind_keys = old.blind_keys.filter(|_| queue.rules.dead_letter_key.is_none());
     let blind = blind_keys.and_then(|it| Properties::parse(it).ok()).unwrap_or_default();
+
     // A Kafka producer can put any keys into a record.
     let keys = Some([&keys_of(key, &properties)[..], &keys_of(key, &blind)[1..]].concat())
         .filter(|it| check_keys(it).is_ok())
@@ -255,6 +266,7 @@ fn add(
     if targets.is_empty() {
         return Outcome::Unroutable;
     }
+
     let passage = Passage {
         routing,
         topology: image.topology(),
@@ -263,6 +275,7 @@ fn add(
         properties: &properties,
         jms: old.jms,
     };
+
     if let Err(denial) = passage.check_letter(queue) {
         broker::refusals::note(
             "amqp",
@@ -270,7 +283,8 @@ fn add(
         );
         return Outcome::Denied;
     }
-    targets.retain(|it| !is_circle((headers.table(), own_deaths), &it.declared.name.local));
+
+    targets.retain(|it| !is_circle(headers.table(), own_deaths, &it.declared.name.local));
     // If the queues that it has waited for are gone, all that are bound now get it. Some may have it already.
     if targets.iter().any(|it| owed.contains(&it.id)) {
         targets.retain(|it| owed.contains(&it.id));
@@ -278,6 +292,7 @@ fn add(
     if targets.is_empty() {
         return Outcome::Dropped;
     }
+
     let letter = Message {
         exchange: &exchange.name.local,
         key,
@@ -286,17 +301,20 @@ fn add(
         blind_keys,
         ..old.clone()
     };
+
     // A letter has one number. So it is delayed only if that holds for all its queues.
     let mut prompt = targets.clone();
     let number = match Delay::split(
         image.topology(),
         (exchange, &keys),
-        (&letter, &properties),
+        &letter,
+        &properties,
         &mut prompt,
     ) {
         Some(delay) if prompt.is_empty() => delay.add(round, &letter, now, origin),
         _ => round.add(&letter, now, &properties, origin),
     };
+
     round.send_to(number, &image, &targets, key);
     let first_visits = targets
         .iter()
@@ -346,7 +364,7 @@ fn deaths_after(message: &Message<'_>, death: (&Queue, Cause)) -> usize {
 }
 
 /// Whether a message was in a queue before, and no client has published or rejected it since.
-fn is_circle((headers, own): (Table<'_>, usize), queue: &str) -> bool {
+fn is_circle(headers: Table<'_>, own: usize, queue: &str) -> bool {
     let mut by_itself = deaths(headers)
         .take(own)
         .take_while(|it| it.get("reason") != Some(Value::text(Cause::Rejected.name())));
@@ -355,18 +373,19 @@ fn is_circle((headers, own): (Table<'_>, usize), queue: &str) -> bool {
 
 fn headers_after(
     message: &Message<'_>,
-    (queue, cause): (&Queue, Cause),
+    queue: &Queue,
+    cause: Cause,
     now: Timestamp,
 ) -> TableBuilder {
     let properties = message.parsed();
-    let (old, name, reason) = (
-        properties.headers.unwrap_or_default(),
-        Value::text(&queue.declared.name.local),
-        Value::text(cause.name()),
-    );
+    let old = properties.headers.unwrap_or_default();
+    let name = Value::text(&queue.declared.name.local);
+    let reason = Value::text(cause.name());
     let is_same = |it: &Table<'_>| is_death_in(it, (queue, cause));
-    let (mut death, mut keys, mut all) =
-        (TableBuilder::default(), TableBuilder::default(), TableBuilder::default());
+
+    let mut death = TableBuilder::default();
+    let mut keys = TableBuilder::default();
+    let mut all = TableBuilder::default();
     if let Some(earlier) = deaths(old).find(is_same) {
         let count = earlier.get("count").and_then(Value::as_integer).unwrap_or(0).saturating_add(1);
         death = earlier
@@ -386,16 +405,19 @@ fn headers_after(
             .into_iter()
             .for_each(|it| _ = death.put("original-expiration", Value::Text(it)));
     }
+
     [death.table()]
         .into_iter()
         .chain(deaths(old).filter(|it| !is_same(it)))
         .for_each(|it| _ = all.push(Value::Table(it)));
+
     let is_replaced = |header: &[u8]| {
         header == b"x-death"
             || header.starts_with(b"x-last-death-")
             || header == b"BCC"
             || (header == b"CC" && queue.rules.dead_letter_key.is_some())
     };
+
     let mut headers: TableBuilder = old.filter(|it| !is_replaced(it.0)).collect();
     headers.put("x-death", all.array());
     for (field, value) in

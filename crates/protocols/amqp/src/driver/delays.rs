@@ -25,7 +25,8 @@ impl<'a> Delay<'a> {
     pub(crate) fn split(
         topology: &'a Topology,
         place @ (exchange, _): (&'a Exchange, &[&str]),
-        (message, properties): (&Message<'_>, &Properties<'_>),
+        message: &Message<'_>,
+        properties: &Properties<'_>,
         queues: &mut Vec<&'a Arc<Queue>>,
     ) -> Option<Delay<'a>> {
         let value = properties.header(HEADER)?;
@@ -43,6 +44,7 @@ impl<'a> Delay<'a> {
                 Hop::Named(_) | Hop::Alternate(_) => true,
             }),
         };
+
         let is_delayed = |queue: &mut &Arc<Queue>| {
             prompt.binary_search_by_key(&queue.topic, |it| it.topic).is_err()
         };

@@ -158,7 +158,8 @@ impl Dispatcher {
         (queue, partition): (Arc<Queue>, Arc<Partition>),
         rest: Option<Rest>,
     ) -> Result<Box<Dispatcher>> {
-        let (remote, epoch) = (&routing.remote, partition.leader_epoch());
+        let remote = &routing.remote;
+        let epoch = partition.leader_epoch();
         let open = |name| DirectQueue::open(remote.drivers.queues.clone(), name, &partition);
         let levels = future::try_join_all(Vec::from_iter(progress_names(&queue).map(open))).await?;
         let earlier_epochs =
@@ -224,18 +225,22 @@ impl Dispatcher {
         key: Key,
         requests: &mut mpsc::UnboundedReceiver<Request>,
     ) -> Result<()> {
-        let (mut taken, mut storing) = (Vec::new(), None::<BoxFuture<'static, Attempt>>);
-        let (mut ending, mut stalled_at) = (None::<BoxFuture<'static, Result<()>>>, None);
+        let mut taken = Vec::new();
+        let mut storing = None::<BoxFuture<'static, Attempt>>;
+        let mut ending = None::<BoxFuture<'static, Result<()>>>;
+        let mut stalled_at = None;
         loop {
             let seen = [(self.partition.clone(), self.partition.high_watermark())];
             let before = self.queue.clone();
             self.check_lead()?;
+
             // The messages go back into the queue, because nothing else has them.
             if self.has_orphaned_letters(&before.rules) {
                 storing = None;
                 self.letters.clear();
                 self.put_back(&self.letter_holder.clone(), false);
             }
+
             taken.drain(..).for_each(|it| self.take(it));
             self.revive_if_declared();
             let now = self.routing.now();
@@ -247,25 +252,30 @@ impl Dispatcher {
             if self.queue.rules.has_single_consumer {
                 self.members.promote(self.queue.rules.kind == QueueType::Quorum);
             }
+
             let is_complete = is_open && self.deal().await?;
             self.is_ending = now >= self.ends_at()
                 && (is_complete || self.is_ending || !self.deferred.is_empty());
             if self.is_ending {
                 ending.get_or_insert_with(|| self.store_letters());
             } else {
-                (ending, self.ending_ticks) = (None, 0);
+                ending = None;
+                self.ending_ticks = 0;
                 self.answer_deferred();
             }
+
             // Publishers wait for some of these answers, and must not wait for a bucket that fails or hangs.
             stalled_at = self.stall.as_ref().map(|_| stalled_at.unwrap_or(now));
             if is_complete || stalled_at.is_some_and(|it| now >= it + STALL_WAIT) {
                 self.answer_later();
             }
+
             self.members.flush(self.epoch);
             let stall = self.stall.take();
             if stall.is_some() && now >= self.ticks_at {
                 self.tick(now);
             }
+
             if is_complete && now >= self.ticks_at && self.tick(now) {
                 let rest = Rest {
                     epoch: self.epoch,
@@ -284,9 +294,11 @@ impl Dispatcher {
                     return Ok(());
                 }
             }
+
             if let Some((dead, is_last)) = self.letters.begin() {
                 storing = Some(self.attempt_letters(dead, is_last));
             }
+
             let pause = match is_open {
                 false => Duration::from_millis(10),
                 _ if stall.is_some() && !self.has_more_to_stream => STALL_WAIT,
@@ -298,6 +310,7 @@ impl Dispatcher {
                 }
                 _ => self.pause(now),
             };
+
             tokio::select! {
                 biased;
                 Some(outcome) = OptionFuture::from(ending.as_mut()) => {
@@ -397,6 +410,7 @@ impl Dispatcher {
         {
             return Duration::MAX;
         }
+
         let expires_at = self
             .queue
             .rules
@@ -416,7 +430,8 @@ impl Dispatcher {
 
     /// This dispatcher is among those that are asked, so it has to go on meanwhile.
     fn store_letters(&self) -> BoxFuture<'static, Result<()>> {
-        let (routing, queue) = (self.routing.clone(), self.queue.clone());
+        let routing = self.routing.clone();
+        let queue = self.queue.clone();
         async move { routing.store_letters(&queue).await }.boxed()
     }
 
@@ -425,7 +440,8 @@ impl Dispatcher {
         let is_declared =
             || self.later.iter().any(|it| matches!(it.0, Ask::Count { is_use: true }));
         if self.ending_ticks >= 2 && is_declared() {
-            (self.is_revived, self.members.had_consumer) = (true, false);
+            self.is_revived = true;
+            self.members.had_consumer = false;
         }
     }
 
@@ -458,6 +474,7 @@ impl Dispatcher {
             self.trimmed_to = self.start();
             self.routing.remote.drivers.trim(self.partition.clone(), self.trimmed_to);
         }
+
         let is_idle =
             self.members.is_empty() && self.letters.len() == 0 && now >= self.asked_at + TICK;
         is_idle && !self.is_ending && !is_eager(&self.queue)
@@ -477,7 +494,8 @@ impl Dispatcher {
     }
 
     fn attempt_letters(&self, dead: Vec<Dead>, is_last: bool) -> BoxFuture<'static, Attempt> {
-        let (place, pause) = ((self.queue.clone(), self.partition.clone()), self.letters.pause());
+        let place = (self.queue.clone(), self.partition.clone());
+        let pause = self.letters.pause();
         let writing = dead_letters::write(self.routing.clone(), place, dead, is_last);
         async move {
             let attempt = writing.await;

@@ -81,7 +81,9 @@ impl Request {
     /// The body, with the names from the path.
     pub(super) fn definition<T: DeserializeOwned>(&self, host: &str, name: &str) -> Result<T> {
         let mut body = self.body.clone();
-        (body["vhost"], body["name"]) = (json!(host), json!(name));
+        body["vhost"] = json!(host);
+        body["name"] = json!(name);
+
         // Older tools write these as texts.
         for flag in ["durable", "auto_delete", "internal"] {
             body[flag] = body[flag]
@@ -89,6 +91,7 @@ impl Request {
                 .and_then(|it| it.parse().ok())
                 .map_or_else(|| body[flag].clone(), Json::Bool);
         }
+
         body["durable"] = json!(body["durable"].as_bool().unwrap_or(false));
         Ok(read(body)?)
     }
@@ -99,8 +102,10 @@ impl Request {
         mut all: Vec<T>,
         name: impl Fn(&T) -> &str,
     ) -> Result<(Vec<T>, impl FnOnce(Vec<Json>) -> Response)> {
-        let (query, total) = (&self.query, all.len());
-        let (regex, part) = (Regex::from(format!("(?i){}", query.name)), query.name.to_lowercase());
+        let query = &self.query;
+        let total = all.len();
+        let regex = Regex::from(format!("(?i){}", query.name));
+        let part = query.name.to_lowercase();
         match query.use_regex == "true" {
             _ if query.page.is_none() || part.is_empty() => {}
             true => regex
@@ -109,10 +114,14 @@ impl Request {
                 .map_err(invalid)?,
             false => all.retain(|it| name(it).to_lowercase().contains(&part)),
         }
+
         if query.sort_reverse == "true" {
             all.reverse();
         }
-        let (number, size, filtered) = (query.page, query.page_size.unwrap_or(100), all.len());
+
+        let number = query.page;
+        let size = query.page_size.unwrap_or(100);
+        let filtered = all.len();
         if let Some(number) = number {
             if number == 0
                 || !(1..=PAGE_MAX).contains(&size)
@@ -124,6 +133,7 @@ impl Request {
             }
             all = all.into_iter().skip((number - 1) * size).take(size).collect();
         }
+
         Ok((all, move |items: Vec<Json>| match number {
             None => self.show(items.into()),
             Some(number) => ok(json!({

@@ -46,7 +46,8 @@ fn binding(it: &BindingDefinition) -> Json {
 
 impl Request {
     pub(super) async fn serve_topology(&self, method: &str, path: &[&str]) -> Result<Response> {
-        let (agent, host) = (&self.agent, path.get(1).copied());
+        let agent = &self.agent;
+        let host = path.get(1).copied();
         let bindings = |is_wanted: &dyn Fn(&BindingDefinition) -> bool| -> Result<Response> {
             Ok(self.whole_list(
                 self.bindings(host)?.iter().filter(|it| is_wanted(it)).map(binding).collect(),
@@ -55,6 +56,7 @@ impl Request {
         let leads_to = |it: &BindingDefinition, kind: &str, name: &str| {
             it.destination_type == kind && it.destination == name
         };
+
         match (method, path) {
             ("PUT", ["vhosts", name]) => self.put_host(name).await,
             ("DELETE", ["vhosts", name]) => self.delete_host(name).await,
@@ -90,8 +92,9 @@ impl Request {
                 if key.len() < 2 =>
             {
                 let mut ends = self.body.clone();
-                (ends["vhost"], ends["source"], ends["destination"]) =
-                    (json!(host), json!(exchange(source)), json!(destination));
+                ends["vhost"] = json!(host);
+                ends["source"] = json!(exchange(source));
+                ends["destination"] = json!(destination);
                 ends["destination_type"] = json!(if *kind == "q" { "queue" } else { "exchange" });
                 self.serve_binding(
                     method,
@@ -129,7 +132,8 @@ impl Request {
     }
 
     fn exchange(&self, it: &ExchangeDefinition) -> Json {
-        let (mut json, image) = (json!(it), self.agent.gateway().image());
+        let mut json = json!(it);
+        let image = self.agent.gateway().image();
         if let Some(policy) =
             image.topology().exchange(&it.vhost, &it.name).and_then(|it| it.policy.as_ref())
         {
@@ -162,6 +166,7 @@ impl Request {
         };
         let mut between = self.bindings(Some(&given.vhost))?;
         between.retain(|it| ends(it) == ends(&given));
+
         // Some tools escape the key once more for the path, and some do not.
         let is_named = |it: &&BindingDefinition| key == Some(&properties_key(it));
         let is_plain =
@@ -172,8 +177,8 @@ impl Request {
             ("GET", Some(_)) => self.found(named.map(binding)),
             ("POST", None) => {
                 self.agent.set_binding(&given, true).await?;
-                let (mut response, key) =
-                    (done(true), escaped(&properties_key(&given)).replace("%7E", "~"));
+                let mut response = done(true);
+                let key = escaped(&properties_key(&given)).replace("%7E", "~");
                 http::response::set(
                     &mut response,
                     "location",
@@ -191,18 +196,22 @@ impl Request {
 
     /// As in RabbitMQ, the user who adds a virtual host gets all permissions in it.
     async fn put_host(&self, host: &str) -> Result<Response> {
-        let (agent, kind) = (&self.agent, self.body["default_queue_type"].as_str());
+        let agent = &self.agent;
+        let kind = self.body["default_queue_type"].as_str();
         agent.require(Action::Alter, Resource::CLUSTER)?;
         kind.map(is_quorum).transpose()?;
+
         let is_new = agent.add_host(host).await?;
         if let Some(kind) = kind {
             agent.set_default_type(host, kind).await?;
         }
+
         if is_new && agent.caller().is_user() && !agent.is_super_user(agent.caller().name()) {
             let [user, vhost, configure, write, read] =
                 [agent.caller().name(), host, ".*", ".*", ".*"].map(str::to_owned);
             self.set_permission(&Permission { user, vhost, configure, write, read }).await?;
         }
+
         if let Some(description) = agent.new_description(host, &self.body) {
             agent.set_parameter(description).await?;
         }
@@ -215,13 +224,16 @@ impl Request {
         if host == broker::topology::DEFAULT_HOST {
             return Err(invalid("vhost '/' cannot be deleted"));
         }
+
         for queue in self.shown_queues(Some(host))? {
             self.agent.delete_queue(host, &queue.declared.name.local).await?;
         }
+
         self.agent.delete_host(host).await?;
         for permission in permissions.iter().filter(|it| it.vhost == host) {
             self.clear_permission(&permission.user, host).await?;
         }
+
         self.remove_needless(self.topic_permissions_of("vhosts", host)?).await?;
         Ok(done(false))
     }
@@ -238,6 +250,7 @@ impl Request {
             let entries = sections.values_mut().filter_map(Json::as_array_mut).flatten();
             entries.filter_map(Json::as_object_mut).for_each(|it| _ = it.remove("vhost"));
         }
+
         let host = host.unwrap_or(broker::topology::DEFAULT_HOST);
         for is_dry_run in [true, false] {
             let imported = Box::pin(self.agent.import_definitions(&file, host, is_dry_run)).await?;

@@ -103,7 +103,8 @@ impl Commit {
     /// Begins the commit of a transaction whose messages `memory` counts. The publisher has to be idle, so that the order holds.
     #[must_use]
     pub fn new(publisher: &Publisher, memory: Reservation) -> Commit {
-        let (connection, flow) = (publisher.connection.clone(), publisher.flow.clone());
+        let connection = publisher.connection.clone();
+        let flow = publisher.flow.clone();
         Commit { connection, flow, memory, rounds: Vec::new(), routed: 0, unroutable: 0 }
     }
 
@@ -120,9 +121,10 @@ impl Commit {
             }
             self.rounds.push(Round::default());
         }
+
         let last = self.rounds.len() - 1;
         let round = &mut self.rounds[last];
-        let is_routed = route_into((&self.connection, &self.flow), message, move |_| round)?;
+        let is_routed = route_into(&self.connection, &self.flow, message, move |_| round)?;
         if is_routed {
             self.routed += 1;
         } else {
@@ -219,6 +221,7 @@ async fn reply_or_cancel(
         numbers = refused;
         sleep(REPLY_PAUSE).await;
     }
+
     Dropped::Full.count(numbers.len(), About::detail(FULL));
     routing.remote.spawn(cancel_requester(routing.clone(), to));
 }
@@ -312,8 +315,10 @@ impl<'a> Plan<'a> {
     /// `targets` are the partitions of one queue.
     async fn admit_to_queue(&self, targets: &[Target<'a>]) -> Result<()> {
         let Target { queue, topic, batch_bytes_max, .. } = &targets[0];
-        let (name, mut vacancy) = (&queue.declared.name, Vacancy::of(self.routing, queue).await?);
-        let (mut has_delay, mut refused) = (false, 0);
+        let name = &queue.declared.name;
+        let mut vacancy = Vacancy::of(self.routing, queue).await?;
+        let mut has_delay = false;
+        let mut refused = 0;
         for share in targets.iter().flat_map(|it| &it.shares) {
             Kind::TooLarge.unless(
                 share.numbers.iter().all(|it| share.all.size_of(*it) <= *batch_bytes_max),
@@ -324,6 +329,7 @@ impl<'a> Plan<'a> {
             }
             has_delay |= share.has_delay(&share.numbers);
         }
+
         Dropped::count_refused(refused, name);
         Kind::Conflict.unless(refused == 0, format_args!("queue {name} is full"))?;
         if has_delay {
@@ -355,10 +361,13 @@ impl<'a> Plan<'a> {
         if !is_one_batch && self.routing.node().image().knows(Level::CONTRACT) {
             return Box::pin(self.transact()).await;
         }
-        let (flow, producer) = (self.flow, &*self.routing.remote.producer);
+
+        let flow = self.flow;
+        let producer = &*self.routing.remote.producer;
         let mut work = Vec::new();
         for target in &self.targets {
-            let (topic, partition) = (&*target.topic, target.partition);
+            let topic = &*target.topic;
+            let partition = target.partition;
             let append = move |batch, _| async move {
                 let write = |patience| producer.append_surely((topic, partition), batch, patience);
                 flow.write((&topic.name, partition), write).await.map(drop)
@@ -367,6 +376,7 @@ impl<'a> Plan<'a> {
                 async move { self.unless_deleted(&target.queue, target.write(append).await) },
             );
         }
+
         self.each(work).await.map_err(|error| match is_one_batch && Miss::is_refusal(&error) {
             true => rolled_back(&error),
             false => in_doubt(&error),
@@ -375,7 +385,8 @@ impl<'a> Plan<'a> {
     }
 
     async fn transact(&self) -> Result<Stored<'a>> {
-        let (transactor, mut attempt) = (&self.routing.transactor, 0);
+        let transactor = &self.routing.transactor;
+        let mut attempt = 0;
         let timeout = self.timeout();
         loop {
             // An open transaction holds up the readers of all its queues, so it does not wait for one of them.
@@ -400,6 +411,7 @@ impl<'a> Plan<'a> {
                     })
                 }
             };
+
             attempt += 1;
             if attempt == COMMIT_ATTEMPTS_MAX || Miss::is_refusal(&cause) {
                 return Err(rolled_back(&cause));

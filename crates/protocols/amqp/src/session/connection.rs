@@ -44,6 +44,17 @@ struct Inner {
     flow: Flow,
 }
 
+/// Why the broker closes a connection that has done nothing wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ForcedClose {
+    /// The node stops.
+    NodeStops,
+    /// The node has lost its cluster.
+    ClusterLost,
+    /// An operator has asked for it.
+    Operator,
+}
+
 /// A queue to declare.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NewQueue<'a> {
@@ -90,9 +101,11 @@ impl AmqpAgent {
     pub(crate) fn connect_as(self, host: &str, is_operator: bool) -> Result<HostConnection> {
         let evictions = self.routing.evictions.subscribe();
         self.require_service()?;
-        let (image, node) = (self.gateway().image(), self.gateway().node());
+        let image = self.gateway().image();
+        let node = self.gateway().node();
         Kind::NotFound
             .unless(image.topology().has_host(host), format_args!("vhost {host} not found"))?;
+
         let owner = Owner {
             node,
             epoch: image.broker(node).map_or(-1, |it| it.epoch),
@@ -213,6 +226,22 @@ impl HostConnection {
         async move { evictions.changed().await.map_or(Eviction::Stopping, |()| *evictions.borrow()) }
     }
 
+    /// Ends when the node or an operator wants the connection closed. Only the task of the connection may call this.
+    pub fn forced_close(&self) -> impl Future<Output = ForcedClose> + Send + use<> {
+        let evicted = self.evicted();
+        let requested = broker::activity::close_requested();
+        async move {
+            tokio::select! {
+                biased;
+                why = evicted => match why {
+                    Eviction::Stopping => ForcedClose::NodeStops,
+                    _ => ForcedClose::ClusterLost,
+                },
+                () = requested => ForcedClose::Operator,
+            }
+        }
+    }
+
     /// Runs its last work, as [`Flow::finish`] does. Its exclusive queues do not wait for a disk to have room.
     pub async fn finish<T>(&self, time: Duration, work: impl Future<Output = T>) -> Option<T> {
         let releasing = async {
@@ -281,10 +310,12 @@ impl HostConnection {
 
     /// Declares a queue. Returns it, and whether it is new.
     pub async fn declare_queue(&self, new: NewQueue<'_>) -> Result<(Arc<Queue>, bool)> {
-        let (gateway, mut name) = (self.agent().gateway(), new.name.to_owned());
+        let gateway = self.agent().gateway();
+        let mut name = new.name.to_owned();
         if name.is_empty() {
             name = format!("{GENERATED}{}", broker::security::random_text(gateway.env()));
         }
+
         self.require_on_queue(Action::Create, &name)?;
         let found = gateway.image().topology().queue(self.host(), &name).cloned();
         // Such a queue may be about to go, and the answer waits for that.
@@ -294,11 +325,13 @@ impl HostConnection {
             let counted = Box::pin(self.count(&queue)).await.map(drop);
             counted.or_else(|it| if it.is(Kind::NotFound) { Ok(()) } else { Err(it) })?;
         }
+
         let exists = self.has_queue(&name);
         Kind::Denied.unless(
             exists || !new.name.starts_with("amq."),
             format_args!("queue name '{name}' contains reserved prefix 'amq.*'"),
         )?;
+
         let declared = Declaration {
             name: self.name(&name),
             is_durable: new.is_durable,
@@ -306,6 +339,7 @@ impl HostConnection {
             owner: new.is_exclusive.then_some(self.0.owner),
             arguments: new.arguments.encoded().to_vec(),
         };
+
         Kind::Invalid.unless(
             !(new.name.is_empty() && declared.is_stream()),
             "Cannot declare a server-named queue for type rabbit_stream_queue",
@@ -328,6 +362,7 @@ impl HostConnection {
                 None => self.require_detour(&exchange)?,
             }
         }
+
         self.0.has_queues.fetch_or(new.is_exclusive, Ordering::Relaxed);
         let topic = topic_of(self.host(), &name);
         let may_adopt = self.agent().may(Action::Read, Resource::topic(&topic));
@@ -371,14 +406,15 @@ impl HostConnection {
                 depth = self.check_deletion(&queue, if_unused, if_empty).await?;
             }
         }
+
         self.change("DeleteQueue", name, Wish::DeleteQueue(queue.topic, queue.id))
             .await
             .map(|_| depth.ready)
     }
 
     fn has_leader(&self, queue: &Queue, partition: i32) -> bool {
-        let (topic, index) =
-            (self.agent().gateway().current(queue.topic), partition.unsigned_abs());
+        let topic = self.agent().gateway().current(queue.topic);
+        let index = partition.unsigned_abs();
         topic
             .is_ok_and(|it| it.partitions.get(index as usize).is_some_and(|it| it.leader.is_some()))
     }
@@ -402,6 +438,7 @@ impl HostConnection {
                 })?,
                 false => Depth::default(),
             };
+
         Kind::Conflict.unless(
             !if_unused || depth.consumers.is_empty(),
             format_args!("queue {} in use", queue.declared.name),
@@ -430,6 +467,7 @@ impl HostConnection {
             Kind::Invalid.because(format_args!("unknown exchange type '{}'", new.kind))
         })?;
         self.require_on_exchange(Action::Create, new.name)?;
+
         let NewExchange { name, is_durable, is_auto_delete, is_internal, .. } = new;
         let exchange = Exchange {
             name: self.name(name),
@@ -440,6 +478,7 @@ impl HostConnection {
             arguments: new.arguments.encoded().to_vec(),
             policy: None,
         };
+
         if let Some(alternate) = exchange.alternate() {
             self.require_on_exchange(Action::Read, name)?;
             self.require_detour(alternate)?;
@@ -463,7 +502,9 @@ impl HostConnection {
     /// Adds a binding, or removes it if it exists. Returns whether anything has changed.
     pub async fn set_binding(
         &self,
-        (source, key, target): (&str, &str, Target),
+        source: &str,
+        key: &str,
+        target: Target,
         arguments: Table<'_>,
         is_wanted: bool,
     ) -> Result<bool> {
@@ -474,6 +515,7 @@ impl HostConnection {
                 .or_else(|it| if it.is(Kind::NotFound) { Ok(()) } else { Err(it) })?,
             Target::Exchange(name) => self.require_on_exchange(Action::Write, name)?,
         }
+
         self.require_on_exchange(Action::Read, source)?;
         self.require_binding_key(source, key)?;
         if let Target::Exchange(name) = &target
@@ -481,6 +523,7 @@ impl HostConnection {
         {
             self.agent().require_passing_on(self.user(), &self.name(name), None)?;
         }
+
         arguments
             .get(SELECTOR)
             .map_or(Ok(()), |it| check_selector(it.as_text().unwrap_or_default()))?;
@@ -490,6 +533,7 @@ impl HostConnection {
             target,
             arguments: arguments.normalized().into(),
         };
+
         match is_wanted {
             true => self.change("Bind", source, Wish::Bind(binding)).await,
             false => self.change("Unbind", source, Wish::Unbind(binding)).await,
@@ -499,7 +543,8 @@ impl HostConnection {
     /// The bindings that lead to a queue.
     #[must_use]
     pub fn bindings_of(&self, queue: &Queue) -> Vec<Arc<Binding>> {
-        let (image, name) = (self.agent().gateway().image(), &queue.declared.name);
+        let image = self.agent().gateway().image();
+        let name = &queue.declared.name;
         image
             .topology()
             .bindings_to(&name.host, &Target::Queue(name.local.clone()))

@@ -101,9 +101,10 @@ impl Receiver {
         terms: Terms,
         allowance: Allowance,
     ) -> Result<Subscription> {
-        let (queue, routing) =
-            (self.connection.queue(name, Action::Read)?, self.connection.routing().clone());
+        let queue = self.connection.queue(name, Action::Read)?;
+        let routing = self.connection.routing().clone();
         terms.selector.as_deref().map_or(Ok(()), check_selector)?;
+
         // The consumer would remove the messages that it means to replay.
         Kind::Invalid.unless(
             terms.start.is_none() || queue.rules.is_stream(),
@@ -114,13 +115,16 @@ impl Receiver {
             ),
         )?;
         self.note_read(&queue);
+
         let is_consumer = !terms.is_passing;
         let id = self.add(Tap::new(Some(queue.clone()), terms, allowance))?;
         routing.remote.spawn(following::run(
             self.connection.clone(),
             self.shared.clone(),
-            (id, queue.clone()),
+            id,
+            queue.clone(),
         ));
+
         let attached = self.until(|state| state.attachment(id)).await;
         if let Err(error) = attached.and_then(|it| it) {
             self.shared.lock().stop(id);
@@ -189,6 +193,7 @@ impl Receiver {
             format_args!("basic.get not supported by stream queues: {}", queue.declared.name),
         )?;
         self.note_read(&queue);
+
         let id = match self.getters.iter().position(|it| it.0 == queue.id) {
             Some(place) => self.getters.remove(place).1,
             None => {
@@ -203,6 +208,7 @@ impl Receiver {
         if self.getters.len() >= GETTERS_MAX {
             self.shared.lock().stop(self.getters.remove(0).1);
         }
+
         self.shared.lock().begin_get(id);
         let now = self.connection.routing().now();
         let got = self.until(|state| state.end_get(id, now)).await.and_then(|it| it);
@@ -210,6 +216,7 @@ impl Receiver {
             Ok(_) => self.getters.push((queue.id, id)),
             Err(_) => self.shared.lock().stop(id),
         }
+
         if let Ok(got) = &got {
             let event = match got {
                 None => Counted::FetchedNothing,
@@ -218,6 +225,7 @@ impl Receiver {
             };
             self.connection.traffic().count_for(Some(&queue), event, 1);
         }
+
         if let Ok(Some((delivery, _))) = &got {
             crate::metrics::DELIVERED.fetch_add(1, Relaxed);
             if is_settled {
@@ -255,7 +263,8 @@ impl Receiver {
 
     /// Follows the output and runs the timers, also for a client that takes nothing. Fails once that has kept a message for too long.
     pub fn keep_time(&mut self, context: &mut Context<'_>) -> Result<()> {
-        let (mut state, gateway) = (self.shared.lock(), self.connection.agent().gateway());
+        let mut state = self.shared.lock();
+        let gateway = self.connection.agent().gateway();
         let _ = state.wait::<()>(context);
         self.follow_output(&mut state, context);
         while state.has_mail || state.has_unsettled() {
@@ -267,10 +276,11 @@ impl Receiver {
             {
                 break;
             }
+
             self.timer = None;
             state.park_stalled();
-            let (now, usual) =
-                (self.connection.routing().now(), gateway.config().amqp.consumer_timeout);
+            let now = self.connection.routing().now();
+            let usual = gateway.config().amqp.consumer_timeout;
             if let Some(ms) = state.broken_timeout(now, usual).map(|it| it.as_millis()) {
                 return Err(Kind::Conflict.because(format_args!("delivery acknowledgement timed out. Timeout value used: {ms} ms. The settings are x-consumer-timeout and amqp.consumer.timeout.ms")));
             }
@@ -344,6 +354,12 @@ impl Receiver {
     /// Puts back all that is not settled, and waits until the progress is stored. Before that, it waits until the written
     /// messages without acknowledgements are sent or cut off.
     pub async fn close(&mut self) -> Result<()> {
+        // The next consumer takes over as soon as those of this channel have left, and would pass these messages.
+        if self.shared.lock().requeue_without_consumer() {
+            // The last wait reports a failure.
+            let _ = self.flush().await;
+        }
+
         self.shared.lock().close();
         poll_fn(|context| {
             let mut state = self.shared.lock();

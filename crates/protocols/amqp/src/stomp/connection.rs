@@ -2,14 +2,14 @@
 //!
 //! Frames take effect in their order, also if the socket closes right after them.
 
-use crate::session::connection::HostConnection;
+use crate::session::connection::{ForcedClose, HostConnection};
 use std::task::{Context, Poll};
 
 use broker::security::Logout;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use gateway::{Eviction, Kind};
+use gateway::Kind;
 use listeners::{Duplex, Input, Mailbox, Outlet, Protocol};
 
 use super::codec::{Cutter, Version, put_error};
@@ -26,7 +26,7 @@ pub(crate) struct Conversation {
     /// `None` ends the session.
     mailbox: Mailbox<Option<Bytes>>,
     session: Option<BoxFuture<'static, Result<(), Error>>>,
-    evicted: BoxFuture<'static, Eviction>,
+    forced_close: BoxFuture<'static, ForcedClose>,
     logout: Logout,
 }
 
@@ -36,14 +36,14 @@ impl Conversation {
         outlet: Outlet,
         version: Version,
     ) -> Conversation {
-        let (mailbox, body_bytes_max) =
-            (Mailbox::default(), connection.agent().gateway().config().amqp.message_bytes_max);
+        let mailbox = Mailbox::default();
+        let body_bytes_max = connection.agent().gateway().config().amqp.message_bytes_max;
         let session = Some(
             Session::new(connection.clone(), outlet.clone(), version).run(mailbox.clone()).boxed(),
         );
         Conversation {
             logout: connection.agent().logout(),
-            evicted: connection.evicted().boxed(),
+            forced_close: connection.forced_close().boxed(),
             connection,
             outlet,
             version,
@@ -68,12 +68,14 @@ impl Conversation {
                 .and_then(Result::err)
                 .or(failure);
         }
+
         if let Some(error) = failure {
             tracing::debug!(reason = error.details, "STOMP connection ends");
             duplex
                 .finish(async { self.outlet.write(|it| put_error(it, self.version, error)) })
                 .await;
         }
+
         drop(self);
         Box::pin(duplex.close()).await;
     }
@@ -104,18 +106,20 @@ impl Protocol for Conversation {
     }
 
     fn work(&mut self, context: &mut Context<'_>) -> Result<(), Option<Error>> {
-        if let Poll::Ready(why) = self.evicted.poll_unpin(context) {
-            let why = if why == Eviction::Stopping {
-                "The node stops."
-            } else {
-                "The node has lost its cluster."
+        if let Poll::Ready(why) = self.forced_close.poll_unpin(context) {
+            let why = match why {
+                ForcedClose::NodeStops => "The node stops.",
+                ForcedClose::ClusterLost => "The node has lost its cluster.",
+                ForcedClose::Operator => "An operator has closed the connection.",
             };
             return Err(Some(error("connection_forced", why)));
         }
+
         let Some(Poll::Ready(outcome)) = self.session.as_mut().map(|it| it.poll_unpin(context))
         else {
             return Ok(());
         };
+
         self.session = None;
         Err(outcome.err())
     }

@@ -69,13 +69,14 @@ pub(crate) fn properties_of(
             format_args!("'{name:.40}' has more than 255 bytes."),
         )?;
     }
+
     let others = frame
         .headers
         .iter()
         .filter(|it| !is_own(&it.0))
         .map(|(name, value)| (name.as_bytes(), Value::text(value)));
-    let (table, text): (TableBuilder, _) =
-        (others.collect(), |name| frame.get(name).map(str::as_bytes));
+    let table: TableBuilder = others.collect();
+    let text = |name| frame.get(name).map(str::as_bytes);
     let properties = Properties {
         content_type: text("content-type"),
         content_encoding: text("content-encoding"),
@@ -105,6 +106,7 @@ pub(crate) fn put_properties(frame: &mut Writer<'_>, properties: &Properties<'_>
             .into_iter()
             .for_each(|it| _ = frame.header(name, it));
     };
+
     let reply_to = properties
         .reply_to
         .map(|it| if it.starts_with(b"/") { it.to_vec() } else { [REPLY.as_bytes(), it].concat() });
@@ -120,6 +122,7 @@ pub(crate) fn put_properties(frame: &mut Writer<'_>, properties: &Properties<'_>
     put("timestamp", properties.timestamp.map(|it| it.to_string()).as_deref().map(str::as_bytes));
     put("type", properties.kind);
     put("user-id", properties.user_id);
+
     for (name, value) in properties.headers.into_iter().flatten() {
         let Ok(name) = str::from_utf8(name) else { continue };
         match is_own(name) {
@@ -136,9 +139,11 @@ pub(crate) fn arguments_of(frame: &Frame<'_>) -> Result<TableBuilder, Error> {
     for name in NUMBER_ARGUMENTS {
         frame.number(name)?.into_iter().for_each(|it| _ = table.put(name, Value::long(it)));
     }
+
     for name in TEXT_ARGUMENTS {
         frame.get(name).into_iter().for_each(|it| _ = table.put(name, Value::text(it)));
     }
+
     frame
         .flag("x-single-active-consumer")
         .into_iter()

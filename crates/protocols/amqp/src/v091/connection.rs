@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use gateway::{Eviction, Kind};
+use gateway::Kind;
 use listeners::{Duplex, Input, Mailbox, Protocol};
 
 use super::channel::{Channel, Command};
@@ -22,13 +22,14 @@ use super::codec::{
 use super::exception::{Code, Exception};
 use super::terms::Terms;
 use crate::limits::{CLOSING_TIME, INCOMPLETE_BYTES_MAX};
+use crate::session::connection::ForcedClose;
 
 pub(super) struct Conversation {
     terms: Arc<Terms>,
     slots: HashMap<u16, Slot>,
     /// They end with an error that closes the connection.
     channels: FuturesUnordered<BoxFuture<'static, Result<(), Exception>>>,
-    evicted: BoxFuture<'static, Eviction>,
+    forced_close: BoxFuture<'static, ForcedClose>,
     logout: Logout,
     /// Checks the token of `update-secret`.
     renewal: Option<BoxFuture<'static, Option<Logout>>>,
@@ -76,13 +77,13 @@ fn unexpected(text: &str) -> Exception {
 
 impl Conversation {
     pub(super) fn new(terms: Terms) -> Conversation {
-        let evicted = terms.connection.evicted().boxed();
+        let forced_close = terms.connection.forced_close().boxed();
         Conversation {
             logout: terms.connection.agent().logout(),
             terms: Arc::new(terms),
             slots: HashMap::new(),
             channels: FuturesUnordered::new(),
-            evicted,
+            forced_close,
             renewal: None,
             incomplete: (0, 0),
             is_unread: false,
@@ -110,6 +111,7 @@ impl Conversation {
             }
             connection.close().await;
         };
+
         // Without its cluster, the node can only say goodbye.
         let patience =
             connection.agent().gateway().obstacle().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
@@ -123,6 +125,7 @@ impl Conversation {
             }
             Some(End::Asked) | None => {}
         });
+
         // The node may be waiting for its connections to end.
         duplex.finish(async {}).await;
         drop(self);
@@ -138,8 +141,8 @@ impl Conversation {
         let Some(entrance) = self.terms.bearer else {
             return self.terms.outlet.write(|it| put_method(it, 0, UPDATE_SECRET_OK, &[]));
         };
-        let (agent, token) =
-            (self.terms.connection.agent().clone(), String::from_utf8_lossy(secret).into_owned());
+        let agent = self.terms.connection.agent().clone();
+        let token = String::from_utf8_lossy(secret).into_owned();
         self.renewal = Some(Box::pin(async move {
             let guard = agent.gateway().guard();
             let caller = guard.log_in_bearer(&token, entrance).await.ok()?;
@@ -159,8 +162,11 @@ impl Conversation {
             if id == CHANNEL_CLOSE_OK {
                 return Ok(());
             }
+
             Code::CHANNEL_ERROR.unless(id == CHANNEL_OPEN, "expected 'channel.open'")?;
-            let (count, most) = (self.channels.len(), self.terms.channels_max);
+            let count = self.channels.len();
+            let most = self.terms.channels_max;
+
             // A channel that closes counts until its work is done.
             let has_room = number <= most && count < 2 * usize::from(most);
             Code::NOT_ALLOWED.limit(has_room, format_args!("number of channels opened ({count}) has reached the negotiated channel_max ({most})"))?;
@@ -170,6 +176,7 @@ impl Conversation {
             self.slots.insert(number, Slot { mailbox, content: Content::None });
             return Ok(());
         };
+
         match (&slot.content, id) {
             (Content::Method(_), _) => {
                 return Err(unexpected(
@@ -206,7 +213,8 @@ impl Conversation {
             .slots
             .get_mut(&number)
             .ok_or_else(|| Code::CHANNEL_ERROR.because("expected 'channel.open'"))?;
-        let (outlet, (arrived, announced)) = (&self.terms.outlet, &mut self.incomplete);
+        let outlet = &self.terms.outlet;
+        let (arrived, announced) = &mut self.incomplete;
         let publish = |method: Bytes, properties: Bytes, body: Bytes| {
             let bytes = method.len() + properties.len() + body.len();
             slot.mailbox.push(Command::Publish { method, properties, body }, outlet, bytes);
@@ -220,8 +228,8 @@ impl Conversation {
                 let most = self.terms.connection.agent().gateway().config().amqp.message_bytes_max;
                 match usize::try_from(size).ok().filter(|it| *it <= most) {
                     Some(size) => {
-                        (*arrived, *announced) =
-                            (*arrived + properties.len(), *announced + size + properties.len());
+                        *arrived += properties.len();
+                        *announced = *announced + size + properties.len();
                         Code::RESOURCE_ERROR.limit(
                             *announced <= INCOMPLETE_BYTES_MAX,
                             "the channels have begun too many large messages at once",
@@ -243,11 +251,12 @@ impl Conversation {
                 if part.len() < size {
                     body.extend_from_slice(&part);
                 }
+
                 if part.len() < size && body.len() < size {
                     Content::Body { method, properties, size, body }
                 } else {
-                    (*arrived, *announced) =
-                        (*arrived - size - properties.len(), *announced - size - properties.len());
+                    *arrived = *arrived - size - properties.len();
+                    *announced = *announced - size - properties.len();
                     publish(method, properties, if body.is_empty() { part } else { body.into() })
                 }
             }
@@ -283,15 +292,17 @@ impl Protocol for Conversation {
     }
 
     fn take(&mut self, input: &mut Input) -> Result<bool, End> {
-        let (Some(len), most) = (codec::frame_len(input.bytes()), self.terms.frame_bytes_max)
-        else {
+        let Some(len) = codec::frame_len(input.bytes()) else {
             return Ok(false);
         };
+
+        let most = self.terms.frame_bytes_max;
         // Some clients do not count the bytes around the payload.
         Code::FRAME_ERROR.limit(
             len <= most + codec::OVERHEAD,
             format_args!("{{frame_too_large,{},{most}}}", len - codec::OVERHEAD),
         )?;
+
         let Some(bytes) = input.take(len) else { return Ok(false) };
         match codec::frame(&bytes)? {
             (0, Frame::Heartbeat) => {}
@@ -322,24 +333,28 @@ impl Protocol for Conversation {
     }
 
     fn work(&mut self, context: &mut Context<'_>) -> Result<(), End> {
-        if let Poll::Ready(why) = self.evicted.poll_unpin(context) {
-            let why = if why == Eviction::Stopping {
-                "broker forced connection closure with reason 'shutdown'"
-            } else {
-                "the node has lost its cluster"
+        if let Poll::Ready(why) = self.forced_close.poll_unpin(context) {
+            let why = match why {
+                ForcedClose::NodeStops => "broker forced connection closure with reason 'shutdown'",
+                ForcedClose::ClusterLost => "the node has lost its cluster",
+                ForcedClose::Operator => "Closed via management plugin",
             };
             return Err(Code::CONNECTION_FORCED.because(why).into());
         }
+
         if let Some(Poll::Ready(renewed)) = self.renewal.as_mut().map(|it| it.poll_unpin(context)) {
             let refusal =
                 || Code::NOT_ALLOWED.because("New secret was refused").caused_by(UPDATE_SECRET);
-            (self.logout, self.renewal) = (renewed.ok_or_else(refusal)?, None);
+            self.logout = renewed.ok_or_else(refusal)?;
+            self.renewal = None;
             self.terms.outlet.write(|it| put_method(it, 0, UPDATE_SECRET_OK, &[]));
             self.check_login(context)?;
         }
+
         while let Poll::Ready(Some(outcome)) = self.channels.poll_next_unpin(context) {
             outcome?;
         }
+
         self.set_blocked(self.is_unread);
         Ok(())
     }
@@ -351,6 +366,7 @@ impl Protocol for Conversation {
         if std::mem::replace(&mut self.is_blocked, is_blocked) == is_blocked {
             return;
         }
+
         let why =
             if is_held { "low on disk" } else { "low on memory, or a queue cannot store messages" };
         self.terms.outlet.write(|output| match is_blocked {

@@ -10,7 +10,7 @@ use fields::Reader;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use gateway::{Eviction, Kind};
+use gateway::Kind;
 use listeners::{Duplex, Input, Mailbox, Protocol};
 
 use super::failure::{
@@ -22,6 +22,7 @@ use super::session::Session;
 use super::terms::Terms;
 use super::types::{Value, descriptor};
 use crate::limits::{CHANNELS_MAX, CLOSING_TIME, FRAME_BYTES_MAX};
+use crate::session::connection::ForcedClose;
 
 pub(super) struct Conversation {
     terms: Arc<Terms>,
@@ -29,19 +30,19 @@ pub(super) struct Conversation {
     mailboxes: HashMap<u16, Mailbox<Option<Bytes>>>,
     /// Any failure of a session ends the connection.
     sessions: FuturesUnordered<BoxFuture<'static, Result<(), Failure>>>,
-    evicted: BoxFuture<'static, Eviction>,
+    forced_close: BoxFuture<'static, ForcedClose>,
     logout: Logout,
 }
 
 impl Conversation {
     pub(super) fn new(terms: Terms) -> Conversation {
-        let evicted = terms.connection.evicted().boxed();
+        let forced_close = terms.connection.forced_close().boxed();
         Conversation {
             logout: terms.connection.agent().logout(),
             terms: Arc::new(terms),
             mailboxes: HashMap::new(),
             sessions: FuturesUnordered::new(),
-            evicted,
+            forced_close,
         }
     }
 
@@ -55,26 +56,31 @@ impl Conversation {
     }
 
     async fn close(mut self, mut duplex: Duplex, end: Option<Option<Failure>>) {
-        let (Terms { connection, outlet, .. }, is_there, mut cause) =
-            (&*self.terms, end.is_some(), end.flatten());
+        let Terms { connection, outlet, .. } = &*self.terms;
+        let is_there = end.is_some();
+        let mut cause = end.flatten();
         self.mailboxes.drain().for_each(|(_, it)| it.push(None, outlet, 0));
+
         let finishing = async {
             while let Some(outcome) = self.sessions.next().await {
                 cause = cause.take().or(outcome.err());
             }
             connection.close().await;
         };
+
         // Without its cluster, the node can only say goodbye.
         let patience =
             connection.agent().gateway().obstacle().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
         if duplex.finish(connection.finish(patience, finishing)).await.is_none() {
             cause = cause.or(Some(failure(FORCED, "the cluster does not answer")));
         }
+
         if is_there {
             let close =
                 Value::composite(CLOSE, [cause.as_ref().map(Failure::value).unwrap_or_default()]);
             duplex.finish(async { outlet.write(|it| put_frame(it, 0, &close, 0)) }).await;
         }
+
         drop(self);
         duplex.close().await;
     }
@@ -96,6 +102,7 @@ impl Protocol for Conversation {
             "amqp:connection:framing-error",
             format_args!("a frame has at most {FRAME_BYTES_MAX} bytes"),
         )?;
+
         let Some(bytes) = input.take(len) else { return Ok(false) };
         let (channel, body) = frames::frame(&bytes).map_err(Failure::from)?;
         let Some(code) = (!body.is_empty())
@@ -105,12 +112,14 @@ impl Protocol for Conversation {
         else {
             return Ok(true);
         };
+
         if code == CLOSE {
             self.mailboxes
                 .drain()
                 .for_each(|(_, it)| it.push(Some(bytes.slice_ref(body)), &self.terms.outlet, 0));
             return Err(None);
         }
+
         if code == BEGIN {
             // A session that ends counts until its work is done.
             let is_free = channel <= CHANNELS_MAX
@@ -124,6 +133,7 @@ impl Protocol for Conversation {
             let mailbox = self.mailboxes.entry(channel).or_default().clone();
             self.sessions.push(Session::new(self.terms.clone(), channel).run(mailbox).boxed());
         }
+
         let mailbox = self.mailboxes.get(&channel).ok_or_else(|| {
             failure(NOT_ALLOWED, format_args!("channel {channel} has no session"))
         })?;
@@ -139,13 +149,13 @@ impl Protocol for Conversation {
     }
 
     fn work(&mut self, context: &mut Context<'_>) -> Result<(), Option<Failure>> {
-        if let Poll::Ready(why) = self.evicted.poll_unpin(context) {
+        if let Poll::Ready(why) = self.forced_close.poll_unpin(context) {
             return Err(Some(failure(
                 FORCED,
-                if why == Eviction::Stopping {
-                    "the node stops"
-                } else {
-                    "the node has lost its cluster"
+                match why {
+                    ForcedClose::NodeStops => "the node stops",
+                    ForcedClose::ClusterLost => "the node has lost its cluster",
+                    ForcedClose::Operator => "an operator has closed the connection",
                 },
             )));
         }

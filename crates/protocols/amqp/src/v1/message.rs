@@ -44,10 +44,12 @@ pub struct Received<'a> {
 impl<'a> Received<'a> {
     /// Reads all sections but the body.
     pub fn parse(payload: &'a [u8]) -> Result<Received<'a>, Malformed> {
-        let (mut reader, mut message, mut last) =
-            (Reader(payload), Received { sections: vec![IS_ENCODED], ..Received::default() }, 0);
+        let mut reader = Reader(payload);
+        let mut message = Received { sections: vec![IS_ENCODED], ..Received::default() };
+        let mut last = 0;
         while !reader.0.is_empty() {
-            let (rest, code) = (reader.0, descriptor(&mut reader)?);
+            let rest = reader.0;
+            let code = descriptor(&mut reader)?;
             let (kind, content) = skip(&mut reader)?;
             let section = rest.get(..rest.len() - reader.0.len()).unwrap_or_default();
             if !(HEADER..=FOOTER).contains(&code) || code < last || (code == last && code < DATA) {
@@ -56,6 +58,7 @@ impl<'a> Received<'a> {
             if code < DATA && payload.len() - reader.0.len() > SECTIONS_BYTES_MAX {
                 return Err(Malformed("the sections before the body take more than 64 KiB"));
             }
+
             let read = || Value::read(&mut Reader(section));
             match (code, kind) {
                 (HEADER, _) => message.header = read()?,
@@ -68,13 +71,16 @@ impl<'a> Received<'a> {
                 (APPLICATION, _) => message.application = read()?,
                 _ if last >= DATA => {}
                 (DATA, 0xa0 | 0xb0) if reader.0.is_empty() => {
-                    (message.sections[0], message.body) = (IS_DATA, content);
+                    message.sections[0] = IS_DATA;
+                    message.body = content;
                 }
                 (VALUE, 0xa1 | 0xb1) if reader.0.is_empty() => {
-                    (message.sections[0], message.body) = (IS_TEXT, content);
+                    message.sections[0] = IS_TEXT;
+                    message.body = content;
                 }
                 _ => message.body = rest,
             }
+
             if (ANNOTATIONS..=APPLICATION).contains(&code) {
                 message.sections.extend_from_slice(section);
             }
@@ -105,7 +111,9 @@ impl<'a> Received<'a> {
         origin: Option<&str>,
         now_ms: i64,
     ) -> Message<'b> {
-        let (header, own, mut table) = (&self.header, &self.properties, TableBuilder::default());
+        let header = &self.header;
+        let own = &self.properties;
+        let mut table = TableBuilder::default();
         origin.into_iter().for_each(|it| _ = table.put(ORIGIN, fields::Value::text(it)));
         for [name, value] in self.application.entries() {
             name.text()
@@ -114,12 +122,15 @@ impl<'a> Received<'a> {
                 .into_iter()
                 .for_each(|(name, value)| _ = table.put(name, value));
         }
-        let (id, correlation, reply_to) =
-            (id_of(own.at(0)), id_of(own.at(5)), own.at(4).text().map(address::queue_of));
+
+        let id = id_of(own.at(0));
+        let correlation = id_of(own.at(5));
+        let reply_to = own.at(4).text().map(address::queue_of);
         let ttl = header.at(2).number::<u32>().map(|it| it.to_string());
         fn short(text: Option<&str>) -> Option<&[u8]> {
             text.map(str::as_bytes).filter(|it| it.len() <= u8::MAX.into())
         }
+
         let is_jms = *self.annotations.get("x-opt-jms-msg-type") != Value::Null;
         let is_encoded = self.sections.first() == Some(&IS_ENCODED) && !self.body.is_empty();
         let properties = Properties {
@@ -137,6 +148,7 @@ impl<'a> Received<'a> {
             user_id: own.at(1).binary().filter(|it| !it.is_empty()),
             ..Properties::default()
         };
+
         let delayed = self
             .annotations
             .get("x-opt-delivery-delay")
@@ -148,6 +160,7 @@ impl<'a> Received<'a> {
             .number()
             .or(delayed)
             .filter(|it| *it > now_ms);
+
         Message {
             exchange,
             key,
@@ -232,7 +245,8 @@ fn value_of(field: fields::Value<'_>) -> Option<Value<'_>> {
 /// The payload of a delivery up to the bytes of its body. `failures` are its earlier deliveries.
 #[must_use]
 pub fn head_of(message: &Message<'_>, failures: u32, is_first: bool) -> Vec<u8> {
-    let (properties, mut out) = (message.parsed(), Vec::with_capacity(256));
+    let properties = message.parsed();
+    let mut out = Vec::with_capacity(256);
     let ttl = properties.expiration.and_then(|it| str::from_utf8(it).ok()?.parse().ok());
     let header = [
         Value::Bool(properties.delivery_mode == Some(2)),
@@ -241,17 +255,20 @@ pub fn head_of(message: &Message<'_>, failures: u32, is_first: bool) -> Vec<u8> 
         Value::Bool(is_first),
         Value::uint(failures),
     ];
+
     Value::composite(HEADER, header).write(&mut out);
     let (kind, sections) = message.sections.and_then(<[u8]>::split_first).unzip();
     match put_annotations(message, &properties, sections, &mut out) {
         Some(rest) => out.extend_from_slice(rest),
         None => derived_sections(&properties, &mut out),
     }
+
     match kind {
         Some(&IS_ENCODED) => return out,
         Some(&IS_TEXT) => out.extend([0, 0x53, 0x77, 0xb1]),
         _ => out.extend([0, 0x53, 0x75, 0xb0]),
     }
+
     out.extend(u32::try_from(message.body.len()).unwrap_or(u32::MAX).to_be_bytes());
     out
 }
@@ -280,10 +297,12 @@ fn put_annotations<'a>(
         ("x-exchange", Value::Text(message.exchange)),
         ("x-routing-key", Value::Text(message.key)),
     ];
+
     // A broker must not change the publisher's own sections.
     let derived = properties.message_id.filter(|_| message.has_derived_id && sections.is_some());
     let derived = derived.and_then(|it| str::from_utf8(it).ok());
     ours.extend(derived.map(|it| ("x-message-id", Value::Text(it))));
+
     // Qpid JMS casts those with `x-opt-` to types of its own.
     let is_shown = |name: &str| match sections {
         Some(_) => name.starts_with("x-first-death-") || name.starts_with("x-last-death-"),
@@ -293,8 +312,10 @@ fn put_annotations<'a>(
                 && !matches!(name, "x-exchange" | "x-routing-key")
         }
     };
+
     ours.extend(headers_of(properties).filter(|it| is_shown(it.0)));
-    let (mut entries, mut reader) = (Vec::new(), Reader(sections.unwrap_or_default()));
+    let mut entries = Vec::new();
+    let mut reader = Reader(sections.unwrap_or_default());
     let rest = match descriptor(&mut reader)
         .ok()
         .filter(|it| *it == ANNOTATIONS)
@@ -315,6 +336,7 @@ fn put_annotations<'a>(
         }
         None => sections,
     };
+
     out.extend([0, 0x53, 0x72]);
     compound(out, 0xd1, 2 * (ours.len() + entries.len()), |out| {
         entries.iter().for_each(|it| out.extend_from_slice(it));
@@ -348,6 +370,7 @@ fn derived_sections(properties: &Properties<'_>, out: &mut Vec<u8>) {
         Value::Null,
         properties.timestamp.map(fields::Value::Time).and_then(value_of).unwrap_or_default(),
     ];
+
     Value::composite(PROPERTIES, own).write(out);
     if !application.is_empty() {
         Value::Described(APPLICATION, Box::new(Value::Map(application))).write(out);

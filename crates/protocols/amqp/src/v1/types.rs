@@ -144,14 +144,13 @@ impl<'a> Value<'a> {
     }
 
     fn items(bytes: &'a [u8], code: u8, depth: usize) -> Result<Vec<Value<'a>>, Malformed> {
-        let (reader, depth) = (
-            &mut Reader(bytes),
-            depth.checked_sub(1).ok_or(Malformed("a value is nested too deeply"))?,
-        );
+        let reader = &mut Reader(bytes);
+        let depth = depth.checked_sub(1).ok_or(Malformed("a value is nested too deeply"))?;
         let count = if code & 0x10 == 0 { reader.u8()?.into() } else { reader.u32()? };
         if usize::try_from(count).ok().is_none_or(|it| it > reader.0.len()) {
             return Err(Malformed("a list has more items than bytes"));
         }
+
         if code < 0xe0 || count == 0 {
             let items =
                 (0..count).map(|_| Value::read_within(reader, depth)).collect::<Result<_, _>>()?;
@@ -161,9 +160,11 @@ impl<'a> Value<'a> {
                 .then_some(items)
                 .ok_or(Malformed("a list has bytes after its last item"));
         }
+
         while reader.0.first() == Some(&0) {
             descriptor(reader)?;
         }
+
         let code = reader.u8()?;
         (0..count).map(|_| Value::read_as(reader, code, depth)).collect()
     }
@@ -333,8 +334,9 @@ mod tests {
             Value::symbols(&["a", "b"]),
             Value::Bool(false),
         ];
-        let (value, mut bytes) =
-            (Value::composite(SELECTOR, Vec::from_iter(numbers.chain(others))), Vec::new());
+
+        let value = Value::composite(SELECTOR, Vec::from_iter(numbers.chain(others)));
+        let mut bytes = Vec::new();
         value.write(&mut bytes);
         assert_eq!(Value::read(&mut Reader(&bytes)), Ok(value));
     }

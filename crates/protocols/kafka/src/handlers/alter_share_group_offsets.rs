@@ -24,8 +24,11 @@ pub(crate) fn handle(
     call: Call,
     request: AlterShareGroupOffsetsRequest,
 ) -> Reply {
-    let (broker, group) = (shared.broker.clone(), request.group_id.detach());
-    let (image, mut starts, mut topics) = (broker.image(), BTreeMap::new(), Vec::new());
+    let broker = shared.broker.clone();
+    let group = request.group_id.detach();
+    let image = broker.image();
+    let mut starts = BTreeMap::new();
+    let mut topics = Vec::new();
     for asked in &request.topics {
         let topic = image.topic(&asked.topic_name);
         let topic_id = topic.map(|topic| topic.id.0).unwrap_or_default();
@@ -40,12 +43,14 @@ pub(crate) fn handle(
             }
             answer
         });
+
         topics.push(Topic {
             topic_name: asked.topic_name.detach(),
             topic_id,
             partitions: partitions.collect(),
         });
     }
+
     Reply::later(async move {
         let mut response = AlterShareGroupOffsetsResponse::default();
         match broker.queues().reset_queues(&group, &Vec::from_iter(starts.into_values())).await {

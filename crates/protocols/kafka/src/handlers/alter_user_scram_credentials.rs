@@ -27,7 +27,8 @@ pub(crate) fn handle(
     call: Call,
     request: AlterUserScramCredentialsRequest,
 ) -> Reply {
-    let (broker, ends_logins) = (shared.broker.clone(), request.ends_logins);
+    let broker = shared.broker.clone();
+    let ends_logins = request.ends_logins;
     let items = by_user(&request)
         .iter()
         .map(|(user, wishes)| item(&broker, user, wishes, ends_logins))
@@ -64,7 +65,8 @@ fn by_user(request: &AlterUserScramCredentialsRequest) -> BTreeMap<&str, Vec<Wis
 }
 
 fn item(broker: &Broker, user: &str, wishes: &[Wish<'_>], ends_logins: bool) -> Item {
-    let (mut seen, mut changes) = (BTreeSet::new(), Vec::new());
+    let mut seen = BTreeSet::new();
+    let mut changes = Vec::new();
     for (mechanism, new) in wishes {
         let unknown =
             || Fault::new(ErrorCode::UnsupportedSaslMechanism, "The SCRAM mechanism is unknown.");
@@ -74,6 +76,7 @@ fn item(broker: &Broker, user: &str, wishes: &[Wish<'_>], ends_logins: bool) -> 
             };
             *mechanism == *it as i8 && new.is_none() && has_it()
         };
+
         let hash = Hash::numbered(*mechanism).or(Some(Hash::Imported).filter(is_removed_import));
         let hash = hash.ok_or_else(unknown)?;
         if !seen.insert(hash) {
@@ -82,6 +85,7 @@ fn item(broker: &Broker, user: &str, wishes: &[Wish<'_>], ends_logins: bool) -> 
                 "The request changes a credential twice.",
             ));
         }
+
         let credential = new.map(|it| {
             Credential::new(
                 hash,
@@ -92,9 +96,11 @@ fn item(broker: &Broker, user: &str, wishes: &[Wish<'_>], ends_logins: bool) -> 
         });
         changes.push(Change::SetCredential { user: user.to_owned(), hash, credential });
     }
+
     if ends_logins && wishes.iter().any(|it| it.1.is_some()) {
         changes.push(Change::EndLogins(user.to_owned(), broker.env().random.next_u64()));
     }
+
     checked(broker, changes).map_err(|fault| match fault.code {
         ErrorCode::InvalidRequest => Fault { code: ErrorCode::UnacceptableCredential, ..fault },
         _ => fault,

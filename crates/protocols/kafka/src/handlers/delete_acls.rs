@@ -22,12 +22,14 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DeleteAclsReques
             [&it.resource_name_filter, &it.principal_filter, &it.host_filter].map(Option::as_ref),
         )
     });
+
     let filters: Vec<_> = filters.collect();
     Reply::later(async move {
         // A rule that was just added through another node must not survive.
         let policy = broker.accounts().newest_policy().await.map_err(|error| Fault::of(&error));
         let mut left: Vec<&Acl> = policy.iter().flat_map(|policy| policy.acls().iter()).collect();
-        let (mut items, mut shown) = (Vec::new(), Vec::new());
+        let mut items = Vec::new();
+        let mut shown = Vec::new();
         for filter in filters {
             let filter = policy.clone().and(filter);
             let selected = filter
@@ -35,6 +37,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DeleteAclsReques
             shown.push(selected.iter().flatten().map(show).collect());
             items.push(selected.map(|acls| acls.into_iter().map(Change::RemoveAcl).collect()));
         }
+
         let results = change(&broker, &call, items).await.into_iter().zip(shown);
         let results = results.map(|((error_code, error_message), matching_acls)| {
             DeleteAclsFilterResult { error_code, error_message, matching_acls }

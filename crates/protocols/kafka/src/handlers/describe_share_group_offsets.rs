@@ -28,7 +28,8 @@ pub(crate) fn handle(
 ) -> Reply {
     let broker = shared.broker.clone();
     Reply::later(async move {
-        let (mut groups, mut seen) = (Vec::new(), HashSet::new());
+        let mut groups = Vec::new();
+        let mut seen = HashSet::new();
         for asked in &request.groups {
             if !seen.insert(&*asked.group_id) {
                 continue;
@@ -55,6 +56,7 @@ async fn describe(broker: &Broker, asked: &Asked) -> Result<Vec<Topic>, Fault> {
         }
         Vec::from_iter(queues)
     });
+
     let described = broker
         .queues()
         .describe_queues(&asked.group_id, queues)
@@ -63,10 +65,12 @@ async fn describe(broker: &Broker, asked: &Asked) -> Result<Vec<Topic>, Fault> {
     let unknown =
         |partition_index| Partition { partition_index, start_offset: -1, ..Partition::default() };
     let known = described.into_iter().map(|(state, lag)| {
-        let (start_offset, leader_epoch) = (state.start_field(), state.leader_epoch.0);
+        let start_offset = state.start_field();
+        let leader_epoch = state.leader_epoch.0;
         let lag = lag.unwrap_or(-1);
         (state.id, Partition { start_offset, leader_epoch, lag, ..unknown(state.id.partition) })
     });
+
     let Some(topics) = &asked.topics else {
         let topic = |(topic_id, partitions)| {
             let topic_name = (&*image.topic_by_id(TopicId(topic_id))?.name).into();
@@ -74,6 +78,7 @@ async fn describe(broker: &Broker, asked: &Asked) -> Result<Vec<Topic>, Fault> {
         };
         return Ok(by_topic(known).filter_map(topic).collect());
     };
+
     let known: BTreeMap<_, _> = known.collect();
     let topics = topics.iter().map(|topic| {
         let topic_id = id_of(&topic.topic_name);

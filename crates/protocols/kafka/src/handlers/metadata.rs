@@ -65,13 +65,14 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: MetadataRequest)
     let image = broker.image();
     let missing = if may_create { missing(&image, &asked) } else { Vec::new() };
     if missing.is_empty() {
-        return Reply::Now(answer(&call, (shared, &image), &asked, terms, &NotCreated::new()));
+        return Reply::Now(answer(&call, shared, &image, &asked, terms, &NotCreated::new()));
     }
+
     let shared = shared.clone();
     let asked = asked.detach();
     Reply::later(async move {
         let not_created = create(&shared.broker, missing).await;
-        answer(&call, (&shared, &shared.broker.image()), &asked, terms, &not_created)
+        answer(&call, &shared, &shared.broker.image(), &asked, terms, &not_created)
     })
 }
 
@@ -89,6 +90,7 @@ fn asked(
     if version < ASKED_BY_ID_SINCE && topics.iter().any(is_wrong) {
         return Err(contradicts_itself(topics));
     }
+
     let mut these = Vec::with_capacity(topics.len());
     for topic in topics {
         these.push(match topic.name {
@@ -96,6 +98,7 @@ fn asked(
             _ => Named::Id(topic.topic_id),
         });
     }
+
     if these.len() > 1 {
         let mut seen = HashSet::with_capacity(these.len());
         let firsts: Vec<bool> = these.iter().map(|named| seen.insert(named)).collect();
@@ -166,7 +169,8 @@ fn note(not_created: &mut NotCreated, name: &str, error: ErrorCode) {
 
 fn answer(
     call: &Call,
-    (shared, image): (&Shared, &Image),
+    shared: &Shared,
+    image: &Image,
     asked: &Asked,
     terms: Terms,
     not_created: &NotCreated,

@@ -77,7 +77,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ProduceRequest) 
     let doubtful = vetting::doubtful(&shared.broker, call.version, &request);
     match Joining::of(shared, &call, &request) {
         Ok(None) if doubtful.is_empty() => {
-            append_all(shared, call, request, acks, (&Admissions::default(), &Refusals::new()))
+            append_all(shared, call, request, acks, &Admissions::default(), &Refusals::new())
         }
         // Later requests of the connection wait, so that batches stay in order.
         Ok(joining) => {
@@ -88,7 +88,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ProduceRequest) 
                     Some(joining) => joining.ask(&shared.broker).await,
                     None => Admissions::default(),
                 };
-                match append_all(&shared, call, request, acks, (&admissions, &refusals)) {
+                match append_all(&shared, call, request, acks, &admissions, &refusals) {
                     Reply::Now(answer) => answer,
                     Reply::Later(parked) => parked.future.await,
                     Reply::Nothing | Reply::Upgrade(_) => Answer::default(),
@@ -105,7 +105,8 @@ fn append_all(
     call: Call,
     request: ProduceRequest,
     acks: Acks,
-    (admissions, refusals): (&Admissions, &Refusals),
+    admissions: &Admissions,
+    refusals: &Refusals,
 ) -> Reply {
     let is_cut_off = shared.broker.member().is_cut_off();
     let mut pending = SmallVec::<[Pending; 1]>::new();
@@ -120,6 +121,7 @@ fn append_all(
                 partition_responses.push(response.clone());
                 continue;
             }
+
             let admission = match admissions.of(topic_at, partition_at) {
                 Ok(admission) => admission,
                 Err(error) => {
@@ -127,6 +129,7 @@ fn append_all(
                     continue;
                 }
             };
+
             let appended = match &topic {
                 Ok(topic) if topic.internal => Err(PartitionError::Internal),
                 // Another node may lead the partition by now.
@@ -136,7 +139,8 @@ fn append_all(
                     let outcome = match records::batch::has_reserved_producer(batches) {
                         true => Err(reserved_producer()),
                         false => match shared.new_producers.refusal(
-                            (&shared.broker, &call),
+                            &shared.broker,
+                            &call,
                             &partition,
                             batches,
                         ) {
@@ -148,16 +152,20 @@ fn append_all(
                 }),
                 Err(error) => Err(*error),
             };
+
             partition_responses.push(match appended {
                 Ok((log, Ok(appended))) => {
                     if appended.info.has_new_producer {
                         shared.new_producers.add((&shared.broker, &call), &log);
                     }
+
                     let response = accepted(part, &appended);
                     if log.high_watermark() < appended.acknowledged_at {
-                        let (end, epoch) = (appended.acknowledged_at, appended.epoch);
+                        let end = appended.acknowledged_at;
+                        let epoch = appended.epoch;
                         let acknowledgement = Acknowledgement::of(log, end, epoch, acks);
-                        let (topic, partition) = (topic_at, partition_at);
+                        let topic = topic_at;
+                        let partition = partition_at;
                         pending.push(Pending { topic, partition, acknowledgement });
                     }
                     response
@@ -166,18 +174,21 @@ fn append_all(
                 Err(error) => failed(part, error.code()),
             });
         }
+
         responses.push(TopicProduceResponse {
             name: data.name,
             topic_id: data.topic_id,
             partition_responses,
         });
     }
+
     if acks == Acks::None {
         if is_cut_off {
             return Reply::Now(Answer::default().last_if_isolated(&shared.broker));
         }
         return Reply::Nothing;
     }
+
     let mut response = ProduceResponse { responses, ..ProduceResponse::default() };
     if pending.is_empty() {
         name_new_leaders(shared, &call, &mut response);
@@ -188,10 +199,12 @@ fn append_all(
             answer
         });
     }
+
     // The response must not keep the receive buffer alive while it waits.
     for topic in &mut response.responses {
         topic.name = topic.name.detach();
     }
+
     let patience = Duration::from_millis(request.timeout_ms.max(0).unsigned_abs().into());
     let shared = shared.clone();
     let mut waiting = Waiting { shared, call, response, pending, patience, timer: None };
@@ -230,11 +243,13 @@ fn poll_patience(
     if !next.acknowledgement.waits_for_followers() {
         return Poll::Pending;
     }
+
     let timer = timer.get_or_insert_with(|| Timer::at(Deadline::after(patience)));
     ready!(timer.poll(context));
     if next.acknowledgement.is_stored_here() {
         return Poll::Ready(());
     }
+
     timer.set(Deadline::after(patience.max(PATIENCE_MIN)));
     if timer.poll(context).is_ready() {
         context.waker().wake_by_ref();
@@ -253,6 +268,7 @@ fn name_new_leaders(shared: &Shared, call: &Call, response: &mut ProduceResponse
     if call.version < LEADERS_SINCE || parts.into_iter().all(|part| part.error_code == 0) {
         return;
     }
+
     let mut leaders = NewLeaders::new(shared);
     for topic in &mut response.responses {
         let named = match call.version >= IDS_SINCE {
@@ -261,11 +277,13 @@ fn name_new_leaders(shared: &Shared, call: &Call, response: &mut ProduceResponse
         };
         for part in &mut topic.partition_responses {
             if let Some(leader) = leaders.of(named, part.index, part.error_code) {
-                let (leader_id, leader_epoch) = (leader.id, leader.epoch);
+                let leader_id = leader.id;
+                let leader_epoch = leader.epoch;
                 part.current_leader = LeaderIdAndEpoch { leader_id, leader_epoch };
             }
         }
     }
+
     let nodes = leaders.into_nodes().into_iter().map(|node| NodeEndpoint {
         node_id: node.id,
         host: node.host,

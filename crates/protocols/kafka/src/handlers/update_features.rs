@@ -34,6 +34,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: UpdateFeaturesRe
                 error_message: None,
             })
             .collect();
+
         let (error_code, error_message) = Fault::fields(outcome);
         call.answer(&UpdateFeaturesResponse {
             error_code,
@@ -46,15 +47,18 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: UpdateFeaturesRe
 
 async fn update(broker: &Broker, request: &UpdateFeaturesRequest) -> Result<(), Fault> {
     let image = broker.image();
-    let (mut seen, mut levels) = (HashSet::new(), BTreeMap::new());
+    let mut seen = HashSet::new();
+    let mut levels = BTreeMap::new();
     for update in &request.feature_updates {
-        let (name, level) = (&*update.feature, update.max_version_level);
+        let name = &*update.feature;
+        let level = update.max_version_level;
         let checked = match update.upgrade_type {
             _ if !seen.insert(name) => Err("The request names it twice.".to_owned()),
             UPGRADE => Feature::check_update(&image, name, level, update.allow_downgrade),
             SAFE_DOWNGRADE | UNSAFE_DOWNGRADE => Feature::check_update(&image, name, level, true),
             other => Err(format!("There is no upgrade type {other}.")),
         };
+
         let changes = checked.map_err(|reason| {
             let message = format!("Nothing was updated: {name:.100} cannot be {level}. {reason}");
             Fault::new(ErrorCode::InvalidUpdateVersion, message)
@@ -63,6 +67,7 @@ async fn update(broker: &Broker, request: &UpdateFeaturesRequest) -> Result<(), 
             levels.insert(name.to_owned(), level);
         }
     }
+
     let outcome = broker.cluster().update_features(levels, request.validate_only).await;
     outcome.map_err(|error| Fault::of(&error))?.map_err(|refusal| Fault::of(&refusal))
 }

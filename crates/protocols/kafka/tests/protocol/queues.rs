@@ -21,14 +21,17 @@ async fn members_get_different_records_and_released_ones_come_again() {
     let mut bench = Bench::new(&[]).await;
     let large = "x".repeat(100_000);
     bench.produce(&[&["a", "b", "c"], &[&large, "e"]]).await;
-    let (mut one, mut two) = (bench.member("one").await, bench.member("two").await);
+    let mut one = bench.member("one").await;
+    let mut two = bench.member("two").await;
     two.version = 1;
+
     let first = one.fetch(2).await;
     assert_eq!(ranges(&first), [(0, 2, 1)], "the whole batch");
     assert_eq!(values(Some(&first.records)), ["a", "b", "c"]);
     assert_eq!(values(Some(&two.fetch(9).await.records)), [&large, "e"]);
     assert_eq!(two.settle(2, 3, &[ACCEPT]).await, ErrorCode::InvalidRecordState);
     assert_eq!(two.settle(3, 4, &[ACCEPT]).await, ErrorCode::None, "nothing was changed");
+
     let (again, settled) =
         tokio::join!(two.acquire(9), one.settle(0, 2, &[ACCEPT, RELEASE, REJECT]));
     assert_eq!((again, settled), (vec![(1, 1, 2)], ErrorCode::None));
@@ -55,10 +58,11 @@ async fn a_fetch_keeps_to_its_byte_limits() {
     let mut member = bench.member("one").await;
     let nothing = ShareFetchRequest { max_bytes: 0, max_wait_ms: 200, ..member.request(9) };
     assert_eq!(ranges(&member.send(&nothing).await.responses[0].partitions[0]), []);
+
     let small = ShareFetchRequest { max_bytes: 1, ..member.request(9) };
     assert_eq!(ranges(&member.send(&small).await.responses[0].partitions[0]), [(0, 0, 1)]);
-    let (patient, large) =
-        (ShareFetchRequest { min_bytes: 500, ..member.request(9) }, "x".repeat(500));
+    let patient = ShareFetchRequest { min_bytes: 500, ..member.request(9) };
+    let large = "x".repeat(500);
     let (answer, ()) =
         tokio::join!(member.send(&patient), async { bench.produce(&[&[&large]]).await });
     assert_eq!(ranges(&answer.responses[0].partitions[0]), [(1, 2, 1)]);
@@ -68,13 +72,16 @@ async fn a_fetch_keeps_to_its_byte_limits() {
 async fn a_lock_expires_unless_it_is_renewed() {
     let mut bench = Bench::new(&[("share.record.lock.duration.ms", "1000")]).await;
     bench.produce(&[&["a", "b"]]).await;
-    let (mut slow, mut other) = (bench.member("slow").await, bench.member("other").await);
+    let mut slow = bench.member("slow").await;
+    let mut other = bench.member("other").await;
     slow.acquire(9).await;
     bench.node.sim.clock.advance(Duration::from_millis(600));
     assert_eq!(slow.settle(0, 0, &[RENEW]).await, ErrorCode::None);
+
     bench.node.sim.clock.advance(Duration::from_millis(600));
     assert_eq!(other.acquire(9).await, [(1, 1, 2)]);
     assert_eq!(slow.settle(1, 1, &[ACCEPT]).await, ErrorCode::InvalidRecordState);
+
     bench.configure(&[("share.renew.acknowledge.enable", "false")]).await;
     assert_eq!(slow.settle(0, 0, &[RENEW]).await, ErrorCode::InvalidRecordState);
     assert_eq!(slow.settle(0, 0, &[ACCEPT]).await, ErrorCode::None);
@@ -96,7 +103,8 @@ async fn a_retry_waits_for_the_backoff_and_others_pass_it() {
 async fn the_end_of_a_session_or_its_connection_releases_records() {
     let mut bench = Bench::new(&[]).await;
     bench.produce(&[&["a", "b"]]).await;
-    let (mut one, mut two) = (bench.member("one").await, bench.member("two").await);
+    let mut one = bench.member("one").await;
+    let mut two = bench.member("two").await;
     one.acquire(9).await;
     one.epoch = -1;
     assert_eq!(one.settle(0, 0, &[ACCEPT]).await, ErrorCode::None);
@@ -127,6 +135,7 @@ async fn sessions_and_acknowledgements_are_checked() {
         };
         assert_eq!(bench.client.call(2, &request).await.error_code, expected.number(), "{name}");
     }
+
     let invalid: [(i64, i64, &[i8]); 6] = [
         (2, 1, &[1]),
         (-1, 0, &[1]),
@@ -135,9 +144,11 @@ async fn sessions_and_acknowledgements_are_checked() {
         (0, 0, &[]),
         (0, 0, &[9]),
     ];
+
     for (first, last, types) in invalid {
         assert_eq!(member.settle(first, last, types).await, ErrorCode::InvalidRequest);
     }
+
     let forgotten_topics_data = vec![ForgottenTopic { topic_id: bench.topic, partitions: vec![0] }];
     let forget = ShareFetchRequest {
         forgotten_topics_data,

@@ -31,19 +31,23 @@ impl Client {
     /// Returns whether the client holds the deliveries up.
     pub(super) fn poll_deliveries(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
         const SKIPPED_MAX: u64 = 1_024;
-        let (mut now_ms, mut sent, mut skipped) = (None, 0, 0);
+        let mut now_ms = None;
+        let mut sent = 0;
+        let mut skipped = 0;
         let is_blocked = loop {
             if !self.may_deliver() {
                 break true;
             }
-            (self.deadlines.stall, self.deadlines.is_stalled) =
-                (self.deadlines.stall.filter(|_| self.is_waiting()), false);
+
+            self.deadlines.stall = self.deadlines.stall.filter(|_| self.is_waiting());
+            self.deadlines.is_stalled = false;
             if self.window.unsent > 0 {
                 match self.poll_repeat(context)? {
                     Poll::Ready(()) => continue,
                     Poll::Pending => break false,
                 }
             }
+
             let Poll::Ready(delivery) = self.session.poll_next(context) else { break false };
             self.session.mark_lost(self.window.flights.iter_mut().map(|it| &mut it.sent));
             let now_ms = *now_ms.get_or_insert_with(|| self.now_ms());
@@ -78,12 +82,14 @@ impl Client {
         let id = if qos > 0 { self.window.next_id() } else { 0 };
         let sent = Sent { id, qos, is_retained, subscription_ids, source };
         let has_expired = message.expires_ms.is_some_and(|it| it <= now_ms);
+
         if has_expired {
             Dropped::Expired.count_named(&message.name);
         } else if qos == 2 && self.saving.is_lasting {
             self.hold_output();
         }
-        let is_sent = !has_expired && self.write(&message, &sent, (false, now_ms));
+
+        let is_sent = !has_expired && self.write(&message, &sent, false, now_ms);
         if is_sent && qos > 0 {
             self.window.flights.push_back(Flight {
                 sent,
@@ -92,16 +98,12 @@ impl Client {
             });
             self.save_soon();
         }
+
         lease.into_iter().for_each(Lease::accept);
         is_sent
     }
 
-    fn write(
-        &mut self,
-        message: &Message,
-        sent: &Sent,
-        (is_repeated, now_ms): (bool, i64),
-    ) -> bool {
+    fn write(&mut self, message: &Message, sent: &Sent, is_repeated: bool, now_ms: i64) -> bool {
         let Sent { id, qos, is_retained, ref subscription_ids, .. } = *sent;
         let outgoing =
             Outgoing { message, qos, id, is_retained, is_repeated, subscription_ids, now_ms };
@@ -124,11 +126,12 @@ impl Client {
             let found =
                 ready!(self.window.rereading.get_or_insert_with(reread).1.poll_unpin(context));
             self.window.rereading = None;
-            if found?.is_some_and(|it| self.write(&it, &sent, (true, self.now_ms()))) {
+            if found?.is_some_and(|it| self.write(&it, &sent, true, self.now_ms())) {
                 self.window.unsent -= 1;
                 return Poll::Ready(Ok(()));
             }
         }
+
         // If the message is gone, the client may still hold its id.
         if sent.qos == 2 {
             self.window.unsent -= 1;
@@ -161,10 +164,12 @@ impl Client {
 
     fn release(&mut self, at: usize) {
         let sent = &mut self.window.flights[at].sent;
-        let (id, source) = (sent.id, std::mem::replace(&mut sent.source, Source::Arrived));
+        let id = sent.id;
+        let source = std::mem::replace(&mut sent.source, Source::Arrived);
         if source != Source::Arrived && self.saving.is_lasting {
             self.hold_output();
         }
+
         // One that is not sent yet gets its PUBREL in its turn.
         if at < self.window.under_way() {
             encode::ack(

@@ -48,9 +48,14 @@ impl Deref for ShardClient {
 
 impl ShardClient {
     pub(crate) fn new(remote: Arc<Remote>) -> ShardClient {
-        let (inboxes, scan_wanted, scan_moved) = Default::default();
         let sessions = Sessions::new(remote.replicas.node.clone());
-        ShardClient { remote, sessions, inboxes, scan_wanted, scan_moved }
+        ShardClient {
+            remote,
+            sessions,
+            inboxes: Default::default(),
+            scan_wanted: Default::default(),
+            scan_moved: Default::default(),
+        }
     }
 
     /// Tells all connections with a session to end. Returns once they have released their sessions.
@@ -141,12 +146,14 @@ impl ShardClient {
             Ok(number) if names::is_name(filter) => vec![self.ask_shard(number, request).await?],
             _ => self.ask_all(request).await?,
         };
+
         let mut all = Page::default();
         for reply in replies {
             let Reply::Page(page) = reply else { return Err(incomplete()) };
             all.found.extend(page.found);
             all.resume = all.resume.into_iter().chain(page.resume).min();
         }
+
         all.found.retain(|it| all.resume.as_ref().is_none_or(|last| it.message.name <= *last));
         all.found.sort_unstable_by(|one, other| one.message.name.cmp(&other.message.name));
         Ok(all)

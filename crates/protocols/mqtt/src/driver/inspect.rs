@@ -38,9 +38,12 @@ pub(crate) struct Sessions(pub Arc<ShardClient>);
 impl Inspect for Sessions {
     fn readers<'a>(&'a self, here: &'a Inspector, all: bool) -> BoxFuture<'a, Vec<Reader>> {
         Box::pin(async move {
-            let (client, mut readers, mut shares) = (&self.0, Vec::new(), Vec::new());
+            let client = &self.0;
+            let mut readers = Vec::new();
+            let mut shares = Vec::new();
             let mut has_sessions = false;
             client.drivers.look(|it: &SessionShard| has_sessions |= it.census().sessions > 0);
+
             let scanning = async {
                 let barrier = client.barrier(&mapping::all(client.node(), |_| true)).await?;
                 client.ask_all(Request::after(barrier)).await
@@ -48,7 +51,9 @@ impl Inspect for Sessions {
             if all && has_sessions {
                 drop(timeout(WAIT, Box::pin(scanning)).await);
             }
-            let (image, until) = (client.node().image(), client.router.now() + WAIT);
+
+            let image = client.node().image();
+            let until = client.router.now() + WAIT;
             client.drivers.look(|shard: &SessionShard| {
                 if all {
                     readers.extend(
@@ -57,6 +62,7 @@ impl Inspect for Sessions {
                     shares.extend(shard.shares().map(|(name, it)| (name.clone(), it.clone())));
                 }
             });
+
             let pending =
                 shares.iter().flat_map(|(name, generation)| self.of_share(name, generation));
             let counting = Vec::from_iter(pending.map(|it| count_share(here, it, until)));
@@ -75,9 +81,11 @@ impl Inspect for Sessions {
             let Some(mapped) = mapping::find(self.0.node(), spot.partition) else {
                 return Vec::new();
             };
+
             let name =
                 name_of(&mapped.rule, &Record { key: spot.key.as_deref(), ..Record::default() });
-            let (mut all, mut shares) = (Vec::new(), Vec::new());
+            let mut all = Vec::new();
+            let mut shares = Vec::new();
             self.0.drivers.look(|shard: &SessionShard| {
                 let standings = shard.sessions().filter_map(|view| {
                     let standing = standing(view, &name, spot)?;
@@ -96,6 +104,7 @@ impl Inspect for Sessions {
                         },
                     )
                 });
+
                 all.extend(standings.take(STANDINGS_MAX));
                 let others = shard.sessions().filter(|_| spot.offset.is_none());
                 all.extend(others.filter_map(|it| near_miss(it, &name, spot)).take(MISSES_MAX));
@@ -104,6 +113,7 @@ impl Inspect for Sessions {
                     own.map(|(name, it)| (share(name, &spot.topic), queue_of(it, spot.partition))),
                 );
             });
+
             let asking = shares.into_iter().take(STANDINGS_MAX).map(|(reader, queue)| async move {
                 match spot.offset.is_some_and(|it| Some(Offset(it)) < anchored::start_of(&queue)) {
                     true => {
@@ -119,7 +129,8 @@ impl Inspect for Sessions {
     }
 
     fn pending<'a>(&'a self, _: &'a Inspector, name: &'a str) -> BoxFuture<'a, Vec<Pending>> {
-        let (image, mut all) = (self.0.node().image(), Vec::new());
+        let image = self.0.node().image();
+        let mut all = Vec::new();
         self.0.drivers.look(|shard: &SessionShard| {
             all.extend(
                 shard
@@ -151,6 +162,7 @@ impl Inspect for Sessions {
             let name = name.ok_or_else(|| Kind::Invalid.because("Give a name without + and #."))?;
             let (seconds, name) = special::split_delay(name)?;
             agent.require(Action::Describe, Resource::CLUSTER)?;
+
             let config = agent.gateway().config();
             Kind::Invalid.unless(
                 !special::is_system(name),
@@ -159,6 +171,7 @@ impl Inspect for Sessions {
             if seconds > 0 {
                 self.0.check_delay(&config, name)?;
             }
+
             let rule = config.mqtt.rule_for(name);
             let mut steps = vec![Step::new(
                 "rule",
@@ -166,6 +179,7 @@ impl Inspect for Sessions {
                 true,
                 "it has the longest prefix of the name",
             )];
+
             let mut topics = vec![(rule.topic.clone(), Some(key_of(rule, name).to_vec()))];
             if let Some(key) = config.mqtt.routing_key_of(name) {
                 let image = agent.gateway().image();
@@ -203,9 +217,10 @@ impl Sessions {
 
 /// A share has no index, so its count reads the log.
 async fn count_share(here: &Inspector, pending: Pending, until: Duration) -> Reader {
-    let (mut reader, left) =
-        (pending.reader.clone(), until.saturating_sub(here.remote.router.now()));
-    let (counted, backlog) = (here.scan(pending, 0, left).await, &mut reader.backlog);
+    let mut reader = pending.reader.clone();
+    let left = until.saturating_sub(here.remote.router.now());
+    let counted = here.scan(pending, 0, left).await;
+    let backlog = &mut reader.backlog;
     (backlog.waiting, backlog.in_flight) = counted.as_ref().map(|it| (it.waiting, it.held)).unzip();
     (backlog.oldest, backlog.estimated) =
         counted.map_or((None, false), |it| (it.oldest, it.is_estimate));
@@ -242,8 +257,8 @@ fn queue_of(generation: &Generation, partition: PartitionId) -> Arc<str> {
 
 fn session(view: SessionView<'_>, topic: &str) -> Reader {
     let mut reader = Reader::new("mqtt-session", view.client, Some(topic), Need::Cluster);
-    (reader.backlog.consumers, reader.backlog.in_flight) =
-        (Some(view.is_connected().into()), Some(0));
+    reader.backlog.consumers = Some(view.is_connected().into());
+    reader.backlog.in_flight = Some(0);
     let (principal, ..) = view.owner();
     reader.owner = Some(principal.to_owned());
     reader
@@ -271,8 +286,9 @@ fn backlogs(image: &Image, view: SessionView<'_>) -> impl Iterator<Item = Reader
 
 fn standing(view: SessionView<'_>, name: &str, spot: &Spot) -> Option<Standing> {
     let (subscription, reached) =
-        view.reached(name, (spot.partition, spot.offset.unwrap_or(i64::MAX)))?;
-    let (filter, is_connected) = (&subscription.filter, view.is_connected());
+        view.reached(name, spot.partition, spot.offset.unwrap_or(i64::MAX))?;
+    let filter = &subscription.filter;
+    let is_connected = view.is_connected();
     let (state, why) = match reached {
         Reached::TooOld => (State::Skipped, ", but began after this message"),
         Reached::Untracked if !is_connected && spot.offset.is_none() => {
@@ -291,6 +307,7 @@ fn standing(view: SessionView<'_>, name: &str, spot: &Spot) -> Option<Standing> 
         Reached::Sent => (State::Waiting, "; it was sent and not acknowledged"),
         Reached::Passed => (State::Done, "; it got the message, or subscribed after it"),
     };
+
     let standing = Standing::new(
         session(view, &spot.topic),
         state,

@@ -61,7 +61,8 @@ pub(crate) fn serve(client: &Arc<ShardClient>, shares: &Arc<Shares>) {
 impl ShardClient {
     /// Whether a shard has offsets that a log may have lost, and is about to move them back.
     fn is_rewinding(&self, number: i32) -> bool {
-        let (image, mut is_rewinding) = (self.node().image(), false);
+        let image = self.node().image();
+        let mut is_rewinding = false;
         self.sessions.look_at(number, |shard| {
             is_rewinding = shard.epochs().any(|(id, known)| {
                 id.in_image(&image)
@@ -80,6 +81,7 @@ impl ShardClient {
             let is_alive = node.is_some_and(|it| it.epoch == claim.holder.epoch && !it.fenced);
             Kind::Unavailable.unless(is_alive, "the cluster has not admitted the client's node")?;
         }
+
         let needs_offsets = matches!(
             request.plain(),
             Request::Claim(..) | Request::Join(..) | Request::Starts(_) | Request::Retained { .. }
@@ -89,6 +91,7 @@ impl ShardClient {
             Request::Retained { .. } => self.after_barrier(number, request).await,
             _ => self.sessions.ask(number, request).await,
         };
+
         match reply {
             Reply::Later => {
                 // A new shard waits for its first look at the partitions.
@@ -103,7 +106,8 @@ impl ShardClient {
     }
 
     async fn after_barrier(&self, number: i32, mut request: Request) -> Reply {
-        let (began, mut moved) = (self.router.now(), self.scan_moved.subscribe());
+        let began = self.router.now();
+        let mut moved = self.scan_moved.subscribe();
         loop {
             match self.sessions.ask(number, request.clone()).await {
                 Reply::Behind => self.scan_wanted.send_replace(()),
@@ -123,13 +127,15 @@ impl ShardClient {
         let LeaseShared { queue: (queue, id), token, count, prefix, filter } = request;
         let partition = self.replicas.topic(TopicRef::Id(id.topic_id()))?.partition(id.number)?;
         let rule = Rule { prefix, topic: partition.id().topic.clone() };
-        let (selection, partitions, until) =
-            (Selection { rule, filter }, [id.number], self.router.now() + SHARED_WAIT);
+        let selection = Selection { rule, filter };
+        let partitions = [id.number];
+        let until = self.router.now() + SHARED_WAIT;
         let subscription = self.drivers.leases.subscription(&queue, id.topic_id(), &partitions);
         let subscription = subscription.map_err(|error| Kind::Busy.because(error))?;
+
         loop {
             let lease = Lease::new(token, self.router.now() + SHARED_LEASE, false);
-            let leased = subscription.lease((&partitions, true), &lease, count, &selection).await?;
+            let leased = subscription.lease(&partitions, true, &lease, count, &selection).await?;
             let left = until.saturating_sub(self.router.now());
             match leased {
                 Some(leased) if !leased.is_empty() => return Ok(Response::from(leased)),
@@ -147,7 +153,7 @@ impl ShardClient {
     ) -> Result<Response> {
         let id = records::delivery::QueueId { topic: id.topic, partition: id.number };
         let settle = |(offset, token, disposition): (i64, i64, Disposition)| {
-            self.drivers.leases.dispose((&queue, id), (Offset(offset), token), disposition.into())
+            self.drivers.leases.dispose(&queue, id, Offset(offset), token, disposition.into())
         };
         // A lease that has ended is no failure: its message is with another member.
         let outcomes = join_all(dispositions.into_iter().map(settle)).await.into_iter();

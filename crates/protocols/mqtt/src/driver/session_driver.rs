@@ -29,6 +29,7 @@ pub(crate) async fn run(remote: Arc<ShardClient>) {
             patrol(&remote).await;
         }
     };
+
     let working = async {
         let mut jobs = JoinSet::supervised(&remote.node().env.supervisor);
         while let Some(job) = sessions.next_job().await {
@@ -39,6 +40,7 @@ pub(crate) async fn run(remote: Arc<ShardClient>) {
             jobs.spawn(Box::pin(work(remote.clone(), job)));
         }
     };
+
     tokio::select! {
         () = patrolling => {}
         () = working => {}
@@ -48,8 +50,8 @@ pub(crate) async fn run(remote: Arc<ShardClient>) {
 /// Returns when the node leads no shard.
 async fn patrol(remote: &Arc<ShardClient>) {
     let mut scans = JoinSet::supervised(&remote.node().env.supervisor);
-    let (mut scanned, mut wanted) =
-        (HashMap::<_, AbortHandle>::new(), remote.scan_wanted.subscribe());
+    let mut scanned = HashMap::<_, AbortHandle>::new();
+    let mut wanted = remote.scan_wanted.subscribe();
     while remote.sessions.leads() {
         // In this order, a rule that comes in between is still new at the next turn.
         let config = remote.node().config();
@@ -59,12 +61,15 @@ async fn patrol(remote: &Arc<ShardClient>) {
         let mapped: BTreeMap<_, _> = mapped.collect();
         while scans.try_join_next().is_some() {}
         scanned.retain(|_, it| !it.is_finished());
+
         for &partition in mapped.keys() {
             scanned
                 .entry(partition)
                 .or_insert_with(|| scans.spawn(Box::pin(scan::run(remote.clone(), partition))));
         }
-        let (image, mut lost) = (remote.node().image(), BTreeMap::<_, Vec<_>>::new());
+
+        let image = remote.node().image();
+        let mut lost = BTreeMap::<_, Vec<_>>::new();
         let is_lost = |node, epoch| {
             image
                 .broker(NodeId(node))
@@ -82,6 +87,7 @@ async fn patrol(remote: &Arc<ShardClient>) {
         });
         lost.into_iter()
             .for_each(|(node, tokens)| remote.evict_later(NodeId(node), tokens, Eviction::Lost));
+
         // A subscription may wait for the scan of a new partition.
         if timeout(PATROL_PERIOD, wanted.changed()).await.is_some() {
             sleep(PATROL_PERIOD / 25).await;
@@ -95,6 +101,7 @@ async fn work(remote: Arc<ShardClient>, job: Job) {
         if !sessions.is_due(&job).await {
             return;
         }
+
         // The next leader of the shard does it too, and then lets the client back in. A will must not follow that.
         let deposed = async {
             while sessions.has(&job) {
@@ -105,6 +112,7 @@ async fn work(remote: Arc<ShardClient>, job: Job) {
         outcome = attempt(&remote, job.work()) => outcome,
         () = deposed => return,
         };
+
         match outcome {
             Ok(()) => break false,
             Err(error) if matches!(error.kind, Kind::Unavailable | Kind::TimedOut | Kind::Busy) => {
@@ -144,8 +152,8 @@ async fn attempt(remote: &ShardClient, work: &Work) -> Result<()> {
         // The queues count for a deleted topic themselves.
         Work::CountUnmapped(_, id, _) if id.in_image(&remote.node().image()).is_none() => Ok(()),
         Work::CountUnmapped(generation, id, offsets) => {
-            let (name, queues) =
-                (anchored::name(*generation, offsets.start), &remote.drivers.queues);
+            let name = anchored::name(*generation, offsets.start);
+            let queues = &remote.drivers.queues;
             let queue = QueueId { topic: id.topic, partition: id.number };
             let waiting = queues.unfinished(&name, queue, offsets.clone()).await;
             mapping::report_loss(
@@ -170,8 +178,8 @@ async fn attempt(remote: &ShardClient, work: &Work) -> Result<()> {
 }
 
 async fn publish_will(remote: &ShardClient, client: &str, will: &Will, peer: &Peer) -> Result<()> {
-    let (config, (_, name)) =
-        (remote.node().config(), crate::special::split_delay(&will.message.name)?);
+    let config = remote.node().config();
+    let (_, name) = crate::special::split_delay(&will.message.name)?;
     let rule = config.mqtt.rule_for(name);
     let may_write = remote.guard.permits_names(
         (&peer.principal, peer.address, client),
@@ -179,6 +187,7 @@ async fn publish_will(remote: &ShardClient, client: &str, will: &Will, peer: &Pe
         (name, &rule.topic),
     );
     Kind::Denied.unless(may_write, "its user has lost the permission")?;
+
     let expires_ms = will.lifetime_seconds.map(|it| remote.stamp_ms() + 1_000 * i64::from(it));
     remote
         .publish(

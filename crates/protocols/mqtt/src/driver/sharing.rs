@@ -96,13 +96,23 @@ impl Shares {
         subscriber: Subscriber,
     ) {
         let mut all = self.all.lock();
-        let (mut is_new, id) = (false, generation.id);
+        let mut is_new = false;
+        let id = generation.id;
         let share = all.entry(id).or_insert_with(|| {
             is_new = true;
-            let (members, freed, has_return, news) = Default::default();
-            let (name, filter) = (name.clone(), filter.into());
-            Arc::new(Share { name, filter, generation: id, members, freed, has_return, news })
+            let name = name.clone();
+            let filter = filter.into();
+            Arc::new(Share {
+                name,
+                filter,
+                generation: id,
+                members: Default::default(),
+                freed: Default::default(),
+                has_return: Default::default(),
+                news: Default::default(),
+            })
         });
+
         let credit =
             Arc::new(Credit::new(subscriber.window, share.freed.clone(), share.has_return.clone()));
         share.members.lock().0.push(Member { subscriber, credit, graces: Mutex::default() });
@@ -130,6 +140,7 @@ impl Shares {
         let Some(share) = self.all.lock().get(&generation).cloned() else {
             return Reply::Takers(Vec::new(), vec![None; names.len()]);
         };
+
         let (members, _) = &*share.members.lock();
         // One that has just lost its rule counts as away, because it may get the rule back.
         let is_settled = |it: &&Member| {
@@ -157,7 +168,8 @@ impl Shares {
 impl Member {
     /// Whether a rule allows its subscription. It also begins or ends the grace.
     fn has_right(&self, remote: &ShardClient, filter: &str, topic: &str) -> bool {
-        let (has_right, mut graces) = (self.may_read(remote, filter, topic), self.graces.lock());
+        let has_right = self.may_read(remote, filter, topic);
+        let mut graces = self.graces.lock();
         if has_right {
             graces.remove(topic);
         } else {
@@ -194,6 +206,7 @@ impl Share {
             for (id, pump) in &mut pumps {
                 pump.epoch = pump.epoch.and_then(|it| remote.renew(*id, it));
             }
+
             // The shard answers for these only after it has moved back.
             let image = remote.node().image();
             let led = partitions.iter().filter_map(|it| {
@@ -204,6 +217,7 @@ impl Share {
                 led.filter(|it| pumps.get(&it.0).is_some_and(|it| it.epoch.is_none())),
             );
             drop(image);
+
             let lacks_start =
                 partitions.iter().any(|it| mark_of(&generation.starts, it.id).is_none());
             if (lacks_start || !doubted.is_empty())
@@ -218,6 +232,7 @@ impl Share {
                     generation = newer;
                 }
             }
+
             for Mapped { id, .. } in partitions {
                 if let Some(start) = mark_of(&generation.starts, id)
                     && pumps.get(&id).is_none_or(|it| it.start != start)
@@ -230,6 +245,7 @@ impl Share {
                     old.and_then(|it| it.task).inspect(AbortHandle::abort);
                 }
             }
+
             for pump in pumps.values() {
                 pump.confirmed.fetch_max(pump.epoch.unwrap_or(0), Ordering::Release);
             }
@@ -242,7 +258,8 @@ impl Share {
         let has_return = self.has_return.swap(false, Ordering::AcqRel) && !remote.guard.is_open();
         self.news.fetch_add((has_return || has_new_rules).into(), Ordering::AcqRel);
         if has_return {
-            let (asker, task) = (remote.clone(), Returned(self.generation));
+            let asker = remote.clone();
+            let task = Returned(self.generation);
             remote.spawn(async move { drop(ask_nodes(&asker, task).await) });
         }
     }
@@ -253,7 +270,8 @@ impl Share {
         queue: (Arc<str>, PartitionId),
         confirmed: Arc<AtomicI32>,
     ) {
-        let (ledger, is_over) = (Arc::new(Ledger::default()), AtomicBool::new(false));
+        let ledger = Arc::new(Ledger::default());
+        let is_over = AtomicBool::new(false);
         let leasing = async {
             let mut kept = Kept::new((self.name.clone(), self.generation), ledger.clone());
             let mut untaken = 0;
@@ -261,15 +279,17 @@ impl Share {
                 kept.follow(self.news.load(Ordering::Acquire));
                 kept.follow_members(&remote).await;
                 let count = credit.max(PASSED_MAX.min(2 * untaken));
-                match self.lease(&remote, (&queue, &ledger), (count, &confirmed), &mut kept).await {
+                match self.lease(&remote, &queue, &ledger, count, &confirmed, &mut kept).await {
                     Some(count) => untaken = count,
                     None => sleep(RETRY_PAUSE).await,
                 }
             }
+
             kept.release();
             is_over.store(true, Ordering::Release);
             ledger.changed.notify_one();
         };
+
         let settling = async {
             let mut renewal = Deadline::after(SHARED_LEASE / 4);
             while !is_over.load(Ordering::Acquire) || !ledger.is_empty() {
@@ -278,6 +298,7 @@ impl Share {
                 if renews {
                     renewal = Deadline::after(SHARED_LEASE / 4);
                 }
+
                 let dispositions = ledger.take(renews);
                 if let Some(mapped) =
                     mapping::find(remote.node(), queue.1).filter(|_| !dispositions.is_empty())
@@ -330,8 +351,10 @@ impl Share {
     async fn lease(
         &self,
         remote: &ShardClient,
-        (queue, ledger): (&(Arc<str>, PartitionId), &Arc<Ledger>),
-        (count, confirmed): (usize, &AtomicI32),
+        queue: &(Arc<str>, PartitionId),
+        ledger: &Arc<Ledger>,
+        count: usize,
+        confirmed: &AtomicI32,
         kept: &mut Kept,
     ) -> Option<usize> {
         let mapped = mapping::find(remote.node(), queue.1)?;
@@ -341,13 +364,15 @@ impl Share {
         })?;
         let (messages, token) = loop {
             let token = (remote.node().env.random.next_u64() >> 1).cast_signed();
-            let (prefix, filter) = (mapped.rule.prefix.clone(), self.filter.clone());
+            let prefix = mapped.rule.prefix.clone();
+            let filter = self.filter.clone();
             let task = LeaseShared { queue: queue.clone(), token, count, prefix, filter };
             let mut messages =
                 remote.at(mapped.id, &task, SHARED_WAIT + NODE_WAIT).await.ok()?.messages;
             if keep(&mut room, &mut messages) {
                 break (messages, token);
             }
+
             let dispositions = messages.into_iter().map(|it| (it.offset, token, RETURN)).collect();
             remote
                 .at(mapped.id, &Settle { queue: queue.clone(), dispositions }, SHARED_LEASE)
@@ -355,26 +380,29 @@ impl Share {
                 .ok()?;
             room.turn().await;
         };
+
         while remote.renew(queue.1, confirmed.load(Ordering::Acquire)).is_none()
             && self.has_members()
         {
             sleep(RETRY_PAUSE).await;
         }
+
         let dealt = messages
             .into_iter()
-            .filter_map(|it| Some((it.offset, self.deal(remote, (&mapped, ledger), &it, token)?)));
+            .filter_map(|it| Some((it.offset, self.deal(remote, &mapped, ledger, &it, token)?)));
         let hidden = Vec::from_iter(dealt);
         if hidden.is_empty() {
             return Some(0);
         }
-        Some(Box::pin(kept.settle(remote, (&mapped.rule.topic, token), hidden)).await)
+        Some(Box::pin(kept.settle(remote, &mapped.rule.topic, token, hidden)).await)
     }
 
     /// Returns the message's name if it is hidden from all members of this node that take messages.
     fn deal(
         &self,
         remote: &ShardClient,
-        (mapped, ledger): (&Mapped, &Arc<Ledger>),
+        mapped: &Mapped,
+        ledger: &Arc<Ledger>,
         stored: &Stored,
         token: i64,
     ) -> Option<String> {
@@ -383,6 +411,7 @@ impl Share {
         let may_read = |member: &Member| member.may_read(remote, &name, &mapped.rule.topic);
         let (members, turn) = &mut *self.members.lock();
         let in_turn = || (0..members.len()).map(|it| (*turn + it) % members.len());
+
         // The pumps of several partitions count on the same credit.
         let chosen = (in_turn().find(|it| self.has_room(&members[*it]) && may_read(&members[*it])))
             .or_else(|| {
@@ -392,6 +421,7 @@ impl Share {
                         && may_read(&members[*it])
                 })
             });
+
         let Some(at) = chosen else {
             let has_room = members.iter().any(|it| self.has_room(it));
             let waits = |it: &Member| may_read(it) && (!has_room || self.is_taking(it));
@@ -404,9 +434,10 @@ impl Share {
             ledger.close((stored.offset, token), disposition);
             return None;
         };
+
         *turn = at + 1;
-        let (Member { subscriber, credit, .. }, message) =
-            (&members[at], record::message_of(&name, &record, &stored.record));
+        let Member { subscriber, credit, .. } = &members[at];
+        let message = record::message_of(&name, &record, &stored.record);
         subscriber.inbox.push_leased((
             subscriber.slot,
             Arc::new(message),

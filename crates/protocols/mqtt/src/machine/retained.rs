@@ -113,13 +113,15 @@ impl Retained {
     pub(super) fn keep(
         &mut self,
         (new, now_ms): (&Kept, i64),
-        (bytes_max, accounts): (usize, Option<&dyn Accounts>),
+        bytes_max: usize,
+        accounts: Option<&dyn Accounts>,
         changes: &mut Changes,
     ) -> bool {
         let name = &*new.message.name;
         if self.deletions.outrank(new, now_ms, changes) {
             return true;
         }
+
         let stored = self.by_name.get(name);
         // A new leader scans some records again. Across partitions, only time gives an order. A time in the future
         // comes from a clock that was wrong, and gives none.
@@ -130,6 +132,7 @@ impl Retained {
         if stored.and_then(|it| decode(it)).is_some_and(is_newer) {
             return true;
         }
+
         let value = (!new.message.payload.is_empty()).then(|| pack(new));
         let size = |value: &[u8]| ENTRY_BYTES + name.len() + value.len();
         let before = stored.map(|it| size(it));
@@ -141,6 +144,7 @@ impl Retained {
             }
             None => self.bytes + more <= bytes_max,
         };
+
         let value = value.filter(|_| has_room);
         if value.is_some() || before.is_some() {
             self.replay(name, value.as_deref());
@@ -178,7 +182,9 @@ impl Retained {
             |name: &str| if stem == filter { name == stem } else { name.starts_with(stem) };
         let near =
             self.by_name.range::<str, _>((start, Bound::Unbounded)).take_while(|it| is_near(it.0));
-        let (mut found, mut bytes) = (Vec::new(), 0);
+
+        let mut found = Vec::new();
+        let mut bytes = 0;
         for (examined, (name, value)) in near.enumerate() {
             if names::matches(filter, name) {
                 found.extend(unpack(name, value));
@@ -194,7 +200,8 @@ impl Retained {
     /// What follows a prefix, up to the next slash. Also says whether there is more.
     pub(super) fn branches(&self, prefix: &str) -> (Vec<Branch>, bool) {
         const PREVIEW_BYTES: usize = 256;
-        let (mut found, mut start) = (Vec::new(), Bound::Included(prefix.to_owned()));
+        let mut found = Vec::new();
+        let mut start = Bound::Included(prefix.to_owned());
         while let Some((name, value)) = self
             .by_name
             .range::<str, _>((start.as_ref().map(String::as_str), Bound::Unbounded))
@@ -204,12 +211,14 @@ impl Retained {
             if found.len() == BRANCHES_MAX {
                 return (found, true);
             }
+
             if let Some((level, _)) = rest.split_once('/') {
                 found.push(Branch { path: format!("{prefix}{level}/"), kept: None });
                 // `0` is the character after the slash.
                 start = Bound::Included(format!("{prefix}{level}0"));
                 continue;
             }
+
             let kept = unpack(name, value).map(|mut kept| {
                 let size = kept.message.payload.len();
                 kept.message.payload =

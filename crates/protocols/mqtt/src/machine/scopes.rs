@@ -35,7 +35,8 @@ fn patterns_of(policy: &Policy) -> BTreeSet<String> {
 impl Scopes {
     /// Without any bytes.
     pub fn new(policy: Arc<Policy>) -> Scopes {
-        let (patterns, mut by_filter) = (patterns_of(&policy), Trie::<Vec<String>>::default());
+        let patterns = patterns_of(&policy);
+        let mut by_filter = Trie::<Vec<String>>::default();
         for pattern in &patterns {
             let levels =
                 pattern.split('/').map(|it| if matches!(it, "%u" | "%c") { "+" } else { it });
@@ -60,10 +61,12 @@ impl Scopes {
         };
         let mut found = Vec::new();
         self.by_filter.select(name, &mut |patterns| found.extend(patterns));
+
         let Some(pattern) = found.into_iter().max_by_key(narrowness) else {
             // No filter goes on after `#`.
             return format!("#{:x}", u128::from_be_bytes(partition.topic));
         };
+
         let mut levels = name.split('/');
         let bound = pattern.split('/').map(|it| levels.next().filter(|_| it == "%u").unwrap_or(it));
         Vec::from_iter(bound).join("/")

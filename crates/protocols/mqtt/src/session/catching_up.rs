@@ -37,10 +37,12 @@ async fn pause_after_failure<T>(outcome: Result<T>) -> Result<T> {
 /// Retained messages, once the node has room for them.
 async fn page_for_client(
     agent: &MqttAgent,
-    (filter, after): (&str, &str),
+    filter: &str,
+    after: &str,
     barrier: Marks,
 ) -> Result<Page> {
-    let (remote, mut room) = (&agent.fanout.remote, agent.room(filter));
+    let remote = &agent.fanout.remote;
+    let mut room = agent.room(filter);
     loop {
         let mut page = remote.retained(filter, after, barrier.clone()).await?;
         if room.keep(&mut page.found, |it| &mut it.message.payload) {
@@ -59,7 +61,8 @@ fn skip(backlog: &Backlog, cursor: i64) -> i64 {
 
 /// The offsets of a read that have no record, where messages may have waited.
 fn missing(backlog: Option<&Backlog>, from: i64, read: &Response) -> u64 {
-    let (mut next, mut count) = (from, 0);
+    let mut next = from;
+    let mut count = 0;
     for end in read.messages.iter().map(|it| it.offset).chain([read.offset]) {
         while let start = backlog.map_or(next, |it| skip(it, next))
             && start < end
@@ -86,7 +89,10 @@ impl Session {
         else {
             return self.begin_read();
         };
-        let (outcome, partition, from) = (ready!(read.poll_unpin(context)), *partition, *from);
+
+        let outcome = ready!(read.poll_unpin(context));
+        let partition = *partition;
+        let from = *from;
         self.late.get_or_insert_default().read = None;
         if let (Ok(read), Some(mapped)) = (outcome, mapping::find(self.remote().node(), partition))
             && !self.agent.fanout.is_in_doubt(partition)
@@ -97,9 +103,11 @@ impl Session {
             if !read.is_early && config.is_some_and(|it| it.log.cleanup.compact) {
                 Dropped::Compacted.add(missing(backlog, from, &read));
             }
+
             if read.is_early {
                 Dropped::Overtaken.add(missing(backlog, from, &read));
-                let (client, topic) = (&**self.agent.client(), &*mapped.rule.topic);
+                let client = &**self.agent.client();
+                let topic = &*mapped.rule.topic;
                 tracing::warn!(
                     client,
                     topic,
@@ -108,6 +116,7 @@ impl Session {
                     "records were deleted before an MQTT session read them"
                 );
             }
+
             if read.offset < from {
                 // The log has lost its end, so what the shard knew of it is wrong.
                 self.late.get_or_insert_default().backlog.retain(|it| it.0.partition != partition);
@@ -125,6 +134,7 @@ impl Session {
             // Nobody can tell any more how many waited.
             mapping::loss_of(fanout.remote.node(), partition).count();
         }
+
         let mapped = mapped.filter(|it| self.reaches(&it.rule.prefix));
         let late = self.late.get_or_insert_default();
         let backlog = late.backlog.iter().find(|it| it.0.partition == partition);
@@ -151,6 +161,7 @@ impl Session {
             }
             None => self.inbox.forget(partition),
         }
+
         late.backlog.retain(|it| it.0.partition != partition);
         Poll::Ready(())
     }
@@ -163,6 +174,7 @@ impl Session {
             found.iter().flat_map(|(slot, places)| places.iter().map(|place| (*place, **slot)));
         let mut hits: Vec<_> = hits.collect();
         hits.sort_unstable_by(|one, other| other.cmp(one));
+
         let backlog = &self.late.get_or_insert_default().backlog;
         let online_from =
             backlog.iter().find(|it| it.0.partition == mapped.id).map_or(0, |it| it.1);
@@ -182,21 +194,25 @@ impl Session {
                     (late.page, late.next_page, _) = (None, None, late.owed.pop_front());
                     continue;
                 }
+
                 let next = late.next_page.get_or_insert_with(|| {
-                    let (agent, owed, barrier) =
-                        (self.agent.clone(), owed.clone(), barrier.clone());
+                    let agent = self.agent.clone();
+                    let owed = owed.clone();
+                    let barrier = barrier.clone();
                     Spawned::new(async move {
                         pause_after_failure(
-                            page_for_client(&agent, (&owed.filter, &owed.after), barrier).await,
+                            page_for_client(&agent, &owed.filter, &owed.after, barrier).await,
                         )
                         .await
                     })
                 });
+
                 late.page =
                     ready!(next.poll_unpin(context)).ok().map(|it| (it.found.into(), it.resume));
                 late.next_page = None;
                 continue;
             };
+
             match (page.pop_front(), resume) {
                 (Some(kept), _) => {
                     owed.after.clone_from(&kept.message.name);
@@ -211,7 +227,10 @@ impl Session {
                         return Poll::Ready(Some((*slot, kept)));
                     }
                 }
-                (None, Some(resume)) => (owed.after, late.page) = (std::mem::take(resume), None),
+                (None, Some(resume)) => {
+                    owed.after = std::mem::take(resume);
+                    late.page = None;
+                }
                 (None, None) => (late.page, _) = (None, late.owed.pop_front()),
             }
         }
@@ -233,7 +252,7 @@ impl Session {
             let (partition, offset) = match source {
                 Source::Record(partition, offset) => (partition, offset),
                 Source::Retained(name, partition, offset) => {
-                    let kept = page_for_client(&agent, (&name, ""), Vec::new()).await?.found.pop();
+                    let kept = page_for_client(&agent, &name, "", Vec::new()).await?.found.pop();
                     // If another message has replaced it, its record may still exist.
                     if let Some(kept) =
                         kept.filter(|it| (it.partition, it.offset) == (partition, offset))
@@ -248,16 +267,19 @@ impl Session {
             else {
                 return Ok(None);
             };
+
             // Another record may have taken its offset.
             if let Some(epoch) = mark_of(&doubts, partition)
                 && offset >= remote.cut(mapped.id, epoch).await?.end
             {
                 return Ok(None);
             }
+
             let read = within(agent.room(&mapped.rule.topic), Reply::messages, || {
                 remote.read(mapped.id, offset, READ_WAIT)
             })
             .await?;
+
             // A new leader may not serve the record yet.
             gateway::Kind::Unavailable
                 .unless(read.offset != offset, "the partition has a new leader")?;
@@ -265,6 +287,7 @@ impl Session {
                 Dropped::Overtaken.count();
                 return Ok(None);
             };
+
             let record = gateway::stored::parse(&stored.record);
             let message = record::message_of(
                 &record::name_of(&mapped.rule, &record),
@@ -285,7 +308,8 @@ impl MqttAgent {
             return false;
         }
         self.gateway().guard().is_open() || {
-            let (image, config) = (self.gateway().image(), self.gateway().config());
+            let image = self.gateway().image();
+            let config = self.gateway().config();
             let by_id = || image.topic_by_id(partition.topic_id()).map(|it| &it.name);
             let topic = topic.as_ref().or_else(by_id);
             self.may_name(

@@ -72,10 +72,12 @@ impl Packer<'_> {
         let Packer { config, image, publisher, batches } = self;
         let (seconds, name) = split_delay(&message.name)?;
         let size = record::size_of(message) + batches.client.len();
-        let (rule, shared) = (config.mqtt.rule_for(name), config.mqtt.routing_key_of(name));
+        let rule = config.mqtt.rule_for(name);
+        let shared = config.mqtt.routing_key_of(name);
         let shared_name = SharedName { guard: &batches.remote.guard, name, topic: &rule.topic };
         let queues =
             shared.iter().flat_map(|key| shared_name.queues(image.topology(), key, *publisher));
+
         // A queue on the topic of a rule would give MQTT's subscribers the copy too.
         let is_plain =
             |topic: &&Arc<TopicImage>| config.mqtt.rules().all(|it| it.topic != topic.name);
@@ -88,6 +90,7 @@ impl Packer<'_> {
         if batches.bytes > 0 && batches.bytes + size * (1 + queues.len()) > PACKED_BYTES_MAX {
             return Ok(None);
         }
+
         let topic = image
             .topic(&rule.topic)
             .ok_or_else(|| Kind::NoTopic.because("The topic does not exist."))?;
@@ -98,17 +101,20 @@ impl Packer<'_> {
                 "The topic takes no delayed messages yet.",
             )?;
         }
-        let (key, routing_key) =
-            (record::key_of(rule, name), shared.as_deref().unwrap_or_default().as_bytes());
-        let Some(own) = batches.place((topic, key), (message, size), seconds > 0) else {
+
+        let key = record::key_of(rule, name);
+        let routing_key = shared.as_deref().unwrap_or_default().as_bytes();
+        let Some(own) = batches.place(topic, key, message, size, seconds > 0) else {
             return Ok(None);
         };
+
         let copies =
-            queues.into_iter().map(|it| batches.place((it, routing_key), (message, size), false));
+            queues.into_iter().map(|it| batches.place(it, routing_key, message, size, false));
         let Some(copies) = copies.collect::<Option<Box<[usize]>>>() else { return Ok(None) };
         for at in &copies {
             batches.push(*at, routing_key, message, Some((EXCHANGE, SHARED_EXCHANGE)));
         }
+
         if seconds == 0 {
             batches.push(own, key, message, None);
         } else {
@@ -118,6 +124,7 @@ impl Packer<'_> {
             let due = batches.now.plus_ms(ms).0.to_string();
             batches.push(own, key, &later, Some((DELIVER_AT, &due)));
         }
+
         batches.open[own].ids.extend(id);
         Ok(Some(Places(own, copies)))
     }
@@ -148,8 +155,10 @@ impl Batches<'_> {
     /// The batch that takes a message. A topic refuses whole batches, so a message that it may refuse does not share one with others.
     fn place(
         &mut self,
-        (topic, key): (&TopicImage, &[u8]),
-        (message, size): (&Message, usize),
+        topic: &TopicImage,
+        key: &[u8],
+        message: &Message,
+        size: usize,
         is_delayed: bool,
     ) -> Option<usize> {
         let number = match topic.partitions.len() {
@@ -163,6 +172,7 @@ impl Batches<'_> {
             if self.open.len() >= SEARCHED_MAX {
                 self.further.insert(partition, self.open.len());
             }
+
             broker::activity::note_write(&topic.name);
             let config =
                 self.remote.replicas.topic(TopicRef::Id(topic.id)).ok().map(|it| it.config());
@@ -179,6 +189,7 @@ impl Batches<'_> {
             });
             self.open.len() - 1
         });
+
         let open = &self.open[at];
         let is_like = open.is_delayed == is_delayed && open.form.is_none_or(|it| it == form());
         (open.batch.is_empty() || (is_like && open.batch.size_estimate() + size <= open.bytes_max))
@@ -212,13 +223,15 @@ impl Session {
         parcels: Vec<Parcel>,
         is_outbox: bool,
     ) -> impl Future<Output = Vec<Result<()>>> + Send + use<> {
-        let (agent, flow) = (self.agent.clone(), self.flow.clone());
+        let agent = self.agent.clone();
+        let flow = self.flow.clone();
         async move {
             let remote = &agent.fanout.remote;
             let mut appends = parcels.iter().map(|it| async {
                 remote.unless_deleted(it, remote.append(&flow, it, is_outbox).await)?;
                 Ok(Appended::now(remote.node(), it.partition.topic_id(), it.partition.number))
             });
+
             // Most clients publish one message at a time, and a join would allocate and move its future twice.
             let outcomes: Vec<Result<Appended>> = if parcels.len() == 1
                 && let Some(append) = appends.next()
@@ -240,14 +253,21 @@ impl ShardClient {
         client: &'a str,
         publisher: (&'a str, IpAddr),
     ) -> Packer<'a> {
-        let (config, image, now) =
-            (self.node().config(), self.node().image(), Timestamp(self.stamp_ms()));
-        let (open, further) = Default::default();
+        let config = self.node().config();
+        let image = self.node().image();
+        let now = Timestamp(self.stamp_ms());
         Packer {
             config,
             image,
             publisher,
-            batches: Batches { remote: self, client, now, open, further, bytes: 0 },
+            batches: Batches {
+                remote: self,
+                client,
+                now,
+                open: Default::default(),
+                further: Default::default(),
+                bytes: 0,
+            },
         }
     }
 
@@ -258,6 +278,7 @@ impl ShardClient {
             config.mqtt.routing_key_of(name).is_none(),
             "A name that is shared with amq.topic cannot be delayed.",
         )?;
+
         let rule = config.mqtt.rule_for(name);
         let known = self.replicas.topic(TopicRef::Name(&rule.topic)).ok().map(|it| it.config());
         let is_own =
@@ -270,11 +291,13 @@ impl ShardClient {
 
     /// Creates the topic of a name, or enables delays on it if it exists. An operator has named it, so the right to publish is enough.
     pub(crate) async fn prepare(&self, name: &str) -> Result<()> {
-        let (config, (seconds, name)) = (self.node().config(), split_delay(name)?);
+        let config = self.node().config();
+        let (seconds, name) = split_delay(name)?;
         let rule = config.mqtt.rule_for(name);
         let Some(topic) = self.node().image().topic(&rule.topic).cloned() else {
             return self.topic_of(rule).await.map(drop);
         };
+
         if seconds > 0 && rule.prefix.is_empty() {
             self.replicas.allow_delays(&topic.name).await?;
             self.spread_metadata().await;
@@ -336,7 +359,8 @@ impl ShardClient {
         };
         for parcel in &parcels {
             let storing = async {
-                let (topic, batch) = (self.topic_for(parcel)?, parcel.batch.clone());
+                let topic = self.topic_for(parcel)?;
+                let batch = parcel.batch.clone();
                 let is_delayed = record::begins_with(&batch, DELIVER_AT);
                 self.producer
                     .append(

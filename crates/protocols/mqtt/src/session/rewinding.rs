@@ -29,6 +29,7 @@ impl Session {
             let Some(epoch) = mark_of(stored, partition).or_else(undated).filter(is_doubted) else {
                 continue;
             };
+
             let remote = self.remote().clone();
             let end = Spawned::new(async move {
                 while let Some(mapped) = mapping::find(remote.node(), partition) {
@@ -84,9 +85,11 @@ impl Session {
         let mut has_moved = self.inbox.rewind(partition, end, unsent);
         for (_, subscription) in &mut self.subscriptions {
             if lower(&mut subscription.since, partition, end) {
-                (has_moved, self.has_unsaved_subscriptions) = (true, true);
+                has_moved = true;
+                self.has_unsaved_subscriptions = true;
             }
         }
+
         if let Some(late) = &mut self.late {
             late.read.take_if(|it| it.0 == partition);
             for (_, _, barrier) in &mut late.owed {
@@ -101,7 +104,8 @@ impl Session {
     fn distrust_backlog(&mut self, partition: PartitionId, end: i64) {
         let all = self.late.iter_mut().flat_map(|it| &mut it.backlog);
         for (backlog, online_from) in all.filter(|it| it.0.partition == partition) {
-            (backlog.scanned, *online_from) = (backlog.scanned.min(end), end.min(*online_from));
+            backlog.scanned = backlog.scanned.min(end);
+            *online_from = end.min(*online_from);
         }
     }
 }

@@ -45,23 +45,29 @@ impl Session {
     /// Adds or replaces subscriptions. Each gets all that is published after this returns, and nothing that was
     /// acknowledged before it was called. Shared ones then need a save and [`Session::join_shares`].
     pub async fn subscribe(&mut self, wishes: Vec<Wish>) -> Result<Vec<Result<()>>> {
-        let (gateway, mut verdicts, mut granted) =
-            (self.agent.gateway().clone(), Vec::new(), Vec::new());
-        let (fanout, config) = (&self.agent.fanout.clone(), gateway.config());
-        let (mut bytes, mut count) = (self.subscribed_bytes(), self.subscriptions.len());
+        let gateway = self.agent.gateway().clone();
+        let mut verdicts = Vec::new();
+        let mut granted = Vec::new();
+        let fanout = &self.agent.fanout.clone();
+        let config = gateway.config();
+        let mut bytes = self.subscribed_bytes();
+        let mut count = self.subscriptions.len();
         let is_upgraded = gateway.image().knows(broker::Level::FRAMES);
         let count_max = config.mqtt.subscriptions_max.min(if is_upgraded {
             usize::MAX
         } else {
             SUBSCRIPTIONS_FREE
         });
-        let (start_bytes, mut new) = (std::mem::size_of::<(PartitionId, i64)>(), BTreeSet::new());
+        let start_bytes = std::mem::size_of::<(PartitionId, i64)>();
+
+        let mut new = BTreeSet::new();
         for Wish { group, mut subscription, retaining } in wishes {
             let Subscription { filter, membership, .. } = &mut subscription;
             let member = || gateway.env().random.next_u64();
             *membership = group.map(|it| {
                 Box::new(Membership { share: format!("{it}/{filter}").into(), member: member() })
             });
+
             let rule = config.mqtt.rule_for(filter);
             // Each delivery is checked too.
             let is_narrowed =
@@ -76,16 +82,19 @@ impl Session {
                 if self.place_of(&subscription).is_some() || new.contains(&subscription.text()) {
                     return Ok(());
                 }
+
                 let partitions = gateway.image().topic(&rule.topic).map_or(1, |it| it.partitions.len());
                 let size = size_of(&subscription) + partitions * start_bytes;
                 Kind::Busy.unless(
                     count < count_max && bytes + size <= FILTERS_BYTES_MAX,
                     format_args!("A session has at most {count_max} subscriptions (mqtt.max.subscriptions), with {FILTERS_BYTES_MAX} bytes."),
                 )?;
-                (count, bytes) = (count + 1, bytes + size);
+                count += 1;
+bytes = bytes + size;
 new.insert(subscription.text());
                 Ok(())
             });
+
             if verdict.is_ok() {
                 // So its first message does not wait until the feeds notice a new topic.
                 fanout.remote.topic_of(rule).await?;
@@ -93,11 +102,13 @@ new.insert(subscription.text());
             }
             verdicts.push(verdict);
         }
+
         let plain = || granted.iter().map(|it| &it.0).filter(|it| it.membership.is_none());
         let partitions = mapping::all(fanout.remote.node(), |prefix| {
             plain().any(|it| names::reaches(&it.filter, prefix))
         });
         let ends = fanout.remote.barrier(&partitions).await?;
+
         for (mut subscription, retaining) in granted {
             let known = self.place_of(&subscription);
             let slot = known.map_or_else(|| fanout.next_slot(), |at| self.subscriptions[at].0);
@@ -113,11 +124,14 @@ new.insert(subscription.text());
                         .iter_mut()
                         .for_each(|it| it.backlog.retain(|it| it.0.partition != id));
                 }
+
                 let since = fanout.add(
                     &self.inbox,
                     [(slot, &*subscription.filter)].into_iter(),
-                    (&own, &ends),
+                    &own,
+                    &ends,
                 );
+
                 if retaining == Retaining::Always
                     || (retaining == Retaining::IfNew && known.is_none())
                 {
@@ -135,9 +149,11 @@ new.insert(subscription.text());
                         ));
                     }
                 }
+
                 subscription.since = since;
                 subscription.since.shrink_to_fit();
             }
+
             self.begin_figures(slot, &subscription);
             // A large session is not written again for a subscription that stays as it is.
             let is_large = self.subscriptions.len() > SUBSCRIPTIONS_FREE;
@@ -162,13 +178,15 @@ new.insert(subscription.text());
     /// Lets new shared subscriptions get messages. They have to be saved first, so that the cluster ends their
     /// memberships if this node dies. Returns the shares that are full, whose subscriptions are removed.
     pub async fn join_shares(&mut self) -> Result<Vec<std::sync::Arc<str>>> {
-        let (fanout, mut full) = (self.agent.fanout.clone(), Vec::new());
+        let fanout = self.agent.fanout.clone();
+        let mut full = Vec::new();
         for (slot, subscription) in
             self.subscriptions.iter().filter(|it| it.0 >= self.unjoined_from)
         {
             let Subscription { membership: Some(membership), filter, .. } = subscription else {
                 continue;
             };
+
             let partitions =
                 mapping::all(fanout.remote.node(), |prefix| names::reaches(filter, prefix));
             let founder = self.agent.sender().map(|it| it.principal().into());
@@ -177,11 +195,13 @@ new.insert(subscription.text());
                 founder,
                 fanout.remote.barrier(&partitions).await?,
             );
+
             match fanout.remote.ask(&membership.share, request).await? {
                 Reply::Joined(generation) => {
-                    let (inbox, window) = (self.inbox.clone(), self.window.into());
-                    let (caller, client) =
-                        (self.agent.caller().clone(), self.agent.client().clone());
+                    let inbox = self.inbox.clone();
+                    let window = self.window.into();
+                    let caller = self.agent.caller().clone();
+                    let client = self.agent.client().clone();
                     fanout.shares.join(
                         (&membership.share, filter),
                         generation,
@@ -199,6 +219,7 @@ new.insert(subscription.text());
                 _ => return Err(incomplete()),
             }
         }
+
         self.unjoined_from = fanout.next_slot();
         self.subscriptions
             .retain(|it| it.1.membership.as_ref().is_none_or(|it| !full.contains(&it.share)));
@@ -218,11 +239,14 @@ new.insert(subscription.text());
         }) else {
             return false;
         };
-        let ((slot, subscription), fanout) = (self.remove_subscription(at), &self.agent.fanout);
+
+        let (slot, subscription) = self.remove_subscription(at);
+        let fanout = &self.agent.fanout;
         match subscription.membership {
             Some(membership) => fanout.shares.leave(&membership.share, slot),
             None => fanout.remove([(slot, filter)].into_iter()),
         }
+
         self.has_unsaved_subscriptions = true;
         true
     }
@@ -230,8 +254,8 @@ new.insert(subscription.text());
     /// Goes on with a stored session. All its partitions begin behind. Returns `None`, and changes nothing, if the shard
     /// did not know one of them yet. The claim then has to be made again.
     pub(crate) async fn resume(&mut self, resumed: Resumed) -> Result<Option<Progress>> {
-        let (fanout, Resumed { birth, subscriptions, mut progress, mut backlog, .. }) =
-            (self.agent.fanout.clone(), resumed);
+        let fanout = self.agent.fanout.clone();
+        let Resumed { birth, subscriptions, mut progress, mut backlog, .. } = resumed;
         let plain = || subscriptions.iter().filter(|it| it.membership.is_none());
         let reached = || {
             mapping::all(fanout.remote.node(), |prefix| {
@@ -265,9 +289,10 @@ new.insert(subscription.text());
         self.birth = birth;
         let all = Vec::from_iter(subscriptions.into_iter().map(|it| (fanout.next_slot(), it)));
         all.iter().for_each(|(slot, it)| self.begin_figures(*slot, it));
-        (self.subscriptions, self.directory) = (all, None);
+        self.subscriptions = all;
+        self.directory = None;
         cursors.iter().for_each(|(id, next)| self.inbox.move_to(*id, *next, true));
-        fanout.add(&self.inbox, self.filters(), (&partitions, &ends));
+        fanout.add(&self.inbox, self.filters(), &partitions, &ends);
         self.doubt(&partitions, &progress.epochs);
 
         // The partitions bring what is retained from these offsets on.

@@ -106,6 +106,7 @@ impl Work {
             ),
             Work::Reminder(it) => (block.with(headers::REMINDER, &it.name), bytes::Bytes::new()),
         };
+
         Owned {
             subject: self.subject().to_owned(),
             reply: String::new(),
@@ -117,7 +118,8 @@ impl Work {
 
 impl Activation {
     pub(crate) fn notice(self, id: &Id, event: &str) -> Effect {
-        let (subject, headers) = ([NOTICES, event].concat(), self.block(id).finish().into());
+        let subject = [NOTICES, event].concat();
+        let headers = self.block(id).finish().into();
         Effect::Notice(self.worker, Owned { subject, headers, ..Owned::default() })
     }
 

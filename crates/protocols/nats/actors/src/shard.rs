@@ -147,6 +147,7 @@ impl Shard {
             self.founded.add(user(&call.principal), 1);
             actor.founder = Some(call.principal.clone());
         }
+
         actor.session = (options.per == Per::Session).then_some(call.caller);
         actor.mailbox.push_back(Waiting { call, since_ms: turn.now_ms, attempts: 0 });
         self.settle(id, actor, turn);
@@ -168,12 +169,13 @@ impl Shard {
             payload: answer.payload.to_vec().into(),
         };
         let accepted = match is_durable {
-            true => self.commit(&id, &work, (answer.headers, &reply), turn),
+            true => self.commit(&id, &work, answer.headers, &reply, turn),
             false => require(
                 !answer::needs_storage(answer.headers),
                 (500, "The service is not declared as durable."),
             ),
         };
+
         let is_ended =
             accepted.is_err() || headers::get(answer.headers, headers::DEACTIVATE) == Some("true");
         match (work, accepted) {
@@ -187,9 +189,11 @@ impl Shard {
                 self.reply(&it.call, refusal, is_durable, &mut turn.effects);
             }
             (Work::Reminder(it), Ok(())) => {
-                let (has_failed, figures) = (is_error(&reply), self.count(&id));
+                let has_failed = is_error(&reply);
+                let figures = self.count(&id);
                 (figures.calls, figures.errors) =
                     (figures.calls + 1, figures.errors + u64::from(has_failed));
+
                 // The pause doubles, because it is as long as the reminder is overdue.
                 if self
                     .store
@@ -204,10 +208,12 @@ impl Shard {
             }
             (work, Err(refusal)) => self.give_up(&id, &mut actor, work, refusal, turn),
         }
+
         // After a refusal, the worker's memory is ahead of the state.
         if is_ended {
             self.deactivate(&id, &mut actor, &mut turn.effects);
         }
+
         actor.idle_ms = turn
             .now_ms
             .saturating_add_unsigned(turn.world.service(id.service()).map_or(0, |it| it.idle_ms));
@@ -219,13 +225,15 @@ impl Shard {
     pub fn decline(&mut self, worker: Peer, ticket: Ticket, turn: &mut Turn<'_>) {
         let Some((id, mut actor, work)) = self.finish(worker, ticket, turn.now_ms) else { return };
         self.deactivate(&id, &mut actor, &mut turn.effects);
-        (actor.suspect, actor.idle_ms) = (Some(worker), turn.now_ms + RETRY_MS);
+        actor.suspect = Some(worker);
+        actor.idle_ms = turn.now_ms + RETRY_MS;
         match work {
             Work::Call(it) if it.attempts < ATTEMPTS_MAX => {
                 actor.mailbox.push_front(Waiting { attempts: it.attempts + 1, ..it });
             }
             work => self.give_up(&id, &mut actor, work, (503, "No worker takes the call."), turn),
         }
+
         self.settle(id, actor, turn);
         self.fill_window(worker, turn);
     }
@@ -242,6 +250,7 @@ impl Shard {
             }
             self.settle(id, actor, turn);
         }
+
         for (id, name) in self.windows.leave(&is_gone) {
             self.resume(&id, &name, turn);
         }
@@ -253,6 +262,7 @@ impl Shard {
         if self.store.is_unreadable {
             return;
         }
+
         if !std::mem::replace(&mut self.has_begun, true) {
             let reminded = self.store.states.iter().filter(|it| !it.1.reminders.is_empty());
             for id in Vec::from_iter(reminded.map(|it| it.0.clone())) {
@@ -260,6 +270,7 @@ impl Shard {
                 self.put_back(id, actor, turn);
             }
         }
+
         for _ in 0..TIMERS_PER_TICK_MAX {
             let Some(((_, id), ())) = self.timers.pop_due(turn.now_ms) else { break };
             let (id, mut actor) = self.take(&id);
@@ -270,6 +281,7 @@ impl Shard {
                 turn.world.note_timeout(worker);
                 self.abandon(&id, &mut actor, "The worker has not answered in time.", turn);
             }
+
             self.settle(id, actor, turn);
             late.into_iter().for_each(|it| self.fill_window(it, turn));
         }
@@ -308,6 +320,7 @@ impl Shard {
             }
             self.deactivate(&id, &mut actor, &mut effects);
         }
+
         *self = Shard::default();
         effects.now.into_iter().chain(effects.committed).collect()
     }
@@ -322,7 +335,9 @@ impl Shard {
             .service(call.actor.service())
             .ok_or((503, "The service is not declared."))?;
         require(!self.store.is_unreadable, (503, "This node cannot read the stored states."))?;
-        let (actor, service) = (self.actors.get(&call.actor), call.actor.service());
+
+        let actor = self.actors.get(&call.actor);
+        let service = call.actor.service();
         let is_full = |it: &Actor| {
             let is_large = || {
                 it.mailbox.iter().map(|it| it.call.size()).sum::<usize>() >= ACTOR_MAILBOX_BYTES_MAX
@@ -330,6 +345,7 @@ impl Shard {
             it.mailbox.len() >= options.mailbox as usize
                 || (self.mailbox_bytes.of(service) >= ACTOR_MAILBOX_BYTES_MAX && is_large())
         };
+
         require(!actor.is_some_and(is_full), (503, "The mailbox is full."))?;
         turn.effects.require_room(
             self.mailbox_bytes.has_room(call.owners(), MAILBOX_BYTES_MAX),
@@ -344,6 +360,7 @@ impl Shard {
                 || self.founded.admit(user(&call.principal), 1, turn.limits.actors),
             (503, "There are too many actors, in all or of this user; see service.max.actors."),
         )?;
+
         let is_short = headers::values(&call.message.headers, headers::MESSAGE_ID)
             .all(|it| it.len() <= MESSAGE_ID_BYTES_MAX);
         require(is_short, (400, "A Nats-Msg-Id has at most 256 bytes."))?;
@@ -369,7 +386,8 @@ impl Shard {
         &mut self,
         id: &Id,
         work: &Work,
-        (block, reply): (&[u8], &Reply),
+        block: &[u8],
+        reply: &Reply,
         turn: &mut Turn<'_>,
     ) -> Result<(), Refusal> {
         let mut kept = self.store.states.get(id).cloned().unwrap_or_default();
@@ -381,8 +399,11 @@ impl Shard {
                 None
             }
         };
+
         answer::apply(&mut kept, block, work.subject(), turn.wall_ms)?;
-        let (growth, most) = (kept.size(id).saturating_sub(before), turn.limits.stored_bytes);
+        let growth = kept.size(id).saturating_sub(before);
+        let most = turn.limits.stored_bytes;
+
         // There was room for a reply when the call began. Only very many large ones at once pass the second limit.
         let owner = turn.limits.has_logins.then(|| id.service());
         let has_room = (growth == 0 || self.store.state_bytes.admit(owner, growth, most))

@@ -37,6 +37,7 @@ impl Windows {
             line: VecDeque::new(),
             in_line: HashSet::new(),
         };
+
         let window = self.0.entry(worker).or_insert_with(new);
         let has_room = window.running < window.size;
         if has_room {
@@ -52,6 +53,7 @@ impl Windows {
         let Some(window) = self.0.get_mut(&worker) else { return };
         window.running = window.running.saturating_sub(1);
         window.least_ms = window.least_ms.min(used_ms);
+
         // A worker that runs its calls side by side takes no longer for more of them.
         let is_unhurried = used_ms <= window.least_ms + window.least_ms / 4;
         if used_ms > timeout_ms / 2 {
@@ -85,7 +87,9 @@ mod tests {
 
     /// The most reminders under way at a worker that needs so long for its nth of them, with a timeout of a second.
     fn widest(used_ms: impl Fn(u64) -> u64) -> u64 {
-        let (mut windows, worker, mut widest) = (Windows::default(), Peer { node: 1, id: 1 }, 0);
+        let mut windows = Windows::default();
+        let worker = Peer { node: 1, id: 1 };
+        let mut widest = 0;
         let id = Id::of("s", Per::Service, "s", worker).unwrap();
         for _ in 0..6 {
             let reminder =

@@ -54,8 +54,9 @@ impl NatsAgent {
     /// The instances that answer within a moment, by name.
     pub async fn service_instances(&self) -> Result<Vec<Instance>> {
         self.require_for_cluster(broker::access::Action::Describe)?;
-        let ((mut watch, reply), router, mut all) =
-            (self.new_inbox().await?, &self.router, Vec::<Instance>::new());
+        let (mut watch, reply) = self.new_inbox().await?;
+        let router = &self.router;
+        let mut all = Vec::<Instance>::new();
         let question = Message { subject: "$SRV.STATS", reply: &reply, ..Message::default() };
         let is_heard = router.route(
             &router.table.read(),
@@ -63,6 +64,7 @@ impl NatsAgent {
             Audience::All(Some(watch.client.client())),
             &mut Round::default(),
         );
+
         let collecting = async {
             while is_heard
                 && all.len() < INSTANCES_MAX
@@ -72,6 +74,7 @@ impl NatsAgent {
                 all.extend(small.filter_map(|it| serde_json::from_slice(&it.payload).ok()));
             }
         };
+
         timeout(INSTANCES_WAIT, collecting).await;
         all.sort_unstable_by(|one, other| (&one.name, &one.id).cmp(&(&other.name, &other.id)));
         all.truncate(INSTANCES_MAX);

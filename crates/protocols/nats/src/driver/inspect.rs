@@ -22,7 +22,8 @@ pub(crate) struct Subjects(pub Arc<SubjectRouter>);
 impl Inspect for Subjects {
     fn readers<'a>(&'a self, here: &'a Inspector, all: bool) -> BoxFuture<'a, Vec<Reader>> {
         Box::pin(async move {
-            let (now_ms, mut services) = (here.remote.now_ms(), BTreeMap::<String, Reader>::new());
+            let now_ms = here.remote.now_ms();
+            let mut services = BTreeMap::<String, Reader>::new();
             here.remote.drivers.look(|Hosted { shard, .. }| {
                 for (service, due_ms, runs) in all.then(|| shard.reminders()).into_iter().flatten()
                 {
@@ -32,6 +33,7 @@ impl Inspect for Subjects {
                             Reader::new("reminders", service, None, Need::Cluster),
                         );
                     }
+
                     let Some(Reader { backlog, .. }) = services.get_mut(service) else { continue };
                     let is_due = due_ms <= now_ms;
                     *backlog.in_flight.get_or_insert(0) += i64::from(runs);
@@ -58,8 +60,11 @@ impl Subjects {
         let subject =
             subject.ok_or_else(|| Kind::Invalid.because("Give a subject without * and >."))?;
         agent.require(Action::Describe, Resource::CLUSTER)?;
-        let (table, mut routed) = (self.0.table.read(), Routed::default());
-        let (selection, service) = (table.router.select(subject), table.services.of(subject));
+
+        let table = self.0.table.read();
+        let mut routed = Routed::default();
+        let selection = table.router.select(subject);
+        let service = table.services.of(subject);
         let has_workers = !selection.groups().is_empty();
         routed.steps.extend(service.map(|(pattern, mode)| match mode {
             Mode::Bound(topic) => {
@@ -73,17 +78,17 @@ impl Subjects {
                 Step::new("service", pattern, false, "no worker subscribes to it in a queue group")
             }
         }));
+
         let all = selection.plain().chain(selection.members(None, None, 0)).take(NAMED_MAX);
         routed.steps.extend(all.map(|member| {
             let (filter, queue) = match member {
                 Member::Local(it) => (&it.filter, &it.queue),
                 Member::Remote(_, it) => (&it.filter, &it.queue),
             };
+
             // A client needs only the name of an inbox to send to it, so the view hides that name.
-            let (who, filter) = (
-                member.who(),
-                if subjects::inbox_of(filter).is_some() { "_INBOX" } else { filter },
-            );
+            let who = member.who();
+            let filter = if subjects::inbox_of(filter).is_some() { "_INBOX" } else { filter };
             let may_read = self.0.may_read(who, subject, table.services.topic_of(subject));
             let why = match queue {
                 _ if !may_read => {
@@ -96,6 +101,7 @@ impl Subjects {
             };
             Step::new("subscriber", &format!("{} at {}", who.principal, who.address), may_read, why)
         }));
+
         if routed.steps.is_empty() {
             routed.steps.push(Step::new(
                 "subject",
@@ -104,6 +110,7 @@ impl Subjects {
                 "nobody subscribes to it, and no service stores it",
             ));
         }
+
         let remote = table.others.values().flat_map(|it| it.interests.values());
         let misses = table.own.values().chain(remote).filter(|it| {
             insight::route::is_near(&it.filter, subject, '.')

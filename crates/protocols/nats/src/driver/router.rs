@@ -62,8 +62,8 @@ pub(crate) struct Counts {
 impl SubjectRouter {
     pub(crate) fn new(remote: Arc<Remote>, budget: Budget) -> SubjectRouter {
         let node = remote.node();
-        let (here, first) = (node.id.0, node.env.random.next_u64() >> 16);
-        let (spent, has_spent, ticks, asked, counts, used, silence) = Default::default();
+        let here = node.id.0;
+        let first = node.env.random.next_u64() >> 16;
         let table = RwLock::new(Table { version: first, ..Table::default() });
         SubjectRouter {
             actors: Actors::new(remote.replicas.node.clone()),
@@ -72,13 +72,13 @@ impl SubjectRouter {
             here,
             table,
             next: first.into(),
-            spent,
-            has_spent,
-            ticks,
-            asked,
-            counts,
-            used,
-            silence,
+            spent: Default::default(),
+            has_spent: Default::default(),
+            ticks: Default::default(),
+            asked: Default::default(),
+            counts: Default::default(),
+            used: Default::default(),
+            silence: Default::default(),
         }
     }
 
@@ -125,7 +125,8 @@ impl SubjectRouter {
     /// Follows the metadata, and keeps the other nodes in step. It sleeps until a client or another node uses subjects.
     pub(crate) async fn patrol(self: Arc<SubjectRouter>) {
         self.used.notified().await;
-        let (mut applied, mut cut_off) = (self.node().applied.subscribe(), Duration::ZERO);
+        let mut applied = self.node().applied.subscribe();
+        let mut cut_off = Duration::ZERO;
         let mut reviewed = None;
         loop {
             let following = async {
@@ -141,6 +142,7 @@ impl SubjectRouter {
                     }
                 }
             };
+
             let began = self.node().env.clock.monotonic();
             timeout(BEAT_PERIOD, following).await;
             // After a freeze or a cut, their answers may be lost. The other nodes rely on these timers again.
@@ -149,10 +151,12 @@ impl SubjectRouter {
             {
                 self.ticks.lock().clear();
             }
+
             self.table.write().inboxes.age();
             self.reap();
             self.beat();
             self.measure_rates();
+
             // Its subscribers would wait for ever, because it still answers their pings.
             cut_off = if self.node().is_cut_off() { cut_off + BEAT_PERIOD } else { Duration::ZERO };
             if cut_off >= OBSTACLE_TIME_MAX {
@@ -168,10 +172,12 @@ impl SubjectRouter {
         if !image.is_upgraded() || is_current(&self.table.read()) {
             return;
         }
+
         let mut table = self.table.write();
         if is_current(&table) {
             return;
         }
+
         self.used.notify_one();
         table.followed = Some(image.version());
         let lost = self.follow_nodes(&mut table, &image);
@@ -181,6 +187,7 @@ impl SubjectRouter {
             self.follow_timed(&mut table);
             SubjectRouter::count_wanted(&mut table);
         }
+
         self.follow_topics(&mut table);
         drop(table);
         if !lost.is_empty() {

@@ -54,8 +54,8 @@ pub(crate) struct Hosted {
 
 impl Actors {
     pub(crate) fn new(node: Arc<Node>) -> Actors {
-        let ((tasks, jobs), (farewells, last)) =
-            (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+        let (tasks, jobs) = mpsc::unbounded_channel();
+        let (farewells, last) = mpsc::unbounded_channel();
         let coordinator = Coordinator::new(
             node.env.clone(),
             farewells,
@@ -90,12 +90,15 @@ impl Actors {
             .coordinator
             .shard(number)
             .filter(|it| !it.partition().lacks_replicas() && !self.node.is_cut_off())?;
-        let (limits, term, mut at_once) = (self.limits(), shard.epoch().0, None);
+        let limits = self.limits();
+        let term = shard.epoch().0;
+        let mut at_once = None;
         self.coordinator.change(&shard, |hosted, now, Timestamp(wall_ms)| {
             let now_ms = now.as_millis().try_into().unwrap_or(i64::MAX);
             let mut turn =
                 Turn { now_ms, wall_ms, term, limits, world, effects: Effects::default() };
             change(&mut hosted.shard, &mut turn);
+
             let due_ms =
                 hosted.shard.next_tick(now_ms, wall_ms).map(|ms| now_ms.saturating_add(ms.max(0)));
             hosted.due = due_ms.map(|it| Duration::from_millis(it.unsigned_abs()));
@@ -119,8 +122,9 @@ impl Actors {
 
     /// Passes on the jobs of all shards when they are due, each with its partition. For one task.
     pub async fn run(&self, perform: impl Fn(i32, Job)) {
-        let (mut queues, mut waiting, mut new) =
-            (self.queues.lock().await, FuturesUnordered::new(), Vec::new());
+        let mut queues = self.queues.lock().await;
+        let mut waiting = FuturesUnordered::new();
+        let mut new = Vec::new();
         let (jobs, last) = &mut *queues;
         loop {
             tokio::select! {
@@ -129,6 +133,7 @@ impl Actors {
                 Some(effects) = last.recv() => perform(0, Job::Send(effects)),
                 count = jobs.recv_many(&mut new, 1_024) => if count == 0 { return },
             }
+
             // Jobs that come together wait together.
             let mut together = BTreeMap::<_, (Offset, Vec<Effect>)>::new();
             for Due { shard, epoch, after, task } in new.drain(..) {
@@ -142,6 +147,7 @@ impl Actors {
                     }
                 }
             }
+
             waiting.extend(
                 together
                     .into_iter()
@@ -180,10 +186,8 @@ impl Actors {
     }
 
     fn limits(&self) -> Limits {
-        let (config, shards) = (
-            self.node.config(),
-            self.coordinator.partition_count().map_or(1, |it| it.max(1) as usize),
-        );
+        let config = self.node.config();
+        let shards = self.coordinator.partition_count().map_or(1, |it| it.max(1) as usize);
         Limits {
             actors: config.nats.actors_max.div_ceil(shards),
             stored_bytes: config.nats.state_bytes_max / shards,

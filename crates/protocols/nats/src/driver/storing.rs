@@ -125,6 +125,7 @@ impl Backlog {
                 self.state.lock().lost = Some(flow.clone());
                 self.sink.upgrade().inspect(|it| it.notify(Notice::End));
             }
+
             let mut state = self.state.lock();
             let bytes = state.bytes - round.iter().map(Event::size).sum::<usize>();
             state.bytes = bytes;
@@ -138,9 +139,12 @@ impl Backlog {
 
     /// An event with an id goes alone, because the id becomes the producer of its batch.
     fn next_round(&self) -> Vec<Event> {
-        let (mut state, mut round, mut bytes) = (self.state.lock(), Vec::<Event>::new(), 0);
+        let mut state = self.state.lock();
+        let mut round = Vec::<Event>::new();
+        let mut bytes = 0;
         let all = state.bytes;
         state.tally.count(all);
+
         while let Some(next) = state.waiting.pop_front_if(|next| {
             let fits = bytes + next.size() <= PACKED_BYTES_MAX && next.id().is_none();
             round
@@ -159,6 +163,7 @@ impl Backlog {
             Ok(topic) => topic,
             Err(error) => return self.confirm(&Vec::from_iter(round), 0, &Err(error)),
         };
+
         let mut partitions = BTreeMap::<i32, Vec<&Event>>::new();
         for event in round {
             if let Err(error) = event.check_conditions() {
@@ -169,6 +174,7 @@ impl Backlog {
                 client::partition_for_key(event.message.subject.as_bytes(), topic.partitions.len());
             partitions.entry(number).or_default().push(event);
         }
+
         let store = |(number, events): (i32, Vec<_>)| self.store(flow, (&topic, number), events);
         join_all(Vec::from_iter(partitions.into_iter().map(store))).await;
     }
@@ -194,15 +200,17 @@ impl Backlog {
         place: (&TopicImage, i32),
         events: &[&Event],
     ) -> Result<i64> {
-        let (gateway, mut batch) = (self.agent.gateway(), BatchBuilder::new(Codec::None));
+        let gateway = self.agent.gateway();
+        let mut batch = BatchBuilder::new(Codec::None);
         let now = Timestamp(gateway.env().clock.latest_ms());
         events.iter().for_each(|it| record::push(&mut batch, now, &it.message.view()));
+
         let batch = batch.build().map_err(|it| Kind::TooLarge.because(it))?;
         let done = match events.first().and_then(|it| it.id()) {
             // HTTP's keys have another content, and must not meet these.
             Some(id) => {
                 let key = self.agent.idempotency_key(&[b"nats\n", id].concat(), 0);
-                let write = |patience| self.agent.append_keyed(place, batch, (&key, 0), patience);
+                let write = |patience| self.agent.append_keyed(place, batch, &key, 0, patience);
                 flow.write((&place.0.name, place.1), write).await
             }
             None => flow.append(&self.agent.router.remote.producer, place, batch, false).await,
@@ -211,15 +219,18 @@ impl Backlog {
     }
 
     fn confirm(&self, events: &[&Event], partition: i32, outcome: &Result<i64>) {
-        let (mut round, count) = (Round::default(), events.len() as u64);
+        let mut round = Round::default();
+        let count = events.len() as u64;
         events.first().inspect(|it| {
             self.router().count(&it.pattern, count, if outcome.is_ok() { 0 } else { count });
         });
+
         for (delta, Event { topic, message, .. }) in (0..).zip(events) {
             outcome.as_ref().inspect_err(|_| Dropped::NotStored.count()).ok();
             if message.reply.is_empty() {
                 continue;
             }
+
             let (headers, payload) = match outcome.as_ref().map(|first| first + delta) {
                 // The name of a topic needs no escapes.
                 Ok(offset) => (
@@ -241,6 +252,7 @@ impl Backlog {
                     (headers::error(code, &error.message), body.to_string())
                 }
             };
+
             let reply = Message {
                 subject: &message.reply,
                 reply: "",

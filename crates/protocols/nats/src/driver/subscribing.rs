@@ -23,7 +23,8 @@ impl SubjectRouter {
         round: &mut Round,
     ) -> Result<(), Refusal> {
         self.reap();
-        let (subscription, mut table) = (Arc::new(subscription), self.table.write());
+        let subscription = Arc::new(subscription);
+        let mut table = self.table.write();
         let Subscription { id, client, sid, filter, queue, .. } = &*subscription;
         let (count, is_used) = {
             let all = client.subscriptions.lock();
@@ -35,6 +36,7 @@ impl SubjectRouter {
         if table.inboxes.is_foreign(filter, &client.who) {
             return Err(Refusal::Denied);
         }
+
         let members =
             |group| table.router.exactly(filter).members(Some(group), Some(self.here), 0).count();
         if queue.as_deref().is_some_and(|it| members(it) >= MEMBERS_MAX)
@@ -43,6 +45,7 @@ impl SubjectRouter {
         {
             return Err(Refusal::TooMany);
         }
+
         table.router.insert(
             filter,
             queue.as_deref(),
@@ -50,17 +53,23 @@ impl SubjectRouter {
             Member::Local(subscription.clone()),
         );
         client.subscriptions.lock().insert(sid.clone(), subscription.clone());
+
         let is_new = queue.is_some() || {
             let Table { plain, own, .. } = &mut *table;
             let (interest, count) = plain.entry(filter.clone()).or_insert((*id, 0));
             let is_new = !own.contains_key(interest);
-            (*interest, *count) = (if is_new { *id } else { *interest }, *count + 1);
+            *interest = if is_new { *id } else { *interest };
+            *count += 1;
             is_new
         };
+
         if is_new {
-            let (filter, queue, who) = (filter.clone(), queue.clone(), client.who.clone());
+            let filter = filter.clone();
+            let queue = queue.clone();
+            let who = client.who.clone();
             self.announce(&mut table, Interest { id: *id, filter, queue, client: client.id, who });
         }
+
         if queue.is_none() {
             self.give_last(&table, &subscription, round);
         }
@@ -85,7 +94,8 @@ impl SubjectRouter {
     /// Removes the subscriptions that have had their last message.
     pub(crate) fn reap(self: &Arc<SubjectRouter>) {
         if self.has_spent.load(Relaxed) && self.has_spent.swap(false, Relaxed) {
-            let (mut table, spent) = (self.table.write(), std::mem::take(&mut *self.spent.lock()));
+            let mut table = self.table.write();
+            let spent = std::mem::take(&mut *self.spent.lock());
             spent.iter().for_each(|it| self.remove(&mut table, it));
         }
     }
@@ -98,6 +108,7 @@ impl SubjectRouter {
             some.iter().for_each(|it| self.remove(&mut table, it));
             parking_lot::RwLockWriteGuard::bump(&mut table);
         }
+
         table.clients.remove(&client.id);
         if client.is_known.load(Relaxed) {
             table.others.keys().for_each(|node| self.tell(*node, &Signal::Gone(client.id)));
@@ -115,6 +126,7 @@ impl SubjectRouter {
             }
             all.remove(sid);
         }
+
         subscription.most.store(0, Relaxed);
         table.router.remove(filter, queue.as_deref(), Peer { node: self.here, id: *id });
         match table.plain.get_mut(filter).filter(|_| queue.is_none()) {

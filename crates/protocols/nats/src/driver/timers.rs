@@ -46,14 +46,19 @@ impl SubjectRouter {
         if !subjects::is_subject(filter) || table.timers.contains_key(filter) {
             return true;
         }
+
         let count = table.timer_counts.entry(principal.clone()).or_default();
         if *count >= if self.guard().is_open() { TIMERS_MAX } else { TIMERS_PER_USER_MAX } {
             return false;
         }
+
         *count += 1;
-        let (subject, pattern, principal) = (filter.clone(), pattern.clone(), principal.clone());
+        let subject = filter.clone();
+        let pattern = pattern.clone();
+        let principal = principal.clone();
         let timer =
             Arc::new(Timer { subject, pattern, mode: mode.clone(), principal, last: None.into() });
+
         // Otherwise the last value is on its way.
         let is_first = table.router.exactly(filter).plain().all(|it| it.remote().is_none());
         let task = self.remote().spawn(self.clone().keep_time(timer.clone(), is_first));
@@ -93,13 +98,15 @@ impl SubjectRouter {
             let found = table.router.exactly(filter);
             found.plain().filter_map(Member::local).map(|it| &it.client).find(reads).cloned()
         };
+
         match reader {
             None => {
                 SubjectRouter::stop_timer(table, filter);
                 self.withdraw(table, id);
             }
             Some(client) if !table.own.contains_key(&id) => {
-                let (id, who) = (self.next_id(), client.who.clone());
+                let id = self.next_id();
+                let who = client.who.clone();
                 table.plain.insert(filter.clone(), (id, count));
                 self.start_timer(table, filter, &who.principal);
                 let filter = filter.clone();
@@ -166,6 +173,7 @@ impl SubjectRouter {
         if let Some(last) = &mut last {
             **last = (message.size() <= LAST_VALUE_BYTES_MAX).then(|| message.owned());
         }
+
         let found = if is_old {
             table.router.exactly(message.subject)
         } else {
@@ -185,7 +193,8 @@ impl SubjectRouter {
 
     async fn keep_time(self: Arc<SubjectRouter>, timer: Arc<Timer>, is_first: bool) {
         let Mode::Timed { every_ms, mutes_empty } = timer.mode else { return };
-        let (period, now) = (Duration::from_millis(every_ms), || self.node().env.clock.monotonic());
+        let period = Duration::from_millis(every_ms);
+        let now = || self.node().env.clock.monotonic();
         let mut due = now() + if is_first { Duration::ZERO } else { period };
         loop {
             sleep(due.saturating_sub(now())).await;
@@ -197,6 +206,7 @@ impl SubjectRouter {
                     self.push(Message { subject: &timer.subject, reply: "", ..result.view() });
                 }
             }
+
             let missed = now().saturating_sub(due).as_millis() / u128::from(every_ms);
             due += period.saturating_mul(u32::try_from(missed + 1).unwrap_or(u32::MAX));
         }
@@ -216,14 +226,13 @@ impl SubjectRouter {
     async fn compute(&self, timer: &Timer) -> Owned {
         let failure =
             |code, text| Owned { headers: headers::error(code, text).into(), ..Owned::default() };
-        let (subject, ticking, (sender, answer)) =
-            (&*timer.subject, Ticking(self, self.next_id()), oneshot::channel());
+        let subject = &*timer.subject;
+        let ticking = Ticking(self, self.next_id());
+        let (sender, answer) = oneshot::channel();
         let worker = {
             let table = self.table.read();
             let mut members = table.router.select(subject).members(None, None, self.turn());
-            members
-                .find(|it| self.may_serve(it, subject, ("", true)))
-                .map(|it| it.client(self.here))
+            members.find(|it| self.may_serve(it, subject, "", true)).map(|it| it.client(self.here))
         };
         let reply = format!("{RESULTS}{}.{TICK}.{}", self.here, ticking.1);
         let headers = Block::default().with(headers::SERVICE, &*timer.pattern).finish();
@@ -235,6 +244,7 @@ impl SubjectRouter {
                 &mut Round::default(),
             )
         });
+
         match if is_sent { timeout(CALL_TIME_MAX, answer).await } else { Some(Ok(None)) } {
             Some(Ok(Some(answer))) => {
                 Owned { headers: headers::of_answer(&answer.headers).into(), ..answer }
@@ -246,7 +256,8 @@ impl SubjectRouter {
     }
 
     fn push(&self, message: Message<'_>) {
-        let (mut round, table) = (Round::default(), self.table.read());
+        let mut round = Round::default();
+        let table = self.table.read();
         self.push_here(&table, message, false, &mut round);
         let mut nodes =
             Vec::from_iter(table.router.select(message.subject).plain().filter_map(Member::remote));

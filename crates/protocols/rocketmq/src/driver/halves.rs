@@ -40,7 +40,8 @@ pub(crate) struct Checks {
 }
 
 pub(crate) async fn run(checks: Arc<Checks>) {
-    let (mut tasks, mut busy) = (JoinSet::new(), HashMap::<_, AbortHandle>::new());
+    let mut tasks = JoinSet::new();
+    let mut busy = HashMap::<_, AbortHandle>::new();
     loop {
         sleep(PERIOD.min(Duration::from_millis(
             checks.node.config().rocketmq.check_interval_ms.unsigned_abs(),
@@ -48,6 +49,7 @@ pub(crate) async fn run(checks: Arc<Checks>) {
         .await;
         while tasks.try_join_next().is_some() {}
         busy.retain(|_, task| !task.is_finished());
+
         for partition in checks.delays.partitions_to_check() {
             if tasks.len() >= PARTITIONS_AT_ONCE {
                 tasks.join_next().await;
@@ -70,6 +72,7 @@ impl Checks {
             if due.is_empty() {
                 return Ok(());
             }
+
             let counts =
                 join_all(due.iter().map(|(half, checks)| self.check(&partition, half, *checks)))
                     .await;
@@ -82,12 +85,13 @@ impl Checks {
 
     /// Returns whether a check counts.
     async fn check(&self, partition: &Arc<Partition>, half: &Entry, checks: i16) -> bool {
-        let (topic, number) = (&partition.id().topic, partition.id().index);
+        let topic = &partition.id().topic;
+        let number = partition.id().index;
         let id = text(&half.record(), ID_HEADER).unwrap_or_default();
         let event = |what| Event::new(what, id, (topic, number), half.offset.0);
         if checks >= CHECKS_MAX {
             let to = self.node.config().dead_letter_topic_of(&format!("{UNRESOLVED}{topic}"));
-            match self.delays.set_half_aside(partition, (half, checks), &to).await {
+            match self.delays.set_half_aside(partition, half, checks, &to).await {
                 Ok(()) => {
                     tracing::warn!(%topic, id, to, "no producer resolved a transaction; its message is set aside");
                     self.driver.trace.record(&event("set aside"));
@@ -99,10 +103,12 @@ impl Checks {
             }
             return false;
         }
+
         let mut nodes: Vec<_> =
             self.node.image().brokers().filter(|it| !it.fenced).map(|it| it.id).collect();
         let first = self.node.env.random.next_u64() as usize % nodes.len().max(1);
         nodes.rotate_left(first);
+
         // Producers without a checker ignore the question, and those with one may be stuck. So both get turns.
         for only_proven in [checks % 2 == 0, false] {
             for &node in &nodes {

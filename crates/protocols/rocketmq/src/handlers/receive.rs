@@ -66,8 +66,8 @@ pub(super) fn batch_size(asked: i32) -> Result<usize> {
 
 impl<'a> Receiving<'a> {
     async fn new(call: &'a Call, request: &'a ReceiveRequest) -> Result<Receiving<'a>> {
-        let (group, topic) =
-            (call.group(&request.group)?, call.topic(&request.queue.topic, Action::Read)?);
+        let group = call.group(&request.group)?;
+        let topic = call.topic(&request.queue.topic, Action::Read)?;
         let settings = call.shared.gateway.group_settings(&group);
         let invisible_for = if request.auto_renew {
             settings.leases.record_lock_duration
@@ -80,6 +80,7 @@ impl<'a> Receiving<'a> {
         )?;
         Code::BadRequest
             .unless(request.attempt_id.len() <= ID_BYTES_MAX, "the attempt id is too long")?;
+
         let filter = request.filter.checked()?;
         let count = batch_size(request.batch_size)?;
         Ok(Receiving {
@@ -110,12 +111,13 @@ impl<'a> Receiving<'a> {
     fn earlier_attempt(&self) -> Result<Option<Attempt>> {
         let session = self.call.session()?;
         let session = &mut *session.lock();
-        let read = self.call.read(session, (&self.group, &self.topic))?;
+        let read = self.call.read(session, &self.group, &self.topic)?;
         let text = Some(self.filter.expression.trim()).filter(|it| *it != "*").unwrap_or_default();
         let text = &text[..text.floor_char_boundary(ID_BYTES_MAX)];
         if read.filter.as_deref() != Some(text) {
             read.filter = Some(text.into());
         }
+
         let attempt = read.attempt.as_ref().filter(|it| it.id == self.request.attempt_id).cloned();
         // If the repetition fails, nobody has these messages, and their leases must end.
         Ok(attempt.inspect(|it| session.renewed.retain(|receipt, _| receipt.token != it.token)))
@@ -124,16 +126,17 @@ impl<'a> Receiving<'a> {
     async fn poll(&self) -> Result<Found> {
         let shared = &self.call.shared;
         let wait = self.request.long_poll.as_ref().map_or(LONG_POLL_MAX, Time::duration);
-        let (until, mut has_waited) =
-            (shared.now() + wait.min(LONG_POLL_MAX).min(self.call.time_left()), false);
-        let (mut lite_topics, mut room) =
-            (self.lite_topics.clone(), self.call.agent.room(&self.topic));
+        let until = shared.now() + wait.min(LONG_POLL_MAX).min(self.call.time_left());
+        let mut has_waited = false;
+        let mut lite_topics = self.lite_topics.clone();
+        let mut room = self.call.agent.room(&self.topic);
         loop {
             let sources = self
                 .sources(lite_topics.as_mut().map(|it| it.borrow_and_update().clone()).as_ref())?;
             if let Some(found) = self.lease(&sources, &mut room).await? {
                 return Ok(Some(found));
             }
+
             room.count(0);
             if room.is_refused() {
                 match timeout(until.saturating_sub(shared.now()), room.turn()).await {
@@ -141,12 +144,15 @@ impl<'a> Receiving<'a> {
                     None => return Ok(None),
                 }
             }
+
             if std::mem::replace(&mut has_waited, true) {
                 sleep(PAUSE).await;
             }
+
             let waits =
                 sources.into_iter().map(|(node, source)| self.call.agent.wait(node, source));
             let mut waits: FuturesUnordered<_> = waits.collect();
+
             // A leader that fails is asked again after a while.
             let any = async {
                 while let Some(outcome) = waits.next().await {
@@ -156,6 +162,7 @@ impl<'a> Receiving<'a> {
                 }
                 sleep(PATIENCE / 10).await;
             };
+
             let resubscribed =
                 OptionFuture::from(lite_topics.as_mut().map(watch::Receiver::changed));
             tokio::select! {
@@ -170,13 +177,14 @@ impl<'a> Receiving<'a> {
 
     /// The partitions by their leaders, in the order in which they are read.
     fn sources(&self, lite_topics: Option<&LiteTopics>) -> Result<Vec<(NodeId, Source)>> {
-        let (topic, by_priority) =
-            (self.call.shared.topic(&self.topic)?, self.order == ConsumeOrder::Priority);
+        let topic = self.call.shared.topic(&self.topic)?;
+        let by_priority = self.order == ConsumeOrder::Priority;
         let mut numbers: Vec<i32> = (0..).take(topic.partitions.len()).collect();
         match by_priority {
             true => numbers.reverse(),
             false => numbers.rotate_left(self.call.shared.dice.below(topic.partitions.len())),
         }
+
         let mut sources: Vec<(NodeId, Source)> = Vec::new();
         for number in numbers {
             let Some(leader) = topic.partition(number).and_then(|it| it.leader) else { continue };
@@ -198,7 +206,8 @@ impl<'a> Receiving<'a> {
     }
 
     async fn lease(&self, sources: &[(NodeId, Source)], room: &mut Room) -> Result<Found> {
-        let (shared, mut outcome) = (&self.call.shared, Ok(None));
+        let shared = &self.call.shared;
+        let mut outcome = Ok(None);
         for (node, source) in sources {
             // Positive, and with room to grow.
             let token = 1 + (shared.gateway.env().random.next_u64() >> 2).cast_signed();
@@ -212,6 +221,7 @@ impl<'a> Receiving<'a> {
                 count: self.count,
                 filter: self.filter.clone(),
             };
+
             match timeout(PATIENCE, self.call.agent.lease(*node, source.clone(), terms, room)).await
             {
                 Some(Ok(Response { is_early: true, .. })) => break,
@@ -234,9 +244,11 @@ impl<'a> Receiving<'a> {
 
     fn answer(&self, attempt: Attempt, messages: &[Stored]) -> Result<Vec<ReceiveResponse>> {
         let Receiving { call, request, group, topic, .. } = self;
-        let (session, now) = (call.session()?, call.shared.now());
+        let session = call.session()?;
+        let now = call.shared.now();
         let mut frames =
             vec![ReceiveResponse { status: Some(Status::ok()), ..ReceiveResponse::default() }];
+
         for stored in messages {
             let Stored { partition, offset, count, .. } = *stored;
             let key = |_| stored.entry().record().key.map(|it| String::from_utf8_lossy(it).into());
@@ -247,6 +259,7 @@ impl<'a> Receiving<'a> {
                 token: attempt.token,
                 pushes: if request.auto_renew { count } else { 0 },
             };
+
             // Without room, the consumer has only the time of the first lease.
             if request.auto_renew
                 && let Ok(_item) = call.items(1)
@@ -261,16 +274,19 @@ impl<'a> Receiving<'a> {
                 };
                 session.lock().renewed.insert(receipt.clone(), renewed);
             }
+
             let mut message =
-                to_message(stored, (topic, &request.queue.topic), self.order == ConsumeOrder::Fifo);
+                to_message(stored, topic, &request.queue.topic, self.order == ConsumeOrder::Fifo);
             message.system.receipt_handle = Some(receipt.to_string());
             message.system.lite_topic = receipt.lite_topic.or(message.system.lite_topic);
             message.system.invisible_for = Some(self.invisible_for.into());
+
             let event =
                 Event::new("delivered", &message.system.message_id, (topic, partition), offset);
             call.agent.record(&Event { group: Some(group), attempt: Some(count), ..event });
             frames.push(ReceiveResponse { message: Some(message), ..ReceiveResponse::default() });
         }
+
         frames.push(ReceiveResponse {
             delivered_at: Some(Time::from_ms(call.shared.wall_ms())),
             ..ReceiveResponse::default()

@@ -29,6 +29,7 @@ pub(crate) async fn acknowledge(call: &Call, request: AckRequest) -> Result<(Sta
         request.entries.len() <= BATCH_MAX,
         format_args!("a request can acknowledge {BATCH_MAX} messages"),
     )?;
+
     let settling = &Settling::new(call, &request.group, &request.topic)?;
     let one = |AckTarget { message_id, receipt_handle }| async move {
         let outcome = settling.apply(&receipt_handle, &message_id, Disposition::Accept).await;
@@ -56,14 +57,13 @@ pub(crate) async fn change_invisibility(
 }
 
 async fn hold(call: &Call, request: &InvisibilityRequest) -> Result<Receipt> {
-    let (settling, old) = (
-        Settling::new(call, &request.group, &request.topic)?,
-        Receipt::parse(&request.receipt_handle)?,
-    );
-    let (asked, settings) =
-        (request.invisible_for.duration(), call.shared.gateway.group_settings(&settling.group));
+    let settling = Settling::new(call, &request.group, &request.topic)?;
+    let old = Receipt::parse(&request.receipt_handle)?;
+    let asked = request.invisible_for.duration();
+    let settings = call.shared.gateway.group_settings(&settling.group);
     Code::BadInvisibleTime
         .unless(asked <= INVISIBLE_MAX, "the longest invisible duration is 12 hours")?;
+
     // A push consumer makes this call only after a failure. Some misread the policy, and ask for no delay.
     let disposition = match old.pushes {
         _ if request.suspends => Disposition::Suspend(asked),
@@ -93,18 +93,22 @@ impl<'a> Settling<'a> {
     }
 
     async fn apply(&self, handle: &str, message_id: &str, disposition: Disposition) -> Result<()> {
-        let (Settling { call, group, topic }, receipt) = (self, Receipt::parse(handle)?);
+        let Settling { call, group, topic } = self;
+        let receipt = Receipt::parse(handle)?;
         let Receipt { partition, offset, token, pushes, .. } = receipt;
+
         // Also if the task fails: the client may not try again.
         if pushes > 0
             && let Ok(session) = call.session()
         {
             session.lock().renewed.remove(&receipt);
         }
+
         let place = (topic.clone(), partition);
         call.agent
             .settle((receipt.queue(group), place), (offset, token), disposition, call.time_left())
             .await?;
+
         let event = match disposition {
             Disposition::Accept => "acknowledged",
             Disposition::Reject => "rejected",
@@ -112,6 +116,7 @@ impl<'a> Settling<'a> {
                 "postponed"
             }
         };
+
         call.agent.record(&Event {
             group: Some(group),
             ..Event::new(event, message_id, (topic, partition), offset)

@@ -13,10 +13,12 @@ use crate::driver::rpc::{Ask, Bounds, Told};
 impl RocketAgent {
     /// Reads messages, and changes nothing. `within` is the time beside the pull's own wait.
     pub async fn pull_queue(&self, pull: Pull, within: Duration) -> Result<Pulled> {
-        let (place, wait) = (pull.place.clone(), pull.wait);
+        let place = pull.place.clone();
+        let wait = pull.wait;
         let resource =
             place.0.strip_prefix(RETRY_PREFIX).map_or(Resource::topic(&place.0), Resource::group);
         self.require(Action::Read, resource)?;
+
         let within = self.throttle(QuotaKind::Fetch, within).await?;
         let read = || async {
             match self.ask_leader(&place, Ask::Pull(pull.clone()), within + wait).await? {
@@ -24,15 +26,18 @@ impl RocketAgent {
                 _ => Err(incomplete()),
             }
         };
+
         let mut pulled =
             gateway::stored::within(self.room(&place.0), |it: &mut Pulled| &mut it.messages, read)
                 .await?;
+
         // The rules may have changed during the wait.
         self.require(Action::Read, resource)?;
         if place.0.starts_with(RETRY_PREFIX) {
             self.require_not_denied(Action::Read, &place.0)?;
             self.stop_at_forbidden(&mut pulled)?;
         }
+
         self.charge(QuotaKind::Fetch, pulled.messages.iter().map(|it| it.record.len()).sum());
         Ok(pulled)
     }
@@ -47,6 +52,7 @@ impl RocketAgent {
                 retry.place.0,
             ))
         });
+
         let Some((index, offset, topic)) = forbidden else { return Ok(()) };
         if index == 0 {
             self.require(Action::Read, Resource::topic(&topic)).map_err(|it| {
@@ -56,6 +62,7 @@ impl RocketAgent {
                 ))
             })?;
         }
+
         pulled.messages.truncate(index);
         pulled.next = offset;
         Ok(())
@@ -78,7 +85,8 @@ impl RocketAgent {
 
     async fn ask_leader(&self, place: &Place, ask: Ask, within: Duration) -> Result<Told> {
         self.require_upgrade()?;
-        let (router, task) = (&self.driver.remote.router, ask);
+        let router = &self.driver.remote.router;
+        let task = ask;
         router.at_leader(place, &task, router.within(within)).await
     }
 }

@@ -67,7 +67,8 @@ impl Work {
     }
 
     pub(crate) fn start(&mut self, call: Call, load: Load) {
-        let (client, head) = (call.client.clone(), call.request.head);
+        let client = call.client.clone();
+        let head = call.request.head;
         if let Err(refusal) = call
             .agent
             .require_upgrade()
@@ -127,11 +128,13 @@ impl Work {
         call.request.body = bytes::Bytes::new();
         load.set(message.batch.len() + size_of::<Call>());
         self.unpacked.fetch_add(message.batch.len(), Relaxed);
+
         let weight = Weight(self.unpacked.clone(), message.batch.len(), load);
         if !matches!(message.kind, Kind::Half { .. } | Kind::Retry) {
             self.lanes.push(call, message, weight);
             return Ok(());
         }
+
         self.others.push(Box::pin(async move {
             let outcome = match message.kind {
                 Kind::Half { check_after_ms } => {

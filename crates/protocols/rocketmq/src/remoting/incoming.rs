@@ -133,11 +133,13 @@ impl Incoming {
     }
 
     async fn create_topic(&self, call: &Call) -> Result<Arc<TopicImage>> {
-        let (gateway, name): (_, &str) = (call.gateway(), &self.topic.name);
+        let gateway = call.gateway();
+        let name: &str = &self.topic.name;
         Code::NoTopic.unless(
             gateway.config().auto_create_topics_enable,
             format_args!("there is no topic {name}"),
         )?;
+
         let queues = Field::DEFAULT_QUEUES.number(call)?.unwrap_or(4).clamp(1, DEFAULT_QUEUES_MAX);
         let created = match Field::TOPIC.text(call).starts_with(DEAD_LETTER_PREFIX) {
             true => call.agent.create_dead_letter_topic(name).await,
@@ -153,12 +155,15 @@ impl Incoming {
 
 pub(crate) fn read(call: &Call) -> Result<Incoming> {
     let topic = call.topic(Field::TOPIC.text(call), Action::Write)?;
-    let (system_flag, now) =
-        (Field::SYSTEM_FLAG.number(call)?.unwrap_or(0), call.gateway().env().clock.wall_ms());
+    let system_flag = Field::SYSTEM_FLAG.number(call)?.unwrap_or(0);
+    let now = call.gateway().env().clock.wall_ms();
     let body = wire::unpack(&call.request.body, system_flag, BODY_BYTES_MAX);
     let body = body
         .ok_or_else(|| Code::Illegal.at_limit("the body has over 4 MiB, or cannot be unpacked"))?;
-    let (mut batch, mut count, mut kind) = (BatchBuilder::new(Codec::None), 0, Kind::Normal);
+
+    let mut batch = BatchBuilder::new(Codec::None);
+    let mut count = 0;
+    let mut kind = Kind::Normal;
     if call.request.code == 320 || Field::IS_BATCH.text(call) == "true" {
         let mut rest = &*body;
         while !rest.is_empty() || count == 0 {
@@ -185,6 +190,7 @@ pub(crate) fn read(call: &Call) -> Result<Incoming> {
             (1, if topic.is_retry { Kind::Retry } else { kind_of(call, &draft.properties, now)? });
         push(&mut batch, call, &draft, kind)?;
     }
+
     let batch = batch.build().map_err(|error| Code::Illegal.because(error))?;
     Ok(Incoming { topic, queue: Field::QUEUE.number(call)?.unwrap_or(0), batch, count, kind })
 }
@@ -208,7 +214,9 @@ fn kind_of(call: &Call, properties: &str, now: i64) -> Result<Kind> {
         "TIMER_DELIVER_MS",
         "CHECK_IMMUNITY_TIME_IN_SECONDS",
     ];
-    let (mut numbers, mut is_half) = ([None::<i64>; 5], false);
+
+    let mut numbers = [None::<i64>; 5];
+    let mut is_half = false;
     for (name, value) in wire::properties(properties) {
         is_half |= name == "TRAN_MSG" && value.eq_ignore_ascii_case("true");
         if let Some((_, number)) = NUMBERS.iter().zip(&mut numbers).find(|it| *it.0 == name) {
@@ -217,6 +225,7 @@ fn kind_of(call: &Call, properties: &str, now: i64) -> Result<Kind> {
             })?);
         }
     }
+
     let [level, seconds, ms, at, check_seconds] = numbers;
     let delay = level
         .filter(|it| *it > 0)
@@ -231,6 +240,7 @@ fn kind_of(call: &Call, properties: &str, now: i64) -> Result<Kind> {
     if !is_half {
         return Ok(due.filter(|it| *it > now).map_or(Kind::Normal, Kind::Delayed));
     }
+
     // Apache ignores a delay level in a transaction, and its older clients rely on that.
     Code::Illegal.unless(
         level.is_some() || due.is_none_or(|it| it <= now),
@@ -243,8 +253,9 @@ fn kind_of(call: &Call, properties: &str, now: i64) -> Result<Kind> {
 
 fn push(batch: &mut BatchBuilder, call: &Call, draft: &Draft<'_>, kind: Kind) -> Result<()> {
     Code::Illegal.unless(!draft.body.is_empty(), "the body is empty")?;
-    let (mut headers, mut key, mut has_id) =
-        (Vec::<(&str, Cow<'_, str>)>::with_capacity(12), None, false);
+    let mut headers = Vec::<(&str, Cow<'_, str>)>::with_capacity(12);
+    let mut key = None;
+    let mut has_id = false;
     let mut kept = Vec::new();
     for (name, value) in wire::properties(&draft.properties) {
         match name {
@@ -276,6 +287,7 @@ fn push(batch: &mut BatchBuilder, call: &Call, draft: &Draft<'_>, kind: Kind) ->
             }
         }
     }
+
     // A consumer adds properties to a message that it sends back.
     let (bytes_max, count_max) = match kind {
         Kind::Retry => (2 * SENT_PROPERTY_BYTES_MAX, 2 * PROPERTIES_MAX),
@@ -285,11 +297,13 @@ fn push(batch: &mut BatchBuilder, call: &Call, draft: &Draft<'_>, kind: Kind) ->
         draft.properties.len() <= bytes_max && headers.len() <= count_max,
         format_args!("a message can have {PROPERTIES_MAX} properties and keys, with {SENT_PROPERTY_BYTES_MAX} bytes in all"),
     )?;
+
     // A property can come several times, and the last one counts.
     kept.reverse();
     kept.sort_by_key(|it| it.0);
     kept.dedup_by_key(|it| it.0);
     headers.append(&mut kept);
+
     let born = Some(Field::BORN.text(call)).filter(|it| it.parse::<i64>().is_ok());
     headers.extend(born.map(|it| (BORN_HEADER, it.into())));
     headers.push((HOST_HEADER, call.client.host.as_str().into()));
@@ -307,6 +321,7 @@ fn push(batch: &mut BatchBuilder, call: &Call, draft: &Draft<'_>, kind: Kind) ->
         }
         Kind::Normal | Kind::Retry => {}
     }
+
     let sender =
         call.agent.sender().filter(|_| matches!(kind, Kind::Half { .. } | Kind::Delayed(_)));
     headers.extend(sender.map(|it| (OWNER_HEADER, owner_of(it).into())));

@@ -31,9 +31,11 @@ pub(super) async fn topics(
             }
         }
     }
+
     if found.is_empty() {
         return Err(Failure::usage("the name of the topic is empty"));
     }
+
     found.sort_by(|a, b| a.name.cmp(&b.name));
     found.dedup_by(|a, b| a.name == b.name);
     Ok(found)
@@ -49,6 +51,7 @@ async fn matching(
     })?;
     let mut topics = cluster.topics().await?;
     topics.retain(|topic| !topic.is_internal && whole.is_match(&topic.name));
+
     if topics.is_empty() {
         return Err(Failure::not_found(format!(
             "no topic matches '{given}'; 'walser topic list' lists the existing ones"
@@ -65,7 +68,8 @@ pub(in crate::verbs) fn partitions(
     if let Some(partition) = only
         && let Some(topic) = topics.iter().find(|topic| topic.partition(partition).is_none())
     {
-        let (topic, count) = (topic.name.to_string(), topic.partitions.len());
+        let count = topic.partitions.len();
+        let topic = topic.name.to_string();
         return Err(ClientError::UnknownPartition { topic, partition, count }.into());
     }
     let all = topics.iter().flat_map(|topic| places(topic));

@@ -26,7 +26,8 @@ pub(super) async fn write(
     plan: &mut Plan,
     done: &dyn Fn(u64),
 ) -> Result<(), Failure> {
-    let (disk, building) = (&*env.disk, target.unfinished()?);
+    let disk = &*env.disk;
+    let building = target.unfinished()?;
     let dir = target.open(env, &plan.cluster_id)?;
     for partition in plan.topics.iter().flat_map(|topic| &topic.partitions) {
         let Some(name) = partition.dir.file_name() else { continue };
@@ -40,6 +41,7 @@ pub(super) async fn write(
         }
         done(partition.bytes);
     }
+
     disk.sync_all(&building)?;
     for topic in &plan.topics {
         open_all(&dir, topic, done)?;
@@ -68,6 +70,7 @@ fn fill(disk: &dyn Disk, dir: &Path, gap: &Gap) -> Result<(), Failure> {
             base_sequence: -1,
             record_count: 0,
         };
+
         // Fills in length and checksum.
         let batch = recompress_section(&Batch { header, bytes: &[] }, Codec::None, None, &[])
             .map_err(|error| Failure::failed(error.to_string()))?;
@@ -86,6 +89,7 @@ fn open_all(dir: &LogDir, topic: &Topic, done: &dyn Fn(u64)) -> Result<(), Failu
             .adopt_log(&topic.name, number, topic.id, topic.resolved.log.clone(), range)
             .map_err(|error| failed(&error))?;
         log.scrub(&FullSpeed).map_err(|error| failed(&error))?;
+
         if let Some(damage) = log.damages().first() {
             return Err(Failure::failed(format!(
                 "the copy of {} is damaged from offset {} on: {}; nothing was imported",
@@ -94,6 +98,7 @@ fn open_all(dir: &LogDir, topic: &Topic, done: &dyn Fn(u64)) -> Result<(), Failu
                 damage.what
             )));
         }
+
         if log.log_end() != partition.log_end {
             return Err(Failure::failed(format!(
                 "the copy of {} ends at offset {} and not at {}; nothing was imported",
@@ -102,6 +107,7 @@ fn open_all(dir: &LogDir, topic: &Topic, done: &dyn Fn(u64)) -> Result<(), Failu
                 partition.log_end
             )));
         }
+
         log.close().map_err(|error| failed(&error))?;
         done(partition.bytes);
     }
@@ -127,6 +133,7 @@ fn operations(node: NodeId, plan: &Plan) -> Vec<Operation> {
             next_producer_id: plan.next_producer_id,
         }
     };
+
     let settings = (!plan.broker_configs.is_empty()).then(|| {
         let change = ConfigChange::Replace(plan.broker_configs.clone());
         let alterations =

@@ -36,11 +36,15 @@ pub(super) async fn search(
         is_backward: false,
         is_uncommitted: false,
     }));
-    let (node, wanted) = (Node::reach(remote).await.ok()?, max.saturating_add(1));
+
+    let node = Node::reach(remote).await.ok()?;
+    let wanted = max.saturating_add(1);
     let sought = Sought::ever(term, wanted.max(PAGE_RECORDS_MIN));
-    let (mut found, mut counts) = (Vec::new(), BTreeMap::<i32, usize>::new());
+    let mut found = Vec::new();
+    let mut counts = BTreeMap::<i32, usize>::new();
     let mut left = PAGED_RECORDS_MAX
         .saturating_add(wanted.max(PAGE_RECORDS_MIN).saturating_mul(stretches.len()));
+
     while !stretches.is_empty() {
         let request = FindRequest { topic: topic.to_string(), sought: sought.clone(), stretches };
         let page = node.administer::<Option<Page>>(request).await.ok()??;
@@ -49,6 +53,7 @@ pub(super) async fn search(
             *counts.entry(record.partition).or_default() += 1;
             found.push(record);
         }
+
         found.sort_by_key(|record| record.timestamp);
         found.truncate(wanted);
         stretches = page.rest;
@@ -59,7 +64,8 @@ pub(super) async fn search(
 
 fn consumed(topic: &Arc<str>, stored: &Stored) -> ConsumedRecord {
     let entry = stored.entry();
-    let (record, shared) = (entry.record(), |part| entry.bytes.slice_ref(part));
+    let record = entry.record();
+    let shared = |part| entry.bytes.slice_ref(part);
     let headers = record.headers.map(|(name, value)| RecordHeader {
         name: String::from_utf8_lossy(name).into_owned(),
         value: value.map(shared),

@@ -49,6 +49,7 @@ pub(super) async fn run(args: &ProduceArgs, file: &Path) -> Result<(u64, u64), F
     };
     let unusable = |error| Failure::failed(format!("cannot use {}: {error}", memory.display()));
     disk.create_dir_all(memory.parent().unwrap_or(&memory)).map_err(unusable)?;
+
     let _lock =
         disk.lock(&memory.with_added_extension("lock")).map_err(|error| match error.kind() {
             ErrorKind::WouldBlock => {
@@ -56,22 +57,28 @@ pub(super) async fn run(args: &ProduceArgs, file: &Path) -> Result<(u64, u64), F
             }
             _ => unusable(error),
         })?;
+
     let unreadable = |error| Failure::failed(format!("cannot read {}: {error}", file.display()));
     let mut saved = load(&*disk, &memory)?;
     if saved.is_none() && !disk.exists(&file) {
         eprintln!("waiting for {} to appear", file.display());
     }
+
     let mut tail = Tail::new(cluster.env(), &file, saved.clone()).map_err(unreadable)?;
     if !args.quiet {
         eprintln!("following {}; its position is in {}", file.display(), memory.display());
     }
-    let (mut records, mut bytes, mut is_stopping) = (0, 0, false);
+
+    let mut records = 0;
+    let mut bytes = 0;
+    let mut is_stopping = false;
     while !is_stopping {
         let lines = tail.read().map_err(unreadable)?;
         let pause = if lines.is_empty() { PAUSE } else { Duration::ZERO };
         bytes += lines.iter().map(|line| line.len() as u64 + 1).sum::<u64>();
         let mut sending = std::pin::pin!(send(args, &encoder, producer, lines));
-        let (patience, mut has_said) = (Deadline::after(PATIENCE), false);
+        let patience = Deadline::after(PATIENCE);
+        let mut has_said = false;
         records += loop {
             tokio::select! {
                 sent = &mut sending => break sent?,
@@ -83,12 +90,14 @@ pub(super) async fn run(args: &ProduceArgs, file: &Path) -> Result<(u64, u64), F
                 eprintln!("waiting for the cluster to acknowledge records");
             }
         };
+
         let position = tail.position();
         if saved.as_ref() != Some(&position) {
             let json = serde_json::to_vec(&position).map_err(std::io::Error::from)?;
             disk.replace(&memory, &json).map_err(unusable)?;
             saved = Some(position);
         }
+
         is_stopping = tokio::select! {
             biased;
             () = signals.asked() => true,
@@ -103,8 +112,10 @@ async fn wait_for_both(
     args: &ProduceArgs,
     file: &Path,
 ) -> Result<(PathBuf, Cluster, Encoder), Failure> {
-    let (file, mut said) = (std::path::absolute(file)?, Vec::new());
-    let (folder, name) = (file.parent().unwrap_or(&file), file.file_name().unwrap_or_default());
+    let file = std::path::absolute(file)?;
+    let mut said = Vec::new();
+    let folder = file.parent().unwrap_or(&file);
+    let name = file.file_name().unwrap_or_default();
     loop {
         let attempt = async {
             let folder = folder.canonicalize().map_err(|error| {
@@ -141,15 +152,18 @@ async fn send(
     let leave_out = |why: &str| eprintln!("left out a line: {}", harmless(why));
     let records = lines.into_iter().map(|line| super::sending::record(args, encoder, line));
     let records = records.filter_map(|it| it.map_err(|why| leave_out(&why)).ok()).collect();
-    let (mut count, mut parts) = (0, Vec::<Vec<NewRecord>>::from([records]));
+    let mut count = 0;
+    let mut parts = Vec::<Vec<NewRecord>>::from([records]);
     while let Some(part) = parts.pop() {
         let mut deliveries = Vec::with_capacity(part.len());
         for record in &part {
             deliveries.push(producer.send(record.clone()).await);
         }
+
         // Each delivery has its own outcome.
         let _ = producer.flush().await;
-        let (is_alone, mut refused) = (part.len() == 1, Vec::new());
+        let is_alone = part.len() == 1;
+        let mut refused = Vec::new();
         for (record, delivery) in part.into_iter().zip(deliveries) {
             match async { delivery?.wait().await }.await {
                 Ok(_) => count += 1,
@@ -158,6 +172,7 @@ async fn send(
                 Err(_) => refused.push(record),
             }
         }
+
         // A refusal hits a whole batch. Halving finds the line that caused it.
         let second = refused.split_off(refused.len() / 2);
         parts.extend([second, refused].into_iter().filter(|it| !it.is_empty()));

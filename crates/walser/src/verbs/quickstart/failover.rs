@@ -33,7 +33,8 @@ pub(super) async fn run(args: &QuickstartArgs) -> Result<(), Failure> {
     let mut nodes = Nodes::new(&env, args).await?;
     let shown = async {
         nodes.start_all().await?;
-        let (count, data) = (nodes.count(), nodes.data_dir.display());
+        let count = nodes.count();
+        let data = nodes.data_dir.display();
         output::print(&format!(
             "{count} brokers are ready: {}\ntheir data and logs are in {data}\n",
             nodes.addresses()
@@ -41,13 +42,15 @@ pub(super) async fn run(args: &QuickstartArgs) -> Result<(), Failure> {
         output::print(crate::verbs::start::BUILD_NOTICE)?;
         demonstrate(&env, &mut nodes).await
     };
+
     tokio::select! {
         done = shown => done?,
         () = signals.asked() => return nodes.stop_all().await,
     }
     if !args.exit {
         output::print(&nodes.examples())?;
-        let (walser, addresses) = (output::program(), nodes.addresses());
+        let walser = output::program();
+        let addresses = nodes.addresses();
         output::print(&format!(
             "\nThe brokers keep serving; Ctrl-C stops them. In another terminal:\n\
              \x20 {walser} cluster status --bootstrap-server {addresses}\n\
@@ -76,8 +79,10 @@ async fn demonstrate(env: &Env, nodes: &mut Nodes) -> Result<(), Failure> {
     let producer = Producer::new(&cluster, ProducerOptions::default());
     let clock = &env.clock;
     let mark = format!("{:x}", u128::from_be_bytes(env.random.id()));
-    let (began, mut last) = (clock.monotonic(), clock.monotonic());
-    let (mut longest, mut killed_at) = (Duration::ZERO, None);
+    let began = clock.monotonic();
+    let mut last = clock.monotonic();
+    let mut longest = Duration::ZERO;
+    let mut killed_at = None;
     let mut sent: u64 = 0;
     while clock.monotonic() - began < BEFORE + AFTER {
         if killed_at.is_none() && clock.monotonic() - began > BEFORE {
@@ -85,12 +90,14 @@ async fn demonstrate(env: &Env, nodes: &mut Nodes) -> Result<(), Failure> {
             killed_at = Some(sent);
             output::print(&format!("killed node {leader} after {} records\n", thousands(sent)))?;
         }
+
         // One at a time, so that every pause shows.
         let record = NewRecord::new(TOPIC, Bytes::from(format!("{mark} {sent}")));
         let delivery = producer.send(record).await?;
         producer.flush().await?;
         delivery.wait().await?;
         sent += 1;
+
         let now = clock.monotonic();
         if killed_at.is_some() {
             longest = longest.max(now - last);
@@ -129,6 +136,7 @@ async fn in_sync(env: &Env, admin: &Admin, nodes: usize) -> Result<(i32, usize),
         {
             return Ok((leader, partition.isr.len()));
         }
+
         if env.clock.monotonic() > deadline {
             topic?;
             return Err(Failure::failed(format!(

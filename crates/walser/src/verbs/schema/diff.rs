@@ -32,15 +32,17 @@ struct Side {
 }
 
 pub(super) async fn run(args: &DiffArgs) -> Result<(), Failure> {
-    let (server, subject) = (&open(&args.target)?, &args.subject);
+    let server = &open(&args.target)?;
+    let subject = &args.subject;
     let stored = async |Version { version, definition: it, .. }: Version| {
         let name = format!("{subject}:{version}");
-        side(server, args, name, (it.schema_type, &it.schema), &it.references).await
+        side(server, args, name, it.schema_type, &it.schema, &it.references).await
     };
     let (old, new) = if let Some(path) = &args.file {
         let it = file::submission(server, path, &args.how).await?;
-        let (name, format) = (path.display().to_string(), it.schema_type.parse()?);
-        let new = side(server, args, name, (format, &it.schema), &it.references).await?;
+        let name = path.display().to_string();
+        let format = it.schema_type.parse()?;
+        let new = side(server, args, name, format, &it.schema, &it.references).await?;
         (version(server, subject, args.old).await?, new)
     } else {
         let new = version(server, subject, args.new).await?;
@@ -60,7 +62,8 @@ async fn side(
     server: &Server,
     args: &DiffArgs,
     name: String,
-    (format, text): (Format, &str),
+    format: Format,
+    text: &str,
     references: &[Reference],
 ) -> Result<Side, Failure> {
     let name = harmless(&name);
@@ -82,6 +85,7 @@ fn unified(old: &Side, new: &Side) -> String {
     let mut changes = Compact::new(Replace::new(Capture::new()), &before, &after);
     let Ok(()) =
         myers::diff_deadline(&mut changes, &before, 0..before.len(), &after, 0..after.len(), until);
+
     let mut text = String::new();
     for hunk in similar::group_diff_ops(changes.into_inner().into_inner().into_ops(), CONTEXT_LINES)
     {
@@ -110,9 +114,11 @@ fn report(format: OutputFormat, old: &Side, new: &Side) -> Result<(), Failure> {
         verdicts.extend(messages.iter().map(|it| format!("  {}\n", harmless(it))));
         value[way] = json!({"is_compatible": breaks.is_empty(), "messages": messages});
     }
+
     if format == OutputFormat::Json || !output::has_colour(std::io::stdout().is_terminal()) {
         return Ok(output::report(format, &value, &(diff + &verdicts))?);
     }
+
     for line in diff.lines() {
         output::print_in(line.chars().next().and_then(colour), line)?;
     }

@@ -13,7 +13,8 @@ fn prove(dir: &LogDir) {
 fn damage_to_the_last_entry_is_detected_once_it_is_proven() {
     let sim = Sim::new(1);
     let dir = open(&sim);
-    let (one, two) = (topic(&dir, 1), topic(&dir, 2));
+    let one = topic(&dir, 1);
+    let two = topic(&dir, 2);
     for log in [&one, &two] {
         append(log, "synced");
         log.sync().unwrap();
@@ -49,12 +50,14 @@ fn damage_to_a_proof_entry_loses_nothing() {
         append(&log, value);
         log.sync_unjournaled().unwrap();
     }
+
     prove(&dir);
     commit(&log, "b");
     let directory = dir.identity().directory_id;
     crash(&sim, (log, dir));
     flip(&sim.disk, 0);
     assert_eq!(journal_damage(&sim.disk, directory), [(0, (1, 1))]);
+
     let log = opened(&sim);
     assert_eq!((records(&log).len(), damaged(&log)), (3, vec![]));
 }
@@ -66,11 +69,13 @@ fn entries_without_batches_are_proven_too() {
     commit(&log, "a");
     dir.delete_log(&log).unwrap();
     prove(&dir);
+
     let directory = dir.identity().directory_id;
     crash(&sim, (log, dir));
     let copy = sim.disk.duplicate();
     let opened = open(&sim);
     assert!(!opened.is_unrecovered(Uuid::from_u128(1), 0), "the proof revives no partition");
+
     drop(opened);
     flip(&copy, 1);
     assert_eq!(journal_damage(&copy, directory), [(4096, (2, 2))]);
@@ -105,12 +110,14 @@ fn no_proof_entry_is_written_without_a_commit() {
 fn a_busy_journal_still_marks_idle_partitions() {
     let sim = Sim::new(1);
     let dir = open(&sim);
-    let (busy, other) = (topic(&dir, 1), topic(&dir, 2));
+    let busy = topic(&dir, 1);
+    let other = topic(&dir, 2);
     commit(&other, "lost");
     for n in 0..20 {
         commit(&busy, &n.to_string());
         dir.prove().unwrap();
     }
+
     crash(&sim, (busy, other, dir));
     flip(&sim.disk, 0);
     let dir = open(&sim);
@@ -129,6 +136,7 @@ fn appends_that_bypassed_the_journal_are_marked_too() {
         !dir.is_proof_missing(),
         "the first round marks them, although the journal is not idle"
     );
+
     crash(&sim, (log, dir));
     assert!(sim.disk.flip_bit(&segment(), 100, 3));
     let log = opened(&sim);
@@ -175,6 +183,7 @@ fn a_truncated_partition_is_forgotten_only_with_its_new_marks() {
     for n in 0..6 {
         append(&log, &n.to_string());
     }
+
     log.sync().unwrap();
     dir.checkpoint().unwrap();
     let start = journal_start(&sim.disk);
@@ -183,6 +192,7 @@ fn a_truncated_partition_is_forgotten_only_with_its_new_marks() {
     crash(&sim, (log, dir));
     flip(&sim.disk, start - 1);
     assert!(sim.disk.flip_bit(&segment(), 16, 3));
+
     let log = opened(&sim);
     assert_eq!((log.log_end(), damaged(&log)), (Offset(5), vec![(0, 1)]));
 }

@@ -62,6 +62,7 @@ pub fn write(log: &Log, producer: Option<i64>, key: &str, value: Option<&str>) {
         builder = builder.producer(producer, ProducerEpoch(0), sequence);
         builder = if producer.0 >= 10 { builder.transactional() } else { builder };
     }
+
     let time = Timestamp(BEGIN + at * 100 + if at % 7 == 3 { 450 } else { 0 });
     builder.push(time, Some(key.as_bytes()), value.map(str::as_bytes), &[]);
     produce(log, &builder.build().unwrap(), epoch(log)).unwrap();
@@ -73,7 +74,8 @@ fn epoch(log: &Log) -> LeaderEpoch {
 }
 
 fn end(log: &Log, producer: i64, committed: bool) {
-    let (producer_id, epoch) = (ProducerId(producer), ProducerEpoch(0));
+    let producer_id = ProducerId(producer);
+    let epoch = ProducerEpoch(0);
     let end = records::EndTxnMarker { committed, coordinator_epoch: 1 };
     // A marker with the time of the clock would make every segment young.
     let time = Timestamp(BEGIN + log.log_end().0 * 100);
@@ -107,6 +109,7 @@ pub fn written(how: End) -> Sim {
         if round % 3 == 0 {
             write(&events, Some(11), "b", Some("long"));
         }
+
         write(&events, Some(10), "b", Some("short"));
         end(&events, 10, round % 4 == 1);
         write(&events, Some(2), "c", Some("plain"));
@@ -156,7 +159,8 @@ pub fn written(how: End) -> Sim {
     drop((dir, events, table, damaged, older));
     sim.disk.crash(CrashLoss::Nothing);
 
-    let (disk, path) = (sim.env().disk, Path::new(DATA).join("catalogue"));
+    let disk = sim.env().disk;
+    let path = Path::new(DATA).join("catalogue");
     let mut catalogue = Catalogue::decode(&disk.read(&path, u64::MAX).unwrap()).unwrap();
     catalogue.entry((id("older"), 0), "older").epochs = None;
     disk.replace(&path, &catalogue.encode()).unwrap();

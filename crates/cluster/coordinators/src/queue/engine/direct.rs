@@ -45,16 +45,19 @@ impl Queue {
 
     /// Gives a record to a holder, and counts the delivery. Returns false if it is not free.
     pub fn hold(&mut self, offset: Offset, holder: &Holder) -> bool {
-        let (offsets, (head, deliveries)) = (offset..offset.next(), self.head(offset));
+        let offsets = offset..offset.next();
+        let (head, deliveries) = self.head(offset);
         if head != offset || !self.reaches(offset) {
             return false;
         }
+
         if offset < self.end {
             self.open.take(&offsets);
         } else {
             self.open_until(offset);
             self.end = offsets.end;
         }
+
         let phase = Phase::Held { by: holder.clone(), until: Duration::MAX };
         self.open.put(Run { offsets, deliveries: deliveries.saturating_add(1), phase });
         true

@@ -26,16 +26,25 @@ fn step(cluster: &mut Cluster, step: Step) -> (Led, Phase) {
 /// The source is in epoch 700.
 fn mirrored() -> Cluster {
     let mut cluster = Cluster::new(3);
-    let (source, cluster_id, acls) = Default::default();
-    let mirror =
-        Mirror { source, cluster_id, choice: Choice::default(), stage: Stage::Copying, acls };
+    let mirror = Mirror {
+        source: Default::default(),
+        cluster_id: Default::default(),
+        choice: Choice::default(),
+        stage: Stage::Copying,
+        acls: Default::default(),
+    };
+
     let create = MirrorChange::Create(Box::new(mirror), Vec::new());
     assert!(!change(&mut cluster, create.clone()), "an older node would take writes");
     cluster.run(&Operation::Upgrade(Level::MIRRORS));
     assert!(change(&mut cluster, create));
-    let (source_id, settings) = Default::default();
-    let adoption =
-        Adoption { topic: spread("t", 1, 3), source_id, settings, partitions: vec![(5, 700)] };
+
+    let adoption = Adoption {
+        topic: spread("t", 1, 3),
+        source_id: Default::default(),
+        settings: Default::default(),
+        partitions: vec![(5, 700)],
+    };
     assert!(change(&mut cluster, MirrorChange::Adopt(Box::new(adoption))));
     cluster
 }
@@ -60,6 +69,7 @@ fn a_partition_opens_only_after_its_release_and_in_a_new_era() {
         "nobody has asked for it"
     );
     assert!(change(&mut cluster, MirrorChange::Enter(Stage::Promoting)));
+
     let (first, _) = step(&mut cluster, Step::Seal(9, 9, 700));
     assert!(matches!(step(&mut cluster, Step::Open).1, Phase::Sealed(_)));
     step(&mut cluster, Step::Unseal);

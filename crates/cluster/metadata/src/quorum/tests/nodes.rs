@@ -50,8 +50,11 @@ impl TestCluster {
             .build()
             .unwrap();
         let test_dir = &self.dirs[usize::try_from(id).unwrap() - 1];
-        let (env, dir) = (test_dir.env.clone(), test_dir.dir.clone());
-        let (config, join, cut) = (self.config.clone(), join.to_vec(), self.cut.clone());
+        let env = test_dir.env.clone();
+        let dir = test_dir.dir.clone();
+        let config = self.config.clone();
+        let join = join.to_vec();
+        let cut = self.cut.clone();
         let id = NodeId(id);
         let opening = runtime.spawn(async move {
             let mut listener = env.net.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
@@ -62,6 +65,7 @@ impl TestCluster {
                 join,
                 ..config
             };
+
             let quorum = Quorum::open(env, dir, id, config).await.unwrap();
             let serving = Arc::new(OnceLock::new());
             let _ = serving.set(quorum.clone());
@@ -103,6 +107,7 @@ impl TestNode {
             port: port.parse().unwrap(),
             security: Security::Plaintext,
         };
+
         let incarnation = uuid::Builder::from_random_bytes(Env::system().random.id()).into_uuid();
         let operation = Operation::RegisterBroker {
             node: self.id,
@@ -181,10 +186,12 @@ async fn serve(mut stream: Stream, quorum: Arc<OnceLock<Quorum>>, id: NodeId, cu
                     if is_cut(&id) || from.as_ref().is_some_and(is_cut) {
                         std::future::pending::<()>().await;
                     }
+
                     let answered = quorum.get().unwrap().handle(request.request_data).await;
                     if is_cut(&id) {
                         std::future::pending::<()>().await;
                     }
+
                     let response = match answered {
                         Ok(reply) => envelope::EnvelopeResponse {
                             response_data: Some(reply.into()),

@@ -71,10 +71,12 @@ impl Letters {
             self.answering.append(&mut self.asking);
             self.last.extend(self.refused.drain(..).chain(self.waiting.drain(..)));
         }
+
         let is_last = !self.last.is_empty();
         if !is_last {
             self.answering.drain(..).for_each(|it| drop(it.send(Answer::Stored)));
         }
+
         let source = if is_last { &mut self.last } else { &mut self.waiting };
         self.under_way = source.len().min(ATTEMPT_RECORDS_MAX);
         (self.under_way > 0).then(|| (source.drain(..self.under_way).collect(), is_last))
@@ -82,8 +84,8 @@ impl Letters {
 
     /// Forgets all records, also those of the current attempt. The requests to store them get their answers.
     pub(super) fn clear(&mut self) {
-        let (asking, answering) =
-            (std::mem::take(&mut self.asking), std::mem::take(&mut self.answering));
+        let asking = std::mem::take(&mut self.asking);
+        let answering = std::mem::take(&mut self.answering);
         *self = Letters { asking, answering, ..Letters::default() };
     }
 
@@ -98,10 +100,12 @@ impl Letters {
             attempt;
         self.under_way = 0;
         self.has_protected = has_protected || (self.has_protected && self.len() > 0);
+
         // What has held one letter up is over, so the others need not wait for their turns.
         if done.iter().any(|it| it.was_refused) {
             self.waiting.append(&mut self.refused);
         }
+
         self.refused.extend(refused);
         self.waiting.extend(unroutable);
         let source = if is_last { &mut self.last } else { &mut self.waiting };
@@ -120,13 +124,15 @@ mod tests {
     use crate::driver::dead_letters::Cause;
 
     fn dead(offset: i64) -> Dead {
-        let (offset, cause) = (Offset(offset), Cause::Rejected);
+        let offset = Offset(offset);
+        let cause = Cause::Rejected;
         Dead { offset, level: 0, cause, deliveries: 1, owed: Vec::new(), was_refused: false }
     }
 
     #[test]
     fn a_deletion_waits_for_the_letters_before_it_and_for_no_later_one() {
-        let (mut letters, (reply, mut answer)) = (Letters::default(), oneshot::channel());
+        let mut letters = Letters::default();
+        let (reply, mut answer) = oneshot::channel();
         letters.waiting.extend([dead(0), dead(1)]);
         let (left, _) = letters.begin().unwrap();
         letters.store_all(reply);

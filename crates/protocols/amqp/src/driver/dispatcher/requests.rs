@@ -26,6 +26,7 @@ impl Dispatcher {
         {
             self.used_at = now;
         }
+
         match ask {
             Ask::Attach { .. } => {
                 drop(reply.send(self.attach(ask, Origin::default(), StreamReading::default())));
@@ -120,6 +121,7 @@ impl Dispatcher {
                 self.later.push((ask, reply));
                 continue;
             }
+
             let ready = self.ready();
             if let Ask::Update { member, update } = ask {
                 let answer = self.members.find(member).map_or(Answer::Unknown, |it| {
@@ -129,6 +131,7 @@ impl Dispatcher {
                 self.reply(reply, answer, update.syncs);
                 continue;
             }
+
             let held: i64 =
                 self.levels.iter().map(|it| it.progress.with(|it| it.open_counts().1)).sum();
             let hidden = match ask {
@@ -139,12 +142,14 @@ impl Dispatcher {
                 }
                 _ => 0,
             };
+
             let depth = Depth {
                 ready: ready + hidden,
                 bytes: self.backlog.as_ref().map_or(0, |it| it.total().1),
                 unacknowledged: held,
                 consumers: self.members.consumers().map(|it| it.who.clone()).collect(),
             };
+
             let purges = matches!(ask, Ask::Purge);
             if purges
                 && (self.letters.has_protected() || self.queue.rules.dead_letter_exchange.is_none())
@@ -153,6 +158,7 @@ impl Dispatcher {
                     self.levels[level].progress.with(|it| it.finish(offset..offset.next()));
                 }
             }
+
             if purges {
                 let counted = self.backlog.as_ref().filter(|_| self.stall.is_none());
                 let end = counted.map_or_else(|| self.partition.last_stable(), |it| it.end);
@@ -172,11 +178,13 @@ impl Dispatcher {
         if self.members.find(id).is_some() {
             return Answer::Attached;
         }
+
         if !terms.is_passing
             && self.members.consumers().any(|it| it.terms.is_exclusive || terms.is_exclusive)
         {
             return Answer::InUse;
         }
+
         let holder: Holder = id.to_string().into();
         for (level, offsets) in claims.iter().filter_map(|it| self.place_of(it)).collect::<Vec<_>>()
         {
@@ -185,6 +193,7 @@ impl Dispatcher {
             });
             self.backlog.iter_mut().for_each(|it| *it = Backlog::default());
         }
+
         let filter = terms.selector.as_deref().and_then(|it| Selector::parse(it).ok());
         let outboxes = self.routing.remote.replicas.budget.outboxes();
         let member = Member {
@@ -222,7 +231,8 @@ impl Dispatcher {
         &self,
         Tickets { offsets, level, epoch }: &Tickets,
     ) -> Option<(usize, Range<Offset>)> {
-        let (level, offsets) = (usize::from(*level), Offset(offsets.start)..Offset(offsets.end));
+        let level = usize::from(*level);
+        let offsets = Offset(offsets.start)..Offset(offsets.end);
         let was_there = || {
             let written_in = self.earlier_epochs.iter().find(|it| offsets.end <= it.1);
             written_in.is_some_and(|it| it.0 <= Some(LeaderEpoch(*epoch)))
@@ -234,28 +244,33 @@ impl Dispatcher {
     /// Returns how many deliveries the member has got.
     fn update(&mut self, id: u64, update: &Update) -> Option<u64> {
         let member = self.members.find(id)?;
-        let (holder, sent) = (member.holder.clone(), member.sent);
+        let holder = member.holder.clone();
+        let sent = member.sent;
         if update.turn <= std::mem::replace(&mut member.turn, update.turn) {
             return Some(sent);
         }
-        (member.limit, member.heard_at) =
-            (if update.cancels { sent } else { update.limit }, self.asked_at);
+
+        member.limit = if update.cancels { sent } else { update.limit };
+        member.heard_at = self.asked_at;
         member.is_draining = update.drains;
         member.settled += update.settlements.iter().map(|it| it.0.len()).sum::<i64>();
         if update.drains {
             member.room.0.give_up();
         }
+
         member.terms.is_passing |= update.cancels;
         if self.queue.rules.is_stream() {
             // Its node gives back only records that the client has not seen, and then all later ones too.
             let unseen = update.settlements.iter().filter(|it| it.1 == Outcome::Release);
             unseen.for_each(|it| member.go_back(it.0.offsets.start));
         }
+
         for (tickets, outcome) in &update.settlements {
             self.place_of(tickets)
                 .into_iter()
-                .for_each(|(level, offsets)| self.settle(&holder, (level, offsets), *outcome));
+                .for_each(|(level, offsets)| self.settle(&holder, level, offsets, *outcome));
         }
+
         if update.leaves {
             self.members.remove_where(|it| it.id == id);
             // The member has settled all that its client has seen.
@@ -265,17 +280,10 @@ impl Dispatcher {
     }
 
     /// An acknowledgement counts even if another member holds the record by now.
-    fn settle(
-        &mut self,
-        holder: &Holder,
-        (level, offsets): (usize, Range<Offset>),
-        outcome: Outcome,
-    ) {
-        let (has_letters, letter_holder, dead) = (
-            self.queue.rules.dead_letter_exchange.is_some(),
-            &self.letter_holder,
-            &mut self.letters.waiting,
-        );
+    fn settle(&mut self, holder: &Holder, level: usize, offsets: Range<Offset>, outcome: Outcome) {
+        let has_letters = self.queue.rules.dead_letter_exchange.is_some();
+        let letter_holder = &self.letter_holder;
+        let dead = &mut self.letters.waiting;
         let partition = &self.partition;
         let moves_end = self.levels[level].progress.with(|progress| {
             let end = progress.end();
@@ -289,6 +297,7 @@ impl Dispatcher {
                         if !progress.is_held_by(offset, holder) {
                             continue;
                         }
+
                         progress.put_back(holder, offset..offset.next(), false);
                         let deliveries = progress.head(offset).1.saturating_add(1);
                         if has_letters && progress.hold(offset, letter_holder) {
@@ -309,6 +318,7 @@ impl Dispatcher {
             }
             progress.end() > end
         });
+
         self.backlog.iter_mut().filter(|_| moves_end).for_each(|it| *it = Backlog::default());
         match outcome {
             Outcome::Requeue | Outcome::Release => {
@@ -324,7 +334,8 @@ impl Dispatcher {
 
     /// Takes back the records of members whose node is gone or silent.
     pub(super) fn drop_lost_members(&mut self) {
-        let (image, now) = (self.routing.node().image(), self.routing.now());
+        let image = self.routing.node().image();
+        let now = self.routing.now();
         // A node may know of its own registration before this one does.
         let is_gone = |(node, epoch)| {
             image.broker(node).is_none_or(|it| it.epoch > epoch || (it.epoch == epoch && it.fenced))
@@ -332,6 +343,7 @@ impl Dispatcher {
         if self.members.consumers().next().is_some() {
             self.used_at = now;
         }
+
         for holder in self
             .members
             .remove_where(|it| is_gone(it.node) || now > it.heard_at + MEMBER_SILENCE_MAX)

@@ -15,7 +15,7 @@ use gateway::limits::WAITING_DELIVERY_BYTES_MAX;
 use gateway::{Kind, PartitionId, Position, Result, incomplete};
 
 use super::events::Subscription;
-use super::state::{Shared, StreamPosition, Tap};
+use super::state::{Shared, SharedPrefetch, StreamPosition, Tap};
 use crate::driver::rpc::{Answer, Ask, ConsumerView, Origin, StreamReading, StreamStart};
 use crate::limits::TAKE_WAIT;
 use crate::session::connection::HostConnection;
@@ -47,9 +47,11 @@ enum End {
 pub(super) async fn run(
     connection: HostConnection,
     shared: Arc<Shared>,
-    (id, queue): (Subscription, Arc<Queue>),
+    id: Subscription,
+    queue: Arc<Queue>,
 ) {
-    let (mut followers, mut count) = (FuturesUnordered::new(), 0);
+    let mut followers = FuturesUnordered::new();
+    let mut count = 0;
     let number = connection.routing().node().env.random.next_u64();
     loop {
         // A topic can get more partitions.
@@ -79,7 +81,8 @@ pub(super) async fn run(
 
 impl Follower<'_> {
     async fn run(self) {
-        let (mut was_active, mut was_attached) = (false, false);
+        let mut was_active = false;
+        let mut was_attached = false;
         loop {
             let outcome = match self.attach(was_active).await {
                 Ok(member) => {
@@ -126,7 +129,10 @@ impl Follower<'_> {
     }
 
     /// Waits until the tap gives something.
-    async fn until<T>(&self, mut probe: impl FnMut(&mut Tap, u32) -> Option<T>) -> Result<T> {
+    async fn until<T>(
+        &self,
+        mut probe: impl FnMut(&mut Tap, SharedPrefetch) -> Option<T>,
+    ) -> Result<T> {
         poll_fn(|context| match self.shared.lock().tap(self.place.0) {
             Some((tap, shared_prefetch)) => probe(tap, shared_prefetch)
                 .map_or_else(|| tap.wait(self.place.1, context), |it| Poll::Ready(Ok(it))),
@@ -167,13 +173,15 @@ impl Follower<'_> {
 
     async fn attach(&self, was_active: bool) -> Result<u64> {
         let (terms, claims) = self.shared.lock().begin_member(self.place).ok_or_else(incomplete)?;
-        let (caller, owner) = (self.connection.agent().caller(), self.connection.owner());
+        let caller = self.connection.agent().caller();
+        let owner = self.connection.owner();
         let who = ConsumerView {
             tag: terms.tag.clone(),
             user: caller.name().to_owned(),
             address: caller.address().to_string(),
             node: owner.node.0,
         };
+
         let member = self.connection.routing().node().env.random.next_u64();
         let is_settled = terms.is_settled;
         let stream = match self.queue.rules.is_stream() {
@@ -189,6 +197,7 @@ impl Follower<'_> {
             }
             false => None,
         };
+
         let mut attach = Ask::Attach {
             member,
             node: (owner.node, owner.epoch),
@@ -197,6 +206,7 @@ impl Follower<'_> {
             was_active,
             claims,
         };
+
         if self.connection.agent().gateway().image().knows(broker::Level::FRAMES) {
             let prefetch = self.look(Tap::prefetch).flatten();
             let origin = Origin {
@@ -210,6 +220,7 @@ impl Follower<'_> {
                 None => Ask::AttachFrom(Box::new(attach), origin),
             };
         }
+
         let is_attached = matches!(self.ask(attach).await?, Answer::Attached);
         Kind::Denied.unless(
             is_attached,
@@ -220,9 +231,11 @@ impl Follower<'_> {
     }
 
     async fn take(&self, member: u64, was_active: &mut bool) -> Result<End> {
-        let (agent, mut received) = (self.connection.agent(), 0);
-        let (mut room, mut pause, mut patience) =
-            (agent.room(&self.queue.declared.name.local), None::<Timer>, TAKE_WAIT);
+        let agent = self.connection.agent();
+        let mut received = 0;
+        let mut room = agent.room(&self.queue.declared.name.local);
+        let mut pause = None::<Timer>;
+        let mut patience = TAKE_WAIT;
         loop {
             let has_room = |tap: &mut Tap, _| {
                 let is_plentiful = || agent.gateway().budget().deliveries().is_plentiful();
@@ -230,6 +243,7 @@ impl Follower<'_> {
                 (bytes < FREE_BYTES || (bytes < WAITING_DELIVERY_BYTES_MAX && is_plentiful()))
                     .then_some(())
             };
+
             let waiting = async {
                 poll_fn(|context| pause.as_mut().map_or(Poll::Ready(()), |it| it.poll(context)))
                     .await;
@@ -239,22 +253,26 @@ impl Follower<'_> {
                 }
                 self.until(has_room).await
             };
+
             let wants = timeout(std::mem::replace(&mut patience, TAKE_WAIT), waiting)
                 .await
                 .transpose()?
                 .is_some();
+
             // It keeps its place in line, and the line does not wait for the answer.
             let answer = tokio::select! {
                 biased;
                 answer = self.ask(Ask::Take { member, received, wants }) => answer?,
                 never = room.turn().then(|()| std::future::pending()) => never,
             };
+
             // After the wait, during which the rules may have changed.
             if let Err(error) =
                 self.connection.require_on_queue(Action::Read, &self.queue.declared.name.local)
             {
                 self.shared.lock().fail(self.place.0, error);
             }
+
             let Answer::Taken { epoch, mut messages } = answer else {
                 // A member that leaves is forgotten before its last update is answered.
                 return if self.look(Tap::is_leaving) == Some(true) {
@@ -263,13 +281,15 @@ impl Follower<'_> {
                     Ok(End::Forgotten)
                 };
             };
+
             // The dispatcher sends them again until they are confirmed.
             if wants && room.keep(&mut messages, |it| &mut it.record) && !messages.is_empty() {
                 let time =
                     agent.charge(QuotaKind::Fetch, messages.iter().map(|it| it.record.len()).sum());
-                (pause, patience) =
-                    ((!time.is_zero()).then(|| Timer::at(Deadline::after(time))), CONFIRM_WAIT);
-                (received, *was_active) = (received + messages.len() as u64, true);
+                pause = (!time.is_zero()).then(|| Timer::at(Deadline::after(time)));
+                patience = CONFIRM_WAIT;
+                received += messages.len() as u64;
+                *was_active = true;
                 self.shared.lock().arrive(self.place, epoch, messages);
             }
         }
@@ -285,6 +305,7 @@ impl Follower<'_> {
             else {
                 return Ok(End::Forgotten);
             };
+
             self.shared.lock().updated(self.place, sent, ready);
             if leaves {
                 return Ok(End::Left);

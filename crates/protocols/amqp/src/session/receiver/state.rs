@@ -48,8 +48,18 @@ pub(super) struct State {
     /// How often a message that the client has settled was bound to come again.
     pub lost_settlements: usize,
     pub shared_prefetch: u32,
+    /// The lanes were told that the shared prefetch is used up. They must be woken when it has room again.
+    was_prefetch_full: bool,
     channel: Option<Waker>,
     traffic: Arc<HostTraffic>,
+}
+
+/// The prefetch that all consumers of a channel share.
+#[derive(Clone, Copy, Default)]
+pub(super) struct SharedPrefetch {
+    /// Zero means no limit.
+    count: u32,
+    is_full: bool,
 }
 
 /// A message without an acknowledgement that the socket does not have yet.
@@ -141,10 +151,17 @@ impl Replier for Shared {
             let has_room = it.mailbox_bytes < REPLIES_BYTES_MAX;
             Some((*id, has_room.then(|| all.admit_reply(&record, it.mailbox.is_empty()))??))
         });
+
         let Some((id, record)) = found else { return false };
-        let (offset, timestamp, level, failures, is_inherited) = Default::default();
-        let dealt =
-            Dealt { offset, timestamp, level, failures, is_inherited, is_first: true, record };
+        let dealt = Dealt {
+            offset: Default::default(),
+            timestamp: Default::default(),
+            level: Default::default(),
+            failures: Default::default(),
+            is_inherited: Default::default(),
+            is_first: true,
+            record,
+        };
         state.arrive((id, 0), 0, vec![dealt]);
         true
     }
@@ -184,27 +201,24 @@ impl Tap {
     }
 
     pub(super) fn new(queue: Option<Arc<Queue>>, terms: Terms, allowance: Allowance) -> Tap {
-        let (lanes, mailbox, mailbox_bytes, unsettled, unsent, replies) = Default::default();
-        let [is_due, is_announced, is_draining, is_getter, is_stopped, is_stalled, is_parked] =
-            [false; 7];
         Tap {
             queue,
             topic: None,
             terms,
             allowance,
-            lanes,
-            mailbox,
-            mailbox_bytes,
-            unsettled,
-            unsent,
-            is_due,
-            is_announced,
-            is_draining,
-            is_getter,
-            is_stopped,
-            is_stalled,
-            is_parked,
-            replies,
+            lanes: Default::default(),
+            mailbox: Default::default(),
+            mailbox_bytes: Default::default(),
+            unsettled: Default::default(),
+            unsent: Default::default(),
+            is_due: false,
+            is_announced: false,
+            is_draining: false,
+            is_getter: false,
+            is_stopped: false,
+            is_stalled: false,
+            is_parked: false,
+            replies: Default::default(),
             has_missed: false,
         }
     }
@@ -213,8 +227,9 @@ impl Tap {
         // Like those of a browser, its messages are not settled.
         let mut tap =
             Tap::new(None, Terms { is_browser: true, ..Terms::default() }, Allowance::Prefetch(0));
-        (tap.replies, tap.is_announced, tap.lanes) =
-            (Some((token, routing)), true, vec![Lane::default()]);
+        tap.replies = Some((token, routing));
+        tap.is_announced = true;
+        tap.lanes = vec![Lane::default()];
         tap
     }
 
@@ -258,8 +273,9 @@ impl Tap {
     fn ask_anew(&mut self) {
         for lane in &mut self.lanes {
             // The dispatcher may have lowered the limit.
-            (lane.wants_drain, lane.last, lane.limit) =
-                (self.is_draining || self.is_parked, None, u64::MAX);
+            lane.wants_drain = self.is_draining || self.is_parked;
+            lane.last = None;
+            lane.limit = u64::MAX;
         }
         self.wake();
     }
@@ -278,21 +294,23 @@ impl Tap {
     }
 
     /// The update that a lane has to send next.
-    pub(super) fn update(&mut self, lane: usize, shared_prefetch: u32) -> Option<Arc<Update>> {
-        let (leaves, lane) = (self.is_leaving(), &mut self.lanes[lane]);
+    pub(super) fn update(&mut self, lane: usize, shared: SharedPrefetch) -> Option<Arc<Update>> {
+        let leaves = self.is_leaving();
+        let lane = &mut self.lanes[lane];
         let window = DELIVERY_WINDOW.saturating_sub(lane.waiting);
         let room = match self.allowance {
             _ if self.is_parked => 0,
             Allowance::Credit(_) if lane.last.is_some() => 0,
             Allowance::Credit(credit) => credit.saturating_sub(lane.waiting),
+            Allowance::Prefetch(_) if self.terms.is_settled => window,
+            // A message that waited here would be hidden from the consumers of other channels.
+            Allowance::Prefetch(_) if shared.is_full && !self.terms.is_browser => 0,
             Allowance::Prefetch(own) => {
-                let most = [own, shared_prefetch]
-                    .into_iter()
-                    .filter(|it| *it > 0 && !self.terms.is_settled)
-                    .min();
+                let most = [own, shared.count].into_iter().filter(|it| *it > 0).min();
                 most.map_or(window, |it| it.saturating_sub(lane.waiting + lane.unsettled))
             }
         };
+
         let limit = lane.received + u64::from(room.min(window));
         let cancels = self.is_stopped && !lane.has_cancelled;
         let moves_limit = !self.is_stopped && limit != lane.limit && lane.last.is_none();
@@ -304,9 +322,11 @@ impl Tap {
                 || lane.wants_sync
                 || !lane.settlements.is_empty())
         {
-            (lane.turn, lane.limit, lane.has_cancelled) = (lane.turn + 1, limit, self.is_stopped);
-            let (drains, syncs) =
-                (std::mem::take(&mut lane.wants_drain), std::mem::take(&mut lane.wants_sync));
+            lane.turn += 1;
+            lane.limit = limit;
+            lane.has_cancelled = self.is_stopped;
+            let drains = std::mem::take(&mut lane.wants_drain);
+            let syncs = std::mem::take(&mut lane.wants_sync);
             let settlements = std::mem::take(&mut lane.settlements);
             lane.sending = Some(Arc::new(Update {
                 turn: lane.turn,
@@ -387,12 +407,29 @@ impl State {
     pub(super) fn stop(&mut self, id: Subscription) {
         self.ended.retain(|it| it.0 != id);
         let Some(tap) = self.taps.get_mut(&id) else { return };
-        (tap.is_stopped, tap.is_draining) = (true, false);
+        tap.is_stopped = true;
+        tap.is_draining = false;
         tap.release_mailbox();
         tap.wake();
         if tap.replies.is_some() {
             self.taps.remove(&id);
         }
+    }
+
+    /// Requeues the messages that came by `basic.get` or to a cancelled consumer, if the channel has a consumer.
+    /// Returns whether there were any.
+    pub(super) fn requeue_without_consumer(&mut self) -> bool {
+        let is_consumer = |tap: &Tap| !tap.is_getter && !tap.is_stopped;
+        if !self.taps.values().any(is_consumer) {
+            return false;
+        }
+
+        let others = self.taps.iter().filter(|(_, tap)| !is_consumer(tap) && tap.unsettled > 0);
+        let others = Vec::from_iter(others.map(|(id, _)| *id));
+        for &id in &others {
+            self.settle(0..=u64::MAX, Outcome::Requeue, Some(id));
+        }
+        !others.is_empty()
     }
 
     pub(super) fn close(&mut self) {
@@ -403,7 +440,8 @@ impl State {
 
     pub(super) fn allow(&mut self, id: Subscription, allowance: Allowance, drains: bool) {
         let Some(tap) = self.taps.get_mut(&id).filter(|it| !it.is_stopped) else { return };
-        (tap.allowance, tap.is_draining) = (allowance, drains);
+        tap.allowance = allowance;
+        tap.is_draining = drains;
         if !tap.is_parked {
             tap.ask_anew();
         }
@@ -412,7 +450,21 @@ impl State {
 
     pub(super) fn share_prefetch(&mut self, count: u32) {
         self.shared_prefetch = count;
+        self.was_prefetch_full = self.is_prefetch_full();
         self.taps.values_mut().for_each(Tap::wake);
+    }
+
+    fn is_prefetch_full(&self) -> bool {
+        self.shared_prefetch > 0 && self.unsettled.consumed() >= self.shared_prefetch as usize
+    }
+
+    /// Wakes all lanes if the shared prefetch has filled up, or has got room.
+    fn announce_prefetch(&mut self) {
+        let is_full = self.is_prefetch_full();
+        if is_full != self.was_prefetch_full {
+            self.was_prefetch_full = is_full;
+            self.taps.values_mut().for_each(Tap::wake);
+        }
     }
 
     pub(super) fn begin_get(&mut self, id: Subscription) {
@@ -431,13 +483,16 @@ impl State {
                 error.unwrap_or_else(|| Kind::NotFound.because("the queue was deleted"))
             ));
         };
+
         if !tap.is_drained() {
             return None;
         }
+
         let ready = tap.lanes.iter().map(|it| it.ready + i64::from(it.waiting)).sum::<i64>() - 1;
         let delivery = self.hand_out(id, now);
         let tap = self.taps.get_mut(&id)?;
-        (tap.is_draining, tap.allowance) = (false, Allowance::Credit(0));
+        tap.is_draining = false;
+        tap.allowance = Allowance::Credit(0);
         tap.release_mailbox();
         Some(Ok(delivery.map(|it| (it, ready))))
     }
@@ -475,7 +530,8 @@ impl State {
             count(Counted::Redelivered);
         }
 
-        let (queue, place) = (tap.queue.clone(), tap.topic.clone().zip(lane.try_into().ok()));
+        let queue = tap.queue.clone();
+        let place = tap.topic.clone().zip(lane.try_into().ok());
         Some(Delivery { subscription: id, tag: self.last_tag, queue, dealt, place })
     }
 
@@ -483,8 +539,8 @@ impl State {
         if let Some((id, error)) = self.ended.pop() {
             return Some(Event::Ended(id, error));
         }
-        let is_full =
-            self.shared_prefetch > 0 && self.unsettled.consumed() >= self.shared_prefetch as usize;
+
+        let is_full = self.is_prefetch_full();
         for _ in 0..self.due.len() {
             let id = self.due.pop_front()?;
             let Some(tap) = self.taps.get_mut(&id) else { continue };
@@ -496,16 +552,24 @@ impl State {
                 if is_full && !tap.terms.is_settled && !tap.terms.is_browser {
                     continue;
                 }
-                return self.hand_out(id, now).map(Event::Delivery);
+
+                let delivery = self.hand_out(id, now);
+                if self.is_prefetch_full() {
+                    self.announce_prefetch();
+                }
+                return delivery.map(Event::Delivery);
             }
+
             tap.is_due = false;
             if tap.has_missed {
                 self.stop(id);
                 let why = Kind::Busy.because("the consumer has missed direct replies");
                 return Some(Event::Ended(id, why));
             }
+
             if tap.is_drained() && !tap.is_getter {
-                (tap.is_draining, tap.allowance) = (false, Allowance::Credit(0));
+                tap.is_draining = false;
+                tap.allowance = Allowance::Credit(0);
                 // A browser has no way to give a message back.
                 if !tap.terms.is_browser {
                     tap.release_mailbox();
@@ -513,6 +577,7 @@ impl State {
                 return Some(Event::Drained(id));
             }
         }
+
         // All that was on its way is given back first, so the order holds.
         let mut goes_on =
             |id: &Subscription| match self.taps.get_mut(id).filter(|it| !it.is_stopped) {
@@ -531,6 +596,7 @@ impl State {
                 None => true,
             };
         self.parked.retain(|it| !goes_on(it));
+        self.announce_prefetch();
         None
     }
 
@@ -544,7 +610,8 @@ impl State {
             let has_mail = !tap.mailbox.is_empty();
             self.has_mail |= has_mail;
             if std::mem::replace(&mut tap.is_stalled, has_mail) && has_mail {
-                (tap.is_parked, tap.is_stalled) = (true, false);
+                tap.is_parked = true;
+                tap.is_stalled = false;
                 tap.release_mailbox();
                 tap.ask_anew();
                 self.parked.push(*id);
@@ -586,9 +653,11 @@ impl State {
             return;
         }
         for held in self.unsettled.extract(tags, |it| only.is_none_or(|only| only == it.tap)) {
-            let (len, Held { tap: id, lane, tickets, .. }) = (held.len(), held);
+            let len = held.len();
+            let Held { tap: id, lane, tickets, .. } = held;
             self.lost_settlements +=
                 usize::from(outcome.is_final() && self.abandoned.contains(&id));
+
             // The queue may be gone.
             let Some(tap) = self.taps.get_mut(&id) else { continue };
             tap.unsettled -= len;
@@ -596,6 +665,7 @@ impl State {
             if outcome == Outcome::Accept {
                 self.traffic.count_for(tap.queue.as_deref(), Counted::Acknowledged, len.into());
             }
+
             // In a stream queue, every outcome only makes room for the next message.
             let outcome = if tap.reads_stream() { Outcome::Accept } else { outcome };
             tap.lanes[lane].settle(tickets, outcome);

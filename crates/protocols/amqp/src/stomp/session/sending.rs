@@ -27,12 +27,12 @@ impl Session {
         if self.is_declared(name, frame)? {
             return Ok(());
         }
-        let (arguments, flag) = (arguments_of(frame)?, |name| frame.flag(name));
-        let (is_durable, is_exclusive, is_auto_delete) = (
-            flag("durable") != Some(false),
-            flag("exclusive") == Some(true),
-            flag("auto-delete") == Some(true),
-        );
+
+        let arguments = arguments_of(frame)?;
+        let flag = |name| frame.flag(name);
+        let is_durable = flag("durable") != Some(false);
+        let is_exclusive = flag("exclusive") == Some(true);
+        let is_auto_delete = flag("auto-delete") == Some(true);
         self.connection
             .declare_queue(NewQueue {
                 name,
@@ -45,6 +45,7 @@ impl Session {
         if self.declared.len() >= DECLARED_MAX {
             self.declared.clear();
         }
+
         self.declared.insert(name.to_owned());
         Ok(())
     }
@@ -69,6 +70,7 @@ impl Session {
         if let Destination::Queue(name) = destination_of(frame)? {
             self.declare(&name, frame).await?;
         }
+
         let Some(destination) = self.missing_reply_queue(frame) else { return Ok(()) };
         let queue = self
             .connection
@@ -79,6 +81,7 @@ impl Session {
             })
             .await?
             .0;
+
         let terms = Terms { tag: destination.to_owned(), is_settled: true, ..Terms::default() };
         let subscription = self
             .receiver
@@ -95,8 +98,8 @@ impl Session {
         destination: &'a Destination,
     ) -> Result<Message<'a>, Error> {
         let reply_queue = frame.get("reply-to").and_then(|it| self.reply_queues.get(it));
-        let ((exchange, key), properties) =
-            (destination.route(), properties_of(frame, reply_queue.map(|it| &**it))?.into());
+        let (exchange, key) = destination.route();
+        let properties = properties_of(frame, reply_queue.map(|it| &**it))?.into();
         Ok(Message { exchange, key, properties, body: frame.body, ..Message::default() })
     }
 

@@ -1,5 +1,6 @@
 //! The consumers of a channel: deliveries, and what the client says about them.
 
+use std::borrow::Cow;
 use std::task::{Context, Poll};
 
 use broker::topology::QueueType;
@@ -11,7 +12,7 @@ use crate::driver::rpc::{Outcome, Terms};
 use crate::message::Message;
 use crate::naming::REPLY_QUEUE;
 use crate::session::receiver::{Allowance, Delivery, Event, Settlement, Subscription};
-use crate::v091::codec::{Field, Id, Method, put_content, put_method};
+use crate::v091::codec::{Field, Id, Method, header_frame_bytes, put_content, put_method};
 use crate::v091::exception::{Code, Exception};
 
 impl Channel {
@@ -37,11 +38,13 @@ impl Channel {
                         )
                     )
                 };
+
                 let tag = if tag.is_empty() { made_up() } else { tag.to_owned() };
                 Code::NOT_ALLOWED.unless(
                     self.consumers.values().all(|it| **it != tag),
                     format_args!("attempt to reuse consumer tag '{tag}'"),
                 )?;
+
                 let terms = Terms {
                     tag: tag.clone(),
                     is_exclusive,
@@ -67,7 +70,8 @@ impl Channel {
                     Some((delivery, ready)) => self.send_delivery(
                         &delivery,
                         (60, 71),
-                        (None, Some(Field::count(ready.max(0)))),
+                        None,
+                        Some(Field::count(ready.max(0))),
                     ),
                     None => self.send((60, 72), &[Field::Text("")]),
                 }
@@ -89,6 +93,7 @@ impl Channel {
             _ => Vec::new(),
         };
         settled.sort_unstable_by_key(|it| it.start());
+
         let mut next = 1;
         for tags in settled {
             self.receiver.settle(next..=tags.start().saturating_sub(1), Outcome::Requeue, None);
@@ -120,6 +125,7 @@ impl Channel {
                 .unless(terms.is_settled, "reply consumer cannot acknowledge")?;
             return Ok(self.replies.insert(self.receiver.subscribe_to_replies()?).0);
         }
+
         let invalid = || {
             Code::PRECONDITION_FAILED
                 .because(format_args!("invalid arg 'x-priority' for queue '{queue}'"))
@@ -138,12 +144,14 @@ impl Channel {
             }
             _ => return Ok(()),
         };
+
         let is_all = is_multiple && tag == 0;
         let is_settled = matches!(&self.mode, Mode::Transactions(it) if it.has_settled(tag));
         Code::PRECONDITION_FAILED.unless(
             is_all || (self.receiver.holds(tag) && !is_settled),
             format_args!("unknown delivery tag {tag}"),
         )?;
+
         let tags =
             if is_multiple { 0 } else { tag }..=if is_all { self.receiver.last_tag() } else { tag };
         match &mut self.mode {
@@ -162,7 +170,7 @@ impl Channel {
             match event {
                 Event::Delivery(delivery) => {
                     let tag = self.consumers.get(&delivery.subscription).map_or("", |it| it);
-                    self.send_delivery(&delivery, (60, 60), (Some(Field::Text(tag)), None));
+                    self.send_delivery(&delivery, (60, 60), Some(Field::Text(tag)), None);
                 }
                 Event::Ended(id, _) => {
                     self.replies.take_if(|it| it.0 == id);
@@ -181,11 +189,12 @@ impl Channel {
         &self,
         delivery: &Delivery,
         id: Id,
-        (first, last): (Option<Field<'_>>, Option<Field<'_>>),
+        first: Option<Field<'_>>,
+        last: Option<Field<'_>>,
     ) {
         let message = delivery.message();
-        let (tag, again) =
-            (Field::Tag(delivery.tag), Field::Byte(delivery.is_redelivered().into()));
+        let tag = Field::Tag(delivery.tag);
+        let again = Field::Byte(delivery.is_redelivered().into());
         let fields = [
             first.unwrap_or(tag),
             tag,
@@ -194,9 +203,18 @@ impl Channel {
             Field::Text(message.key),
             last.unwrap_or(tag),
         ];
-        let counted = (delivery.failures() > 0
-            && delivery.queue.as_ref().is_some_and(|it| it.rules.kind == QueueType::Quorum))
-        .then(|| with_count(&message, delivery));
+
+        let is_quorum =
+            delivery.queue.as_ref().is_some_and(|it| it.rules.kind == QueueType::Quorum);
+        let mut properties = Cow::Borrowed(&*message.properties);
+        if is_quorum && delivery.failures() > 0 {
+            properties = with_count(&message, delivery).into();
+        }
+        // A client may close its connection because of a frame above the negotiated size.
+        if message.has_derived_id && header_frame_bytes(&properties) > self.terms.frame_bytes_max {
+            properties = without_id(&properties).into();
+        }
+
         self.terms.outlet.write(|output| {
             put_method(
                 output,
@@ -204,12 +222,13 @@ impl Channel {
                 id,
                 if first.is_some() { &fields[..5] } else { &fields[1..] },
             );
-            let properties = counted.as_deref().unwrap_or(&message.properties);
             put_content(
                 output,
-                (self.number, self.terms.frame_bytes_max),
-                properties,
-                (message.body, Some(delivery.bytes())),
+                self.number,
+                self.terms.frame_bytes_max,
+                &properties,
+                message.body,
+                Some(delivery.bytes()),
             );
         });
         self.receiver.note_written();
@@ -224,4 +243,8 @@ fn with_count(message: &Message<'_>, delivery: &Delivery) -> Vec<u8> {
     let headers: TableBuilder =
         others.chain([(NAME, Value::long(delivery.failures().into()))]).collect();
     Properties { headers: Some(headers.table()), ..properties }.encode()
+}
+
+fn without_id(properties: &[u8]) -> Vec<u8> {
+    Properties { message_id: None, ..Properties::parse(properties).unwrap_or_default() }.encode()
 }

@@ -64,7 +64,7 @@ impl Channel {
                 let source = self.exchange_name(source);
                 let target = Target::Exchange(self.exchange_name(target).into());
                 connection
-                    .set_binding((&source, key, target), arguments, is_wanted)
+                    .set_binding(&source, key, target, arguments, is_wanted)
                     .await
                     .map(|_| None)?
             }
@@ -73,7 +73,7 @@ impl Channel {
                 let source = self.exchange_name(source);
                 let key = if queue.is_empty() && key.is_empty() { &name } else { key };
                 connection
-                    .set_binding((&source, key, Target::Queue(name.clone())), arguments, is_wanted)
+                    .set_binding(&source, key, Target::Queue(name.clone()), arguments, is_wanted)
                     .await
                     .map(|_| None)?
             }
@@ -110,6 +110,7 @@ impl Channel {
             self.answer(answer, &[Field::Text(new.name), Field::count(0), Field::count(1)]);
             return Ok(());
         }
+
         let connection = &self.terms.connection;
         let (queue, is_new) = match is_passive {
             true => (connection.queue(&self.queue_named(new.name)?, Action::Describe)?, false),

@@ -35,6 +35,7 @@ impl Channel {
             }
             return Ok(());
         };
+
         transaction.grow(method.len() + properties.len() + body.len())?;
         // A copy does not keep the frames of other channels in memory.
         transaction.messages.push([method, properties, body].map(|it| Bytes::copy_from_slice(&it)));
@@ -51,6 +52,7 @@ impl Channel {
         else {
             return Err(Code::COMMAND_INVALID.because("expected 'basic.publish'"));
         };
+
         Code::NOT_IMPLEMENTED.unless(!is_immediate, "immediate=true")?;
         let mut message = Message {
             exchange,
@@ -59,6 +61,7 @@ impl Channel {
             body,
             ..Message::default()
         };
+
         if fields::Reader(properties).u16()? & CHECKED_PROPERTIES != 0 {
             let parsed = Properties::parse(properties)?;
             if let Some((claimed, user)) =
@@ -99,10 +102,12 @@ impl Channel {
             );
             put_content(
                 output,
-                (self.number, self.terms.frame_bytes_max),
+                self.number,
+                self.terms.frame_bytes_max,
                 &message.properties,
                 // A copy counts as an unsent answer, so a client that reads none is not read either.
-                (message.body, None),
+                message.body,
+                None,
             );
         });
     }
@@ -191,13 +196,15 @@ impl Channel {
     async fn commit(&mut self) -> Result<(), Exception> {
         let Mode::Transactions(done) = self.begin() else { return Ok(()) };
         let Transaction { messages, settlements, memory, .. } = *done;
-        let (mut commit, mut returns) = (Commit::new(&self.publisher, memory), Vec::new());
+        let mut commit = Commit::new(&self.publisher, memory);
+        let mut returns = Vec::new();
         for frames in messages {
             let (message, is_mandatory) = self.message_of(&frames)?;
             if !commit.add(&message).await? && is_mandatory {
                 returns.push(frames.clone());
             }
         }
+
         let _memory = commit.finish(&mut self.receiver, &settlements).await?;
         for frames in &returns {
             // A client that gets the answer without its returns would take those messages for stored.

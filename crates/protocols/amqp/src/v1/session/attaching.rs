@@ -55,7 +55,9 @@ fn echo<'a>(code: u64, terminus: &Value<'a>, address: Option<&'a str>) -> Value<
         (0..=if code == SOURCE { SOURCE_CAPABILITIES } else { TARGET_CAPABILITIES })
             .map(|it| terminus.at(it).clone())
             .collect();
-    (fields[0], fields[DYNAMIC + 1]) = (address.map_or(Value::Null, Value::Text), Value::Null);
+    fields[0] = address.map_or(Value::Null, Value::Text);
+    fields[DYNAMIC + 1] = Value::Null;
+
     if code == SOURCE {
         let applied = terminus
             .at(FILTERS)
@@ -70,8 +72,10 @@ fn echo<'a>(code: u64, terminus: &Value<'a>, address: Option<&'a str>) -> Value<
 
 impl Session {
     pub(super) async fn attach(&mut self, frame: &Value<'_>) -> Result<(), Failure> {
-        let (handle, receives, source, target) =
-            (required(frame, 1)?, frame.at(2).is_true(), frame.at(5), frame.at(6));
+        let handle = required(frame, 1)?;
+        let receives = frame.at(2).is_true();
+        let source = frame.at(5);
+        let target = frame.at(6);
         require(
             handle < LINKS_MAX && !self.links.contains_key(&handle),
             "amqp:session:handle-in-use",
@@ -79,6 +83,7 @@ impl Session {
         )?;
         self.store_unless_held().await?;
         self.receiver.flush().await?;
+
         let mut link = Link::default();
         let outcome = match receives {
             true => self.attach_source(frame, &mut link).await,
@@ -102,6 +107,7 @@ impl Session {
             }
             (false, None) => echo(TARGET, target, address.as_deref()),
         };
+
         let theirs = |code, terminus: &'_ Value<'_>| terminus.code() == Some(code);
         let (source, target) = match receives {
             true => (
@@ -121,6 +127,7 @@ impl Session {
                 ours,
             ),
         };
+
         let bytes_max =
             self.terms.connection.agent().gateway().config().amqp.message_bytes_max as u64;
         let (count, bytes_max) = if receives {
@@ -128,8 +135,9 @@ impl Session {
         } else {
             (Value::Null, Value::Unsigned(bytes_max, 8))
         };
-        let (name, settling, first) =
-            (frame.at(0).clone(), frame.at(3).clone(), Value::Unsigned(0, 1));
+        let name = frame.at(0).clone();
+        let settling = frame.at(3).clone();
+        let first = Value::Unsigned(0, 1);
         let offered = if receives {
             Value::symbols(&["SHARED-SUBS"])
         } else {
@@ -153,6 +161,7 @@ impl Session {
                 offered,
             ],
         );
+
         match (&link.role, &refusal) {
             (_, Some(why)) => {
                 self.send(DETACH, [Value::uint(handle), Value::Bool(true), why.value()]);
@@ -160,8 +169,12 @@ impl Session {
             (Role::Delivering { subscription, .. }, None) => {
                 self.handles.extend(subscription.zip(Some(handle)));
             }
-            _ => (link.count, link.credit) = (frame.at(9).number().unwrap_or(0), LINK_CREDIT),
+            _ => {
+                link.count = frame.at(9).number().unwrap_or(0);
+                link.credit = LINK_CREDIT;
+            }
         }
+
         self.links.insert(handle, link);
         if refusal.is_none() && !receives {
             self.send_flow(Some(handle), false);
@@ -207,15 +220,17 @@ impl Session {
         frame: &Value<'_>,
         link: &mut Link,
     ) -> Result<Option<String>, Failure> {
-        let (target, connection) = (frame.at(6), &self.terms.connection);
-        let (is_coordinator, is_topic) =
-            (target.code() == Some(COORDINATOR), is_topic(target.at(TARGET_CAPABILITIES)));
+        let target = frame.at(6);
+        let connection = &self.terms.connection;
+        let is_coordinator = target.code() == Some(COORDINATOR);
+        let is_topic = is_topic(target.at(TARGET_CAPABILITIES));
         let text =
             if is_coordinator { None } else { self.address_of(target, is_topic, link).await? };
         let address = text.as_deref().map(|it| Address::parse(it, is_topic)).transpose()?;
         if let Some(Address::Bare(name)) = &address {
             self.declare_on_demand(name).await?;
         }
+
         match address.as_ref().map(Address::route) {
             Some(("", queue)) if !queue.starts_with(crate::naming::REPLY_QUEUE) => {
                 connection.require_sending_to(queue)?;
@@ -228,6 +243,7 @@ impl Session {
             None | Some(("", _)) => {}
             Some((exchange, _)) => drop(connection.exchange(exchange, Action::Write)?),
         }
+
         link.role = Role::Taking { address: address.map(Arc::new), is_coordinator, arrival: None };
         Ok(text)
     }
@@ -237,12 +253,14 @@ impl Session {
         frame: &Value<'_>,
         link: &mut Link,
     ) -> Result<Option<String>, Failure> {
-        let (source, is_settled) = (frame.at(5), frame.at(3).number() == Some(1_u8));
+        let source = frame.at(5);
+        let is_settled = frame.at(3).number() == Some(1_u8);
         if *source == Value::Null {
             let topic = self.find_durable(frame, link)?;
             link.role = Role::Delivering { subscription: None, is_settled };
             return Ok(Some(topic));
         }
+
         let is_topic = is_topic(source.at(SOURCE_CAPABILITIES));
         let text = self
             .address_of(source, is_topic, link)
@@ -261,6 +279,7 @@ impl Session {
             is_settled,
             ..Terms::default()
         };
+
         let (queue, is_new_subscription): (Arc<str>, _) = match Address::parse(&text, is_topic)? {
             Address::Queue(name) => (name.into(), false),
             Address::Bare(name) => {
@@ -268,6 +287,7 @@ impl Session {
             }
             exchange => (self.bind(frame, exchange.route(), &mut terms, link).await?, true),
         };
+
         terms.is_browser = is_browser && !is_new_subscription;
         terms.is_passing = terms.is_browser;
         terms.start = stream_start(source)?;
@@ -281,7 +301,8 @@ impl Session {
     }
 
     pub(super) async fn detach(&mut self, frame: &Value<'_>) -> Result<(), Failure> {
-        let (handle, is_closed) = (required(frame, 0)?, frame.at(1).is_true());
+        let handle = required(frame, 0)?;
+        let is_closed = frame.at(1).is_true();
         self.store_unless_held().await?;
         let link = std::mem::take(self.link(handle)?);
         self.links.remove(&handle);
@@ -291,6 +312,7 @@ impl Session {
         if self.sending.take_if(|it| it.handle == handle).is_some() {
             self.receiver.drop_unfinished();
         }
+
         if let Some((subscription, _)) = self.handles.extract_if(.., |_, it| *it == handle).next() {
             // What an open transaction has settled waits for its end.
             let is_retired = |tag| self.transactions.values().any(|it| it.has_settled(tag));
@@ -304,9 +326,11 @@ impl Session {
                 .for_each(|tag| self.receiver.settle(tag..=tag, self.outcome_at_close(), None));
             self.receiver.cancel(subscription).await?;
         }
+
         if matches!(link.role, Role::Taking { is_coordinator: true, .. }) {
             std::mem::take(&mut self.transactions).into_values().for_each(|it| self.roll_back(it));
         }
+
         let deleted = match (&link.temporary, link.durable.filter(|_| is_closed)) {
             (Some(queue), _) => self.terms.connection.discard(queue).await,
             (None, Some(queue)) => {
@@ -314,6 +338,7 @@ impl Session {
             }
             (None, None) => Ok(()),
         };
+
         let refusal = deleted.err().map(|it| Failure::from(it).unless_forced()).transpose()?;
         if !matches!(link.role, Role::Detached) {
             self.send(

@@ -34,7 +34,8 @@ impl Session {
     pub(super) fn flow(&mut self, frame: &Value<'_>) -> Result<(), Failure> {
         self.window =
             left(frame.at(0).number().unwrap_or(0), required(frame, 1)?, self.next_outgoing);
-        let (handle, drains) = (frame.at(4).number(), frame.at(8).is_true());
+        let handle = frame.at(4).number();
+        let drains = frame.at(8).is_true();
         if let Some(link) = handle.map(|it| self.link(it)).transpose()?
             && let Role::Delivering { subscription, .. } = link.role
         {
@@ -49,6 +50,7 @@ impl Session {
                 None => handle.into_iter().filter(|_| drains).for_each(|it| self.end_drain(it)),
             }
         }
+
         if frame.at(9).is_true() && !drains {
             self.send_flow(handle, false);
         }
@@ -68,15 +70,18 @@ impl Session {
         if !frame.at(0).is_true() {
             return Ok(());
         }
-        let (first, is_settled, state) = (required(frame, 1)?, frame.at(3).is_true(), frame.at(4));
-        let (last, newest) = (frame.at(2).number().unwrap_or(first), self.receiver.last_tag());
+
+        let first = required(frame, 1)?;
+        let is_settled = frame.at(3).is_true();
+        let state = frame.at(4);
+        let last = frame.at(2).number().unwrap_or(first);
+        let newest = self.receiver.last_tag();
         let Some(from) = newest.checked_sub(id_of(newest).wrapping_sub(first).into()) else {
             return Ok(());
         };
-        let (tags, is_in_transaction) = (
-            from..=newest.min(from + u64::from(last.wrapping_sub(first))),
-            state.code() == Some(TRANSACTIONAL),
-        );
+
+        let tags = from..=newest.min(from + u64::from(last.wrapping_sub(first)));
+        let is_in_transaction = state.code() == Some(TRANSACTIONAL);
         let said = if is_in_transaction { state.at(1) } else { state };
         let outcome = match said.code() {
             Some(ACCEPTED) => Outcome::Accept,
@@ -87,10 +92,12 @@ impl Session {
             _ if is_settled => Outcome::Requeue,
             _ => return Ok(()),
         };
+
         match is_in_transaction {
             true => self.retire(transaction_of(state.at(0)), tags, outcome)?,
             false => self.receiver.settle(tags, outcome, None),
         }
+
         if !is_settled && !is_in_transaction {
             self.send(
                 DISPOSITION,
@@ -135,6 +142,7 @@ impl Session {
                 }
             }
         }
+
         self.receiver.keep_time(context)?;
         self.withheld = (self.sending.is_some() || self.receiver.has_copies())
             .then(|| self.terms.outlet.withhold());
@@ -149,9 +157,10 @@ impl Session {
         else {
             return;
         };
+
         (link.count, link.credit) = (link.count.wrapping_add(1), link.credit.saturating_sub(1));
-        let (message, is_settled) =
-            (delivery.message(), matches!(link.role, Role::Delivering { is_settled: true, .. }));
+        let message = delivery.message();
+        let is_settled = matches!(link.role, Role::Delivering { is_settled: true, .. });
         let head = head_of(
             &message,
             delivery.failures().max(delivery.is_redelivered().into()),
@@ -169,13 +178,15 @@ impl Session {
         let Some(Sending { handle, tag, is_settled, parts }) = &mut self.sending else {
             return;
         };
+
         let mut room = self.terms.frame_bytes_max - TRANSFER_BYTES_MAX;
         let now = parts.each_mut().map(|it| {
             let part = it.split_to(it.len().min(room));
             room -= part.len();
             part
         });
-        let (has_more, label) = (parts.iter().any(|it| !it.is_empty()), tag.to_be_bytes());
+        let has_more = parts.iter().any(|it| !it.is_empty());
+        let label = tag.to_be_bytes();
         let fields = [
             Value::uint(*handle),
             Value::uint(id_of(*tag)),
@@ -184,6 +195,7 @@ impl Session {
             Value::Bool(*is_settled),
             Value::Bool(has_more),
         ];
+
         self.terms.outlet.write(|output| {
             put_frame(
                 output,

@@ -53,7 +53,9 @@ pub(super) fn routed<'a>(
             format_args!("no queue '{name}' in vhost '{}'", connection.host()),
         )?;
     }
-    let (agent, is_topic) = (connection.agent(), matches!(address, Address::Topic(_)));
+
+    let agent = connection.agent();
+    let is_topic = matches!(address, Address::Topic(_));
     let now_ms = agent.gateway().env().clock.wall_ms();
     Ok(message.routed(address.route(), is_topic.then(|| &**agent.client()), now_ms))
 }
@@ -68,8 +70,10 @@ impl Session {
         self.next_incoming = self.next_incoming.wrapping_add(1);
         let transaction =
             (frame.at(7).code() == Some(TRANSACTIONAL)).then(|| transaction_of(frame.at(7).at(0)));
-        let (handle, terms) = (required(frame, 0)?, self.terms.clone());
-        let (gateway, link) = (terms.connection.agent().gateway(), self.link(handle)?);
+        let handle = required(frame, 0)?;
+        let terms = self.terms.clone();
+        let gateway = terms.connection.agent().gateway();
+        let link = self.link(handle)?;
         let (address, is_for_coordinator, partial) = match &mut link.role {
             Role::Taking { address, is_coordinator, arrival } => {
                 (address, *is_coordinator, arrival)
@@ -82,6 +86,7 @@ impl Session {
                 return Err(failure(NOT_ALLOWED, "a receiver has sent a transfer"));
             }
         };
+
         let has_more = frame.at(5).is_true();
         let mut first = || {
             (link.count, link.credit) = (link.count.wrapping_add(1), link.credit.saturating_sub(1));
@@ -94,7 +99,10 @@ impl Session {
                 is_for_coordinator,
             })
         };
-        let (mut whole, mut len, mut has_room) = (None, part.len(), true);
+
+        let mut whole = None;
+        let mut len = part.len();
+        let mut has_room = true;
         match partial.take() {
             None if !has_more => whole = Some((first()?, part)),
             earlier => {
@@ -108,30 +116,36 @@ impl Session {
                     },
                     Ok,
                 )?;
+
                 next.0.is_settled |= frame.at(4).is_true();
                 next.1.extend_from_slice(&part);
-                (len, has_room) = (next.1.len(), next.2.grow(part.len()));
+                len = next.1.len();
+                has_room = next.2.grow(part.len());
                 if has_more { *partial = Some(next) } else { whole = Some((next.0, next.1.into())) }
             }
         }
+
         let transaction = partial
             .as_ref()
             .map(|it| &it.0)
             .or(whole.as_ref().map(|it| &it.0))
             .and_then(|it| it.transaction);
         if frame.at(9).is_true() {
-            (*partial, whole) = (None, None);
+            *partial = None;
+            whole = None;
         }
         if link.credit < LINK_CREDIT / 2 {
             link.credit = LINK_CREDIT;
             self.send_flow(Some(handle), false);
         }
+
         let most = gateway.config().amqp.message_bytes_max;
         let fits = require(
             len <= most + SECTIONS_BYTES_MAX,
             "amqp:link:message-size-exceeded",
             format_args!("the message is larger than amqp.max.message.bytes={most}"),
         );
+
         if let Err(why) = fits.and(require(
             has_room,
             LIMIT_EXCEEDED,
@@ -172,6 +186,7 @@ impl Session {
             }
             read => read.map_err(Failure::from).and_then(|it| Ok((address_of(arrival, &it)?, it))),
         };
+
         let declared = match read.as_ref().map(|it| &*it.0) {
             Ok(Address::Bare(name)) => self.declare_on_demand(name).await,
             _ => Ok(()),
@@ -214,7 +229,7 @@ impl Session {
             None => outcome,
         };
         if !arrival.is_settled {
-            self.dispose((arrival.id, arrival.id), state);
+            self.dispose(arrival.id, arrival.id, state);
         }
     }
 
@@ -227,7 +242,7 @@ impl Session {
         }
     }
 
-    fn dispose(&self, (first, last): (u32, u32), state: Value<'_>) {
+    fn dispose(&self, first: u32, last: u32, state: Value<'_>) {
         self.send(
             DISPOSITION,
             [Value::Bool(true), Value::uint(first), Value::uint(last), Value::Bool(true), state],
@@ -245,6 +260,7 @@ impl Session {
             let why = why.inspect_err(|_| self.pending.clear())?;
             let is_stored =
                 |it: &Pending| it.number <= through && refused.binary_search(&it.number).is_err();
+
             while let Some(first) = self.pending.pop_front_if(|it| it.number <= through) {
                 let mut last = first.id;
                 while let Some(next) = self.pending.pop_front_if(|it| {
@@ -253,7 +269,8 @@ impl Session {
                     last = next.id;
                 }
                 self.dispose(
-                    (first.id, last),
+                    first.id,
+                    last,
                     if is_stored(&first) {
                         Value::composite(ACCEPTED, [])
                     } else {

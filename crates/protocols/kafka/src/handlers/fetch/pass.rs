@@ -56,7 +56,8 @@ pub(super) struct Pass {
 
 impl Pass {
     pub(super) fn run(broker: &Broker, plan: &Plan, limits: Limits, wait: Wait) -> Pass {
-        let (found, mut buffers) = (Vec::with_capacity(plan.wanted.len()), 0);
+        let found = Vec::with_capacity(plan.wanted.len());
+        let mut buffers = 0;
         let mut pass = Pass {
             found,
             bytes: 0,
@@ -67,11 +68,11 @@ impl Pass {
             needs_disk: false,
             pause: Duration::ZERO,
         };
+
         for wanted in &plan.wanted {
             // Checked reads from the disk hold their bytes in memory.
             let before = if buffers < COLD_PARTS_OF_ANSWER { pass.bytes } else { usize::MAX };
-            let found =
-                read_partition(broker, (wanted, plan.rack.as_deref()), limits, before, wait);
+            let found = read_partition(broker, wanted, plan.rack.as_deref(), limits, before, wait);
             match &found.fetched {
                 Ok(fetched) => {
                     pass.bytes += fetched.slice.len();
@@ -130,8 +131,8 @@ impl Pass {
         let pauses = self.found.iter().filter_map(|found| {
             let bytes = found.fetched.as_ref().ok()?.slice.len() as u64;
             let storage = found.log.as_ref()?.storage();
-            let (budget, worked) =
-                (storage.dir.budget(), Duration::from_nanos(bytes * COPY_NS_PER_BYTE));
+            let budget = storage.dir.budget();
+            let worked = Duration::from_nanos(bytes * COPY_NS_PER_BYTE);
             budget.is_busy(now).then(|| budget.pause_after(bytes, worked, now))
         });
         let sum = pauses.reduce(|sum, it| sum + it);
@@ -142,21 +143,26 @@ impl Pass {
     /// An unreadable sector is then an error of its partition and does not end the connection. Without
     /// `waiting`, returns false instead of waiting for the disk. With it, adds to the pause for what it has read.
     pub(super) fn load(&mut self, copy_max: usize, waiting: Option<&Broker>) -> bool {
-        let (mut cold, cold_reads) = (0, waiting.map(Broker::cold_reads));
+        let mut cold = 0;
+        let cold_reads = waiting.map(Broker::cold_reads);
         let clock = waiting.map(|it| &*it.env().clock);
         for found in &mut self.found {
             let Ok(fetched) = &found.fetched else { continue };
-            let (regions, before) = (&fetched.slice.regions, cold);
+            let regions = &fetched.slice.regions;
+            let before = cold;
             let began = clock.map(Clock::monotonic);
             let parts = regions.iter().map(|region| load(region, copy_max, cold_reads, &mut cold));
             let parts = parts.collect::<io::Result<Option<_>>>();
+
             if let (Some(began), Some(clock), Some(log)) = (began, clock, &found.log)
                 && cold > before
             {
-                let (bytes, now) = (fetched.slice.len() as u64, clock.monotonic());
+                let bytes = fetched.slice.len() as u64;
+                let now = clock.monotonic();
                 let worked = now.saturating_sub(began);
                 self.pause += log.storage().dir.budget().pause_after(bytes, worked, now);
             }
+
             match parts {
                 // Left for the next fetch, as a partition's batches must have no gap.
                 Ok(Some(_)) if cold > before.max(COLD_PARTS_OF_ANSWER) => {}
@@ -190,6 +196,7 @@ fn load(
         };
         return Ok(bytes.map(Piece::Bytes));
     }
+
     let mut piece = FilePiece { region: region.clone(), in_memory: 0, read: Bytes::new() };
     if region.is_in_memory(COLD_READ_BYTES) {
         piece.in_memory = COLD_READ_BYTES;
@@ -206,7 +213,8 @@ fn load(
 
 fn read_partition(
     broker: &Broker,
-    (wanted, rack): (&Wanted, Option<&str>),
+    wanted: &Wanted,
+    rack: Option<&str>,
     limits: Limits,
     bytes_before: usize,
     wait: Wait,
@@ -217,13 +225,17 @@ fn read_partition(
         TopicRef::Name(&wanted.topic.name)
     };
     let parts = SmallVec::new();
+
     if let Some(error) = wanted.denied {
         let is_unknown = error == wire::ErrorCode::UnknownTopicId;
         let refusal =
             if is_unknown { PartitionError::UnknownTopicId.into() } else { ReadRefusal::Denied };
         return Found { log: None, fetched: Err(refusal), parts, elsewhere: None, download: None };
     }
-    let (mut elsewhere, mut is_follower, mut download) = (None, false, None);
+
+    let mut elsewhere = None;
+    let mut is_follower = false;
+    let mut download = None;
     let partition =
         broker.topic(named).and_then(|topic| match (topic.partition(wanted.partition), rack) {
             (Ok(leader), Some(rack)) => {
@@ -236,6 +248,7 @@ fn read_partition(
             }
             (partition, _) => partition,
         });
+
     let log = match partition {
         Ok(log) => log,
         Err(error) => {
@@ -248,6 +261,7 @@ fn read_partition(
             };
         }
     };
+
     let known =
         (wanted.current_leader_epoch >= 0).then_some(LeaderEpoch(wanted.current_leader_epoch));
     let left = limits.bytes_max.saturating_sub(bytes_before);
@@ -260,6 +274,7 @@ fn read_partition(
             log.note_read_elsewhere();
             return Ok(Fetched::none_of(&log, offset));
         }
+
         match read(
             &broker.replicas().downloads,
             &log,
@@ -290,19 +305,22 @@ fn read_partition(
             read => read,
         }
     });
+
     // The client may have got so far with a newer leader. "Out of range" would make it reset its position.
     if matches!(fetched, Err(ReadRefusal::OutOfRange { asked, end, .. }) if asked > end)
         && broker.member().may_be_deposed()
     {
         fetched = Err(PartitionError::NotLeader.into());
     }
+
     if let Ok(fetched) = &mut fetched
         && fetched.is_stand_in
         && !(limits.skips_markers || fetched.is_cut)
     {
         // The client stays before the delayed records until a visible one follows them.
         fetched.slice.regions.clear();
-        (fetched.bytes_available, fetched.in_older_segment) = (0, false);
+        fetched.bytes_available = 0;
+        fetched.in_older_segment = false;
     }
     Found { log: Some(log), fetched, parts, elsewhere, download }
 }

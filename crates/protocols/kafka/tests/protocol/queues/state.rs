@@ -31,7 +31,8 @@ async fn acknowledgements_and_delivery_counts_survive_a_power_loss() {
 async fn a_reset_reaches_a_queue_that_is_still_open() {
     let mut bench = Bench::new(&[]).await;
     bench.produce(&[&["a", "b"]]).await;
-    let (mut one, mut two) = (bench.member("one").await, bench.member("two").await);
+    let mut one = bench.member("one").await;
+    let mut two = bench.member("two").await;
     one.acquire(9).await;
     one.settle(0, 1, &[ACCEPT]).await;
     reset(&mut bench, 1).await;
@@ -50,6 +51,7 @@ async fn the_state_topic_is_pruned_and_keeps_the_state() {
     bench.produce(&[&["a"]]).await;
     let mut member = bench.member("one").await;
     member.acquire(9).await;
+
     // Ranges below the start fill the topic, and cost little else.
     let batch = |at| StateBatch {
         first_offset: at,
@@ -58,17 +60,20 @@ async fn the_state_topic_is_pruned_and_keeps_the_state() {
         delivery_count: 1,
         ..StateBatch::default()
     };
+
     let partitions = vec![write::PartitionData {
         state_epoch: -1,
         start_offset: 16_000,
         state_batches: (0..16_000).map(batch).collect(),
         ..Default::default()
     }];
+
     let topics = vec![WriteStateData { topic_id: bench.topic, partitions }];
     let request = write::WriteShareGroupStateRequest { group_id: "g".into(), topics };
     for _ in 0..27 {
         assert_eq!(bench.client.call(1, &request).await.results[0].partitions[0].error_code, 0);
     }
+
     let topic = bench.node.broker.topic(TopicRef::Name(SHARE_STATE_TOPIC)).expect("the topic");
     eventually("pruned", async || topic.partitions()[0].log_start().0 > 20).await;
     bench.crash().await.reaches(16_000).await;

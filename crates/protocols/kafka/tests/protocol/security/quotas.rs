@@ -19,7 +19,8 @@ async fn limit(node: &Node, whom: (&str, Option<&str>), kind: QuotaKind, rate: f
 async fn a_producer_over_its_quota_is_told_and_held_back() {
     let node = Node::secured(&[]).await;
     node.set_rules(&["all topic t"]).await;
-    let (mut admin, mut app) = (node.connect_as("admin").await, node.connect_as("app").await);
+    let mut admin = node.connect_as("admin").await;
+    let mut app = node.connect_as("app").await;
     app.create("t", 1).await;
     let records = batch(&["value"]);
     limit(&node, ("user", Some("app")), QuotaKind::Produce, records.len() as f64 / 8.0).await;
@@ -59,12 +60,14 @@ async fn new_topics_wait_until_earlier_ones_are_paid_off() {
         replication_factor: 1,
         ..Default::default()
     };
+
     let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
     let response = node.connect().await.call(7, &request).await;
     assert_eq!(
         (response.first_error(), response.throttle_time_ms),
         (Some(ErrorCode::ThrottlingQuotaExceeded.number()), 3000)
     );
+
     node.sim.clock.advance(Duration::from_secs(3));
     assert_eq!(node.connect().await.call(7, &request).await.first_error(), None);
 }

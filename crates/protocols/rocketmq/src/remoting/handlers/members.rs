@@ -75,6 +75,7 @@ pub(crate) fn note_heartbeat(call: &Call) -> Result<Vec<Result<Arc<str>>>> {
     {
         call.client.produces(&call.agent, &group.group_name, false)?;
     }
+
     let mut groups: Vec<_> =
         consumer_data_set.iter().flatten().map(|it| note_group(call, &client_id, it)).collect();
     call.client.changes.notify_waiters();
@@ -83,8 +84,10 @@ pub(crate) fn note_heartbeat(call: &Call) -> Result<Vec<Result<Arc<str>>>> {
 }
 
 fn note_group(call: &Call, id: &Arc<str>, data: &Group) -> Result<Arc<str>> {
-    let (client, group) = (&call.client, call.group(&data.group_name, Action::Read)?);
-    let (mut filters, mut versions) = (Filters::new(), HashMap::new());
+    let client = &call.client;
+    let group = call.group(&data.group_name, Action::Read)?;
+    let mut filters = Filters::new();
+    let mut versions = HashMap::new();
     for subscription in data.subscription_data_set.iter().flatten() {
         let Ok(topic) = topic_name(call.gateway(), &subscription.topic).map(Arc::<str>::from)
         else {
@@ -94,6 +97,7 @@ fn note_group(call: &Call, id: &Arc<str>, data: &Group) -> Result<Arc<str>> {
             filters.push((topic, subscription.filter()));
         }
     }
+
     // mqadmin fails on a word that it does not know.
     let one_of = |given: &Option<String>, usual, others: &[&'static str]| {
         others
@@ -102,6 +106,7 @@ fn note_group(call: &Call, id: &Arc<str>, data: &Group) -> Result<Arc<str>> {
             .find(|it| given.as_ref().is_some_and(|given| given.eq_ignore_ascii_case(it)))
             .unwrap_or(usual)
     };
+
     let from = one_of(
         &data.consume_from_where,
         "CONSUME_FROM_LAST_OFFSET",
@@ -115,26 +120,31 @@ fn note_group(call: &Call, id: &Arc<str>, data: &Group) -> Result<Arc<str>> {
         call.request.version,
         client.address.port()
     );
+
     let member =
         Member { id: id.clone(), host: client.host.as_str().into(), profile: profile.into() };
     let items = client.items(
         &call.agent,
         2 * ITEM_BYTES + filters.iter().map(|it| it.0.len() + it.1.text.len() + 128).sum::<usize>(),
     )?;
-    let (agent, heard, starts_at_time) =
-        (call.agent.clone(), client.directory.now(), from == FROM_TIME);
+    let agent = call.agent.clone();
+    let heard = client.directory.now();
+    let starts_at_time = from == FROM_TIME;
+
     match client.state.lock().groups.entry(group.clone()) {
         Entry::Occupied(known) => {
             let known = known.into_mut();
-            (known.agent, known.member, known.filters, known.versions) =
-                (agent, member, filters, versions);
-            (known.heard, known.starts_at_time, known.items) = (heard, starts_at_time, items);
+            known.agent = agent;
+            known.member = member;
+            known.filters = filters;
+            known.versions = versions;
+            known.heard = heard;
+            known.starts_at_time = starts_at_time;
+            known.items = items;
         }
         Entry::Vacant(free) => {
-            let (asked, _listing) = (
-                data.group_name.clone(),
-                client.directory.list(client, Role::Consumer(group.clone())),
-            );
+            let asked = data.group_name.clone();
+            let _listing = client.directory.list(client, Role::Consumer(group.clone()));
             free.insert(Membership {
                 agent,
                 asked,
@@ -185,7 +195,8 @@ fn attendance(
     group: &Arc<str>,
     is_renewal: bool,
 ) -> Option<(Arc<RocketAgent>, Attendance)> {
-    let (membership, now) = (state.groups.get(group)?, client.directory.now());
+    let membership = state.groups.get(group)?;
+    let now = client.directory.now();
     let mut queues = BTreeMap::<Arc<str>, Vec<i32>>::new();
     for ((of, (topic, queue)), cursor) in &state.cursors {
         if of == group
@@ -200,6 +211,7 @@ fn attendance(
             queues.entry(topic.clone()).or_default().push(*queue);
         }
     }
+
     queues.values_mut().for_each(|it| it.sort_unstable());
     let attendance = Attendance {
         member: membership.member.clone(),
@@ -214,7 +226,8 @@ fn attendance(
 
 /// Vouches for a client in its groups, and forgets what it no longer uses.
 pub(crate) async fn renew(client: Arc<Client>) {
-    let (now, guard) = (client.directory.now(), client.directory.gateway.guard());
+    let now = client.directory.now();
+    let guard = client.directory.gateway.guard();
     let (silent, groups): (Vec<_>, Vec<_>) = {
         let state = &mut *client.state.lock();
         state.producers.retain(|_, it| now < it.heard + SILENCE_MAX);
@@ -222,6 +235,7 @@ pub(crate) async fn renew(client: Arc<Client>) {
             it.read_ahead.take_if(|it| !it.is_fresh(now));
             now < it.used + SILENCE_MAX
         });
+
         let read: HashSet<_> = state.cursors.keys().map(|it| &it.0).collect();
         state.as_reader.retain(|group, _| read.contains(group));
         let silent = state
@@ -232,6 +246,7 @@ pub(crate) async fn renew(client: Arc<Client>) {
             .collect();
         (silent, state.groups.keys().cloned().collect())
     };
+
     depart_all(&client, silent, RENEWAL_PERIOD / 4).await;
     let client = &client;
     let renew = |group| async move { drop(attend(client, &group, true, RENEWAL_PERIOD / 4).await) };
@@ -243,6 +258,7 @@ pub(crate) async fn leave(call: &Call) -> Result<Frame> {
     if let Some(group) = field("producerGroup") {
         call.client.state.lock().producers.remove(group);
     }
+
     if let Some(group) = field("consumerGroup") {
         let group = group_name(group)?;
         let stored = offsets::store_for(call, &group).await;
@@ -283,6 +299,7 @@ pub(crate) async fn list(call: &Call) -> Result<Frame> {
         .call_member_list(&group, member_list::Call::Members, call.time_left())
         .await?
         .members;
+
     if own.is_some_and(|own| members.iter().all(|it| it.id != own)) {
         attend(&call.client, &group, false, call.time_left()).await?;
         members = call
@@ -291,6 +308,7 @@ pub(crate) async fn list(call: &Call) -> Result<Frame> {
             .await?
             .members;
     }
+
     Code::Failed.unless(!members.is_empty(), "the group has no consumer")?;
     Ok(Frame::of(json!({"consumerIdList": members.iter().map(|it| &it.id).collect::<Vec<_>>()})))
 }

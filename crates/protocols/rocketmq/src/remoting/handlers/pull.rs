@@ -47,10 +47,10 @@ pub(crate) struct Pulling {
 
 /// Checks a pull, and notes its commit before that of any later request.
 pub(crate) fn begin(call: &Call) -> Result<Pulling> {
-    let (group, (topic, place)) =
-        (call.group(call.text("consumerGroup")?, Action::Read)?, call.queue(Action::Read)?);
-    let (offset, flag) =
-        (call.number::<i64>("queueOffset")?.max(0), call.number::<i32>("sysFlag")?);
+    let group = call.group(call.text("consumerGroup")?, Action::Read)?;
+    let (topic, place) = call.queue(Action::Read)?;
+    let offset = call.number::<i64>("queueOffset")?.max(0);
+    let flag = call.number::<i32>("sysFlag")?;
     let commit = call.optional::<i64>("commitOffset")?.filter(|_| flag & COMMITS != 0);
     call.agent.require_pulling(&group, &place.0)?;
     call.client.with_cursor(&call.agent, (&group, &place), |cursor| {
@@ -60,6 +60,7 @@ pub(crate) fn begin(call: &Call) -> Result<Pulling> {
             .into_iter()
             .for_each(|it| cursor.commit(it));
     })?;
+
     let bytes: usize =
         call.request.fields.iter().map(|(name, value)| name.len() + value.len()).sum();
     Code::Illegal.unless(call.request.body.is_empty(), "a pull has no body")?;
@@ -92,6 +93,7 @@ pub(crate) async fn handle(call: &Call, pulling: Pulling) -> Result<Frame> {
                 &Pulled { next, end: next, ..Pulled::default() },
             ));
         }
+
         tokio::select! {
             biased;
             pulled = &mut reading => {
@@ -104,6 +106,7 @@ pub(crate) async fn handle(call: &Call, pulling: Pulling) -> Result<Frame> {
             () = changed => {}
         }
     };
+
     if pulled.messages.is_empty() {
         return Ok(match pulled.next {
             // The log ends before. If it begins at 0, its topic may be a new one.
@@ -116,18 +119,21 @@ pub(crate) async fn handle(call: &Call, pulling: Pulling) -> Result<Frame> {
             _ => answer(Code::NothingNew as i16, &pulled),
         });
     }
+
     let source = Source {
         topic: &place.0,
         asked: call.text("topic")?,
         host: call.client.door.host,
         has_letters: call.has_letters(&place.0),
     };
+
     // Unpacked bodies can be much larger than their records.
     let (body, left) = source.encode(&pulled.messages, 2 * PULL_BYTES_MAX);
     let next = left.map_or(pulled.next, |it| it.offset);
     trace(call, &pulling, &pulled, next);
     let rest = Pulled { messages: Vec::new(), next, ..pulled };
     drop(pulled.messages);
+
     let found = Frame { body, remark: "FOUND".to_owned(), ..answer(0, &rest) };
     Ok(call
         .client
@@ -144,10 +150,12 @@ async fn follow_recovery(call: &Call, pulling: &Pulling) -> Result<bool> {
     if recovery == 0 {
         return Ok(false);
     }
+
     let unchecked = |it: &mut Cursor| (it.recoveries.1 < recovery).then_some(it.is_outdated);
     let Some(is_outdated) = call.client.with_cursor(&call.agent, (group, place), unchecked)? else {
         return Ok(false);
     };
+
     let cuts @ [first, last] = super::offsets::cuts_of(&call.agent, topic, place.1).await?;
     // The coordinator has taken this back to the first cut after its commit.
     let stored = call.agent.pulled_until(group, place.clone(), CALL_TIME).await?;
@@ -158,7 +166,10 @@ async fn follow_recovery(call: &Call, pulling: &Pulling) -> Result<bool> {
             // A new connection does not show where its offset is from. A group that has committed later records has followed already.
             _ => stored.filter(|stored| cuts.iter().any(|it| (*stored..*offset).contains(it))),
         };
-        (cursor.recoveries.1, cursor.is_outdated, cursor.read_ahead) = (recovery, false, None);
+
+        cursor.recoveries.1 = recovery;
+        cursor.is_outdated = false;
+        cursor.read_ahead = None;
         if let Some(end) = right_until.filter(|it| it < offset) {
             cursor.move_to(cursor.committed.map_or(end, |it| it.min(end)));
         }
@@ -199,6 +210,7 @@ async fn read(call: &Call, pulling: &Pulling) -> Result<Pulled> {
         }
         sleep(left().min(TOPIC_PAUSE)).await;
     }
+
     let filter = if topic.is_retry {
         Expression::default()
     } else {
@@ -212,8 +224,9 @@ async fn read(call: &Call, pulling: &Pulling) -> Result<Pulled> {
                 .map_or(max, |it| it.min(max)),
         )
     };
-    let (count, bytes) =
-        (limit("maxMsgNums", PULL_MESSAGES_MAX)?, limit("maxMsgBytes", PULL_BYTES_MAX)?);
+
+    let count = limit("maxMsgNums", PULL_MESSAGES_MAX)?;
+    let bytes = limit("maxMsgBytes", PULL_BYTES_MAX)?;
     let pull = Pull { place: place.clone(), offset: *offset, count, bytes, filter, wait: left() };
     match &topic.image {
         // The right to each retry is checked when it is read.
@@ -231,9 +244,10 @@ async fn read_with_read_ahead(
     topic: TopicId,
     pull: Pull,
 ) -> Result<Pulled> {
-    let (Call { client, agent, .. }, directory) = (call, &call.client.directory);
-    let (origin, portion) =
-        (Origin::new(topic, &pull.filter), Portion { count: pull.count, bytes: pull.bytes });
+    let Call { client, agent, .. } = call;
+    let directory = &call.client.directory;
+    let origin = Origin::new(topic, &pull.filter);
+    let portion = Portion { count: pull.count, bytes: pull.bytes };
     let key = (group.clone(), pull.place.clone());
     let read_ahead = client.state.lock().cursors.get_mut(&key).and_then(|it| it.read_ahead.take());
     let mut read_ahead = match read_ahead
@@ -245,7 +259,9 @@ async fn read_with_read_ahead(
         }
         None => ReadAhead::new(origin, agent.pull_queue(pull, CALL_TIME).await?, directory.now()),
     };
-    let (pulled, rest) = (read_ahead.take(portion), read_ahead.kept(&directory.read_ahead_room));
+
+    let pulled = read_ahead.take(portion);
+    let rest = read_ahead.kept(&directory.read_ahead_room);
     if let Some(cursor) = client.state.lock().cursors.get_mut(&key) {
         cursor.read_ahead = rest.map(Box::new);
     }
@@ -264,14 +280,18 @@ async fn fill(
         if read_ahead.fills(portion) {
             break;
         }
+
         let mut on = Pull { offset: read_ahead.pulled.next, ..pull.clone() };
         if directory.read_ahead_room.available_permits() > 2 * PULL_BYTES_MAX {
-            (on.count, on.bytes) = (PULL_MESSAGES_MAX, PULL_BYTES_MAX);
+            on.count = PULL_MESSAGES_MAX;
+            on.bytes = PULL_BYTES_MAX;
         }
+
         let has_some = !read_ahead.pulled.messages.is_empty();
         if has_some {
             on.wait = Duration::ZERO;
         }
+
         match call.agent.pull_queue(on, CALL_TIME).await {
             Ok(more) if !has_some || more.next >= read_ahead.pulled.next => {
                 read_ahead.add(more, directory.now());
@@ -280,6 +300,7 @@ async fn fill(
             // The next pull meets the error, or the shortened log.
             _ => break,
         }
+
         if read_ahead.pulled.messages.is_empty() || read_ahead.pulled.next >= read_ahead.pulled.end
         {
             break;

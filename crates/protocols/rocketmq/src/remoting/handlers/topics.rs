@@ -59,6 +59,7 @@ pub(crate) fn figures() -> Frame {
         sendThreadPoolQueueHeadWaitTimeMills pullThreadPoolQueueHeadWaitTimeMills pageCacheLockTimeMills commitLogDiskRatio \
         msgPutTotalYesterdayMorning msgPutTotalTodayMorning msgPutTotalTodayNow msgGetTotalYesterdayMorning \
         msgGetTotalTodayMorning msgGetTotalTodayNow timerReadBehind timerOffsetBehind timerCongestNum timerEnqueueTps timerDequeueTps";
+
     let known = [
         ("brokerVersionDesc", concat!("Walser-", env!("CARGO_PKG_VERSION"))),
         ("brokerActive", "true"),
@@ -73,8 +74,10 @@ pub(crate) fn figures() -> Frame {
 
 /// `consumerProgress` finds groups by their retry topics, so every group has one here.
 pub(crate) async fn list(call: &Call) -> Result<Frame> {
-    let (gateway, agent) = (call.gateway(), &call.agent);
-    let (survey, image) = (gateway.surveyor().survey().await, gateway.image());
+    let gateway = call.gateway();
+    let agent = &call.agent;
+    let survey = gateway.surveyor().survey().await;
+    let image = gateway.image();
     let is_shown = |name: &str| {
         !is_internal(name)
             && !name.starts_with(RETRY_PREFIX)
@@ -118,7 +121,8 @@ pub(crate) fn settings(call: &Call) -> Result<Frame> {
 }
 
 pub(crate) async fn update(call: &Call) -> Result<Frame> {
-    let (asked, queues) = (call.text("topic")?, call.number::<i32>("writeQueueNums")?);
+    let asked = call.text("topic")?;
+    let queues = call.number::<i32>("writeQueueNums")?;
     let topic = call.topic(asked, Action::Describe)?;
     Code::Illegal.unless(!topic.is_retry, "the broker creates retry topics itself")?;
     Code::Illegal.unless(
@@ -129,6 +133,7 @@ pub(crate) async fn update(call: &Call) -> Result<Frame> {
         call.number::<i32>("perm")? & READ_WRITE == READ_WRITE,
         "the permission of a topic is always 6; use ACLs to restrict it",
     )?;
+
     let image = match topic.image {
         Some(image) => image,
         None if asked.starts_with(DEAD_LETTER_PREFIX) => {
@@ -140,6 +145,7 @@ pub(crate) async fn update(call: &Call) -> Result<Frame> {
                 .await?
         }
     };
+
     let known = i32::try_from(image.partitions.len()).unwrap_or(i32::MAX);
     Code::Illegal.unless(
         queues >= known,

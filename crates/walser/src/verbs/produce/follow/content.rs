@@ -54,12 +54,14 @@ impl LogFile {
         if path.metadata().is_ok_and(|it| !it.is_file()) {
             return Err(io::Error::other("it is not a regular file"));
         }
+
         let file = match disk.open(path, OpenMode::Read) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             opened => opened?,
         };
         let inode = rustix::fs::fstat(file.fd().ok_or(ErrorKind::Unsupported)?)?.st_ino;
-        let (id, modified_ms) = (FileId { inode, born_ns: file.born_ns() }, file.modified_ms()?);
+        let id = FileId { inode, born_ns: file.born_ns() };
+        let modified_ms = file.modified_ms()?;
         Ok(Some(LogFile { id, path: path.into(), is_current, modified_ms, file, unpacked: None }))
     }
 
@@ -90,6 +92,7 @@ impl LogFile {
         let held = skipped.min(it.window.len() as u64);
         it.window.drain(..index(held));
         it.start += held + io::copy(&mut (&mut it.rest).take(skipped - held), &mut io::sink())?;
+
         let missing = (start + len).saturating_sub(it.start + it.window.len() as u64);
         (&mut it.rest).take(missing).read_to_end(&mut it.window)?;
         let bytes = it.window.get(index(start - it.start)..).unwrap_or_default();

@@ -63,8 +63,10 @@ impl Tail {
                 cursors.push(cursor);
             }
         }
+
         let entries = cursors.into_iter().map(|cursor| Entry { cursor, file: None }).collect();
-        let (env, path) = (env.clone(), path.to_owned());
+        let env = env.clone();
+        let path = path.to_owned();
         Ok(Tail { env, path, done_before_ms, entries, listed: Vec::new() })
     }
 
@@ -82,10 +84,12 @@ impl Tail {
         for file in self.entries.iter_mut().filter_map(|it| it.file.as_mut()) {
             file.is_current = Some(file.id) == current;
         }
+
         let mut unknown = Vec::new();
         for file in found {
             unknown.extend(self.reopen(file)?);
         }
+
         for mut file in unknown {
             if !file.is_current
                 && (file.modified_ms < self.done_before_ms || file.file.is_empty()?)
@@ -98,7 +102,8 @@ impl Tail {
                 Ok(Place::Copy) => {}
                 Ok(Place::Heir(at)) => {
                     let entry = &mut self.entries[at];
-                    (entry.cursor.id, entry.file) = (Some(file.id), Some(file));
+                    entry.cursor.id = Some(file.id);
+                    entry.file = Some(file);
                 }
                 Ok(Place::New) => self.add(Cursor::at_start(&file), Some(file)),
                 Err(error) if !file.is_compressed() => return Err(error),
@@ -120,6 +125,7 @@ impl Tail {
         if !self.look()? {
             return Ok(Vec::new());
         }
+
         self.forget_old()?;
         for at in 0..self.entries.len() {
             let Some(file) = &self.entries[at].file else { continue };
@@ -134,6 +140,7 @@ impl Tail {
                 }
                 lines => lines?,
             };
+
             let is_at_end = match file.is_compressed() {
                 true => cursor.bytes == before,
                 false => cursor.bytes >= file.file.len()?,
@@ -154,7 +161,9 @@ impl Tail {
             if let Some(file) = entry.file.as_mut().filter(|it| !it.is_compressed())
                 && !entry.cursor.fits(file)?
             {
-                (entry.cursor.id, entry.file, found) = (None, None, true);
+                entry.cursor.id = None;
+                entry.file = None;
+                found = true;
             }
         }
         Ok(found)
@@ -171,6 +180,7 @@ impl Tail {
             entry.cursor.id = None;
             return Ok(Some(file));
         }
+
         entry.file = Some(file);
         Ok(None)
     }
@@ -179,6 +189,7 @@ impl Tail {
         if file.is_current {
             return Ok(Place::New);
         }
+
         let start = file.read(0, COMPARED_BYTES)?;
         for (at, Entry { cursor, file: original }) in self.entries.iter_mut().enumerate() {
             let is_listed = cursor.id.is_some_and(|it| self.listed.contains(&it));
@@ -198,6 +209,7 @@ impl Tail {
                     if cursor.bytes == 0 && cursor.is_done || !cursor.starts(file)? {
                         continue;
                     }
+
                     // A line can be read between the copy and the truncation.
                     let is_shorter = cursor.id.is_none() && file.read(cursor.bytes, 1)?.is_empty();
                     if is_shorter && !file.is_compressed() {
@@ -243,9 +255,11 @@ impl Tail {
             };
             if is_closed {
                 let entry = &mut self.entries[at];
-                (entry.cursor.is_done, entry.file) = (true, None);
+                entry.cursor.is_done = true;
+                entry.file = None;
             }
         }
+
         let done = self.entries.iter().take_while(|it| it.cursor.is_done).count();
         for old in self.entries.drain(..done.saturating_sub(DONE_FILES_MAX)) {
             self.done_before_ms = self.done_before_ms.max(old.cursor.modified_ms + 1);

@@ -73,6 +73,7 @@ impl World {
         if self.clients[at].is_classic {
             return self.classic_beat(at, is_lost);
         }
+
         let identity = self.identity(at);
         let client = &mut self.clients[at];
         let profile = match self.kind {
@@ -81,6 +82,7 @@ impl World {
             Kind::Share => SUBSCRIPTIONS[client.subscription].0.to_owned(),
             Kind::Consumer => format!("{} regex=", SUBSCRIPTIONS[client.subscription].0),
         };
+
         let line = format!("{identity} epoch={} {profile}", client.epoch);
         let mut request = heartbeat(self.kind, "g", &Words::of(&line));
         let owned = if self.bug == Some(Bug::ConfirmsBeforeRevoking) {
@@ -88,11 +90,13 @@ impl World {
         } else {
             &client.working
         };
+
         if client.reported.replace(owned.clone()).as_ref() != Some(owned)
             && self.kind != Kind::Share
         {
             request.owned = Some(owned.clone());
         }
+
         match self.driver.beat(request) {
             _ if is_lost => client.reported = None,
             Ok(accepted) => {
@@ -109,11 +113,13 @@ impl World {
 
     /// A cooperative classic member: it keeps its partitions while it joins.
     fn classic_beat(&mut self, at: usize, is_lost: bool) {
-        let (client, driver) = (&mut self.clients[at], &mut self.driver);
+        let client = &mut self.clients[at];
+        let driver = &mut self.driver;
         if driver.describe(self.kind).is_none_or(|group| group.members.is_empty()) {
             // Its join would make the group a classic one.
             return *client = Client::default();
         }
+
         let request = |command, epoch: i32| {
             let line = format!("id={} generation={epoch} session=45s", client.id);
             Script::default().request(command, "g", &Words::of(&line))
@@ -123,11 +129,13 @@ impl World {
             GroupReply::Heartbeat(Ok(()) | Err(GroupError::RebalanceInProgress)) => {}
             _ => (client.told, client.working) = Default::default(),
         }
+
         // A deleted partition returns under the same topic id here, which it never does in a real cluster.
         let size = |unit: &Unit| driver.cluster.sizes.get(&topic_name(unit.source.topic()?));
         for units in [&mut client.told, &mut client.working] {
             units.retain(|unit| size(unit) > Some(&unit.partition));
         }
+
         let GroupRequest::Join(mut join) = request("join", 0) else { unreachable!() };
         join.protocols[0].metadata = owning(SUBSCRIPTIONS[client.subscription].1, &client.working);
         client.reported = None;
@@ -149,7 +157,8 @@ impl World {
     }
 
     fn step(&mut self) -> Result<(), &'static str> {
-        let (at, written) = (self.roll(5), self.driver.log.len());
+        let at = self.roll(5);
+        let written = self.driver.log.len();
         let subscription = self.roll(if self.kind == Kind::Consumer { 4 } else { 3 });
         match self.roll(30) {
             _ if self.clients[at].id.is_empty() => {
@@ -163,7 +172,10 @@ impl World {
                 let _ = self.driver.beat(heartbeat(self.kind, "g", &Words::of(&line)));
                 self.clients[at] = Client::default();
             }
-            3 => (self.clients[at].subscription, self.clients[at].reported) = (subscription, None),
+            3 => {
+                self.clients[at].subscription = subscription;
+                self.clients[at].reported = None;
+            }
             4 => {
                 let size = [0, 1, 4, 4, 7][self.roll(5)];
                 self.driver.set_topic(["t", "u", "v"][at % 3], size);
@@ -190,11 +202,14 @@ impl World {
                 driver.shard.groups.get("g")?.managed.as_ref()?.to_records(),
             ))
         };
+
         let before = state(&self.driver);
         let log = &mut self.driver.log;
         log.retain(|record| record.value.is_some() || self.bug != Some(Bug::LogLosesTombstones));
+
         // Compacts the older half.
-        let (newer, mut seen) = (log.split_off(log.len() / 2), BTreeSet::new());
+        let newer = log.split_off(log.len() / 2);
+        let mut seen = BTreeSet::new();
         log.reverse();
         log.retain(|record| seen.insert(record.key.clone()));
         log.reverse();
@@ -209,7 +224,9 @@ impl World {
         else {
             return Ok(());
         };
-        let (mut active, mut local) = (BTreeSet::new(), BTreeSet::new());
+
+        let mut active = BTreeSet::new();
+        let mut local = BTreeSet::new();
         for (at, client) in self.clients.iter().enumerate() {
             // A member that was removed does not know it yet, but cannot commit any more.
             let is_member = group.members.iter().any(|member| *member.id == client.id);
@@ -235,6 +252,7 @@ impl World {
                 self.revoke(at);
             }
         }
+
         let running =
             || self.clients.iter().enumerate().filter(|(_, client)| !client.id.is_empty());
         let mut expected = Units::new();
@@ -252,6 +270,7 @@ impl World {
             }
             expected.extend(usable);
         }
+
         let worked: Units = running().flat_map(|(_, client)| client.working.clone()).collect();
         let state = self.driver.describe(self.kind).map_or(GroupState::Empty, |group| group.state);
         let is_settled = matches!(state, GroupState::Stable | GroupState::Empty);
@@ -262,7 +281,8 @@ impl World {
 fn run(kind: Kind, seed: u64, bug: Option<Bug>) -> Result<(), &'static str> {
     let mut driver = Driver::new();
     let rules = &mut driver.cluster.rules;
-    (rules.standby_replicas, rules.downgrades) = (1, false);
+    rules.standby_replicas = 1;
+    rules.downgrades = false;
     rules.assignment_interval = Duration::from_secs(seed % 2);
     ["t", "u", "log"].iter().for_each(|name| driver.set_topic(name, 4));
     let mut world = World { kind, bug, dice: (seed, 0), driver, clients: Default::default() };

@@ -112,7 +112,8 @@ pub(in crate::shard) fn from_assignment(bytes: &[u8]) -> Option<Units> {
 
 /// The metadata of a classic member that keeps partitions while it joins.
 pub(in crate::shard) fn owning(topics: &[&str], owned: &Units) -> Arc<[u8]> {
-    let (plain, list) = (subscription(topics), to_assignment(owned));
+    let plain = subscription(topics);
+    let list = to_assignment(owned);
     [&plain[..plain.len() - 10], &list[2..list.len() - 4], &[0xff; 6]].concat().into()
 }
 
@@ -136,13 +137,16 @@ pub(in crate::shard) fn accepted(reply: &Accepted) -> String {
         reply.interval,
         assignment.unwrap_or_default()
     )];
+
     let streams = &reply.streams;
     lines.extend(streams.statuses.iter().map(|(status, detail)| format!("{status:?}: {detail}")));
     lines.extend(
         streams.topics_to_create.iter().map(|t| format!("create {}:{}", t.name, t.partitions)),
     );
+
     for at in streams.endpoints.as_deref().unwrap_or_default() {
-        let (epoch, host) = (streams.endpoints_epoch, &at.endpoint.host);
+        let epoch = streams.endpoints_epoch;
+        let host = &at.endpoint.host;
         lines.push(format!("endpoints={epoch} {host} {:?} {:?}", at.active, at.standby));
     }
     lines.join("\n")

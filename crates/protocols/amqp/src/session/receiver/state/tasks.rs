@@ -4,7 +4,7 @@ use std::task::Waker;
 
 use gateway::{Error, Kind};
 
-use super::{Lane, State, Tap};
+use super::{Lane, SharedPrefetch, State, Tap};
 use crate::driver::rpc::{Dealt, Terms, Tickets};
 use crate::session::receiver::events::Subscription;
 
@@ -15,8 +15,10 @@ impl State {
     }
 
     /// A tap exists as long as its task runs. Also returns the shared prefetch.
-    pub fn tap(&mut self, id: Subscription) -> Option<(&mut Tap, u32)> {
-        Some((self.taps.get_mut(&id)?, self.shared_prefetch))
+    pub fn tap(&mut self, id: Subscription) -> Option<(&mut Tap, SharedPrefetch)> {
+        let shared =
+            SharedPrefetch { count: self.shared_prefetch, is_full: self.is_prefetch_full() };
+        Some((self.taps.get_mut(&id)?, shared))
     }
 
     /// Prepares a lane for a new member. Returns its terms, and what it claims.
@@ -28,6 +30,7 @@ impl State {
         // The new dispatcher delivers these again.
         tap.mailbox.retain(|it| it.0 != number);
         tap.mailbox_bytes = tap.mailbox.iter().map(|it| it.2.record.len()).sum();
+
         let old = std::mem::take(&mut tap.lanes[number]);
         let mut settlements =
             old.sending.as_ref().map_or_else(Vec::new, |it| it.settlements.clone());
@@ -36,12 +39,14 @@ impl State {
             // The position says all. An old release would send the new member back.
             settlements.clear();
         }
+
         let held = self
             .unsettled
             .values()
             .chain(self.unsent.iter().map(|it| &it.held))
             .filter(|it| (it.tap, it.lane) == (id, number))
             .map(|it| &it.tickets);
+
         let mut claims = Vec::from_iter(held.chain(settlements.iter().map(|it| &it.0)).cloned());
         claims.dedup_by(|next, last| last.absorb(next));
         let wants_sync = old.wants_sync || old.sending.is_some_and(|it| it.syncs);
@@ -85,7 +90,9 @@ impl State {
         if update.cancels
             || (update.drains && (tap.is_draining || tap.is_parked) && !lane.wants_drain)
         {
-            (lane.last, lane.ready, lane.wants_drain) = (Some(sent), ready, false);
+            lane.last = Some(sent);
+            lane.ready = ready;
+            lane.wants_drain = false;
         } else if update.drains {
             lane.limit = u64::MAX;
         }

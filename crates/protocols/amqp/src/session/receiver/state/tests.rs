@@ -3,7 +3,8 @@
 use super::*;
 
 fn subscribed(allowance: Allowance) -> (State, (Subscription, usize)) {
-    let (mut state, mut tap) = (State::default(), Tap::new(None, Terms::default(), allowance));
+    let mut state = State::default();
+    let mut tap = Tap::new(None, Terms::default(), allowance);
     tap.lanes.push(Lane::default());
     let place = (state.add(tap), 0);
     state.attached(place);
@@ -25,7 +26,8 @@ fn arrive(state: &mut State, place: (Subscription, usize), offsets: std::ops::Ra
 }
 
 fn update(state: &mut State, place: (Subscription, usize)) -> Option<Arc<Update>> {
-    state.tap(place.0).unwrap().0.update(0, 0)
+    let (tap, shared) = state.tap(place.0).unwrap();
+    tap.update(0, shared)
 }
 
 fn tickets(offsets: std::ops::Range<i64>) -> Tickets {
@@ -44,10 +46,12 @@ fn settlements_are_joined_and_raise_the_limit() {
     arrive(&mut state, place, 10..13);
     assert_eq!(handed_out(&mut state, 9), 3);
     assert!(update(&mut state, place).is_none());
+
     state.settle(0..=2, Outcome::Accept, None);
     let sent = update(&mut state, place).unwrap();
     assert_eq!((sent.limit, &sent.settlements), (5, &vec![(tickets(10..12), Outcome::Accept)]));
     assert!(!state.is_flushed());
+
     state.updated(place, 3, 0);
     assert!(state.is_flushed());
 }
@@ -57,6 +61,7 @@ fn a_new_dispatcher_gets_the_claims_and_the_unanswered_settlements() {
     let (mut state, place) = subscribed(Allowance::Prefetch(4));
     arrive(&mut state, place, 10..14);
     assert_eq!(handed_out(&mut state, 3), 3);
+
     state.settle(1..=1, Outcome::Accept, None);
     update(&mut state, place).unwrap();
     state.settle(3..=3, Outcome::Reject, None);
@@ -64,6 +69,7 @@ fn a_new_dispatcher_gets_the_claims_and_the_unanswered_settlements() {
         state.begin_member(place).unwrap().1,
         [tickets(11..12), tickets(10..11), tickets(12..13)]
     );
+
     let sent = update(&mut state, place).unwrap();
     assert_eq!(
         (sent.limit, &sent.settlements),
@@ -95,12 +101,14 @@ fn a_stalled_subscription_gives_all_back_before_it_asks_again() {
         (sent.limit, sent.drains, &sent.settlements),
         (2, true, &vec![(tickets(10..12), Outcome::Release)])
     );
+
     state.updated(place, 3, 0);
     assert_eq!(
         (handed_out(&mut state, 9), update(&mut state, place).is_none()),
         (0, true),
         "a third is on its way"
     );
+
     arrive(&mut state, place, 12..13);
     assert_eq!(handed_out(&mut state, 9), 0);
     let sent = update(&mut state, place).unwrap();
@@ -149,12 +157,15 @@ fn an_acknowledgement_that_no_dispatcher_takes_is_reported() {
         let (mut state, place) = subscribed(Allowance::Prefetch(1));
         arrive(&mut state, place, 0..1);
         assert_eq!(handed_out(&mut state, 1), 1);
+
         if settles_first {
             state.settle(1..=1, outcome, None);
         }
+
         state.abandon(place, kind.because("planted"));
         state.remove(place.0);
         assert_eq!(state.is_abandoned(&(0..=1), None), is_lost && !settles_first);
+
         state.settle(1..=1, outcome, None);
         assert_eq!(state.require_settlements(0).is_err(), is_lost, "{kind:?}, {outcome:?}");
     }
@@ -180,15 +191,61 @@ fn a_consumer_that_holds_the_shared_prefetch_starves_no_other() {
     state.share_prefetch(5_000);
     arrive(&mut state, one, 0..6_000);
     assert_eq!(handed_out(&mut state, 6_000), 5_000);
+
     let mut tap = Tap::new(None, Terms::default(), Allowance::Prefetch(0));
     tap.lanes.push(Lane::default());
     let other = (state.add(tap), 0);
     state.attached(other);
     assert!(state.attachment(other.0).is_some());
+
     arrive(&mut state, other, 6_000..6_100);
     for tag in 1..=64 {
         state.settle(tag..=tag, Outcome::Accept, None);
         assert_eq!(handed_out(&mut state, 9), 1);
     }
     assert!(!state.tags_of(other.0).is_empty());
+}
+
+fn another_consumer(state: &mut State) -> (Subscription, usize) {
+    let mut tap = Tap::new(None, Terms::default(), Allowance::Prefetch(0));
+    tap.lanes.push(Lane::default());
+    let place = (state.add(tap), 0);
+    state.attached(place);
+    assert!(state.attachment(place.0).is_some());
+    place
+}
+
+#[test]
+fn a_full_shared_prefetch_asks_for_no_message() {
+    let (mut state, one) = subscribed(Allowance::Prefetch(0));
+    state.share_prefetch(1);
+    let other = another_consumer(&mut state);
+    assert_eq!(update(&mut state, other).unwrap().limit, 1);
+    state.updated(other, 0, 0);
+
+    arrive(&mut state, one, 0..1);
+    assert_eq!(handed_out(&mut state, 9), 1);
+    assert_eq!(update(&mut state, other).unwrap().limit, 0);
+    state.updated(other, 0, 0);
+
+    let _ = state.tap(other.0).unwrap().0.wait::<()>(0, &Context::from_waker(Waker::noop()));
+    state.settle(1..=1, Outcome::Accept, None);
+    assert_eq!(handed_out(&mut state, 9), 0);
+    assert!(state.tap(other.0).unwrap().0.lanes[0].task.is_none(), "the lane was not woken");
+    assert_eq!(update(&mut state, other).unwrap().limit, 1);
+}
+
+#[test]
+fn the_messages_of_a_cancelled_consumer_go_back_before_the_others_leave() {
+    let (mut state, cancelled) = subscribed(Allowance::Prefetch(0));
+    let active = another_consumer(&mut state);
+    arrive(&mut state, cancelled, 0..1);
+    arrive(&mut state, active, 1..2);
+    assert_eq!(handed_out(&mut state, 9), 2);
+    state.stop(cancelled.0);
+
+    assert!(state.requeue_without_consumer());
+    let sent = update(&mut state, cancelled).unwrap();
+    assert_eq!(sent.settlements, [(tickets(0..1), Outcome::Requeue)]);
+    assert_eq!(state.tags_of(active.0), [2]);
 }
