@@ -112,7 +112,7 @@ pub(crate) fn run(
             let load = produce::Produce::new(workload, &leaders)?;
             let engine = Engine::new(workload, &leaders.addresses(connections))?;
             let (outcome, tally) = engine.run(load, mark)?;
-            finish(workload, outcome, tally, Some((&mut leaders, &before)))
+            finish(workload, outcome, &tally, Some((&mut leaders, &before)))
         }
         Mode::EndToEnd { consumers, .. } => {
             let mut leaders = find_leaders()?;
@@ -122,7 +122,7 @@ pub(crate) fn run(
             addresses.extend(leaders.addresses(leaders.count() * consumers as usize));
             let engine = Engine::new(workload, &addresses)?;
             let (outcome, tally) = engine.run(load, mark)?;
-            finish(workload, outcome, tally, Some((&mut leaders, &before)))
+            finish(workload, outcome, &tally, Some((&mut leaders, &before)))
         }
         Mode::Fetch { window, response_bytes, rate_max } => {
             let mut leaders = find_leaders()?;
@@ -131,7 +131,7 @@ pub(crate) fn run(
                 fetch::Fetch::new(workload, window, response_bytes, rate_max, &starts, &leaders)?;
             let engine = Engine::new(workload, &leaders.addresses(connections))?;
             let (outcome, tally) = engine.run(load, mark)?;
-            let mut outcome = finish(workload, outcome, tally, None)?;
+            let mut outcome = finish(workload, outcome, &tally, None)?;
             if workload.verify {
                 outcome.verified = Some(sample(workload, &mut leaders)?);
             }
@@ -140,14 +140,14 @@ pub(crate) fn run(
         Mode::Idle => {
             let engine = Engine::new(workload, &vec![address; connections])?;
             let (outcome, tally) = engine.run(rounds::Idle, mark)?;
-            finish(workload, outcome, tally, None)
+            finish(workload, outcome, &tally, None)
         }
         Mode::Groups { groups, members, .. } => {
             groups::find_coordinator(&mut Control::connect(address)?)?;
             let load = groups::Groups::new(workload, groups, members)?;
             let engine = Engine::new(workload, &vec![address; (groups * members) as usize])?;
             let (outcome, tally) = engine.run(load, mark)?;
-            finish(workload, outcome, tally, None)
+            finish(workload, outcome, &tally, None)
         }
     }
 }
@@ -167,7 +167,7 @@ fn sample(workload: &Workload, leaders: &mut Leaders) -> Result<Verified, BenchE
 fn finish(
     workload: &Workload,
     mut outcome: Outcome,
-    tally: Tally,
+    tally: &Tally,
     produced: Option<(&mut Leaders, &[i64])>,
 ) -> Result<Outcome, BenchError> {
     let mut reasons = Vec::new();
@@ -182,7 +182,7 @@ fn finish(
     }
 
     if let Some((leaders, before)) = produced.filter(|_| workload.verify && reasons.is_empty()) {
-        match verify(workload, &tally, leaders, before) {
+        match verify(workload, tally, leaders, before) {
             Ok(verified) => outcome.verified = Some(verified),
             Err(error) => reasons.push(error.to_string()),
         }

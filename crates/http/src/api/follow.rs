@@ -59,7 +59,8 @@ pub(crate) async fn follow(mut call: Call, Query(wanted): Query<Wanted>) -> Resu
     let upgrade = Upgrade::of(&mut call).await?;
     let events = open(call, wanted).await?;
     if let Some(upgrade) = upgrade {
-        let messages = events.flat_map(stream::iter).map(|(event, id)| as_message(event, id));
+        let messages =
+            events.flat_map(stream::iter).map(|(event, id)| as_message(event, id.as_deref()));
         return Ok(upgrade.send(messages.boxed()));
     }
     Ok(event_stream(Body::from_stream(events.map(|it| Ok::<_, Infallible>(as_text(it))))))
@@ -168,7 +169,7 @@ fn as_text(events: Events) -> String {
     text
 }
 
-fn as_message(event: Event, id: Option<String>) -> String {
+fn as_message(event: Event, id: Option<&str>) -> String {
     let (name, data) = parts(event);
     [r#"{"event":""#, name, r#"","id":"#, &json!(id).to_string(), r#","data":"#, &data, "}"]
         .concat()

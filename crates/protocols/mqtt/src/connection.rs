@@ -361,7 +361,7 @@ impl Client {
 
             match self.input.poll_fill(context, &mut self.stream) {
                 Poll::Ready(Ok(())) => {
-                    self.deadlines.restart_keep_alive(self.negotiated.keep_alive_seconds)
+                    self.deadlines.restart_keep_alive(self.negotiated.keep_alive_seconds);
                 }
                 Poll::Ready(Err(_)) => return Err(End::Closed),
                 Poll::Pending => return Ok(ReadStop::Drained),

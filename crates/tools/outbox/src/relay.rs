@@ -240,7 +240,7 @@ impl Rounds<'_> {
         for (batch, outcome) in batches.into_iter().zip(outcomes) {
             match outcome {
                 Ok((outcome, was_repeated)) => {
-                    self.planner.learn(&batch, outcome, was_repeated, &mut verdicts)
+                    self.planner.learn(&batch, outcome, was_repeated, &mut verdicts);
                 }
                 Err(error) => {
                     verdicts.open.push(batch);

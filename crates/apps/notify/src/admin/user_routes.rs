@@ -162,14 +162,11 @@ async fn follow(
         last.map_err(|_| invalid("Last-Event-ID must be the position of a notice."))?.or(after);
     let inbox = subscriber(&call)?.clone().follow(after).await?;
 
-    // An application can make tokens for any number of users, so the share is its own.
+    // An application can make tokens for any number of users, so the limit on streams counts for the application.
     let owner = (!call.gateway().guard().is_open()).then_some(subscriber(&call)?.app().into());
-    if !call
-        .head
-        .extensions
-        .get::<ConnectionSlot>()
-        .is_some_and(|it| it.move_to(&stream_counts(&call.app), owner))
-    {
+    let slot = call.head.extensions.get::<ConnectionSlot>();
+    let counts_as_stream = slot.is_some_and(|it| it.move_to(&stream_counts(&call.app), owner));
+    if !counts_as_stream {
         return Err(Code::Busy.says(
             "This node or this application has too many inbox streams: notify.max.streams. Try another node, or later.",
         ));

@@ -92,7 +92,7 @@ impl Agent {
             if !is_lite && time > SHORT_LEASE {
                 for message in &done.messages {
                     let place = (topic.clone(), message.partition);
-                    self.hold_lease(group.clone(), place, message.offset, token, time);
+                    self.hold_lease(&group, &place, message.offset, token, time);
                 }
             }
             return Ok(self.delivered(done));
@@ -153,10 +153,10 @@ impl Agent {
         self.at_leader(&place, task, within).await?;
         match disposition {
             Disposition::Renew(time) if time > SHORT_LEASE => {
-                self.hold_lease(queue, place, offset, token, time);
+                self.hold_lease(&queue, &place, offset, token, time);
             }
             Disposition::Postpone(time) | Disposition::Suspend(time) if time > SHORT_LEASE => {
-                self.hold_lease(queue, place, offset, token.saturating_add(1), time);
+                self.hold_lease(&queue, &place, offset, token.saturating_add(1), time);
             }
             _ => self.gateway.guard().let_go(self.caller(), (&queue, &place, offset)),
         }
@@ -164,8 +164,8 @@ impl Agent {
     }
 
     /// Registers a long lease with the guard, which releases the message if an operator ends the caller's login.
-    fn hold_lease(&self, queue: Arc<str>, place: Place, offset: i64, token: i64, time: Duration) {
-        self.gateway.guard().hold(self.caller(), (&queue, &place, offset), time, || {
+    fn hold_lease(&self, queue: &Arc<str>, place: &Place, offset: i64, token: i64, time: Duration) {
+        self.gateway.guard().hold(self.caller(), (queue, place, offset), time, || {
             let router = Arc::downgrade(&self.gateway.router);
             let group = queue.clone();
             let place = place.clone();

@@ -100,21 +100,17 @@ impl Request {
         all
     }
 
-    /// The oldest first. Measuring their rates takes half a second.
-    pub(super) async fn open_connections(&self, with_rates: bool) -> Result<Vec<OpenConnection>> {
+    pub(super) async fn open_connections(&self) -> Result<Vec<OpenConnection>> {
         let wanted = Wanted {
             protocol: Some("amqp".to_owned()),
             limit: Some(CONNECTIONS_MAX),
-            busiest: with_rates,
             ..Wanted::default()
         };
-        let mut open = connections::list(&self.agent, wanted).await?.items;
-        open.sort_by_key(|it| it.since);
-        Ok(open)
+        Ok(connections::list(&self.agent, wanted).await?.items)
     }
 
     async fn described_connections(&self) -> Result<Vec<Json>> {
-        let open = self.open_connections(true).await?;
+        let open = self.open_connections().await?;
         let clients = self.clients(None).await;
         let by_id = HashMap::<_, _>::from_iter(clients.iter().map(|client| (&client.id, client)));
         Ok(open.iter().map(|it| connection(it, by_id.get(&it.id).copied())).collect())

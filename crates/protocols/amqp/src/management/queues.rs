@@ -95,6 +95,15 @@ impl Request {
         stream::iter(Vec::from_iter(describing)).buffered(LISTED_MAX).collect().await
     }
 
+    /// Counts queues for a sum. A queue that is deleted meanwhile has no counts, and is left out.
+    pub(super) async fn count_remaining(&self, queues: Vec<Arc<Queue>>) -> Vec<Json> {
+        let counted = self.count(queues.clone()).await;
+
+        let image = self.agent.gateway().image();
+        let all = queues.iter().zip(counted);
+        all.filter(|(queue, _)| image.topology().has_queue(queue)).map(|(_, json)| json).collect()
+    }
+
     /// As in RabbitMQ, a queue that is down has no counts.
     async fn describe_one(&self, published: f64, queue: Arc<Queue>) -> Json {
         let (view, activity) =

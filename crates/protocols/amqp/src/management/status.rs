@@ -41,8 +41,8 @@ impl Request {
     pub(super) async fn overview(&self) -> Result<Response> {
         let gateway = self.agent.gateway();
         let (queues, connections, clients, totals, mut processes) = tokio::join!(
-            self.count(self.shown_queues(None)?),
-            self.open_connections(false),
+            self.count_remaining(self.shown_queues(None)?),
+            self.open_connections(),
             self.clients(None),
             self.totals_of_hosts(),
             self.agent.routing.processes(),
@@ -102,7 +102,7 @@ impl Request {
         hosts.retain(|host| name.is_none_or(|name| **host == *name));
         let mut queues = self.shown_queues(None)?;
         queues.retain(|queue| hosts.binary_search(&queue.declared.name.host).is_ok());
-        let queues = self.count(queues).await;
+        let queues = self.count_remaining(queues).await;
 
         // Both lists are sorted by virtual host.
         let mut rest = Vec::from_iter(&queues).into_iter().peekable();

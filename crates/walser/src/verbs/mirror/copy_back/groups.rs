@@ -103,6 +103,8 @@ impl Group {
         }
     }
 
+    /// Translates the offsets that the group has committed here, `ours`, into those of the target. Returns the ones that differ
+    /// from what it has committed there.
     fn moves(&self, ours: &[CommittedOffset], partitions: &Partitions) -> Moves {
         let theirs =
             HashMap::<_, _>::from_iter(self.theirs.iter().map(|it| (&it.place, it.offset)));
