@@ -4,6 +4,7 @@ Two clients share two queues. A client that has lost its channel or its connecti
 """
 
 import random
+import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -12,7 +13,7 @@ from typing import Any
 from accepted import accept, is_accepted
 from amqp_client import Client, Delivery
 from endings import ENDINGS, by_operator
-from engine import Model, Step, weighted
+from engine import SURE_SECONDS, Model, Step, weighted
 from pika import frame, spec
 from wire import CHANNEL_MAX, FRAME_MAX, FRAME_OVERHEAD, Wire, content, method
 
@@ -320,7 +321,11 @@ class Player:
         if queue.is_quorum and "x-single-active-consumer" in queue.given and is_accepted("amqp-active-resumes"):
             for client in self.clients.values():
                 takers = {it for it, consumed in client.consumers.items() if consumed == name and it != tag}
-                self.acknowledge(client, [it for it in client.held + client.uncommitted if it.taker in takers])
+                if held := [it for it in client.held + client.uncommitted if it.taker in takers]:
+                    self.acknowledge(client, held)
+                    # Otherwise the first deliveries of the new consumer would race with its end.
+                    time.sleep(SURE_SECONDS)
+                    self.look()
 
     def acknowledge(self, client: Client, deliveries: list[Delivery]) -> None:
         """Acknowledges deliveries for good. An open transaction is rolled back first."""
