@@ -26,7 +26,7 @@ pub(crate) const DOUBT: Duration = Duration::from_secs(3);
 pub(crate) const STILL: Duration = Duration::from_secs(1);
 /// The least pause between two looks at the source's topics, groups and rules.
 pub(crate) const ROUND_PAUSE: Duration = Duration::from_secs(1);
-/// The same for settings and schemas, which need more requests.
+/// The least pause between two looks at the source's settings and schemas, which need more requests.
 pub(crate) const SLOW_ROUND_PAUSE: Duration = Duration::from_secs(5);
 /// A command waits so long for the source.
 pub(crate) const SOURCE_WAIT: Duration = Duration::from_secs(15);

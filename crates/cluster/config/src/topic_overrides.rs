@@ -17,7 +17,7 @@ impl TopicConfig {
     /// the topic would lose its other settings: a compacted one would lose records to the default policy.
     #[must_use]
     pub fn in_force(broker: &BrokerConfig, overrides: &BTreeMap<String, String>) -> TopicConfig {
-        let mut config = TopicConfig::unchecked(broker, overrides);
+        let mut config = TopicConfig::with_overrides(broker, overrides);
         let min = config.log.min_compaction_lag_ms;
         let max = config.log.max_compaction_lag_ms;
         match overrides.contains_key("min.compaction.lag.ms") {
@@ -27,7 +27,8 @@ impl TopicConfig {
         config
     }
 
-    fn unchecked(broker: &BrokerConfig, overrides: &BTreeMap<String, String>) -> TopicConfig {
+    /// The broker's defaults with the overrides that are valid. Does not check whether two settings contradict each other.
+    fn with_overrides(broker: &BrokerConfig, overrides: &BTreeMap<String, String>) -> TopicConfig {
         if overrides.is_empty() {
             return broker.topic_defaults.clone();
         }
@@ -52,7 +53,7 @@ impl TopicConfig {
         broker: &BrokerConfig,
         overrides: &BTreeMap<String, String>,
     ) -> Result<TopicConfig, ConfigError> {
-        let built = TopicConfig::unchecked(broker, overrides);
+        let built = TopicConfig::with_overrides(broker, overrides);
         let at = At::source(Source::DynamicTopic);
         if overrides.is_empty() {
             return Ok(built);

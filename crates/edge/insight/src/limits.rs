@@ -6,7 +6,7 @@ use std::time::Duration;
 pub(crate) const ROWS_MAX: usize = 100_000;
 /// The time for another node's answer. The view goes on without it.
 pub(crate) const NODE_WAIT: Duration = Duration::from_secs(8);
-/// The same for a leader that a node asks on its way.
+/// The time for the answer of a partition's leader, which a node asks while it prepares its own answer.
 pub(crate) const LEADER_WAIT: Duration = Duration::from_secs(3);
 /// How long a scrape waits for the backlogs. They are counted on, for the next one.
 pub(crate) const SCRAPE_WAIT: Duration = Duration::from_secs(1);

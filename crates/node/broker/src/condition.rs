@@ -345,9 +345,11 @@ fn partitions(image: &Image) -> Vec<Problem> {
     problems
 }
 
-/// The metadata does not know of the disks of a node that is alone.
-fn ailing(image: &Image, also: Option<NodeId>) -> impl Iterator<Item = Problem> {
-    let is_ailing = move |node| !image.ailing(node).is_empty() || also == Some(node);
+/// A warning for each live node with a full or failed disk.
+///
+/// `own_node` is set if this node has such a disk. In a cluster of one node, the metadata does not record that.
+fn ailing(image: &Image, own_node: Option<NodeId>) -> impl Iterator<Item = Problem> {
+    let is_ailing = move |node| !image.ailing(node).is_empty() || own_node == Some(node);
     let nodes = image.brokers().filter(move |it| !it.fenced && is_ailing(it.id));
     nodes.map(|node| {
         warning(

@@ -24,7 +24,7 @@ pub enum Acks {
     All,
 }
 
-/// Appends batches of a client. Does not wait for the disk.
+/// Appends batches of a client, with their delayed records hidden from readers. Does not wait for the disk.
 ///
 /// `admission` is needed if the batch begins a transaction in the partition. The transaction's coordinator
 /// grants it.
@@ -42,9 +42,9 @@ pub fn append(
     let count_traffic = |appended: &Appended| partition.count_in(&appended.info);
 
     if partition.delays_delivery()
-        && let Some(held) = hide_delayed(partition, batches)?
+        && let Some(rewritten) = hide_delayed(partition, batches)?
     {
-        return partition.append(&held, origin, replicas_min).inspect(count_traffic);
+        return partition.append(&rewritten, origin, replicas_min).inspect(count_traffic);
     }
     partition.append(batches, origin, replicas_min).inspect(count_traffic)
 }

@@ -34,7 +34,7 @@ pub const FRAME_PRESSED_SHARE: usize = 32;
 /// Kafka: none found.
 pub const READER_STALL_MAX: Duration = Duration::from_secs(30);
 
-/// The same limit while replies hold more than half the byte budget.
+/// How long a client may read nothing while replies hold more than half the byte budget.
 pub const READER_STALL_CROWDED_MAX: Duration = Duration::from_secs(3);
 
 /// A connection whose replies hold less than this is not disconnected sooner.

@@ -21,11 +21,11 @@ pub const DAY_MS: i64 = 86_400_000;
 
 /// A step ends once it has visited so many users, or made so many records. It holds the lock of its partition.
 pub(crate) const STEP_MAX: usize = 1_000;
-/// The same for the bytes of its records.
+/// A step ends once its records have so many bytes.
 pub(crate) const STEP_BYTES_MAX: usize = 1 << 20;
-/// The same for the messages that it looks at.
+/// A step ends once it has looked at so many messages.
 pub(crate) const STEP_MESSAGES_MAX: usize = 10_000;
-/// The same for those that it only passes.
+/// A step ends once it has passed over so many messages.
 pub(crate) const STEP_SLOTS_MAX: usize = 100_000;
 /// A page of an inbox ends with the notice that takes its records past this size.
 pub(crate) const PAGE_BYTES_MAX: usize = 256 << 10;

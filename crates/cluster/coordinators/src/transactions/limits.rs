@@ -10,7 +10,8 @@ pub const TIMEOUT_MAX: Duration = Duration::from_secs(15 * 60);
 /// How long a transactional id is kept after its last change. Kafka's default, a week.
 pub const ID_EXPIRATION: Duration = Duration::from_secs(7 * 24 * 3_600);
 
-/// The same for the id of a gateway. It outlasts the time for which a gateway keeps an idle id, or asks for an outcome.
+/// How long a gateway's transactional id is kept after its last change.
+/// That outlasts the time for which a gateway keeps an idle id, or asks for an outcome.
 pub const GATEWAY_ID_EXPIRATION: Duration = Duration::from_secs(120);
 
 /// Transactional ids in one shard: about 100 MB with ids of the usual length. Some applications use a new

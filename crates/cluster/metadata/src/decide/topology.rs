@@ -12,7 +12,7 @@ use crate::topology::objection::Objection;
 use crate::topology::request::TopologyRequest;
 use crate::topology::state::{Change, Queue};
 
-/// The records for a request. `create` makes those of a topic.
+/// The record that carries out a request, unless it changes nothing. `create` adds the topic of a new queue, and returns its id.
 pub(crate) fn decide(
     image: &Image,
     request: &TopologyRequest,

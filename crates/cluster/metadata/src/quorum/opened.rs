@@ -33,8 +33,9 @@ pub(super) struct Opened {
     pub(super) snapshots: Arc<Snapshots>,
     pub(super) writer: Writer,
     pub(super) thread: env::thread::Thread,
+    /// The bytes that were appended to the log since the last snapshot.
     pub(super) grown: Arc<AtomicU64>,
-    /// Whether this node is alone; see [`super::Quorum::is_alone`].
+    /// Whether the cluster has never had another node; see [`super::Quorum::is_alone`].
     pub(super) alone: Arc<AtomicBool>,
 }
 

@@ -37,7 +37,7 @@ impl Partition {
                 || (is_new && self.replica_count() > 1 && self.fenced().is_none()))
     }
 
-    /// Whether no replica has a damaged range, so that a reader may pass over it.
+    /// Whether the records of a damaged range have no good copy on any replica. A reader may then pass over them.
     #[must_use]
     pub fn is_lost(&self, damage: &Damage) -> bool {
         self.replica_count() == 1

@@ -204,7 +204,7 @@ impl PartitionPlan {
         }
 
         let key = (self.of.topic, self.of.partition);
-        if waits.is_alone(image, key, partition, &self.absent()) {
+        if waits.lacks_second_replica(image, key, partition, &self.absent()) {
             return self.force_on_request(image, election.leader).filter(|_| is_wait_over);
         }
         Some(election)
@@ -430,10 +430,15 @@ impl Cluster {
         }
     }
 
-    /// While this node leads the quorum, holds the elections that lose nothing, or that a person has allowed in advance.
+    /// While this node leads the quorum, elects leaders for partitions that have none, by comparing the logs of their replicas.
+    ///
+    /// A partition gets such an election in these cases:
+    /// - A replica that had all committed records is alive. If it is the only one back after a crash, it first waits for a second.
+    /// - No such replica is left after a recovery, and all others are alive.
+    /// - Its topic allows unclean elections, and any replica is alive.
     pub(crate) async fn elect_when_allowed(self: Arc<Cluster>) {
         let defaults = defaults(&self.node.config_at_start, self.node.id);
-        let may_compare = |image: &Image, topic: &TopicImage, partition: &PartitionImage| {
+        let has_candidates = |image: &Image, topic: &TopicImage, partition: &PartitionImage| {
             let is_alive = |node: NodeId| image.is_alive(node);
             let mut replicas = partition.replicas.iter().copied();
             if partition.safety.awaits_longest && partition.complete().next().is_none() {
@@ -460,9 +465,10 @@ impl Cluster {
                     || waits.waited((topic.id, number), now) >= patience
             };
             let is_due = |image: &Image, topic: &TopicImage, number, partition: &PartitionImage| {
-                let has_to_wait = waits.is_alone(image, (topic.id, number), partition, &[])
-                    && !is_wait_over(image, topic, number);
-                !has_to_wait && may_compare(image, topic, partition)
+                let has_to_wait =
+                    waits.lacks_second_replica(image, (topic.id, number), partition, &[])
+                        && !is_wait_over(image, topic, number);
+                !has_to_wait && has_candidates(image, topic, partition)
             };
 
             let has_due = |topic: &Arc<TopicImage>| {

@@ -31,7 +31,7 @@ struct Wait {
 
 impl SecondReplicaWaits {
     /// Whether only one of the replicas that were complete at the crash is back. Those on `absent` nodes are not.
-    pub(super) fn is_alone(
+    pub(super) fn lacks_second_replica(
         &self,
         image: &Image,
         key: Key,

@@ -112,7 +112,7 @@ impl Queues {
         asking.join_all().await.into_iter().flatten().collect()
     }
 
-    /// Counts the queues whose partitions this node leads, for this node or another. Leaves out all others.
+    /// Counts the unfinished records in each queue that any node has asked about. Leaves out the queues whose partitions this node does not lead.
     #[env::boxed]
     pub async fn count_led_queues(self: Arc<Queues>, asked: Uncounted) -> Vec<(Place, Census)> {
         let driver = self.clone();

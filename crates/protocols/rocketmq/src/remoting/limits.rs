@@ -108,7 +108,7 @@ pub(crate) const ITEMS_MAX: usize = 1_000_000;
 /// The memory that an item stands for.
 pub(crate) const ITEM_BYTES: usize = 512; // internal
 
-/// The same for one connection.
+/// The groups, queues and waiting pulls that a node remembers of one connection.
 /// RocketMQ: none found.
 pub(crate) const CLIENT_ITEMS_MAX: usize = 100_000;
 
