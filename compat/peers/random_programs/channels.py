@@ -292,6 +292,8 @@ class Player:
             return
         if client.shared_prefetch and is_settled and is_accepted("amqp-shared-no-ack"):
             return
+        if client.shared_prefetch and self.takers(client) and is_accepted("amqp-shared-reserves"):
+            return
 
         if not self.may_take(client, queue):
             self.prepare_end(client)
@@ -338,6 +340,10 @@ class Player:
                     client.call(PING, self.settlement(client, delivery, "ack"))
             self.finish(client, commits=True)
 
+    def takers(self, client: Client) -> set[str]:
+        """The tags of the channel's consumers, and of the cancelled ones that hold messages."""
+        return {*client.consumers, *(it.taker for it in client.held + client.uncommitted)} - {"get"}
+
     def share(self, client: Client, prefetch: int) -> None:
         """Sets the prefetch that the consumers of the channel share."""
         client.line()
@@ -345,6 +351,8 @@ class Player:
         if is_accepted("amqp-shared-after-get") and any(it.taker == "get" for it in unsettled):
             return
         if is_accepted("amqp-shared-no-ack") and client.no_ack_takers & client.consumers.keys():
+            return
+        if len(self.takers(client)) > 1 and is_accepted("amqp-shared-reserves"):
             return
         queues = [*client.consumers.values(), *(it.queue for it in unsettled)]
         if is_accepted("amqp-quorum-shared") and any(self.queues[it].is_quorum for it in queues):
@@ -438,7 +446,10 @@ class Player:
         for tag in sorted(client.consumers):
             self.finish_takeover(tag)
         for name, queue in self.queues.items():
-            if not (queue.is_quorum or self.return_differs(name)):
+            holders = {it.taker for it in client.held + client.uncommitted if it.queue == name}
+            has_one_consumer = "x-single-active-consumer" in queue.given
+            returns_in_parts = len(holders) > 1 and not has_one_consumer and is_accepted("amqp-close-order")
+            if not (queue.is_quorum or self.return_differs(name) or returns_in_parts):
                 continue
             accept("amqp-quorum-returns")
             own = sorted(tag for tag, it in client.consumers.items() if it == name)
