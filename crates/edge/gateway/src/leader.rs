@@ -16,12 +16,18 @@ use broker::{Drivers, Node, Partition, Replicas, TopicImage, TopicRef};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 
-use self::writing::ExpectedMessage;
 use crate::error::{Kind, Result};
 use crate::request::{AwaitMetadata, Pull, Request};
 use crate::rpc::{Services, unserved};
 use crate::stored::{Place, Response};
 use crate::tenure::Tenures;
+
+/// The message that a request expects at an offset.
+struct ExpectedMessage {
+    id: String,
+    /// `None` accepts any owner.
+    owner: Option<String>,
+}
 
 /// The parts of this node that serve the gateway's requests.
 pub(crate) struct Leader {

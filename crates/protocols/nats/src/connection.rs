@@ -24,7 +24,7 @@ use crate::limits::{
 use crate::metrics::{DELIVERED, SLOW_CONSUMERS};
 
 /// The state of one connection's task.
-pub(crate) struct Connection {
+pub(crate) struct ClientConnection {
     stream: Stream,
     input: Input,
     session: Session,
@@ -60,20 +60,20 @@ struct OutboxPoll {
     must_end: bool,
 }
 
-impl Connection {
+impl ClientConnection {
     pub(crate) fn new(
         stream: Stream,
         mut input: Input,
         session: Session,
         listener_info: Arc<ListenerInfo>,
-    ) -> Connection {
+    ) -> ClientConnection {
         let gateway = &listener_info.gateway;
         let agent = session.client.agent();
         let ping = Timer::at(Deadline::after(gateway.config().nats.ping_interval));
         input.charge_to(gateway.budget().payer(agent.caller(), "nats"));
         let logout = agent.logout();
 
-        Connection {
+        ClientConnection {
             stream,
             input,
             session,
@@ -102,8 +102,12 @@ impl Connection {
 
     /// Ends the subscriptions, and sends what is left unless the client is too slow.
     async fn close(self, end: End) {
-        let Connection { mut stream, session: Session { client, outbox, .. }, mut sending, .. } =
-            self;
+        let ClientConnection {
+            mut stream,
+            session: Session { client, outbox, .. },
+            mut sending,
+            ..
+        } = self;
         let user = client.agent().caller().clone();
         drop(client);
 

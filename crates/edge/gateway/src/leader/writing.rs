@@ -11,7 +11,7 @@ use bytes::Bytes;
 use messages::{ID_HEADER, OWNER_HEADER, is_owned_by, is_user, text};
 use records::{BatchHeader, Offset, ProducerId, Record, Timestamp};
 
-use super::Leader;
+use super::{ExpectedMessage, Leader};
 use crate::error::{Kind, Result, unavailable};
 use crate::stored::{Place, Response};
 
@@ -130,13 +130,6 @@ fn admission(partition: &Arc<Partition>, batch: &[u8]) -> Result<Admission> {
 /// The user against whose limit a delayed or half message counts.
 fn user_of(record: &Record<'_>) -> Option<String> {
     text(record, OWNER_HEADER).filter(|it| is_user(it)).map(str::to_owned)
-}
-
-/// The message that a request expects at an offset.
-pub(super) struct ExpectedMessage {
-    pub(super) id: String,
-    /// `None` accepts any owner.
-    pub(super) owner: Option<String>,
 }
 
 impl ExpectedMessage {

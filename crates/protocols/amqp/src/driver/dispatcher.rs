@@ -367,13 +367,6 @@ impl Dispatcher {
         }
     }
 
-    /// The consumer of a stream queue needs the epoch of each record, to find its place after an unclean election.
-    fn answer_takes(&mut self) {
-        let earlier = if self.queue.rules.is_stream() { &self.earlier_epochs[..] } else { &[] };
-        let current = self.epoch;
-        self.members.flush(|offset| streaming::epoch_of(earlier, current, offset));
-    }
-
     /// Reloads the queue from the metadata. Fails if the queue is deleted, or if its partition has a new leader.
     fn check_lead(&mut self) -> Result<()> {
         let image = self.routing.node().image();

@@ -17,7 +17,7 @@ use super::limits::CLOSING_TIME;
 use super::session::Session;
 use crate::session::connection::{ForcedClose, HostConnection};
 
-pub(crate) struct Connection {
+pub(crate) struct ClientConnection {
     pub connection: HostConnection,
     outlet: Outlet,
     version: Version,
@@ -30,14 +30,18 @@ pub(crate) struct Connection {
     logout: Logout,
 }
 
-impl Connection {
-    pub(crate) fn new(connection: HostConnection, outlet: Outlet, version: Version) -> Connection {
+impl ClientConnection {
+    pub(crate) fn new(
+        connection: HostConnection,
+        outlet: Outlet,
+        version: Version,
+    ) -> ClientConnection {
         let mailbox = Mailbox::default();
         let body_bytes_max = connection.agent().gateway().config().amqp.message_bytes_max;
         let session = Some(
             Session::new(connection.clone(), outlet.clone(), version).run(mailbox.clone()).boxed(),
         );
-        Connection {
+        ClientConnection {
             logout: connection.agent().logout(),
             forced_close: connection.forced_close().boxed(),
             connection,
@@ -78,7 +82,7 @@ impl Connection {
     }
 }
 
-impl Protocol for Connection {
+impl Protocol for ClientConnection {
     /// `None` after DISCONNECT.
     type End = Option<Error>;
     const NAME: &'static str = "stomp";

@@ -19,7 +19,7 @@ use gateway::Gateway;
 use listeners::{Counts, Duplex, Input, Limits, Service, Serving, Tls, websocket};
 
 use super::codec::{Frame, FrameSplitter, Version, Writer, put_error};
-use super::connection::Connection;
+use super::connection::ClientConnection;
 use super::error::{Error, error, require};
 use super::limits::{HANDSHAKE_TIME, HEAD_BYTES_MAX, HEARTBEAT_MIN};
 use crate::driver::clients::Greeting;
@@ -108,7 +108,7 @@ async fn connect(
     duplex: &mut Duplex,
     proof: (Entrance, Option<Caller>),
     bytes: &[u8],
-) -> Result<Connection, Error> {
+) -> Result<ClientConnection, Error> {
     let frame = Frame::parse(bytes, Version::V10)?;
     require(
         matches!(frame.command, "CONNECT" | "STOMP"),
@@ -175,5 +175,5 @@ async fn connect(
         frame.header("heart-beat", &format!("{},{}", sent.as_millis(), heard.as_millis())).end();
     });
     duplex.beat(b"\n", sent, 2 * heard);
-    Ok(Connection::new(connection, duplex.outlet().clone(), version))
+    Ok(ClientConnection::new(connection, duplex.outlet().clone(), version))
 }

@@ -31,7 +31,7 @@ const EXPECTED_HEADER: &str =
     "expected content header for class 60, got non content header frame instead";
 const EXPECTED_BODY: &str = "expected content body, got non content body frame instead";
 
-pub(super) struct Connection {
+pub(super) struct ClientConnection {
     terms: Arc<Terms>,
     open_channels: HashMap<u16, OpenChannel>,
     /// The futures of the channels. An error of one closes the connection.
@@ -91,10 +91,10 @@ fn unexpected(text: &str) -> Exception {
     Code::UNEXPECTED_FRAME.because(text)
 }
 
-impl Connection {
-    pub(super) fn new(terms: Terms) -> Connection {
+impl ClientConnection {
+    pub(super) fn new(terms: Terms) -> ClientConnection {
         let forced_close = terms.connection.forced_close().boxed();
-        Connection {
+        ClientConnection {
             logout: terms.connection.agent().logout(),
             terms: Arc::new(terms),
             open_channels: HashMap::new(),
@@ -297,7 +297,7 @@ impl Connection {
     }
 }
 
-impl Protocol for Connection {
+impl Protocol for ClientConnection {
     type End = End;
     const NAME: &'static str = "amqp";
 

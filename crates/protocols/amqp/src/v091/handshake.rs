@@ -9,7 +9,7 @@ use gateway::{Agent, Kind};
 use listeners::Serving;
 
 use super::codec::{self, Field, Frame, Id, put_close, put_method};
-use super::connection::Connection;
+use super::connection::ClientConnection;
 use super::exception::{Code, Exception};
 use super::terms::Terms;
 use crate::agent::AmqpAgent;
@@ -46,7 +46,7 @@ pub(crate) async fn open(mut guest: Guest) -> io::Result<Serving> {
     match negotiate(&mut guest).await {
         Ok(terms) => {
             let caller = terms.connection.agent().caller().clone();
-            Ok((Box::pin(Connection::new(terms).run(guest.duplex)), Some(caller)))
+            Ok((Box::pin(ClientConnection::new(terms).run(guest.duplex)), Some(caller)))
         }
         Err(Failure::Gone(error)) => Err(error),
         Err(Failure::Refused(exception)) => {

@@ -24,7 +24,7 @@ use super::types::{Value, descriptor};
 use crate::limits::{CHANNELS_MAX, CLOSING_TIME, FRAME_BYTES_MAX};
 use crate::session::connection::ForcedClose;
 
-pub(super) struct Connection {
+pub(super) struct ClientConnection {
     terms: Arc<Terms>,
     /// `None` ends a session without an answer, and so does a `close`.
     mailboxes: HashMap<u16, Mailbox<Option<Bytes>>>,
@@ -34,10 +34,10 @@ pub(super) struct Connection {
     logout: Logout,
 }
 
-impl Connection {
-    pub(super) fn new(terms: Terms) -> Connection {
+impl ClientConnection {
+    pub(super) fn new(terms: Terms) -> ClientConnection {
         let forced_close = terms.connection.forced_close().boxed();
-        Connection {
+        ClientConnection {
             logout: terms.connection.agent().logout(),
             terms: Arc::new(terms),
             mailboxes: HashMap::new(),
@@ -106,7 +106,7 @@ impl Connection {
     }
 }
 
-impl Protocol for Connection {
+impl Protocol for ClientConnection {
     /// `None` after the client's `close`.
     type End = Option<Failure>;
     const NAME: &'static str = "amqp";

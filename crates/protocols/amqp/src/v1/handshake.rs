@@ -11,7 +11,7 @@ use gateway::{Agent, Kind};
 use listeners::Serving;
 
 use super::address::encoded;
-use super::connection::Connection;
+use super::connection::ClientConnection;
 use super::failure::{Failure, INVALID_FIELD, LIMIT_EXCEEDED, failure, require};
 use super::frames::{
     self, CLOSE, ERROR, HEADER, HEARTBEAT, OPEN, SASL_HEADER, SASL_INIT, SASL_MECHANISMS,
@@ -148,7 +148,7 @@ pub(crate) async fn open(mut guest: Guest, header: [u8; 8]) -> io::Result<Servin
                 is_jms: theirs.at(9).get("product").has("QpidJMS"),
             };
             let caller = terms.connection.agent().caller().clone();
-            Ok((Box::pin(Connection::new(terms).run(guest.duplex)), Some(caller)))
+            Ok((Box::pin(ClientConnection::new(terms).run(guest.duplex)), Some(caller)))
         }
         Err(refusal) => {
             let field = [Value::Symbol("invalid-field"), Value::Symbol("container-id")]

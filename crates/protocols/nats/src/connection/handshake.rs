@@ -16,7 +16,7 @@ use listeners::{BEARER, Counts, Input, Limits, Output, Service, Serving, Tls, li
 use subjects::codec::{self, Op, Parsed};
 use tokio::io::AsyncWriteExt;
 
-use super::Connection;
+use super::ClientConnection;
 use super::greeting::{Connect, ListenerInfo};
 use super::outbox::{Outbox, put_error};
 use super::session::{ClientOptions, Session};
@@ -168,7 +168,7 @@ async fn open(
 
     let caller = client.agent().caller().clone();
     let session = Session::new(client, outbox, options);
-    let connection = Connection::new(stream, input, session, listener_info);
+    let connection = ClientConnection::new(stream, input, session, listener_info);
     Ok((Box::pin(connection.run()), Some(caller)))
 }
 

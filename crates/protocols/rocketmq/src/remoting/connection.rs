@@ -59,7 +59,7 @@ struct Identified {
 /// Why a connection is closed, for the log.
 type CloseReason = &'static str;
 
-struct Connection {
+struct ClientConnection {
     client: Arc<Client>,
     outlet: Outlet,
     entrance: Entrance,
@@ -95,7 +95,7 @@ pub(crate) async fn serve(
     duplex.beat(&[], Duration::ZERO, SILENCE_MAX);
     let outlet = duplex.outlet().clone();
     let (client, notices) = Client::new(directory.clone(), endpoint, peer, outlet.clone());
-    let mut connection = Connection {
+    let mut connection = ClientConnection {
         client: client.clone(),
         outlet,
         entrance,
@@ -128,7 +128,7 @@ pub(crate) async fn serve(
     duplex.close().await;
 }
 
-impl Protocol for Connection {
+impl Protocol for ClientConnection {
     type End = CloseReason;
     const NAME: &'static str = "remoting";
     const HAS_BUSY_CLIENTS: bool = false;
@@ -191,7 +191,7 @@ impl Protocol for Connection {
     }
 }
 
-impl Connection {
+impl ClientConnection {
     /// Starts the requests that have arrived, and drives those that run.
     fn advance(&mut self, context: &mut Context<'_>) -> std::result::Result<(), CloseReason> {
         loop {

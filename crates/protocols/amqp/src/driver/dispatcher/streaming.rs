@@ -32,6 +32,13 @@ impl Dispatcher {
         stream
     }
 
+    /// Answers the takes of all members. The consumer of a stream queue needs the epoch of each record, to find its place after an unclean election.
+    pub(super) fn answer_takes(&mut self) {
+        let earlier = if self.queue.rules.is_stream() { &self.earlier_epochs[..] } else { &[] };
+        let current = self.epoch;
+        self.members.flush(|offset| epoch_of(earlier, current, offset));
+    }
+
     /// Reads at most once for each member, so that one who replays the log holds up no other.
     pub(super) async fn dispatch_stream(&mut self) -> Result<()> {
         let start = self.partition.log_start();
@@ -138,7 +145,7 @@ fn end_of_epoch(
 }
 
 /// The epoch in which a record was written. A record in the bucket counts as one of the first local epoch.
-pub(super) fn epoch_of(
+fn epoch_of(
     earlier: &[(Option<LeaderEpoch>, Offset)],
     current: LeaderEpoch,
     offset: Offset,
