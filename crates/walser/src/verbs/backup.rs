@@ -10,8 +10,10 @@ use broker::bucket::Bucket;
 use env::Env;
 use serde_json::json;
 
+#[cfg(feature = "export")]
+pub(super) use self::place::is_url;
+pub(super) use self::place::open;
 use self::place::{choose, password, require_none, selection, time};
-pub(super) use self::place::{is_url, open};
 pub(super) use self::showing::warn_of_waits;
 use self::showing::with_progress;
 use crate::cli::OutputFormat;

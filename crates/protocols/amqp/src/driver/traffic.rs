@@ -73,10 +73,12 @@ pub(crate) struct Traffic {
 }
 
 impl Totals {
+    #[cfg(all(feature = "amqp", feature = "http"))]
     pub(crate) fn count(&self, event: Event) -> u64 {
         self.counts[event as usize]
     }
 
+    #[cfg(all(feature = "amqp", feature = "http"))]
     pub(crate) fn rate(&self, event: Event) -> f64 {
         self.rates[event as usize].into()
     }
