@@ -447,8 +447,7 @@ class Player:
             self.finish_takeover(tag)
         for name, queue in self.queues.items():
             holders = {it.taker for it in client.held + client.uncommitted if it.queue == name}
-            has_one_consumer = "x-single-active-consumer" in queue.given
-            returns_in_parts = len(holders) > 1 and not has_one_consumer and is_accepted("amqp-close-order")
+            returns_in_parts = len(holders) > 1 and is_accepted("amqp-close-order")
             if not (queue.is_quorum or self.return_differs(name) or returns_in_parts):
                 continue
             accept("amqp-quorum-returns")
