@@ -83,7 +83,7 @@ pub(crate) struct Link {
 /// The frames that wait for the connection to one node.
 struct Outbox {
     frames: mpsc::UnboundedSender<QueuedFrame>,
-    /// Has one permit for each byte that may still be queued.
+    /// The free space in the send queue. One permit stands for one byte.
     free_bytes: Arc<Semaphore>,
     relay: Deliveries,
 }

@@ -56,7 +56,8 @@ pub async fn run(replicas: Arc<Replicas>) {
                 let id = replica.id().clone();
                 busy.entry(id.clone()).and_modify(|again| again.notify_one()).or_insert_with(|| {
                     let repairer = Repairer { replicas: replicas.clone(), replica, again: Arc::default() };
-                    let (again, turns) = (repairer.again.clone(), turns.clone());
+                    let again = repairer.again.clone();
+                    let turns = turns.clone();
                     tasks.spawn(async move { Box::pin(repairer.run(&turns)).await; id });
                     again
                 });

@@ -159,7 +159,7 @@ impl Session {
         }
     }
 
-    /// Has the next answer carry this partition's high watermark and log start. Returns false if the session is over.
+    /// Queues this partition's high watermark and log start for the next answer. Returns false if the session is over.
     pub fn add_offset_update(&self, partition: &Weak<Partition>) -> bool {
         let mut lists = self.lists.lock();
         if !lists.is_over {

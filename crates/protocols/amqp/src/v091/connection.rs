@@ -116,7 +116,7 @@ impl ClientConnection {
         Box::pin(self.close(duplex, end)).await;
     }
 
-    /// Lets the channels finish their commands, sends `close` or `close-ok`, and closes the socket.
+    /// Waits until the channels have finished their commands, sends `close` or `close-ok`, and closes the socket.
     /// `end` is `None` if the socket has ended.
     async fn close(mut self, mut duplex: Duplex, mut end: Option<End>) {
         let Terms { connection, outlet, .. } = &*self.terms;

@@ -55,7 +55,8 @@ impl ClientConnection {
         Box::pin(self.close(duplex, end)).await;
     }
 
-    /// Lets the sessions finish, sends `close` with the first failure, and closes the socket. `end` is `None` if the socket has ended.
+    /// Waits until the sessions have finished, sends `close` with the first failure, and closes the socket.
+    /// `end` is `None` if the socket has ended.
     async fn close(mut self, mut duplex: Duplex, end: Option<Option<Failure>>) {
         let Terms { connection, outlet, .. } = &*self.terms;
         let is_connected = end.is_some();

@@ -53,7 +53,7 @@ enum Deferred {
 }
 
 impl RoundBuilder<'_> {
-    /// Lets a request take part in the round, and returns its future answer.
+    /// Adds a request to the round, and returns its future answer.
     fn admit(&mut self, request: &Request) -> Result<Answer, Deferred> {
         match *request {
             Request::Subscribe(..) | Request::Unsubscribe(..) => Err(Deferred::NextRound),

@@ -176,7 +176,7 @@ impl Session {
         })
     }
 
-    /// Has the feeds pass the messages of a filter to this session. Returns the offsets from which they do.
+    /// Registers a filter of this session with the fanout. Returns the offsets from which the feeds deliver its messages.
     fn add_to_fanout(
         &mut self,
         slot: u64,

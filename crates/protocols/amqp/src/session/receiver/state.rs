@@ -412,7 +412,7 @@ impl ChannelState {
         None
     }
 
-    /// Lets the parked subscriptions that can deliver again ask for messages.
+    /// Resumes each parked subscription that can deliver again, so that it asks for messages.
     fn resume_parked(&mut self, is_prefetch_full: bool) {
         self.parked.retain(|id| {
             let Some(subscription) = self.subscriptions.get_mut(id) else { return false };

@@ -50,8 +50,10 @@ proptest! {
     ) {
         let log: Vec<_> = (0..).step_by(2).zip(sizes).collect();
         let mut reads = log.chunks(each).map(|it| read(it, it.last().unwrap().0 + 1));
-        let (limit, room) = (PullLimit { count, bytes }, Arc::new(Semaphore::new(1 << 20)));
-        let (mut read_ahead, mut got) = (ReadAhead::new(origin("a"), Pulled::default(), NOW), Vec::new());
+        let limit = PullLimit { count, bytes };
+        let room = Arc::new(Semaphore::new(1 << 20));
+        let mut read_ahead = ReadAhead::new(origin("a"), Pulled::default(), NOW);
+        let mut got = Vec::new();
         while got.len() < log.len() {
             while !read_ahead.fills(limit) && let Some(more) = reads.next() {
                 read_ahead.add(more, NOW);
