@@ -8,6 +8,7 @@ pub(crate) mod backup;
 mod cert;
 mod cluster;
 mod config;
+mod credentials;
 mod dlq;
 #[cfg(feature = "export")]
 pub(crate) mod export;
@@ -45,7 +46,7 @@ pub(crate) use access::{
     AclVerb, ListAclsArgs, PasswordArgs, QuotaVerb, RuleArgs, SetQuotaArgs, TestAclArgs, UserArgs,
     UserVerb,
 };
-pub(crate) use cert::{CertVerb, Credentials, IssueCertArgs, Local};
+pub(crate) use cert::{AuthorityVerb, CertVerb, IssueCertArgs, Local, ReplaceAuthorityArgs};
 #[cfg(any(feature = "amqp", feature = "mqtt", feature = "stomp"))]
 pub(crate) use cluster::ImportConsent;
 pub(crate) use cluster::{
@@ -53,6 +54,7 @@ pub(crate) use cluster::{
     RecoverClusterArgs, RemoveNodeArgs, TokenArgs,
 };
 pub(crate) use config::{ConfigVerb, ExplainArgs, ListKeysArgs, ResourceArgs, SetArgs};
+pub(crate) use credentials::Credentials;
 pub(crate) use dlq::{DlqVerb, LetterArgs, ListLettersArgs, SettleArgs, ShowLettersArgs};
 pub(crate) use group::{
     DeleteGroupsArgs, DescribeGroupsArgs, GroupVerb, LagArgs, ListGroupsArgs, SeekArgs,
@@ -161,7 +163,7 @@ pub(crate) enum Verb {
     /// Limit users, client ids and addresses.
     #[command(subcommand)]
     Quota(QuotaVerb),
-    /// Show, renew and issue certificates of the cluster's own authority.
+    /// Show, renew, issue and revoke certificates, and replace the cluster's own authority.
     #[command(subcommand)]
     Cert(CertVerb),
     /// Show the state of the cluster, invite and remove nodes, and recover it.

@@ -5,8 +5,11 @@ use std::ops::RangeInclusive;
 /// Most ACLs. A change copies them once.
 pub const ACLS_MAX: usize = 100_000;
 
-/// Most users, most entities with quotas, and most delegation tokens.
+/// Most users, most entities with quotas, most delegation tokens, and most revoked keys.
 pub const ENTRIES_MAX: usize = 50_000;
+
+/// The hexadecimal digits in the id of a certificate's key. Nobody finds a second key for 128 bits of a hash.
+pub const KEY_ID_DIGITS: usize = 32;
 
 /// Most delegation tokens that one principal may have asked for. Any user can ask, and must not crowd out others.
 pub const TOKENS_PER_REQUESTER_MAX: usize = 1_000;

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::acl::{Acl, Acls};
 use crate::limits::{
-    ACLS_MAX, ENTRIES_MAX, IMPORTED_ITERATIONS, ITERATIONS, NAME_BYTES_MAX, RENEWERS_MAX,
-    TOKENS_PER_REQUESTER_MAX,
+    ACLS_MAX, ENTRIES_MAX, IMPORTED_ITERATIONS, ITERATIONS, KEY_ID_DIGITS, NAME_BYTES_MAX,
+    RENEWERS_MAX, TOKENS_PER_REQUESTER_MAX,
 };
 use crate::principal::principal_of;
 use crate::quota::{Entity, QuotaKind, Rate};
@@ -28,6 +28,7 @@ pub struct Policy {
     acls: Arc<Acls>,
     quotas: Arc<BTreeMap<Entity, BTreeMap<QuotaKind, Rate>>>,
     tokens: Arc<BTreeMap<String, Token>>,
+    revoked_keys: Arc<BTreeMap<String, String>>,
     is_secured: bool,
 }
 
@@ -121,6 +122,13 @@ pub enum Change {
         /// The topic with the copies.
         target: String,
     },
+    /// Refuses every certificate with a key, for good. This kind needs cluster version 9.
+    RevokeKey {
+        /// The key's id, in lower case.
+        id: String,
+        /// The subject of a certificate with that key, for people. It may be empty.
+        subject: String,
+    },
 }
 
 impl Change {
@@ -160,6 +168,7 @@ impl fmt::Display for Change {
             Change::AddCopy { source, target } => {
                 write!(f, "apply the read denials of {source} to {target}")
             }
+            Change::RevokeKey { id, .. } => write!(f, "revoke the key {id}"),
             Change::SetBirth(user, _) => write!(f, "create the user {user}"),
             Change::EndLogins(user, _) => write!(f, "end the logins and tokens of {user}"),
         }
@@ -237,6 +246,12 @@ impl Policy {
         &self.tokens
     }
 
+    /// The ids of the revoked keys, each with the subject of its certificate.
+    #[must_use]
+    pub fn revoked_keys(&self) -> &Arc<BTreeMap<String, String>> {
+        &self.revoked_keys
+    }
+
     /// The quota that applies to a client, and the entity that shares it. `client` names all that is known of it.
     #[must_use]
     pub fn quota(&self, client: &Entity, kind: QuotaKind) -> Option<(Entity, f64)> {
@@ -297,6 +312,12 @@ impl Policy {
                     .and(room(self.tokens.len(), ENTRIES_MAX))
             }
             Change::SetTokenExpiry { id, .. } => exists(self.tokens.contains_key(id)),
+            Change::RevokeKey { id, subject } => {
+                check_revocation(id, subject)?;
+                let others =
+                    self.revoked_keys.len() - usize::from(self.revoked_keys.contains_key(id));
+                room(others, ENTRIES_MAX)
+            }
             Change::SetBirth(..) => require(false, "Only the controller creates a user."),
             Change::EndLogins(user, _) => exists(self.users.contains_key(user)),
         }
@@ -318,6 +339,10 @@ impl Policy {
                 }
             }
             Change::MarkSecured => self.is_secured = true,
+            Change::RevokeKey { id, subject } => {
+                let keys = Arc::make_mut(&mut self.revoked_keys);
+                keys.entry(id.clone()).or_insert_with(|| subject.clone());
+            }
             Change::AddCopy { source, target } => {
                 Arc::make_mut(&mut self.acls).add_copy(source, target);
             }
@@ -377,6 +402,10 @@ impl Policy {
                 .iter()
                 .map(|source| Change::AddCopy { source: source.clone(), target: target.clone() })
         });
+        let revocations = self
+            .revoked_keys
+            .iter()
+            .map(|(id, subject)| Change::RevokeKey { id: id.clone(), subject: subject.clone() });
         let secured = self.is_secured.then_some(Change::MarkSecured);
 
         incarnations
@@ -385,6 +414,7 @@ impl Policy {
             .chain(acls)
             .chain(tokens)
             .chain(copies)
+            .chain(revocations)
             .chain(secured)
     }
 }
@@ -414,6 +444,18 @@ fn check_name(what: &str, name: &[u8]) -> Result<(), Invalid> {
     require(
         (1..=NAME_BYTES_MAX).contains(&name.len()),
         &format!("{what} needs 1 to {NAME_BYTES_MAX} bytes."),
+    )
+}
+
+fn check_revocation(id: &str, subject: &str) -> Result<(), Invalid> {
+    let is_hexadecimal = id.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
+    require(
+        id.len() == KEY_ID_DIGITS && is_hexadecimal,
+        &format!("The id of a key has {KEY_ID_DIGITS} hexadecimal digits."),
+    )?;
+    require(
+        subject.len() <= NAME_BYTES_MAX,
+        &format!("A subject has at most {NAME_BYTES_MAX} bytes. Revoke the key by its id."),
     )
 }
 

@@ -88,6 +88,8 @@ pub trait Disk: Send + Sync + Debug {
     fn make_secret(&self, _path: &Path) -> io::Result<()> {
         Ok(())
     }
+    /// Gives `to` the owner of `from`, if this process may. So a node can still read a secret that root has replaced.
+    fn copy_owner(&self, _from: &Path, _to: &Path) {}
     /// Locks a file against other processes, and creates it if missing. Does not wait:
     /// `ErrorKind::WouldBlock` means that another process holds the lock.
     fn lock(&self, path: &Path) -> io::Result<Lock>;
@@ -265,6 +267,9 @@ impl dyn Disk + '_ {
         }
 
         let file = self.open(&beside, mode)?;
+        if mode == OpenMode::CreateSecret {
+            self.copy_owner(path, &beside);
+        }
         file.set_len(0)?;
         if let Err(error) = file.write_all_at(&[IoSlice::new(content)], 0) {
             if error.kind() == io::ErrorKind::StorageFull {

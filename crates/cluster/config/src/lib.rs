@@ -35,6 +35,7 @@ mod listener;
 mod listener_security;
 mod listeners;
 mod log_keys;
+mod memory;
 mod mirror_keys;
 mod mqtt;
 mod mqtt_keys;

@@ -1,5 +1,6 @@
 //! Typed security settings of a whole node, and the checks of their combination.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use access::Secret;
@@ -31,6 +32,10 @@ pub struct SecurityConfig {
     pub admin_password: Option<Secret>,
     /// `cluster.join.token`.
     pub join_token: Option<Secret>,
+    /// `cluster.authority.location`.
+    pub authority_location: Option<PathBuf>,
+    /// `ssl.certificate.hosts`.
+    pub certificate_hosts: Vec<String>,
     /// `delegation.token.secret.key`.
     pub token_key: Option<Secret>,
     /// `delegation.token.expiry.time.ms`.
@@ -117,6 +122,8 @@ impl SecurityConfig {
             allows_without_acl: read.boolean("allow.everyone.if.no.acl.found"),
             admin_password: text("admin.password").map(Secret::new),
             join_token: text("cluster.join.token").map(Secret::new),
+            authority_location: text("cluster.authority.location").map(PathBuf::from),
+            certificate_hosts: items("ssl.certificate.hosts"),
             token_key: text("delegation.token.secret.key").map(Secret::new),
             token_lifetime_ms: read.parsed("delegation.token.expiry.time.ms"),
             token_lifetime_ms_max: read.parsed("delegation.token.max.lifetime.ms"),

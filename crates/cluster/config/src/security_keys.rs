@@ -45,6 +45,9 @@ pub(crate) const SECURITY_KEYS: &[ConfigKey] = &[
     unset("authorizer.class.name", Text,
         "One of Kafka's own authorizers turns ACLs on even if no listener has a login.")
         .differs("Kafka checks no ACLs without it"),
+    unset("cluster.authority.location", Text,
+        "A PEM file with the key and the certificate of the cluster's own authority, or a directory with tls.key and tls.crt. Nodes with the same authority join without a token. Further certificates in it are trusted too. A changed file takes effect without a restart.")
+        .not_in_kafka("Kafka issues no certificates"),
     unset("cluster.join.token", Password,
         "What 'walser cluster token' prints on a member. With it, a broker gets the cluster's certificate authority.")
         .not_in_kafka("Kafka issues no certificates"),
@@ -102,6 +105,9 @@ pub(crate) const SECURITY_KEYS: &[ConfigKey] = &[
     unset("sasl.server.callback.handler.class", Text, ONLY_KAFKAS).low(),
     unset("security.inter.broker.protocol", Text,
         "Other brokers connect to the listener with this name, unless inter.broker.listener.name is set.").low(),
+    unset("ssl.certificate.hosts", List,
+        "Host names and addresses for the certificate that the broker issues itself, beside those of its listeners. Name a load balancer here.")
+        .not_in_kafka("Kafka issues no certificates"),
     unset("ssl.cipher.suites", List, "The cipher suites to offer. By default all that have forward secrecy and AEAD.").low(),
     preset("ssl.client.auth", Text, "none",
         "Whether clients of an SSL listener show a certificate: required, requested or none."),
@@ -112,7 +118,7 @@ pub(crate) const SECURITY_KEYS: &[ConfigKey] = &[
     unset("ssl.keystore.certificate.chain", Password, "The broker's certificates in PEM, for ssl.keystore.key."),
     unset("ssl.keystore.key", Password, "The broker's private key in PEM, instead of a file."),
     unset("ssl.keystore.location", Text,
-        "A PEM or PKCS#12 file with the broker's key and certificates. Without a key, the broker issues its own.")
+        "A PEM or PKCS#12 file with the broker's key and certificates, or a directory with tls.key and tls.crt. Without a key, the broker issues its own.")
         .differs("Walser reads the file again when it changes, and does not read JKS"),
     unset("ssl.keystore.password", Password, "The password of a keystore in PKCS#12."),
     unset("ssl.keystore.type", Text, "Any value will do: the content of the file tells its format.").low(),

@@ -11,6 +11,7 @@ use super::error::{At, ConfigError};
 use super::file::{self, Format};
 use super::kafka_names::{self, ForListener, Verdict};
 use super::key::{ConfigKey, Scope};
+use super::memory;
 use super::security_keys::{CLASS_KEYS, SECURITY_KEYS};
 use super::source::Source;
 use super::tables;
@@ -34,6 +35,8 @@ pub struct Settings {
     of_listeners: BTreeMap<String, Settings>,
     /// Names that were set and change nothing.
     without_effect: BTreeSet<String>,
+    /// The memory limit of the process, which lowers some defaults.
+    memory_limit_bytes: Option<u64>,
 }
 
 impl Settings {
@@ -233,12 +236,42 @@ impl Settings {
     /// The value in force; `None` if the key is not set and has no default.
     #[must_use]
     pub fn effective(&self, key: &ConfigKey) -> Option<Setting> {
-        match self.explicit(key.name).first() {
-            Some(setting) => Some(setting.clone()),
-            None => key
-                .default
-                .map(|value| Setting { value: value.to_owned(), source: Source::Default }),
+        if let Some(setting) = self.explicit(key.name).first() {
+            return Some(setting.clone());
         }
+
+        let value = match self.lowered_default(key) {
+            Some(bytes) => bytes.to_string(),
+            None => key.default?.to_owned(),
+        };
+        Some(Setting { value, source: Source::Default })
+    }
+
+    /// Lowers the defaults of budgets and caches, so that they fit into a memory limit. Values that are set stay as they are.
+    pub fn fit_defaults_into(&mut self, memory_limit_bytes: u64) {
+        self.memory_limit_bytes = Some(memory_limit_bytes);
+    }
+
+    /// The settings whose value in force comes from the memory limit, each with that value.
+    pub fn lowered_defaults(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let unset = memory::PARTS.into_iter().filter(|(name, _)| self.explicit(name).is_empty());
+        unset.filter_map(|(name, _)| {
+            let key = tables::lookup(Scope::Broker, name)?;
+            Some((name, self.lowered_default(key)?))
+        })
+    }
+
+    /// The default of a key under the memory limit, if that is below its usual default.
+    fn lowered_default(&self, key: &ConfigKey) -> Option<u64> {
+        let mut bytes = memory::default_bytes_max(key.name, self.memory_limit_bytes?)?;
+        if key.name == memory::BUDGET
+            && let Some(request) = self.explicit(memory::REQUEST).first()
+        {
+            bytes = bytes.max(request.value.parse().ok()?);
+        }
+
+        let usual: u64 = key.default?.parse().ok()?;
+        (bytes < usual).then_some(bytes)
     }
 }
 

@@ -64,6 +64,7 @@ impl Audit {
         event: Event,
         caller: &Caller,
         [what, subject, result]: [&str; 3],
+        key_id: Option<&str>,
     ) {
         let now = self.env.clock.monotonic();
         let mut pending = self.pending.lock();
@@ -87,6 +88,10 @@ impl Audit {
             "subject": cut(subject),
             "result": cut(result),
         });
+
+        if let Some(key_id) = key_id {
+            line["key"] = key_id.into();
+        }
 
         let lost = std::mem::take(&mut pending.lost);
         if lost > 0 {

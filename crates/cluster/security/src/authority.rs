@@ -1,9 +1,11 @@
-//! The cluster's own certificate authority, and the folder in which a node keeps it.
+//! The cluster's own certificate authority: it issues the certificates of nodes and clients.
 //!
-//! Every node has the authority's key, so none depends on another to renew its certificate. Each file is replaced
-//! as a whole, and a key shares its file with its certificate, so a crash never leaves a mismatched pair.
+//! Every node has the authority's key, so none depends on another to renew its certificate. The authority's PEM text has that key, its
+//! certificate, and the certificates of further authorities that are trusted while one replaces the other.
 
-use std::path::{Path, PathBuf};
+mod signer;
+
+use std::path::PathBuf;
 use std::time::Duration;
 
 use access::{Hash, Secret};
@@ -13,119 +15,151 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose,
 };
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
+use self::signer::Signer;
 use crate::certificate::{self, Certificate};
 use crate::error::{SetupError, because};
-use crate::limits::{AUTHORITY_DAYS, DAY_MS, EXPIRY_NOTICE_MS, NODE_CERTIFICATE_DAYS};
+use crate::folder::{Folder, Readers, update};
+use crate::limits::{
+    AUTHORITY_DAYS, DAY_MS, EXPIRY_NOTICE_MS, NODE_CERTIFICATE_DAYS, STORE_BYTES_MAX,
+};
 use crate::store::{self, Contents};
 
 /// The common name of every node. No client gets a certificate with it.
 const NODE_NAME: &str = "walser-node";
 
-/// The folder `security` in a data directory.
-#[derive(Clone, Debug)]
-pub struct Folder(PathBuf);
-
-impl Folder {
-    /// The folder in the directory that has the cluster metadata.
-    #[must_use]
-    pub fn of(data_dir: &Path) -> Folder {
-        Folder(data_dir.join("security"))
-    }
-
-    /// The authority's certificate, which clients need. It is the only file that is not secret.
-    #[must_use]
-    pub fn trusted(&self) -> PathBuf {
-        self.0.join("ca.pem")
-    }
-
-    /// The key and the certificates of this node.
-    #[must_use]
-    pub fn node(&self) -> PathBuf {
-        self.0.join("node.pem")
-    }
-
-    /// The address at which other nodes reach this one, as of its last start.
-    #[must_use]
-    pub fn address(&self) -> PathBuf {
-        self.0.join("address")
-    }
-
-    pub(crate) fn audit_log(&self) -> PathBuf {
-        self.0.join("audit.log")
-    }
-
-    fn authority(&self) -> PathBuf {
-        self.0.join("ca-key.pem")
-    }
-
-    pub(crate) fn create(&self, env: &Env) -> Result<(), SetupError> {
-        let created = env.disk.create_dir_all(&self.0);
-        let synced = created.and_then(|()| env.disk.sync_dir(self.0.parent().unwrap_or(&self.0)));
-        synced.map_err(because(format!("cannot create {}", self.0.display())))
-    }
-}
-
-/// Writes a file unless it has this content. So a node also starts on a full disk.
-pub(crate) fn update(
-    env: &Env,
-    path: &Path,
-    content: &[u8],
-    is_secret: bool,
-) -> Result<(), SetupError> {
-    let written = match env.disk.read(path, content.len() as u64) {
-        Ok(found) if found == content => Ok(()),
-        _ if is_secret => env.disk.replace_secret(path, content),
-        _ => env.disk.replace(path, content),
-    };
-    written.map_err(because(format!("cannot write {}", path.display())))
-}
-
-/// A certificate authority with its key.
+/// A certificate authority with its key, and the other authorities that a node trusts beside it.
 #[derive(Debug)]
 pub struct Authority {
-    /// The key and the certificate.
-    pub(crate) pem: Secret,
+    key: PrivateKeyDer<'static>,
     pub(crate) certificate: CertificateDer<'static>,
-    key: KeyPair,
+    also_trusted: Vec<CertificateDer<'static>>,
 }
 
 impl Authority {
-    /// A new authority.
+    /// A new authority. Its name follows from its key, so that two authorities differ in a truststore.
     pub fn create(env: &Env) -> Result<Authority, SetupError> {
         let key = KeyPair::generate().map_err(because("cannot create a key"))?;
-        let certificate =
-            own_parameters(env, &key).self_signed(&key).map_err(because("cannot sign"))?;
+        let id = key.public_key_raw().last_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes));
+
+        let mut wanted = parameters(env, &format!("Walser CA {id:08x}"), AUTHORITY_DAYS);
+        wanted.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        wanted.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let certificate = wanted.self_signed(&key).map_err(because("cannot sign"))?;
+
         Authority::read(env, &Store::Text(Secret::new(key.serialize_pem() + &certificate.pem())))
     }
 
-    /// The authority in a folder, if there is one.
+    /// The authority of the node that owns a folder, if it has one.
     pub fn load(env: &Env, folder: &Folder) -> Result<Option<Authority>, SetupError> {
-        // A new authority in place of a lost one would lock out every client.
-        let is_used = env.disk.exists(&folder.authority()) || env.disk.exists(&folder.trusted());
-        is_used
-            .then(|| Authority::read(env, &Store::File(folder.authority(), Secret::default())))
-            .transpose()
+        match Authority::external_location(env, folder) {
+            Some(path) => Authority::in_file(env, path).map(Some),
+            None => Authority::in_folder(env, folder),
+        }
+    }
+
+    /// Where the node that owns a folder reads its authority from, if `cluster.authority.location` is set.
+    #[must_use]
+    pub fn external_location(env: &Env, folder: &Folder) -> Option<PathBuf> {
+        let path = env.disk.read(&folder.authority_location(), STORE_BYTES_MAX).ok()?;
+        Some(String::from_utf8_lossy(&path).into_owned().into())
+    }
+
+    /// The authority whose key is in the folder itself. `None` if the folder has never had an authority.
+    pub(crate) fn in_folder(env: &Env, folder: &Folder) -> Result<Option<Authority>, SetupError> {
+        // A lost key is an error, because a new authority in its place would lock out every client.
+        if !env.disk.exists(&folder.authority()) && !env.disk.exists(&folder.trusted()) {
+            return Ok(None);
+        }
+        Authority::in_file(env, folder.authority()).map(Some)
+    }
+
+    /// Reads a PEM file, or a directory with `tls.key` and `tls.crt`.
+    pub fn in_file(env: &Env, path: PathBuf) -> Result<Authority, SetupError> {
+        Authority::read(env, &Store::File(path, Secret::default()))
     }
 
     pub(crate) fn read(env: &Env, store: &Store) -> Result<Authority, SetupError> {
+        let name = store::name(store);
         let Contents { key, certificates } = Contents::load(env, store, &Secret::default())?;
-        let key = key.and_then(|key| KeyPair::try_from(&key).ok());
-        let Some((key, certificate)) = key.zip(certificates.into_iter().next()) else {
-            return Err(SetupError(format!(
-                "{} has no key; copy it from another node",
-                store::name(store)
-            )));
+        let mut certificates = certificates.into_iter();
+        let (Some(key), Some(certificate)) = (key, certificates.next()) else {
+            return Err(SetupError(format!("{name} has no key; copy it from another node")));
         };
-        Ok(Authority { pem: store::read(env, store)?, certificate, key })
+        let authority = Authority { key, certificate, also_trusted: certificates.collect() };
+
+        // Whoever else signs below a trusted authority could make certificates of nodes.
+        let described = authority.certificates()?;
+        if let Some(unfit) = described.iter().find(|it| !it.is_authority || it.subject != it.issuer)
+        {
+            return Err(SetupError(format!(
+                "{name} has '{}', which is no self-signed authority; for certificates from another authority, set \
+                 ssl.keystore.location instead",
+                unfit.subject.escape_debug()
+            )));
+        }
+
+        authority.signer().map_err(because(format!("cannot use {name}")))?;
+        Ok(authority)
     }
 
-    /// The authority's certificate.
+    /// Describes the authority that signs, and then the other trusted ones.
+    pub fn certificates(&self) -> Result<Vec<Certificate>, SetupError> {
+        self.trusted().map(|der| Certificate::parse(der)).collect()
+    }
+
+    /// The certificate of the authority that signs.
     #[must_use]
     pub fn certificate_pem(&self) -> String {
-        let unix = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
-        pem::encode_config(&pem::Pem::new("CERTIFICATE", self.certificate.to_vec()), unix)
+        pem_block("CERTIFICATE", &self.certificate)
+    }
+
+    /// The certificates of all trusted authorities, as clients need them.
+    #[must_use]
+    pub fn trusted_pem(&self) -> String {
+        self.trusted().map(|der| pem_block("CERTIFICATE", der)).collect()
+    }
+
+    /// The key and all certificates, which [`Authority::in_file`] reads.
+    #[must_use]
+    pub fn secret_pem(&self) -> Secret {
+        let tag = match self.key {
+            PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
+            PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
+            _ => "PRIVATE KEY",
+        };
+        Secret::new(pem_block(tag, self.key.secret_der()) + &self.trusted_pem())
+    }
+
+    /// Whether this and `other` sign with the same certificate.
+    #[must_use]
+    pub fn signs_as(&self, other: &Authority) -> bool {
+        self.certificate == other.certificate
+    }
+
+    /// Whether this accepts the certificates that `other` signs.
+    #[must_use]
+    pub fn trusts(&self, other: &Authority) -> bool {
+        self.trusted().any(|der| *der == other.certificate)
+    }
+
+    /// A copy that also trusts all that `other` trusts.
+    #[must_use]
+    pub fn trusting(&self, other: &Authority) -> Authority {
+        let is_new = |der: &&CertificateDer<'static>| !self.trusted().any(|known| known == *der);
+        let also_trusted = self.also_trusted.iter().chain(other.trusted().filter(is_new));
+        Authority { also_trusted: also_trusted.cloned().collect(), ..self.alone() }
+    }
+
+    /// A copy that trusts no other authority.
+    #[must_use]
+    pub fn alone(&self) -> Authority {
+        Authority {
+            key: self.key.clone_key(),
+            certificate: self.certificate.clone(),
+            also_trusted: Vec::new(),
+        }
     }
 
     /// A key and a certificate with which a client logs in as `user`, in PEM.
@@ -135,7 +169,7 @@ impl Authority {
                 "'{user}' cannot be the name in a client's certificate"
             )));
         }
-        self.issue(env, parameters(env, user, days))
+        self.issue(parameters(env, user, days))
     }
 
     /// A key and certificates for a node, in PEM.
@@ -145,67 +179,85 @@ impl Authority {
             .map_err(because("a host does not fit into a certificate"))?;
         wanted.subject_alt_names = named.subject_alt_names;
         wanted.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
-        self.issue(env, wanted)
+        self.issue(wanted)
     }
 
-    fn issue(&self, env: &Env, mut wanted: CertificateParams) -> Result<Secret, SetupError> {
+    fn issue(&self, mut wanted: CertificateParams) -> Result<Secret, SetupError> {
         wanted.is_ca = IsCa::ExplicitNoCa;
         wanted.use_authority_key_identifier_extension = true;
         wanted.key_usages.push(KeyUsagePurpose::DigitalSignature);
         wanted.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
+
         let key = KeyPair::generate().map_err(because("cannot create a key"))?;
-        let issuer = Issuer::new(own_parameters(env, &self.key), &self.key);
+        let issuer = Issuer::from_ca_cert_der(&self.certificate, self.signer()?)
+            .map_err(because("cannot sign"))?;
         let certificate = wanted.signed_by(&key, &issuer).map_err(because("cannot sign"))?;
         Ok(Secret::new(key.serialize_pem() + &certificate.pem() + &self.certificate_pem()))
     }
 
     /// Gives the node of a folder a new key and certificate.
     pub fn renew(&self, env: &Env, folder: &Folder, hosts: &[String]) -> Result<(), SetupError> {
-        update(env, &folder.node(), self.issue_for_node(env, hosts)?.expose(), true)
+        update(env, &folder.node(), self.issue_for_node(env, hosts)?.expose(), Readers::Owner)
     }
 
-    /// Renews the node's certificate if it is missing, lacks a host or expires soon. It keeps its other hosts.
+    /// Renews the node's certificate if it is missing, is from another authority, is revoked, lacks a host or expires soon.
+    ///
+    /// The new certificate keeps the hosts of the old one, unless that is from an authority that was never this cluster's.
     pub(crate) fn renew_if_due(
         &self,
         env: &Env,
         folder: &Folder,
         hosts: &[String],
+        is_revoked: impl Fn(&Certificate) -> bool,
     ) -> Result<(), SetupError> {
-        let found =
+        let chain =
             Certificate::in_file(env, &folder.node(), &Secret::default()).unwrap_or_default();
-        let issuer = Certificate::parse(&self.certificate)?.subject;
-        let Some(own) = found.first().filter(|own| own.issuer == issuer) else {
-            return self.renew(env, folder, hosts);
+        let trusted = self.certificates()?;
+        let (own, issuer) = match chain.as_slice() {
+            [own, issuer] if trusted.contains(issuer) => (own, issuer),
+            _ => return self.renew(env, folder, hosts),
         };
 
         let missing: Vec<String> =
             hosts.iter().filter(|host| !own.hosts.contains(host)).cloned().collect();
-        if missing.is_empty() && own.expires_ms - env.clock.wall_ms() > EXPIRY_NOTICE_MS {
+        let lasts = own.expires_ms - env.clock.wall_ms() > EXPIRY_NOTICE_MS;
+        if trusted.first() == Some(issuer) && missing.is_empty() && lasts && !is_revoked(own) {
             return Ok(());
         }
         self.renew(env, folder, &[missing, own.hosts.clone()].concat())
     }
 
-    pub(crate) fn save(&self, env: &Env, folder: &Folder) -> Result<(), SetupError> {
-        update(env, &folder.authority(), self.pem.expose(), true)?;
-        update(env, &folder.trusted(), self.certificate_pem().as_bytes(), false)
+    /// Makes this the authority of the node that owns the folder. A running node follows within seconds.
+    pub fn save(&self, env: &Env, folder: &Folder) -> Result<(), SetupError> {
+        update(env, &folder.authority(), self.secret_pem().expose(), Readers::Owner)?;
+        self.save_trusted(env, folder)
+    }
+
+    /// Writes the file that clients need.
+    pub(crate) fn save_trusted(&self, env: &Env, folder: &Folder) -> Result<(), SetupError> {
+        update(env, &folder.trusted(), self.trusted_pem().as_bytes(), Readers::Everybody)
     }
 
     /// A signature that only a holder of the key can make or check.
     pub(crate) fn seal(&self, message: &[u8]) -> Secret {
-        Hash::Sha256.sign(&Secret::new(self.key.serialized_der()), message)
+        Hash::Sha256.sign(&Secret::new(self.key.secret_der()), message)
+    }
+
+    fn trusted(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
+        std::iter::once(&self.certificate).chain(&self.also_trusted)
+    }
+
+    fn signer(&self) -> Result<Signer, SetupError> {
+        Signer::new(self.key.clone_key(), &self.certificate)
     }
 }
 
-/// The name follows from the key, so that two clusters differ in a truststore.
-fn own_parameters(env: &Env, key: &KeyPair) -> CertificateParams {
-    let id = key.public_key_raw().last_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes));
-    let mut own = parameters(env, &format!("Walser CA {id:08x}"), AUTHORITY_DAYS);
-    own.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    own.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    own
+fn pem_block(tag: &str, der: &[u8]) -> String {
+    let unix = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
+    pem::encode_config(&pem::Pem::new(tag, der), unix)
 }
 
+/// The parameters of a certificate with this common name, which is valid for so many days from now.
 fn parameters(env: &Env, name: &str, days: u32) -> CertificateParams {
     let in_days = |days: i64| {
         let at_ms = (env.clock.wall_ms() + days * DAY_MS).max(0);

@@ -4,8 +4,10 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use access::Secret;
+use access::limits::KEY_ID_DIGITS;
 use config::Store;
 use env::Env;
+use ring::digest;
 use x509_parser::prelude::{AttributeTypeAndValue, GeneralName, X509Name};
 
 use crate::error::{SetupError, because};
@@ -26,6 +28,12 @@ pub struct Certificate {
     pub is_for_clients: bool,
     /// When it expires.
     pub expires_ms: i64,
+    /// Whether it may sign other certificates.
+    pub is_authority: bool,
+    /// The first 128 bits of the SHA-256 hash of its public key (the whole SubjectPublicKeyInfo), in hexadecimal.
+    ///
+    /// A revocation names this. A hash of the certificate would not do, because anybody can change an ECDSA signature and keep it valid.
+    pub key_id: String,
 }
 
 impl Certificate {
@@ -57,6 +65,11 @@ impl Certificate {
                 .extended_key_usage()
                 .is_ok_and(|it| it.is_none_or(|it| it.value.client_auth)),
             expires_ms: parsed.validity().not_after.timestamp().saturating_mul(1000),
+            is_authority: parsed.is_ca(),
+            key_id: hex(digest::digest(&digest::SHA256, parsed.public_key().raw).as_ref())
+                .chars()
+                .take(KEY_ID_DIGITS)
+                .collect(),
         })
     }
 }
@@ -98,10 +111,15 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     }
 
     let value = attribute.attr_value();
-    let hex: String = value.data.iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("{}=#{:02x}{:02x}{hex}", short.unwrap_or(&id), value.tag().0, value.data.len())
+    let name = short.unwrap_or(&id);
+    format!("{name}=#{:02x}{:02x}{}", value.tag().0, value.data.len(), hex(value.data))
 }
 
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Escapes the value of an attribute in a subject, as RFC 2253 demands.
 pub(crate) fn escape(value: &str) -> String {
     let mut escaped = String::new();
     for (at, next) in value.char_indices() {

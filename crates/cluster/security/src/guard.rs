@@ -27,7 +27,7 @@ use std::sync::{Arc, OnceLock};
 
 use access::{Entity, Policy, QuotaKind, Secret};
 use activity::drops::About;
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use config::{BrokerConfig, ListenerSecurity, SecurityConfig};
 use env::Env;
 use parking_lot::Mutex;
@@ -38,12 +38,15 @@ use self::members::{Members, normal};
 use self::revocations::Revocations;
 use self::strangers::{Stranger, Strangers};
 use crate::audit::{Audit, Event};
-use crate::authority::{self, Authority, Folder};
+use crate::authority::Authority;
 use crate::caller::{Caller, Proof};
+use crate::certificate::Certificate;
 use crate::error::SetupError;
-use crate::keyring::Keyring;
+use crate::folder::{self, Folder, Readers};
+use crate::keyring::{Keyring, NodeDialer};
 use crate::meter::Meters;
 use crate::oauth::Issuer;
+use crate::revoked::RevokedKeys;
 
 /// Decides who may connect to this node, and what each caller may do.
 #[derive(Debug)]
@@ -52,8 +55,9 @@ pub struct Guard {
     config: SecurityConfig,
     gates: Vec<Arc<Gate>>,
     folder: Folder,
-    /// `None` unless a listener is managed.
-    authority: Option<Authority>,
+    /// `None` unless the node issues the certificate of a listener itself.
+    authority: ArcSwapOption<Authority>,
+    revoked_keys: Arc<RevokedKeys>,
     /// What the node's certificate has to name.
     hosts: Vec<String>,
     members: Members,
@@ -71,7 +75,7 @@ pub struct Guard {
     /// Password checks of MQTT, AMQP, STOMP and NATS clients take at most half of the cores.
     device_logins: tokio::sync::Semaphore,
     /// Credentials for users that do not exist are derived from this.
-    decoy_key: Secret,
+    decoy_key: ArcSwap<Secret>,
     audit: Option<Arc<Audit>>,
 }
 
@@ -80,7 +84,7 @@ pub struct Guard {
 struct Gate {
     settings: ListenerSecurity,
     is_for_nodes: bool,
-    keyring: Option<Keyring>,
+    keyring: Option<Arc<Keyring>>,
     issuer: Option<Issuer>,
 }
 
@@ -90,17 +94,17 @@ impl Guard {
     pub async fn open(env: &Env, broker: &BrokerConfig) -> Result<Arc<Guard>, SetupError> {
         let config = broker.security.clone();
         let folder = Folder::of(&broker.metadata_log_dir);
-        let authority = match config.listeners.iter().any(ListenerSecurity::is_managed) {
-            true => Some(find_authority(env, broker, &folder).await?),
-            false => None,
-        };
+        let revoked_keys = Arc::new(RevokedKeys::load(env, &folder));
+        let mut authority = None;
+        if config.listeners.iter().any(ListenerSecurity::is_managed) {
+            authority = Some(find_authority(env, broker, &folder).await?);
+        }
 
         let mut gates = Vec::new();
         for settings in config.listeners.iter().cloned() {
-            let keyring = settings
-                .protocol
-                .has_tls()
-                .then(|| Keyring::open(env, &settings, authority.as_ref(), &folder));
+            let keyring = settings.protocol.has_tls().then(|| {
+                Keyring::open(env, &settings, authority.as_ref(), &folder, revoked_keys.clone())
+            });
             let issuer = match &settings.oauth {
                 Some(oauth) => Some(Issuer::open(env, oauth, config.allows_insecure).await?),
                 None => None,
@@ -109,13 +113,13 @@ impl Guard {
             gates.push(Arc::new(Gate {
                 settings,
                 is_for_nodes,
-                keyring: keyring.transpose()?,
+                keyring: keyring.transpose()?.map(Arc::new),
                 issuer,
             }));
         }
 
         let decoy_key = match &authority {
-            Some(authority) => authority.seal(b"decoy"),
+            Some(authority) => decoy_key(authority),
             None if config.is_enforced => Secret::new(env.random.id()),
             None => Secret::default(),
         };
@@ -137,11 +141,12 @@ impl Guard {
             device_logins: tokio::sync::Semaphore::new(
                 std::thread::available_parallelism().map_or(1, |it| it.get().div_ceil(2)),
             ),
-            decoy_key,
+            decoy_key: ArcSwap::from_pointee(decoy_key),
             config,
             gates,
             folder,
-            authority,
+            authority: ArcSwapOption::from_pointee(authority),
+            revoked_keys,
         }))
     }
 
@@ -176,15 +181,25 @@ impl Guard {
 
     /// Writes the node's folder. `address` is where other nodes reach this one.
     pub fn settle(&self, address: &str) -> Result<(), SetupError> {
-        if self.audit.is_some() || self.authority.is_some() {
+        let authority = self.authority.load_full();
+        if self.audit.is_some() || authority.is_some() {
             self.folder.create(&self.env)?;
         }
-        self.audit.iter().for_each(|audit| audit.settle());
-        let Some(own) = &self.authority else { return Ok(()) };
-        own.save(&self.env, &self.folder)?;
-        own.renew_if_due(&self.env, &self.folder, &self.hosts)?;
-        authority::update(&self.env, &self.folder.address(), address.as_bytes(), false)?;
-        self.keyrings().try_for_each(|keyring| keyring.reload(&self.env).map(drop))
+        if let Some(audit) = &self.audit {
+            audit.settle();
+        }
+        let Some(authority) = authority else { return Ok(()) };
+
+        self.store_authority(&authority)?;
+        self.follow_authority()?;
+        self.update_folder()?;
+        folder::update(&self.env, &self.folder.address(), address.as_bytes(), Readers::Everybody)?;
+
+        let authority = self.authority.load_full();
+        for keyring in self.keyrings() {
+            keyring.reload(&self.env, authority.as_deref())?;
+        }
+        Ok(())
     }
 
     /// Writes the rest of the audit log.
@@ -192,10 +207,16 @@ impl Guard {
         self.audit.iter().for_each(|audit| audit.flush());
     }
 
-    /// The machine, dialing as a node of the cluster.
+    /// A copy of the machine's `Env` whose outgoing connections show this node's certificate, if nodes use TLS.
     #[must_use]
     pub fn env_of_node(&self) -> Env {
-        self.node_dialer().map_or_else(|| self.env.clone(), |dialer| dialer.on(&self.env))
+        let gate = self.gates.iter().find(|gate| gate.is_for_nodes);
+        match gate.and_then(|gate| gate.keyring.clone()) {
+            Some(keyring) if keyring.current.load().for_nodes.is_some() => {
+                crate::tls::dialing_with(&self.env, NodeDialer(keyring))
+            }
+            _ => self.env.clone(),
+        }
     }
 
     /// Whether everybody may do everything, because no listener has a login.
@@ -216,6 +237,9 @@ impl Guard {
         if policy.ends_logins_of(&self.policy.swap(policy.clone())) {
             self.revocations.raise();
             self.release_revoked();
+        }
+        if !Arc::ptr_eq(policy.revoked_keys(), &self.revoked_keys.0.load()) {
+            self.revoked_keys.0.store(policy.revoked_keys().clone());
         }
         self.has_quotas.store(!policy.quotas().is_empty(), Ordering::Release);
     }
@@ -249,7 +273,14 @@ impl Guard {
             activity::drops::note("", "login_failed", 1, About::detail(&detail));
         }
         if let Some(audit) = &self.audit {
-            audit.record(event, caller, texts);
+            audit.record(event, caller, texts, None);
+        }
+    }
+
+    /// Writes a login with a certificate to the audit log. The line has the key's id, which a revocation needs.
+    fn record_certificate(&self, caller: &Caller, listener: &str, shown: &Certificate) {
+        if let Some(audit) = &self.audit {
+            audit.record(Event::Login, caller, ["TLS", listener, "accepted"], Some(&shown.key_id));
         }
     }
 
@@ -258,26 +289,32 @@ impl Guard {
     }
 
     fn keyrings(&self) -> impl Iterator<Item = &Keyring> {
-        self.gates.iter().filter_map(|gate| gate.keyring.as_ref())
-    }
-
-    fn node_dialer(&self) -> Option<Arc<crate::tls::Dialer>> {
-        self.gates.iter().find(|gate| gate.is_for_nodes)?.keyring.as_ref()?.dialer.clone()
+        self.gates.iter().filter_map(|gate| gate.keyring.as_deref())
     }
 }
 
+/// All nodes derive the same key, so that they show the same salt for a user that does not exist.
+fn decoy_key(authority: &Authority) -> Secret {
+    authority.seal(b"decoy")
+}
+
+/// Reads the cluster's authority from the setting or from the folder. A new node fetches it with its token, and the first one creates it.
 async fn find_authority(
     env: &Env,
     config: &BrokerConfig,
     folder: &Folder,
 ) -> Result<Authority, SetupError> {
-    match (Authority::load(env, folder)?, &config.security.join_token) {
+    if let Some(path) = &config.security.authority_location {
+        return Authority::in_file(env, path.clone());
+    }
+
+    match (Authority::in_folder(env, folder)?, &config.security.join_token) {
         (Some(authority), _) => Ok(authority),
         (None, Some(token)) => Authority::fetch(env, token, &config.cluster_join).await,
         (None, None) if config.cluster_join.is_empty() => Authority::create(env),
         (None, None) => Err(SetupError(
             "a node needs a token to join a cluster with TLS; run 'walser cluster token' on a member, and pass \
-             its output to --join".to_owned(),
+             its output to --join, or give all nodes the same cluster.authority.location".to_owned(),
         )),
     }
 }
@@ -286,7 +323,9 @@ async fn find_authority(
 fn hosts(config: &BrokerConfig) -> Vec<String> {
     let listeners = config.advertised_listeners.iter().chain(&config.listeners);
     let named = listeners.filter(|it| !it.is_every_address()).map(|it| it.host.as_str());
-    let mut hosts: Vec<_> = named.chain(["localhost", "127.0.0.1"]).map(normal).collect();
+    let further = config.security.certificate_hosts.iter().map(String::as_str);
+    let loopback = ["localhost", "127.0.0.1", "::1"];
+    let mut hosts: Vec<_> = named.chain(further).chain(loopback).map(normal).collect();
     hosts.sort();
     hosts.dedup();
     hosts

@@ -42,7 +42,8 @@ impl Authority {
         let expires_ms = sealed.last_chunk().map_or(0, |bytes| i64::from_be_bytes(*bytes));
         let is_valid = self.seal(sealed).matches(seal) && env.clock.wall_ms() < expires_ms;
         // The audit log has to know of a valid ticket even if the peer leaves early.
-        let _ = stream.write_all(if is_valid { self.pem.expose() } else { &[] }).await;
+        let answer = if is_valid { self.secret_pem() } else { Secret::default() };
+        let _ = stream.write_all(answer.expose()).await;
         let _ = stream.shutdown().await;
         Ok(is_valid)
     }

@@ -1,33 +1,39 @@
-//! The keys and certificates of one listener. New files take effect for new connections.
+//! The keys and certificates of one listener, and the peers that it has accepted.
+//!
+//! New files take effect for new connections. An open connection stays, unless its peer is no longer trusted or is revoked.
 
+use std::io;
 use std::sync::Arc;
 
 use access::Secret;
 use arc_swap::ArcSwap;
 use config::{ClientAuth, ListenerSecurity, Store, TlsSettings};
 use env::Env;
+use env::net::{Handshake, PendingStream, Stream};
 use parking_lot::Mutex;
 use rustls::{ClientConfig, ServerConfig};
 
-use crate::authority::{Authority, Folder};
+use crate::authority::Authority;
 use crate::certificate::Certificate;
 use crate::error::SetupError;
+use crate::folder::Folder;
 use crate::mapping::Mapping;
+use crate::revoked::RevokedKeys;
 use crate::store;
-use crate::tls::{self, Dialer, Material};
+use crate::tls::{self, Established, Material, Peer, PeerRole, Peers};
 
 #[derive(Debug)]
 pub(crate) struct Keyring {
     settings: TlsSettings,
     client_auth: ClientAuth,
-    /// The cluster's authority, if it issues the listener's certificate.
-    managed: Option<Store>,
+    /// Whether the cluster's own authority issues the listener's certificate.
+    is_managed: bool,
     pub(crate) mapping: Mapping,
     pub(crate) current: ArcSwap<Loaded>,
-    /// Dials other nodes. `None` if there is no authority to check them with.
-    pub(crate) dialer: Option<Arc<Dialer>>,
     /// What the stores had at the last attempt to load them.
     seen: Mutex<Vec<Option<Secret>>>,
+    revoked: Arc<RevokedKeys>,
+    peers: Peers,
 }
 
 /// The configurations for each kind of peer.
@@ -38,8 +44,18 @@ pub(crate) struct Loaded {
     pub(crate) for_anyone: Arc<ServerConfig>,
     /// Asks for a certificate if the listener does, and goes on without.
     pub(crate) for_front_ends: Arc<ServerConfig>,
-    pub(crate) for_nodes: Option<(Arc<ServerConfig>, Arc<ClientConfig>)>,
-    pub(crate) chain: Vec<Certificate>,
+    /// `None` if there is no authority to check other nodes with.
+    pub(crate) for_nodes: Option<NodeConfigs>,
+    /// The listener's own certificates, and the authorities of clients.
+    pub(crate) material: Material,
+}
+
+/// Both sides of a connection between nodes.
+#[derive(Debug)]
+pub(crate) struct NodeConfigs {
+    pub(crate) accepting: Arc<ServerConfig>,
+    dialing: Arc<ClientConfig>,
+    material: Material,
 }
 
 impl Keyring {
@@ -49,49 +65,132 @@ impl Keyring {
         listener: &ListenerSecurity,
         authority: Option<&Authority>,
         folder: &Folder,
+        revoked: Arc<RevokedKeys>,
     ) -> Result<Keyring, SetupError> {
+        let authority = authority.filter(|_| listener.is_managed());
         let mut settings = listener.tls.clone();
         let mut first = listener.tls.clone();
-        let mut managed = None;
-        if let Some(authority) = authority.filter(|_| listener.is_managed()) {
+        if let Some(authority) = authority {
             settings.keys = Some(Store::File(folder.node(), Secret::default()));
             first.keys =
                 Some(Store::Text(authority.issue_for_node(env, &["localhost".to_owned()])?));
-            managed = Some(Store::Text(Secret::new(authority.certificate_pem())));
         }
 
-        let issues_all = managed.is_some() && settings.trust.is_none();
+        let issues_all = authority.is_some() && settings.trust.is_none();
         let default_rules = if issues_all { "RULE:CN=(.*)/$1/" } else { "DEFAULT" };
-        let seen = Mutex::new(contents(env, &first));
-        let loaded = Loaded::new(env, &first, listener.client_auth, managed.as_ref())?;
         Ok(Keyring {
+            seen: Mutex::new(contents(env, &first, authority)),
+            current: ArcSwap::from_pointee(Loaded::new(
+                env,
+                &first,
+                listener.client_auth,
+                authority,
+            )?),
             mapping: Mapping::parse(listener.mapping_rules.as_deref().unwrap_or(default_rules))?,
-            dialer: loaded.for_nodes.as_ref().map(|(_, dialing)| Dialer::new(dialing.clone())),
-            current: ArcSwap::from_pointee(loaded),
             client_auth: listener.client_auth,
+            is_managed: authority.is_some(),
             settings,
-            managed,
-            seen,
+            revoked,
+            peers: Peers::default(),
         })
     }
 
-    /// Loads the stores if they have changed, and says whether they had. After an error, the old keys stay in use.
-    pub(crate) fn reload(&self, env: &Env) -> Result<bool, SetupError> {
-        let found = contents(env, &self.settings);
+    /// Loads the stores if they or the authority have changed, and says whether they had. After an error, the old keys stay in use.
+    pub(crate) fn reload(
+        &self,
+        env: &Env,
+        authority: Option<&Authority>,
+    ) -> Result<bool, SetupError> {
+        let authority = authority.filter(|_| self.is_managed);
+        let found = contents(env, &self.settings, authority);
         if std::mem::replace(&mut *self.seen.lock(), found.clone()) == found {
             return Ok(false);
         }
-        let loaded = Loaded::new(env, &self.settings, self.client_auth, self.managed.as_ref())?;
-        if let (Some(dialer), Some((_, dialing))) = (&self.dialer, &loaded.for_nodes) {
-            dialer.0.store(dialing.clone());
-        }
+
+        let loaded = Loaded::new(env, &self.settings, self.client_auth, authority)?;
         self.current.store(Arc::new(loaded));
         Ok(true)
     }
+
+    /// Whether the operator provides the listener's certificate, and that has this key.
+    pub(crate) fn depends_on_key(&self, key_id: &str) -> bool {
+        let keys = self.current.load();
+        !self.is_managed && keys.material.chain.first().is_some_and(|own| own.key_id == key_id)
+    }
+
+    /// Refuses a connection whose peer has a revoked key. Otherwise it remembers the peer for [`Keyring::close_untrusted`].
+    ///
+    /// Returns the stream, and the peer's certificate if it has shown one.
+    pub(crate) fn admit(
+        &self,
+        connection: Established,
+        role: PeerRole,
+    ) -> io::Result<(Stream, Option<Certificate>)> {
+        let chain = connection.peer_chain();
+        let Some(own) = chain.first() else { return Ok((connection.into_stream(None), None)) };
+        let shown = Certificate::parse(own).map_err(io::Error::other)?;
+        let peer = Arc::new(Peer {
+            role,
+            chain,
+            key_id: shown.key_id.clone(),
+            verified_at: self.current.load().material.now(),
+            socket: connection.socket(),
+        });
+
+        // The check comes second, so that a change during the handshake is noticed here or by the next `close_untrusted`.
+        self.peers.add(&peer);
+        if !self.accepts(&peer) {
+            let reason = format!(
+                "the certificate of '{}' with the key {} is revoked or no longer trusted",
+                shown.subject, shown.key_id
+            );
+            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+        }
+        Ok((connection.into_stream(Some(peer)), Some(shown)))
+    }
+
+    /// Closes the connections of peers that a handshake would now refuse, and returns how many those were.
+    pub(crate) fn close_untrusted(&self) -> usize {
+        self.peers.close_unless(|peer| self.accepts(peer))
+    }
+
+    fn accepts(&self, peer: &Peer) -> bool {
+        let keys = self.current.load();
+        let material = match (peer.role, &keys.for_nodes) {
+            (PeerRole::Node, Some(nodes)) => &nodes.material,
+            _ => &keys.material,
+        };
+        !self.revoked.contains(&peer.key_id) && material.trusts(peer)
+    }
 }
 
-fn contents(env: &Env, settings: &TlsSettings) -> Vec<Option<Secret>> {
-    settings.keys.iter().chain(&settings.trust).map(|it| store::read(env, it).ok()).collect()
+/// Dials other nodes with the current certificate of a listener.
+#[derive(Debug)]
+pub(crate) struct NodeDialer(pub(crate) Arc<Keyring>);
+
+impl Handshake for NodeDialer {
+    fn run(&self, stream: Stream, host: &str) -> PendingStream {
+        let keyring = self.0.clone();
+        let host = host.to_owned();
+        Box::pin(async move {
+            let keys = keyring.current.load_full();
+            let nodes = keys.for_nodes.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+            let connection = Established::dial(nodes.dialing.clone(), host, stream).await?;
+            let (stream, _) = keyring.admit(connection, PeerRole::Node)?;
+            Ok(stream)
+        })
+    }
+}
+
+/// The bytes of everything that [`Loaded::new`] reads, to notice a change. A store that cannot be read counts as `None`.
+fn contents(
+    env: &Env,
+    settings: &TlsSettings,
+    authority: Option<&Authority>,
+) -> Vec<Option<Secret>> {
+    let stores = settings.keys.iter().chain(&settings.trust);
+    let trusted = authority.map(|authority| Secret::new(authority.trusted_pem()));
+    stores.map(|store| store::read(env, store).ok()).chain([trusted]).collect()
 }
 
 impl Loaded {
@@ -99,20 +198,23 @@ impl Loaded {
         env: &Env,
         settings: &TlsSettings,
         client_auth: ClientAuth,
-        managed: Option<&Store>,
+        authority: Option<&Authority>,
     ) -> Result<Loaded, SetupError> {
-        let trust = settings.trust.as_ref().or(managed).cloned();
-        let has_trust = trust.is_some();
-        let material = Material::load(env, &TlsSettings { trust, ..settings.clone() })?;
+        let own_authority = authority.map(|it| Store::Text(Secret::new(it.trusted_pem())));
+        let of_clients = TlsSettings {
+            trust: settings.trust.clone().or_else(|| own_authority.clone()),
+            ..settings.clone()
+        };
 
         // Managed nodes trust their own authority alone. It issues server certificates only to nodes, so any host will do.
-        let own = managed.map(|it| TlsSettings {
-            trust: Some(it.clone()),
-            ignores_host: true,
-            ..settings.clone()
-        });
-        let own = own.map(|settings| Material::load(env, &settings)).transpose()?;
-        let of_nodes = own.as_ref().unwrap_or(&material);
+        let of_nodes = match own_authority {
+            Some(trust) => {
+                TlsSettings { trust: Some(trust), ignores_host: true, ..settings.clone() }
+            }
+            None => settings.clone(),
+        };
+
+        let material = Material::load(env, &of_clients)?;
         Ok(Loaded {
             for_clients: material.server(client_auth)?,
             for_anyone: material.server(ClientAuth::None)?,
@@ -120,11 +222,23 @@ impl Loaded {
                 ClientAuth::None => ClientAuth::None,
                 ClientAuth::Requested | ClientAuth::Required => ClientAuth::Requested,
             })?,
-            for_nodes: match has_trust {
-                true => Some((of_nodes.server_for_nodes()?, of_nodes.client(Some(tls::NODE))?)),
-                false => None,
-            },
-            chain: material.chain,
+            for_nodes: NodeConfigs::new(env, &of_nodes)?,
+            material,
         })
+    }
+}
+
+impl NodeConfigs {
+    fn new(env: &Env, settings: &TlsSettings) -> Result<Option<NodeConfigs>, SetupError> {
+        if settings.trust.is_none() {
+            return Ok(None);
+        }
+
+        let material = Material::load(env, settings)?;
+        Ok(Some(NodeConfigs {
+            accepting: material.server_for_nodes()?,
+            dialing: material.client(Some(tls::NODE))?,
+            material,
+        }))
     }
 }

@@ -1,5 +1,7 @@
 //! Reads keys and certificates from PEM and PKCS#12. The content tells the format.
 
+use std::path::Path;
+
 use access::Secret;
 use config::Store;
 use env::Env;
@@ -98,15 +100,22 @@ fn decrypt(der: &[u8], password: &Secret) -> Result<PrivateKeyDer<'static>, &'st
     Ok(PrivateKeyDer::Pkcs8(key.as_bytes().to_vec().into()))
 }
 
-/// The bytes of a store.
+/// The bytes of a store. A directory stands for its files `tls.key` and `tls.crt`, which is how Kubernetes mounts a TLS secret.
 pub(crate) fn read(env: &Env, store: &Store) -> Result<Secret, SetupError> {
     match store {
         Store::Text(text) => Ok(text.clone()),
-        Store::File(path, _) => {
-            let bytes = env.disk.read(path, STORE_BYTES_MAX);
-            bytes.map(Secret::new).map_err(because(format!("cannot read {}", path.display())))
+        Store::File(path, _) if env.disk.exists(&path.join("tls.crt")) => {
+            let key = read_file(env, &path.join("tls.key"))?;
+            let certificates = read_file(env, &path.join("tls.crt"))?;
+            Ok(Secret::new([key.expose(), b"\n", certificates.expose()].concat()))
         }
+        Store::File(path, _) => read_file(env, path),
     }
+}
+
+fn read_file(env: &Env, path: &Path) -> Result<Secret, SetupError> {
+    let bytes = env.disk.read(path, STORE_BYTES_MAX);
+    bytes.map(Secret::new).map_err(because(format!("cannot read {}", path.display())))
 }
 
 /// The store's name for messages.

@@ -4,6 +4,7 @@
 //! demand a certificate from them alone. Sessions are not resumed: every connection shows a certificate that is
 //! valid now.
 
+mod peers;
 mod stream;
 mod verify;
 
@@ -13,20 +14,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use access::Secret;
-use arc_swap::ArcSwap;
 use config::{ClientAuth, Store, TlsSettings};
 use env::net::{Handshake, PendingStream, Stream};
 use env::{Env, Net};
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
 
-pub(crate) use self::stream::Incoming;
+pub(crate) use self::peers::{Peer, PeerRole, Peers};
 pub use self::stream::Secured;
+pub(crate) use self::stream::{Established, Incoming};
 pub(crate) use self::verify::{FINGERPRINT_BYTES, fingerprint};
 use self::verify::{NodeVerifier, Trust, Verifier};
 use crate::certificate::Certificate;
@@ -39,7 +40,16 @@ pub(crate) const NODE: &[u8] = b"walser-node";
 /// The purpose of a connection on which a new node shows its token.
 pub(crate) const JOIN: &[u8] = b"walser-join";
 
-/// Everything that settings name, read and checked.
+/// The algorithms and the cipher suites that Walser has.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange; the other provider is a large C build"
+)]
+pub(crate) fn provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
+/// The keys, certificates and versions that TLS settings name, read and checked.
 #[derive(Debug)]
 pub(crate) struct Material {
     provider: Arc<CryptoProvider>,
@@ -58,11 +68,7 @@ impl Material {
     pub(crate) fn load(env: &Env, settings: &TlsSettings) -> Result<Material, SetupError> {
         let is_on =
             |list: &[String], name: &str| list.is_empty() || list.iter().any(|it| it == name);
-        #[expect(
-            deprecated,
-            reason = "ring has no post-quantum key exchange; the other provider is a large C build"
-        )]
-        let mut provider = rustls::crypto::ring::default_provider();
+        let mut provider = provider();
         provider.cipher_suites.retain(|it| {
             is_on(&settings.suites, &format!("{:?}", it.suite()).replace("TLS13", "TLS"))
         });
@@ -73,8 +79,8 @@ impl Material {
             clock: Arc::new(WallClock(env.clock.clone())),
             versions: versions
                 .into_iter()
-                .filter(|it| is_on(&settings.versions, it.0))
-                .map(|it| it.1)
+                .filter(|(name, _)| is_on(&settings.versions, name))
+                .map(|(_, version)| version)
                 .collect(),
             own: None,
             roots: None,
@@ -123,6 +129,34 @@ impl Material {
         self.server_with(Arc::new(NodeVerifier { roots: self.named_roots(), algorithms }))
     }
 
+    /// The time at which a handshake checks certificates now.
+    pub(crate) fn now(&self) -> UnixTime {
+        self.clock.current_time().unwrap_or(UnixTime::since_unix_epoch(Duration::ZERO))
+    }
+
+    /// Whether a peer's certificate comes from one of the trusted authorities, or is itself in the truststore.
+    pub(crate) fn trusts(&self, peer: &Peer) -> bool {
+        let Some((own, issuers)) = peer.chain.split_first() else { return false };
+        let roots = self.named_roots();
+        let verifier: Arc<dyn ClientCertVerifier> = match peer.role {
+            PeerRole::Node => {
+                let algorithms = self.provider.signature_verification_algorithms;
+                Arc::new(NodeVerifier { roots, algorithms })
+            }
+            PeerRole::Client => {
+                match WebPkiClientVerifier::builder_with_provider(roots, self.provider.clone())
+                    .build()
+                {
+                    Ok(verifier) => verifier,
+                    Err(_) => return false,
+                }
+            }
+        };
+        self.trusted.contains(own)
+            || verifier.verify_client_cert(own, issuers, peer.verified_at).is_ok()
+    }
+
+    /// The authorities in the truststore. Unlike a client, a server never trusts those of the operating system.
     fn named_roots(&self) -> Arc<RootCertStore> {
         self.roots.clone().unwrap_or_else(|| Arc::new(RootCertStore::empty()))
     }
@@ -190,28 +224,20 @@ impl TimeProvider for WallClock {
     }
 }
 
-/// Puts TLS on outgoing connections, with a configuration that can be replaced.
+/// Puts TLS on outgoing connections.
 #[derive(Debug)]
-pub(crate) struct Dialer(pub(crate) ArcSwap<ClientConfig>);
-
-impl Dialer {
-    pub(crate) fn new(config: Arc<ClientConfig>) -> Arc<Dialer> {
-        Arc::new(Dialer(ArcSwap::new(config)))
-    }
-
-    pub(crate) fn on(self: Arc<Dialer>, env: &Env) -> Env {
-        Env { net: Net::Layered(Arc::new(env.net.clone()), self), ..env.clone() }
-    }
-}
+struct Dialer(Arc<ClientConfig>);
 
 impl Handshake for Dialer {
     fn run(&self, stream: Stream, host: &str) -> PendingStream {
-        let config = self.0.load_full();
-        let name = ServerName::try_from(host.to_owned());
-        Box::pin(async move {
-            Ok(stream::connect(config, name.map_err(io::Error::other)?, stream).await?.stream)
-        })
+        let dialing = Established::dial(self.0.clone(), host.to_owned(), stream);
+        Box::pin(async move { Ok(dialing.await?.into_stream(None)) })
     }
+}
+
+/// A copy of `env` whose outgoing connections begin with this handshake.
+pub(crate) fn dialing_with(env: &Env, handshake: impl Handshake + 'static) -> Env {
+    Env { net: Net::Layered(Arc::new(env.net.clone()), Arc::new(handshake)), ..env.clone() }
 }
 
 /// Puts TLS on connections that have begun in the clear.
@@ -226,13 +252,13 @@ impl Connector {
 
     /// Shakes hands with the server that has this name or address.
     pub async fn secure(self, stream: Stream, host: String) -> io::Result<Secured> {
-        stream::connect(self.0, ServerName::try_from(host).map_err(io::Error::other)?, stream).await
+        Ok(Established::dial(self.0, host, stream).await?.into())
     }
 }
 
 /// A copy of `env` that uses TLS on all outgoing connections.
 pub fn dial_with_tls(env: &Env, settings: &TlsSettings) -> Result<Env, SetupError> {
-    Ok(Dialer::new(Material::load(env, settings)?.client(None)?).on(env))
+    Ok(dialing_with(env, Dialer(Material::load(env, settings)?.client(None)?)))
 }
 
 /// A copy of `env` that dials with TLS. It trusts the authorities in this file, or else those of the operating system.
@@ -243,14 +269,17 @@ pub fn dial_trusting(env: &Env, authorities: Option<&Path>) -> Result<Env, Setup
 
 /// A copy of `env` that presents its certificate as a node's. A node that waits for its cluster answers only such peers.
 pub fn dial_as_node(env: &Env, settings: &TlsSettings) -> Result<Env, SetupError> {
-    Ok(Dialer::new(Material::load(env, settings)?.client(Some(NODE))?).on(env))
+    Ok(dialing_with(env, Dialer(Material::load(env, settings)?.client(Some(NODE))?)))
 }
 
 /// A copy of `env` that dials only nodes of the authority with this fingerprint.
 pub(crate) fn dial_to_join(env: &Env, fingerprint: &[u8]) -> Result<Env, SetupError> {
     let material =
         Material::load(env, &TlsSettings { ignores_host: true, ..TlsSettings::default() })?;
-    Ok(Dialer::new(material.client_that(Trust::Pinned(fingerprint.to_vec()), Some(JOIN))?).on(env))
+    Ok(dialing_with(
+        env,
+        Dialer(material.client_that(Trust::Pinned(fingerprint.to_vec()), Some(JOIN))?),
+    ))
 }
 
 /// Connects to the first address of a host that accepts.

@@ -21,6 +21,7 @@ use crate::finding;
 use crate::gateway::Gateway;
 use crate::operations::accounts::Accounts;
 use crate::operations::backup::BackupRequest;
+use crate::operations::certificates::CertificateRequest;
 
 /// The client id of the command line, for quotas and rules.
 const CLIENT_ID: &str = "walser-cli";
@@ -81,6 +82,7 @@ impl Gateway {
         self.administer::<ConsumedLetters>();
         self.administer::<Accounts>();
         self.administer::<BackupRequest>();
+        self.administer::<CertificateRequest>();
 
         let link = Arc::downgrade(&self.router.link);
         let gateway = Arc::downgrade(self);
@@ -151,6 +153,19 @@ impl AdminRequest for BackupRequest {
         match agent.back_up(self, vec![0]).await {
             Ok(answer) => answer,
             Err(error) => json::<()>(&Err(error)),
+        }
+    }
+}
+
+impl AdminRequest for CertificateRequest {
+    const NAME: &'static str = "certificates";
+
+    async fn handle(self, agent: Agent) -> Vec<u8> {
+        match self {
+            CertificateRequest::Revoke { id, subject } => {
+                json(&agent.revoke_key(id, subject).await)
+            }
+            CertificateRequest::ListRevoked => json(&agent.revoked_keys()),
         }
     }
 }

@@ -39,6 +39,7 @@ pub use gateway::Gateway;
 pub use operations::accounts::{Accounts, ImportedAccounts};
 pub use operations::backup::BackupRequest;
 pub use operations::batches::Fetched;
+pub use operations::certificates::CertificateRequest;
 pub use operations::groups::Committed;
 pub use operations::letters::{LetterQueues, OpenLetters};
 pub use operations::queues::{Ending, Terms};

@@ -4,6 +4,7 @@ pub(crate) mod accounts;
 pub(crate) mod backup;
 mod balance;
 pub(crate) mod batches;
+pub(crate) mod certificates;
 mod cluster;
 mod finding;
 pub(crate) mod groups;

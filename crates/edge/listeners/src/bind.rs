@@ -1,7 +1,7 @@
 //! Binds addresses.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use env::Env;
 use env::net::Listener;
@@ -9,20 +9,50 @@ use env::net::Listener;
 /// Ports that are tried from a default one on, before the system chooses.
 const PORTS_TRIED: u16 = 100;
 
-/// Listens on `HOST:PORT`. With `may_move`, a port that is taken gives way to the next free one, so that several nodes
-/// run on one machine without settings.
-pub async fn bind(env: &Env, address: &str, may_move: bool) -> io::Result<(Listener, SocketAddr)> {
+/// Listens on `HOST:PORT`.
+///
+/// `is_default` says that no setting has named the address. A port that is taken then gives way to the next free one, so that several
+/// nodes run on one machine without settings. A default address and the host `localhost` get [both loopback addresses](on_both_loopbacks).
+pub async fn bind(env: &Env, text: &str, is_default: bool) -> io::Result<(Listener, SocketAddr)> {
     let nothing = || io::Error::new(io::ErrorKind::NotFound, "the host has no address");
-    let address = *env.net.resolve(address).await?.first().ok_or_else(nothing)?;
+    let address = *env.net.resolve(text).await?.first().ok_or_else(nothing)?;
     let mut others = (1..PORTS_TRIED).map(|step| address.port().saturating_add(step)).chain([0]);
     let mut bound = env.net.listen(address).await;
-    while may_move
+    while is_default
         && bound.is_err()
         && let Some(port) = others.next()
     {
         bound = env.net.listen(SocketAddr::new(address.ip(), port)).await;
     }
 
-    let socket = bound?;
+    let mut socket = bound?;
+    if is_default || text.starts_with("localhost:") {
+        socket = on_both_loopbacks(env, socket).await;
+    }
     socket.local_address().map(|address| (socket, address))
+}
+
+/// Lets a listener on `127.0.0.1` answer on `::1` too, or the other way round, because clients resolve `localhost` to either.
+///
+/// Returns the listener unchanged if it has another address, or if the machine lacks the second one.
+pub async fn on_both_loopbacks(env: &Env, socket: Listener) -> Listener {
+    let (Listener::Tcp(_), Ok(address)) = (&socket, socket.local_address()) else { return socket };
+    let other: IpAddr = match address.ip() {
+        IpAddr::V4(Ipv4Addr::LOCALHOST) => Ipv6Addr::LOCALHOST.into(),
+        IpAddr::V6(Ipv6Addr::LOCALHOST) => Ipv4Addr::LOCALHOST.into(),
+        _ => return socket,
+    };
+
+    let other = SocketAddr::new(other, address.port());
+    match env.net.listen(other).await {
+        Ok(second) => Listener::Pair(Box::new([socket, second])),
+        Err(error) => {
+            if error.kind() == io::ErrorKind::AddrInUse {
+                tracing::warn!(
+                    "another program listens on {other}, so clients of 'localhost' may reach that; use {address}"
+                );
+            }
+            socket
+        }
+    }
 }

@@ -44,6 +44,13 @@ impl Accounts {
             return Ok(vec![Err(Invalid::Value(why.to_owned())); changes.len()]);
         }
 
+        if changes.iter().any(|it| matches!(it, Change::RevokeKey { .. }))
+            && !self.node.image().knows(metadata::Level::STREAMS)
+        {
+            let why = "Keys can be revoked once all nodes of the cluster are upgraded.";
+            return Ok(vec![Err(Invalid::Value(why.to_owned())); changes.len()]);
+        }
+
         let quorum = self.node.quorum.clone();
         let guard = self.guard.clone();
         let caller = caller.clone();

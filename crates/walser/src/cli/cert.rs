@@ -1,9 +1,10 @@
-//! `walser cert ...`, and how commands log in.
+//! `walser cert ...`
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use super::remote::Remote;
 use super::values::OutputFormat;
 
 #[derive(Debug, Subcommand)]
@@ -14,6 +15,53 @@ pub(crate) enum CertVerb {
     Renew(RenewCertArgs),
     /// Write a key and a certificate with which a client logs in on an SSL listener.
     Issue(IssueCertArgs),
+    /// Refuse a certificate's key for good, and close the connections that have shown it.
+    Revoke {
+        /// A file with the certificate, or the id of its key from 'walser cert show' or the audit log.
+        #[arg(value_name = "FILE|KEY")]
+        target: String,
+        #[command(flatten)]
+        remote: Remote,
+    },
+    /// List the revoked keys.
+    Revoked(Remote),
+    /// Show or replace the cluster's own certificate authority.
+    #[command(subcommand)]
+    Authority(AuthorityVerb),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum AuthorityVerb {
+    /// Show the authority that signs for a node, and the others that the node trusts.
+    Show {
+        #[command(flatten)]
+        local: Local,
+        /// The output format.
+        #[arg(short, long, value_enum, default_value_t)]
+        output: OutputFormat,
+    },
+    /// Write the key and the certificate of a new authority.
+    Create {
+        /// The PEM file to create. Keep it secret.
+        file: PathBuf,
+    },
+    /// Step 1 on every node: accept certificates of the new authority too.
+    Trust(ReplaceAuthorityArgs),
+    /// Step 2 on every node: show and issue certificates of the new authority.
+    Use(ReplaceAuthorityArgs),
+    /// Step 3 on every node: trust only the new authority, and close connections with other certificates.
+    Finish(ReplaceAuthorityArgs),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ReplaceAuthorityArgs {
+    /// The file from 'walser cert authority create'.
+    pub(crate) file: PathBuf,
+    /// Do not check that all running nodes have made the step before.
+    #[arg(long)]
+    pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) local: Local,
 }
 
 /// Arguments of every command that works on the files of a node.
@@ -56,21 +104,4 @@ pub(crate) struct IssueCertArgs {
     pub(crate) days: u32,
     #[command(flatten)]
     pub(crate) local: Local,
-}
-
-/// How a command logs in. Each of the first three turns TLS on.
-#[derive(Args, Clone, Debug, Default)]
-pub(crate) struct Credentials {
-    /// Log in as this user, with the password in WALSER_PASSWORD.
-    #[arg(long, value_name = "NAME", env = "WALSER_USER", hide_env_values = true)]
-    pub(crate) user: Option<String>,
-    /// The certificate of the broker's authority.
-    #[arg(long, value_name = "FILE", env = "WALSER_CA", hide_env_values = true)]
-    pub(crate) ca: Option<PathBuf>,
-    /// Log in with the key and certificate in this PEM file.
-    #[arg(long, value_name = "FILE", env = "WALSER_CERT", hide_env_values = true)]
-    pub(crate) cert: Option<PathBuf>,
-    /// A Kafka client's properties file with TLS and login settings, in Java's or librdkafka's keys.
-    #[arg(long, value_name = "FILE", env = "WALSER_COMMAND_CONFIG", hide_env_values = true)]
-    pub(crate) command_config: Option<PathBuf>,
 }

@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use super::cert::Credentials;
+use super::credentials::Credentials;
 use super::values::OutputFormat;
 
 /// Arguments of every command that connects to a broker.

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use broker::Waiting;
-use broker::config::{BrokerConfig, Listener};
+use broker::config::{BrokerConfig, Listener, Source};
 use env::Env;
 use env::net::Listener as Socket;
 use kafka::StartupServer;
@@ -33,7 +33,11 @@ impl KafkaListeners {
         for listener in &config.listeners {
             let failed = |error| cannot_listen(listener, &error);
             let bound = listeners::bind::bind(env, &listener.host_and_port(), false).await;
-            let (socket, _) = bound.map_err(failed)?;
+            let (mut socket, _) = bound.map_err(failed)?;
+            if has_default_host(config) {
+                socket = listeners::bind::on_both_loopbacks(env, socket).await;
+            }
+
             addresses.push(socket.local_address().map_err(failed)?);
             sockets.push(listeners::proxy::behind(socket, &config.security));
         }
@@ -85,4 +89,12 @@ impl KafkaListeners {
         }
         self.addresses
     }
+}
+
+/// Whether nothing has named a host for Kafka's listener. `--port` and `--secure` keep the default one.
+fn has_default_host(config: &BrokerConfig) -> bool {
+    config.settings().explicit("listeners").iter().all(|setting| match &setting.source {
+        Source::Flag(flag) => ["--port", "--secure"].contains(&&**flag),
+        _ => false,
+    })
 }

@@ -33,6 +33,10 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
     let config = configuration(args, &env)?;
     crate::logging::set_json(config.logs_json());
     warn_of(&config);
+    for (setting, bytes) in config.settings().lowered_defaults() {
+        tracing::info!(setting, bytes, "the memory limit lowers a default");
+    }
+
     let runtime = runtime(&config)?;
     let outcome = runtime.block_on(async {
         let data = config.log_dirs.clone();
@@ -157,6 +161,10 @@ pub(crate) fn bootstrap(running: &Running) -> String {
 
 fn configuration(args: &StartArgs, env: &Env) -> Result<BrokerConfig, Failure> {
     let mut settings = Settings::new();
+    if let Some(bytes) = monitor::process::container_memory_bytes(env) {
+        settings.fit_defaults_into(bytes);
+    }
+
     let mut errors = Vec::new();
     if let Some(path) = &args.config {
         let bytes = env.disk.read(path, CONFIG_FILE_BYTES_MAX).map_err(|error| {
@@ -191,7 +199,8 @@ fn configuration(args: &StartArgs, env: &Env) -> Result<BrokerConfig, Failure> {
         flag("--data-dir", "log.dirs", &dir.to_string_lossy());
     }
     if let Some(listener) = &listener {
-        flag("--listen", "listeners", listener);
+        let option = if args.listen.is_some() { "--listen" } else { "--secure" };
+        flag(option, "listeners", listener);
     }
     if let Some(token) = tokens.last() {
         flag("--join", "cluster.join.token", token);

@@ -82,6 +82,15 @@ impl Disk for SystemDisk {
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(OWNER_ONLY))
     }
 
+    fn copy_owner(&self, from: &Path, to: &Path) {
+        use std::os::unix::fs::{MetadataExt, lchown};
+
+        if let Ok(old) = std::fs::symlink_metadata(from) {
+            // Only root may give a file away.
+            let _ = lchown(to, Some(old.uid()), Some(old.gid()));
+        }
+    }
+
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         std::fs::create_dir_all(path)
     }

@@ -41,6 +41,8 @@ pub enum Listener {
     Simulated(crate::sim::net::SimListener),
     /// Another listener, with the addresses or networks of the load balancers in front of it.
     Proxied(Box<Listener>, Vec<String>),
+    /// Two listeners that serve as one, such as those on both loopback addresses. It has the address of the first.
+    Pair(Box<[Listener; 2]>),
 }
 
 /// Connections that the kernel queues before they are accepted. With Kafka's 50, a burst of
@@ -121,6 +123,13 @@ impl Listener {
                 Ok((Stream::Simulated(stream), peer))
             }
             Listener::Proxied(listener, _) => Box::pin(listener.accept()).await,
+            Listener::Pair(pair) => {
+                let [first, second] = &mut **pair;
+                tokio::select! {
+                    accepted = Box::pin(first.accept()) => accepted,
+                    accepted = Box::pin(second.accept()) => accepted,
+                }
+            }
         }
     }
 
@@ -131,6 +140,7 @@ impl Listener {
             Listener::Tcp(listener) => crate::os::limit_unsent(listener, bytes),
             Listener::Simulated(_) => {}
             Listener::Proxied(listener, _) => listener.limit_unsent(bytes),
+            Listener::Pair(pair) => pair.iter().for_each(|listener| listener.limit_unsent(bytes)),
         }
     }
 
@@ -140,6 +150,7 @@ impl Listener {
             Listener::Tcp(listener) => listener.local_addr(),
             Listener::Simulated(listener) => Ok(listener.address()),
             Listener::Proxied(listener, _) => listener.local_address(),
+            Listener::Pair(pair) => pair[0].local_address(),
         }
     }
 }

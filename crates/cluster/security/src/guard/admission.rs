@@ -12,7 +12,7 @@ use crate::audit::Event;
 use crate::caller::{Caller, Proof};
 use crate::error::SetupError;
 use crate::keyring::Keyring;
-use crate::tls::{self, Incoming};
+use crate::tls::{self, Incoming, PeerRole};
 
 /// A connection that may go on.
 #[derive(Debug)]
@@ -74,10 +74,9 @@ impl Guard {
             return Ok(None);
         }
 
-        if let Some(authority) =
-            self.authority.as_ref().filter(|_| gate.is_for_nodes && incoming.has_purpose(tls::JOIN))
-        {
-            let (stream, _) = incoming.accept(keys.for_anyone.clone()).await?;
+        let wants_to_join = gate.is_for_nodes && incoming.has_purpose(tls::JOIN);
+        if wants_to_join && let Some(authority) = self.authority.load_full() {
+            let stream = incoming.accept(keys.for_anyone.clone()).await?.into_stream(None);
             if !authority.hand_out(&self.env, stream).await? {
                 return Err(invalid("the token for joining is wrong or has expired".to_owned()));
             }
@@ -85,8 +84,11 @@ impl Guard {
             return Ok(None);
         }
 
-        let (stream, shown) =
-            incoming.accept(for_nodes.map_or(&keys.for_clients, |it| &it.0).clone()).await?;
+        let (config, role) = match for_nodes {
+            Some(nodes) => (&nodes.accepting, PeerRole::Node),
+            None => (&keys.for_clients, PeerRole::Client),
+        };
+        let (stream, shown) = keyring.admit(incoming.accept(config.clone()).await?, role)?;
         let needs_login = gate.settings.protocol.has_sasl() && for_nodes.is_none();
         let Some(shown) = shown.filter(|_| !needs_login) else {
             return Ok(Some(Admitted { stream, caller: self.anonymous(address), needs_login }));
@@ -104,7 +106,7 @@ impl Guard {
             )));
         }
 
-        self.record(Event::Login, &caller, ["TLS", &gate.settings.name, "accepted"]);
+        self.record_certificate(&caller, &gate.settings.name, &shown);
         Ok(Some(Admitted { stream, caller, needs_login }))
     }
 
@@ -118,7 +120,7 @@ impl Guard {
     pub fn check_for_cluster(&self) -> Result<(), SetupError> {
         let Some(gate) = self.gates.iter().find(|gate| gate.is_for_nodes) else { return Ok(()) };
         let fix = match &gate.keyring {
-            Some(keyring) if keyring.dialer.is_some() => {
+            Some(keyring) if keyring.current.load().for_nodes.is_some() => {
                 return self.check_own_certificate(gate, keyring);
             }
             None if self.is_open() || self.trusts_everybody(gate) => return Ok(()),

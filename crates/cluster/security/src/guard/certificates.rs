@@ -1,10 +1,26 @@
-//! The node's certificates over time: reloads, renewals and warnings.
+//! The node's certificates over time: a new authority, revocations, reloads, renewals and warnings.
+//!
+//! One task looks at the files every few seconds. It does all its work on a blocking thread.
 
 use std::sync::Arc;
 
 use super::Guard;
+use crate::authority::Authority;
 use crate::certificate::Certificate;
+use crate::error::SetupError;
+use crate::folder::{Readers, update};
 use crate::limits::{DAY_MS, EXPIRY_NOTICE_MS, RELOAD_EVERY};
+use crate::revoked::Subjects;
+
+/// What the task remembers from one pass to the next.
+#[derive(Default)]
+struct LastPass {
+    /// Days since 1970.
+    day: Option<i64>,
+    revoked: Arc<Subjects>,
+    /// Why the folder is not up to date. The next pass tries again, and logs only another reason.
+    failure: Option<SetupError>,
+}
 
 impl Guard {
     /// Whether a listener has TLS.
@@ -17,35 +33,112 @@ impl Guard {
     #[must_use]
     pub fn certificates(&self) -> Vec<Certificate> {
         let mut all: Vec<_> =
-            self.keyrings().flat_map(|it| it.current.load().chain.clone()).collect();
+            self.keyrings().flat_map(|it| it.current.load().material.chain.clone()).collect();
         all.sort_by_key(|it| it.expires_ms);
         all.dedup();
         all
     }
 
+    /// Whether this node shows a certificate with this key, and cannot replace it by itself.
+    #[must_use]
+    pub fn depends_on_key(&self, key_id: &str) -> bool {
+        self.keyrings().any(|keyring| keyring.depends_on_key(key_id))
+    }
+
     /// Keeps the certificates up to date for as long as the node runs.
     #[env::boxed]
     pub async fn watch_certificates(self: Arc<Guard>) {
-        let mut checked_on = None;
+        let mut last = LastPass::default();
         while self.has_certificate() {
-            let today = self.env.clock.wall_ms() / DAY_MS;
             let guard = self.clone();
-            let is_new_day = checked_on.replace(today) != Some(today);
-            let _ = env::blocking(move || guard.tend_certificates(is_new_day)).await;
+            let pass = env::blocking(move || guard.check_certificates(&last));
+            last = pass.await.unwrap_or_default();
             env::clock::sleep(RELOAD_EVERY).await;
         }
     }
 
-    fn tend_certificates(&self, is_new_day: bool) {
-        if let Some(authority) = self.authority.as_ref().filter(|_| is_new_day)
-            && let Err(error) = authority.renew_if_due(&self.env, &self.folder, &self.hosts)
+    fn check_certificates(&self, last: &LastPass) -> LastPass {
+        let day = Some(self.env.clock.wall_ms() / DAY_MS);
+        let is_new_day = day != last.day;
+        let revoked = self.revoked_keys.0.load_full();
+        let has_revocations = !Arc::ptr_eq(&revoked, &last.revoked);
+
+        let followed = self.follow_authority();
+        let is_due =
+            followed == Ok(true) || is_new_day || has_revocations || last.failure.is_some();
+        let written = if is_due { self.update_folder() } else { Ok(()) };
+        let failure = followed.and(written).err();
+        if let Some(error) = &failure
+            && failure != last.failure
         {
-            tracing::error!(%error, "cannot renew the certificate");
+            tracing::error!(%error, "cannot update the certificates; the old ones stay in use");
         }
 
+        let is_reloaded = self.reload_keyrings();
+        if is_reloaded || has_revocations {
+            let closed: usize = self.keyrings().map(|keyring| keyring.close_untrusted()).sum();
+            if closed > 0 {
+                tracing::info!(closed, "closed connections whose certificates no longer count");
+            }
+        }
+
+        if is_reloaded || is_new_day {
+            self.warn_of_expiry();
+        }
+        LastPass { day, revoked, failure }
+    }
+
+    /// Reads the authority's file again. Returns whether the operator has changed it.
+    pub(super) fn follow_authority(&self) -> Result<bool, SetupError> {
+        let Some(current) = self.authority.load_full() else { return Ok(false) };
+        let path = self.config.authority_location.clone();
+        let found = Authority::in_file(&self.env, path.unwrap_or_else(|| self.folder.authority()))?;
+        if found.trusted_pem() == current.trusted_pem() {
+            return Ok(false);
+        }
+
+        let subjects: Vec<_> = found.certificates()?.into_iter().map(|it| it.subject).collect();
+        let subjects = subjects.join("; ");
+        tracing::info!(authorities = subjects, "the cluster's authority has changed");
+        self.changed(&self.own_node(), "ChangeAuthority", &subjects, "done");
+
+        self.decoy_key.store(Arc::new(super::decoy_key(&found)));
+        self.authority.store(Some(Arc::new(found)));
+        Ok(true)
+    }
+
+    /// Writes the files that follow from the authority and from the revoked keys. That renews the node's certificate if it is due.
+    pub(super) fn update_folder(&self) -> Result<(), SetupError> {
+        if let Some(authority) = self.authority.load_full() {
+            let is_revoked = |own: &Certificate| self.revoked_keys.contains(&own.key_id);
+            authority.save_trusted(&self.env, &self.folder)?;
+            authority.renew_if_due(&self.env, &self.folder, &self.hosts, is_revoked)?;
+        }
+        self.revoked_keys.save(&self.env, &self.folder)
+    }
+
+    /// Stores a new authority's key in the folder, or notes there that a setting names its place.
+    pub(super) fn store_authority(&self, authority: &Authority) -> Result<(), SetupError> {
+        let note = self.folder.authority_location();
+        if let Some(path) = &self.config.authority_location {
+            let path = std::path::absolute(path).unwrap_or_else(|_| path.clone());
+            return update(&self.env, &note, path.to_string_lossy().as_bytes(), Readers::Everybody);
+        }
+
+        // The note is missing on most nodes.
+        let _ = self.env.disk.remove_file(&note);
+        if self.env.disk.exists(&self.folder.authority()) {
+            return Ok(());
+        }
+        authority.save(&self.env, &self.folder)
+    }
+
+    /// Returns whether any listener has new certificates.
+    fn reload_keyrings(&self) -> bool {
+        let authority = self.authority.load_full();
         let mut is_reloaded = false;
         for keyring in self.keyrings() {
-            match keyring.reload(&self.env) {
+            match keyring.reload(&self.env, authority.as_deref()) {
                 Ok(is_new) => is_reloaded |= is_new,
                 Err(error) => {
                     tracing::warn!(%error, "cannot load new certificates; the old ones stay in use");
@@ -55,10 +148,11 @@ impl Guard {
 
         if is_reloaded {
             tracing::info!("loaded new certificates");
-        } else if !is_new_day {
-            return;
         }
+        is_reloaded
+    }
 
+    fn warn_of_expiry(&self) {
         for Certificate { subject, expires_ms, .. } in self.certificates() {
             match expires_ms - self.env.clock.wall_ms() {
                 ..=0 => tracing::error!(subject, "a certificate has expired; replace it"),

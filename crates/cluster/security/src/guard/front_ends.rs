@@ -1,8 +1,5 @@
 //! TLS for the front ends beside Kafka's, and the rule that they ask for no less than its listeners.
 
-use crate::audit::Event;
-use crate::caller::{Caller, Proof};
-use crate::keyring::Keyring;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,9 +9,11 @@ use env::net::Stream;
 
 use super::Guard;
 use crate::authority::Authority;
+use crate::caller::{Caller, Proof};
 use crate::certificate::Certificate;
 use crate::error::SetupError;
-use crate::tls::{Incoming, Material};
+use crate::keyring::Keyring;
+use crate::tls::{Incoming, Material, PeerRole};
 
 /// How a client has reached a front end.
 #[derive(Clone, Copy, Debug)]
@@ -55,8 +54,9 @@ impl Guard {
         let demands = &self.config.demands;
         let demanding =
             demands.certificate.as_ref().filter(|_| !demands.exempt.contains(&entrance.front_end));
-        let demanding = demanding.and_then(|name| self.gate(name)?.keyring.as_ref());
-        Ok(self.shake_hands(demanding, stream, alpn, entrance).await?.0)
+        let demanding = demanding.and_then(|name| self.gate(name)?.keyring.as_deref());
+        let (stream, _) = self.shake_hands(demanding, stream, alpn, entrance).await?;
+        Ok(stream)
     }
 
     /// Like [`Guard::accept_tls`]. Where a certificate alone logs a Kafka client in, it also returns that caller.
@@ -68,13 +68,17 @@ impl Guard {
         entrance: &mut Entrance,
     ) -> io::Result<(Stream, Option<Caller>)> {
         let listener = self.config.demands.certificate_login.as_ref();
-        let Some(keyring) = listener.and_then(|name| self.gate(name)?.keyring.as_ref()) else {
+        let Some(keyring) = listener.and_then(|name| self.gate(name)?.keyring.as_deref()) else {
             return Ok((self.accept_tls(stream, alpn, entrance).await?, None));
         };
         let (stream, shown) = self.shake_hands(Some(keyring), stream, alpn, entrance).await?;
-        let user = shown.and_then(|it| keyring.mapping.user(&it.subject));
-        let caller = user.map(|it| Caller::new(&it, entrance.address, Proof::External));
-        caller.iter().for_each(|it| self.record(Event::Login, it, ["TLS", "", "accepted"]));
+        let Some(shown) = shown else { return Ok((stream, None)) };
+
+        let user = keyring.mapping.user(&shown.subject);
+        let caller = user.map(|user| Caller::new(&user, entrance.address, Proof::External));
+        if let Some(caller) = &caller {
+            self.record_certificate(caller, "", &shown);
+        }
         Ok((stream, caller))
     }
 
@@ -97,7 +101,13 @@ impl Guard {
 
         let mut config = Arc::unwrap_or_clone(config);
         config.alpn_protocols = alpn.iter().map(|it| it.to_vec()).collect();
-        let handshake = async { Incoming::read(stream).await?.accept(Arc::new(config)).await };
+        let handshake = async {
+            let connection = Incoming::read(stream).await?.accept(Arc::new(config)).await?;
+            match demanding {
+                Some(keyring) => keyring.admit(connection, PeerRole::Client),
+                None => Ok((connection.into_stream(None), None)),
+            }
+        };
         let (stream, shown) = Box::pin(handshake).await?;
         entrance.has_certificate = shown.is_some();
         Ok((stream, shown))

@@ -130,8 +130,9 @@ impl Guard {
     }
 
     pub(super) fn decoy(&self, user: &str, hash: Hash) -> Credential {
-        let salt = Hash::Sha256.sign(&self.decoy_key, user.as_bytes());
-        Credential::new(hash, &self.decoy_key, &salt.expose()[..16], *ITERATIONS.start())
+        let key = self.decoy_key.load();
+        let salt = Hash::Sha256.sign(&key, user.as_bytes());
+        Credential::new(hash, &key, &salt.expose()[..16], *ITERATIONS.start())
     }
 
     pub(super) async fn check_password(

@@ -57,7 +57,8 @@ impl Guard {
         keyring: &Keyring,
     ) -> Result<(), SetupError> {
         let keys = keyring.current.load();
-        let Some(own) = keys.chain.first().filter(|it| !self.is_node(gate, keyring, it)) else {
+        let Some(own) = keys.material.chain.first().filter(|it| !self.is_node(gate, keyring, it))
+        else {
             return Ok(());
         };
         Err(SetupError(format!(
@@ -69,7 +70,7 @@ impl Guard {
 
     fn is_node(&self, gate: &Gate, keyring: &Keyring, shown: &Certificate) -> bool {
         let keys = keyring.current.load();
-        let Some(own) = keys.chain.first() else { return false };
+        let Some(own) = keys.material.chain.first() else { return false };
         if gate.settings.is_managed() {
             return shown.subject == own.subject;
         }
@@ -131,6 +132,8 @@ mod tests {
             hosts: list(hosts),
             is_for_clients: true,
             expires_ms: 0,
+            is_authority: false,
+            key_id: String::new(),
         }
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
-use env::net::{Layer, Stream};
+use env::net::{Layer, Socket, Stream};
 use ring::digest;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::Acceptor;
@@ -17,7 +17,7 @@ use rustls::{ClientConfig, ServerConfig};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake, TlsConnector, TlsStream};
 
-use crate::certificate::Certificate;
+use super::peers::Peer;
 
 /// One read from the socket: a few records of TLS.
 const READ_BYTES: usize = 64 << 10;
@@ -32,20 +32,47 @@ impl Incoming {
         LazyConfigAcceptor::new(Acceptor::default(), ReadAhead::new(stream)).await.map(Incoming)
     }
 
+    /// Whether the client has named this protocol in its ALPN list.
     pub(crate) fn has_purpose(&self, purpose: &[u8]) -> bool {
         self.0.client_hello().alpn().is_some_and(|mut offered| offered.any(|it| it == purpose))
     }
 
-    /// Completes the handshake. Returns the client's certificate too, if it showed one.
-    pub(crate) async fn accept(
-        self,
-        config: Arc<ServerConfig>,
-    ) -> io::Result<(Stream, Option<Certificate>)> {
-        let stream = self.0.into_stream(config).await?;
-        let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let shown =
-            shown.map(|der| Certificate::parse(der)).transpose().map_err(io::Error::other)?;
-        Ok((Stream::Layered(Box::new(Encrypted { below: stream.into() })), shown))
+    /// Completes the server's side of the handshake.
+    pub(crate) async fn accept(self, config: Arc<ServerConfig>) -> io::Result<Established> {
+        Ok(Established(self.0.into_stream(config).await?.into()))
+    }
+}
+
+/// A connection whose handshake is complete.
+pub(crate) struct Established(TlsStream<ReadAhead>);
+
+impl Established {
+    /// Runs the client's side of the handshake with the server that has this name or address.
+    pub(crate) async fn dial(
+        config: Arc<ClientConfig>,
+        host: String,
+        stream: Stream,
+    ) -> io::Result<Established> {
+        let host = ServerName::try_from(host).map_err(io::Error::other)?;
+        let stream = TlsConnector::from(config).connect(host, ReadAhead::new(stream)).await?;
+        Ok(Established(stream.into()))
+    }
+
+    /// The peer's certificate, and then the issuers that it has sent. Empty if it has shown none.
+    pub(crate) fn peer_chain(&self) -> Vec<CertificateDer<'static>> {
+        let (_, tls) = self.0.get_ref();
+        tls.peer_certificates().unwrap_or_default().to_vec()
+    }
+
+    /// The TCP connection below TLS.
+    pub(crate) fn socket(&self) -> Option<Arc<Socket>> {
+        let (ahead, _) = self.0.get_ref();
+        ahead.below.socket()
+    }
+
+    /// The encrypted stream. It keeps `peer` alive for as long as it is open.
+    pub(crate) fn into_stream(self, peer: Option<Arc<Peer>>) -> Stream {
+        Stream::Layered(Box::new(Encrypted { below: self.0, _peer: peer }))
     }
 }
 
@@ -80,20 +107,17 @@ impl Secured {
     }
 }
 
-pub(super) async fn connect(
-    config: Arc<ClientConfig>,
-    host: ServerName<'static>,
-    stream: Stream,
-) -> io::Result<Secured> {
-    let stream = TlsConnector::from(config).connect(host, ReadAhead::new(stream)).await?;
-    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
-    let stream = Stream::Layered(Box::new(Encrypted { below: stream.into() }));
-    Ok(Secured { stream, certificate })
+impl From<Established> for Secured {
+    fn from(connection: Established) -> Secured {
+        let certificate = connection.peer_chain().into_iter().next();
+        Secured { stream: connection.into_stream(None), certificate }
+    }
 }
 
 #[derive(Debug)]
 struct Encrypted {
     below: TlsStream<ReadAhead>,
+    _peer: Option<Arc<Peer>>,
 }
 
 impl Layer for Encrypted {

@@ -1,0 +1,89 @@
+//! The folder `security` in a node's data directory, and the names of its files.
+//!
+//! Each file is replaced as a whole. A key shares its file with its certificate, so a crash never leaves a mismatched pair.
+
+use std::path::{Path, PathBuf};
+
+use env::Env;
+
+use crate::error::{SetupError, because};
+
+/// The folder `security` in a data directory.
+#[derive(Clone, Debug)]
+pub struct Folder(PathBuf);
+
+impl Folder {
+    /// The folder in the directory that has the cluster metadata.
+    #[must_use]
+    pub fn of(data_dir: &Path) -> Folder {
+        Folder(data_dir.join("security"))
+    }
+
+    /// The certificates of the trusted authorities, which clients need. This file is not secret.
+    #[must_use]
+    pub fn trusted(&self) -> PathBuf {
+        self.0.join("ca.pem")
+    }
+
+    /// The key and the certificates of this node.
+    #[must_use]
+    pub fn node(&self) -> PathBuf {
+        self.0.join("node.pem")
+    }
+
+    /// The address at which other nodes reach this one, as of its last start.
+    #[must_use]
+    pub fn address(&self) -> PathBuf {
+        self.0.join("address")
+    }
+
+    pub(crate) fn audit_log(&self) -> PathBuf {
+        self.0.join("audit.log")
+    }
+
+    /// The key and the certificate of the authority that signs, followed by the other trusted authorities.
+    pub(crate) fn authority(&self) -> PathBuf {
+        self.0.join("ca-key.pem")
+    }
+
+    /// The value of `cluster.authority.location` at the last start, for the commands that have only this folder.
+    pub(crate) fn authority_location(&self) -> PathBuf {
+        self.0.join("ca-location")
+    }
+
+    /// A copy of the revoked keys in the metadata, for the time in which a starting node has not read that yet.
+    pub(crate) fn revoked_keys(&self) -> PathBuf {
+        self.0.join("revoked-keys")
+    }
+
+    pub(crate) fn create(&self, env: &Env) -> Result<(), SetupError> {
+        let created = env.disk.create_dir_all(&self.0);
+        let synced = created.and_then(|()| env.disk.sync_dir(self.0.parent().unwrap_or(&self.0)));
+        synced.map_err(because(format!("cannot create {}", self.0.display())))
+    }
+}
+
+/// Who may read a file.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Readers {
+    Owner,
+    Everybody,
+}
+
+/// Writes a file, unless it has this content already. So a node also starts on a full disk.
+pub(crate) fn update(
+    env: &Env,
+    path: &Path,
+    content: &[u8],
+    readers: Readers,
+) -> Result<(), SetupError> {
+    if env.disk.read(path, content.len() as u64).is_ok_and(|found| found == content) {
+        return Ok(());
+    }
+
+    let written = match readers {
+        Readers::Owner => env.disk.replace_secret(path, content),
+        Readers::Everybody => env.disk.replace(path, content),
+    };
+    written.map_err(because(format!("cannot write {}", path.display())))
+}

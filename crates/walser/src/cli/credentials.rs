@@ -1,0 +1,22 @@
+//! The options with which a command logs in.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+/// How a command logs in. Each of the first three turns TLS on.
+#[derive(Args, Clone, Debug, Default)]
+pub(crate) struct Credentials {
+    /// Log in as this user, with the password in WALSER_PASSWORD.
+    #[arg(long, value_name = "NAME", env = "WALSER_USER", hide_env_values = true)]
+    pub(crate) user: Option<String>,
+    /// The certificate of the broker's authority.
+    #[arg(long, value_name = "FILE", env = "WALSER_CA", hide_env_values = true)]
+    pub(crate) ca: Option<PathBuf>,
+    /// Log in with the key and certificate in this PEM file.
+    #[arg(long, value_name = "FILE", env = "WALSER_CERT", hide_env_values = true)]
+    pub(crate) cert: Option<PathBuf>,
+    /// A Kafka client's properties file with TLS and login settings, in Java's or librdkafka's keys.
+    #[arg(long, value_name = "FILE", env = "WALSER_COMMAND_CONFIG", hide_env_values = true)]
+    pub(crate) command_config: Option<PathBuf>,
+}
