@@ -2,6 +2,7 @@
 //! removals and recoveries. No acknowledged record may go unless a person has said so.
 
 mod balance;
+mod certificates;
 mod consumers;
 mod crashes;
 mod damage;

@@ -3,7 +3,7 @@
 use std::io::Read;
 use std::net::TcpListener;
 
-use crate::support::{Sandbox, disk, finished, walser};
+use crate::support::{Broker, Sandbox, disk, finished, walser};
 
 #[test]
 fn a_broker_prints_its_address_and_stops_cleanly() {
@@ -357,4 +357,24 @@ fn a_command_without_a_broker_fails_with_advice() {
     let done = finished(command, "");
     assert_eq!((done.code, done.out.as_str()), (3, ""), "{done:?}");
     assert!(done.err.contains("walser quickstart"), "{done:?}");
+}
+
+#[test]
+fn only_listeners_on_a_default_host_answer_on_both_loopback_addresses() {
+    let sandbox = Sandbox::new("loopbacks");
+    let answers_on_ipv6 = |address: &str| {
+        let (_, port) = address.rsplit_once(':').unwrap();
+        let mut command = walser();
+        command.args(["topic", "list", "-b", &format!("[::1]:{port}")]);
+        finished(command, "").code == 0
+    };
+
+    let mut command = walser();
+    command.args(["start", "--port", "0", "--data-dir"]).arg(sandbox.path("default"));
+    let default = Broker::spawn(command);
+    assert!(default.address.starts_with("127.0.0.1:"), "{}", default.address);
+    assert!(answers_on_ipv6(&default.address));
+
+    let named = sandbox.start(&[]);
+    assert!(!answers_on_ipv6(&named.address));
 }

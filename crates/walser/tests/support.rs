@@ -12,6 +12,9 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 /// A process that still runs after this time is stuck and is killed.
 const STUCK_AFTER: Duration = Duration::from_secs(60);
 
+/// The limit instead of [`STUCK_AFTER`] for a broker that has to outlast many waits.
+const LONG_TEST: Duration = Duration::from_secs(300);
+
 /// A directory that is removed with the test.
 pub struct Sandbox(PathBuf);
 
@@ -123,10 +126,14 @@ struct Watchdog {
 
 impl Watchdog {
     fn of(child: &Child) -> Watchdog {
+        Watchdog::after(STUCK_AFTER, child)
+    }
+
+    fn after(limit: Duration, child: &Child) -> Watchdog {
         let pid = pid_of(child);
         let (alive, done) = std::sync::mpsc::channel::<()>();
         std::thread::spawn(move || {
-            if done.recv_timeout(STUCK_AFTER) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
+            if done.recv_timeout(limit) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
                 let _ = kill_process(pid, Signal::KILL);
             }
         });
@@ -142,6 +149,12 @@ fn pid_of(child: &Child) -> Pid {
 pub struct Launched(Broker);
 
 impl Launched {
+    /// Lets the broker run for [`LONG_TEST`] before it counts as stuck.
+    pub fn for_long_test(mut self) -> Launched {
+        self.0.watchdog = Some(Watchdog::after(LONG_TEST, &self.0.child));
+        self
+    }
+
     /// Waits until the broker is ready.
     pub fn ready(self) -> Broker {
         let mut broker = self.0;

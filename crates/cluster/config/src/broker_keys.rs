@@ -200,7 +200,7 @@ ConfigKey::broker("errors.deadletterqueue.topic.name.prefix", Text, Some("dlq.")
         List,
         Some("PLAINTEXT://127.0.0.1:9092"),
         Listeners,
-        "The addresses that the broker listens on. Addresses other than loopback need TLS and a login, or allow.insecure.listeners. Port 0 picks a free port.",
+        "The addresses that the broker listens on. Addresses other than loopback need TLS and a login, or allow.insecure.listeners. Port 0 picks a free port. The default, and a listener on localhost, answer on both 127.0.0.1 and ::1.",
     )
     .high()
     .differs("Kafka listens on every address unless told otherwise"),
