@@ -5,7 +5,8 @@ use std::time::Duration;
 use crate::clock;
 use crate::machine::Env;
 
-/// The wait after an operation has failed `earlier` times before: `first`, doubled for each of them, up to `longest`.
+/// The wait before the next retry of an operation that has failed `earlier` times before: `first`, doubled once per earlier failure,
+/// and at most `longest`.
 #[must_use]
 pub fn doubled(first: Duration, longest: Duration, earlier: u32) -> Duration {
     first.saturating_mul(2_u32.saturating_pow(earlier)).min(longest)

@@ -13,7 +13,7 @@ pub trait Clock: Send + Sync + Debug {
     /// Milliseconds since the Unix epoch. May jump forwards and backwards.
     fn wall_ms(&self) -> i64;
 
-    /// The latest that it may be, if the time is in doubt. A message that is stamped with it never seems older than it is.
+    /// The upper bound of the wall time, if the clock is in doubt. A message that is stamped with it never seems older than it is.
     fn latest_ms(&self) -> i64 {
         self.wall_ms()
     }
@@ -91,7 +91,7 @@ impl Deadline {
         tokio::time::Instant::now() >= self.0
     }
 
-    /// How long ago it has passed.
+    /// How long ago the deadline passed. Zero if it has not.
     #[must_use]
     pub fn elapsed(self) -> Duration {
         Deadline::after(Duration::ZERO).0.saturating_duration_since(self.0)

@@ -166,6 +166,7 @@ impl dyn File + '_ {
     }
 }
 
+/// Calls `read` until `bytes` is full, and retries after interruptions. Fails with `UnexpectedEof` if the file ends first.
 fn exactly(
     mut bytes: &mut [u8],
     mut position: u64,
@@ -258,6 +259,7 @@ impl dyn Disk + '_ {
         self.replace_in_mode(path, content, OpenMode::CreateSecret)
     }
 
+    /// Implements `replace` and `replace_secret`. The temporary file is opened with `mode`.
     fn replace_in_mode(&self, path: &Path, content: &[u8], mode: OpenMode) -> io::Result<()> {
         let beside = PathBuf::from(format!("{}.tmp", path.display()));
         if mode == OpenMode::CreateSecret && self.exists(&beside) {
@@ -268,7 +270,7 @@ impl dyn Disk + '_ {
         file.set_len(0)?;
         if let Err(error) = file.write_all_at(&[IoSlice::new(content)], 0) {
             if error.kind() == io::ErrorKind::StorageFull {
-                // It would hold the last room there is.
+                // Remove the temporary file, because it would occupy the last free space.
                 let _ = self.remove_file(&beside);
             }
             return Err(error);

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use crate::net::network::Net;
 use crate::os;
 
-/// A notification for one task. One that nobody waits for is kept for the next wait.
+/// A notification for one task. If the task is not waiting, the notification is stored for its next wait.
 #[derive(Debug)]
 pub struct Event {
     /// `None` in a simulation, and on a system without `eventfd`.
@@ -21,7 +21,7 @@ pub struct Event {
 }
 
 impl Event {
-    /// To be called within the runtime of the task.
+    /// Creates an event. Call this within the runtime of the task that will wait for it.
     #[must_use]
     #[expect(deprecated, reason = "it is sound for an `OwnedFd`, and its successor needs `unsafe`")]
     pub fn new(net: &Net) -> Event {

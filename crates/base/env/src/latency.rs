@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 const SAMPLES: usize = 12;
-/// The average takes only so many of the quickest samples, so that a single pause does not count.
+/// The average uses only this many of the quickest samples, so that a single pause does not count.
 const SAMPLES_COUNTED: u32 = 9;
 /// Older samples say nothing about the present.
 const VALID_FOR: Duration = Duration::from_secs(10);
@@ -35,7 +35,7 @@ pub struct DiskLatency {
 }
 
 impl Latency {
-    /// An operation begins. [`Latency::end`] has to follow.
+    /// Records that an operation begins. [`Latency::end`] has to follow.
     pub fn begin(&self, now: Duration) {
         let mut state = self.0.lock();
         if state.under_way == 0 {
@@ -44,7 +44,8 @@ impl Latency {
         state.under_way += 1;
     }
 
-    /// An operation has ended. A caller that needs no [`Latency::stalled_for`] may leave out its beginning.
+    /// Records that an operation has ended after `took`. A caller that does not use [`Latency::stalled_for`] need not call
+    /// [`Latency::begin`].
     pub fn end(&self, took: Duration, now: Duration) {
         let state = &mut *self.0.lock();
         state.samples[state.oldest] = took;
@@ -60,7 +61,8 @@ impl Latency {
         if state.under_way == 0 { Duration::ZERO } else { now.saturating_sub(state.progress_at) }
     }
 
-    /// The trimmed mean of the last operations; `None` if there were none lately. It rises from zero.
+    /// The trimmed mean of the last operations, or `None` if there were none lately. Missing samples count as zero, so it is too low at
+    /// first.
     #[must_use]
     pub fn average(&self, now: Duration) -> Option<Duration> {
         let State { mut samples, progress_at, .. } = *self.0.lock();
@@ -78,7 +80,7 @@ impl DiskLatency {
         self.syncs.stalled_for(now).max(self.probes.stalled_for(now))
     }
 
-    /// How long a sync takes. Probes come first, because the other syncs depend on the load.
+    /// How long a sync takes. Uses the probes if there are recent ones, because the other syncs depend on the load.
     #[must_use]
     pub fn average(&self, now: Duration) -> Duration {
         self.probes.average(now).or_else(|| self.syncs.average(now)).unwrap_or_default()

@@ -25,7 +25,8 @@ pub fn install(scheduler: &'static dyn Scheduler) {
     SCHEDULER.get_or_init(|| scheduler);
 }
 
-/// A limit that has no setting. Some simulated runs take `tiny`, so that a light load reaches it.
+/// Chooses the value of a limit that has no setting: `usual` in production, and `tiny` in some simulated runs, so that a light load
+/// reaches it.
 #[must_use]
 pub fn limit<T>(usual: T, tiny: T) -> T {
     if installed().is_some_and(Scheduler::has_tiny_limits) { tiny } else { usual }

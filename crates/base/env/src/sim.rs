@@ -6,7 +6,7 @@ mod disk;
 pub(crate) mod net;
 
 pub use clock::SimClock;
-pub use disk::{CrashLoss, Lie, Meanwhile, SECTOR_BYTES, SimDisk};
+pub use disk::{CrashLoss, Lie, SECTOR_BYTES, SimDisk, StallCallback};
 pub use net::{SimListener, SimNet};
 
 use std::sync::Arc;

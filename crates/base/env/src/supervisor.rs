@@ -15,7 +15,7 @@ use crate::thread::Thread;
 
 pub(crate) type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Keeps the first failure of a node. Clones share it.
+/// Records the first failure of a node. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Supervisor {
     failure: watch::Sender<Option<String>>,
@@ -50,7 +50,8 @@ impl Supervisor {
         Thread::spawn(name, Box::new(work))
     }
 
-    /// Asserts an invariant of durable state. Its breach stops the node, even if a connection has met it.
+    /// Asserts an invariant of durable state. If `holds` is false, stops the node and panics with the text from `breach`. So the node
+    /// stops even if the caller is the unsupervised task of a connection.
     #[inline]
     #[track_caller]
     pub fn assert(&self, holds: bool, breach: impl FnOnce() -> String) {
@@ -61,6 +62,7 @@ impl Supervisor {
         }
     }
 
+    /// Wraps blocking work so that a panic in it is caught and recorded as a failure of the node. `part` names the work in the message.
     pub(crate) fn supervise_work<W: FnOnce()>(
         &self,
         part: String,

@@ -28,7 +28,7 @@ impl Thread {
         }))
     }
 
-    /// Waits for its end. A thread that drops the last handle to itself does not wait.
+    /// Waits until the thread has ended. Returns at once if the thread calls this on its own handle.
     pub fn join(self) {
         match self.0 {
             Handle::System(thread) if thread.thread().id() == std::thread::current().id() => {}
@@ -87,7 +87,7 @@ impl Condvar {
     }
 }
 
-/// An unbounded queue to a thread. Its ends behave like those of [`mpsc::channel`].
+/// Creates an unbounded queue to a thread. Its ends behave like those of [`mpsc::channel`].
 #[must_use]
 pub fn channel<T>() -> (Sender<T>, Receiver<T>) {
     let (sender, receiver) = mpsc::channel();

@@ -27,10 +27,10 @@ pub const BOUNDS_US: [u64; 14] = [
     u64::MAX,
 ];
 
-/// Timed events that are closer than this make the stride longer.
+/// If timed events follow each other more closely than this, the stride (the number of events per timed one) grows.
 const DENSE_US: u64 = 20_000;
 
-/// A prime, so that the stride does not keep step with a client's pipeline.
+/// The longest stride. It is a prime, so that the timed events do not fall in step with a client's pipeline.
 const STRIDE_MAX: u64 = 61;
 
 /// The file syncs of this process.
@@ -90,6 +90,7 @@ impl Timings {
         (number >= self.next_timed.load(Relaxed)).then(|| self.stopwatch(number))
     }
 
+    /// Starts timing the event with this number, weighted by the events since the last timed one, and chooses the next event to time.
     #[cold]
     fn stopwatch(&self, number: u64) -> Stopwatch<'_> {
         let began_us = now_us();

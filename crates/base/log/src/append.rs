@@ -12,12 +12,12 @@ use smallvec::SmallVec;
 use crate::config::{Durability, LogConfig};
 use crate::error::{AppendError, LogError};
 use crate::files;
-use crate::journal::joined::Joined;
+use crate::journal::joined::JournalHandle;
 use crate::log::unsynced::Pending;
 use crate::log::{Log, Writer};
 use crate::names;
 use crate::producers::Admission;
-use crate::segment::{Segment, Written, is_time};
+use crate::segment::{BatchSummary, Segment, is_time};
 use crate::validate::{self, Origin, PreparedBatches, marker_of};
 
 /// The result of an append.
@@ -33,7 +33,7 @@ pub struct AppendInfo {
     pub log_start: Offset,
     /// The batch is a duplicate: nothing was written, and the offsets are those of the original.
     pub duplicate: bool,
-    /// A leader has begun to remember the producer with this append.
+    /// Whether this append added a producer to the leader's producer state.
     pub has_new_producer: bool,
     /// The log end after the append. The records are durable once `durable_end` is above `last`.
     pub log_end: Offset,
@@ -53,7 +53,7 @@ const PARTS_MAX: usize = 1024;
 pub(crate) struct Block<'a> {
     pub size: u32,
     pub parts: SmallVec<[IoSlice<'a>; 8]>,
-    pub batches: SmallVec<[Written; 4]>,
+    pub batches: SmallVec<[BatchSummary; 4]>,
 }
 
 impl Log {
@@ -71,8 +71,8 @@ impl Log {
         self.append_checked(batches, epoch, origin, 0)
     }
 
-    /// [`Log::append_as_leader`]. If the batch is an end marker, `version` is that of the
-    /// transaction.
+    /// Implements [`Log::append_as_leader`]. If the batch is a transaction marker, `version` is the version of the transaction
+    /// protocol. Other batches ignore it.
     pub(crate) fn append_checked(
         &self,
         batches: &[u8],
@@ -100,10 +100,10 @@ impl Log {
             };
             match admission {
                 Admission::New => {}
-                Admission::Duplicate(known) => {
-                    let first = known.first_offset();
-                    let last = known.last_offset;
-                    let append_time = reported_append_time(&config, known.timestamp);
+                Admission::Duplicate(original) => {
+                    let first = original.first_offset();
+                    let last = original.last_offset;
+                    let append_time = reported_append_time(&config, original.timestamp);
                     return Ok(self.duplicate(first, last, append_time));
                 }
                 Admission::Repeated => {
@@ -128,7 +128,7 @@ impl Log {
         let block = Block {
             size,
             parts: prepared.iter().flat_map(validate::Prepared::parts).collect(),
-            batches: prepared.iter().map(|batch| Written::of(&batch.header)).collect(),
+            batches: prepared.iter().map(|batch| BatchSummary::of(&batch.header)).collect(),
         };
 
         if self.roll_is_due(&writer, &config, &block) {
@@ -218,7 +218,7 @@ impl Log {
         }
         writer.active.publish(&block.batches, config.index_interval_bytes);
 
-        let is_journaled = journal.is_some_and(|Joined { journal, member }| {
+        let is_journaled = journal.is_some_and(|JournalHandle { journal, member }| {
             // The journal refuses what is too large for it. The segment has to be synced then.
             journal.write(member, writer.active.base, position, &block.parts, end)
         });
@@ -251,6 +251,8 @@ impl Log {
         }
     }
 
+    /// Writes the block at `position` of the active segment's file, in as few calls as the kernel allows. A failure goes to
+    /// [`Log::undo_write`].
     fn write_to_segment(
         &self,
         writer: &mut Writer,
@@ -292,7 +294,7 @@ impl Log {
     /// The journal, if the next append may go into it. It may not in three cases: nobody waits for
     /// the records of a relaxed topic; records after one that is not in the journal have to be
     /// synced together with it; and a log that receives a lot has its segment synced instead.
-    fn journal_for(&self, writer: &Writer, config: &LogConfig) -> Option<&Joined> {
+    fn journal_for(&self, writer: &Writer, config: &LogConfig) -> Option<&JournalHandle> {
         let may_use_journal = config.durability == Durability::Fsync
             && config.uses_journal
             && writer.unsynced.unjournaled.end <= self.durable_end()
@@ -300,7 +302,7 @@ impl Log {
         if may_use_journal { self.journal.as_ref() } else { None }
     }
 
-    /// Whether `block` has to go into a new segment. An empty segment takes any block.
+    /// Whether `block` has to go into a new segment. An empty segment accepts any block.
     fn roll_is_due(&self, writer: &Writer, config: &LogConfig, block: &Block<'_>) -> bool {
         let extent = writer.active.extent();
         let Some(last) = block.batches.last() else { return false };
@@ -391,7 +393,8 @@ impl Log {
         Ok(())
     }
 
-    /// Reserves blocks ahead of the end of a segment, once the segment has grown by a full step.
+    /// Preallocates disk blocks for a write of `size` bytes at `position`, and up to `preallocate_bytes` beyond it. Does nothing until
+    /// the segment has reached that size, so that small partitions stay small.
     fn reserve(
         &self,
         writer: &mut Writer,

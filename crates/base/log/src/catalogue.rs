@@ -35,7 +35,7 @@ const MAGIC_WITH_MARKS_FROM: u32 = 0x5743_0002;
 /// The position after the checksum, where the bytes that it covers begin.
 const COVERED_FROM: usize = 8;
 
-/// Flag: the log was closed cleanly.
+/// Flag: the log was closed cleanly, and a [`CleanClose`] follows.
 const RESTS: u8 = 1;
 /// Flag: there is a checksum of index files.
 const INDEXED: u8 = 2;
@@ -46,7 +46,7 @@ const OPEN_TRANSACTION: u8 = 8;
 /// Flag: the log has quarantined ranges.
 const DAMAGED: u8 = 16;
 
-/// The log start, and how far the log is durable. `recovery_point <= durable_end`.
+/// A log's *marks*: its start offset, and how far it is durable. `recovery_point <= durable_end`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Marks {
     /// The first offset in the log.
@@ -60,7 +60,7 @@ pub(crate) struct Marks {
 }
 
 impl Marks {
-    /// The higher one of each mark.
+    /// Combines two sets of marks, taking the higher offset of each field.
     pub fn highest(self, other: Marks) -> Marks {
         Marks {
             log_start: self.log_start.max(other.log_start),
@@ -72,7 +72,7 @@ impl Marks {
 
 /// The state of a log that was closed cleanly. Its log end is its recovery point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Rest {
+pub(crate) struct CleanClose {
     /// Base offset and size of the last segment.
     pub last_base: Offset,
     pub last_size: u32,
@@ -86,10 +86,10 @@ pub(crate) struct Rest {
 
 /// The catalogue's entry for a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Listed {
+pub(crate) struct CatalogueEntry {
     pub marks: Marks,
     /// `None` while the log is in use, and after a crash.
-    pub rest: Option<Rest>,
+    pub rest: Option<CleanClose>,
     /// The checksum of the index files that were last written and synced while their segment was
     /// active ([`crate::index::checksum`]). Index files with another checksum may be torn.
     pub index: Option<u32>,
@@ -103,16 +103,16 @@ pub(crate) struct Listed {
     pub is_damaged: bool,
 }
 
-impl Listed {
-    /// Takes over the epochs from an older entry of a log that was truncated since. An empty log
-    /// has none.
-    pub fn keep_epochs(&mut self, before: &Listed) {
+impl CatalogueEntry {
+    /// Copies the leader epochs from `before`, the entry of this log before a truncation. Leaves out the epochs that start at or after
+    /// the new end. An empty log gets none.
+    pub fn keep_epochs(&mut self, before: &CatalogueEntry) {
         let Marks { log_start, durable_end: end, .. } = self.marks;
-        let is_left = |(_, start): &(LeaderEpoch, Offset)| *start < end && log_start < end;
-        let left = |epochs: &ListedEpochs| -> ListedEpochs {
-            epochs.iter().copied().take_while(is_left).collect()
+        let survives = |(_, start): &(LeaderEpoch, Offset)| *start < end && log_start < end;
+        let surviving = |epochs: &ListedEpochs| -> ListedEpochs {
+            epochs.iter().copied().take_while(survives).collect()
         };
-        self.epochs = before.epochs.as_ref().map(left);
+        self.epochs = before.epochs.as_ref().map(surviving);
         self.epochs_to = before.epochs_to.min(end);
     }
 }
@@ -120,7 +120,7 @@ impl Listed {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Topic {
     pub name: String,
-    pub partitions: BTreeMap<i32, Listed>,
+    pub partitions: BTreeMap<i32, CatalogueEntry>,
 }
 
 /// The state of all partitions in a log directory.
@@ -135,20 +135,20 @@ pub(crate) struct Catalogue {
 }
 
 impl Catalogue {
-    pub fn get(&self, key: Key) -> Option<&Listed> {
+    pub fn get(&self, key: Key) -> Option<&CatalogueEntry> {
         self.topics.get(&key.0)?.partitions.get(&key.1)
     }
 
     /// The entry of a partition. Creates it if it is missing.
-    pub fn entry(&mut self, key: Key, topic: &str) -> &mut Listed {
-        let known = self
+    pub fn entry(&mut self, key: Key, topic: &str) -> &mut CatalogueEntry {
+        let entry = self
             .topics
             .entry(key.0)
             .or_insert_with(|| Topic { name: topic.to_owned(), partitions: BTreeMap::new() });
-        known.partitions.entry(key.1).or_default()
+        entry.partitions.entry(key.1).or_default()
     }
 
-    pub fn remove(&mut self, key: Key) -> Option<Listed> {
+    pub fn remove(&mut self, key: Key) -> Option<CatalogueEntry> {
         let topic = self.topics.get_mut(&key.0)?;
         let listed = topic.partitions.remove(&key.1);
         if topic.partitions.is_empty() {
@@ -158,7 +158,7 @@ impl Catalogue {
     }
 
     /// All partitions, with the names of their topics.
-    pub fn iter(&self) -> impl Iterator<Item = (Key, &str, &Listed)> {
+    pub fn iter(&self) -> impl Iterator<Item = (Key, &str, &CatalogueEntry)> {
         self.topics.iter().flat_map(|(id, topic)| {
             let all = topic.partitions.iter();
             all.map(|(number, listed)| ((*id, *number), &*topic.name, listed))
@@ -168,12 +168,12 @@ impl Catalogue {
     /// Encodes the file.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        let is_behind = self.marks_from > self.journal_start;
-        let magic = if is_behind { MAGIC_WITH_MARKS_FROM } else { MAGIC };
+        let has_marks_from = self.marks_from > self.journal_start;
+        let magic = if has_marks_from { MAGIC_WITH_MARKS_FROM } else { MAGIC };
         bytes.extend(magic.to_be_bytes());
         bytes.extend([0; 4]);
         bytes.extend(self.journal_start.to_be_bytes());
-        if is_behind {
+        if has_marks_from {
             bytes.extend(self.marks_from.to_be_bytes());
         }
 
@@ -189,8 +189,8 @@ impl Catalogue {
         }
 
         let crc = records::crc::crc32c(bytes.get(COVERED_FROM..).unwrap_or_default());
-        if let Some(place) = bytes.get_mut(4..COVERED_FROM) {
-            place.copy_from_slice(&crc.to_be_bytes());
+        if let Some(checksum_field) = bytes.get_mut(4..COVERED_FROM) {
+            checksum_field.copy_from_slice(&crc.to_be_bytes());
         }
         bytes
     }
@@ -208,15 +208,16 @@ impl Catalogue {
         }
 
         let mut catalogue = Catalogue::default();
-        let is_behind = magic == Some(MAGIC_WITH_MARKS_FROM);
-        fill(&mut from, &mut catalogue, is_behind)
+        let has_marks_from = magic == Some(MAGIC_WITH_MARKS_FROM);
+        fill(&mut from, &mut catalogue, has_marks_from)
             .filter(|()| from.0.is_empty())
             .ok_or("its length is wrong")?;
         Ok(catalogue)
     }
 }
 
-fn put(bytes: &mut Vec<u8>, number: i32, listed: &Listed) {
+/// Appends the encoded entry of partition `number` to `bytes`: flags, marks, and the optional parts that the flags announce.
+fn put(bytes: &mut Vec<u8>, number: i32, listed: &CatalogueEntry) {
     let Marks { log_start, recovery_point, durable_end } = listed.marks;
     bytes.extend(number.to_be_bytes());
     let rests = if listed.rest.is_some() { RESTS } else { 0 };
@@ -232,10 +233,10 @@ fn put(bytes: &mut Vec<u8>, number: i32, listed: &Listed) {
         bytes.extend(offset.0.to_be_bytes());
     }
 
-    if let Some(Rest { last_base, last_size, bytes: all, oldest, .. }) = listed.rest {
+    if let Some(CleanClose { last_base, last_size, bytes: total_bytes, oldest, .. }) = listed.rest {
         bytes.extend(last_base.0.to_be_bytes());
         bytes.extend(last_size.to_be_bytes());
-        bytes.extend(all.to_be_bytes());
+        bytes.extend(total_bytes.to_be_bytes());
         bytes.extend(oldest.unwrap_or(Timestamp::NONE).0.to_be_bytes());
     }
 
@@ -257,9 +258,10 @@ fn take_name(from: &mut Cursor<'_>) -> Option<String> {
     String::from_utf8(from.take(usize::from(len))?.to_vec()).ok()
 }
 
-fn fill(from: &mut Cursor<'_>, catalogue: &mut Catalogue, is_behind: bool) -> Option<()> {
+/// Decodes everything after the checksum into `catalogue`. Returns `None` if the bytes end early or are invalid.
+fn fill(from: &mut Cursor<'_>, catalogue: &mut Catalogue, has_marks_from: bool) -> Option<()> {
     catalogue.journal_start = from.u64()?;
-    catalogue.marks_from = if is_behind {
+    catalogue.marks_from = if has_marks_from {
         from.u64().filter(|entry| *entry > catalogue.journal_start)?
     } else {
         catalogue.journal_start
@@ -277,7 +279,8 @@ fn fill(from: &mut Cursor<'_>, catalogue: &mut Catalogue, is_behind: bool) -> Op
     Some(())
 }
 
-fn take_listed(from: &mut Cursor<'_>) -> Option<Listed> {
+/// Decodes the entry of one partition, after its number. Returns `None` if the bytes end early or are invalid.
+fn take_listed(from: &mut Cursor<'_>) -> Option<CatalogueEntry> {
     let [flags] = from.array()?;
     let log_start = from.i64().map(Offset)?;
     let recovery_point = from.i64().map(Offset)?;
@@ -285,7 +288,7 @@ fn take_listed(from: &mut Cursor<'_>) -> Option<Listed> {
     let rest = if flags & RESTS == 0 {
         None
     } else {
-        Some(Rest {
+        Some(CleanClose {
             last_base: from.i64().map(Offset)?,
             last_size: from.u32()?,
             bytes: from.u64()?,
@@ -298,7 +301,7 @@ fn take_listed(from: &mut Cursor<'_>) -> Option<Listed> {
     let epochs = if flags & EPOCHS == 0 { None } else { Some(take_epochs(from)?) };
     let marks = Marks { log_start, recovery_point, durable_end };
     let is_damaged = flags & DAMAGED != 0;
-    Some(Listed { marks, rest, index, epochs, epochs_to: recovery_point, is_damaged })
+    Some(CatalogueEntry { marks, rest, index, epochs, epochs_to: recovery_point, is_damaged })
 }
 
 fn take_epochs(from: &mut Cursor<'_>) -> Option<ListedEpochs> {
@@ -310,7 +313,7 @@ fn take_epochs(from: &mut Cursor<'_>) -> Option<ListedEpochs> {
     Epochs::of_list(&entries).map(|_| entries.into())
 }
 
-impl fmt::Display for Listed {
+impl fmt::Display for CatalogueEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Marks { log_start, recovery_point, durable_end } = self.marks;
         write!(
@@ -319,7 +322,7 @@ impl fmt::Display for Listed {
         )?;
         match &self.rest {
             None => f.write_str(" in use"),
-            Some(Rest { last_base, last_size, bytes, has_open_transaction, .. }) => {
+            Some(CleanClose { last_base, last_size, bytes, has_open_transaction, .. }) => {
                 write!(f, " at rest, segment: {last_base} size: {last_size} of {bytes}")?;
                 f.write_str(if *has_open_transaction { " open transaction" } else { "" })
             }
@@ -346,13 +349,13 @@ mod tests {
 
     fn listed(
         marks: Marks,
-        rest: Option<Rest>,
+        rest: Option<CleanClose>,
         index: Option<u32>,
         epochs: &[(i32, i64)],
-    ) -> Listed {
+    ) -> CatalogueEntry {
         let epochs = epochs.iter().map(|(epoch, start)| (LeaderEpoch(*epoch), Offset(*start)));
         let epochs_to = marks.recovery_point;
-        Listed {
+        CatalogueEntry {
             marks,
             rest,
             index,
@@ -374,7 +377,7 @@ mod tests {
         *catalogue.entry((a, 0), "größe") =
             listed(marks(1, 5, 9), None, Some(6), &[(3, 1), (5, 2)]);
 
-        let rest = Rest {
+        let rest = CleanClose {
             last_base: Offset(3),
             last_size: 88,
             bytes: 1 << 40,
@@ -383,8 +386,8 @@ mod tests {
         };
 
         *catalogue.entry((a, 7), "größe") =
-            Listed { epochs: None, ..listed(marks(0, 4, 4), Some(rest), None, &[]) };
-        let rest = Rest { oldest: Some(Timestamp(12)), has_open_transaction: true, ..rest };
+            CatalogueEntry { epochs: None, ..listed(marks(0, 4, 4), Some(rest), None, &[]) };
+        let rest = CleanClose { oldest: Some(Timestamp(12)), has_open_transaction: true, ..rest };
         *catalogue.entry((b, -1), "") = listed(marks(0, 0, 0), Some(rest), Some(0), &[]);
         catalogue
     }

@@ -23,8 +23,8 @@ const INLINE_BYTES_MAX: usize = 128 << 10;
 pub(crate) const COLD_BYTES_MAX: usize = 1 << 20;
 
 impl Log {
-    /// Checks `slice`, which is one region of `segment`. If that had to be read from the disk, the slice gets the bytes, so
-    /// that nobody reads them again.
+    /// Verifies the checksums, offset order and leader epochs of the batches in `slice`, which is one region of `segment`. If they had
+    /// to be read from the disk, the slice gets the bytes in place of the region, so that nobody reads them again.
     pub(crate) fn check(
         &self,
         segment: &Segment,
@@ -41,7 +41,7 @@ impl Log {
         let file = if wait == Wait::Never { &cached } else { &*region.file };
         let start = u32::try_from(region.position).unwrap_or(u32::MAX);
         let stop = start.saturating_add(u32::try_from(region.len).unwrap_or(u32::MAX));
-        let mut order = Order { log: self, end: segment.base };
+        let mut order = OrderCheck { log: self, end: segment.base };
         let mut check = || {
             let mut loaded = None;
             if is_cold {
@@ -68,7 +68,7 @@ impl Log {
             let following = match segment.headers(file, stop, extent.size).next() {
                 Ok(Some((_, header))) => header.base_offset,
                 Err(error @ WalkError::Io(_)) => return Err(error),
-                // What is wrong there is a matter for the next read.
+                // The header after the slice is not served now. If it is damaged, the next read reports it.
                 Ok(None) | Err(WalkError::Damaged { .. }) => extent.next,
             };
             order.precedes(start, following).map(|()| loaded)
@@ -80,14 +80,16 @@ impl Log {
     }
 }
 
-/// Checks what the checksum does not cover.
-struct Order<'a> {
+/// Checks the fields of consecutive batches that the checksum does not cover: base offset and leader epoch.
+struct OrderCheck<'a> {
     log: &'a Log,
     /// The offset after the last batch.
     end: Offset,
 }
 
-impl Order<'_> {
+impl OrderCheck<'_> {
+    /// Checks that the batch at `position` does not overlap the previous one, and that it has the leader epoch that the log lists for
+    /// its offset.
     fn add(&mut self, position: u32, header: &BatchHeader) -> Result<(), WalkError> {
         self.precedes(position, header.base_offset)?;
         self.end = header.next_offset();

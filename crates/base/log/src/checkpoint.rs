@@ -30,14 +30,15 @@ pub(crate) fn encode<'a>(entries: impl Iterator<Item = (&'a Key, Offset)>) -> St
     format!("0\n{count}\n{lines}")
 }
 
-/// The content of the file, with the checksum of what it would be without.
+/// Like [`encode`], with one more line that holds the checksum of the file as it would be without that line.
 pub(crate) fn encode_checked(entries: &BTreeMap<Key, Offset>) -> String {
     let key = (CHECKSUM.to_owned(), 0);
     let checksum = checksum(entries);
     encode(entries.iter().map(|(key, offset)| (key, *offset)).chain([(&key, checksum)]))
 }
 
-/// Takes the checksum out of the entries of a file. Returns whether it is right, or `None` if there is none.
+/// Removes the checksum line from the decoded entries. Returns whether it matches the remaining entries, or `None` if there is no such
+/// line.
 pub(crate) fn take_checksum(entries: &mut BTreeMap<Key, Offset>) -> Option<bool> {
     Some(entries.remove(&(CHECKSUM.to_owned(), 0))? == checksum(entries))
 }

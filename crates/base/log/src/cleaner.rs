@@ -1,8 +1,8 @@
 //! Chooses which log is compacted next, and remembers how far each log was compacted and which ones
 //! cannot be.
 //!
-//! As in Kafka, the log with the largest share of dirty bytes goes first. A log that cannot be
-//! compacted is reported once and skipped until the process ends, while the others continue.
+//! As in Kafka, the log with the highest dirty ratio goes first. A log that cannot be compacted is reported once and skipped until the
+//! process ends, while the others continue.
 //!
 //! On disk: `cleaner-offset-checkpoint`, Kafka's file, replaced as a whole after each run. If it is
 //! lost, or one of its offsets is too low, records are compacted once more than necessary, and
@@ -48,9 +48,9 @@ pub struct Candidate {
     pub log: Arc<Log>,
     /// The high watermark. Records from this offset on are not compacted.
     pub limit: Offset,
-    /// Whether the active segment is sealed as soon as most of the log is dirty, and not only when
-    /// it is full. If the disk is short of space, this applies to all logs. Only a log with this flag
-    /// is also compacted when it is quiet.
+    /// Whether the active segment is sealed as soon as most of the log is dirty, and not only when it is full. If the disk is short of
+    /// space, this applies to all logs. Only a log with this flag is also compacted when it is *quiet*, which means that it has too few
+    /// new records for a regular run.
     pub is_sealed_early: bool,
 }
 
@@ -65,6 +65,7 @@ impl Candidate {
         Ok(plan)
     }
 
+    /// Compacts the log. For a quiet log, first seals the active segment if that makes records cleanable.
     fn compact(
         &self,
         trigger: Trigger,
@@ -78,9 +79,9 @@ impl Candidate {
     }
 }
 
-/// The result of a round.
+/// The result of [`Cleaner::round`], which compacts at most one log.
 #[derive(Clone, Debug)]
-pub enum Round {
+pub enum CleanerOutcome {
     /// No log is due for compaction.
     Nothing,
     /// A log was compacted.
@@ -98,8 +99,8 @@ struct State {
     quiet: BTreeMap<Key, QuietRuns>,
 }
 
-/// A log that is due.
-struct Due {
+/// A log that is due for compaction, and why.
+struct DueLog {
     key: Key,
     candidate: Candidate,
     trigger: Trigger,
@@ -154,9 +155,9 @@ impl Cleaner {
         candidates: Vec<Candidate>,
         config: &CompactionConfig,
         pace: &dyn Pace,
-    ) -> Round {
-        let Some(Due { key, candidate: chosen, trigger, .. }) = self.choose(candidates) else {
-            return Round::Nothing;
+    ) -> CleanerOutcome {
+        let Some(DueLog { key, candidate: chosen, trigger, .. }) = self.choose(candidates) else {
+            return CleanerOutcome::Nothing;
         };
         let result = chosen.compact(trigger, config, pace);
         let is_skippable =
@@ -167,27 +168,27 @@ impl Cleaner {
         let mut state = self.state.lock();
         state.running.remove(&key);
         if let Some(quiet) = state.quiet.get_mut(&key) {
-            let is_through =
+            let reached_log_end =
                 chosen.log.cleaned_end().unwrap_or_default().max(chosen.log.log_start())
                     >= chosen.log.log_end();
             quiet.note_run(
-                trigger == Trigger::QuietLog && result.is_ok() && is_through,
+                trigger == Trigger::QuietLog && result.is_ok() && reached_log_end,
                 self.env.clock.monotonic(),
             );
         }
 
         match result {
             Ok(done) => {
-                let known = chosen.log.cleaned_end().filter(|_| is_in_use);
+                let cleaned_end = chosen.log.cleaned_end().filter(|_| is_in_use);
                 if chosen.log.has_skipped_damage() {
                     // After its next opening, all of the log counts as dirty.
                     state.ends.remove(&key);
                 } else {
-                    state.ends.extend(known.map(|end| (key, end)));
+                    state.ends.extend(cleaned_end.map(|end| (key, end)));
                 }
                 drop(state);
                 self.save();
-                done.map_or(Round::Nothing, |done| Round::Done(chosen, done))
+                done.map_or(CleanerOutcome::Nothing, |done| CleanerOutcome::Done(chosen, done))
             }
             Err(error) => {
                 if is_in_use && is_lasting(&error) && !is_skippable {
@@ -197,7 +198,7 @@ impl Cleaner {
                     );
                     state.uncleanable.insert(key, chosen.log.topic_id());
                 }
-                Round::Failed(chosen, error)
+                CleanerOutcome::Failed(chosen, error)
             }
         }
     }
@@ -221,7 +222,8 @@ impl Cleaner {
         }
     }
 
-    /// Forgets how far a partition was compacted, because other records take the place of its last ones.
+    /// Forgets how far a partition was compacted. For a partition whose last records are replaced by others, which are not compacted
+    /// yet.
     pub fn forget_partition(&self, topic: &str, partition: i32) {
         let known = self.state.lock().ends.remove(&(topic.to_owned(), partition));
         if known.is_some() {
@@ -229,10 +231,9 @@ impl Cleaner {
         }
     }
 
-    /// Chooses the log with the largest share of dirty bytes among those that are due, and marks it
-    /// as running.
-    fn choose(&self, candidates: Vec<Candidate>) -> Option<Due> {
-        let mut best: Option<Due> = None;
+    /// Chooses the log with the highest dirty ratio among those that are due, and marks it as running.
+    fn choose(&self, candidates: Vec<Candidate>) -> Option<DueLog> {
+        let mut best: Option<DueLog> = None;
         for candidate in candidates {
             let key = (candidate.topic.to_string(), candidate.partition);
             if !self.is_available(&key, &candidate.log) {
@@ -258,8 +259,8 @@ impl Cleaner {
                 false => continue,
             };
             let dirty_ratio = plan.dirty_ratio();
-            if best.as_ref().is_none_or(|known| dirty_ratio > known.dirty_ratio) {
-                best = Some(Due { key, candidate, trigger, dirty_ratio });
+            if best.as_ref().is_none_or(|so_far| dirty_ratio > so_far.dirty_ratio) {
+                best = Some(DueLog { key, candidate, trigger, dirty_ratio });
             }
         }
         // Another thread may have chosen it meanwhile.
@@ -279,7 +280,7 @@ impl Cleaner {
             return false;
         }
 
-        // Without an entry it stays unknown, because the file may have been lost.
+        // If the checkpoint has no entry for the log, its cleaned end stays unknown, because the file may have been lost.
         if log.cleaned_end().is_none()
             && let Some(end) = state.ends.get(key).filter(|end| **end <= log.log_end())
         {
@@ -288,6 +289,7 @@ impl Cleaner {
         true
     }
 
+    /// Writes the checkpoint file. A failure is only logged, because it just causes repeated work after a restart.
     fn save(&self) {
         let _one_writer = self.file.lock();
         let state = self.state.lock();
@@ -302,7 +304,8 @@ impl Cleaner {
     }
 }
 
-/// Whether the damage that stopped a run is now quarantined, so that the next run skips it.
+/// Scrubs the segment whose damage stopped a compaction. Returns whether that quarantined a new range, so that the next run skips the
+/// segment. Returns false for any other error.
 fn is_quarantined(log: &Log, error: &CompactionError, pace: &dyn Pace) -> bool {
     match error {
         CompactionError::Storage(LogError::Damaged { path, .. }) => {

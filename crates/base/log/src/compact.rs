@@ -37,18 +37,18 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use parking_lot::Mutex;
 use records::{Offset, Timestamp};
 
-use self::filter::{Filter, Kept};
+use self::filter::{Filter, RetainedRecords};
 use self::hash::Secret;
 use self::key_map::{KeyMap, LOOKED_UP_TOGETHER, MapSize};
 use self::meter::Meter;
 pub use self::plan::Cleanable;
 use self::rewrite::check_base_offset;
-use self::transactions::{Scanned, Transactions};
+use self::transactions::{TransactionScan, Transactions};
 use crate::error::{CompactionError, LogError, codec_text};
 use crate::log::Log;
 use crate::pace::Pace;
 use crate::section::Section;
-use crate::segment::{Segment, Warm};
+use crate::segment::{Segment, SegmentCache};
 use crate::slice::Wait;
 use crate::transactions::aborted::Entry;
 
@@ -67,11 +67,11 @@ impl Default for CompactionConfig {
     }
 }
 
-/// Why a run takes place.
+/// Why a compaction runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Trigger {
     NewRecords,
-    /// Such a run needs no dirty part, because tombstones may have expired.
+    /// The log has too few new records for a regular run. This run needs no dirty part, because tombstones may have expired.
     QuietLog,
 }
 
@@ -115,7 +115,7 @@ impl Log {
         self.compaction.marks_kept_from.store(offset.0, Ordering::Release);
     }
 
-    /// Whether the next run has to begin at the log start once no segment is damaged.
+    /// Whether a compaction has skipped a damaged segment. If so, the next run begins at the log start once no segment is damaged.
     pub(crate) fn has_skipped_damage(&self) -> bool {
         self.compaction.has_skipped.load(Ordering::Acquire)
     }
@@ -136,6 +136,7 @@ impl Log {
         self.compact_for(Trigger::NewRecords, limit, config, pace)
     }
 
+    /// Like [`Log::compact`], for the given trigger. Afterwards, removes the files of deleted segments whose delay is over.
     pub(crate) fn compact_for(
         &self,
         trigger: Trigger,
@@ -151,6 +152,8 @@ impl Log {
         compacted
     }
 
+    /// Runs one compaction: selects the sealed segments below `limit`, builds the key map from the dirty ones, and rewrites the
+    /// segments group by group. The caller holds the `running` lock.
     fn compact_locked(
         &self,
         trigger: Trigger,
@@ -176,11 +179,12 @@ impl Log {
         // Exclude the active segment. While it is empty it also ends there, but it may get records
         // at any moment.
         let end = end.min(all.len().saturating_sub(1));
-        let (Some(segments), Some(rest)) = (all.get(begin..end), all.get(end..)) else {
+        let (Some(segments), Some(later_segments)) = (all.get(begin..end), all.get(end..)) else {
             return Ok(None);
         };
-        let scanned = self.scan_transactions(segments, rest, limit).map_err(CompactionError::from);
-        let Scanned { aborted, settled } =
+        let scanned =
+            self.scan_transactions(segments, later_segments, limit).map_err(CompactionError::from);
+        let TransactionScan { aborted, settled } =
             scanned.map_err(|error| self.unless_changed(&all, error))?;
         let end = segments.partition_point(|segment| segment.extent().next <= settled);
         let segments = segments.get(..end).unwrap_or_default();
@@ -193,7 +197,7 @@ impl Log {
             // The marker of an aborted transaction may be damaged.
             return Ok(None);
         }
-        // The map lacks the keys in a hole, even if a repair ends during the run.
+        // The map lacks the keys in a quarantined range (a hole), even if a repair ends during the run.
         let had_holes = segments.iter().any(|segment| segment.has_holes());
         let mut meter = Meter { pace, waiting: 0, read: 0 };
         let map = self
@@ -206,7 +210,7 @@ impl Log {
         let settings = self.config();
         let now = Timestamp(self.env.clock.wall_ms());
         let retention = i64::try_from(settings.delete_retention_ms).unwrap_or(i64::MAX);
-        let all_marks = AtomicI64::new(0);
+        let keep_all_marks = AtomicI64::new(0);
         let mut has_skipped = had_holes || (self.has_skipped_damage() && first_dirty > log_start);
         let mut filter = Filter {
             map: &map,
@@ -217,7 +221,7 @@ impl Log {
             marks_kept_from: &self.compaction.marks_kept_from,
             compression: settings.compression,
             decompressed_bytes_max: settings.decompressed_bytes_max,
-            kept: Kept::default(),
+            kept: RetainedRecords::default(),
             together: Vec::with_capacity(LOOKED_UP_TOGETHER),
         };
         let mut done =
@@ -232,7 +236,7 @@ impl Log {
 
             if has_skipped {
                 // Without its tombstone, a value in a skipped segment would come back.
-                filter.marks_kept_from = &all_marks;
+                filter.marks_kept_from = &keep_all_marks;
             }
 
             let cleaned = self
@@ -253,11 +257,18 @@ impl Log {
 
     /// Replaces an error with [`CompactionError::Changed`] if one of the segments was deleted in
     /// the meantime, because that explains the error.
-    fn unless_changed(&self, read: &[Arc<Segment>], error: CompactionError) -> CompactionError {
-        let now = self.segments.load();
-        let is_there = |segment: &Arc<Segment>| now.iter().any(|known| Arc::ptr_eq(known, segment));
+    fn unless_changed(
+        &self,
+        segments_read: &[Arc<Segment>],
+        error: CompactionError,
+    ) -> CompactionError {
+        let current = self.segments.load();
+        let is_there =
+            |segment: &Arc<Segment>| current.iter().any(|known| Arc::ptr_eq(known, segment));
         match error {
-            CompactionError::Storage(_) if !read.iter().all(is_there) => CompactionError::Changed,
+            CompactionError::Storage(_) if !segments_read.iter().all(is_there) => {
+                CompactionError::Changed
+            }
             error => error,
         }
     }
@@ -267,15 +278,17 @@ impl Log {
         segments.last().is_none_or(|last| free >= last.extent().next)
     }
 
+    /// Finds the aborted transactions in `segments`, whose markers may be in the later segments `rest`. Remembers up to which offset
+    /// the log has no transactional batches, so that the next scan starts there.
     fn scan_transactions(
         &self,
         segments: &[Arc<Segment>],
         rest: &[Arc<Segment>],
         limit: Offset,
-    ) -> Result<Scanned, LogError> {
+    ) -> Result<TransactionScan, LogError> {
         let free = &self.compaction.free_of_transactions;
         let mut free_below = Offset(free.load(Ordering::Acquire)).max(self.log_start());
-        let scanned = Scanned::scan(self, segments, rest, limit, &mut free_below)?;
+        let scanned = TransactionScan::scan(self, segments, rest, limit, &mut free_below)?;
         free.store(free_below.0, Ordering::Release);
         Ok(scanned)
     }
@@ -290,14 +303,14 @@ impl Log {
         meter: &mut Meter<'_>,
     ) -> Result<KeyMap, CompactionError> {
         let disk = &*self.env.disk;
-        let warm = Mutex::new(Warm::default());
+        let warm = Mutex::new(SegmentCache::default());
         let secret = Secret::of(self.env.random.id());
         let size = MapSize { bytes_max: config.map_bytes_max, load_factor: config.load_factor };
         let from = plan.first_dirty;
         let mut map = KeyMap::new(size, secret, from, plan.first_uncleanable);
         let mut transactions = Transactions::from(aborted, from);
         let mut looked_up = Vec::with_capacity(LOOKED_UP_TOGETHER);
-        let cap = self.config.load().decompressed_bytes_max;
+        let decompressed_bytes_max = self.config.load().decompressed_bytes_max;
 
         for segment in segments.iter().filter(|segment| segment.extent().next > from) {
             let path = segment.path();
@@ -311,15 +324,15 @@ impl Log {
             };
 
             let Some(start) = start else { continue };
-            let mut seen = segment.base;
+            let mut previous_end = segment.base;
             let mut walk = segment.batches(&*file, start, extent.size);
             while let Some((position, batch)) =
                 walk.next().map_err(|error| error.in_file(&path, map.end()))?
             {
                 let header = batch.header;
                 meter.read(header.size_in_bytes())?;
-                check_base_offset(segment, &header, position, seen)?;
-                seen = header.next_offset();
+                check_base_offset(segment, &header, position, previous_end)?;
+                previous_end = header.next_offset();
 
                 let without_keys = if header.attributes.is_control() {
                     transactions.control(&batch);
@@ -344,8 +357,8 @@ impl Log {
                     what,
                 };
 
-                let section =
-                    Section::of(&batch, cap).map_err(|error| damaged(codec_text(&error)))?;
+                let section = Section::of(&batch, decompressed_bytes_max)
+                    .map_err(|error| damaged(codec_text(&error)))?;
                 let mut records = batch.records(&section).peekable();
                 while records.peek().is_some() {
                     looked_up.clear();

@@ -35,9 +35,9 @@ pub enum Durability {
 /// What stays on the disk of a log whose older records are in a bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tiering {
-    /// Takes the place of [`LogConfig::retention_ms`] for segments.
+    /// Replaces [`LogConfig::retention_ms`] for the segments on the local disk.
     pub local_ms: Option<u64>,
-    /// Takes the place of [`LogConfig::retention_bytes`] for segments.
+    /// Replaces [`LogConfig::retention_bytes`] for the segments on the local disk.
     pub local_bytes: Option<u64>,
     /// Whether new records are uploaded.
     pub is_uploading: bool,
@@ -67,7 +67,7 @@ pub struct LogConfig {
     /// Once a record that is not compacted yet is older than this, compaction is due regardless of
     /// the dirty ratio.
     pub max_compaction_lag_ms: u64,
-    /// The log is compacted when more than this share of it is dirty.
+    /// The log is compacted when more than this fraction of it is dirty.
     pub min_cleanable_dirty_ratio: f64,
     /// How long compaction keeps a tombstone or a marker after it first found it.
     pub delete_retention_ms: u64,
@@ -87,7 +87,7 @@ pub struct LogConfig {
     pub file_delete_delay_ms: u64,
     /// When an append is acknowledged.
     pub durability: Durability,
-    /// Whether batches may go through the journal, where they stay until it reuses their place.
+    /// Whether batches may go through the journal. A copy then stays in the journal's files until that space is reused.
     pub uses_journal: bool,
     /// Whether the log has an index of keys, and which headers count as keys too.
     pub key_index: Option<IndexedHeaders>,
@@ -118,7 +118,7 @@ pub struct LogConfig {
 const CLOSE_INDEX_BYTES: u32 = if cfg!(test) { 0 } else { 2 << 20 };
 
 impl LogConfig {
-    /// The age and the size at which segments are deleted.
+    /// The limits of local retention: the age in milliseconds and the size in bytes. `None` means no limit.
     #[must_use]
     pub fn local_retention(&self) -> (Option<u64>, Option<u64>) {
         match self.tiering {

@@ -13,28 +13,28 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// Pauses are thousandths of their step.
+/// The unit of `pause` and `pause_max`: a pause as long as the step before it has this value.
 const WHOLE: u64 = 1000;
-/// A slow commit adds this to the pauses, and any other takes a hundredth of it away.
+/// A slow commit adds this to `pause`. Any other commit subtracts a hundredth of it.
 const GROWTH: u64 = 500;
-/// A commit is slow if it takes so many times as long as a quick one, and so much more.
+/// A commit is slow if it takes longer than `SLOW_TIMES` times a quick commit, plus `SLOW_MORE_NS`.
 const SLOW_TIMES: u64 = 3;
 const SLOW_MORE_NS: u64 = 150_000;
 /// The longest pause after one step.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// With fewer syncs in a second, a disk counts as free.
+/// With fewer syncs per second than this, a disk counts as idle.
 const BUSY_SYNCS_MIN: u64 = 10;
-/// A sync counts once more for each such time, because a disk that is overloaded completes only few.
+/// A sync counts as one more sync for each such interval that it takes, because an overloaded disk completes only few.
 const LONG_SYNC_MS: u64 = 20;
 
-/// See the [module](self).
+/// Throttles background work on one disk while it slows down commits of the journal. The module's documentation describes how.
 #[derive(Debug, Default)]
 pub struct DiskBudget {
-    /// The time within which about one commit in nine is done.
+    /// The duration of a quick commit: about one commit in nine is faster than this.
     quick_ns: AtomicU64,
     pause: AtomicU64,
     pause_max: AtomicU64,
-    /// The appends of the last two seconds. Even seconds are in the first place.
+    /// The appends of the last two seconds. Index 0 counts the even seconds, index 1 the odd ones.
     seconds: [SecondCounters; 2],
 }
 
@@ -47,7 +47,7 @@ struct SecondCounters {
 }
 
 impl DiskBudget {
-    /// Sets the share of the time that background work gets in any case. Until then, it has no limit.
+    /// Sets the percentage of the time that background work gets in any case. Until this is called, background work never pauses.
     pub fn set_percent_min(&self, percent: u8) {
         self.pause_max.store(100 * WHOLE / u64::from(percent.clamp(1, 100)) - WHOLE, Relaxed);
     }
@@ -66,6 +66,7 @@ impl DiskBudget {
         self.second(now).bytes.fetch_add(bytes, Relaxed);
     }
 
+    /// Returns the counters of the current second. The first call in a new second resets them, and shortens the pauses a little.
     fn second(&self, now: Duration) -> &SecondCounters {
         let [even, odd] = &self.seconds;
         let second = if now.as_secs().is_multiple_of(2) { even } else { odd };
@@ -78,12 +79,14 @@ impl DiskBudget {
         second
     }
 
-    /// Notes how long a commit of the journal took.
+    /// Updates the estimate of a quick commit with one that took `took`. Lengthens the pauses if it was slow, and shortens them
+    /// otherwise.
     pub(crate) fn note_commit(&self, took: Duration) {
         let took = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         let quick = match self.quick_ns.load(Relaxed) {
             0 => took,
-            // It rises more slowly than it falls, so that work which delays most commits does not set the standard.
+            // The estimate rises more slowly than it falls, so that background work which delays most commits does not make them count
+            // as quick.
             quick if took > quick => quick + quick / 1024 + 1,
             quick => quick - quick / 128,
         };
@@ -113,7 +116,8 @@ impl DiskBudget {
         wanted.min(self.longest_pause(bytes, worked, now))
     }
 
-    /// Like [`DiskBudget::pause_after`], for a step whose main cost comes later, as an upload's does. Such steps are spread as far as they still keep up.
+    /// The longest pause after a step of `bytes` with which the work still runs at twice the rate of the appends. Zero on an idle disk.
+    /// Use it in place of [`DiskBudget::pause_after`] for a step whose main cost comes later, such as an upload.
     #[must_use]
     pub fn longest_pause(&self, bytes: u64, worked: Duration, now: Duration) -> Duration {
         if !self.is_busy(now) || self.pause_max.load(Relaxed) == 0 {
@@ -124,7 +128,7 @@ impl DiskBudget {
         keeping_up.saturating_sub(worked).min(PAUSE_MAX)
     }
 
-    /// The higher count of this second and the one before.
+    /// The higher value of the counter that `count` selects, in this second and the one before.
     fn recent(&self, now: Duration, count: fn(&SecondCounters) -> &AtomicU64) -> u64 {
         let is_recent = |second: &&SecondCounters| second.number.load(Relaxed) + 1 >= now.as_secs();
         self.seconds.iter().filter(is_recent).map(|it| count(it).load(Relaxed)).max().unwrap_or(0)

@@ -302,6 +302,7 @@ struct SegmentDump {
 }
 
 impl SegmentDump {
+    /// Reads the next batch and verifies its checksum. After an unreadable header, returns the damage and then ends.
     fn next(&mut self) -> Option<Entry> {
         if self.position >= self.len {
             return None;
@@ -364,6 +365,7 @@ fn position(at: usize) -> u64 {
     u64::try_from(at).unwrap_or(u64::MAX)
 }
 
+/// Lists the entries of an `.index` file, and reports those that do not increase as damage.
 fn offsets(base: Offset, bytes: &[u8]) -> Vec<Entry> {
     let mut tail = Vec::new();
     let whole = complete_len(bytes, OFFSET_ENTRY_LEN, &mut tail);
@@ -387,6 +389,7 @@ fn offsets(base: Offset, bytes: &[u8]) -> Vec<Entry> {
     entries
 }
 
+/// Lists the entries of a `.timeindex` file, and reports those that do not increase as damage.
 fn times(base: Offset, bytes: &[u8]) -> Vec<Entry> {
     let mut tail = Vec::new();
     let whole = complete_len(bytes, TIME_ENTRY_LEN, &mut tail);
@@ -446,6 +449,7 @@ fn epochs(bytes: &[u8]) -> Vec<Entry> {
     }
 }
 
+/// Lists the lines of a checkpoint file with one offset per partition. Reports an invalid line or a wrong checksum as damage.
 fn partitions(bytes: &[u8]) -> Vec<Entry> {
     match checkpoint::decode(bytes) {
         Ok(mut entries) => {
@@ -469,6 +473,7 @@ fn partitions(bytes: &[u8]) -> Vec<Entry> {
     }
 }
 
+/// Lists the entries of a journal file, each followed by its records, and the damage between them.
 fn journal_entries(disk: &dyn Disk, path: &Path) -> Result<Vec<Entry>, DumpError> {
     let failed = |source| DumpError::Io { path: path.to_owned(), source };
     let file = disk.open(path, OpenMode::Read).map_err(failed)?;
@@ -476,12 +481,12 @@ fn journal_entries(disk: &dyn Disk, path: &Path) -> Result<Vec<Entry>, DumpError
     let mut entries = Vec::new();
     for (position, described) in described {
         match described {
-            chain::Described::Entry(head, records) => {
+            chain::JournalItem::Entry(head, records) => {
                 entries.push(Entry::Line(format!("{head} position: {position}")));
                 entries
                     .extend(records.into_iter().map(|record| Entry::Line(format!("  {record}"))));
             }
-            chain::Described::Damage(what) => entries.push(Entry::Damage { position, what }),
+            chain::JournalItem::Damage(what) => entries.push(Entry::Damage { position, what }),
         }
     }
     Ok(entries)
@@ -489,16 +494,16 @@ fn journal_entries(disk: &dyn Disk, path: &Path) -> Result<Vec<Entry>, DumpError
 
 /// Reports each quarantined range as damage, because that part of the log is damaged.
 fn quarantined_ranges(bytes: &[u8]) -> Vec<Entry> {
-    let Some(known) = Quarantine::decode(bytes) else {
+    let Some(quarantine) = Quarantine::decode(bytes) else {
         return vec![Entry::Damage { position: 0, what: "not what was written".to_owned() }];
     };
-    let ranges = known.ranges().iter();
+    let ranges = quarantine.ranges().iter();
     ranges
         .map(|range| Entry::Damage { position: range.position.into(), what: range.to_string() })
         .collect()
 }
 
-/// Checks all of the file. Its hashes would tell a person nothing.
+/// Verifies a whole file of the key index, and returns a one-line summary. The hashes in it would tell a person nothing.
 fn run_of_keys(file: &dyn File) -> Vec<Entry> {
     match Table::read(file).and_then(|table| table.entries(file).map(|_| table.head)) {
         Ok(Head { offsets, entries, .. }) => vec![Entry::Line(format!(

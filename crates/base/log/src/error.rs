@@ -137,7 +137,7 @@ impl LogError {
         matches!(self, LogError::Io { source, .. } if matches!(source.raw_os_error(), Some(23 | 24)))
     }
 
-    /// Whether the operation can succeed once there is disk space or a free file descriptor.
+    /// Whether the error is transient: the operation can succeed once there is disk space or a free file descriptor.
     pub(crate) fn is_passing(&self) -> bool {
         self.is_full() || self.is_too_many_open()
     }

@@ -64,16 +64,16 @@ pub(crate) struct DamagedPart {
 
 /// Why a check was not completed.
 #[derive(Debug)]
-pub(crate) enum Unexamined {
+pub(crate) enum ExamineError {
     /// The file could not be read.
     Io(io::Error),
     /// The caller ended the check.
     Stopped,
 }
 
-impl From<io::Error> for Unexamined {
-    fn from(error: io::Error) -> Unexamined {
-        Unexamined::Io(error)
+impl From<io::Error> for ExamineError {
+    fn from(error: io::Error) -> ExamineError {
+        ExamineError::Io(error)
     }
 }
 
@@ -82,7 +82,7 @@ impl From<io::Error> for Unexamined {
 pub(crate) fn examine(
     segment: &SegmentToCheck<'_>,
     spent: &mut dyn FnMut(usize) -> bool,
-) -> Result<Vec<DamagedPart>, Unexamined> {
+) -> Result<Vec<DamagedPart>, ExamineError> {
     let mut window = Window { segment, spent, bytes: Vec::new(), at: 0 };
     let mut progress = Progress::new(segment);
     let mut tries = TRIES;
@@ -90,27 +90,27 @@ pub(crate) fn examine(
     let mut before = None;
     while position < segment.size {
         let checked = match window.batch_at(position)? {
-            Ok(whole) => window.check_epoch(whole, before)?,
+            Ok(batch) => window.check_epoch(batch, before)?,
             fault => fault,
         };
         let fault = match checked {
-            Ok(whole) => {
-                position = whole.end_position;
-                before = Some(whole.header);
-                progress.add(whole);
+            Ok(batch) => {
+                position = batch.end_position;
+                before = Some(batch.header);
+                progress.add(batch);
                 continue;
             }
             Err(fault) => fault,
         };
 
         let header = fault.header.filter(|header| progress.expects(header.base_offset));
-        let due = header.map(|header| header.next_offset());
+        let next_base = header.map(|header| header.next_offset());
         let length_is_right = match fault.end_position {
             Some(end) if end == segment.size => true,
-            Some(end) => window.is_batch(end, due)?,
+            Some(end) => window.is_batch(end, next_base)?,
             None => false,
         };
-        progress.add_damage(position, fault.what, due);
+        progress.add_damage(position, fault.what, next_base);
         position = if let Some(end) = fault.end_position.filter(|_| length_is_right) {
             end
         } else {
@@ -152,7 +152,7 @@ struct Window<'a, 'b> {
 impl Window<'_, '_> {
     /// Returns the bytes from `position` on: at least `wanted`, or all that are left in the
     /// segment.
-    fn bytes(&mut self, position: u32, wanted: usize) -> Result<&[u8], Unexamined> {
+    fn bytes(&mut self, position: u32, wanted: usize) -> Result<&[u8], ExamineError> {
         let left = to_usize(self.segment.size.saturating_sub(position));
         let wanted = wanted.min(left);
         let skip = position.checked_sub(self.at).map(to_usize);
@@ -170,14 +170,14 @@ impl Window<'_, '_> {
 
         self.at = position;
         if !(self.spent)(self.bytes.len()) {
-            return Err(Unexamined::Stopped);
+            return Err(ExamineError::Stopped);
         }
         Ok(&self.bytes)
     }
 
     /// Reads the batch at `position` and checks its length, its checksum and the bounds of its
     /// offsets.
-    fn batch_at(&mut self, position: u32) -> Result<Result<ValidBatch, Fault>, Unexamined> {
+    fn batch_at(&mut self, position: u32) -> Result<Result<ValidBatch, Fault>, ExamineError> {
         let size = self.segment.size;
         let base = self.segment.base;
         let end = self.segment.end;
@@ -193,7 +193,7 @@ impl Window<'_, '_> {
             return fault(format!("a batch has {len} bytes, but only {left} are left"), None, None);
         };
 
-        let mut sum = crc::Running::default();
+        let mut sum = crc::RunningCrc::default();
         let mut at = position + COVERED_FROM;
         while at < end_position {
             let left = to_usize(end_position - at);
@@ -232,19 +232,19 @@ impl Window<'_, '_> {
     /// it is trusted only if the neighbouring batches agree with it.
     fn check_epoch(
         &mut self,
-        whole: ValidBatch,
+        batch: ValidBatch,
         before: Option<BatchHeader>,
-    ) -> Result<Result<ValidBatch, Fault>, Unexamined> {
+    ) -> Result<Result<ValidBatch, Fault>, ExamineError> {
         let known = |header: &BatchHeader| (self.segment.epoch_of)(header.base_offset);
         let agrees =
             |header: &BatchHeader| known(header).is_none_or(|known| known == header.leader_epoch);
-        if agrees(&whole.header) {
-            return Ok(Ok(whole));
+        if agrees(&batch.header) {
+            return Ok(Ok(batch));
         }
 
-        let epoch = known(&whole.header).unwrap_or(whole.header.leader_epoch);
+        let epoch = known(&batch.header).unwrap_or(batch.header.leader_epoch);
         let before = before.map(|header| agrees(&header));
-        let after = match self.batch_at(whole.end_position)? {
+        let after = match self.batch_at(batch.end_position)? {
             Ok(next) => {
                 let known = (self.segment.epoch_of)(next.base);
                 Some(known.is_none_or(|known| known == next.header.leader_epoch))
@@ -254,18 +254,18 @@ impl Window<'_, '_> {
 
         let is_sure = before.or(after).is_some() && ![before, after].contains(&Some(false));
         if !is_sure {
-            return Ok(Ok(whole));
+            return Ok(Ok(batch));
         }
 
-        let what = format!("the leader epoch is {}, expected {epoch}", whole.header.leader_epoch);
-        let header = Some(whole.header);
-        let end_position = Some(whole.end_position);
+        let what = format!("the leader epoch is {}, expected {epoch}", batch.header.leader_epoch);
+        let header = Some(batch.header);
+        let end_position = Some(batch.end_position);
         Ok(Err(Fault { what, header, end_position }))
     }
 
     /// Whether a batch begins at `position`: either a valid one, or a damaged one with the base
     /// offset `due`.
-    fn is_batch(&mut self, position: u32, due: Option<Offset>) -> Result<bool, Unexamined> {
+    fn is_batch(&mut self, position: u32, due: Option<Offset>) -> Result<bool, ExamineError> {
         Ok(match self.batch_at(position)? {
             Ok(_) => true,
             Err(fault) => due.is_some() && due == fault.header.map(|header| header.base_offset),
@@ -278,7 +278,7 @@ impl Window<'_, '_> {
         mut position: u32,
         from: Offset,
         tries: &mut u32,
-    ) -> Result<Option<u32>, Unexamined> {
+    ) -> Result<Option<u32>, ExamineError> {
         let size = self.segment.size;
         let end = self.segment.end;
         let header_len = u32::try_from(HEADER_LEN).unwrap_or(u32::MAX);
@@ -299,7 +299,7 @@ impl Window<'_, '_> {
             position += u32::try_from(found.unwrap_or(last)).unwrap_or(u32::MAX);
             if found.is_some() {
                 *tries -= 1;
-                if self.batch_at(position)?.is_ok_and(|whole| whole.base >= from) {
+                if self.batch_at(position)?.is_ok_and(|batch| batch.base >= from) {
                     return Ok(Some(position));
                 }
                 position += 1;
@@ -310,7 +310,7 @@ impl Window<'_, '_> {
 }
 
 /// Damage whose end is not known yet.
-struct OpenFlaw {
+struct OpenDamage {
     position: u32,
     first: Offset,
     what: String,
@@ -327,7 +327,7 @@ struct Progress<'a> {
     segment: &'a SegmentToCheck<'a>,
     flaws: Vec<DamagedPart>,
     end: Offset,
-    open: Option<OpenFlaw>,
+    open: Option<OpenDamage>,
     /// A batch with a valid checksum whose base offset is not confirmed yet.
     unconfirmed: Option<ValidBatch>,
     /// Whether the next batch was found by searching.
@@ -351,6 +351,8 @@ impl<'a> Progress<'a> {
         }
     }
 
+    /// Processes the next batch with a valid checksum. Its base offset confirms or disputes that of the unconfirmed batch before it, if
+    /// there is one.
     fn add(&mut self, mut batch: ValidBatch) {
         batch.is_searched = std::mem::take(&mut self.is_searched);
         let Some(before) = self.unconfirmed else { return self.add_unconfirmed(batch) };
@@ -429,9 +431,10 @@ impl<'a> Progress<'a> {
         }
     }
 
-    fn open_at(&mut self, position: u32, what: String) -> &mut OpenFlaw {
+    /// Returns the damage whose end is not known yet. If there is none, begins one at `position` with the description `what`.
+    fn open_at(&mut self, position: u32, what: String) -> &mut OpenDamage {
         let first = self.end;
-        self.open.get_or_insert(OpenFlaw { position, first, what, due: None, disputed: None })
+        self.open.get_or_insert(OpenDamage { position, first, what, due: None, disputed: None })
     }
 
     /// Accepts the batch as valid, which ends the damage before it.
@@ -449,6 +452,7 @@ impl<'a> Progress<'a> {
         self.end = batch.next;
     }
 
+    /// Decides about the last unconfirmed batch, extends open damage to the end of the segment, and returns all damaged parts.
     fn finish(mut self) -> Vec<DamagedPart> {
         let SegmentToCheck { size, end, is_exact, .. } = *self.segment;
         if let Some(last) = self.unconfirmed.take() {
@@ -466,7 +470,7 @@ impl<'a> Progress<'a> {
             self.open_at(size, what);
         }
         if let Some(open) = self.open {
-            let OpenFlaw { position, first, what, .. } = open;
+            let OpenDamage { position, first, what, .. } = open;
             self.flaws.push(DamagedPart { position, end_position: size, first, end, what });
         }
         self.flaws

@@ -40,8 +40,8 @@ pub(crate) fn write_once(
     path: &Path,
     content: &[u8],
 ) -> Result<Arc<dyn File>, LogError> {
-    let most = u64::try_from(content.len()).unwrap_or(u64::MAX);
-    match disk.read(path, most) {
+    let len_max = u64::try_from(content.len()).unwrap_or(u64::MAX);
+    match disk.read(path, len_max) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => write(disk, path, content),
         Ok(found) if found == content => {
             disk.open(path, OpenMode::Write).map_err(|error| LogError::io(path, "open", error))

@@ -18,7 +18,7 @@ use crate::config::LogConfig;
 use crate::error::{AppendError, LogError};
 use crate::log::{Log, Writer};
 use crate::producers::known_epoch;
-use crate::segment::Written;
+use crate::segment::BatchSummary;
 use crate::validate::marker_of;
 
 /// The unit in which a crash keeps or loses a write.
@@ -59,6 +59,8 @@ impl Log {
         self.append_copied(bytes, &copied)
     }
 
+    /// Writes the checked batches `copied`, whose bytes are `bytes`, and updates epochs, producers and transactions. Rolls the active
+    /// segment as often as necessary.
     fn append_copied(
         &self,
         mut bytes: &[u8],
@@ -90,15 +92,16 @@ impl Log {
         let mut writer = self.writer.lock();
         self.check_open()?;
         self.check_first(&first)?;
-        let mut left = copied;
-        while !left.is_empty() {
-            let (block, after) = left.split_at(self.make_room(&mut writer, &config, left)?);
+        let mut remaining = copied;
+        while !remaining.is_empty() {
+            let (block, after) =
+                remaining.split_at(self.make_room(&mut writer, &config, remaining)?);
             let size = block.iter().map(|batch| batch.bytes.len()).sum();
             let (written, rest) = bytes.split_at(size);
             let written = Block {
                 size: u32::try_from(size).unwrap_or(u32::MAX),
                 parts: std::iter::once(IoSlice::new(written)).collect(),
-                batches: block.iter().map(|batch| Written::of(&batch.header)).collect(),
+                batches: block.iter().map(|batch| BatchSummary::of(&batch.header)).collect(),
             };
             info.is_journaled = self.write(&mut writer, &config, &written)?;
 
@@ -114,7 +117,7 @@ impl Log {
 
             let end = written.batches.last().map_or(info.log_end, |last| last.last.next());
             self.log_end.store(end.0, Ordering::Release);
-            left = after;
+            remaining = after;
             bytes = rest;
         }
         Ok(info)
@@ -159,6 +162,8 @@ impl Log {
         Ok(self.count_fitting(writer, config, batches).max(1))
     }
 
+    /// Counts how many of the leading batches can go into the active segment, given its limits on size, age, index size and relative
+    /// offsets. Also stops before a batch whose base offset a torn write could falsify unnoticed.
     fn count_fitting(&self, writer: &Writer, config: &LogConfig, batches: &[Batch<'_>]) -> usize {
         if writer.active.index_is_full(config.segment_index_bytes) {
             return 0;

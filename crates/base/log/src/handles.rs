@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use env::{Disk, File};
 
-/// Sealed segments may hold open one file for every `SEALED_PART` files that the open logs may.
+/// The limit on unsynced sealed files that stay open is the limit on open logs divided by this.
 const SEALED_PART: usize = 6;
 
 /// The state shared by the logs of a log directory.
@@ -62,8 +62,8 @@ impl Handles {
 
     /// Keeps a sealed file open until it is synced. Returns `None` if too many are open.
     pub fn hold(&self, file: Arc<dyn File>, disk: &dyn Disk) -> Option<HeldFile> {
-        let place = self.sealed.clone();
-        (Arc::strong_count(&place) <= 2 + self.open_max(disk) / SEALED_PART)
-            .then(|| HeldFile { file, _place: Some(place) })
+        let counter = self.sealed.clone();
+        (Arc::strong_count(&counter) <= 2 + self.open_max(disk) / SEALED_PART)
+            .then(|| HeldFile { file, _place: Some(counter) })
     }
 }

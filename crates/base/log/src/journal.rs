@@ -50,21 +50,22 @@ use uuid::Uuid;
 use self::buffer::Buffer;
 use self::chain::Chain;
 use self::entry::{ENTRY_MAX, HEADER_LEN, Record};
-use self::group::{Group, Pending, Written};
+use self::group::{Group, Pending, WrittenCommit};
 use self::member::Member;
 use self::proof::Proof;
-use self::replay::Replayed;
+use self::replay::ReplayReport;
 use self::ring::Ring;
 use crate::catalogue::{Catalogue, Key, Marks};
 use crate::disk_budget::DiskBudget;
 use crate::error::LogError;
 use crate::files;
-use crate::room::Room;
+use crate::room::FreeSpace;
 
 /// The journal's directory within the log directory.
 pub(crate) const DIR_NAME: &str = "journal";
 
-/// With so many commits under way, an append waits for about an eighth of a sync at most before its own begins.
+/// The most commits that are under way at once. With this many, an append waits for at most about an eighth of a sync before its own
+/// commit begins.
 pub(crate) const COMMITS_AT_ONCE: usize = 8;
 /// Space in an entry for records that are added without checking for room: marks and forget
 /// records, a few bytes per partition at a time.
@@ -73,7 +74,7 @@ const UNCOUNTED_MAX: usize = 1 << 20;
 /// Most partitions that one entry forgets.
 const FORGOTTEN_AT_ONCE_MAX: usize = 4096;
 
-/// Most partitions that a proof entry marks. The size of their marks is not counted.
+/// The most partitions whose marks one proof entry holds. The size of these marks is part of `UNCOUNTED_MAX`.
 const PROVEN_AT_ONCE_MAX: usize = 1024;
 
 /// Default of [`JournalConfig::partition_bytes_max`].
@@ -103,7 +104,7 @@ impl Default for JournalConfig {
     }
 }
 
-/// Why a partition is marked.
+/// Why a partition's marks are written to the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reason {
     /// The caller wants these marks recorded.
@@ -121,19 +122,19 @@ struct Writer {
     next: u64,
     /// See [`JournalLevel::written`].
     written: u64,
-    /// The file that `defined` is about, as its turn in the ring.
+    /// The journal file that `defined` is about, identified by the ring's count of begun files.
     defined_in_turn: u64,
     /// The numbers of the partitions that are defined in that file.
     defined: BTreeSet<u32>,
     /// Zeros are being written ahead of the entries.
     is_filling: bool,
-    /// The entries before `next` that do not count yet. Each is `None` until the disk has finished it.
-    under_way: VecDeque<Option<Written>>,
+    /// The entries before `next` that are not known to be durable yet, oldest first. Each is `None` until the disk has finished it.
+    under_way: VecDeque<Option<WrittenCommit>>,
     /// The entry under way begins or grows a file.
     is_growing: bool,
     /// How many threads wait until no commit is under way.
     draining: usize,
-    /// The number of the last group that counts.
+    /// The number of the last commit group that is durable, together with all groups before it.
     durable_group: u64,
     /// How long the last commits took.
     times: [Duration; 8],
@@ -151,7 +152,7 @@ pub(crate) struct JournalLevel {
     pub held: u64,
     /// Bytes of the records in all entries since the start.
     pub written: u64,
-    /// Another step of filling is due.
+    /// Too little of the journal's files is filled with zeros ahead of the entries, so another step of filling is due.
     pub is_short: bool,
 }
 
@@ -170,7 +171,7 @@ pub(crate) struct Journal {
     proof: Proof,
     members: AtomicU32,
     fence: Arc<OnceLock<LogError>>,
-    room: Arc<Room>,
+    room: Arc<FreeSpace>,
     pub budget: Arc<DiskBudget>,
     pub latency: Arc<env::latency::DiskLatency>,
 }
@@ -185,9 +186,9 @@ impl Journal {
         directory: Uuid,
         config: JournalConfig,
         fence: Arc<OnceLock<LogError>>,
-        room: Arc<Room>,
+        room: Arc<FreeSpace>,
         catalogue: &mut Catalogue,
-    ) -> Result<(Journal, Replayed), LogError> {
+    ) -> Result<(Journal, ReplayReport), LogError> {
         let disk = &*env.disk;
         let journal_dir = dir.join(DIR_NAME);
         if !disk.exists(&journal_dir) {
@@ -252,8 +253,8 @@ impl Journal {
         Ok((journal, replayed))
     }
 
-    /// The entry from which the journal can be replayed if no catalogue says what is needed. Files are reused in any
-    /// order, so a write before a missing file may have been forgotten in that file.
+    /// Returns the number of the entry from which the journal can be replayed safely if the catalogue is missing: the first one after
+    /// the last missing file. Files are reused in any order, so the missing file may have held a forget record for an earlier write.
     pub(crate) fn first_safe_entry(
         disk: &dyn Disk,
         dir: &Path,
@@ -269,8 +270,8 @@ impl Journal {
         Ok(last_gap.map_or(0, |gap| gap.entries.1 + 1))
     }
 
-    /// Replays the journal for these partitions, for which the disk had no room when the journal
-    /// was opened. Returns the partitions that still lack room. Nobody may use them meanwhile.
+    /// Replays the journal for the `unwritten` partitions, for which the disk had no space when the journal was opened. Returns the
+    /// partitions that still lack space. Nobody may use them meanwhile.
     pub(crate) fn write_left(
         &self,
         dir: &Path,
@@ -324,8 +325,8 @@ impl Journal {
         true
     }
 
-    /// Durably records that nothing the journal has so far about segments of these partitions with
-    /// base offsets below `below` may be replayed.
+    /// Durably writes a *forget record* for each of these partitions: replay then skips all earlier writes to their segments with base
+    /// offsets below `below`.
     pub(crate) fn forget(&self, partitions: &[Key], below: Offset) -> Result<(), LogError> {
         for chunk in partitions.chunks(FORGOTTEN_AT_ONCE_MAX) {
             self.commit_stuck()?;
@@ -380,9 +381,9 @@ impl Journal {
         self.proof.is_missing()
     }
 
-    /// Runs one round of [`proof`]. It writes a proof entry if one is missing, and nothing was
-    /// committed since the last round or the last proof entry is long ago. `mark` must add marks
-    /// for each of the partitions that it is given.
+    /// Writes a proof entry ([`proof`]) if one is missing, and either nothing was committed since the last call, a segment was synced
+    /// without the journal, or the last proof entry is long ago. Called periodically. `mark` must add marks for each of the partitions
+    /// that it is given.
     pub(crate) fn prove(&self, mark: impl Fn(&[Key])) -> Result<(), LogError> {
         // If another thread is already doing this, there is nothing to add.
         let Some(mut state) = self.proof.state.try_lock() else { return Ok(()) };
@@ -462,7 +463,7 @@ impl Journal {
         self.changed.notify_all();
 
         writer.defined.clear();
-        // Entries that failed for good are still listed.
+        // Entries that failed permanently are still in `under_way`, and are not committed.
         writer.next - writer.under_way.len() as u64
     }
 

@@ -79,8 +79,8 @@ impl Log {
         u32::try_from(bits >> 32).unwrap_or_default()
     }
 
-    /// Ties a run to its topic, to the indexed headers and to its last batch. Batches with the same
-    /// offset and leader epoch have the same history.
+    /// Computes the checksum that ties a run to its topic, to the indexed headers and to the header of its last batch. Batches with the
+    /// same offset and leader epoch have the same history.
     fn fingerprint(&self, headers: IndexedHeaders, last: &[u8; HEADER_LEN]) -> u32 {
         crc::crc32c_parts(&[self.topic_id.as_bytes(), last, headers.join("\n").as_bytes()])
     }
@@ -95,7 +95,8 @@ impl Log {
         }
     }
 
-    /// The runs that count, in order, and the segments that they were checked against.
+    /// Returns the valid runs in offset order, and the segments that they were checked against. First checks the runs that are new or
+    /// whose segment was replaced, and queues invalid ones for removal.
     fn current_runs(&self, headers: IndexedHeaders) -> (Vec<Run>, Arc<Vec<Arc<Segment>>>) {
         let mut runs = self.keys.runs.lock();
         let Runs { unchecked, checked, void } = &mut *runs;
@@ -111,7 +112,8 @@ impl Log {
         for offsets in std::mem::take(unchecked) {
             let at = checked.partition_point(|run| run.head.offsets.end <= offsets.start);
             let is_free = checked.get(at).is_none_or(|run| offsets.end <= run.head.offsets.start);
-            match is_free.then(|| self.check_run(headers, &segments, &offsets)).flatten() {
+            let run = if is_free { self.check_run(headers, &segments, &offsets) } else { None };
+            match run {
                 Some(run) => checked.insert(at, run),
                 None => void.push(offsets),
             }
@@ -119,6 +121,8 @@ impl Log {
         (checked.clone(), segments)
     }
 
+    /// Returns the run for `offsets` if its file can be read and still matches the log: its last batch is at the same position, with
+    /// the same header.
     fn check_run(
         &self,
         headers: IndexedHeaders,
@@ -141,8 +145,7 @@ impl Log {
 }
 
 impl LogDir {
-    /// Whether a partition at rest has to be opened, to build its index of keys or to remove it.
-    /// This looks only at the names of its files.
+    /// Whether a closed partition has to be opened, to build its key index or to remove it. This looks only at the names of its files.
     #[must_use]
     pub fn are_keys_due(
         &self,

@@ -62,7 +62,7 @@ mod validate;
 mod walk;
 
 pub use append::AppendInfo;
-pub use cleaner::{Candidate, Cleaner, Round};
+pub use cleaner::{Candidate, Cleaner, CleanerOutcome};
 pub use compact::{Cleanable, Compacted, CompactionConfig};
 pub use config::{Cleanup, Compression, Durability, IndexedHeaders, LogConfig, Tiering};
 pub use damage::Damage;
@@ -75,13 +75,13 @@ pub use journal::group::Commit;
 #[cfg(feature = "test-support")]
 pub use journal::ring::{Filled, Gap};
 pub use keys::lookup::{Direction, Lookup};
-pub use log::damage::{ScrubError, Scrubbed};
-pub use log::repair::{Repair, Repaired};
+pub use log::damage::{ScrubError, ScrubReport};
+pub use log::repair::{Repair, RepairOutcome};
 pub use log::{DurableListener, Log};
 pub use log_dir::LogDir;
 pub use log_dir::identity::{Claim, Identity, LogDirError};
-pub use log_dir::resting::Resting;
-pub use log_dir::transfer::{Transfer, Transferred};
+pub use log_dir::resting::ClosedLogState;
+pub use log_dir::transfer::{Transfer, TransferProgress};
 pub use log_dir::watermarks::Watermarks;
 pub use lookup::TimedOffset;
 pub use names::{PROBE, REPLACES_LOST};

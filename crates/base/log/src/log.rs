@@ -45,20 +45,20 @@ use uuid::Uuid;
 
 use self::suspects::Suspects;
 use self::unsynced::Unsynced;
-use crate::catalogue::{Listed, Marks, Rest};
+use crate::catalogue::{CatalogueEntry, CleanClose, Marks};
 use crate::compact::state::CompactionState;
 use crate::config::{Durability, LogConfig};
 use crate::epochs::OpenEpochs;
 use crate::error::{self, LogError};
 use crate::files;
 use crate::handles::Handles;
-use crate::journal::joined::Joined;
+use crate::journal::joined::JournalHandle;
 use crate::keys::runs::Keys;
 use crate::names;
 use crate::producers::{ProducerEntry, Producers};
 use crate::quarantine::Quarantine;
-use crate::room::Room;
-use crate::segment::{Segment, Warm};
+use crate::room::FreeSpace;
+use crate::segment::{Segment, SegmentCache};
 use crate::transactions::state::Transactions;
 
 /// The state that the append lock protects.
@@ -119,13 +119,13 @@ pub struct Log {
     pub(crate) transactions: Transactions,
     pub(crate) writer: Mutex<Writer>,
     pub(crate) syncing: Mutex<()>,
-    pub(crate) warm: Mutex<Warm>,
+    pub(crate) warm: Mutex<SegmentCache>,
     pub(crate) doomed: Mutex<Vec<DeletedSegments>>,
     /// The error that fenced the log directory. Shared by all its logs.
     pub(crate) fence: Arc<OnceLock<LogError>>,
-    pub(crate) journal: Option<Joined>,
+    pub(crate) journal: Option<JournalHandle>,
     /// The free space of the disk. Also shared by all logs of the log directory.
-    pub(crate) room: Option<Arc<Room>>,
+    pub(crate) room: Option<Arc<FreeSpace>>,
     pub(crate) closed: AtomicBool,
     pub(crate) deleted: AtomicBool,
     /// When the log was last used, in the log directory's time ([`Handles::now`]). 0 if nobody has
@@ -140,9 +140,10 @@ pub struct Log {
     pub(crate) quarantine: ArcSwapOption<Quarantine>,
     /// Reads report segments here when they find damage.
     pub(crate) suspects: Option<Arc<Suspects>>,
-    /// A read has reported damage that was none, so reads no longer rely on the list of epochs.
+    /// A read has reported damage that a scrub did not confirm, so reads no longer compare batches with the list of epochs.
     pub(crate) doubts_epochs: AtomicBool,
-    /// The damage when it last replayed its batches, at its opening or a truncation. Its producers and transactions may lack what those batches say.
+    /// The quarantined ranges when the log last replayed its batches, at its opening or a truncation. Its producer and transaction
+    /// state may lack what the batches in those ranges say.
     pub(crate) replayed_with: ArcSwapOption<Quarantine>,
     /// See [`Log::is_start_decided`].
     pub(crate) is_start_decided: AtomicBool,
@@ -281,13 +282,13 @@ impl Log {
         self.writer.lock().producers.entries()
     }
 
-    /// Whether a producer that it still knows has ended a transaction. Some offsets are markers then.
+    /// Whether a producer that the log still knows has ended a transaction. If so, some offsets are markers.
     #[must_use]
     pub fn has_ended_transactions(&self) -> bool {
         self.writer.lock().producers.has_ended_transactions()
     }
 
-    /// Whether it has the state of a producer.
+    /// Whether the log has the state of this producer.
     #[must_use]
     pub fn knows_producer(&self, id: records::ProducerId) -> bool {
         self.writer.lock().producers.knows(id)
@@ -340,7 +341,7 @@ impl Log {
     }
 
     /// The log's entry for the catalogue.
-    pub(crate) fn listed(&self, rest: Option<Rest>) -> Listed {
+    pub(crate) fn listed(&self, rest: Option<CleanClose>) -> CatalogueEntry {
         let index = self.indexed.load(Ordering::Acquire);
         let index = (index & INDEXED != 0).then(|| u32::try_from(index & !INDEXED).unwrap_or(0));
         // Read the marks before the epochs. Then the list contains the epochs of all records before
@@ -349,7 +350,7 @@ impl Log {
         let epochs_to = marks.recovery_point;
         let epochs = Some(self.epochs.read().listed(epochs_to));
         let is_damaged = self.quarantine.load().is_some();
-        Listed { marks, rest, index, epochs, epochs_to, is_damaged }
+        CatalogueEntry { marks, rest, index, epochs, epochs_to, is_damaged }
     }
 
     /// Sets the checksum of the active segment's durable index files. `None` if there are none.
@@ -357,13 +358,13 @@ impl Log {
         self.indexed.store(indexed_of(checksum), Ordering::Release);
     }
 
-    /// Whether the log was used since the last call, or has work to do such as retention.
+    /// Whether the log must stay open: it was used since the last call, or has work to do such as retention. Clears the mark of use.
     pub(crate) fn is_in_use(&self) -> bool {
         self.used.swap(0, Ordering::AcqRel) > 0
             || !self.doomed.lock().is_empty()
             || self.compaction.is_running()
             || self.awaits_indexing()
-            // Only an open log shows that a transaction holds its readers back.
+            // Only an open log reports that a transaction holds its readers back.
             || self.first_open_transaction().is_some()
             || self.has_deletable()
     }
@@ -472,7 +473,8 @@ impl Log {
         }
     }
 
-    /// Whether the disk takes so many bytes of a coordinator. Those that it writes `for_client` stay out of the reserve.
+    /// Whether the disk has space for `bytes` from a coordinator. What a coordinator writes on behalf of a client (`for_client`) may
+    /// not use the reserve.
     #[must_use]
     pub fn has_room(&self, bytes: u64, for_client: bool) -> bool {
         self.room

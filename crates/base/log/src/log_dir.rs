@@ -41,36 +41,37 @@ use parking_lot::{Condvar, Mutex};
 use records::Offset;
 use uuid::Uuid;
 
-use self::deleted::Deleted;
+use self::deleted::DeletedPartitions;
 use self::identity::{Claim, Identity, LogDirError};
 use self::watermarks::{FILE, Watermarks};
-use crate::catalogue::{Catalogue, Key, Listed, Rest};
+use crate::catalogue::{Catalogue, CatalogueEntry, CleanClose, Key};
 use crate::config::LogConfig;
 use crate::error::{self, LogError};
 use crate::files;
 use crate::handles::Handles;
-use crate::journal::joined::Joined;
+use crate::journal::joined::JournalHandle;
 use crate::journal::{Journal, JournalConfig};
 use crate::log::Log;
 use crate::log::suspects::Suspects;
 use crate::names;
 use crate::names::CATALOGUE;
 use crate::recovery::OpenState;
-use crate::room::Room;
+use crate::room::FreeSpace;
 
 /// The maximum size of the catalogue: enough for a few million partitions with long names.
 const CATALOGUE_MAX: u64 = 512 << 20;
-/// How many logs are closed at once when too many are open: this part of the maximum, but at least
-/// `CLOSED_MIN`. One sync serves all of them.
+/// When too many logs are open, the maximum divided by `CLOSED_PART` are closed at once, but at least `CLOSED_MIN`. One sync serves all
+/// of them.
 const CLOSED_PART: usize = 16;
 const CLOSED_MIN: usize = 64;
 
+/// The partitions of a log directory: the open logs with their topic names, and the catalogue for all others.
 #[derive(Debug, Default)]
 struct Logs {
     open: BTreeMap<Key, (String, Arc<Log>)>,
     /// Partitions whose logs are being opened or closed.
     busy: BTreeSet<Key>,
-    /// The groups of logs that are being closed.
+    /// The number of groups of logs that are being closed at the moment.
     closing: usize,
     /// The entries of partitions whose logs are not open.
     catalogue: Catalogue,
@@ -95,15 +96,16 @@ pub struct LogDir {
     written: Mutex<Option<Vec<u8>>>,
     /// The size of that catalogue.
     catalogue_len: AtomicUsize,
-    /// The content of the file with the high watermarks. The second lock comes first, and is held while that is written.
+    /// The content of the file with the high watermarks. `saving_watermarks` is locked before it, and is held while the file is
+    /// written.
     watermarks: Mutex<Watermarks>,
     saving_watermarks: Mutex<()>,
-    room: Arc<Room>,
+    room: Arc<FreeSpace>,
     /// Segments that need to be examined for damage.
     suspects: Arc<Suspects>,
     logs: Mutex<Logs>,
     busy_changed: Condvar,
-    deleted: Deleted,
+    deleted: DeletedPartitions,
     handles: Arc<Handles>,
     /// Released when the log directory is closed.
     lock: Mutex<Option<Lock>>,
@@ -119,7 +121,7 @@ impl std::fmt::Debug for LogDir {
 }
 
 impl LogDir {
-    /// The machine that it is on.
+    /// The environment (clock, disk, randomness) that the log directory runs in.
     #[must_use]
     pub fn env(&self) -> &Env {
         &self.env
@@ -152,7 +154,8 @@ impl LogDir {
         LogDir::open_claimed(env, path, claim, journal)
     }
 
-    /// Opens a log directory that this process has claimed.
+    /// Opens a log directory that this process has locked. Reads the catalogue, replays the journal, and rebuilds the catalogue if it
+    /// is missing. The logs themselves are recovered later, when they are opened.
     pub fn open_claimed(
         env: &Env,
         path: &Path,
@@ -163,7 +166,7 @@ impl LogDir {
         disk.watch(path).map_err(|error| LogError::io(path, "open", error))?;
         let Claim { identity, is_new, lock } = claim;
         let (mut catalogue, written) = read_catalogue(disk, path)?;
-        let room = Arc::new(Room::new(env, path.to_owned()));
+        let room = Arc::new(FreeSpace::new(env, path.to_owned()));
         room.give_up_ballast();
 
         let has_crashed = in_use::mark(disk, path)?;
@@ -171,7 +174,7 @@ impl LogDir {
         // relying on it.
         files::sync_dir(disk, path)?;
 
-        let deleted = Deleted::find_interrupted(disk, path)?;
+        let deleted = DeletedPartitions::find_interrupted(disk, path)?;
         let fence = Arc::new(OnceLock::new());
         // A new directory gets a catalogue below, so only earlier releases leave one without.
         let is_missing = written.is_none();
@@ -287,7 +290,8 @@ impl LogDir {
         let key: Key = (topic_id, partition);
         {
             let mut logs = self.logs.lock();
-            // Other threads would otherwise use up all descriptors while one waits for the sync that makes room.
+            // While logs are being closed to free descriptors, wait before opening another. Otherwise other threads would use up all
+            // descriptors while one waits for the sync of the closing logs.
             let awaits_room = |logs: &Logs| {
                 logs.closing > 0 && self.is_crowded(logs) && !logs.open.contains_key(&key)
             };
@@ -334,16 +338,19 @@ impl LogDir {
         opened
     }
 
+    /// Whether more logs are open than the limit on open files allows.
     fn is_crowded(&self, logs: &Logs) -> bool {
         logs.open.len() > self.handles.open_max(&*self.env.disk)
     }
 
+    /// Opens a partition's log with the state from its catalogue entry. If the directory belongs to another topic whose log is not
+    /// open, moves it aside and starts an empty log.
     fn open_new(
         &self,
         topic: &str,
         key: Key,
         config: Arc<LogConfig>,
-        listed: Option<Listed>,
+        listed: Option<CatalogueEntry>,
     ) -> Result<Arc<Log>, LogError> {
         let dir = self.path.join(names::partition_dir(topic, key.1));
         let listed = listed.unwrap_or_default();
@@ -356,7 +363,7 @@ impl LogDir {
             epochs: listed.epochs.clone(),
             epochs_to: listed.epochs_to,
             is_damaged: listed.is_damaged,
-            journal: Some(Joined {
+            journal: Some(JournalHandle {
                 journal: self.journal.clone(),
                 member: self.journal.member(topic, key.1, key.0),
             }),
@@ -486,7 +493,7 @@ impl LogDir {
 
     /// Moves closed logs from the list of open logs to the catalogue.
     fn retire(&self, closed: &[(Key, Arc<Log>)]) {
-        let rests: Vec<Option<Rest>> = closed.iter().map(|(_, log)| log.rest()).collect();
+        let rests: Vec<Option<CleanClose>> = closed.iter().map(|(_, log)| log.rest()).collect();
         let mut logs = self.logs.lock();
         for ((key, log), rest) in closed.iter().zip(rests) {
             let Some((topic, _)) = logs.open.remove(key) else { continue };
@@ -564,7 +571,8 @@ fn checksum(file: &[u8]) -> Option<Vec<u8>> {
     file.get(..8).map(<[u8]>::to_vec)
 }
 
-/// Locked while the records are copied. Lock this before `logs`.
+/// The partitions whose records are only in the journal, because the disk was full at the start. Locked while the records are copied
+/// into the segments. Lock this before `logs`.
 #[derive(Debug, Default)]
 struct Unwritten {
     pub partitions: BTreeSet<Key>,
@@ -592,8 +600,8 @@ impl LogDir {
         self.watermarks.lock().offsets.get(&(topic_id, partition)).copied().unwrap_or_default()
     }
 
-    /// Changes the high watermarks, and makes them durable if they differ. Other callers wait meanwhile, so a value that
-    /// `change` reads never replaces a newer one.
+    /// Applies `change` to the saved high watermarks, and writes the file durably if they differ afterwards. Other callers wait
+    /// meanwhile, so a value that `change` reads never replaces a newer one.
     pub fn save_high_watermarks(
         &self,
         change: impl FnOnce(&mut Watermarks),

@@ -74,8 +74,8 @@ impl Log {
                 break;
             }
 
-            let known = segment.max_timestamp(&*self.env.disk, &self.warm)?;
-            let max = match known {
+            let candidate = segment.max_timestamp(&*self.env.disk, &self.warm)?;
+            let max = match candidate {
                 Some(max) if max.offset < end && segment.base >= log_start => Some(max),
                 // The record with the highest timestamp is at or after `end`, or may be before the
                 // log start. Use the headers to find the highest one in between.
@@ -86,7 +86,7 @@ impl Log {
             };
 
             if let Some(max) = max
-                && best.as_ref().is_none_or(|(known, _)| max.timestamp > known.timestamp)
+                && best.as_ref().is_none_or(|(so_far, _)| max.timestamp > so_far.timestamp)
             {
                 best = Some((max, segment.clone()));
             }
@@ -105,6 +105,8 @@ impl Log {
         )
     }
 
+    /// Finds the highest timestamp among the segment's records from `log_start` on, in batches that end before `end`. Reads the batch
+    /// headers, and the records only of a batch in which the log starts.
     fn max_between(
         &self,
         segment: &Segment,
@@ -184,6 +186,7 @@ impl Log {
         Ok(None)
     }
 
+    /// Reads the batch at `position`, and returns its first record for whose offset and timestamp `wanted` returns true.
     fn first_in_batch(
         &self,
         segment: &Segment,

@@ -161,7 +161,7 @@ pub(crate) const META: &str = "meta.properties";
 /// An operator creates this file in an empty directory that replaces a lost log directory.
 pub const REPLACES_LOST: &str = ".replaces-lost";
 
-/// Holds space back for a full disk.
+/// The ballast file. It reserves space, and is removed when the disk is full.
 pub(crate) const BALLAST: &str = ".ballast";
 
 /// Exists while a process has the directory open, and after its crash.

@@ -1,6 +1,6 @@
 //! The caller uses this to slow down or stop background work on a log.
 
-/// Controls the speed of a run.
+/// Throttles a piece of background work, such as a compaction or a scrub, and can stop it.
 pub trait Pace: Send + Sync {
     /// Called after `bytes` bytes were read or written. May wait as long as it likes. Returns false
     /// to stop the run.

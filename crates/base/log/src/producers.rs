@@ -111,22 +111,23 @@ pub(crate) enum Admission {
 /// The state of all producers of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Producers {
-    /// The ids of idempotency keys, the oldest first.
+    /// The producer ids that stand for idempotency keys, the oldest first.
     of_keys: VecDeque<ProducerId>,
     table: BTreeMap<ProducerId, Producer>,
-    /// Verifications from before this time are void, because the table was built anew since.
+    /// When the table was last rebuilt, in the time of [`Verification`]. Earlier verifications are invalid.
     built_at: u64,
     /// The highest [`LeaderEpoch::era`] so far.
     era: i16,
 }
 
 impl Producers {
-    /// Forgets the producers of earlier eras, whose ids this cluster gives out too. The random ids of gateways stay.
+    /// If `epoch` belongs to a new era ([`LeaderEpoch::era`]), forgets the producers of earlier eras, because this cluster may give out
+    /// the same ids. Keeps the reserved ids of gateways, which are random, and producers with an open transaction.
     #[inline]
     pub(crate) fn enter_era(&mut self, epoch: LeaderEpoch) {
         if epoch.era() > self.era {
             self.era = epoch.era();
-            self.table.retain(|id, it| id.is_reserved() || it.txn_start.is_some());
+            self.table.retain(|id, producer| id.is_reserved() || producer.txn_start.is_some());
         }
     }
 
@@ -169,11 +170,11 @@ impl Producers {
             return if first == 0 { Ok(Admission::New) } else { out_of_order(0) };
         }
 
-        let known = producer
+        let original = producer
             .batches
             .iter()
             .find(|batch| batch.first_sequence == first && batch.last_sequence == last);
-        if let Some(batch) = known {
+        if let Some(batch) = original {
             return Ok(Admission::Duplicate(*batch));
         }
 
@@ -240,12 +241,13 @@ impl Producers {
         self.of_keys.retain(|id| self.table.contains_key(id));
     }
 
-    /// Makes room by forgetting the oldest key.
+    /// Remembers the producer id of a new idempotency key. At the limit, first forgets the oldest key, unless it has an open
+    /// transaction.
     #[cold]
     fn remember_key(&mut self, id: ProducerId) {
         if self.of_keys.len() >= KEYS_REMEMBERED
             && let Some(oldest) = self.of_keys.pop_front()
-            && self.table.get(&oldest).is_some_and(|it| it.txn_start.is_none())
+            && self.table.get(&oldest).is_some_and(|producer| producer.txn_start.is_none())
         {
             self.table.remove(&oldest);
         }
@@ -430,6 +432,7 @@ impl Producers {
         Ok(producers)
     }
 
+    /// Decodes our part of a snapshot, after Kafka's entries, and adds each producer's earlier batches before its last one.
     fn decode_earlier(&mut self, mut from: &[u8]) -> Result<(), SnapshotError> {
         if u32::from_be_bytes(take(&mut from)?) != EARLIER_MAGIC {
             return Err(SnapshotError::TrailingBytes);

@@ -84,23 +84,23 @@ impl Quarantine {
             return None;
         }
 
-        let mut all = new.clone();
+        let mut merged = new.clone();
         self.ranges.retain(|known| {
-            let apart = known.segment != all.segment
-                || known.position >= all.end_position.max(all.position + 1)
-                || known.end_position.max(known.position + 1) <= all.position;
-            if !apart {
-                all.position = all.position.min(known.position);
-                all.end_position = all.end_position.max(known.end_position);
-                all.first = all.first.min(known.first);
-                all.end = all.end.max(known.end);
+            let is_disjoint = known.segment != merged.segment
+                || known.position >= merged.end_position.max(merged.position + 1)
+                || known.end_position.max(known.position + 1) <= merged.position;
+            if !is_disjoint {
+                merged.position = merged.position.min(known.position);
+                merged.end_position = merged.end_position.max(known.end_position);
+                merged.first = merged.first.min(known.first);
+                merged.end = merged.end.max(known.end);
             }
-            apart
+            is_disjoint
         });
 
-        let place = |range: &Damage| (range.first, range.segment, range.position);
-        let at = self.ranges.partition_point(|known| place(known) < place(&all));
-        self.ranges.insert(at, all);
+        let sort_key = |range: &Damage| (range.first, range.segment, range.position);
+        let at = self.ranges.partition_point(|known| sort_key(known) < sort_key(&merged));
+        self.ranges.insert(at, merged);
         self.ranges.get(at)
     }
 

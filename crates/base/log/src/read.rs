@@ -77,6 +77,8 @@ impl Log {
         }
     }
 
+    /// Checks that `from` is in the log and not quarantined, then reads within `limits`. Tries again if the read failed while the
+    /// segments were replaced.
     fn read_within(&self, from: Offset, limits: Limits) -> Result<Slice, ReadError> {
         // Load the end before the list of segments, so that the list covers everything up to the
         // end.
@@ -109,6 +111,7 @@ impl Log {
         }
     }
 
+    /// Collects the regions from `from` on, segment by segment, until a limit is reached. A checked read covers only one segment.
     fn read_from(
         &self,
         segments: &[Arc<Segment>],
@@ -229,7 +232,8 @@ impl Log {
         Ok(Some((Slice { start, next, regions }, stop == extent.size)))
     }
 
-    /// The position where the slice begins, its first offset, and where it ends.
+    /// Locates a read in one segment. Returns the position of its first batch, that batch's base offset, and where the read ends.
+    /// `None` if no batch reaches `from`.
     fn part(
         &self,
         segment: &Segment,
@@ -271,7 +275,7 @@ impl Log {
         while let Some((position, header)) =
             walk.next().map_err(|error| segment.fault(error, from))?
         {
-            // A batch whose base offset has become lower would be skipped.
+            // Check the order. Otherwise a batch whose base offset was lowered by damage would be skipped silently.
             in_order(position, end, header.base_offset)
                 .map_err(|error| segment.fault(error, from))?;
             end = header.next_offset();
@@ -304,19 +308,21 @@ impl Log {
         let mut walk = segment.headers_hinted(file, hint, position, extent.size);
         let mut stop = Extent { size: walk.position(), next: segment.base };
         while let Some((begin, header)) = walk.next().map_err(|error| segment.fault(error, end))? {
-            let whole = u32::try_from(header.size_in_bytes()).unwrap_or(u32::MAX);
-            let over = begin.saturating_add(whole) > limit;
-            // A batch whose base offset has become higher would end every read.
+            let batch_size = u32::try_from(header.size_in_bytes()).unwrap_or(u32::MAX);
+            let exceeds_limit = begin.saturating_add(batch_size) > limit;
+            // Check the order. Otherwise a batch whose base offset was raised by damage would end every read without an error.
             if limits.is_checked {
                 in_order(begin, header.next_offset(), extent.next)
                     .map_err(|error| segment.fault(error, end))?;
             }
-            if header.last_offset() >= end || (over && !(at_least_one && begin == position)) {
+            if header.last_offset() >= end
+                || (exceeds_limit && !(at_least_one && begin == position))
+            {
                 break;
             }
 
-            stop = Extent { size: begin.saturating_add(whole), next: header.next_offset() };
-            if over {
+            stop = Extent { size: begin.saturating_add(batch_size), next: header.next_offset() };
+            if exceeds_limit {
                 break;
             }
         }
@@ -341,6 +347,7 @@ impl Log {
         }
     }
 
+    /// The base offset of the batch at `position`, or the end offset of the segment if there is none.
     fn base_at(
         &self,
         segment: &Segment,

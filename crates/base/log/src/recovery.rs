@@ -33,20 +33,20 @@ use uuid::Uuid;
 use self::opening::Opening;
 use self::segments::matches_rest;
 use self::swaps::is_left;
-use crate::catalogue::{Marks, Rest};
+use crate::catalogue::{CleanClose, Marks};
 use crate::compact::state::CompactionState;
 use crate::config::LogConfig;
 use crate::epochs::{ListedEpochs, OpenEpochs};
 use crate::error::LogError;
 use crate::handles::{Handles, HeldFile};
-use crate::journal::joined::Joined;
+use crate::journal::joined::JournalHandle;
 use crate::keys::runs::Keys;
 use crate::log::suspects::Suspects;
 use crate::log::unsynced::Unsynced;
 use crate::log::{Log, Writer, indexed_of};
 use crate::quarantine::Quarantine;
-use crate::room::Room;
-use crate::segment::{Warm, first_timestamp};
+use crate::room::FreeSpace;
+use crate::segment::{SegmentCache, first_timestamp};
 
 /// What the log directory knows about a log before it is opened.
 #[derive(Clone, Debug, Default)]
@@ -55,7 +55,7 @@ pub(crate) struct OpenState {
     pub clean: bool,
     /// The state of the log when it was closed. If the last segment is different now, the log was
     /// used since.
-    pub rest: Option<Rest>,
+    pub rest: Option<CleanClose>,
     /// The log start, and how far the log is durable.
     pub marks: Marks,
     /// The checksum of the durable index files.
@@ -67,11 +67,11 @@ pub(crate) struct OpenState {
     /// The log had quarantined ranges.
     pub is_damaged: bool,
     /// The journal, which makes small appends durable.
-    pub journal: Option<Joined>,
+    pub journal: Option<JournalHandle>,
     /// The error that fenced the log directory. Shared by all its logs.
     pub fence: Arc<OnceLock<LogError>>,
     /// The free space of the disk.
-    pub room: Option<Arc<Room>>,
+    pub room: Option<Arc<FreeSpace>>,
     /// Reads report segments here when they find damage.
     pub suspects: Option<Arc<Suspects>>,
     /// The open files of the log directory. This log is already counted.
@@ -229,7 +229,7 @@ impl Log {
             transactions,
             writer: Mutex::new(writer),
             syncing: Mutex::new(()),
-            warm: Mutex::new(Warm::default()),
+            warm: Mutex::new(SegmentCache::default()),
             doomed: Mutex::new(Vec::new()),
             fence: state.fence,
             journal: state.journal,

@@ -6,7 +6,7 @@ use env::File;
 use records::Offset;
 use uuid::Uuid;
 
-use crate::catalogue::{Catalogue, Rest};
+use crate::catalogue::{Catalogue, CleanClose};
 use crate::checkpoint;
 use crate::index::Index;
 use crate::keys::file::Table;
@@ -62,7 +62,7 @@ pub fn catalogue_at_rest(
         listed.marks.recovery_point = end;
         listed.epochs_to = end;
         listed.marks.durable_end = end;
-        listed.rest = Some(Rest {
+        listed.rest = Some(CleanClose {
             last_base,
             last_size,
             bytes: u64::from(last_size),

@@ -9,26 +9,26 @@ use records::{BatchHeader, EndTxnMarker, Offset};
 use crate::error::LogError;
 use crate::index::relative;
 use crate::producers::Producers;
-use crate::segment::{Segment, Warm};
+use crate::segment::{Segment, SegmentCache};
 use crate::transactions::aborted::Entry;
-use crate::transactions::ongoing::Ongoing;
+use crate::transactions::ongoing::OngoingTransactions;
 use crate::validate::marker_of;
 use crate::walk;
 
 /// The state of producers and transactions at one point of a pass over the batches.
 #[derive(Debug, Default)]
-pub(crate) struct Replayed {
+pub(crate) struct ReplayState {
     pub producers: Producers,
-    pub ongoing: Ongoing,
+    pub ongoing: OngoingTransactions,
     /// The transactions that were aborted during the pass.
     pub aborted: Vec<Entry>,
 }
 
-impl Replayed {
+impl ReplayState {
     /// Starts at `from`, where `producers` is the state of the producers.
-    pub fn from(from: Offset, producers: Producers, log_start: Offset) -> Replayed {
-        let ongoing = Ongoing::at(from, &producers, log_start);
-        Replayed { producers, ongoing, aborted: Vec::new() }
+    pub fn from(from: Offset, producers: Producers, log_start: Offset) -> ReplayState {
+        let ongoing = OngoingTransactions::at(from, &producers, log_start);
+        ReplayState { producers, ongoing, aborted: Vec::new() }
     }
 
     fn enter(&mut self, header: &BatchHeader, marker: Option<EndTxnMarker>, now: i64) {
@@ -37,9 +37,9 @@ impl Replayed {
     }
 }
 
-/// Whether the batches after a snapshot are enough to go on from it. That matters if later snapshots are lost. The markers of
-/// its open transactions may be gone, and those would then stay open for ever: retention has deleted them, or compaction,
-/// which may have reached every segment that ends at or before `compacted_to`.
+/// Whether the producer state can be rebuilt from the snapshot at `offset` and the batches after it. That matters if later snapshots
+/// are lost. It cannot if the markers of the snapshot's open transactions may be gone, because those would then stay open for ever.
+/// Retention may have deleted them, or compaction, which may have reached every segment that ends at or before `compacted_to`.
 pub(crate) fn can_resume(
     offset: Offset,
     producers: &Producers,
@@ -49,7 +49,7 @@ pub(crate) fn can_resume(
     let next = segments.iter().map(|segment| segment.base).find(|base| *base > offset);
     let may_be_compacted = next.zip(compacted_to).is_some_and(|(next, end)| next <= end);
     let is_doubted = may_be_compacted && producers.first_open_transaction().is_some();
-    // Nothing can take the place of the first segment's snapshot.
+    // The snapshot of the first segment is always used, because no earlier state exists.
     segments
         .first()
         .is_some_and(|first| first.base == offset || (first.base < offset && !is_doubted))
@@ -59,7 +59,7 @@ pub(crate) fn can_resume(
 /// `from`.
 pub(crate) fn each_header(
     disk: &dyn Disk,
-    warm: &Mutex<Warm>,
+    warm: &Mutex<SegmentCache>,
     segments: &[Arc<Segment>],
     from: Offset,
     mut see: impl FnMut(&Segment, &BatchHeader, u32) -> Result<(), LogError>,
@@ -89,11 +89,11 @@ pub(crate) fn each_header(
 /// a later repair of their bytes would not correct the state.
 pub(crate) fn replay(
     disk: &dyn Disk,
-    warm: &Mutex<Warm>,
+    warm: &Mutex<SegmentCache>,
     segments: &[Arc<Segment>],
     from: Offset,
     end: Offset,
-    state: &mut Replayed,
+    state: &mut ReplayState,
     now: i64,
 ) -> Result<(), LogError> {
     each_header(disk, warm, segments, from, |segment, header, position| {

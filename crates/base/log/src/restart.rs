@@ -24,7 +24,7 @@ use crate::catalogue::Marks;
 use crate::epochs::Epochs;
 use crate::error::LogError;
 use crate::files;
-use crate::journal::joined::Joined;
+use crate::journal::joined::JournalHandle;
 use crate::log::{Log, Writer};
 use crate::names;
 use crate::producers::Producers;
@@ -120,7 +120,7 @@ pub(crate) fn find_unfinished(names: &[DirEntry]) -> Option<Offset> {
 pub(crate) fn finish(
     disk: &dyn Disk,
     dir: &Path,
-    journal: Option<&Joined>,
+    journal: Option<&JournalHandle>,
     start: Offset,
 ) -> Result<(), LogError> {
     // The name may not be durable yet.
@@ -139,7 +139,7 @@ pub(crate) fn finish(
 fn clear(
     disk: &dyn Disk,
     dir: &Path,
-    journal: Option<&Joined>,
+    journal: Option<&JournalHandle>,
     start: Offset,
 ) -> Result<(), LogError> {
     if let Some(joined) = journal {

@@ -17,7 +17,7 @@ use crate::error::LogError;
 use crate::files;
 use crate::log::{DeletedSegments, Log};
 use crate::names;
-use crate::segment::{Segment, Warm};
+use crate::segment::{Segment, SegmentCache};
 
 /// A smaller active segment is not rolled for the sake of its trimmed records.
 const TRIMMED_SEGMENT_BYTES_MIN: u32 = 64 << 10;
@@ -68,14 +68,14 @@ impl Log {
         self.check_open()?;
         let config = self.config.load();
 
-        // By the same settings as the deletion, because they can change meanwhile.
+        // Decide this with the same `config` as the deletion below, because the settings can change meanwhile.
         let uploaded_end = uploaded_end.or(config.tiering.map(|_| self.log_start()));
         let limit = uploaded_end.map_or(limit, |end| end.min(limit));
         let mut report =
             RetentionReport { files_removed: self.remove_due()?, ..RetentionReport::default() };
         {
             let mut writer = self.writer.lock();
-            // By the records, because a log that rests between two rounds never gets old by the time since its opening.
+            // Measure the age by the records. A log that is closed between two calls never gets old by the time since its opening.
             let age = writer
                 .first_timestamp
                 .and_then(|it| u64::try_from(self.env.clock.wall_ms().saturating_sub(it.0)).ok());
@@ -106,10 +106,13 @@ impl Log {
         let segments = self.segments.load_full();
         let count = self.deletable(&segments, &self.config.load(), limit)?;
         let extents = segments.iter().take(count).map(|segment| segment.extent());
-        Ok(extents.fold((self.log_start(), 0), |(_, sum), it| (it.next, sum + u64::from(it.size))))
+        Ok(extents.fold((self.log_start(), 0), |(_, sum), extent| {
+            (extent.next, sum + u64::from(extent.size))
+        }))
     }
 
-    /// Where [`Log::expired`] would end if the log were not tiered. The bucket has older offsets, with timestamps up to `newest_uploaded`.
+    /// The offset up to which retention would delete if the log were not tiered. The bucket holds the older records, whose newest
+    /// timestamp is `newest_uploaded`. While those have not expired, nothing after them expires by age.
     pub fn expired_in_all_tiers(
         &self,
         limit: Offset,
@@ -132,7 +135,8 @@ impl Log {
         !matches!(deletable, Ok(0)) || self.is_active_segment_mostly_trimmed()
     }
 
-    /// Such a segment is rolled. Otherwise the newest records would keep it on the disk until it is full.
+    /// Whether the active segment is large enough to matter, and more than half of its offsets are below the log start. Such a segment
+    /// is rolled. Otherwise the newest records would keep it on the disk until it is full.
     fn is_active_segment_mostly_trimmed(&self) -> bool {
         let start = self.log_start();
         !self.is_short_of_room()
@@ -152,13 +156,14 @@ impl Log {
     ) -> Result<usize, LogError> {
         let now = self.env.clock.wall_ms();
         let log_start = self.log_start();
-        let mut left: u64 = segments.iter().map(|segment| u64::from(segment.extent().size)).sum();
+        let mut remaining_bytes: u64 =
+            segments.iter().map(|segment| u64::from(segment.extent().size)).sum();
         let mut count = 0;
         let (retention_ms, retention_bytes) = config.local_retention();
 
         // Do not use `self.warm`. The log would then keep a file and indexes open that nobody
         // reads.
-        let passing = Mutex::default();
+        let temporary_cache = Mutex::default();
         for segment in segments {
             let extent = segment.extent();
             if extent.next > limit || extent.size == 0 {
@@ -167,10 +172,11 @@ impl Log {
 
             let size = u64::from(extent.size);
             let before_start = extent.next <= log_start;
-            let too_much = retention_bytes.is_some_and(|bytes| left.saturating_sub(size) >= bytes);
+            let too_much =
+                retention_bytes.is_some_and(|bytes| remaining_bytes.saturating_sub(size) >= bytes);
             let too_old = match retention_ms {
                 Some(retention) if !before_start && !too_much => {
-                    let newest = self.retained_since(segment, config, &passing)?;
+                    let newest = self.retained_since(segment, config, &temporary_cache)?;
                     u64::try_from(now.saturating_sub(newest.0)).is_ok_and(|age| age > retention)
                 }
                 _ => false,
@@ -179,18 +185,19 @@ impl Log {
                 break;
             }
 
-            left -= size;
+            remaining_bytes -= size;
             count += 1;
         }
         Ok(count)
     }
 
-    /// The time from which a segment's age counts. The bucket keeps a record with a timestamp in the future, so the disk need not.
+    /// The time from which a segment's age counts: normally its newest timestamp. If that is in the future and the log is tiered, the
+    /// file's modification time is used, because the bucket retains such records and the disk need not.
     pub(crate) fn retained_since(
         &self,
         segment: &Segment,
         config: &LogConfig,
-        warm: &Mutex<Warm>,
+        warm: &Mutex<SegmentCache>,
     ) -> Result<Timestamp, LogError> {
         let newest = segment.newest(&*self.env.disk, warm)?;
         if config.tiering.is_some() && newest.0 > self.env.clock.wall_ms() {
@@ -199,6 +206,8 @@ impl Log {
         Ok(newest)
     }
 
+    /// Deletes the first `count` segments: raises the log start durably, removes them from the log, and queues their files for delayed
+    /// removal. If that would be all segments, rolls the active one first.
     fn delete_first(
         &self,
         segments: &[Arc<Segment>],
@@ -271,6 +280,8 @@ impl Log {
         self.remove_due_at(Duration::MAX).map(|_| ())
     }
 
+    /// Removes the files of deleted segments whose delay is over at `now`, and returns their number. First shrinks files that nobody
+    /// reads.
     fn remove_due_at(&self, now: Duration) -> Result<usize, LogError> {
         let mut doomed = self.doomed.lock();
         let mut removed = 0;
@@ -315,7 +326,7 @@ impl Log {
 
     /// Raises the log start and records it. Returns false if it was not lower before.
     fn raise_log_start(&self, to: Offset) -> Result<bool, LogError> {
-        // First, because others read both without a lock.
+        // Set the flag before the log start rises, because others read both without a lock.
         self.is_start_decided.fetch_or(to > self.log_start(), Ordering::AcqRel);
         let before = self.log_start.fetch_max(to.0, Ordering::AcqRel);
         if before >= to.0 {
@@ -336,13 +347,15 @@ impl Log {
         self.decide_start(Offset(before), to).map(|()| true)
     }
 
-    /// Whether other replicas may delete what lies below the log start. Up to release 4a70d7a, a follower applied a retention of
-    /// its own. Such a log starts at its first segment, and has no `.start` file.
+    /// Whether the log start was set on purpose, so that other replicas may delete what lies below it. Up to release 4a70d7a, a
+    /// follower applied a retention of its own. Such a log starts at its first segment, and has no `.start` file.
     #[must_use]
     pub fn is_start_decided(&self) -> bool {
         self.is_start_decided.load(Ordering::Acquire) || self.log_start() == Offset::ZERO
     }
 
+    /// Marks the log start `to` as set on purpose, and records it in the `.start` file, which was named after `before`. A transient
+    /// failure is ignored.
     fn decide_start(&self, before: Offset, to: Offset) -> Result<(), LogError> {
         self.is_start_decided.store(true, Ordering::Release);
         match self.fenced_unless_passing(self.name_start(before, to)) {

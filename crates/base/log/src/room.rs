@@ -2,11 +2,11 @@
 //!
 //! Deletions, committed offsets and metadata changes have to write something before they free
 //! anything. So records of clients are refused while less than the reserve is free
-//! ([`Room::admit`]). The broker's own records, such as committed offsets, may use a part of the
-//! reserve ([`Room::admit_own`]), and so may records copied from a leader. The rest is for what
+//! ([`FreeSpace::admit`]). The broker's own records, such as committed offsets, may use a part of the
+//! reserve ([`FreeSpace::admit_own`]), and so may records copied from a leader. The rest is for what
 //! frees space: compaction writes a new segment before it removes the old one.
 //!
-//! The caller measures the free space regularly ([`Room::measure`]). In between, everything that is
+//! The caller measures the free space regularly ([`FreeSpace::measure`]). In between, everything that is
 //! appended is counted, so that a burst cannot use up the reserve. The count is too high rather
 //! than too low, because it includes the journal and preallocated blocks. So the free space is
 //! measured again before an append is refused.
@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use env::Env;
 use parking_lot::Mutex;
 
-use self::ballast::{Ballast, Due};
+use self::ballast::{Ballast, BallastAction};
 use crate::error::LogError;
 
 /// The default reserve is the size of the disk divided by this,
@@ -47,9 +47,9 @@ const FREEING_MAX: u64 = 512 << 20;
 /// Stands for the default reserve.
 const BY_SIZE: u64 = u64::MAX;
 
-/// Decides who may still write to the disk.
+/// Tracks the free space of a log directory's disk, and decides which appends may still use it.
 #[derive(Debug)]
-pub(crate) struct Room {
+pub(crate) struct FreeSpace {
     env: Env,
     path: PathBuf,
     reserve: AtomicU64,
@@ -63,9 +63,9 @@ pub(crate) struct Room {
     ballast: Ballast,
 }
 
-impl Room {
-    pub fn new(env: &Env, path: PathBuf) -> Room {
-        let room = Room {
+impl FreeSpace {
+    pub fn new(env: &Env, path: PathBuf) -> FreeSpace {
+        let room = FreeSpace {
             env: env.clone(),
             ballast: Ballast::of(&*env.disk, &path),
             path,
@@ -111,7 +111,7 @@ impl Room {
         Err(self.refusal())
     }
 
-    /// Whether [`Room::admit_own`] would take so many bytes now.
+    /// Whether [`FreeSpace::admit_own`] would accept `bytes` now. Measures the free space again before it says no.
     pub fn has_own_room(&self, bytes: u64) -> bool {
         let fits = || {
             self.taken.load(Ordering::Acquire).saturating_add(bytes)
@@ -146,7 +146,7 @@ impl Room {
         self.measure_for(0);
     }
 
-    /// Whether [`Room::keep_ballast`] has something to do.
+    /// Whether [`FreeSpace::keep_ballast`] has something to do.
     pub fn is_ballast_due(&self) -> bool {
         self.ballast_due().is_some()
     }
@@ -154,15 +154,15 @@ impl Room {
     /// Removes the [`ballast`] when the disk is full, and creates it when there is room again.
     pub fn keep_ballast(&self) {
         match self.ballast_due() {
-            Some(Due::GiveUp) => self.ballast.give_up(&*self.env.disk),
-            Some(Due::Make { size }) => self.ballast.make(&*self.env.disk, size),
+            Some(BallastAction::GiveUp) => self.ballast.give_up(&*self.env.disk),
+            Some(BallastAction::Make { size }) => self.ballast.make(&*self.env.disk, size),
             None => {}
         }
     }
 
     /// Removes the ballast if the disk is full.
     pub fn give_up_ballast(&self) {
-        if self.ballast_due() == Some(Due::GiveUp) {
+        if self.ballast_due() == Some(BallastAction::GiveUp) {
             self.ballast.give_up(&*self.env.disk);
         }
     }
@@ -173,7 +173,7 @@ impl Room {
         space.is_ok_and(ballast::is_used_up)
     }
 
-    fn ballast_due(&self) -> Option<Due> {
+    fn ballast_due(&self) -> Option<BallastAction> {
         let space = self.env.disk.space(&self.path).ok()?;
         self.ballast.due(space, self.reserve_on(space.total))
     }
@@ -189,6 +189,8 @@ impl Room {
         }
     }
 
+    /// Measures the free space, and sets the limits for clients and for the broker's own records. The disk counts as full if `bytes`
+    /// more would use the reserve. Returns whether records of clients are accepted.
     fn measure_for(&self, bytes: u64) -> bool {
         let _one_at_a_time = self.measuring.lock();
         let taken = self.taken.load(Ordering::Acquire);

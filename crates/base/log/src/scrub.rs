@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use uuid::Uuid;
 
 use crate::files;
-use crate::log::damage::Scrubbed;
+use crate::log::damage::ScrubReport;
 use crate::log_dir::LogDir;
 use crate::names;
 
@@ -98,7 +98,7 @@ impl Scrubber {
         Duration::ZERO
     }
 
-    /// The next logs of the pass in order, at most `most`.
+    /// Selects from `all` the next logs that the pass has to check, in the order of their keys, and at most `most` of them.
     #[must_use]
     pub fn upcoming<T>(
         &self,
@@ -126,7 +126,7 @@ impl Scrubber {
     }
 
     /// Records that a log was checked.
-    pub fn passed(&self, topic_id: Uuid, partition: i32, done: Scrubbed) {
+    pub fn passed(&self, topic_id: Uuid, partition: i32, done: ScrubReport) {
         let now = self.env.clock.monotonic();
         let mut state = self.state.lock();
         let written = state.written;
@@ -227,7 +227,7 @@ mod tests {
         for round in 0.. {
             let next = scrubber.upcoming((0..50).map(key), |key| *key, 7);
             for (id, number) in next.iter().copied() {
-                let done = Scrubbed { segments: 1, bytes: 10, found: 0 };
+                let done = ScrubReport { segments: 1, bytes: 10, found: 0 };
                 scrubber.passed(id, number, done);
                 visited.push((id, number));
             }

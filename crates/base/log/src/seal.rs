@@ -17,8 +17,7 @@ const SEALED_BYTES_MIN: u64 = if cfg!(test) { 2000 } else { 1 << 20 };
 /// unless the disk is short of space.
 const SEALED_BYTES_MIN_WHEN_SHORT: u64 = SEALED_BYTES_MIN / 16;
 
-/// If the disk is short of space, a log is compacted when more than this share of it is dirty, even
-/// if its topic has a higher limit.
+/// If the disk is short of space, a log is compacted when more than this fraction of it is dirty, even if its topic has a higher limit.
 const DIRTY_RATIO_MAX_WHEN_SHORT: f64 = 0.5;
 
 impl Log {
@@ -27,7 +26,7 @@ impl Log {
         self.room.as_ref().is_some_and(|room| room.is_full())
     }
 
-    /// The share of dirty bytes above which the log is compacted.
+    /// The fraction of dirty bytes above which the log is compacted.
     pub(crate) fn dirty_ratio_min(&self) -> f64 {
         let configured = self.config.load().min_cleanable_dirty_ratio;
         if self.is_short_of_room() {
@@ -37,7 +36,7 @@ impl Log {
         }
     }
 
-    /// Seals the active segment whatever its size, unless an earlier one cannot be compacted yet.
+    /// Seals the active segment whatever its size, unless it is empty or an earlier segment cannot be compacted yet.
     pub(crate) fn seal_if_cleanable(&self, plan: &Cleanable) -> Result<(), LogError> {
         let mut writer = self.writer.lock();
         self.check_open()?;

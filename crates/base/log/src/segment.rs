@@ -36,15 +36,15 @@ pub(crate) struct MaxTimestamp {
 
 /// The properties of a batch that the segment keeps track of.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Written {
+pub(crate) struct BatchSummary {
     pub size: u32,
     pub last: Offset,
     pub max_timestamp: Timestamp,
 }
 
-impl Written {
-    pub fn of(header: &BatchHeader) -> Written {
-        Written {
+impl BatchSummary {
+    pub fn of(header: &BatchHeader) -> BatchSummary {
+        BatchSummary {
             size: u32::try_from(header.size_in_bytes()).unwrap_or(u32::MAX),
             last: header.last_offset(),
             max_timestamp: match header.record_count {
@@ -56,8 +56,9 @@ impl Written {
     }
 }
 
+/// Where the indexes of a segment are held.
 #[derive(Debug)]
-enum Resident {
+enum IndexResidence {
     /// The index of the active segment, which grows with it.
     Active(Index),
     /// The index of a sealed segment. It is in the index files, and in memory while somebody uses
@@ -73,7 +74,7 @@ struct State {
     /// The greatest timestamp. `None` means not known yet, `Some(None)` means that no record has
     /// one.
     max: Option<Option<MaxTimestamp>>,
-    index: Resident,
+    index: IndexResidence,
     /// Damaged parts of the file, which are skipped.
     holes: Holes,
 }
@@ -91,15 +92,15 @@ enum Handle {
     OnDemand(Weak<dyn File>),
 }
 
-/// Keeps the file and the indexes of a sealed segment in memory.
+/// A cache that keeps the file, the indexes and the aborted transactions of the sealed segment that was read last in memory.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Warm {
+pub(crate) struct SegmentCache {
     file: Option<Arc<dyn File>>,
     _index: Option<Arc<Index>>,
     aborted: Vec<Arc<Vec<Entry>>>,
 }
 
-impl Warm {
+impl SegmentCache {
     /// Keeps the lists of aborted transactions that were used last.
     pub fn keep_aborted(&mut self, lists: Vec<Arc<Vec<Entry>>>) {
         self.aborted = lists;
@@ -118,6 +119,7 @@ pub(crate) struct Segment {
     pub aborted: Aborted,
 }
 
+/// An empty placeholder, for a segment that only collects index entries and for a weak reference to no file.
 #[derive(Debug)]
 struct NoFile;
 
@@ -171,7 +173,7 @@ impl Segment {
                 next: base,
                 bytes_since_entry: 0,
                 max: Some(None),
-                index: Resident::Active(Index::default()),
+                index: IndexResidence::Active(Index::default()),
                 holes: None,
             }),
             aborted: Aborted::default(),
@@ -190,7 +192,7 @@ impl Segment {
                 next: extent.next,
                 bytes_since_entry: 0,
                 max: None,
-                index: Resident::Sealed(Weak::new()),
+                index: IndexResidence::Sealed(Weak::new()),
                 holes: None,
             }),
             aborted: Aborted::default(),
@@ -201,7 +203,7 @@ impl Segment {
     /// keeps it.
     pub fn compacted(path: PathBuf, base: Offset, extent: Extent, index: &Arc<Index>) -> Segment {
         let segment = Segment::sealed(path, base, extent);
-        segment.state.write().index = Resident::Sealed(Arc::downgrade(index));
+        segment.state.write().index = IndexResidence::Sealed(Arc::downgrade(index));
         segment
     }
 
@@ -215,7 +217,7 @@ impl Segment {
         state.size = size;
         state.next = next;
         state.bytes_since_entry = 0;
-        state.index = Resident::Active(index);
+        state.index = IndexResidence::Active(index);
     }
 
     /// Sets the damaged parts of the file.
@@ -292,7 +294,11 @@ impl Segment {
     }
 
     /// The open file. Opens the file of a sealed segment if necessary, and `warm` keeps it open.
-    pub fn file(&self, disk: &dyn Disk, warm: &Mutex<Warm>) -> Result<Arc<dyn File>, LogError> {
+    pub fn file(
+        &self,
+        disk: &dyn Disk,
+        warm: &Mutex<SegmentCache>,
+    ) -> Result<Arc<dyn File>, LogError> {
         if let Some(file) = self.open_file() {
             return Ok(file);
         }
@@ -321,7 +327,7 @@ impl Segment {
     }
 
     /// Makes batches visible that are already in the file. Only the writer calls this.
-    pub fn publish(&self, batches: &[Written], interval: u32) {
+    pub fn publish(&self, batches: &[BatchSummary], interval: u32) {
         let mut guard = self.state.write();
         let state = &mut *guard;
         for batch in batches {
@@ -335,7 +341,7 @@ impl Segment {
             }
 
             state.max = Some(max);
-            if let Resident::Active(index) = &mut state.index
+            if let IndexResidence::Active(index) = &mut state.index
                 && state.bytes_since_entry > interval
             {
                 index.push_offset(at, state.size);
@@ -359,7 +365,7 @@ impl Segment {
     /// Whether another entry could make an index file larger than `bytes`.
     pub fn index_is_full(&self, bytes: u32) -> bool {
         let state = self.state.read();
-        let Resident::Active(index) = &state.index else { return true };
+        let IndexResidence::Active(index) = &state.index else { return true };
         let bytes = to_usize(bytes);
         index.offsets.len() >= bytes / crate::index::OFFSET_ENTRY_LEN
             || index.times.len() + 1 >= bytes / crate::index::TIME_ENTRY_LEN
@@ -370,7 +376,7 @@ impl Segment {
     pub fn seal(&self) -> Arc<Index> {
         let index = Arc::new(self.finished_index());
         let mut state = self.state.write();
-        state.index = Resident::Sealed(Arc::downgrade(&index));
+        state.index = IndexResidence::Sealed(Arc::downgrade(&index));
         drop(state);
         let mut handle = self.handle.lock();
         if let Handle::Open(file) = &*handle {
@@ -384,14 +390,14 @@ impl Segment {
     pub fn finished_index(&self) -> Index {
         let state = self.state.read();
         match &state.index {
-            Resident::Active(index) => {
+            IndexResidence::Active(index) => {
                 let mut index = index.clone();
                 if let Some(max) = state.max.flatten() {
                     index.push_time(max.timestamp, relative(self.base, max.offset));
                 }
                 index
             }
-            Resident::Sealed(index) => {
+            IndexResidence::Sealed(index) => {
                 index.upgrade().map(|index| Index::clone(&index)).unwrap_or_default()
             }
         }
@@ -441,7 +447,7 @@ impl Segment {
     pub fn with_index<T>(
         &self,
         disk: &dyn Disk,
-        warm: &Mutex<Warm>,
+        warm: &Mutex<SegmentCache>,
         look: impl FnOnce(&Index) -> T,
     ) -> Result<T, LogError> {
         let look = match self.with_loaded_index(look) {
@@ -453,24 +459,24 @@ impl Segment {
             Some(index) => index,
             None => self.build_index(&*file)?,
         });
-        self.state.write().index = Resident::Sealed(Arc::downgrade(&index));
+        self.state.write().index = IndexResidence::Sealed(Arc::downgrade(&index));
 
         let mut warm = warm.lock();
         let aborted = std::mem::take(&mut warm.aborted);
-        let now = Warm { file: Some(file), _index: Some(index.clone()), aborted };
+        let now = SegmentCache { file: Some(file), _index: Some(index.clone()), aborted };
         let before = std::mem::replace(&mut *warm, now);
         drop(warm);
         drop(before);
         Ok(look(&index))
     }
 
-    /// Runs `look` on the indexes if they are in memory, and otherwise returns it.
+    /// Runs `look` on the indexes if they are in memory. Otherwise returns `look` unused, as the error.
     pub fn with_loaded_index<T, F: FnOnce(&Index) -> T>(&self, look: F) -> Result<T, F> {
         let known = {
             let state = self.state.read();
             match &state.index {
-                Resident::Active(index) => return Ok(look(index)),
-                Resident::Sealed(index) => index.upgrade(),
+                IndexResidence::Active(index) => return Ok(look(index)),
+                IndexResidence::Sealed(index) => index.upgrade(),
             }
         };
         match known {
@@ -506,6 +512,7 @@ impl Segment {
         inside.then_some(index)
     }
 
+    /// Rebuilds the indexes from the batch headers in the file.
     fn build_index(&self, file: &dyn File) -> Result<Index, LogError> {
         let extent = self.extent();
         let path = self.path();
@@ -515,7 +522,7 @@ impl Segment {
             walk.next().map_err(|error| error.in_file(&path, built.extent().next))?
         {
             built.set_position(position);
-            built.publish(&[Written::of(&header)], BUILT_INTERVAL);
+            built.publish(&[BatchSummary::of(&header)], BUILT_INTERVAL);
         }
         Ok(built.finished_index())
     }

@@ -1,4 +1,4 @@
-//! Keeps a copy of records that a replica has to give up although they were acknowledged.
+//! Saves a copy of records that a replica has to discard although they were acknowledged.
 //!
 //! The copy is a directory beside the partition's, with segments that hold the records. Nothing reads or deletes it
 //! again. A crash may leave a part of it, and the log then still has all the records.
@@ -34,7 +34,7 @@ impl Log {
             for segment in self.segments.load().iter().filter(|it| it.extent().next > from) {
                 let source = disk.open(&segment.path(), OpenMode::Read)?;
                 let extent = segment.extent();
-                // Where the batch cannot be found, the whole segment is kept.
+                // If the batch with `from` cannot be found, copy the whole segment.
                 let found = self.find(segment, &*source, extent, from, Wait::ForDisk);
                 let (start, base) = found.ok().flatten().unwrap_or((0, segment.base));
                 let copy = disk
@@ -51,7 +51,7 @@ impl Log {
         };
 
         if let Err(error) = copy() {
-            // The next attempt needs the room.
+            // Remove the partial copy, because the next attempt needs the disk space.
             let _ = disk.remove_dir_all(&aside);
             return Err(LogError::of_write(&aside, "write", error));
         }

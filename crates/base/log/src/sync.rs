@@ -25,7 +25,7 @@ use env::thread::Thread;
 use parking_lot::Mutex;
 use thiserror::Error;
 
-use self::background::{Background, Piece};
+use self::background::{Background, WriteBackTracker};
 use self::commits::Commits;
 use self::queue::Queue;
 use crate::append::AppendInfo;
@@ -64,13 +64,14 @@ impl SyncResults {
     }
 }
 
+/// The state that the threads of the syncer share.
 #[derive(Debug)]
 struct Shared {
     dir: Arc<LogDir>,
     notifier: Box<dyn Notifier>,
     /// Logs whose appends become durable with the next commit of the journal.
     commits: Commits,
-    piece: Mutex<Piece>,
+    piece: Mutex<WriteBackTracker>,
     /// Logs whose segments must be synced.
     syncs: Queue,
     /// Additional threads that sync segments. One is started when more logs wait than threads are
@@ -243,7 +244,7 @@ impl Drop for StopSyncs<'_> {
 }
 
 impl Shared {
-    /// The first committer. It starts the others when the disk turns out to be slow.
+    /// Runs the first committer. It starts the others when the disk turns out to be slow, and joins them at the end.
     fn run_committers(self: &Arc<Shared>) {
         let _stop_syncs = StopSyncs(self);
         let mut others = None;
@@ -348,8 +349,8 @@ impl Shared {
         }
     }
 
-    /// Keeps a log until its sync can succeed. The log may already be there, because each append
-    /// tries again.
+    /// Remembers a log whose sync lacked disk space or a file descriptor, for [`Syncer::retry_starved`]. The log may already be listed,
+    /// because each append tries again.
     fn keep_starved(&self, starved: StarvedSync) {
         let address = Arc::as_ptr(&starved.log).addr();
         self.starved.lock().insert(address, starved);

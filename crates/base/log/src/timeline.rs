@@ -12,13 +12,14 @@ pub(crate) struct Timing {
     pub ended_at: Duration,
 }
 
-/// Does the work, and returns how long it took.
+/// Runs `work`, traces its duration under `name`, and returns its result and that duration.
 pub(crate) fn timed<T>(env: &Env, name: &'static str, work: impl FnOnce() -> T) -> (T, Duration) {
     let (done, timing) = watched(env, name, None, work);
     (done, timing.took)
 }
 
-/// Does the work, and returns its timing. Given a disk's latency, the work also counts towards that.
+/// Runs `work`, traces its duration under `name`, and returns its result and timing. If `latency` is given, also records the duration
+/// there.
 pub(crate) fn watched<T>(
     env: &Env,
     name: &'static str,

@@ -140,6 +140,7 @@ impl Log {
         }
     }
 
+    /// Finds the aborted transactions with records in `from..to`. Tries again if the search failed while the segments were replaced.
     fn aborted_within(
         &self,
         from: Offset,

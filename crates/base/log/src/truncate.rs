@@ -25,9 +25,9 @@ use crate::names;
 use crate::pace::FullSpeed;
 use crate::producers::Producers;
 use crate::quarantine::Quarantine;
-use crate::rescan::{Replayed, can_resume, replay};
-use crate::segment::times::Newest;
-use crate::segment::{Segment, Written, first_timestamp};
+use crate::rescan::{ReplayState, can_resume, replay};
+use crate::segment::times::NewestEntry;
+use crate::segment::{BatchSummary, Segment, first_timestamp};
 use crate::slice::Wait;
 use crate::walk::HeaderWalk;
 
@@ -73,6 +73,8 @@ impl Log {
         }
     }
 
+    /// Makes one attempt at [`Log::truncate_to`]. If it finds unknown damage while it prepares, it returns that error and has truncated
+    /// nothing.
     fn truncate_unless_damaged(&self, to: Offset) -> Result<(), LogError> {
         let _one_at_a_time = self.syncing.lock();
         self.check_open()?;
@@ -147,7 +149,7 @@ impl Log {
             active.skip_hole();
             let step = walk.next().map_err(|error| error.in_file(&path, active.extent().next))?;
             let Some((_, header)) = step else { break };
-            active.publish(&[Written::of(&header)], interval);
+            active.publish(&[BatchSummary::of(&header)], interval);
         }
         // There may be a gap before the first batch that goes.
         let end = active.extent().next;
@@ -306,7 +308,7 @@ impl Log {
             }
         }
 
-        let mut state = Replayed { producers, ..Replayed::default() };
+        let mut state = ReplayState { producers, ..ReplayState::default() };
         replay(disk, &self.warm, segments, from, end, &mut state, now)?;
         state.producers.void_verifications();
         Ok((state.producers, later))
@@ -336,7 +338,9 @@ pub(crate) fn resume(
 
     index.times.retain(|entry| entry.relative <= last.relative);
     let covered = base.plus(i64::from(last.relative)).next();
-    if !is_sure && matches!(segment.confirms(file, Newest::of(&index), covered, size), Ok(false)) {
+    if !is_sure
+        && matches!(segment.confirms(file, NewestEntry::of(&index), covered, size), Ok(false))
+    {
         return;
     }
 

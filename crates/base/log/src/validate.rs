@@ -134,6 +134,8 @@ pub(crate) fn prepare<'a>(
     Ok(prepared)
 }
 
+/// Validates one batch, recompresses it if the topic uses another codec, and sets its timestamp type and maximum timestamp. Only the
+/// records of a client's batch are checked.
 fn prepare_one<'a>(
     batch: &Batch<'a>,
     origin: Origin,
@@ -255,6 +257,8 @@ fn check_size(size: usize, origin: Origin, config: &LogConfig) -> Result<(), App
     Ok(())
 }
 
+/// Checks the record count and the producer fields of a header. For a client, also refuses control batches, a transactional batch
+/// without a producer id, and a base offset other than 0.
 fn check_header(header: &BatchHeader, origin: Origin) -> Result<(), AppendError> {
     if header.record_count <= 0 {
         return Err(AppendError::invalid("the batch has no records"));
@@ -332,6 +336,7 @@ fn missing_keys(batch: &Batch<'_>, section: &[u8]) -> AppendError {
     }
 }
 
+/// Refuses a compressed batch with a record that is larger than `max.decompressed.message.bytes`.
 fn check_decompressed(
     batch: &Batch<'_>,
     section: &[u8],
@@ -353,13 +358,14 @@ fn check_decompressed(
     }
 }
 
-/// What time it may be. The two differ while the clocks of a cluster disagree.
+/// The range in which the current time lies. The two ends differ while the clocks of a cluster disagree.
 #[derive(Clone, Copy)]
 pub(crate) struct Now {
     pub earliest: Timestamp,
     pub latest: Timestamp,
 }
 
+/// Refuses a batch with timestamps too far in the past or the future, and lists the records that have them.
 fn check_timestamps(
     batch: &Batch<'_>,
     section: &[u8],

@@ -79,7 +79,7 @@ pub fn has_reserved_producer(batch: &[u8]) -> bool {
     id.is_some_and(|id| ProducerId(i64::from_be_bytes(*id)).is_reserved())
 }
 
-/// A copy of a batch as an idempotent producer sends it.
+/// Returns a copy of a batch with the given producer id, epoch and base sequence, and a new checksum.
 pub fn with_producer(
     batch: &[u8],
     id: ProducerId,
@@ -92,7 +92,7 @@ pub fn with_producer(
     Ok(with_header(&batch, &header))
 }
 
-/// A copy of a batch as a transactional producer sends it.
+/// Like [`with_producer`], and also marks the batch as transactional.
 pub fn in_transaction(
     batch: &[u8],
     id: ProducerId,

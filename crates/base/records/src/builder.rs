@@ -230,6 +230,8 @@ impl BatchBuilder {
         Ok(assemble(header, self.level, &self.records)?.into())
     }
 
+    /// Begins a record: updates the header, and encodes the record up to its value into `scratch`. The caller adds the headers and
+    /// calls `end`.
     fn begin(
         &mut self,
         offset_delta: i32,
@@ -260,6 +262,7 @@ impl BatchBuilder {
         self.put_bytes(value);
     }
 
+    /// Finishes the record in `scratch`: appends its length and its bytes to the record section.
     fn end(&mut self) {
         match i32::try_from(self.scratch.len()) {
             Ok(len) => {

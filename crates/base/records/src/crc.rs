@@ -25,15 +25,15 @@ pub fn crc32c_parts(parts: &[&[u8]]) -> u32 {
 
 /// Computes a checksum over data that arrives in parts.
 #[derive(Debug)]
-pub struct Running(Digest);
+pub struct RunningCrc(Digest);
 
-impl Default for Running {
-    fn default() -> Running {
-        Running(Digest::new(CrcAlgorithm::Crc32Iscsi))
+impl Default for RunningCrc {
+    fn default() -> RunningCrc {
+        RunningCrc(Digest::new(CrcAlgorithm::Crc32Iscsi))
     }
 }
 
-impl Running {
+impl RunningCrc {
     /// Adds the next part.
     pub fn update(&mut self, part: &[u8]) {
         self.0.update(part);
@@ -64,7 +64,7 @@ mod tests {
         for cut in [0, 1, 7, 40, 511, 1000] {
             let (a, b) = bytes.split_at(cut);
             assert_eq!(crc32c_parts(&[a, b]), crc32c(&bytes), "cut at {cut}");
-            let mut running = Running::default();
+            let mut running = RunningCrc::default();
             running.update(a);
             running.update(b);
             assert_eq!(running.finish(), crc32c(&bytes), "cut at {cut}");

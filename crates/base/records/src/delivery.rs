@@ -1,4 +1,4 @@
-//! How far a group has got with the records of a partition that it reads as a queue.
+//! The delivery state of a partition that a share group consumes as a queue.
 //!
 //! Plain data. The leader of the partition and the coordinator that stores the state exchange it, so both
 //! the state machines and the client between nodes need these types.
@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use crate::ids::{LeaderEpoch, Offset, Timestamp};
 
-/// One of a group's queues.
+/// Identifies the partition that a group consumes as a queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueueId {
     /// The id of the topic.
@@ -16,21 +16,21 @@ pub struct QueueId {
     pub partition: i32,
 }
 
-/// What is stored about a record. It only ever moves up in this order.
+/// The stored delivery state of a record. It only ever advances in the order of these variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Progress {
-    /// So many deliveries have failed, and there will be another. With a lease, the last one may still succeed.
+    /// This many deliveries have failed, and there will be another. If the hold is a lease, the last delivery may still succeed.
     Failed(i16, Option<Hold>),
-    /// Given up after so many deliveries. The dead-letter topic may not have it yet.
+    /// Discarded after this many deliveries. The dead-letter topic may not have the record yet.
     Dead(i16),
-    /// Accepted, or given up for good.
+    /// Acknowledged, or discarded permanently.
     Done,
 }
 
 /// Keeps a record from being delivered: a lease, or the wait for a retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Hold {
-    /// Names the lease; 0 for a wait. A lease that replaces another within one delivery has a higher token.
+    /// Identifies the lease, or is 0 for the wait before a retry. A lease that replaces another within one delivery has a higher token.
     pub token: i64,
     /// When it ends.
     pub until: Timestamp,
@@ -103,7 +103,7 @@ pub struct QueueState {
 }
 
 impl QueueState {
-    /// Names a queue, and says nothing else.
+    /// Creates a state that only identifies the queue: it has no epochs, no start and no ranges.
     #[must_use]
     pub fn of(id: QueueId) -> QueueState {
         QueueState { id, state_epoch: -1, leader_epoch: LeaderEpoch::NONE, ..QueueState::default() }

@@ -1,27 +1,29 @@
 //! The id of a record whose producer has given it none.
 //!
-//! The id follows from the record's place and content. A copy of the record, such as a dead letter, has the first id in a header.
+//! The id is derived from the record's location (topic, partition, offset) and content. A copy of the record, such as a dead letter,
+//! has the original's id in a header.
 
 use ring::digest::{Context, SHA256};
 
 use crate::murmur2::murmur2;
 
-/// The header with the id that a copied record had in its first place.
+/// The header in which a copied record has the id of the original.
 pub const FIRST_ID: &str = "walser-id";
 /// The header with the id that a producer of RocketMQ has given a message.
 pub const ROCKETMQ_ID: &str = "rocketmq.id";
 
-/// Stands between the place and the checksum of a full id.
+/// Separates the derived id from the checksum in a full id.
 const SEPARATOR: char = '-';
 
-/// The id of a place, which RocketMQ's consumers and the command line get.
+/// Derives an id from a record's topic, partition, offset and timestamp. RocketMQ's consumers and the command line get this id.
 #[must_use]
 pub fn derived_id(topic: &str, partition: i32, offset: i64, timestamp: i64) -> String {
     format!("{:08X}{timestamp:012X}{partition:04X}{offset:012X}", murmur2(topic.as_bytes()))
 }
 
-/// A derived id with 64 bits of the SHA-256 of the record's key, value, and names and values of headers. A topic that was recreated
-/// or recovered can have another record in the same place, with the same timestamp from its producer.
+/// Extends a derived id with 64 bits of the SHA-256 of the record's key, value, and names and values of headers. The content is needed
+/// because a topic that was recreated or recovered can have another record at the same offset, with the same timestamp from its
+/// producer.
 ///
 /// A CRC would not do: it is the same for all values of one length that end with their own CRC.
 #[must_use]
@@ -49,15 +51,15 @@ pub fn is_id((name, value): (&[u8], Option<&[u8]>)) -> bool {
         && value.is_some_and(|it| !it.is_empty())
 }
 
-/// The derived id in a full one. Any other text stays as it is.
+/// Strips the checksum from a full id, which leaves the derived id. Any other text is returned unchanged.
 #[must_use]
 pub fn without_checksum(id: &str) -> &str {
-    let is_hex = |text: &str| text.bytes().all(|it| matches!(it, b'0'..=b'9' | b'A'..=b'F'));
+    let is_hex = |text: &str| text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'A'..=b'F'));
     match id.split_once(SEPARATOR) {
-        Some((place, sum))
-            if place.len() >= 36 && sum.len() == 16 && is_hex(place) && is_hex(sum) =>
+        Some((derived, sum))
+            if derived.len() >= 36 && sum.len() == 16 && is_hex(derived) && is_hex(sum) =>
         {
-            place
+            derived
         }
         _ => id,
     }

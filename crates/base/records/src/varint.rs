@@ -34,11 +34,11 @@ pub fn read_u64(bytes: &mut &[u8]) -> Option<u64> {
 
 fn read_bounded(bytes: &mut &[u8], len_max: usize) -> Option<u64> {
     let mut number = 0_u64;
-    for place in 0..len_max {
+    for index in 0..len_max {
         let (&byte, rest) = bytes.split_first()?;
         *bytes = rest;
         let bits = u64::from(byte & 0x7f);
-        let shift = 7 * u32::try_from(place).ok()?;
+        let shift = 7 * u32::try_from(index).ok()?;
 
         // The tenth byte has room for only one bit.
         if shift == 63 && bits > 1 {

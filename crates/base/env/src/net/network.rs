@@ -62,7 +62,8 @@ impl Net {
         }
     }
 
-    /// Completes a connection that [`Net::connect`] opened to an address of `host_and_port`.
+    /// Runs the handshake of a layered network, such as TLS, on a connection that [`Net::connect`] opened to an address of
+    /// `host_and_port`. Other networks return the stream unchanged.
     pub async fn shake_hands(&self, stream: Stream, host_and_port: &str) -> io::Result<Stream> {
         let Net::Layered(_, handshake) = self else { return Ok(stream) };
         let host = host_and_port.rsplit_once(':').map_or(host_and_port, |(host, _)| host);
@@ -124,10 +125,11 @@ impl Listener {
         }
     }
 
-    /// Its further connections leave only so many unsent bytes to the kernel, so their writes show how fast the peer reads.
+    /// Limits the unsent bytes that the kernel buffers for each connection accepted from now on, so that its writes show how fast the
+    /// peer reads.
     pub fn limit_unsent(&self, bytes: u32) {
         match self {
-            // Without it, a slow reader only looks slower.
+            // A failure is ignored. Without the limit, a slow reader only looks slower.
             Listener::Tcp(listener) => crate::os::limit_unsent(listener, bytes),
             Listener::Simulated(_) => {}
             Listener::Proxied(listener, _) => listener.limit_unsent(bytes),

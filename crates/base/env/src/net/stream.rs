@@ -50,8 +50,8 @@ impl Stream {
         }
     }
 
-    /// `None` if the socket has all that is written. Otherwise it has that only after a flush, and the peer can read a write
-    /// of at most so many bytes either whole or not at all.
+    /// The size of the unit in which a layer sends, such as a TLS record. Written bytes then reach the socket only after a flush, and
+    /// the peer can read a write of at most this size either whole or not at all. `None` if writes go straight to the socket.
     #[must_use]
     pub fn unit_bytes(&self) -> Option<usize> {
         match self {
@@ -69,7 +69,7 @@ impl Stream {
         }
     }
 
-    /// What others may know of it, if it is a TCP connection without layers.
+    /// The shared handle for traffic counts and shutdown, if this is a TCP connection without layers.
     #[must_use]
     pub fn socket(&self) -> Option<Arc<Socket>> {
         if let Stream::Tcp(tcp) = self { Some(tcp.socket.clone()) } else { None }
@@ -94,7 +94,9 @@ impl Stream {
         let Stream::Tcp(tcp) = self else {
             return Pin::new(self).poll_write_vectored(context, parts);
         };
-        tcp.poll_send(context, |it| it.try_io(Interest::WRITABLE, || os::send_more(it, parts)))
+        tcp.poll_send(context, |stream| {
+            stream.try_io(Interest::WRITABLE, || os::send_more(stream, parts))
+        })
     }
 
     /// Sends up to `len` bytes of a file starting at `position`, directly from the page cache if
@@ -107,8 +109,8 @@ impl Stream {
         len: usize,
     ) -> Poll<io::Result<usize>> {
         if let (Stream::Tcp(tcp), Some(fd)) = (&mut *self, file.fd()) {
-            return tcp.poll_send(context, |it| {
-                it.try_io(Interest::WRITABLE, || os::send_file(it, fd, position, len))
+            return tcp.poll_send(context, |stream| {
+                stream.try_io(Interest::WRITABLE, || os::send_file(stream, fd, position, len))
             });
         }
         let mut bytes = vec![0; len.min(COPY_BYTES)];

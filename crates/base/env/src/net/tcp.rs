@@ -14,30 +14,30 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
-/// The owner's side. It reads and writes without a lock.
+/// A TCP connection, as held by the task that owns it. It reads and writes without a lock.
 #[derive(Debug)]
 pub struct Tcp {
     half: OwnedReadHalf,
     pub(super) socket: Arc<Socket>,
 }
 
-/// What others may know of a connection. It does not keep the connection open.
+/// A shared handle with which other tasks read the traffic of a connection or shut it down. It does not keep the connection open.
 #[derive(Debug)]
 pub struct Socket {
-    /// Only a second handle of the descriptor. `None` once the owner has gone.
+    /// Serves only as a second handle of the descriptor. `None` once the [`Tcp`] is dropped.
     half: Mutex<Option<OwnedWriteHalf>>,
     received: AtomicU64,
     sent: AtomicU64,
 }
 
 impl Socket {
-    /// The bytes that were received and sent, with those of TLS.
+    /// The numbers of bytes received and sent, in this order, including the overhead of TLS.
     #[must_use]
     pub fn traffic(&self) -> [u64; 2] {
         [self.received.load(Relaxed), self.sent.load(Relaxed)]
     }
 
-    /// Ends both directions. The owner sees the same as when its peer has gone.
+    /// Shuts down both directions. The owner sees the same as when its peer has disconnected.
     pub fn shut_down(&self) {
         if let Some(half) = &*self.half.lock() {
             _ = shutdown(half.as_ref(), Shutdown::Both);
@@ -45,7 +45,7 @@ impl Socket {
     }
 }
 
-/// Only the owner changes a count, so that needs no atomic addition.
+/// Adds `bytes` to a traffic counter. Only the connection's owner changes it, so no atomic addition is needed.
 fn add(count: &AtomicU64, bytes: usize) {
     count.store(count.load(Relaxed) + bytes as u64, Relaxed);
 }
@@ -79,7 +79,8 @@ impl Tcp {
         Poll::Ready(Ok(()))
     }
 
-    /// Calls `send` once the socket takes bytes. If that would block, it has to tell the runtime, as `try_io` does.
+    /// Calls `send` once the socket is writable, and counts the bytes sent. If `send` would block, it has to clear the socket's
+    /// readiness, as `try_io` does.
     pub(super) fn poll_send(
         &mut self,
         context: &mut Context<'_>,
@@ -89,7 +90,9 @@ impl Tcp {
             ready!(self.stream().poll_write_ready(context))?;
             match send(self.stream()) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                done => return Poll::Ready(done.inspect(|it| add(&self.socket.sent, *it))),
+                done => {
+                    return Poll::Ready(done.inspect(|sent| add(&self.socket.sent, *sent)));
+                }
             }
         }
     }
@@ -104,7 +107,7 @@ impl Tcp {
 
 impl Drop for Tcp {
     fn drop(&mut self) {
-        // Dropping that half would end the writing with a call of its own.
+        // Dropping the write half would shut down the writing direction with an extra system call.
         self.socket.half.lock().take().into_iter().for_each(OwnedWriteHalf::forget);
     }
 }

@@ -31,7 +31,7 @@ pub(crate) fn prefetch(file: &File, position: u64, len: u64) {
     let _ = fadvise(file, position, NonZeroU64::new(len), Advice::WillNeed);
 }
 
-/// A `len` of 0 reaches to the end of the file.
+/// Asks the kernel to drop a range of the file from the page cache. A `len` of 0 reaches to the end of the file.
 pub(crate) fn evict(file: &File, position: u64, len: u64) {
     let _ = fadvise(file, position, NonZeroU64::new(len), Advice::DontNeed);
 }

@@ -2,8 +2,8 @@
 //!
 //! On macOS, the syncs of the standard library use `F_FULLFSYNC`, which also empties the cache of the drive.
 //!
-//! It is meant for development. Unlike `syncfs`, `sync_tree` needs a free descriptor, and can miss a write that failed
-//! before it opened the file. A restored folder can keep its time of birth, and then passes for the original.
+//! It is meant for development. Unlike `syncfs`, `sync_tree` needs a free descriptor, and can miss a write that failed before it opened
+//! the file. A restored directory can keep its creation time, and then passes for the original.
 #![expect(clippy::disallowed_methods, reason = "env may call the operating system")]
 
 use std::fs::File;
@@ -99,7 +99,7 @@ pub(crate) fn fill_random(bytes: &mut [u8]) -> io::Result<()> {
     source.as_ref().map_err(io::Error::kind)?.read_exact(bytes)
 }
 
-/// `setpriority` would slow the whole process down.
+/// Does nothing, because `setpriority` would slow the whole process down.
 pub(crate) fn lower_thread_priority() {}
 
 /// Does nothing: only Linux has transparent huge pages.

@@ -34,13 +34,13 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 
 pub use self::content::SECTOR_BYTES;
-use self::dice::Dice;
+use self::dice::CrashRandom;
 use self::faults::Faults;
 pub use self::faults::Lie;
 use self::file::SimFile;
 use self::names::{Entry, Inode, NameChange};
-pub use self::stall::Meanwhile;
 use self::stall::Stall;
+pub use self::stall::StallCallback;
 use self::state::{Outcome, State, io_error};
 use super::clock::SimClock;
 use crate::disk::{DirEntry, Disk, File, Lock, OpenMode, Space};
@@ -111,6 +111,7 @@ impl SimDisk {
         }
     }
 
+    /// Locks the state of the disk. Fails if the process that uses this handle has died in a crash.
     fn alive(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.state.lock();
         match self.process {
@@ -134,7 +135,7 @@ impl SimDisk {
         let mut dice = match loss {
             CrashLoss::Nothing => return,
             CrashLoss::Everything => None,
-            CrashLoss::Random(seed) => Some(Dice(seed)),
+            CrashLoss::Random(seed) => Some(CrashRandom(seed)),
         };
         for file in state.files.values_mut() {
             file.crash(dice.as_mut());

@@ -37,9 +37,9 @@ fn candidate(topic: &str, log: &Arc<Log>) -> Candidate {
 
 fn round(cleaner: &Cleaner, candidates: &[Candidate]) -> Option<String> {
     match cleaner.round(candidates.to_vec(), &CompactionConfig::default(), &FullSpeed) {
-        Round::Nothing => None,
-        Round::Done(chosen, _) => Some(chosen.topic.to_string()),
-        Round::Failed(chosen, error) => Some(format!("{}: {error}", chosen.topic)),
+        CleanerOutcome::Nothing => None,
+        CleanerOutcome::Done(chosen, _) => Some(chosen.topic.to_string()),
+        CleanerOutcome::Failed(chosen, error) => Some(format!("{}: {error}", chosen.topic)),
     }
 }
 

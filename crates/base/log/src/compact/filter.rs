@@ -16,13 +16,13 @@ use records::{
     TimestampType, recompress_section,
 };
 
-use super::key_map::{Hashed, KeyMap, LOOKED_UP_TOGETHER};
+use super::key_map::{HashedKey, KeyMap, LOOKED_UP_TOGETHER};
 use super::transactions::Transactions;
 use crate::config::Compression;
 use crate::section::Section;
 
-/// For each producer, the epoch and the offset of the last data batch that the log knows.
-pub(crate) type LastOf = BTreeMap<ProducerId, (ProducerEpoch, Option<Offset>)>;
+/// For each producer, its epoch and the last offset of its latest data batch, if the log knows one.
+pub(crate) type LastBatchByProducer = BTreeMap<ProducerId, (ProducerEpoch, Option<Offset>)>;
 
 /// What happens to a batch.
 #[derive(Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub(crate) enum Outcome {
 pub(crate) struct Filter<'a> {
     pub map: &'a KeyMap,
     pub transactions: Transactions,
-    pub last_of: LastOf,
+    pub last_of: LastBatchByProducer,
     pub now: Timestamp,
     /// The delete horizon for tombstones and markers that do not have one yet.
     pub horizon: Timestamp,
@@ -47,7 +47,7 @@ pub(crate) struct Filter<'a> {
     pub marks_kept_from: &'a AtomicI64,
     pub compression: Compression,
     pub decompressed_bytes_max: usize,
-    pub kept: Kept,
+    pub kept: RetainedRecords,
     /// Records whose keys are looked up together.
     pub together: Vec<Candidate>,
 }
@@ -59,12 +59,12 @@ pub(crate) struct Candidate {
     offset: Offset,
     timestamp: Timestamp,
     is_tombstone: bool,
-    key: Option<Hashed>,
+    key: Option<HashedKey>,
 }
 
-/// The records of a section that are kept.
+/// The records of one batch that compaction retains.
 #[derive(Debug, Default)]
-pub(crate) struct Kept {
+pub(crate) struct RetainedRecords {
     /// The byte ranges of consecutive records, and the number of records in each.
     parts: Vec<(Range<usize>, i32)>,
     count: i32,
@@ -72,12 +72,16 @@ pub(crate) struct Kept {
     has_tombstone: bool,
 }
 
-impl Kept {
+impl RetainedRecords {
     fn clear(&mut self) {
         self.parts.clear();
-        *self = Kept { parts: std::mem::take(&mut self.parts), ..Kept::default() };
+        *self = RetainedRecords {
+            parts: std::mem::take(&mut self.parts),
+            ..RetainedRecords::default()
+        };
     }
 
+    /// Adds a record, extending the last byte range if the record follows it directly.
     fn push(&mut self, record: &Candidate) {
         let at = record.at.clone();
         self.count += 1;
@@ -94,7 +98,8 @@ impl Kept {
 }
 
 impl Filter<'_> {
-    /// Decides about the next batch. An error says why the batch cannot be read.
+    /// Decides what happens to the next batch. `is_last` means that it is the last batch of the new segment. An error says why the
+    /// batch cannot be read.
     pub fn next(&mut self, batch: &Batch<'_>, is_last: bool) -> Result<Outcome, String> {
         let header = &batch.header;
         let is_control = header.attributes.is_control();
@@ -104,36 +109,39 @@ impl Filter<'_> {
             self.transactions.data(header)
         };
         if header.last_offset() >= self.map.end() {
-            // The map does not know the records after it.
+            // The key map does not cover this batch, so nothing is known about its keys.
             return Ok(Outcome::Verbatim);
         }
-        let set = header.attributes.has_delete_horizon().then_some(header.base_timestamp);
-        let is_needed = header.last_offset().0 >= self.marks_kept_from.load(Ordering::Acquire);
-        let is_past = !is_needed && set.is_some_and(|horizon| horizon <= self.now);
-        let discard = nothing_left && (!is_control || is_past);
-        let stays_empty = is_last || self.is_last_of_producer(header);
+        let delete_horizon =
+            header.attributes.has_delete_horizon().then_some(header.base_timestamp);
+        let is_needed_by_replica =
+            header.last_offset().0 >= self.marks_kept_from.load(Ordering::Acquire);
+        let is_past_horizon =
+            !is_needed_by_replica && delete_horizon.is_some_and(|horizon| horizon <= self.now);
+        let discard = nothing_left && (!is_control || is_past_horizon);
+        let keeps_header = is_last || self.is_last_of_producer(header);
         if discard || header.record_count == 0 {
-            return Ok(match (stays_empty, header.record_count) {
+            return Ok(match (keeps_header, header.record_count) {
                 (false, _) => Outcome::Dropped,
                 (true, 0) => Outcome::Verbatim,
                 (true, _) => Outcome::Rewritten(without_records(header)?),
             });
         }
-        if is_control && !(nothing_left && set.is_none()) {
+        if is_control && !(nothing_left && delete_horizon.is_none()) {
             return Ok(Outcome::Verbatim);
         }
 
         let section =
             Section::of(batch, self.decompressed_bytes_max).map_err(|error| error.to_string())?;
-        self.select_records(batch, &section, !is_past)?;
+        self.select_records(batch, &section, !is_past_horizon)?;
         if self.kept.count == 0 {
-            return Ok(if stays_empty {
+            return Ok(if keeps_header {
                 Outcome::Rewritten(without_records(header)?)
             } else {
                 Outcome::Dropped
             });
         }
-        if set.is_none() && (self.kept.has_tombstone || is_control) {
+        if delete_horizon.is_none() && (self.kept.has_tombstone || is_control) {
             return Ok(Outcome::Rewritten(self.with_horizon(header, &section)?));
         }
         if self.kept.count == header.record_count {
@@ -142,6 +150,7 @@ impl Filter<'_> {
         Ok(Outcome::Rewritten(self.with_kept_records(header, &section)?))
     }
 
+    /// Whether this batch carries its producer's latest state, so that its header must stay even without records.
     fn is_last_of_producer(&self, header: &BatchHeader) -> bool {
         let last = header.producer_id.and_then(|producer| self.last_of.get(&producer));
         match last {
@@ -154,7 +163,8 @@ impl Filter<'_> {
         }
     }
 
-    /// Notes in `kept` which records of the batch stay.
+    /// Collects in `self.kept` the records of the batch that stay: the latest one of each key, and tombstones only with
+    /// `keep_tombstones`.
     fn select_records(
         &mut self,
         batch: &Batch<'_>,
@@ -214,6 +224,7 @@ impl Filter<'_> {
         }
     }
 
+    /// Rebuilds the batch with only the records in `self.kept`, compressed with the same codec.
     fn with_kept_records(&self, header: &BatchHeader, section: &[u8]) -> Result<Vec<u8>, String> {
         let mut records = Vec::with_capacity(section.len());
         for (part, _) in &self.kept.parts {

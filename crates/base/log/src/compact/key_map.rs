@@ -36,7 +36,7 @@ pub(crate) struct MapSize {
 
 /// The part of a key's hash that is compared, and the slot at which the search starts.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Hashed {
+pub(crate) struct HashedKey {
     place: usize,
     words: [u32; 3],
 }
@@ -49,7 +49,7 @@ pub(crate) struct KeyMap {
     used_max: usize,
     secret: Secret,
     from: Offset,
-    /// Every record before this offset was added.
+    /// Every record before this offset has been added to the map.
     end: Offset,
 }
 
@@ -58,9 +58,9 @@ impl KeyMap {
     /// that many offsets need.
     pub fn new(size: MapSize, secret: Secret, from: Offset, end: Offset) -> KeyMap {
         let load = size.load_factor.clamp(0.01, 0.99);
-        let most = (size.bytes_max / SLOT_BYTES).max(2);
+        let slots_max = (size.bytes_max / SLOT_BYTES).max(2);
         let offsets = usize::try_from(end - from).unwrap_or(usize::MAX);
-        let slots = slots_for(offsets, load).min(most);
+        let slots = slots_for(offsets, load).min(slots_max);
         KeyMap::with_slots(slots, used_max(slots, load), secret, from)
     }
 
@@ -89,21 +89,21 @@ impl KeyMap {
     }
 
     /// Hashes a key. The result is valid until the next call to [`KeyMap::make_room`].
-    pub fn hashed(&self, key: &[u8]) -> Hashed {
+    pub fn hashed(&self, key: &[u8]) -> HashedKey {
         let (first, second) = hash(self.secret, key);
         let words = [low(first), low(first >> 32), low(second)];
-        Hashed { place: place_of(first, self.slots.len()), words }
+        HashedKey { place: place_of(first, self.slots.len()), words }
     }
 
     /// Loads the slots of several keys into the cache at once. Without this, every lookup would
     /// wait for memory, which is most of the cost of a map that is larger than the caches.
-    pub fn fetch(&self, keys: impl Iterator<Item = Hashed>) {
+    pub fn fetch(&self, keys: impl Iterator<Item = HashedKey>) {
         let slots = keys.filter_map(|key| self.slots.get(key.place));
         std::hint::black_box(slots.fold(0, |all, slot| all ^ slot[3]));
     }
 
     /// Notes that the last record of `key` so far is at `offset`.
-    pub fn put(&mut self, key: Hashed, offset: Offset) {
+    pub fn put(&mut self, key: HashedKey, offset: Offset) {
         let Ok(relative) = u32::try_from(offset - self.from) else { return };
         let Some(at) = self.find(key) else { return };
         let Some(slot) = self.slots.get_mut(at) else { return };
@@ -113,7 +113,7 @@ impl KeyMap {
     }
 
     /// The offset of the key's last record, if the key was added.
-    pub fn get(&self, key: Hashed) -> Option<Offset> {
+    pub fn get(&self, key: HashedKey) -> Option<Offset> {
         let [.., relative] = *self.slots.get(self.find(key)?)?;
         let relative = relative.checked_sub(1)?;
         Some(self.from.plus(i64::from(relative)))
@@ -135,13 +135,13 @@ impl KeyMap {
     }
 
     /// The index of the slot that holds the key, or of the free slot where it belongs.
-    fn find(&self, Hashed { place, words }: Hashed) -> Option<usize> {
-        let wanted = |(_, slot): &(usize, &Slot)| {
+    fn find(&self, HashedKey { place, words }: HashedKey) -> Option<usize> {
+        let is_match_or_free = |(_, slot): &(usize, &Slot)| {
             slot[3] == 0 || (slot[0] == words[0] && slot[1] == words[1] && slot[2] == words[2])
         };
         let (before, after) = self.slots.split_at_checked(place)?;
-        let found = after.iter().enumerate().find(wanted).map(|(at, _)| at + place);
-        found.or_else(|| before.iter().enumerate().find(wanted).map(|(at, _)| at))
+        let found = after.iter().enumerate().find(is_match_or_free).map(|(at, _)| at + place);
+        found.or_else(|| before.iter().enumerate().find(is_match_or_free).map(|(at, _)| at))
     }
 }
 

@@ -19,6 +19,7 @@ impl Meter<'_> {
         self.spent(bytes)
     }
 
+    /// Counts `bytes` of I/O, and reports to the pace once `STEP_BYTES` have accumulated. Fails if the pace stops the compaction.
     pub(super) fn spent(&mut self, bytes: usize) -> Result<(), CompactionError> {
         self.waiting += bytes as u64;
         if self.waiting < STEP_BYTES {

@@ -56,8 +56,8 @@ impl Log {
         let Some((active, sealed)) = segments.split_last() else { return Err(LogError::Closed) };
 
         let is_repaired = self.has_skipped_damage() && !sealed.iter().any(|it| it.has_holes());
-        let known = self.cleaned_end().filter(|end| *end <= self.log_end() && !is_repaired);
-        let first_dirty = known.unwrap_or(log_start).max(log_start);
+        let cleaned_end = self.cleaned_end().filter(|end| *end <= self.log_end() && !is_repaired);
+        let first_dirty = cleaned_end.unwrap_or(log_start).max(log_start);
         let open_transaction = self.first_open_transaction().unwrap_or(Offset::MAX);
         let bound = limit.min(self.durable_end()).min(open_transaction).min(active.base);
 
@@ -104,6 +104,7 @@ impl Log {
         Ok(newest.0 > now.saturating_sub(lag))
     }
 
+    /// Whether the first record of the segment is older than `lag_ms`. Without a first timestamp, uses the segment's newest time.
     fn is_overdue(&self, segment: &Segment, lag_ms: u64, now: i64) -> Result<bool, LogError> {
         let file = segment.file(&*self.env.disk, &Mutex::default())?;
         let oldest = match first_timestamp(&*file, segment)? {

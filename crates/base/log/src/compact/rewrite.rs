@@ -22,7 +22,7 @@ use crate::files;
 use crate::index::Index;
 use crate::log::Log;
 use crate::names;
-use crate::segment::{Extent, Segment, Warm, Written};
+use crate::segment::{BatchSummary, Extent, Segment, SegmentCache};
 use crate::transactions::aborted::{Entry, IndexFile};
 
 /// The size of the buffer. A full buffer is written and synced.
@@ -31,7 +31,7 @@ const WRITE_BYTES: usize = 256 << 10;
 /// The new files of a group. They are durable, but their names do not make them part of the log
 /// yet.
 #[derive(Debug)]
-pub(crate) struct Cleaned {
+pub(crate) struct CleanedSegment {
     pub base: Offset,
     pub log: PathBuf,
     pub extent: Extent,
@@ -53,7 +53,7 @@ impl Log {
         filter: &mut Filter<'_>,
         config: &LogConfig,
         meter: &mut Meter<'_>,
-    ) -> Result<Cleaned, CompactionError> {
+    ) -> Result<CleanedSegment, CompactionError> {
         let Some((first, last)) = group.first().zip(group.last()) else {
             return Err(CompactionError::Changed);
         };
@@ -61,8 +61,8 @@ impl Log {
         let disk = &*self.env.disk;
         let path = cleaned_path(&self.dir, first.base, names::LOG);
         let next = last.extent().next;
-        let is_here = |entry: &&Entry| (first.base..next).contains(&entry.transaction.last);
-        let mut aborted: Vec<Entry> = aborted.iter().filter(is_here).copied().collect();
+        let ends_in_group = |entry: &&Entry| (first.base..next).contains(&entry.transaction.last);
+        let mut aborted: Vec<Entry> = aborted.iter().filter(ends_in_group).copied().collect();
         aborted.sort_by_key(|entry| entry.transaction.last);
 
         let result = self
@@ -77,6 +77,8 @@ impl Log {
         result
     }
 
+    /// Passes every batch of `group` through the filter, and writes the result to a new file at `path`. The last bytes stay buffered
+    /// until [`finish`].
     fn rewrite_to(
         &self,
         path: &Path,
@@ -86,7 +88,7 @@ impl Log {
         meter: &mut Meter<'_>,
     ) -> Result<Output, CompactionError> {
         let disk = &*self.env.disk;
-        let warm = Mutex::new(Warm::default());
+        let warm = Mutex::new(SegmentCache::default());
         let base = group.first().map_or(Offset::ZERO, |first| first.base);
         let mut output = Output::create(disk, path, base, config.index_interval_bytes)?;
         for (at, segment) in group.iter().enumerate() {
@@ -184,7 +186,7 @@ impl Output {
             return Err(damaged("a segment holds at most 2 GiB".to_owned()));
         }
 
-        self.segment.publish(&[Written::of(&header)], self.interval);
+        self.segment.publish(&[BatchSummary::of(&header)], self.interval);
         if self.buffer.len() + batch.len() > WRITE_BYTES {
             self.flush()?;
         }
@@ -214,7 +216,7 @@ fn finish(
     mut output: Output,
     next: Offset,
     aborted: Vec<Entry>,
-) -> Result<Cleaned, LogError> {
+) -> Result<CleanedSegment, LogError> {
     output.flush()?;
     let base = output.segment.base;
     // The age of records without a timestamp counts from the file's modification time. If it cannot
@@ -244,15 +246,15 @@ fn finish(
     let extent = Extent { size: extent.size, next };
     let log = path.to_owned();
     let aborted = Arc::new(aborted);
-    Ok(Cleaned { base, log, extent, index, aborted, beside })
+    Ok(CleanedSegment { base, log, extent, index, aborted, beside })
 }
 
 fn cleaned_path(dir: &Path, base: Offset, kind: &str) -> PathBuf {
     dir.join(format!("{}{}", names::segment_file(base, kind), names::CLEANED))
 }
 
-/// Checks the base offset of a batch, which the checksum does not cover, against the neighbouring
-/// batches. `seen` is the end of the previous batch.
+/// Checks the base offset of a batch, which the checksum does not cover: the batch must lie between `seen`, the end of the previous
+/// batch, and the end of the segment.
 pub(super) fn check_base_offset(
     segment: &Segment,
     header: &BatchHeader,

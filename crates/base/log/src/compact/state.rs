@@ -38,7 +38,8 @@ impl Default for CompactionState {
 impl CompactionState {
     /// Adjusts the state after a truncation to `end`.
     pub fn cut(&self, end: Offset) {
-        // If it is unknown, the cleaner's checkpoint must not vouch for records that take the place of these.
+        // An unknown end (-1) becomes 0. Otherwise the cleaner's checkpoint would be applied later, and would mark the records that
+        // replace the truncated ones as compacted.
         let lowered = |known: i64| Some(known.clamp(0, end.0.max(0)));
         let _ = self.cleaned_end.fetch_update(Ordering::AcqRel, Ordering::Acquire, lowered);
         self.free_of_transactions.fetch_min(end.0, Ordering::AcqRel);

@@ -27,13 +27,13 @@ use env::Disk;
 use env::disk::OpenMode;
 use records::Offset;
 
-use super::rewrite::Cleaned;
+use super::rewrite::CleanedSegment;
 use crate::config::LogConfig;
 use crate::error::{CompactionError, LogError};
 use crate::files;
 use crate::log::{DeletedSegments, Log};
 use crate::names;
-use crate::segment::{Segment, Written};
+use crate::segment::{BatchSummary, Segment};
 use crate::walk::{HeaderWalk, to_usize};
 
 impl Log {
@@ -41,7 +41,7 @@ impl Log {
     pub(super) fn replace(
         &self,
         old: &[Arc<Segment>],
-        cleaned: &Cleaned,
+        cleaned: &CleanedSegment,
         config: &LogConfig,
     ) -> Result<(), CompactionError> {
         let _one_at_a_time = self.syncing.lock();
@@ -69,8 +69,8 @@ impl Log {
         Ok(self.fencing(self.swap(at, old, cleaned, config))?)
     }
 
-    /// Makes sure that nothing writes to the old segments again.
-    fn sync_and_forget(&self, cleaned: &Cleaned) -> Result<(), LogError> {
+    /// Syncs the log, persists its marks and removes the old segments from the journal's replay, so that nothing writes to them again.
+    fn sync_and_forget(&self, cleaned: &CleanedSegment) -> Result<(), LogError> {
         self.sync_locked()?;
         assert!(cleaned.extent.next <= self.synced_end(), "compacted records that are not durable");
         self.persist_marks()?;
@@ -81,18 +81,20 @@ impl Log {
     }
 
     /// Removes the new files. The next start removes any that are left.
-    fn remove_cleaned(&self, cleaned: &Cleaned) {
+    fn remove_cleaned(&self, cleaned: &CleanedSegment) {
         let beside = cleaned.beside.iter().map(|(path, _)| path);
         for path in beside.chain([&cleaned.log]) {
             let _ = files::remove(&*self.env.disk, path);
         }
     }
 
+    /// Performs steps 2 to 4 of the table in the module's documentation. `at` is the index of the first old segment in the log's list.
+    /// The old files are queued for delayed removal.
     fn swap(
         &self,
         at: usize,
         old: &[Arc<Segment>],
-        cleaned: &Cleaned,
+        cleaned: &CleanedSegment,
         config: &LogConfig,
     ) -> Result<(), LogError> {
         let disk = &*self.env.disk;
@@ -177,7 +179,7 @@ impl SwapFile {
         while let Some((_, header)) =
             walk.next().map_err(|error| error.in_file(&path, segment.extent().next))?
         {
-            segment.publish(&[Written::of(&header)], interval);
+            segment.publish(&[BatchSummary::of(&header)], interval);
         }
         Ok(Some(SwapFile { path, base, segment }))
     }

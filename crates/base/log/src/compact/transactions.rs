@@ -1,7 +1,7 @@
 //! Tracks transactions during compaction: which records were aborted, and which markers are still
 //! needed.
 //!
-//! [`Scanned::scan`] walks over the batch headers and reads the markers in the log to find the
+//! [`TransactionScan::scan`] walks over the batch headers and reads the markers in the log to find the
 //! aborted transactions. [`Transactions`] then follows the batches in offset order. A marker may be
 //! removed once no batch of its transaction is left before it, and only after its delete horizon.
 
@@ -15,12 +15,12 @@ use records::{Batch, BatchHeader, ControlKind, Offset, ProducerId};
 use crate::error::LogError;
 use crate::log::Log;
 use crate::rescan::each_header;
-use crate::segment::{Segment, Warm};
+use crate::segment::{Segment, SegmentCache};
 use crate::transactions::aborted::{AbortedTransaction, Entry};
 
 /// The result of a scan.
 #[derive(Debug)]
-pub(crate) struct Scanned {
+pub(crate) struct TransactionScan {
     /// Sorted by first offset, which is that of the first remaining batch.
     pub aborted: Vec<Entry>,
     /// Every transaction that began before this offset has its marker below the limit. A marker
@@ -28,7 +28,7 @@ pub(crate) struct Scanned {
     pub settled: Offset,
 }
 
-impl Scanned {
+impl TransactionScan {
     /// Finds the aborted transactions that have batches in `segments`, the part to be compacted.
     /// Their markers may be in `rest`, the segments after that part.
     ///
@@ -39,7 +39,7 @@ impl Scanned {
         rest: &[Arc<Segment>],
         limit: Offset,
         free_below: &mut Offset,
-    ) -> Result<Scanned, LogError> {
+    ) -> Result<TransactionScan, LogError> {
         let disk = &*log.env.disk;
         let mut scan = Scan { limit, settled: Offset::MAX, ..Scan::default() };
         let from = *free_below;
@@ -58,7 +58,7 @@ impl Scanned {
         }
 
         scan.aborted.sort_by_key(|aborted| aborted.transaction.first);
-        Ok(Scanned { aborted: scan.aborted, settled: scan.settled })
+        Ok(TransactionScan { aborted: scan.aborted, settled: scan.settled })
     }
 }
 
@@ -70,11 +70,11 @@ struct Scan {
     open: BTreeMap<ProducerId, Offset>,
     aborted: Vec<Entry>,
     first_seen: Option<Offset>,
-    warm: Arc<Mutex<Warm>>,
+    warm: Arc<Mutex<SegmentCache>>,
 }
 
 impl Scan {
-    fn warm(&self) -> Arc<Mutex<Warm>> {
+    fn warm(&self) -> Arc<Mutex<SegmentCache>> {
         self.warm.clone()
     }
 
@@ -142,7 +142,7 @@ fn kind(batch: &Batch<'_>) -> Option<ControlKind> {
 pub(crate) struct Transactions {
     /// Aborted transactions that begin after this point.
     coming: VecDeque<AbortedTransaction>,
-    /// Aborted transactions that are open at this point, and whether one of their batches was seen.
+    /// The aborted transactions that are open at this point, by producer. The value says whether one of their batches was seen.
     aborted: BTreeMap<ProducerId, bool>,
     committed: BTreeSet<ProducerId>,
 }
@@ -155,7 +155,7 @@ impl Transactions {
         Transactions { coming, ..Transactions::default() }
     }
 
-    /// Whether the records of this data batch were aborted.
+    /// Processes a data batch. Returns whether it belongs to an aborted transaction.
     pub fn data(&mut self, header: &BatchHeader) -> bool {
         self.advance(header.last_offset());
         let Some(producer) = header.producer_id else { return false };
@@ -171,7 +171,7 @@ impl Transactions {
         false
     }
 
-    /// Whether nothing is left of the transaction that this control batch ended.
+    /// Processes a control batch. Returns whether no data batch is left of the transaction that it ends.
     pub fn control(&mut self, batch: &Batch<'_>) -> bool {
         self.advance(batch.header.last_offset());
         let Some(producer) = batch.header.producer_id else { return false };

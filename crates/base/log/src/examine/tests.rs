@@ -246,5 +246,5 @@ fn the_caller_can_stop_an_examination() {
         contiguous_from: Offset::MAX,
         epoch_of: &|_| None,
     };
-    assert!(matches!(examine(&plot, &mut |_| false), Err(Unexamined::Stopped)));
+    assert!(matches!(examine(&plot, &mut |_| false), Err(ExamineError::Stopped)));
 }

@@ -31,12 +31,12 @@ pub(crate) struct JournalDamage {
     pub entries: (u64, u64),
 }
 
-/// The place of a record: the number of its entry, and its index within the entry.
-pub(super) type Place = (u64, usize);
+/// Identifies a record in the journal: the number of its entry, and its index within the entry.
+pub(super) type RecordLocation = (u64, usize);
 
-/// A whole entry.
+/// An entry with the right length and checksum, and where it is.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct FoundEntry {
+pub(super) struct IntactEntry {
     pub header: Header,
     /// Index of its file, and its position there.
     pub file: usize,
@@ -47,11 +47,10 @@ pub(super) struct FoundEntry {
 #[derive(Debug, Default)]
 pub(super) struct Chain {
     files: Vec<JournalFile>,
-    pub entries: Vec<FoundEntry>,
-    /// For each partition, the places of its forget records, and the base offset below which each
-    /// applies.
-    pub forgotten: BTreeMap<Key, Vec<(Place, Offset)>>,
-    /// What a log number of a process means, from the last entry that defines it. It is needed if
+    pub entries: Vec<IntactEntry>,
+    /// For each partition, its forget records: where each is, and the base offset below which it applies.
+    pub forgotten: BTreeMap<Key, Vec<(RecordLocation, Offset)>>,
+    /// The partition and topic name for each pair of process (`life`) and log number, from the last entry that defines it. Needed if
     /// the entry that should define the number for a file is damaged.
     pub defined: BTreeMap<(u64, u32), (Key, String)>,
     /// The owners of partition directories, as far as they were looked up during the walk.
@@ -61,7 +60,8 @@ pub(super) struct Chain {
     pub damage: Vec<JournalDamage>,
     /// Number of the next entry to be written.
     pub next: u64,
-    /// The end of the chain in the last file, if whole entries follow that do not count.
+    /// The position in the last file at which the chain ends, if intact entries follow a torn one there. These orphans are not
+    /// replayed.
     orphans_from: Option<u64>,
 }
 
@@ -149,7 +149,7 @@ impl JournalFile {
         Ok((self.read(bytes, position)? && header.is_whole(bytes)).then_some(header))
     }
 
-    /// Returns false if a commit has truncated the file since it was opened.
+    /// Fills `bytes` from `position`. Returns false if a commit has truncated the file since it was opened.
     fn read(&self, bytes: &mut [u8], position: u64) -> Result<bool, LogError> {
         match self.file.read_exact_at(bytes, position) {
             Ok(()) => Ok(true),
@@ -247,7 +247,7 @@ impl Chain {
         let mut bytes = Vec::new();
         let forgotten = &mut self.forgotten;
         let defined = &mut self.defined;
-        let mut see = |header: &Header, bytes: &[u8]| {
+        let mut collect_records = |header: &Header, bytes: &[u8]| {
             let body = bytes.get(HEADER_LEN..).unwrap_or_default();
             for (at, record) in records(body).flatten().enumerate() {
                 match record {
@@ -305,8 +305,8 @@ impl Chain {
                 match found {
                     Some(header) => {
                         if is_needed {
-                            see(&header, &bytes);
-                            self.entries.push(FoundEntry { header, file: number, position });
+                            collect_records(&header, &bytes);
+                            self.entries.push(IntactEntry { header, file: number, position });
                         }
                         position += header.footprint();
                         next += 1;
@@ -401,7 +401,7 @@ impl Chain {
 
     /// Reads an entry, with its header, into `bytes`, which must have its length. The entry was
     /// found whole before.
-    pub fn load(&self, found: &FoundEntry, bytes: &mut [u8]) -> Result<(), LogError> {
+    pub fn load(&self, found: &IntactEntry, bytes: &mut [u8]) -> Result<(), LogError> {
         let Some(JournalFile { path, file, .. }) = self.files.get(found.file) else {
             return Err(LogError::Closed);
         };
@@ -431,7 +431,7 @@ fn first_header(file: &JournalFile, directory: Uuid) -> Result<Option<Header>, L
 pub(crate) fn describe(
     path: &Path,
     file: Arc<dyn File>,
-) -> Result<Vec<(u64, Described)>, LogError> {
+) -> Result<Vec<(u64, JournalItem)>, LogError> {
     let len = file.len().map_err(|error| LogError::io(path, "read", error))?;
     let mut head = [0; HEADER_LEN];
     let first = file.read_exact_at(&mut head, 0).ok().and_then(|()| Header::parse(&head));
@@ -451,7 +451,7 @@ pub(crate) fn describe(
                 Some(record) => record.to_string(),
                 None => "a record that is not known".to_owned(),
             });
-            described.push((position, Described::Entry(header.to_string(), all.collect())));
+            described.push((position, JournalItem::Entry(header.to_string(), all.collect())));
             position += header.footprint();
             next += 1;
             life = header.life;
@@ -459,7 +459,7 @@ pub(crate) fn describe(
             find_later(&file, position, next, life, first.directory)?
         {
             let what = format!("entries {next} to {} are not whole", header.sequence - 1);
-            described.push((position, Described::Damage(what)));
+            described.push((position, JournalItem::Damage(what)));
             position = at;
             next = header.sequence;
         } else {
@@ -470,7 +470,7 @@ pub(crate) fn describe(
 }
 
 /// A part of a journal file, as text.
-pub(crate) enum Described {
+pub(crate) enum JournalItem {
     Entry(String, Vec<String>),
     Damage(String),
 }
@@ -511,7 +511,8 @@ struct NextWholeEntry {
     is_proof: bool,
 }
 
-/// Searches behind an entry that is not whole for the next one of the same process.
+/// Searches after the broken entry at `position`, whose number is `expected`, for the next intact entry of the process `life`. Also
+/// finds out whether any later entry proves that the broken one was durable.
 fn find_later(
     file: &JournalFile,
     position: u64,

@@ -1,7 +1,7 @@
 //! A commit: everything that was added since the last one is written as one entry and synced.
 //!
-//! A commit has three steps. It gets its place under the lock `writer`, is written and synced without a lock, and ends under
-//! the lock. So several can be under way, and the disk may finish them in any order.
+//! A commit has three steps. It gets its position in the ring under the lock `writer`, is written and synced without a lock, and ends
+//! under the lock. So several can be under way, and the disk may finish them in any order.
 //!
 //! Invariants:
 //! - An entry counts only when all entries before it are durable.
@@ -18,9 +18,9 @@ use parking_lot::MutexGuard;
 
 use super::buffer::Buffer;
 use super::entry::{HEADER_LEN, Header};
-use super::group::{Commit, Group, Pending, Written};
+use super::group::{Commit, Group, Pending, WrittenCommit};
 use super::member::Member;
-use super::ring::Place;
+use super::ring::EntryLocation;
 use super::{COMMITS_AT_ONCE, Journal, Writer};
 use crate::error::{self, LogError};
 use crate::timeline::{Timing, watched};
@@ -75,11 +75,12 @@ impl Journal {
         }
     }
 
-    /// Gives the next group its place, unless it comes after `last_group` or has to wait.
+    /// Begins a commit: takes the next group and assigns it an entry number and a position in the ring. Returns `None` if that group
+    /// comes after `last_group` or has to wait. If no position can be had, the group is kept for a later attempt.
     fn begin(&self, writer: &mut Writer, last_group: u64) -> Result<Option<Commit>, LogError> {
         let Some(group) = self.take_group(writer, last_group) else { return Ok(None) };
 
-        // `len_max` counts all definitions. Which of them are needed depends on the place.
+        // `len_max` counts all definitions. Which of them are needed depends on the file that the entry goes into.
         let len_max = group.pending.len_max();
         let is_growing = writer.ring.exceeds_filled(len_max);
         let place = match writer.ring.place(&*self.env.disk, len_max) {
@@ -112,7 +113,8 @@ impl Journal {
         Ok(Some(Commit { header, definitions, group, place }))
     }
 
-    /// Takes the oldest group, a stuck one before the pending one. `None` if it comes after `last_group` or has to wait.
+    /// Takes the oldest group that is not written yet: one whose write failed earlier, or else the pending one. Returns `None` if it
+    /// comes after `last_group` or has to wait.
     fn take_group(&self, writer: &mut Writer, last_group: u64) -> Option<Group> {
         let may_begin = |next: &Pending| next.number <= last_group && writer.has_room_for(next);
         if let Some(stuck) = writer.stuck.front() {
@@ -132,17 +134,18 @@ impl Journal {
     }
 
     /// Writes and syncs the entry. The caller holds no lock.
-    fn write_entry(&self, mut commit: Commit) -> Written {
+    fn write_entry(&self, mut commit: Commit) -> WrittenCommit {
         let (grown, timing) = watched(&self.env, "commit", Some(&self.latency.syncs), || {
             let body = &mut commit.group.pending.body;
             let head = commit.header.encode(&[&commit.definitions, body.bytes()]);
             commit.place.write(body.pages(&[&head, &commit.definitions]))
         });
-        Written { commit, grown, timing }
+        WrittenCommit { commit, grown, timing }
     }
 
-    /// Ends a commit, and counts every written entry that no longer waits for an earlier one. Returns the result of this write.
-    fn end(&self, writer: &mut Writer, written: Written) -> Result<(), LogError> {
+    /// Ends a commit. Marks as durable every written entry whose predecessors all are, and requeues failed ones once no write is under
+    /// way. Returns the result of this commit's write.
+    fn end(&self, writer: &mut Writer, written: WrittenCommit) -> Result<(), LogError> {
         let result = written.grown.clone().map(drop).inspect_err(|error| self.note_failure(error));
 
         let later = usize::try_from(writer.next - 1 - written.commit.header.sequence).unwrap_or(0);
@@ -152,7 +155,7 @@ impl Journal {
         writer.is_growing = false;
         self.changed.notify_all();
 
-        while let Some(&Some(Written { grown: Ok(grown), .. })) = writer.under_way.front()
+        while let Some(&Some(WrittenCommit { grown: Ok(grown), .. })) = writer.under_way.front()
             && let Some(Some(first)) = writer.under_way.pop_front()
         {
             self.count_durable(writer, first, grown);
@@ -164,7 +167,7 @@ impl Journal {
     }
 
     /// Counts an entry as durable, once all entries before it are. Its file has grown by `grown` bytes.
-    fn count_durable(&self, writer: &mut Writer, written: Written, grown: u64) {
+    fn count_durable(&self, writer: &mut Writer, written: WrittenCommit, grown: u64) {
         let Commit { header, group, place, .. } = written.commit;
         writer.ring.note_written(&place, header, grown);
         writer.durable_group = group.pending.number;
@@ -190,7 +193,7 @@ impl Journal {
         writer.keep_spare(group.pending.body);
     }
 
-    /// Notes a full disk. Fences the log directory for any error that will not pass.
+    /// Reports a full disk. Fences the log directory for any error that is not transient.
     fn note_failure(&self, error: &LogError) {
         if error.is_full() {
             self.room.note_exhausted(error);
@@ -235,8 +238,9 @@ impl Writer {
             && self.under_way.iter().flatten().all(|written| written.grown.is_ok())
     }
 
-    /// Encodes the definitions that an entry needs at this place.
-    fn define(&mut self, pending: &Pending, place: &Place) -> Vec<u8> {
+    /// Encodes the definitions that the entry of `pending` needs: those of the partitions that are not yet defined in the file of
+    /// `place`.
+    fn define(&mut self, pending: &Pending, place: &EntryLocation) -> Vec<u8> {
         if self.defined_in_turn != place.turn {
             self.defined_in_turn = place.turn;
             self.defined = BTreeSet::new();
@@ -253,7 +257,7 @@ impl Writer {
         definitions
     }
 
-    /// Takes back a failed entry and all after it, so that they are written again.
+    /// If the oldest entry under way has failed, requeues it and all later ones, so that they are written again at the same position.
     fn rewind(&mut self) {
         let Some(Some(failed)) = self.under_way.front() else { return };
         self.next = failed.commit.header.sequence;

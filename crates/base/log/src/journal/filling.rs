@@ -22,7 +22,7 @@ impl Journal {
     pub(crate) fn begin_filling(&self) -> Result<Option<Gap>, LogError> {
         let mut writer = self.writer.lock();
         error::check_fence(&self.fence)?;
-        // What is left of a full disk is for data.
+        // The last free space of a full disk is kept for data, not for zeros.
         if writer.is_filling || writer.is_growing || !writer.stuck.is_empty() || self.room.is_full()
         {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! The stages of a commit group: it collects records, gets its place, and is written.
+//! The stages of a commit group: it collects records, gets its position in the ring, and is written.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use super::buffer::Buffer;
 use super::entry::{HEADER_LEN, Header};
 use super::member::Member;
-use super::ring::Place;
+use super::ring::EntryLocation;
 use crate::error::LogError;
 use crate::timeline::Timing;
 
@@ -36,18 +36,18 @@ pub(super) struct Group {
     pub(super) ends: Vec<i64>,
 }
 
-/// An entry that has its place.
+/// An entry that has its number and its position in the ring, and is ready to be written.
 #[derive(Debug)]
 pub struct Commit {
     pub(super) header: Header,
     pub(super) definitions: Vec<u8>,
     pub(super) group: Group,
-    pub(super) place: Place,
+    pub(super) place: EntryLocation,
 }
 
 /// A commit that the disk has finished.
 #[derive(Debug)]
-pub(super) struct Written {
+pub(super) struct WrittenCommit {
     pub(super) commit: Commit,
     /// By how many bytes its file grew.
     pub(super) grown: Result<u64, LogError>,
@@ -60,6 +60,7 @@ impl Pending {
         Pending { number, body, members, definitions: 0, needs_proof: false, is_proof: false }
     }
 
+    /// Adds a partition to this group, unless it is already in it.
     pub(super) fn add_member(&mut self, member: &Arc<Member>) {
         if member.group.swap(self.number, Ordering::Relaxed) != self.number {
             member.bytes.store(0, Ordering::Relaxed);

@@ -12,12 +12,12 @@ use crate::error::LogError;
 
 /// A partition, and the journal that it writes to.
 #[derive(Clone, Debug)]
-pub(crate) struct Joined {
+pub(crate) struct JournalHandle {
     pub journal: Arc<Journal>,
     pub member: Arc<Member>,
 }
 
-impl Joined {
+impl JournalHandle {
     /// Durably records that nothing the journal has so far about segments with base offsets below
     /// `below` may be replayed.
     pub fn forget(&self, below: Offset) -> Result<(), LogError> {
@@ -31,26 +31,26 @@ impl Joined {
         self.journal.commit()
     }
 
-    /// Like [`Joined::mark`], but with the next commit, whenever that is.
+    /// Like [`JournalHandle::mark`], but with the next commit, whenever that is.
     pub fn mark_later(&self, marks: Marks) {
         self.journal.put_marks(&self.member, marks, Reason::Requested);
     }
 
-    /// Like [`Joined::mark_later`], but in a proof entry and without the log start.
+    /// Like [`JournalHandle::mark_later`], but in a proof entry and without the log start.
     pub fn mark_to_prove(&self, recovery_point: Offset, durable_end: Offset) {
         let marks = Marks { recovery_point, durable_end, ..Marks::default() };
         self.journal.put_marks(&self.member, marks, Reason::Proof);
     }
 
-    /// Notes that the partition is durable further than the journal says, so that the next round of
-    /// proofs marks it.
+    /// Notes that a sync of its segment has made the partition durable beyond what the journal says, so that the next proof entry has
+    /// its marks.
     pub fn note_synced(&self) {
         self.journal.proof.add_member(&self.member);
         self.journal.proof.add();
         self.journal.proof.is_urgent.store(true, Ordering::Release);
     }
 
-    /// Whether this many bytes of the partition are worth a sync of its segment.
+    /// Whether this many bytes are more than one commit carries of a partition, so that its segment is synced instead.
     pub fn is_much(&self, bytes: u64) -> bool {
         usize::try_from(bytes).unwrap_or(usize::MAX) > self.journal.config.partition_bytes_max
     }
@@ -60,7 +60,7 @@ impl Joined {
         unmarked_bytes >= self.journal.config.unmarked_bytes_max
     }
 
-    /// Combines [`Joined::forget`] and [`Joined::mark`] in one entry, for a partition that is
+    /// Combines [`JournalHandle::forget`] and [`JournalHandle::mark`] in one entry, for a partition that is
     /// synced and about to be truncated to these marks. Nothing may be appended to it meanwhile.
     pub fn cut(&self, marks: Marks) -> Result<(), LogError> {
         let end = marks.durable_end.0;

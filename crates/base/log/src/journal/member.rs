@@ -18,7 +18,7 @@ pub(crate) struct Member {
     pub(super) group: AtomicU64,
     /// Size of its batches in that group.
     pub(super) bytes: AtomicUsize,
-    /// The end of what was added to the journal, and the end of what the journal has made durable.
+    /// The end offset of what was added to the journal, and the end offset of what the journal has made durable.
     pub(super) written: AtomicI64,
     pub(super) committed: AtomicI64,
     /// The partition became durable further since the journal last marked it ([`super::proof`]).

@@ -27,14 +27,14 @@ const BUSY_ROUNDS: u32 = 10;
 /// Tracks what is not proven yet.
 #[derive(Debug, Default)]
 pub(super) struct Proof {
-    /// Counts the things that need a proof, once they are durable.
+    /// Counts the commits and segment syncs that need a proof, once they are durable.
     done: AtomicU64,
     /// The part of `done` that the last proof entry covers.
     proven: AtomicU64,
     /// The partitions that became durable further since they were last marked. Their `unmarked`
     /// flag is set.
     unmarked: Mutex<Vec<Arc<Member>>>,
-    /// A segment was synced without the journal. A restart has to write all of that again that no mark covers.
+    /// A segment was synced without the journal. Until a proof entry has the new marks, a restart has to write that data again.
     pub is_urgent: AtomicBool,
     pub state: Mutex<State>,
 }
@@ -91,6 +91,7 @@ impl Proof {
         members
     }
 
+    /// Records that a proof entry was written which covers `done` up to the value `proven`.
     pub fn is_done(&self, state: &mut State, proven: u64) {
         self.proven.store(proven, Ordering::Release);
         state.rounds = 0;

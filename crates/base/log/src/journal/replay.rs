@@ -22,10 +22,10 @@ use std::time::Duration;
 use env::Disk;
 use records::Offset;
 
-use super::chain::{Chain, FoundEntry, JournalDamage, Place};
+use super::chain::{Chain, IntactEntry, JournalDamage, RecordLocation};
 use super::entry::{HEADER_LEN, Record, records_with_ends};
 use super::rewrite::{self, PartitionReplay, Write};
-use crate::catalogue::{Catalogue, Key, Listed};
+use crate::catalogue::{Catalogue, CatalogueEntry, Key};
 use crate::error::LogError;
 
 /// How much of the journal is read before its writes are done. It may be exceeded by one entry. The
@@ -34,7 +34,7 @@ const WINDOW_BYTES: usize = if cfg!(test) { 10_000 } else { 32 << 20 };
 
 /// The result of a replay.
 #[derive(Debug, Default)]
-pub(crate) struct Replayed {
+pub(crate) struct ReplayReport {
     /// Partitions that the journal had records of.
     pub partitions: BTreeSet<Key>,
     /// Partitions with records that are still only in the journal, because the disk has no room for
@@ -54,7 +54,7 @@ pub(crate) struct Replayed {
     pub took: [Duration; 3],
 }
 
-impl Replayed {
+impl ReplayReport {
     /// Logs what was replayed, what was damaged, and what the disk had no room for.
     pub(crate) fn report(&self, dir: &Path) {
         for damage in &self.damage {
@@ -90,7 +90,7 @@ pub(super) fn replay(
     dir: &Path,
     chain: &Chain,
     catalogue: &mut Catalogue,
-) -> Result<Replayed, LogError> {
+) -> Result<ReplayReport, LogError> {
     let mut replay = Replay::new(disk, dir, chain, catalogue);
     replay.done.damage.clone_from(&chain.damage);
     replay.run()?;
@@ -132,13 +132,13 @@ struct Replay<'a> {
     named: BTreeMap<u32, usize>,
     places: BTreeMap<Key, usize>,
     partitions: Vec<PartitionReplay>,
-    /// The catalogue's entry of the partition that was forgotten last, and the number of the
-    /// journal entry that forgot it.
-    cut: Option<(u64, Key, Listed)>,
+    /// The catalogue entry that the last forget record removed, with the number of that journal entry and the partition. Marks in the
+    /// same journal entry mean a truncation, and restore the epochs from it.
+    cut: Option<(u64, Key, CatalogueEntry)>,
     window: Window,
     /// If set, only these partitions are written.
     only: Option<&'a BTreeSet<Key>>,
-    done: Replayed,
+    done: ReplayReport,
 }
 
 /// The part of the journal whose writes are not done yet.
@@ -149,15 +149,15 @@ struct Window {
 }
 
 impl Window {
-    /// Returns the place for `len` more bytes. They hold old data.
+    /// Extends the window by `len` bytes and returns their range. They still hold old data.
     fn grow(&mut self, len: usize) -> Range<usize> {
-        let place = self.filled..self.filled + len;
-        self.filled = place.end;
-        if self.bytes.len() < place.end {
-            self.bytes.reserve_exact(place.end.max(WINDOW_BYTES) - self.bytes.len());
-            self.bytes.resize(place.end, 0);
+        let range = self.filled..self.filled + len;
+        self.filled = range.end;
+        if self.bytes.len() < range.end {
+            self.bytes.reserve_exact(range.end.max(WINDOW_BYTES) - self.bytes.len());
+            self.bytes.resize(range.end, 0);
         }
-        place
+        range
     }
 }
 
@@ -179,17 +179,18 @@ impl<'a> Replay<'a> {
             cut: None,
             window: Window::default(),
             only: None,
-            done: Replayed::default(),
+            done: ReplayReport::default(),
         }
     }
 
+    /// Reads and applies all entries of the chain in order, and does the writes that are left in the last window.
     fn run(&mut self) -> Result<(), LogError> {
         let chain = self.chain;
-        let mut life = None;
+        let mut previous_scope = None;
         for found in &chain.entries {
-            let place = (found.file, found.header.life);
+            let scope = (found.file, found.header.life);
             // Log numbers are valid only within one file of one process.
-            if life.replace(place) != Some(place) {
+            if previous_scope.replace(scope) != Some(scope) {
                 self.named.clear();
             }
             self.read(found)?;
@@ -199,22 +200,22 @@ impl<'a> Replay<'a> {
     }
 
     /// Reads an entry and applies its records. If the window is full, does its writes first.
-    fn read(&mut self, found: &FoundEntry) -> Result<(), LogError> {
+    fn read(&mut self, found: &IntactEntry) -> Result<(), LogError> {
         let len = usize::try_from(found.header.len).unwrap_or(0);
         if self.window.filled + len > WINDOW_BYTES {
             self.write()?;
         }
 
-        let place = self.window.grow(len);
+        let range = self.window.grow(len);
         // Taken out of `self`, which `apply` changes.
         let mut bytes = std::mem::take(&mut self.window.bytes);
-        let entry = bytes.get_mut(place.clone()).unwrap_or_default();
+        let entry = bytes.get_mut(range.clone()).unwrap_or_default();
         self.chain.load(found, entry)?;
 
         let body = entry.get(HEADER_LEN..).unwrap_or_default();
         for (nth, (record, end)) in records_with_ends(body).enumerate() {
             let Some(record) = record else { break };
-            let end = place.start + HEADER_LEN + end;
+            let end = range.start + HEADER_LEN + end;
             self.apply(&record, end, found.header.life, (found.header.sequence, nth));
         }
 
@@ -223,9 +224,9 @@ impl<'a> Replay<'a> {
     }
 
     /// Applies a record, which ends at `end` in the window.
-    fn apply(&mut self, record: &Record<'_>, end: usize, life: u64, place: Place) {
+    fn apply(&mut self, record: &Record<'_>, end: usize, life: u64, place: RecordLocation) {
         match *record {
-            // The catalogue was written later and is right.
+            // The catalogue was written after this record, and already reflects it.
             Record::Marks { .. } | Record::Forget { .. } if place.0 < self.catalogue.marks_from => {
             }
             Record::Define { log, topic_id, partition, topic } => {
@@ -269,6 +270,7 @@ impl<'a> Replay<'a> {
         }
     }
 
+    /// Binds the log number `log` to a partition, and creates that partition's replay state if it is new.
     fn define(&mut self, log: u32, key: Key, topic: &str) {
         let known = self.places.get(&key).copied();
         let is_same =
@@ -318,7 +320,7 @@ impl<'a> Replay<'a> {
 }
 
 /// Whether a later record says that this write must not be replayed.
-fn is_forgotten(chain: &Chain, key: Key, base: Offset, place: Place) -> bool {
+fn is_forgotten(chain: &Chain, key: Key, base: Offset, place: RecordLocation) -> bool {
     let mut forgotten = chain.forgotten.get(&key).into_iter().flatten();
     forgotten.any(|(at, below)| place < *at && base < *below)
 }

@@ -190,7 +190,7 @@ pub(super) fn write_due(
 
     let pieces = Mutex::new(pieces);
     let next = || pieces.lock().pop();
-    let share = || {
+    let write_pieces = || {
         let mut done = WriteStats::default();
         while let Some(piece) = next() {
             done.add(work.write(piece)?);
@@ -200,11 +200,11 @@ pub(super) fn write_due(
 
     std::thread::scope(|scope| {
         let spawn =
-            |_| std::thread::Builder::new().name("replay".into()).spawn_scoped(scope, share);
-        // If a thread cannot be started, this one does its share.
+            |_| std::thread::Builder::new().name("replay".into()).spawn_scoped(scope, write_pieces);
+        // If a thread cannot be started, the others do its work.
         let others: Vec<_> = (1..threads).filter_map(|n| spawn(n).ok()).collect();
-        let own = share();
-        others.into_iter().fold(own, |all, other| {
+        let own_result = write_pieces();
+        others.into_iter().fold(own_result, |all, other| {
             let more = other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
             let mut all = all?;
             let more = more?;
@@ -215,6 +215,7 @@ pub(super) fn write_due(
 }
 
 impl Work<'_> {
+    /// Does the pending writes of these partitions. A full disk is no error: it sets `lacks_room` on the partition.
     fn write(&self, partitions: Vec<&mut PartitionReplay>) -> Result<WriteStats, LogError> {
         let mut done = WriteStats::default();
         for partition in partitions {
@@ -227,6 +228,8 @@ impl Work<'_> {
         Ok(done)
     }
 
+    /// Does the writes `due` of one partition, after creating its directory if necessary, and adds to the statistics in `done`. Skips a
+    /// directory that belongs to another topic.
     fn write_one(
         &self,
         partition: &mut PartitionReplay,
@@ -253,12 +256,12 @@ impl Work<'_> {
             return Ok(());
         }
 
-        let mut left = due;
+        let mut remaining = due;
         let mut segment = None;
-        while !left.is_empty() {
-            let (joined, rest) = left.split_at(joined(left));
+        while !remaining.is_empty() {
+            let (joined, rest) = remaining.split_at(joined(remaining));
             done.bytes += partition.write(self, &mut segment, joined)?;
-            left = rest;
+            remaining = rest;
         }
         Ok(())
     }

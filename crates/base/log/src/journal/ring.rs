@@ -45,8 +45,8 @@ struct Slot {
 }
 
 impl Slot {
-    /// A descriptor that nobody else uses. The kernel reports a failed write-back once to each descriptor, so of two syncs
-    /// that share one, the wrong one might get the error.
+    /// Returns a descriptor of the file that nobody else uses, and opens one if necessary. The kernel reports a failed write-back once
+    /// to each descriptor, so of two syncs that share one, the wrong one might get the error.
     fn descriptor(&mut self, disk: &dyn Disk) -> Result<Arc<dyn File>, LogError> {
         if let Some(free) = self.descriptors.iter().find(|file| Arc::strong_count(file) == 1) {
             return Ok(free.clone());
@@ -79,9 +79,9 @@ pub(super) struct Ring {
     start: u64,
 }
 
-/// The place of an entry.
+/// Where an entry is written: a file of the ring, and a position in it.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(super) struct EntryLocation {
     /// Changes whenever another file is begun.
     pub turn: u64,
     slot: usize,
@@ -173,9 +173,8 @@ impl Ring {
             || current.is_none_or(|slot| end > slot.filled)
     }
 
-    /// Returns the place for an entry of `len` bytes: after the last entry, or at the beginning of
-    /// another file.
-    pub fn place(&mut self, disk: &dyn Disk, len: u64) -> Result<Place, LogError> {
+    /// Returns where an entry of `len` bytes goes: after the last entry, or at the beginning of another file.
+    pub fn place(&mut self, disk: &dyn Disk, len: u64) -> Result<EntryLocation, LogError> {
         self.remove_orphans(disk)?;
 
         let end = self.position + entry::footprint(len);
@@ -196,7 +195,7 @@ impl Ring {
             }
         };
         let Some(slot) = self.slots.get_mut(number) else { return Err(LogError::Closed) };
-        Ok(Place {
+        Ok(EntryLocation {
             turn: self.turn,
             slot: number,
             file: slot.descriptor(disk)?,
@@ -207,17 +206,20 @@ impl Ring {
         })
     }
 
-    /// Notes that an entry takes the place that was returned last.
+    /// Moves the write position past `entry`, which goes where [`Ring::place`] last said.
     pub fn advance(&mut self, entry: Header) {
         self.position += entry.footprint();
     }
 
-    /// The next entry goes to this place again.
-    pub fn rewind(&mut self, place: &Place, has_orphans: bool) {
+    /// Moves the write position back to `place` after a failed write. `has_orphans` says that later entries may have been written after
+    /// it.
+    pub fn rewind(&mut self, place: &EntryLocation, has_orphans: bool) {
         self.position = place.position;
         self.has_orphans = has_orphans;
     }
 
+    /// After a rewind, truncates and syncs the current file at the write position. This removes the entries that followed a failed one,
+    /// whose numbers will be used again.
     fn remove_orphans(&mut self, disk: &dyn Disk) -> Result<(), LogError> {
         if self.has_orphans
             && let Some(slot) = self.current.and_then(|it| self.slots.get_mut(it))
@@ -233,14 +235,15 @@ impl Ring {
     }
 
     /// Notes that an entry is durable, and that its file has grown by `grown` bytes.
-    pub fn note_written(&mut self, place: &Place, entry: Header, grown: u64) {
+    pub fn note_written(&mut self, place: &EntryLocation, entry: Header, grown: u64) {
         if let Some(slot) = self.slots.get_mut(place.slot) {
             slot.last = Some(entry.sequence);
             slot.filled += grown;
         }
     }
 
-    /// Whether the next step of filling is due. Steps follow the entries one by one, because commits would wait for a burst.
+    /// Whether the zeros ahead of the entries run short, so that the next step of filling is due. Each step is taken as soon as the
+    /// entries have used up as much, because commits would have to wait for a burst of steps.
     pub fn is_short(&self) -> bool {
         self.lead().is_some_and(|lead| lead.left < lead.ahead - FILL_BYTES.min(lead.ahead / 2))
     }
@@ -286,6 +289,7 @@ impl Ring {
         Some(FillProgress { slot, left, ahead: AHEAD_MAX.min(self.file_bytes / 4) })
     }
 
+    /// The index of a file that holds no needed entry and is not the current one.
     fn reusable(&self) -> Option<usize> {
         self.slots
             .iter()
@@ -293,6 +297,7 @@ impl Ring {
             .position(|(n, slot)| Some(n) != self.current && !slot.is_needed(self.start))
     }
 
+    /// Creates a journal file with the lowest free number, syncs the directory, and returns the index of its slot.
     fn add_file(&mut self, disk: &dyn Disk) -> Result<usize, LogError> {
         let taken = |path: &Path| self.slots.iter().any(|slot| *slot.path == *path);
         let names = (0..).map(|n: u32| self.dir.join(format!("{n:04}{JOURNAL}")));
@@ -310,7 +315,7 @@ impl Ring {
     }
 }
 
-impl Place {
+impl EntryLocation {
     /// Writes an entry, which consists of whole pages, and syncs it. Returns by how many bytes the
     /// file grew.
     pub fn write(&self, entry: &[u8]) -> Result<u64, LogError> {

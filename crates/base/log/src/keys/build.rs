@@ -1,4 +1,4 @@
-//! Builds the runs that a log lacks, and removes the files that no longer count.
+//! Builds the runs that a log lacks, and removes the files of invalid runs.
 //!
 //! A new run absorbs those before it that are at most twice as large. So a segment has few small
 //! runs, and an entry is written a logarithmic number of times. A run never spans quarantined
@@ -36,7 +36,7 @@ const STEP_BYTES: usize = 1 << 20;
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 
 /// A run in memory.
-struct Draft {
+struct DraftRun {
     head: Head,
     entries: Vec<Entry>,
 }
@@ -52,7 +52,7 @@ impl Log {
         }
 
         let mut progress = self.keys.progress.lock();
-        let seen = (self.log_end(), Arc::downgrade(&self.segments.load()));
+        let log_before = (self.log_end(), Arc::downgrade(&self.segments.load()));
         let now = self.env.clock.monotonic();
         let outcome = match headers {
             Some(_) if now < progress.retry_at => Ok(false),
@@ -72,7 +72,8 @@ impl Log {
         }
 
         self.keys.has_files.store(headers.is_some(), Ordering::Release);
-        *self.keys.seen.lock() = headers.filter(|_| !matches!(outcome, Ok(true))).map(|_| seen);
+        *self.keys.seen.lock() =
+            headers.filter(|_| !matches!(outcome, Ok(true))).map(|_| log_before);
         outcome.or_else(|error| if self.is_closed() { Ok(false) } else { Err(error) })
     }
 
@@ -82,6 +83,8 @@ impl Log {
         paths.try_for_each(|path| files::remove(&*self.env.disk, &path))
     }
 
+    /// Indexes the end of the log and at most one older range that no run covers. Returns whether another call may find more to do at
+    /// once.
     fn fill_a_gap(
         &self,
         headers: IndexedHeaders,
@@ -92,7 +95,7 @@ impl Log {
         let damages = self.damages();
         let (runs, segments) = self.current_runs(headers);
 
-        // A new run may get the name of a void one.
+        // A new run may get the file name of an invalid one, so those are removed first.
         self.remove_void_runs()?;
         let mut state = Some((log_end, runs.len(), damages.len()));
         if progress.settled == state || self.is_short_of_room() {
@@ -104,7 +107,7 @@ impl Log {
         covered.extend(damages.iter().map(|damage| damage.first..damage.end));
         covered.sort_by_key(|offsets| offsets.start);
 
-        // The newest records are those that people look for.
+        // Start with the newest segment, because people mostly look for recent records.
         for (age, segment) in segments.iter().rev().enumerate() {
             let whole = segment.base..segment.extent().next;
             let from = covered.partition_point(|offsets| offsets.start < whole.start);
@@ -144,7 +147,7 @@ impl Log {
         gap: &Range<Offset>,
         bytes_min: u32,
         pace: &dyn Pace,
-    ) -> Result<Option<Draft>, LogError> {
+    ) -> Result<Option<DraftRun>, LogError> {
         let file = segment.file(&*self.env.disk, &self.warm)?;
         let extent = segment.extent();
         let found = self.find(segment, &*file, extent, gap.start, Wait::ForDisk);
@@ -156,7 +159,7 @@ impl Log {
         let offsets = gap.start..gap.start;
         let times = std::ops::RangeInclusive::new(i64::MAX, i64::MIN);
         let head = Head { offsets, times, last_position: 0, fingerprint: 0, entries: 0 };
-        let mut draft = Draft { head, entries: Vec::new() };
+        let mut draft = DraftRun { head, entries: Vec::new() };
         let mut last = [0; HEADER_LEN];
         let mut walk = segment.batches(&*file, from, extent.size);
         let mut unpaced = 0;
@@ -169,7 +172,7 @@ impl Log {
                 Err(error) if end == gap.start => {
                     return self.reporting_damage(Err(segment.fault(error, end)));
                 }
-                // The next round reports damage after these batches.
+                // The next call reports damage after these batches.
                 Ok(_) | Err(_) => break,
             };
             if batch.header.base_offset < end {
@@ -190,10 +193,11 @@ impl Log {
         Ok(Some(draft).filter(|draft| !draft.head.offsets.is_empty()))
     }
 
-    /// Returns the unpacked size. Records that nobody can read get no entries.
-    fn add_batch(&self, headers: IndexedHeaders, batch: &Batch<'_>, draft: &mut Draft) -> usize {
+    /// Adds an entry to `draft` for each key and indexed header value in the batch. Returns the uncompressed size of its records.
+    /// Unreadable records and control batches get no entries.
+    fn add_batch(&self, headers: IndexedHeaders, batch: &Batch<'_>, draft: &mut DraftRun) -> usize {
         let header = &batch.header;
-        let Draft { head, entries } = draft;
+        let DraftRun { head, entries } = draft;
         let section = batch.uncompressed_records(self.config.load().decompressed_bytes_max);
         let Some(section) = section.ok().filter(|_| !header.attributes.is_control()) else {
             return 0;
@@ -204,8 +208,9 @@ impl Log {
             let at = relative(head.offsets.start, offset);
             let time = record.timestamp(header).0;
             head.times = time.min(*head.times.start())..=time.max(*head.times.end());
-            let is_indexed = |name: &[u8]| headers.iter().any(|it| it.as_bytes() == name);
-            let values = record.headers.filter(|it| is_indexed(it.0)).filter_map(|it| it.1);
+            let is_indexed = |name: &[u8]| headers.iter().any(|indexed| indexed.as_bytes() == name);
+            let values =
+                record.headers.filter(|(name, _)| is_indexed(name)).filter_map(|(_, value)| value);
             let terms = record.key.into_iter().chain(values);
             entries.extend(terms.map(|term| entry(self.hash_of_term(term), at)));
         }
@@ -213,8 +218,13 @@ impl Log {
     }
 
     /// Merges a draft with the small runs before it, and writes the file.
-    fn add_run(&self, draft: Draft, segment: &Arc<Segment>, runs: &[Run]) -> Result<(), LogError> {
-        let Draft { mut head, mut entries } = draft;
+    fn add_run(
+        &self,
+        draft: DraftRun,
+        segment: &Arc<Segment>,
+        runs: &[Run],
+    ) -> Result<(), LogError> {
+        let DraftRun { mut head, mut entries } = draft;
         let before = runs.iter().rev().map(|run| &run.head);
         let first = head.offsets.start;
         for older in before.skip_while(|older| older.offsets.start >= first) {
@@ -241,9 +251,10 @@ impl Log {
             merged.extend(entries.iter().map(|entry| entry + shift));
             entries = merged;
             head.offsets.start = older.offsets.start;
-            let own = &head.times;
-            let its = &older.times;
-            head.times = *own.start().min(its.start())..=*own.end().max(its.end());
+            let new_times = &head.times;
+            let older_times = &older.times;
+            head.times = *new_times.start().min(older_times.start())
+                ..=*new_times.end().max(older_times.end());
         }
 
         entries.sort_unstable();

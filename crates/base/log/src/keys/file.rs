@@ -36,7 +36,7 @@ pub(super) fn relative_of(entry: Entry) -> u32 {
 /// What a run covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
-    /// They end with a batch.
+    /// The offsets that the run covers. The range ends at the end of a batch.
     pub offsets: Range<Offset>,
     /// The lowest and the highest timestamp of the records.
     pub times: RangeInclusive<i64>,
@@ -59,7 +59,7 @@ pub(super) fn damaged(what: &'static str) -> io::Error {
 }
 
 impl Head {
-    /// The head and its checksum.
+    /// Decodes the head and the stored checksum. Returns `None` if the magic or a field is invalid.
     fn decode(bytes: &[u8]) -> Option<(Head, u32)> {
         let mut rest = Cursor(bytes);
         let checksum = rest.u32()?;

@@ -25,7 +25,7 @@ pub enum Direction {
 }
 
 impl Direction {
-    /// The item whose turn it is, of items in rising order.
+    /// Takes the next item in this direction from `items`, which are in ascending order.
     pub fn next_of<I: DoubleEndedIterator>(self, items: &mut I) -> Option<I::Item> {
         match self {
             Direction::Forward => items.next(),
@@ -45,15 +45,15 @@ pub struct Lookup<'a> {
     direction: Direction,
     /// Ranges inside one segment, each with its run if it has one.
     parts: std::vec::IntoIter<(Range<Offset>, Option<Head>)>,
-    reading: Option<Reading>,
+    reading: Option<RunCursor>,
 }
 
-/// The hits of one run.
+/// The state of a lookup within one run.
 #[derive(Debug)]
-struct Reading {
+struct RunCursor {
     file: Arc<dyn File>,
     table: Table,
-    /// The offsets after the last hit.
+    /// The offsets that the lookup has not passed yet. The caller gets them to scan if the run's file fails.
     rest: Range<Offset>,
     wanted: RangeInclusive<Entry>,
     blocks: Range<usize>,
@@ -83,10 +83,10 @@ impl Log {
         }
 
         parts.extend(runs.into_iter().filter_map(|run| {
-            let its = &run.head.offsets;
-            let of_run = &run.head.times;
-            let part = its.start.max(offsets.start)..its.end.min(offsets.end);
-            let is_in_time = of_run.start() <= times.end() && times.start() <= of_run.end();
+            let run_offsets = &run.head.offsets;
+            let run_times = &run.head.times;
+            let part = run_offsets.start.max(offsets.start)..run_offsets.end.min(offsets.end);
+            let is_in_time = run_times.start() <= times.end() && times.start() <= run_times.end();
             (is_in_time && !part.is_empty()).then_some((part, Some(run.head)))
         }));
         parts.sort_by_key(|(part, _)| part.start);
@@ -97,7 +97,8 @@ impl Log {
 }
 
 impl Lookup<'_> {
-    fn open(&self, rest: Range<Offset>, head: &Head) -> io::Result<Reading> {
+    /// Opens the run `head` to look up the term among the offsets `rest`. Fails if the file was replaced meanwhile.
+    fn open(&self, rest: Range<Offset>, head: &Head) -> io::Result<RunCursor> {
         let (file, table) = self.log.open_run(&head.offsets)?;
         if table.head != *head {
             return Err(damaged("it was replaced"));
@@ -106,7 +107,7 @@ impl Lookup<'_> {
         let wanted = at(rest.start)..=at(rest.end.plus(-1));
         let blocks = table.blocks_with(&wanted);
         let hits = Vec::new().into_iter();
-        Ok(Reading { file, table, rest, wanted, blocks, hits })
+        Ok(RunCursor { file, table, rest, wanted, blocks, hits })
     }
 
     /// Whether all records of the segment with this offset are older than the wanted ones.
@@ -117,7 +118,8 @@ impl Lookup<'_> {
     }
 }
 
-impl Reading {
+impl RunCursor {
+    /// Returns the next offset in this run that has the term's hash, reading further blocks as needed.
     fn next(&mut self, direction: Direction) -> io::Result<Option<Offset>> {
         loop {
             if let Some(hit) = direction.next_of(&mut self.hits) {

@@ -16,10 +16,10 @@ use super::runs;
 use crate::names;
 use crate::segment::Segment;
 
-/// Spares the next round the search for gaps.
+/// Lets the next call of `index_keys` skip the search for gaps if nothing has changed.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    /// The log end, the runs and the damaged ranges when a round last found nothing to do.
+    /// The log end, the number of runs and the number of damaged ranges when a call last found nothing to do.
     pub(super) settled: Option<(Offset, usize, usize)>,
     pub(super) retry_at: Duration,
 }
@@ -28,14 +28,14 @@ pub(super) struct Progress {
 #[derive(Debug, Default)]
 pub(crate) struct Keys {
     pub(super) runs: Mutex<Runs>,
-    /// There may be files, which have to go if the log should have no index.
+    /// The log may have files of the index, which have to be removed if it should have no index.
     pub(super) has_files: AtomicBool,
-    /// The log end and the segments before the last round, if that left nothing that it could do.
-    pub(super) seen: Mutex<Option<Seen>>,
+    /// The log end and the segments before the last call of `index_keys`, if that call left nothing to do.
+    pub(super) seen: Mutex<Option<IndexedState>>,
     pub(super) progress: Mutex<runs::Progress>,
 }
 
-type Seen = (Offset, Weak<Vec<Arc<Segment>>>);
+type IndexedState = (Offset, Weak<Vec<Arc<Segment>>>);
 
 #[derive(Debug, Default)]
 pub(super) struct Runs {
@@ -56,13 +56,13 @@ pub(super) struct Run {
 impl Keys {
     /// The index of a log that is being opened. It reads no file yet.
     pub fn found(names: &[DirEntry], log_end: Offset) -> Keys {
-        // Other records will get the offsets that a crash has taken.
+        // A run beyond the log end is invalid: a crash has taken its records, and other records will get their offsets.
         let (unchecked, void) = files_in(names).partition(|offsets| offsets.end <= log_end);
         let runs = Mutex::new(Runs { unchecked, void, checked: Vec::new() });
         Keys { runs, has_files: files_in(names).next().is_some().into(), ..Keys::default() }
     }
 
-    /// Gives up a run whose file cannot be read. The next round builds it again.
+    /// Discards a run whose file cannot be read. The next call of `index_keys` builds it again.
     pub(super) fn give_up(&self, dir: &Path, head: &Head, error: &io::Error) {
         let mut runs = self.runs.lock();
         // It may have been merged into a larger one meanwhile.

@@ -11,7 +11,7 @@ use records::{BatchBuilder, Codec, Offset, batches};
 use super::lookup::Direction;
 use super::runs::files_in;
 use crate::testing::{Bench, TOPIC};
-use crate::{Cleanup, CompactionConfig, FullSpeed, LogConfig, Repair, Repaired, dump, names};
+use crate::{Cleanup, CompactionConfig, FullSpeed, LogConfig, Repair, RepairOutcome, dump, names};
 
 const ALL: Range<Offset> = Offset::ZERO..Offset::MAX;
 
@@ -190,7 +190,7 @@ fn repaired_records_are_indexed() {
     let number = damage.first.0;
     let tail = cost(&bench, "absent") - 1;
     let bytes = &intact[damage.position as usize..damage.end_position as usize];
-    assert_eq!(bench.log.repair(&mut Repair::of(damage), bytes).unwrap(), Repaired::Wholly);
+    assert_eq!(bench.log.repair(&mut Repair::of(damage), bytes).unwrap(), RepairOutcome::Wholly);
 
     check(&bench);
     index(&bench);

@@ -21,14 +21,14 @@ use super::Log;
 use crate::damage::{Damage, Hole};
 use crate::epochs::Epochs;
 use crate::error::{LogError, ReadError};
-use crate::examine::{DamagedPart, SegmentToCheck, Unexamined, examine};
+use crate::examine::{DamagedPart, ExamineError, SegmentToCheck, examine};
 use crate::pace::Pace;
 use crate::quarantine::Quarantine;
 use crate::segment::{Extent, Segment};
 
 /// The result of an examination.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Scrubbed {
+pub struct ScrubReport {
     /// The number of examined segments.
     pub segments: u64,
     /// Their size in bytes.
@@ -56,12 +56,12 @@ impl Log {
     }
 
     /// Checks every batch in all segments, and quarantines damaged ranges.
-    pub fn scrub(&self, pace: &dyn Pace) -> Result<Scrubbed, ScrubError> {
+    pub fn scrub(&self, pace: &dyn Pace) -> Result<ScrubReport, ScrubError> {
         self.scrub_where(|_| true, pace)
     }
 
     /// Like [`Log::scrub`], for the segment with this base offset. Does nothing if there is none.
-    pub fn scrub_segment(&self, base: Offset, pace: &dyn Pace) -> Result<Scrubbed, ScrubError> {
+    pub fn scrub_segment(&self, base: Offset, pace: &dyn Pace) -> Result<ScrubReport, ScrubError> {
         let done = self.scrub_where(|segment| segment.base == base, pace)?;
         if done.segments > 0 && self.holes(base).is_none() {
             self.doubts_epochs.store(true, std::sync::atomic::Ordering::Relaxed);
@@ -70,27 +70,33 @@ impl Log {
     }
 
     /// Like [`Log::scrub`], for the segment with this file.
-    pub(crate) fn scrub_file(&self, path: &Path, pace: &dyn Pace) -> Result<Scrubbed, ScrubError> {
+    pub(crate) fn scrub_file(
+        &self,
+        path: &Path,
+        pace: &dyn Pace,
+    ) -> Result<ScrubReport, ScrubError> {
         self.scrub_where(|segment| segment.path() == path, pace)
     }
 
+    /// Examines each segment for which `is_meant` returns true, and quarantines its damage.
     fn scrub_where(
         &self,
         is_meant: impl Fn(&Segment) -> bool,
         pace: &dyn Pace,
-    ) -> Result<Scrubbed, ScrubError> {
-        let mut done = Scrubbed::default();
+    ) -> Result<ScrubReport, ScrubError> {
+        let mut done = ScrubReport::default();
         for segment in self.segments.load_full().iter().filter(|segment| is_meant(segment)) {
             self.examine(segment, pace, &mut done)?;
         }
         Ok(done)
     }
 
+    /// Checks every batch of one segment, quarantines what is damaged, and adds to the counts in `done`.
     fn examine(
         &self,
         segment: &Arc<Segment>,
         pace: &dyn Pace,
-        done: &mut Scrubbed,
+        done: &mut ScrubReport,
     ) -> Result<(), ScrubError> {
         let (extent, epochs) = {
             // An append makes a batch visible before it adds the epoch to the list.
@@ -171,8 +177,8 @@ impl Log {
                 }
                 Ok(Some(flaws))
             }
-            Err(Unexamined::Stopped) => Ok(None),
-            Err(Unexamined::Io(error)) => Err(failed(error)),
+            Err(ExamineError::Stopped) => Ok(None),
+            Err(ExamineError::Io(error)) => Err(failed(error)),
         }
     }
 
@@ -190,8 +196,8 @@ impl Log {
             return Err(LogError::Closed);
         }
 
-        let known = self.quarantine.load_full();
-        let mut quarantine = known.map_or(Quarantine::default(), |known| (*known).clone());
+        let current = self.quarantine.load_full();
+        let mut quarantine = current.map_or(Quarantine::default(), |current| (*current).clone());
         let now = self.env.clock.wall_ms();
         let durable_end = self.durable_end();
         let mut new = Vec::new();
@@ -225,12 +231,12 @@ impl Log {
 
     /// Removes damaged ranges for which `fits` returns false. The caller holds `syncing`.
     pub(crate) fn retain_damage(&self, fits: impl Fn(&Damage) -> bool) -> Result<(), LogError> {
-        let Some(known) = self.quarantine.load_full() else { return Ok(()) };
-        let mut quarantine = (*known).clone();
+        let Some(current) = self.quarantine.load_full() else { return Ok(()) };
+        let mut quarantine = (*current).clone();
         if quarantine.retain(fits) {
             self.fenced_unless_passing(quarantine.write(&self.env, &self.dir))?;
-            let left = (!quarantine.is_empty()).then(|| Arc::new(quarantine));
-            self.quarantine.store(left);
+            let remaining = (!quarantine.is_empty()).then(|| Arc::new(quarantine));
+            self.quarantine.store(remaining);
         }
         Ok(())
     }
@@ -238,14 +244,14 @@ impl Log {
     /// The offset up to which the log can be read from `from` without running into damage.
     pub(crate) fn undamaged_end(&self, from: Offset, end: Offset) -> Result<Offset, ReadError> {
         let quarantine = self.quarantine.load();
-        let Some(known) = &*quarantine else { return Ok(end) };
-        match known.of(from) {
+        let Some(ranges) = &*quarantine else { return Ok(end) };
+        match ranges.of(from) {
             Some(damage) => Err(ReadError::Quarantined {
                 from,
                 path: self.dir.clone(),
                 damage: Box::new(damage.clone()),
             }),
-            None => Ok(known.next_after(from).map_or(end, |next| end.min(next))),
+            None => Ok(ranges.next_after(from).map_or(end, |next| end.min(next))),
         }
     }
 

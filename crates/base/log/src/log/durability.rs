@@ -16,9 +16,9 @@ use env::File;
 use env::disk::OpenMode;
 use records::{BatchHeader, Offset};
 
-use super::unsynced::{Pending, Taken, Unjournaled};
+use super::unsynced::{Pending, SyncBatch, Unjournaled};
 use super::{Log, Writer};
-use crate::catalogue::Rest;
+use crate::catalogue::CleanClose;
 use crate::error::LogError;
 use crate::files;
 use crate::index;
@@ -27,21 +27,21 @@ use crate::timeline::{Timing, watched};
 use crate::transactions::aborted::IndexFile;
 use crate::walk::to_usize;
 
-/// What a sync will make durable.
+/// The result of the first half of a sync: what was written and still has to be synced.
 #[derive(Debug)]
-pub(crate) struct WrittenOut {
-    /// Everything here is already written.
-    taken: Taken,
+pub(crate) struct PreparedSync {
+    /// The files and names to sync. All of it is already written.
+    taken: SyncBatch,
     /// The checksum of the active segment's index files, if this sync wrote them.
     index: Option<u32>,
     /// Everything before this offset is durable after the sync.
     target: Offset,
 }
 
-impl WrittenOut {
+impl PreparedSync {
     /// Whether there is nothing to sync.
     pub fn is_empty(&self) -> bool {
-        let Taken { files, unheld, names, directory, .. } = &self.taken;
+        let SyncBatch { files, unheld, names, directory, .. } = &self.taken;
         files.is_empty() && !unheld && !names && !directory
     }
 
@@ -53,8 +53,7 @@ impl WrittenOut {
 }
 
 impl Writer {
-    /// The next sync will write the files of the active segment, and a producer snapshot at the log
-    /// end.
+    /// Schedules the index files of the active segment, and a producer snapshot at the log end, for the next sync to write.
     fn schedule_files(&mut self, log_end: Offset) {
         let active = self.active.clone();
         let index = Arc::new(self.active.finished_index());
@@ -76,7 +75,7 @@ impl Log {
         self.sync_if_needed()
     }
 
-    /// The caller holds `syncing`.
+    /// Syncs the log if it has unsynced data, and returns the durable end. The caller holds `syncing`.
     fn sync_if_needed(&self) -> Result<Offset, LogError> {
         // An empty log needs no sync. Its file names are synced with its first record.
         if self.is_unsynced() { self.sync_locked() } else { Ok(self.durable_end()) }
@@ -114,8 +113,9 @@ impl Log {
         Ok(end)
     }
 
-    /// Copies the appends that wait for a sync of the segment into the journal, if they are few. Later ones may then follow them
-    /// there. Under a steady load some always wait, so one burst would otherwise keep the log out of the journal for good.
+    /// Copies the appends that wait for a sync of the segment into the journal, if they are small enough. Later appends may then use
+    /// the journal again. Under a steady load some appends always wait, so one burst would otherwise keep the log out of the journal
+    /// permanently.
     fn return_to_journal(&self) {
         let Some(joined) = &self.journal else { return };
         let mut writer = self.writer.lock();
@@ -213,6 +213,8 @@ impl Log {
         Ok(writer.extra_snapshot.replace(end))
     }
 
+    /// Removes the producer snapshot at the offset `replaced`, which a newer one has superseded. Keeps it if a segment begins at that
+    /// offset.
     pub(crate) fn remove_snapshot(&self, replaced: Option<Offset>) -> Result<(), LogError> {
         let in_use = |offset| self.segments.load().iter().any(|segment| segment.base == offset);
         if let Some(offset) = replaced.filter(|offset| !in_use(*offset)) {
@@ -235,7 +237,8 @@ impl Log {
         }
     }
 
-    fn sync_written(&self, written: &WrittenOut) -> Result<(), LogError> {
+    /// Syncs the files and directories in `written`. Syncs the whole file system instead if some of the files are not open.
+    fn sync_written(&self, written: &PreparedSync) -> Result<(), LogError> {
         let disk = &*self.env.disk;
         let failed = |error| LogError::io(&self.dir, "sync", error);
         let taken = &written.taken;
@@ -262,15 +265,15 @@ impl Log {
     /// Leaves to the next sync what this one could not do because there was no file descriptor to
     /// open a directory. Files that were held open are either synced or covered by `unheld`. The
     /// caller holds `syncing`.
-    pub(crate) fn leave_unsynced(&self, written: WrittenOut) {
-        let taken = Taken { files: Vec::new(), ..written.taken };
+    pub(crate) fn leave_unsynced(&self, written: PreparedSync) {
+        let taken = SyncBatch { files: Vec::new(), ..written.taken };
         self.writer.lock().unsynced.put_back(taken);
     }
 
     /// The first half of a sync. Writes the small files that are due and returns what has to be
     /// synced. If many logs are synced `together`, files that are not open stay closed. The caller
     /// holds `syncing` until [`Log::synced`].
-    pub(crate) fn write_out(&self, together: bool) -> Result<WrittenOut, LogError> {
+    pub(crate) fn write_out(&self, together: bool) -> Result<PreparedSync, LogError> {
         let (mut taken, active, target) = {
             let mut writer = self.writer.lock();
             self.check_fence()?;
@@ -304,11 +307,11 @@ impl Log {
             }
             taken.pending.remove(0);
         }
-        Ok(WrittenOut { taken, index, target })
+        Ok(PreparedSync { taken, index, target })
     }
 
     /// The second half of a sync. Records that everything in `written` is durable.
-    pub(crate) fn synced(&self, written: &WrittenOut) -> Offset {
+    pub(crate) fn synced(&self, written: &PreparedSync) -> Offset {
         let target = written.target;
         assert!(target <= self.log_end(), "the log end went backwards during a sync");
         if written.index.is_some() {
@@ -426,17 +429,18 @@ impl Log {
         unindexed < self.config.load().close_index_bytes && self.quarantine.load().is_none()
     }
 
-    /// The state of the log when it was closed. `None` if it was not closed cleanly.
-    pub(crate) fn rest(&self) -> Option<Rest> {
+    /// The state to record in the catalogue for a log that was closed cleanly. `None` if it is still open, was deleted or is not fully
+    /// synced.
+    pub(crate) fn rest(&self) -> Option<CleanClose> {
         // No need to check the fence. A log that was closed before the failure is unchanged, and
         // closing one afterwards fails or is undone.
-        let in_order =
+        let is_cleanly_closed =
             self.is_closed() && !self.is_deleted() && self.synced_end() == self.log_end();
         let segments = self.segments.load();
         let first = segments.first()?;
         let last = segments.last()?;
         let oldest = self.retained_since(first, &self.config.load(), &self.warm).ok();
-        in_order.then(|| Rest {
+        is_cleanly_closed.then(|| CleanClose {
             last_base: last.base,
             last_size: last.extent().size,
             bytes: self.size_bytes(),

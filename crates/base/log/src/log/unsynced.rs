@@ -26,7 +26,7 @@ pub(crate) enum Pending {
     Snapshot(Offset, Vec<u8>),
 }
 
-/// See the [module](self).
+/// Everything in a log that the next sync has to make durable.
 #[derive(Debug, Default)]
 pub(crate) struct Unsynced {
     /// The active segment has bytes that are not synced.
@@ -64,13 +64,13 @@ pub(crate) struct Unjournaled {
     /// The last sync carried so many of these bytes that the following appends skip the journal,
     /// too.
     pub is_busy: bool,
-    /// More such appends came during the last sync.
+    /// More such appends arrived during the last sync, so the log is under a steady load.
     pub is_steady: bool,
 }
 
-/// Everything that one sync will make durable.
+/// The part of [`Unsynced`] that one sync has taken over and will make durable.
 #[derive(Debug)]
-pub(super) struct Taken {
+pub(super) struct SyncBatch {
     pub files: Vec<Arc<dyn File>>,
     pub unheld: bool,
     pub pending: Vec<Pending>,
@@ -85,7 +85,7 @@ impl Unsynced {
     }
 
     /// Takes everything for a sync. `active` is the file of the active segment.
-    pub(super) fn take(&mut self, active: &Arc<dyn File>) -> Taken {
+    pub(super) fn take(&mut self, active: &Arc<dyn File>) -> SyncBatch {
         let mut files: Vec<_> = self.files.drain(..).map(|held| held.file).collect();
         files.append(&mut self.small);
         if std::mem::take(&mut self.active) {
@@ -94,7 +94,7 @@ impl Unsynced {
 
         self.journaled_bytes = 0;
         let pending = std::mem::take(&mut self.pending);
-        Taken {
+        SyncBatch {
             files,
             unheld: std::mem::take(&mut self.unheld),
             names: std::mem::take(&mut self.names) || !pending.is_empty(),
@@ -104,7 +104,7 @@ impl Unsynced {
     }
 
     /// Puts back what a sync has taken but not made durable, so that the next sync does it.
-    pub(super) fn put_back(&mut self, taken: Taken) {
+    pub(super) fn put_back(&mut self, taken: SyncBatch) {
         self.files.extend(taken.files.into_iter().map(HeldFile::from));
         self.unheld |= taken.unheld;
         self.pending.splice(..0, taken.pending);

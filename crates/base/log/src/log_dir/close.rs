@@ -19,7 +19,7 @@ use super::{CLOSED_MIN, CLOSED_PART, LogDir, Logs};
 use crate::catalogue::Key;
 use crate::error::LogError;
 use crate::log::Log;
-use crate::log::durability::WrittenOut;
+use crate::log::durability::PreparedSync;
 use crate::timeline::timed;
 
 /// If more logs than this have to be synced, the whole file system is synced instead.
@@ -28,7 +28,7 @@ const SYNCED_ONE_BY_ONE: usize = 32;
 /// A log with fewer bytes in the journal is not worth a sync of its own.
 pub(crate) const WRITTEN_BACK_BYTES_MIN: u64 = 32 << 10;
 
-/// With more logs, none is written back by itself, because the others would have to wait too long.
+/// With more unsynced logs than this, none is synced on its own ahead of a checkpoint, because the others would have to wait too long.
 pub(crate) const WRITTEN_BACK_LOGS_MAX: usize = 256;
 
 /// How many idle logs are closed at once: `RESTED_AT_ONCE` or one in `RESTED_PART` of the open
@@ -46,6 +46,8 @@ impl LogDir {
         timed(&self.env, "checkpoint", || self.make_checkpoint()).0
     }
 
+    /// Implements [`LogDir::checkpoint`]: syncs the logs, one by one or together, then writes the catalogue. Releases the journal's
+    /// entries only if everything in them is synced.
     fn make_checkpoint(&self) -> Result<(), LogError> {
         let start = self.journal.next_entry();
         let is_all_written = self.write_left()?;
@@ -54,7 +56,7 @@ impl LogDir {
         unsynced.retain(|log| log.is_unsynced());
 
         if (SYNCED_ONE_BY_ONE + 1..=WRITTEN_BACK_LOGS_MAX).contains(&unsynced.len()) {
-            // Commits would wait for all of it if the disk got it at once.
+            // Sync the large logs one by one first. If the disk got all of the data at once, commits would wait for all of it.
             let large =
                 unsynced.iter().filter(|log| log.journaled_bytes() >= WRITTEN_BACK_BYTES_MIN);
             large.for_each(|log| self.write_back(log));
@@ -138,12 +140,13 @@ impl LogDir {
         let mut chosen = self.open_by_key();
         chosen.retain(|(key, _)| *key != opened);
         chosen.sort_by_cached_key(|(_, log)| log.used.load(Ordering::Relaxed));
-        let most = CLOSED_MIN.max(self.handles.open_max(&*self.env.disk) / CLOSED_PART);
-        chosen.truncate(most.min(chosen.len().div_ceil(2)));
+        let count_max = CLOSED_MIN.max(self.handles.open_max(&*self.env.disk) / CLOSED_PART);
+        chosen.truncate(count_max.min(chosen.len().div_ceil(2)));
         self.rest(chosen);
     }
 
-    /// Closes logs, except those that somebody else is opening or closing.
+    /// Closes the chosen logs and moves them to the catalogue, which puts their partitions *at rest*. Skips those that somebody else is
+    /// opening or closing.
     fn rest(&self, mut chosen: Vec<(Key, Arc<Log>)>) {
         chosen.sort_by_key(|(key, _)| *key);
         {
@@ -222,6 +225,8 @@ impl LogDir {
         }
     }
 
+    /// Closes all open logs and writes the final catalogue. Releases the journal only if every log was synced and no records are left
+    /// only in the journal.
     fn close_logs(&self) -> Result<(), LogError> {
         let left = self.write_left();
         self.sync_replayed()?;
@@ -237,6 +242,8 @@ impl LogDir {
         failed.map_or(written, Err)
     }
 
+    /// Closes and syncs `logs`, with one sync of the file system if they are many. Tries all of them, and returns one error if any
+    /// failed.
     fn close_together(&self, logs: &[Arc<Log>]) -> Option<LogError> {
         let failed = if logs.len() > SYNCED_ONE_BY_ONE {
             self.sync_together(logs, |log| log.begin_close(), |log| log.undo_close())
@@ -266,7 +273,7 @@ impl LogDir {
         undo: impl Fn(&Log),
     ) -> Option<LogError> {
         let mut failed = None;
-        let mut written: Vec<(&Arc<Log>, MutexGuard<'_, ()>, WrittenOut)> = Vec::new();
+        let mut written: Vec<(&Arc<Log>, MutexGuard<'_, ()>, PreparedSync)> = Vec::new();
         for log in logs {
             let one_at_a_time = log.syncing.lock();
             match prepare(log).and_then(|due| due.then(|| log.write_out(true)).transpose()) {

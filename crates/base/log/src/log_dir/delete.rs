@@ -6,8 +6,8 @@
 //! early if the log directory is closed or fenced.
 //!
 //! If a crash or a stop interrupts a deletion, the next start finishes it: the directory's new name
-//! is enough ([`Deleted::find_interrupted`](crate::log_dir::deleted::Deleted::find_interrupted)). The directory of an unknown topic is reported and
-//! left alone.
+//! is enough ([`DeletedPartitions::find_interrupted`](crate::log_dir::deleted::DeletedPartitions::find_interrupted)).
+//! The directory of an unknown topic is reported and left alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -31,10 +31,10 @@ use crate::segment::Segment;
 impl LogDir {
     /// Deletes a log and its partition directory.
     pub fn delete_log(&self, log: &Log) -> Result<(), LogError> {
-        let known = self.logs.lock().open.iter().find_map(|(key, (topic, open))| {
+        let open_entry = self.logs.lock().open.iter().find_map(|(key, (topic, open))| {
             std::ptr::eq(&**open, log).then(|| (topic.clone(), *key))
         });
-        match known {
+        match open_entry {
             Some((topic, key)) => {
                 self.delete_all(&topic, key.0, &[key.1])?;
                 self.remove_deleted()
@@ -77,23 +77,24 @@ impl LogDir {
             unknown.map(|(key, name, _)| (key, dir(name, key.1))).collect()
         };
 
-        let mut left = Vec::new();
+        let mut orphaned = Vec::new();
         for (key, dir) in unknown {
             if self.env.disk.exists(&dir) {
-                left.push(dir);
+                orphaned.push(dir);
             } else {
                 self.logs.lock().catalogue.remove(key);
             }
         }
 
-        left.extend(self.unlisted_dirs().filter(|(id, _)| !is_known(*id)).map(|(_, path)| path));
-        left
+        orphaned
+            .extend(self.unlisted_dirs().filter(|(id, _)| !is_known(*id)).map(|(_, path)| path));
+        orphaned
     }
 
     /// Deletes the partitions of topics that were deleted while this directory was not in use. No log may be open.
     pub fn delete_topics(&self, is_deleted: impl Fn(Uuid) -> bool) -> Result<(), LogError> {
         let mut dirs: Vec<PathBuf> =
-            self.unlisted_dirs().filter(|(id, _)| is_deleted(*id)).map(|it| it.1).collect();
+            self.unlisted_dirs().filter(|(id, _)| is_deleted(*id)).map(|(_, path)| path).collect();
         let path =
             |(key, name, _): (Key, &str, _)| self.path.join(names::partition_dir(name, key.1));
         dirs.extend(
@@ -102,7 +103,7 @@ impl LogDir {
 
         let mut topics: BTreeMap<(String, Uuid), Vec<i32>> = BTreeMap::new();
         for dir in dirs {
-            // The directory says whose it is. A later topic of the same name may have taken it over.
+            // Check the topic id in the directory itself. A later topic of the same name may have taken it over.
             let metadata = self.env.disk.read(&dir.join(names::PARTITION_METADATA), 1024);
             let id =
                 metadata.ok().and_then(|bytes| parse_metadata(&bytes)).filter(|id| is_deleted(*id));
@@ -114,7 +115,8 @@ impl LogDir {
         topics.iter().try_for_each(|((topic, id), numbers)| self.delete_all(topic, *id, numbers))
     }
 
-    /// The topic ids and numbers of the partitions here, with those that the catalogue does not list.
+    /// The topic id and partition number of each partition in the catalogue, and of each partition directory that the catalogue does
+    /// not list.
     #[must_use]
     pub fn stored_partitions(&self) -> Vec<(Uuid, i32)> {
         let unlisted = self.unlisted_dirs().filter_map(|(id, path)| {
@@ -132,6 +134,8 @@ impl LogDir {
         !self.env.disk.exists(&dir) || self.end_of_files(&dir) == Some(end)
     }
 
+    /// Reads the last segment in a partition directory and returns the offset after its last batch. `None` if there is no segment or it
+    /// cannot be read.
     fn end_of_files(&self, dir: &Path) -> Option<Offset> {
         let entries = self.env.disk.read_dir(dir).ok()?;
         let files = entries.iter().filter_map(|entry| names::parse_segment_file(&entry.name));
@@ -257,16 +261,18 @@ impl LogDir {
         self.fence.get().is_none() && !self.logs.lock().closed
     }
 
+    /// Removes the renamed directory of a deleted partition. First shrinks, step by step, the segment files that nobody reads. Stops
+    /// early if the log directory is closed or fenced.
     fn remove_partition_dir(&self, dir: &Path, log: Option<Arc<Log>>) -> Result<(), LogError> {
         let disk = &*self.env.disk;
-        let read = log.map(files_in_use).unwrap_or_default();
+        let in_use = log.map(files_in_use).unwrap_or_default();
         let entries = disk.read_dir(dir).map_err(|error| LogError::io(dir, "list", error))?;
         for entry in entries {
             // All other files are small. If the log is not open, its readers are not known. One
             // that is still reading after such a long time reaches the end of the file early.
             let is_large = matches!(names::parse_segment_file(&entry.name), Some((_, kind))
                 if kind.starts_with(names::LOG));
-            if is_large && !read.contains(&OsString::from(&entry.name)) {
+            if is_large && !in_use.contains(&OsString::from(&entry.name)) {
                 let path = dir.join(&entry.name);
                 files::shrink_while(&self.env, &path, || self.may_remove());
                 if !self.may_remove() {
@@ -283,7 +289,7 @@ impl LogDir {
 /// by its old name any more, because the partition directory was renamed. But the file of the
 /// active segment stays open while somebody holds the log.
 fn files_in_use(log: Arc<Log>) -> BTreeSet<OsString> {
-    *log.warm.lock() = crate::segment::Warm::default();
+    *log.warm.lock() = crate::segment::SegmentCache::default();
     let doomed = std::mem::take(&mut *log.doomed.lock());
     let doomed = doomed.into_iter().flat_map(|doomed| doomed.segments).map(|(segment, _)| segment);
     let segments: Vec<Arc<Segment>> = log.segments.load().iter().cloned().chain(doomed).collect();

@@ -16,7 +16,7 @@ use crate::names;
 
 /// Deleted partitions whose files still exist.
 #[derive(Debug, Default)]
-pub(super) struct Deleted {
+pub(super) struct DeletedPartitions {
     /// The renamed partition directories, with their logs if those were open.
     pub(super) waiting: Mutex<VecDeque<(PathBuf, Option<Arc<Log>>)>>,
     /// Held while files are removed. [`LogDir::wait_for_removal`](crate::LogDir::wait_for_removal) takes it to wait for that.
@@ -25,17 +25,23 @@ pub(super) struct Deleted {
     pub(super) is_unrecorded: AtomicBool,
 }
 
-impl Deleted {
+impl DeletedPartitions {
     /// Adds a directory that no log uses.
     pub fn add(&self, dir: PathBuf) {
         self.waiting.lock().push_back((dir, None));
     }
 
     /// Finds the deletions that were interrupted. No log of these partitions is open.
-    pub fn find_interrupted(disk: &dyn Disk, path: &Path) -> Result<Deleted, LogDirError> {
+    pub fn find_interrupted(
+        disk: &dyn Disk,
+        path: &Path,
+    ) -> Result<DeletedPartitions, LogDirError> {
         let entries = disk.read_dir(path).map_err(|error| LogError::io(path, "list", error))?;
         let doomed = |entry: &DirEntry| entry.is_dir && entry.name.ends_with(names::DELETED_DIR);
         let left = entries.into_iter().filter(doomed).map(|entry| (path.join(entry.name), None));
-        Ok(Deleted { waiting: Mutex::new(left.collect()), ..Deleted::default() })
+        Ok(DeletedPartitions {
+            waiting: Mutex::new(left.collect()),
+            ..DeletedPartitions::default()
+        })
     }
 }

@@ -1,6 +1,6 @@
 //! Tells a crash from a clean stop: the file [`IN_USE`] exists from the opening of a log directory until it is closed.
 //!
-//! The catalogue and the journal cannot tell. A log at rest may be reopened, and take appends that bypass the journal, long before
+//! The catalogue and the journal cannot tell. A closed log may be reopened, and receive appends that bypass the journal, long before
 //! the next catalogue says so.
 
 use std::path::Path;
@@ -9,12 +9,13 @@ use env::Disk;
 use env::disk::OpenMode;
 use records::Offset;
 
-use crate::catalogue::{Catalogue, Rest};
+use crate::catalogue::{Catalogue, CleanClose};
 use crate::error::LogError;
 use crate::files;
 use crate::names::{self, IN_USE};
 
-/// Creates the file, and returns whether the last process has left it. The caller syncs the directory.
+/// Creates the in-use file. Returns true if it already exists, which means that the last process crashed. The caller syncs the
+/// directory.
 pub(super) fn mark(disk: &dyn Disk, dir: &Path) -> Result<bool, LogError> {
     let path = dir.join(IN_USE);
     if disk.exists(&path) {
@@ -33,7 +34,8 @@ pub(super) fn unmark(disk: &dyn Disk, dir: &Path) -> Result<(), LogError> {
     files::sync_dir(disk, dir)
 }
 
-/// Lists the logs for recovery that the last process has written to after their last closing.
+/// After a crash, finds the logs that the catalogue lists as closed cleanly but that were written to since. Clears that state in their
+/// entries, so that they are recovered.
 pub(super) fn find_reopened(disk: &dyn Disk, dir: &Path, catalogue: &mut Catalogue) {
     for topic in catalogue.topics.values_mut() {
         for (number, listed) in &mut topic.partitions {
@@ -44,7 +46,9 @@ pub(super) fn find_reopened(disk: &dyn Disk, dir: &Path, catalogue: &mut Catalog
     }
 }
 
-fn has_changed(disk: &dyn Disk, dir: &Path, rest: &Rest, end: Offset) -> bool {
+/// Whether a log's files differ from `rest`, its state at a clean close with the log end `end`: the last segment has another size, or a
+/// new segment follows it.
+fn has_changed(disk: &dyn Disk, dir: &Path, rest: &CleanClose, end: Offset) -> bool {
     let segment = |base| dir.join(names::segment_file(base, names::LOG));
     let size = disk.open(&segment(rest.last_base), OpenMode::Read).and_then(|file| file.len());
     let has_rolled = end > rest.last_base && disk.exists(&segment(end));

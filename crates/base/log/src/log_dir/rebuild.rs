@@ -1,8 +1,8 @@
 //! Rebuilds a missing catalogue from the partition directories.
 //!
-//! Without its entry, recovery would take nothing of a partition for durable, and truncate it at the first gap. So every
-//! valid batch that is there counts as durable. Recovery then reads all batches that the journal does not vouch for, and
-//! builds everything else from them. The log start comes from the name of the `.start` file or of the first segment.
+//! Without its entry, recovery would consider nothing of a partition durable, and truncate it at the first gap. So every valid batch
+//! that is there counts as durable. Recovery then reads all batches that the journal does not cover, and builds everything else from
+//! them. The log start comes from the name of the `.start` file or of the first segment.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ use records::Offset;
 
 use crate::catalogue::{Catalogue, Marks};
 use crate::error::LogError;
-use crate::examine::{SegmentToCheck, Unexamined, examine};
+use crate::examine::{ExamineError, SegmentToCheck, examine};
 use crate::names;
 use crate::partition_metadata::parse_metadata;
 use crate::walk::HeaderWalk;
@@ -20,7 +20,8 @@ use crate::walk::HeaderWalk;
 /// Largest `partition.metadata` that is read.
 const METADATA_MAX: u64 = 1024;
 
-/// Adds what the files say to what the replay of the journal has put into `catalogue`, and syncs them.
+/// Reads the marks of every partition from its directory and merges them into `catalogue`, which has what the journal's replay found.
+/// Then syncs the file system, because those records now count as durable.
 pub(super) fn rebuild(
     disk: &dyn Disk,
     path: &Path,
@@ -87,8 +88,8 @@ fn end_of(file: &dyn File, path: &Path, base: Offset) -> Result<Offset, LogError
     };
     let flaws = match examine(&to_check, &mut |_| true) {
         Ok(flaws) => flaws,
-        Err(Unexamined::Io(error)) => return Err(failed(error)),
-        Err(Unexamined::Stopped) => return Err(LogError::Closed),
+        Err(ExamineError::Io(error)) => return Err(failed(error)),
+        Err(ExamineError::Stopped) => return Err(LogError::Closed),
     };
     let (from, mut end) = match flaws.last() {
         Some(torn) if torn.end_position >= size => return Ok(torn.first),

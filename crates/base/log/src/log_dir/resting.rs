@@ -1,4 +1,4 @@
-//! Answers questions about partitions at rest from the catalogue, without opening their logs.
+//! Answers questions about partitions *at rest*, whose logs were closed cleanly, from the catalogue and without opening them.
 
 use records::{Offset, Timestamp};
 use uuid::Uuid;
@@ -9,7 +9,7 @@ use crate::names;
 
 /// The state of a partition at rest, as it was when its log was closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Resting {
+pub struct ClosedLogState {
     /// The first offset in the log.
     pub log_start: Offset,
     /// The offset after the last record.
@@ -24,25 +24,26 @@ pub struct Resting {
     pub has_open_transaction: bool,
 }
 
-impl Resting {
+impl ClosedLogState {
     /// Whether retention might delete a segment at the wall-clock time `now_ms`.
     #[must_use]
     pub fn may_be_deleted(&self, config: &LogConfig, now_ms: i64) -> bool {
         let age = |oldest: Timestamp| u64::try_from(now_ms.saturating_sub(oldest.0)).unwrap_or(0);
-        let (ms, bytes) = config.local_retention();
-        let old = ms.is_some_and(|most| self.oldest.is_none_or(|oldest| age(oldest) > most));
-        self.bytes > 0 && (old || bytes.is_some_and(|most| self.bytes > most))
+        let (retention_ms, bytes) = config.local_retention();
+        let is_too_old =
+            retention_ms.is_some_and(|limit| self.oldest.is_none_or(|oldest| age(oldest) > limit));
+        self.bytes > 0 && (is_too_old || bytes.is_some_and(|limit| self.bytes > limit))
     }
 }
 
 impl LogDir {
-    /// The state of a partition at rest. `None` if it is not at rest.
+    /// The state of a partition whose log was closed cleanly. `None` if the log is open, needs recovery or does not exist.
     #[must_use]
-    pub fn resting(&self, topic_id: Uuid, partition: i32) -> Option<Resting> {
+    pub fn resting(&self, topic_id: Uuid, partition: i32) -> Option<ClosedLogState> {
         let logs = self.logs.lock();
         let listed = logs.catalogue.get((topic_id, partition))?;
         let rest = listed.rest?;
-        Some(Resting {
+        Some(ClosedLogState {
             log_start: listed.marks.log_start,
             log_end: listed.marks.recovery_point,
             bytes: rest.bytes,

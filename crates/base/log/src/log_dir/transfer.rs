@@ -19,7 +19,7 @@ use records::Offset;
 use uuid::Uuid;
 
 use super::LogDir;
-use crate::catalogue::{Key, Listed};
+use crate::catalogue::{CatalogueEntry, Key};
 use crate::error::LogError;
 use crate::files;
 use crate::log::Log;
@@ -35,7 +35,7 @@ const STEPS_PER_SYNC: u64 = 32;
 
 /// The progress of a transfer.
 #[derive(Debug, Default)]
-pub struct Transferred {
+pub struct TransferProgress {
     /// The size of the copied records.
     pub bytes: AtomicU64,
     /// All records before this offset are copied. It moves a segment at a time.
@@ -71,13 +71,13 @@ impl<'a> Transfer<'a> {
         Ok(Transfer { target, topic, key: (topic_id, partition), staging, copied: BTreeMap::new() })
     }
 
-    /// Copies what the log has now. Returns the bytes that it has gained meanwhile, or [`LogError::Closed`] if
-    /// `pace` stops the copy.
+    /// Copies what the log has now. Returns the number of bytes that are still to copy because the log has grown meanwhile, or
+    /// [`LogError::Closed`] if `pace` stops the copy.
     pub fn catch_up(
         &mut self,
         log: &Log,
         pace: &dyn Pace,
-        progress: &Transferred,
+        progress: &TransferProgress,
     ) -> Result<u64, LogError> {
         self.remove_outdated(log)?;
         progress.bytes.store(0, Ordering::Relaxed);
@@ -99,12 +99,13 @@ impl<'a> Transfer<'a> {
         Ok(log.segments.load().iter().map(missing).sum())
     }
 
+    /// Copies the part of a segment that is not copied yet, and its index files once they are final.
     fn copy_segment(
         &mut self,
         log: &Log,
         segment: &Arc<Segment>,
         pace: &dyn Pace,
-        progress: &Transferred,
+        progress: &TransferProgress,
     ) -> Result<(), LogError> {
         let disk = &*log.env.disk;
         let synced_end = log.synced_end();
@@ -178,7 +179,9 @@ impl<'a> Transfer<'a> {
         self.install(listed)
     }
 
-    fn install(&self, listed: Listed) -> Result<(), LogError> {
+    /// Makes the finished copy a partition of the target: writes its catalogue entry, then renames the staging directory. After a
+    /// failure, deletes the partition from the target again.
+    fn install(&self, listed: CatalogueEntry) -> Result<(), LogError> {
         let target = self.target;
         let disk = &*self.target.env.disk;
         let dir = target.path.join(names::partition_dir(self.topic, self.key.1));
@@ -190,7 +193,7 @@ impl<'a> Transfer<'a> {
             );
         }
 
-        // The partition may have been here before. Nothing that the journal has of that time counts.
+        // The partition may have been in this log directory before. The journal's records from that time must not be replayed.
         target.journal.forget(&[self.key], Offset::MAX)?;
         target.forget_unwritten(&[self.key]);
         let next = target.journal.next_entry();
@@ -228,7 +231,8 @@ impl<'a> Transfer<'a> {
         Ok(())
     }
 
-    /// Makes the file `name` a durable copy of the first `end` bytes of `source`. It has those before `at`.
+    /// Makes the file `name` a durable copy of the first `end` bytes of `source`. The bytes before `at` are already copied. Calls
+    /// `spent` after each step, and fails with [`LogError::Closed`] if that returns false.
     fn copy(
         &self,
         source: &(dyn File + 'static),
@@ -287,7 +291,7 @@ fn open_index(log: &Log, segment: &Segment, kind: &str) -> Option<(Arc<dyn File>
 
 impl LogDir {
     /// Closes a log, or waits for the thread that closes it. Returns its entry in the catalogue.
-    fn close_for_transfer(&self, key: Key, log: &Arc<Log>) -> Result<Listed, LogError> {
+    fn close_for_transfer(&self, key: Key, log: &Arc<Log>) -> Result<CatalogueEntry, LogError> {
         self.rest_again(log);
         let mut logs = self.logs.lock();
         while logs.busy.contains(&key) {

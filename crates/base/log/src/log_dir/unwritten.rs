@@ -41,6 +41,8 @@ impl LogDir {
         self.unwritten.lock().partitions.retain(|key| !keys.contains(key));
     }
 
+    /// Replays the journal for the unwritten partitions, and removes from the set those that fitted. Does nothing unless the disk has
+    /// more free space than after the last failed attempt.
     fn copy_from_journal(&self, unwritten: &mut Unwritten) -> Result<(), LogError> {
         let available =
             || self.env.disk.space(&self.path).map_or(u64::MAX, |space| space.available);

@@ -43,8 +43,7 @@ impl LogDir {
         self.fence.get().is_none() && self.room.is_ballast_due()
     }
 
-    /// Allocates a few megabytes as ballast, or frees them when another program has filled the
-    /// disk.
+    /// Creates the ballast file, which reserves a few megabytes, or removes it when another program has filled the disk.
     pub fn keep_ballast(&self) {
         self.room.keep_ballast();
     }
@@ -80,13 +79,13 @@ impl LogDir {
         })
     }
 
-    /// The share of this disk that background work may take.
+    /// The throttle for background work on this disk.
     #[must_use]
     pub fn budget(&self) -> &Arc<DiskBudget> {
         &self.journal.budget
     }
 
-    /// How quickly its disk answers.
+    /// The recent latencies of this log directory's disk.
     #[must_use]
     pub fn latency(&self) -> &Arc<env::latency::DiskLatency> {
         &self.journal.latency

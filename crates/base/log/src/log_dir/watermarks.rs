@@ -1,7 +1,7 @@
 //! The file `high-watermarks`: how far each replicated partition was known to be committed, and in which run of the node.
 //!
-//! The log does not know what the offsets mean. It keeps them, so that they outlive the process. The file is replaced as
-//! a whole. An old one only claims less, and a damaged one claims nothing.
+//! The log does not know what the offsets mean. It stores them, so that they outlive the process. The file is replaced as a whole. An
+//! outdated file is harmless, because its offsets are only lower, and a damaged one is treated as empty.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -13,18 +13,20 @@ use crate::error::LogError;
 use crate::log::Log;
 use crate::{files, names};
 
-/// Only the newest producers travel. This leaves room for all idempotency keys.
+/// Only this many of the newest producers are passed on. This is enough for all idempotency keys.
 const PRODUCERS_MAX: usize = 2 * super::KEYS_REMEMBERED;
 
 impl Log {
-    /// The remembered batches below `start`, for [`Log::inherit_producers`]. `None` if there are none.
+    /// Encodes the state of the producers with remembered batches below `start` as one record batch, for a follower's
+    /// [`Log::inherit_producers`]. `None` if there are none.
     #[must_use]
     pub fn producers_below(&self, start: Offset) -> Option<Bytes> {
         let mut producers = self.writer.lock().producers.below(start);
         if producers.is_empty() {
             return None;
         }
-        // The follower has to notice the end of a mirror when it copies the records after it.
+        // Pass on the era at `start`, not the current one. The follower has to notice the change of era at the end of a mirror when it
+        // copies the records after it.
         if let Some(epoch) = self.epoch_of(start) {
             producers.era = epoch.era();
         }
@@ -54,13 +56,15 @@ impl Log {
     }
 }
 
+/// Extracts the producer snapshot from the result of [`Log::producers_below`]. `None` unless the first batch ends exactly at `start`.
 fn snapshot_in(batches: &[u8], start: Offset) -> Option<&[u8]> {
     let batch = Batch::parse(batches).ok().filter(|batch| batch.header.next_offset() == start)?;
     batch.records(batch.record_section()).next()?.ok()?.value
 }
 
 impl Producers {
-    /// Leaves out transactions, because the follower learns of those from the records that it copies.
+    /// Copies the state of the newest producers, limited to their batches below `start`. Leaves out transactions, because the follower
+    /// learns of those from the records that it copies.
     fn below(&self, start: Offset) -> Producers {
         let mut kept = Vec::new();
         for (id, producer) in &self.table {

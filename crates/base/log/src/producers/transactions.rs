@@ -48,8 +48,8 @@ impl Producer {
 }
 
 impl Producers {
-    /// Makes all verifications void. To be called when the table was built anew, because it may
-    /// lack markers that were written in the meantime.
+    /// Invalidates all earlier verifications. To be called when the table was rebuilt, because it may lack markers that were written in
+    /// the meantime.
     pub(crate) fn void_verifications(&mut self) {
         self.built_at = tick();
     }
@@ -119,6 +119,7 @@ impl Producers {
         }
     }
 
+    /// Whether the verification is outdated: a marker of the producer was written, or the table was rebuilt, after it was issued.
     fn is_void(&self, producer: Option<&Producer>, Verification { at, .. }: Verification) -> bool {
         let marked_at = producer.map_or(0, |producer| producer.marked_at);
         at < marked_at.max(self.built_at)
@@ -138,7 +139,8 @@ impl Producers {
         producer.check_epoch(producer_id, epoch)?;
 
         if version >= EPOCH_RISES_SINCE && epoch == current {
-            // The marker of the transaction before the one that is open, if any, has this epoch.
+            // From this version on, each end raises the epoch. So a marker with the current epoch repeats the one that ended the
+            // previous transaction.
             return match producer.txn_start {
                 None => Ok(Admission::Repeated),
                 Some(_) => Err(AppendError::ProducerFenced { producer_id, epoch, current }),

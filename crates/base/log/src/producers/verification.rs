@@ -30,6 +30,7 @@ impl Verification {
     }
 }
 
+/// Advances the clock of verifications, and returns its new value.
 pub(super) fn tick() -> u64 {
     NOW.fetch_add(1, Ordering::Relaxed) + 1
 }

@@ -15,10 +15,10 @@ use env::disk::{DirEntry, OpenMode};
 use records::Offset;
 
 use super::opening::Opening;
-use super::segments::Found;
+use super::segments::SegmentFile;
 use crate::damage::Damage;
 use crate::error::LogError;
-use crate::examine::{DamagedPart, SegmentToCheck, Unexamined, examine};
+use crate::examine::{DamagedPart, ExamineError, SegmentToCheck, examine};
 use crate::log::Log;
 use crate::log::damage::ScrubError;
 use crate::names;
@@ -36,7 +36,7 @@ impl Opening<'_> {
         if !names.iter().any(|entry| entry.name == names::QUARANTINE) {
             if is_expected {
                 self.check_fence()?;
-                // Somebody has removed it, or the last range has left it since the catalogue was written.
+                // Somebody has removed the file, or its last range was dropped since the catalogue was written.
                 tracing::warn!(
                     log = %self.dir.display(),
                     "the list of damaged records is gone; all records are checked again"
@@ -62,7 +62,7 @@ impl Opening<'_> {
     /// then reads the segment again without them.
     pub(super) fn check_segment(
         &mut self,
-        found: &Found,
+        found: &SegmentFile,
         next_base: Option<Offset>,
     ) -> Result<(Arc<Segment>, Arc<dyn File>), LogError> {
         let read = match self.read_segment(found, next_base, false) {
@@ -92,7 +92,7 @@ impl Opening<'_> {
     /// before anything was durable, or damage.
     pub(super) fn check_front(
         &mut self,
-        found: &mut Vec<Found>,
+        found: &mut Vec<SegmentFile>,
         log_start: Offset,
     ) -> Result<(), LogError> {
         let Some(first) = found.first().filter(|first| first.base > log_start) else {
@@ -117,7 +117,11 @@ impl Opening<'_> {
 
     /// Checks a segment that does not begin where the previous one ended. A crash can cause this if
     /// the missing records were not durable. Otherwise, it is damage.
-    pub(super) fn check_gap(&self, segment: &Found, expected: Offset) -> Result<(), LogError> {
+    pub(super) fn check_gap(
+        &self,
+        segment: &SegmentFile,
+        expected: Offset,
+    ) -> Result<(), LogError> {
         if expected >= self.durable {
             return Ok(());
         }
@@ -145,7 +149,8 @@ impl Opening<'_> {
         if is_unknown { Offset::MAX } else { self.durable }
     }
 
-    fn examine(&mut self, found: &Found, next_base: Option<Offset>) -> Result<(), LogError> {
+    /// Checks every batch of a segment, and quarantines the damage that begins below the durable end.
+    fn examine(&mut self, found: &SegmentFile, next_base: Option<Offset>) -> Result<(), LogError> {
         let failed = |error| LogError::io(&found.path, "read", error);
         let file = self.disk().open(&found.path, OpenMode::Read).map_err(failed)?;
         // The contents after the durable end are unknown.
@@ -163,8 +168,8 @@ impl Opening<'_> {
 
         let flaws = match examine(&to_check, &mut |_| true) {
             Ok(flaws) => flaws,
-            Err(Unexamined::Io(error)) => return Err(failed(error)),
-            Err(Unexamined::Stopped) => return Ok(()),
+            Err(ExamineError::Io(error)) => return Err(failed(error)),
+            Err(ExamineError::Stopped) => return Ok(()),
         };
 
         for mut flaw in flaws {
@@ -199,7 +204,7 @@ impl Opening<'_> {
 
         self.found.clear();
         self.examine(
-            &Found { base: segment.base, path: path.to_owned(), size: extent.size },
+            &SegmentFile { base: segment.base, path: path.to_owned(), size: extent.size },
             Some(extent.next),
         )?;
         segment.set_holes(self.quarantine.holes(segment.base));
@@ -245,6 +250,7 @@ impl Opening<'_> {
         Ok(())
     }
 
+    /// Takes the list of damaged ranges for the opened log. `None` if it is empty.
     pub(super) fn published(&mut self) -> Option<Arc<Quarantine>> {
         let known = std::mem::take(&mut self.quarantine);
         (!known.is_empty()).then(|| Arc::new(known))

@@ -23,7 +23,7 @@ use crate::error::LogError;
 use crate::names;
 use crate::producers::known_epoch;
 use crate::rescan::each_header;
-use crate::segment::{Segment, Warm};
+use crate::segment::{Segment, SegmentCache};
 
 impl Opening<'_> {
     /// Loads the epochs of the log.
@@ -46,9 +46,9 @@ impl Opening<'_> {
             None => {
                 let read = has_file.then(|| self.disk().read(&path, SMALL_FILE_MAX).ok()).flatten();
                 let file = read.and_then(|bytes| Epochs::decode(&bytes));
-                let sure =
+                let trusted_end =
                     if self.clean { log_end } else { self.recovery_point.min(self.epochs_to) };
-                match file.filter(|file| self.fits(file, segments, log_start..sure)) {
+                match file.filter(|file| self.fits(file, segments, log_start..trusted_end)) {
                     Some(file) if self.clean => file,
                     file => self.epochs_with_file(file, segments, log_start)?,
                 }
@@ -59,10 +59,10 @@ impl Opening<'_> {
         Ok(epochs)
     }
 
-    /// Whether the batches on both sides of each epoch's start, and at both ends of `offsets`, agree with
-    /// the file. Epochs rise with offsets, so all others do too. Damaged batches say nothing.
+    /// Whether Kafka's epoch file matches the log. Compares it with the batches on both sides of each epoch's start, and at both ends
+    /// of `offsets`. Epochs rise with offsets, so all other batches then match too. Unreadable batches are ignored.
     fn fits(&self, file: &Epochs, segments: &[Arc<Segment>], offsets: Range<Offset>) -> bool {
-        let warm = Mutex::new(Warm::default());
+        let warm = Mutex::new(SegmentCache::default());
         let starts =
             file.entries().iter().map(|(_, start)| *start).chain([offsets.start, offsets.end]);
         let edges = starts.flat_map(|start| [start.max(offsets.start) - 1, start]);
@@ -94,8 +94,8 @@ impl Opening<'_> {
             }
         }
 
-        let sure = point.min(listed_to);
-        self.epochs_from(segments, sure.max(log_start), list.cut(sure))
+        let trusted_end = point.min(listed_to);
+        self.epochs_from(segments, trusted_end.max(log_start), list.cut(trusted_end))
     }
 
     /// The epochs of a log that was not closed cleanly and may have Kafka's file. The file can be
@@ -111,10 +111,10 @@ impl Opening<'_> {
             return self.epochs_from(segments, log_start, Epochs::default());
         };
 
-        let sure = self.recovery_point.min(self.epochs_to);
-        let mut read = file.clone().cut(sure);
+        let trusted_end = self.recovery_point.min(self.epochs_to);
+        let mut read = file.clone().cut(trusted_end);
         let mut agrees = true;
-        self.each_epoch(segments, sure.max(log_start), |epoch, start| {
+        self.each_epoch(segments, trusted_end.max(log_start), |epoch, start| {
             agrees &= file.of(start) == Some(epoch);
             read.assign(epoch, start);
         })?;
@@ -141,7 +141,7 @@ impl Opening<'_> {
         from: Offset,
         mut see: impl FnMut(LeaderEpoch, Offset),
     ) -> Result<(), LogError> {
-        let warm = Mutex::new(Warm::default());
+        let warm = Mutex::new(SegmentCache::default());
         each_header(self.disk(), &warm, segments, from, |_, header, _| {
             if let Some(epoch) = known_epoch(header.leader_epoch) {
                 see(epoch, header.base_offset);

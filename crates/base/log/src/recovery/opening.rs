@@ -13,7 +13,7 @@ use crate::damage::Damage;
 use crate::epochs::ListedEpochs;
 use crate::error::{self, LogError};
 use crate::files;
-use crate::journal::joined::Joined;
+use crate::journal::joined::JournalHandle;
 use crate::log::unsynced::Pending;
 use crate::names;
 use crate::partition_metadata::{metadata_text, parse_metadata};
@@ -47,7 +47,7 @@ pub(super) struct Opening<'a> {
     /// Records may be missing between batches because the topic is compacted.
     pub(super) is_compacted: bool,
     /// Also stores the marks.
-    pub(super) journal: Option<&'a Joined>,
+    pub(super) journal: Option<&'a JournalHandle>,
     /// Indexes and snapshots that the next sync has to write.
     pub(super) pending: Vec<Pending>,
     /// Segment files whose content may not be durable.
@@ -139,8 +139,8 @@ impl Opening<'_> {
         Ok(())
     }
 
-    /// Leaves one `.start` file at most, which is right. Creates it if the first segment does not show the log start.
-    /// Returns [`Log::is_start_decided`](crate::Log::is_start_decided).
+    /// Removes each `.start` file that is not named after `log_start`. Creates the right one if the log starts after `first`, the base
+    /// offset of its first segment. Returns the value for [`Log::is_start_decided`](crate::Log::is_start_decided).
     pub(super) fn name_start(
         &mut self,
         entries: &[DirEntry],
@@ -148,9 +148,9 @@ impl Opening<'_> {
         log_start: Offset,
     ) -> Result<bool, LogError> {
         let path = |offset| self.dir.join(names::segment_file(offset, names::START));
-        let (right, wrong): (Vec<_>, Vec<_>) =
+        let (matching, outdated): (Vec<_>, Vec<_>) =
             names::offsets_of(entries, names::START).partition(|offset| *offset == log_start);
-        if right.is_empty() && log_start > first && !self.is_fenced() {
+        if matching.is_empty() && log_start > first && !self.is_fenced() {
             match files::write(self.disk(), &path(log_start), &[]) {
                 Err(error) if error.is_passing() => return Ok(true),
                 created => created?,
@@ -158,13 +158,13 @@ impl Opening<'_> {
             self.names_changed = true;
         }
 
-        let wrong: Vec<_> = wrong.into_iter().map(path).collect();
-        wrong.iter().try_for_each(|path| self.remove(path))?;
-        Ok(log_start > first || right.len() + wrong.len() > 0)
+        let outdated: Vec<_> = outdated.into_iter().map(path).collect();
+        outdated.iter().try_for_each(|path| self.remove(path))?;
+        Ok(log_start > first || matching.len() + outdated.len() > 0)
     }
 
-    /// Whether small files describe the current records before `offset`. After the recovery point,
-    /// they may describe lost records that others have replaced.
+    /// Whether the index files and snapshots for the records before `offset` can be trusted. After the recovery point, they may
+    /// describe lost records that others have replaced.
     pub(super) fn trusts(&self, offset: Offset) -> bool {
         self.clean || offset <= self.recovery_point
     }

@@ -12,30 +12,30 @@ use env::disk::{DirEntry, OpenMode};
 use records::Offset;
 
 use super::opening::Opening;
-use crate::catalogue::Rest;
+use crate::catalogue::CleanClose;
 use crate::error::LogError;
 use crate::log::unsynced::Pending;
 use crate::names;
 use crate::segment::{Extent, Segment};
 
 /// A `.log` file in the partition directory.
-pub(super) struct Found {
+pub(super) struct SegmentFile {
     pub base: Offset,
     pub path: PathBuf,
     pub size: u32,
 }
 
 /// The segments of the log, and the open file of the last one.
-pub(super) type Loaded = (Vec<Arc<Segment>>, Arc<dyn File>);
+pub(super) type LoadedSegments = (Vec<Arc<Segment>>, Arc<dyn File>);
 
 /// Whether the last segment has not changed since the log was closed.
-pub(super) fn matches_rest(found: &[Found], rest: Rest) -> bool {
+pub(super) fn matches_rest(found: &[SegmentFile], rest: CleanClose) -> bool {
     found.last().is_some_and(|last| last.base == rest.last_base && last.size == rest.last_size)
 }
 
 impl Opening<'_> {
     /// Lists the `.log` files, sorted by base offset.
-    pub(super) fn segments(&self, names: &[DirEntry]) -> Result<Vec<Found>, LogError> {
+    pub(super) fn segments(&self, names: &[DirEntry]) -> Result<Vec<SegmentFile>, LogError> {
         let mut found = Vec::new();
         for entry in names {
             let Some((base, names::LOG)) = names::parse_segment_file(&entry.name) else { continue };
@@ -50,7 +50,7 @@ impl Opening<'_> {
                 offset: base,
                 what: "a segment holds at most 2 GiB".to_owned(),
             })?;
-            found.push(Found { base, path, size });
+            found.push(SegmentFile { base, path, size });
         }
         Ok(found)
     }
@@ -58,7 +58,7 @@ impl Opening<'_> {
     /// Removes the segments before the log start.
     pub(super) fn drop_deleted(
         &mut self,
-        found: &mut Vec<Found>,
+        found: &mut Vec<SegmentFile>,
         log_start: Offset,
     ) -> Result<(), LogError> {
         // These segments were deleted, but a crash may have restored their names. If there is no
@@ -107,9 +107,9 @@ impl Opening<'_> {
     /// Trusts, checks, truncates or removes each segment. Appends can continue in the last one.
     pub(super) fn load_segments(
         &mut self,
-        found: Vec<Found>,
+        found: Vec<SegmentFile>,
         log_start: Offset,
-    ) -> Result<Loaded, LogError> {
+    ) -> Result<LoadedSegments, LogError> {
         let mut segments: Vec<Arc<Segment>> = Vec::with_capacity(found.len().max(1));
         let mut open: Option<Arc<dyn File>> = None;
         let bases: Vec<Offset> = found.iter().map(|segment| segment.base).collect();
@@ -170,11 +170,12 @@ impl Opening<'_> {
         }
     }
 
+    /// Appends a new, empty active segment after the last one, or at `log_start` if there is none.
     fn add_segment(
         &mut self,
         mut segments: Vec<Arc<Segment>>,
         log_start: Offset,
-    ) -> Result<Loaded, LogError> {
+    ) -> Result<LoadedSegments, LogError> {
         let base = segments.last().map_or(log_start, |last| last.extent().next);
         // Check this before creating the file, which the next start would take for the rest of the
         // log.

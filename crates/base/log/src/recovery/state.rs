@@ -17,8 +17,8 @@ use crate::error::LogError;
 use crate::log::unsynced::Pending;
 use crate::names;
 use crate::producers::Producers;
-use crate::rescan::{Replayed, can_resume, replay};
-use crate::segment::{Extent, Segment, Warm};
+use crate::rescan::{ReplayState, can_resume, replay};
+use crate::segment::{Extent, Segment, SegmentCache};
 use crate::transactions::aborted::Entry;
 use crate::transactions::search::{read_file, rebuild};
 use crate::transactions::state::Transactions;
@@ -64,10 +64,10 @@ impl Opening<'_> {
         }
 
         self.snapshot_at = chosen;
-        let mut state = Replayed::from(from, producers, log_start);
+        let mut state = ReplayState::from(from, producers, log_start);
         self.replay(segments, from, &mut state, now)?;
         let has_aborted = self.load_aborted(&entries, segments, from, &state.aborted)?;
-        let Replayed { mut producers, ongoing, .. } = state;
+        let ReplayState { mut producers, ongoing, .. } = state;
         producers.expire(now, self.expiration_ms);
         producers.void_verifications();
         Ok((producers, Transactions::new(ongoing, has_aborted)))
@@ -141,10 +141,10 @@ impl Opening<'_> {
         &mut self,
         segments: &[Arc<Segment>],
         from: Offset,
-        state: &mut Replayed,
+        state: &mut ReplayState,
         now: i64,
     ) -> Result<(), LogError> {
-        let warm = Mutex::new(Warm::default());
+        let warm = Mutex::new(SegmentCache::default());
         for segment in segments {
             if segment.base > from {
                 self.pending.push(Pending::Snapshot(segment.base, state.producers.encode()));

@@ -12,11 +12,11 @@ use env::disk::OpenMode;
 use records::{BatchHeader, Offset};
 
 use super::opening::Opening;
-use super::segments::Found;
+use super::segments::SegmentFile;
 use crate::config::Durability;
 use crate::error::LogError;
 use crate::index::{self, Index};
-use crate::segment::{Segment, Written, read_index_files};
+use crate::segment::{BatchSummary, Segment, read_index_files};
 use crate::truncate::resume;
 use crate::walk::{WalkError, to_usize};
 
@@ -28,7 +28,7 @@ impl Opening<'_> {
     /// indexed, and whole batches for everything that may not be durable.
     pub(super) fn read_segment(
         &mut self,
-        found: &Found,
+        found: &SegmentFile,
         next_base: Option<Offset>,
         is_examined: bool,
     ) -> Result<(Arc<Segment>, Arc<dyn File>), LogError> {
@@ -69,7 +69,7 @@ impl Opening<'_> {
             });
 
             match step.map_err(|error| error.in_file(path, segment.extent().next))? {
-                Some((_, header)) => segment.publish(&[Written::of(&header)], interval),
+                Some((_, header)) => segment.publish(&[BatchSummary::of(&header)], interval),
                 None => break,
             }
         }
@@ -98,7 +98,7 @@ impl Opening<'_> {
 
             match step {
                 Ok(Some((_, batch))) => {
-                    segment.publish(&[Written::of(&batch.header)], interval);
+                    segment.publish(&[BatchSummary::of(&batch.header)], interval);
                 }
                 Ok(None) => break,
                 Err(error @ WalkError::Io(_)) => return Err(error.in_file(path, extent.next)),
@@ -159,7 +159,7 @@ impl Opening<'_> {
     /// Uses the index files for the trusted part of the segment. They were overwritten as the
     /// segment grew, and a crash may have torn them. The checksum tells whether they are the
     /// durable ones.
-    fn resume(&mut self, segment: &Segment, file: &dyn File, found: &Found, trusted: Offset) {
+    fn resume(&mut self, segment: &Segment, file: &dyn File, found: &SegmentFile, trusted: Offset) {
         self.covered = 0;
         let Some((offsets, times)) = read_index_files(self.disk(), &found.path, found.base) else {
             return;

@@ -24,7 +24,7 @@ const DISK_DIVISOR_MIN: u64 = 50;
 
 /// What to do with the ballast.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Due {
+pub(super) enum BallastAction {
     /// Remove it: the disk is almost full.
     GiveUp,
     /// Create it: there is room for it above the reserve.
@@ -45,12 +45,12 @@ impl Ballast {
     }
 
     /// Decides what to do with the ballast now.
-    pub fn due(&self, space: Space, reserve: u64) -> Option<Due> {
+    pub fn due(&self, space: Space, reserve: u64) -> Option<BallastAction> {
         let size = size_on(space.total);
         match self.is_there.load(Ordering::Acquire) {
-            true if is_used_up(space) => Some(Due::GiveUp),
+            true if is_used_up(space) => Some(BallastAction::GiveUp),
             false if size > 0 && space.available >= reserve.saturating_add(2 * size) => {
-                Some(Due::Make { size })
+                Some(BallastAction::Make { size })
             }
             _ => None,
         }

@@ -5,7 +5,7 @@ use std::path::Path;
 use env::sim::Sim;
 use records::Offset;
 
-use super::{Room, default_reserve};
+use super::{FreeSpace, default_reserve};
 use crate::LogConfig;
 use crate::error::{AppendError, LogError};
 use crate::log_dir::LogDir;
@@ -31,7 +31,7 @@ fn the_default_reserve_depends_on_the_disk_size() {
 fn a_burst_between_two_measurements_stops_at_the_reserve() {
     let sim = Sim::new(1);
     sim.disk.limit_space(100_000);
-    let room = Room::new(&sim.env(), "/".into());
+    let room = FreeSpace::new(&sim.env(), "/".into());
     room.set_reserve(Some(40_000));
 
     let file = sim.env().disk.open(Path::new("/file"), env::disk::OpenMode::Create).unwrap();
@@ -61,7 +61,7 @@ fn a_burst_between_two_measurements_stops_at_the_reserve() {
 fn the_brokers_own_records_leave_room_to_free_space() {
     let sim = Sim::new(1);
     sim.disk.limit_space(1_000_000);
-    let room = Room::new(&sim.env(), "/".into());
+    let room = FreeSpace::new(&sim.env(), "/".into());
     room.set_reserve(Some(80_000));
 
     let file = sim.env().disk.open(Path::new("/file"), env::disk::OpenMode::Create).unwrap();

@@ -7,7 +7,9 @@ use records::{BatchBuilder, Codec, LeaderEpoch, Offset};
 use super::{SEALED_BYTES_MIN, SEALED_BYTES_MIN_WHEN_SHORT};
 use crate::pace::FullSpeed;
 use crate::testing::Bench;
-use crate::{Candidate, Cleaner, Cleanup, CompactionConfig, Log, LogConfig, Origin, Round};
+use crate::{
+    Candidate, Cleaner, CleanerOutcome, Cleanup, CompactionConfig, Log, LogConfig, Origin,
+};
 
 fn config() -> LogConfig {
     LogConfig { cleanup: Cleanup { delete: false, compact: true }, ..LogConfig::default() }
@@ -27,9 +29,9 @@ fn clean(cleaner: &Cleaner, log: &Arc<Log>, is_sealed_early: bool) -> bool {
     let candidate =
         Candidate { topic: "t".into(), partition: 0, log: log.clone(), limit, is_sealed_early };
     match cleaner.round(vec![candidate], &CompactionConfig::default(), &FullSpeed) {
-        Round::Nothing => false,
-        Round::Done(..) => true,
-        Round::Failed(_, error) => panic!("{error}"),
+        CleanerOutcome::Nothing => false,
+        CleanerOutcome::Done(..) => true,
+        CleanerOutcome::Failed(_, error) => panic!("{error}"),
     }
 }
 
@@ -114,7 +116,7 @@ fn at_most_one_segment_is_sealed_after_an_open_transaction() {
         let candidate =
             Candidate { topic: "t".into(), partition: 0, log, limit, is_sealed_early: true };
         let round = cleaner.round(vec![candidate], &CompactionConfig::default(), &FullSpeed);
-        assert!(matches!(round, Round::Nothing));
+        assert!(matches!(round, CleanerOutcome::Nothing));
     });
     assert_eq!(bench.log.segment_count(), 2);
 }
@@ -161,7 +163,7 @@ fn a_value_in_a_damaged_segment_never_outlives_its_tombstone() {
     assert_eq!(offsets_after(4, &bench, &cleaner), [1, 2, 3]);
 
     let mut repair = crate::Repair::of(bench.log.damages().remove(0));
-    assert_eq!(bench.log.repair(&mut repair, &intact).unwrap(), crate::Repaired::Wholly);
+    assert_eq!(bench.log.repair(&mut repair, &intact).unwrap(), crate::RepairOutcome::Wholly);
     assert_eq!(offsets_after(1, &bench, &cleaner), [0, 1]);
 }
 

@@ -8,23 +8,23 @@ use env::{Disk, File};
 use parking_lot::Mutex;
 use records::{BatchHeader, Offset, Timestamp};
 
-use super::{Extent, MaxTimestamp, Segment, Warm, Written, is_time};
+use super::{BatchSummary, Extent, MaxTimestamp, Segment, SegmentCache, is_time};
 use crate::error::LogError;
 use crate::index::{Index, OffsetEntry, TimeEntry, relative};
 use crate::walk::WalkError;
 
-/// The claim of an index that no batch is newer than the one in `entry`.
+/// The last entry of a time index, which claims that no batch of the segment is newer. [`Segment::confirms`] checks it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Newest {
+pub(crate) struct NewestEntry {
     entry: Option<TimeEntry>,
     /// Where a walk to that batch starts.
     hint: Option<OffsetEntry>,
 }
 
-impl Newest {
-    pub fn of(index: &Index) -> Newest {
+impl NewestEntry {
+    pub fn of(index: &Index) -> NewestEntry {
         let entry = index.times.last().copied();
-        Newest { entry, hint: entry.and_then(|entry| index.entry_at(entry.relative)) }
+        NewestEntry { entry, hint: entry.and_then(|entry| index.entry_at(entry.relative)) }
     }
 }
 
@@ -32,7 +32,11 @@ impl Segment {
     /// The time from which retention and compaction count the segment's age: the timestamp of its
     /// newest record. If the records have no timestamp, or one before 1970, which some producers
     /// send instead of none, this is the time of the last write to the file.
-    pub fn newest(&self, disk: &dyn Disk, warm: &Mutex<Warm>) -> Result<Timestamp, LogError> {
+    pub fn newest(
+        &self,
+        disk: &dyn Disk,
+        warm: &Mutex<SegmentCache>,
+    ) -> Result<Timestamp, LogError> {
         if let Some(max) = self.max_timestamp(disk, warm)?
             && is_time(max.timestamp)
         {
@@ -42,7 +46,11 @@ impl Segment {
     }
 
     /// The time of the last write to the file.
-    pub fn modified(&self, disk: &dyn Disk, warm: &Mutex<Warm>) -> Result<Timestamp, LogError> {
+    pub fn modified(
+        &self,
+        disk: &dyn Disk,
+        warm: &Mutex<SegmentCache>,
+    ) -> Result<Timestamp, LogError> {
         let modified = self.file(disk, warm)?.modified_ms();
         modified.map(Timestamp).map_err(|error| LogError::io(&self.path(), "read", error))
     }
@@ -51,13 +59,13 @@ impl Segment {
     pub fn max_timestamp(
         &self,
         disk: &dyn Disk,
-        warm: &Mutex<Warm>,
+        warm: &Mutex<SegmentCache>,
     ) -> Result<Option<MaxTimestamp>, LogError> {
         if let Some(max) = self.state.read().max {
             return Ok(max);
         }
 
-        let newest = self.with_index(disk, warm, Newest::of)?;
+        let newest = self.with_index(disk, warm, NewestEntry::of)?;
         let claimed = newest.entry.map(|entry| MaxTimestamp {
             timestamp: entry.timestamp,
             offset: self.base.plus(i64::from(entry.relative)),
@@ -73,7 +81,7 @@ impl Segment {
                 claimed.into_iter().chain(max).max_by_key(|max| max.timestamp)
             }
             Ok(max) => max,
-            // Damaged batches say nothing, and must not keep the segment for ever.
+            // If the batches are damaged, trust the index. An error would keep the segment from ever expiring.
             Err(LogError::Damaged { .. }) => claimed,
             Err(error) => return Err(error),
         };
@@ -81,11 +89,12 @@ impl Segment {
         Ok(max)
     }
 
-    /// Whether the batches that begin before `end`, in the first `size` bytes, agree with the claim.
+    /// Whether the batches confirm the last entry of the time index: the batch that it names has its timestamp, and no later one is
+    /// newer. Looks only at batches that begin before `end`, in the first `size` bytes.
     pub fn confirms(
         &self,
         file: &dyn File,
-        Newest { entry, hint }: Newest,
+        NewestEntry { entry, hint }: NewestEntry,
         end: Offset,
         size: u32,
     ) -> Result<bool, WalkError> {
@@ -103,7 +112,8 @@ impl Segment {
         Ok(is_found)
     }
 
-    /// Verifies checksums too, because a damaged header can also be what contradicts the index.
+    /// Finds the greatest timestamp by reading all batches in the first `size` bytes. Verifies their checksums too, because a damaged
+    /// header can also be what contradicts the index.
     fn max_of_batches(
         &self,
         file: &dyn File,
@@ -125,7 +135,7 @@ impl Segment {
     pub fn offset_of_time(
         &self,
         disk: &dyn Disk,
-        warm: &Mutex<Warm>,
+        warm: &Mutex<SegmentCache>,
         timestamp: Timestamp,
     ) -> Result<Offset, LogError> {
         let entry = self.with_index(disk, warm, |index| index.time_before(timestamp))?;
@@ -141,7 +151,7 @@ impl Segment {
     pub fn header_at(
         &self,
         disk: &dyn Disk,
-        warm: &Mutex<Warm>,
+        warm: &Mutex<SegmentCache>,
         offset: Offset,
     ) -> Result<Option<BatchHeader>, LogError> {
         self.find_header(disk, warm, offset, |_| true)
@@ -151,7 +161,7 @@ impl Segment {
     pub fn find_header(
         &self,
         disk: &dyn Disk,
-        warm: &Mutex<Warm>,
+        warm: &Mutex<SegmentCache>,
         from: Offset,
         wanted: impl Fn(&BatchHeader) -> bool,
     ) -> Result<Option<BatchHeader>, LogError> {
@@ -169,10 +179,11 @@ impl Segment {
 }
 
 fn timestamp_of(header: &BatchHeader) -> Option<Timestamp> {
-    Some(Written::of(header).max_timestamp).filter(|timestamp| timestamp.is_some())
+    Some(BatchSummary::of(header).max_timestamp).filter(|timestamp| timestamp.is_some())
 }
 
-/// Some versions of Kafka name the newest record itself, and not the last one of its batch.
+/// Whether `offset` is anywhere in the batch. Some versions of Kafka put the offset of the newest record into the time index, and not
+/// the last one of its batch.
 fn has(header: &BatchHeader, offset: Offset) -> bool {
     (header.base_offset..header.next_offset()).contains(&offset)
 }

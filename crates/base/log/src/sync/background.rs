@@ -23,10 +23,11 @@ use crate::log::Log;
 use crate::log_dir::LogDir;
 use crate::log_dir::close::{WRITTEN_BACK_BYTES_MIN, WRITTEN_BACK_LOGS_MAX};
 
-/// About the size of one write-back.
+/// The growth of the journal after which one log is written back. Such a stretch of the journal is called a *piece*.
 const PIECE_BYTES: u64 = 256 << 10;
 
-/// A checkpoint is due when the journal holds a piece for each open log, and many times the catalogue, within these bounds.
+/// A checkpoint is due when the journal holds `PIECE_BYTES` for each open log, and `CHECKPOINT_AT_CATALOGUES` times the size of the
+/// catalogue, within these bounds.
 const CHECKPOINT_AT_BYTES_MIN: u64 = 32 << 20;
 const CHECKPOINT_AT_BYTES_MAX: u64 = 192 << 20;
 const CHECKPOINT_AT_CATALOGUES: u64 = 64;
@@ -34,24 +35,25 @@ const CHECKPOINT_AT_CATALOGUES: u64 = 64;
 /// When the journal holds this much, nothing is committed until a checkpoint is done.
 const JOURNAL_BYTES_MAX: u64 = 1 << 30;
 
-/// The file system is synced after so many spread bytes, or after the second value for each open log if that is more.
-/// Syncing many logs more often would write a page and an inode again and again for a few bytes.
+/// The whole file system is synced after this many bytes that were spread too thinly for a write-back, or after
+/// `WRITE_BEHIND_BYTES_PER_LOG` for each open log if that is more. Syncing many logs more often would write a page and an inode again
+/// and again for a few bytes.
 const WRITE_BEHIND_BYTES: u64 = 4 << 20;
 const WRITE_BEHIND_BYTES_PER_LOG: u64 = 16 << 10;
 
-/// See the [module](self).
+/// Passes tasks from the committers to the background thread.
 #[derive(Debug, Default)]
 pub(super) struct Background {
-    due: Mutex<Due>,
+    due: Mutex<PendingTasks>,
     changed: Condvar,
     /// The last checkpoint failed, which was logged.
     failing: AtomicBool,
 }
 
 #[derive(Debug, Default)]
-struct Due {
+struct PendingTasks {
     tasks: Tasks,
-    /// The journal stays long until the checkpoint is done, which must not ask for another.
+    /// A checkpoint is running. The journal stays large until it is done, and that must not request another one.
     is_checkpointing: bool,
     stopping: bool,
 }
@@ -64,9 +66,9 @@ struct Tasks {
     checkpoint: bool,
 }
 
-/// What the committers remember from one commit to the next.
+/// Tracks the current piece of the journal from one commit to the next, to choose the log that is written back after it.
 #[derive(Debug, Default)]
-pub(super) struct Piece {
+pub(super) struct WriteBackTracker {
     /// The value of [`JournalLevel::written`] when the piece began.
     from: u64,
     /// The log with the most bytes that only the journal has made durable, and how many those are.
@@ -76,7 +78,7 @@ pub(super) struct Piece {
     spread: u64,
 }
 
-impl Piece {
+impl WriteBackTracker {
     /// Notes a log of the last commit.
     pub fn add(&mut self, log: &Arc<Log>) {
         let bytes = log.journaled_bytes();
@@ -106,11 +108,12 @@ impl Piece {
             let fullest = std::mem::take(&mut self.fullest_bytes);
             let log = std::mem::take(&mut self.fullest_log);
 
-            // Many logs that grow evenly are all worth a sync in the end, but it would write far less than the journal has got.
+            // Many logs that grow evenly are all worth a sync in the end, but one such sync per piece would write far less than the
+            // journal has received.
             let keeps_up = 2 * fullest >= bytes || dir.open_count() <= WRITTEN_BACK_LOGS_MAX;
             if fullest >= WRITTEN_BACK_BYTES_MIN && keeps_up {
                 tasks.write_back = Some(log);
-                // One busy log among many idle ones also writes what its earlier pieces have left.
+                // The write-back of a busy log also covers its bytes from earlier pieces, which were counted as spread.
                 self.spread = self.spread.saturating_sub(fullest.saturating_sub(bytes));
             } else {
                 self.spread += bytes;
@@ -134,8 +137,9 @@ impl Tasks {
 }
 
 impl Background {
-    /// Makes the tasks due that the last commit calls for. Makes a checkpoint on the caller's thread if the journal is at its limit.
-    pub fn note_commit(&self, dir: &LogDir, piece: &mut Piece) {
+    /// Schedules the background tasks that are due after the last commit. Makes a checkpoint on the caller's thread if the journal is
+    /// at its limit.
+    pub fn note_commit(&self, dir: &LogDir, piece: &mut WriteBackTracker) {
         let level = dir.journal_level();
         if level.held > JOURNAL_BYTES_MAX {
             return self.make_checkpoint(dir);
@@ -143,7 +147,7 @@ impl Background {
 
         let Tasks { fill, write_back, write_behind, checkpoint } = piece.complete(dir, level);
         let mut due = self.due.lock();
-        let Due { tasks, is_checkpointing, .. } = &mut *due;
+        let PendingTasks { tasks, is_checkpointing, .. } = &mut *due;
         tasks.fill |= fill;
         tasks.write_back = write_back.or(tasks.write_back.take());
         tasks.write_behind |= write_behind;
@@ -193,6 +197,7 @@ impl Background {
         self.changed.notify_all();
     }
 
+    /// Makes a checkpoint. Logs the first of a series of failures as an error, and the success that ends it.
     pub fn make_checkpoint(&self, dir: &LogDir) {
         match dir.checkpoint() {
             Ok(()) => {
@@ -230,7 +235,7 @@ mod tests {
         let logs = Vec::from_iter((0..logs).map(open));
         let batch = bench.builder(&["a".repeat(size).as_str()]).build().unwrap();
 
-        let mut piece = Piece::default();
+        let mut piece = WriteBackTracker::default();
         let mut pieces = Vec::new();
         let mut whole = 0;
         for log in logs[..busy].iter().cycle().take(total / size) {
@@ -271,7 +276,7 @@ mod tests {
     fn checkpoints_are_rarer_with_many_open_logs() {
         let bench = Bench::new(LogConfig::default());
         let is_due = |held| {
-            Piece::default()
+            WriteBackTracker::default()
                 .complete(&bench.dir, JournalLevel { held, written: 0, is_short: false })
                 .checkpoint
         };

@@ -13,12 +13,13 @@ use parking_lot::Mutex;
 use crate::journal::COMMITS_AT_ONCE;
 use crate::log::Log;
 
-/// Each commit costs CPU time and an operation of the disk, and network volumes allow only a few thousand a second.
+/// The shortest interval between overlapping commits. Each costs CPU time and an operation of the disk, and network volumes allow only
+/// a few thousand a second.
 const INTERVAL_MIN: Duration = Duration::from_micros(500);
-/// Quicker commits do not overlap.
+/// Commits overlap only if they take at least this long.
 const OVERLAP_FROM: Duration = Duration::from_micros(750);
 
-/// See the [module](self).
+/// The queue of logs that wait for a commit of the journal. It also decides when the next commit may begin.
 #[derive(Debug, Default)]
 pub(super) struct Commits {
     state: Mutex<State>,
@@ -29,10 +30,10 @@ pub(super) struct Commits {
 struct State {
     logs: Vec<Arc<Log>>,
     under_way: usize,
-    /// `None` on a quick disk.
+    /// The interval between the beginnings of overlapping commits. `None` on a quick disk, where they do not overlap.
     interval: Option<Duration>,
     began_at: Duration,
-    /// A committer will look at `logs` without another call.
+    /// A committer is awake or has a timer, and will look at `logs` without another notification.
     is_called: bool,
     is_stopping: bool,
 }

@@ -156,9 +156,9 @@ enum Location {
     InFile { list: Weak<Vec<Entry>>, first: Option<Offset> },
 }
 
-/// What is known of a segment without reading a file.
+/// What is known of a segment's aborted transactions without reading a file.
 #[derive(Debug)]
-pub(crate) enum Known {
+pub(crate) enum CachedList {
     /// There is nothing of interest.
     Nothing,
     /// The complete list.
@@ -220,18 +220,21 @@ impl Aborted {
     }
 
     /// What can be said without reading a file about transactions with records in `from..to`.
-    pub fn known(&self, from: Offset, to: Offset) -> Known {
+    pub fn known(&self, from: Offset, to: Offset) -> CachedList {
         let state = self.0.read();
         match (&state.place, state.unlisted) {
-            (_, Some(end)) if end > from => Known::Unlisted(end),
-            (Location::Nowhere, _) => Known::Nothing,
-            (Location::InFile { first: Some(first), .. }, _) if *first >= to => Known::Nothing,
-            (Location::InMemory(list), _) => Known::List(list.clone()),
-            (Location::InFile { list, .. }, _) => list.upgrade().map_or(Known::OnDisk, Known::List),
+            (_, Some(end)) if end > from => CachedList::Unlisted(end),
+            (Location::Nowhere, _) => CachedList::Nothing,
+            (Location::InFile { first: Some(first), .. }, _) if *first >= to => CachedList::Nothing,
+            (Location::InMemory(list), _) => CachedList::List(list.clone()),
+            (Location::InFile { list, .. }, _) => {
+                list.upgrade().map_or(CachedList::OnDisk, CachedList::List)
+            }
         }
     }
 
-    /// The earliest transaction that was open at the segment's base offset. `find` is asked until it knows.
+    /// The first offset of the earliest transaction that was open at the segment's base offset, or [`Offset::MAX`] if there was none.
+    /// Calls `find` unless the answer is cached, and caches its result if it has one.
     pub fn first_open(&self, find: impl FnOnce() -> Option<Offset>) -> Option<Offset> {
         let known = self.0.read().first_open;
         known.or_else(|| find().inspect(|first| self.0.write().first_open = Some(*first)))

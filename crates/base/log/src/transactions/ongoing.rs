@@ -16,9 +16,9 @@ use crate::producers::{Change, Ended, Producers};
 /// The maximum number of transactions that are remembered after their end.
 const ENDED_MAX: usize = if cfg!(test) { 8 } else { 256 };
 
-/// See the [module](self).
+/// The transactions that hold the last stable offset back: open ones, and ended ones whose marker may not be below the high watermark.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Ongoing {
+pub(crate) struct OngoingTransactions {
     /// First offsets of the open transactions.
     open: BTreeSet<Offset>,
     /// Sorted by marker.
@@ -32,17 +32,17 @@ struct Span {
     marker: Offset,
 }
 
-impl Ongoing {
+impl OngoingTransactions {
     /// The transactions at `end`, where `producers` is the state of the producers. A snapshot does
     /// not say when transactions ended, so all offsets since the log start count as one.
-    pub fn at(end: Offset, producers: &Producers, log_start: Offset) -> Ongoing {
+    pub fn at(end: Offset, producers: &Producers, log_start: Offset) -> OngoingTransactions {
         let open = producers.open_transactions().collect();
         let has_ended = log_start < end && producers.has_ended_transactions();
         let ended = has_ended.then_some(Span { first: log_start, marker: end - 1 });
-        Ongoing { open, ended: ended.into_iter().collect() }
+        OngoingTransactions { open, ended: ended.into_iter().collect() }
     }
 
-    /// Takes over a change. Returns the transaction if it was aborted.
+    /// Applies the beginning or the end of a transaction. Returns its entry for the list of aborted transactions if it was aborted.
     pub fn note(&mut self, change: Change) -> Option<Entry> {
         let Ended { producer_id, first, last, is_aborted } = match change {
             Change::Began(first) => {
@@ -63,7 +63,7 @@ impl Ongoing {
         is_aborted.then_some(Entry { transaction, stable })
     }
 
-    /// Halves the number of transactions that ended.
+    /// Merges the ended transactions in pairs, which halves their number.
     fn merge_ended(&mut self) {
         let mut before = std::mem::take(&mut self.ended).into_iter();
         while let Some(one) = before.next() {
@@ -73,7 +73,7 @@ impl Ongoing {
         }
     }
 
-    /// The log was truncated to `end`, where `producers` is the state of the producers.
+    /// Adjusts the state after a truncation to `end`. `producers` is the state of the producers there.
     pub fn truncate(&mut self, end: Offset, producers: &Producers) {
         self.open = producers.open_transactions().collect();
         self.ended.retain_mut(|ended| {

@@ -4,7 +4,7 @@
 //! earlier releases and of Kafka have no usable file, and most of them have no transactions either. For those, a read
 //! walks over the headers of its own range and nothing else.
 //!
-//! A rebuilt list takes its place under the append lock, and the next sync writes it.
+//! A rebuilt list is installed under the append lock, and the next sync writes it.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,14 +13,14 @@ use env::Disk;
 use parking_lot::Mutex;
 use records::{BatchHeader, Offset};
 
-use super::aborted::{AbortedTransaction, Entry, IndexFile, Known, collect};
+use super::aborted::{AbortedTransaction, CachedList, Entry, IndexFile, collect};
 use crate::error::LogError;
 use crate::log::Log;
 use crate::log::unsynced::Pending;
 use crate::names;
 use crate::producers::Producers;
-use crate::rescan::{Replayed, replay};
-use crate::segment::{Segment, Warm};
+use crate::rescan::{ReplayState, replay};
+use crate::segment::{Segment, SegmentCache};
 use crate::slice::Wait;
 
 /// The maximum size of a `.txnindex` file.
@@ -31,6 +31,8 @@ const SNAPSHOT_MAX: u64 = 64 << 20;
 type List = Arc<Vec<Entry>>;
 
 impl Log {
+    /// Collects the aborted transactions with records in `from..to` from the segments' lists, beginning with the segment that has
+    /// `from`. Loads or rebuilds lists if `wait` allows it. Stops once no later marker can matter.
     pub(super) fn search_aborted(
         &self,
         segments: &[Arc<Segment>],
@@ -52,11 +54,11 @@ impl Log {
         let mut is_loaded = false;
         for (at, segment) in segments.iter().enumerate().skip(at) {
             let list = match segment.aborted.known(from, to) {
-                Known::Nothing => continue,
-                Known::List(list) => list,
+                CachedList::Nothing => continue,
+                CachedList::List(list) => list,
                 _ if segment.base >= to && self.have_ended(segment, to, wait) => break,
                 _ if wait == Wait::Never => return Err(LogError::NotInMemory),
-                Known::OnDisk | Known::Unlisted(_) => {
+                CachedList::OnDisk | CachedList::Unlisted(_) => {
                     is_loaded = true;
                     self.load_aborted(segment, segments.get(..=at).unwrap_or_default(), from, to)?
                 }
@@ -86,7 +88,8 @@ impl Log {
         segment.aborted.first_open(read).is_some_and(|first| first >= to)
     }
 
-    /// What a reader of `from..to` needs of the list of `segment`, which is the last of `segments`.
+    /// Loads or rebuilds the list of aborted transactions of `segment`, which is the last of `segments`. Returns an empty list if no
+    /// transaction with records in `from..to` can end there.
     fn load_aborted(
         &self,
         segment: &Arc<Segment>,
@@ -96,11 +99,13 @@ impl Log {
     ) -> Result<List, LogError> {
         loop {
             let loaded = match segment.aborted.known(from, to) {
-                Known::Nothing => Some(List::default()),
-                Known::List(list) => Some(list),
-                Known::OnDisk => self.read_aborted(segment),
-                Known::Unlisted(_) if !self.may_end_in(segment, from, to)? => Some(List::default()),
-                Known::Unlisted(end) => {
+                CachedList::Nothing => Some(List::default()),
+                CachedList::List(list) => Some(list),
+                CachedList::OnDisk => self.read_aborted(segment),
+                CachedList::Unlisted(_) if !self.may_end_in(segment, from, to)? => {
+                    Some(List::default())
+                }
+                CachedList::Unlisted(end) => {
                     let earlier = rebuild(&*self.env.disk, &self.warm, segments, end)?;
                     self.complete_aborted(segment, earlier, end)
                 }
@@ -116,13 +121,16 @@ impl Log {
         if from < segment.base && !self.have_ended(segment, to, Wait::ForDisk) {
             return Ok(true);
         }
-        let ends_walk =
-            |it: &BatchHeader| it.attributes.is_transactional() || it.next_offset() >= to;
+        let ends_walk = |header: &BatchHeader| {
+            header.attributes.is_transactional() || header.next_offset() >= to
+        };
         let found = segment.find_header(&*self.env.disk, &self.warm, from, ends_walk)?;
-        Ok(found.is_some_and(|it| it.attributes.is_transactional() && it.base_offset < to))
+        Ok(found
+            .is_some_and(|header| header.attributes.is_transactional() && header.base_offset < to))
     }
 
-    /// Reads the file of a sealed segment. If that cannot be believed, its markers are unlisted from now on.
+    /// Reads the `.txnindex` file of a sealed segment. If it is damaged or does not match the segment, returns `None` and marks the
+    /// list as one to rebuild from the batches.
     fn read_aborted(&self, segment: &Segment) -> Option<List> {
         let extent = segment.extent();
         let is_inside =
@@ -175,9 +183,9 @@ impl Log {
     /// A segment's list as far as it is known without reading batches, and the offset before which it lacks markers.
     pub(crate) fn aborted_of(&self, segment: &Segment) -> (List, Option<Offset>) {
         let filed = match segment.aborted.known(segment.base, Offset::MAX) {
-            Known::List(list) => Some(list),
-            Known::OnDisk => self.read_aborted(segment),
-            Known::Nothing | Known::Unlisted(_) => None,
+            CachedList::List(list) => Some(list),
+            CachedList::OnDisk => self.read_aborted(segment),
+            CachedList::Nothing | CachedList::Unlisted(_) => None,
         };
         filed.map_or_else(|| segment.aborted.in_memory(), |list| (list, None))
     }
@@ -199,14 +207,14 @@ fn snapshot(disk: &dyn Disk, segment: &Segment) -> Option<Producers> {
 /// the last valid snapshot on, because a transaction may have begun in an earlier segment.
 pub(crate) fn rebuild(
     disk: &dyn Disk,
-    warm: &Mutex<Warm>,
+    warm: &Mutex<SegmentCache>,
     segments: &[Arc<Segment>],
     end: Offset,
 ) -> Result<Vec<Entry>, LogError> {
     let Some((first, last)) = segments.first().zip(segments.last()) else { return Ok(Vec::new()) };
     let known = segments.iter().rev().find_map(|it| Some((it.base, snapshot(disk, it)?)));
     let (from, producers) = known.unwrap_or_else(|| (first.base, Producers::default()));
-    let mut replayed = Replayed::from(from, producers, from);
+    let mut replayed = ReplayState::from(from, producers, from);
     replay(disk, warm, segments, from, end, &mut replayed, 0)?;
     replayed.aborted.retain(|entry| entry.transaction.last >= last.base);
     Ok(replayed.aborted)

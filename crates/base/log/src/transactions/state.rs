@@ -5,30 +5,30 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use parking_lot::Mutex;
 use records::Offset;
 
-use super::ongoing::Ongoing;
+use super::ongoing::OngoingTransactions;
 use crate::producers::Change;
 use crate::segment::Segment;
 
 /// The state that readers need.
 #[derive(Debug)]
 pub(crate) struct Transactions {
-    /// [`Ongoing::first`]; [`Offset::MAX`] if there is none.
+    /// [`OngoingTransactions::first`]; [`Offset::MAX`] if there is none.
     pub(super) first_unstable: AtomicI64,
     /// Held for a few instructions, like the locks inside a segment.
-    pub(super) ongoing: Mutex<Ongoing>,
+    pub(super) ongoing: Mutex<OngoingTransactions>,
     /// Whether a segment may have aborted transactions.
     pub(super) has_aborted: AtomicBool,
 }
 
 impl Transactions {
-    pub fn new(ongoing: Ongoing, has_aborted: bool) -> Transactions {
+    pub fn new(ongoing: OngoingTransactions, has_aborted: bool) -> Transactions {
         let first_unstable = AtomicI64::new(ongoing.first().unwrap_or(Offset::MAX).0);
         let has_aborted = AtomicBool::new(has_aborted);
         Transactions { first_unstable, ongoing: Mutex::new(ongoing), has_aborted }
     }
 
-    /// Takes over a change by a batch in the active segment. The caller holds the append lock and
-    /// has not raised the log end yet.
+    /// Applies the beginning or the end of a transaction by a batch in the active segment. The caller holds the append lock and has not
+    /// raised the log end yet.
     pub fn note(&self, active: &Segment, change: Change) {
         if let Some(entry) = self.change(|ongoing| ongoing.note(change)) {
             active.aborted.push(entry);
@@ -36,8 +36,8 @@ impl Transactions {
         }
     }
 
-    /// Changes what is ongoing. The caller holds the append lock.
-    pub fn change<T>(&self, change: impl FnOnce(&mut Ongoing) -> T) -> T {
+    /// Runs `change` on the ongoing transactions, then publishes the first unstable offset. The caller holds the append lock.
+    pub fn change<T>(&self, change: impl FnOnce(&mut OngoingTransactions) -> T) -> T {
         let mut ongoing = self.ongoing.lock();
         let changed = change(&mut ongoing);
         let first = ongoing.first().unwrap_or(Offset::MAX);
@@ -45,9 +45,9 @@ impl Transactions {
         changed
     }
 
-    /// The log has no records now.
+    /// Forgets all transactions, because the log has no records any more.
     pub fn clear(&self) {
-        self.change(|ongoing| *ongoing = Ongoing::default());
+        self.change(|ongoing| *ongoing = OngoingTransactions::default());
         self.has_aborted.store(false, Ordering::Release);
     }
 }

@@ -8,7 +8,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Sender, channel};
 
-use env::sim::Meanwhile;
+use env::sim::StallCallback;
 
 use super::errors;
 
@@ -25,7 +25,7 @@ impl Drop for Ended {
 /// Runs `work`. If it stalls as arranged by `plan`, runs `meanwhile` before it resumes. It may not
 /// stall at all.
 pub fn during<T: Send>(
-    plan: impl FnOnce(Meanwhile),
+    plan: impl FnOnce(StallCallback),
     work: impl FnOnce() -> T + Send,
     meanwhile: impl FnOnce(&Path),
 ) -> T {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::dice::Dice;
+use super::dice::CrashRandom;
 
 /// The smallest part of a write that is either kept or lost as a whole.
 pub const SECTOR_BYTES: usize = 512;
@@ -133,8 +133,8 @@ impl Content {
         self.take_unsynced(changes);
     }
 
-    /// Loses all unsynced changes, or decides about each one at random if there are dice.
-    pub fn crash(&mut self, dice: Option<&mut Dice>) {
+    /// Simulates a crash. Without `dice`, loses all unsynced changes. With them, keeps, tears or loses each one at random.
+    pub fn crash(&mut self, dice: Option<&mut CrashRandom>) {
         let unsynced = self.take_unsynced(u64::MAX);
         self.allocated = 0;
         if let Some(dice) = dice {
@@ -153,7 +153,7 @@ impl Content {
     }
 
     /// Keeps some sectors of a write. The file may have grown even if the last sector is lost.
-    fn tear(&mut self, position: usize, bytes: &[u8], dice: &mut Dice) {
+    fn tear(&mut self, position: usize, bytes: &[u8], dice: &mut CrashRandom) {
         let end = position + bytes.len();
         if dice.coin() && self.durable.len() < end {
             self.durable.resize(end, 0);
@@ -172,6 +172,7 @@ impl Content {
         }
     }
 
+    /// Flips one bit in both the current and the durable content. Returns false if `position` is beyond the end.
     pub fn flip(&mut self, position: u64, bit: u32) -> bool {
         let position = usize::try_from(position).unwrap_or(usize::MAX);
         let Some(byte) = self.now.get_mut(position) else { return false };

@@ -3,9 +3,9 @@
 
 /// A SplitMix64 generator of its own, so that a crash does not disturb any other random sequence.
 #[derive(Debug)]
-pub(super) struct Dice(pub u64);
+pub(super) struct CrashRandom(pub u64);
 
-impl Dice {
+impl CrashRandom {
     pub fn roll(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;

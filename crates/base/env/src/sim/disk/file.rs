@@ -28,6 +28,7 @@ pub(super) struct SimFile {
 }
 
 impl SimFile {
+    /// Runs `act` on the locked state of the disk. Fails if the file was opened before the last crash.
     fn with<T>(&self, act: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
         let mut state = self.state.lock();
         if state.generation != self.generation {
@@ -43,7 +44,7 @@ impl SimFile {
         }
     }
 
-    /// Most real file systems refuse unaligned writes too.
+    /// Refuses a direct write that is not aligned to pages, as most real file systems do.
     fn check_pages(&self, parts: &[IoSlice<'_>], position: u64) -> io::Result<()> {
         let is_whole = |part: &IoSlice<'_>| {
             part.as_ptr().align_offset(PAGE_BYTES) == 0 && part.len().is_multiple_of(PAGE_BYTES)

@@ -6,7 +6,7 @@ use std::path::Path;
 use super::SimDisk;
 use super::content::Content;
 use super::faults::Lie;
-use super::stall::Meanwhile;
+use super::stall::StallCallback;
 
 impl SimDisk {
     /// Stops the machine inside the `nth` change from now (1 is the next). That change may be done
@@ -78,12 +78,12 @@ impl SimDisk {
     /// Delays the `nth` sync from now (1 is the next). Once it has started, `meanwhile` runs and
     /// may use the disk. The sync continues when `meanwhile` returns, and does not cover changes
     /// made in between. A crash does not cancel the delay.
-    pub fn stall_sync(&self, nth: u64, meanwhile: Meanwhile) {
+    pub fn stall_sync(&self, nth: u64, meanwhile: StallCallback) {
         self.stall.plan(nth, meanwhile);
     }
 
     /// Delays the `nth` read from the disk in the same way; see [`SimDisk::forget_pages`].
-    pub fn stall_read(&self, nth: u64, meanwhile: Meanwhile) {
+    pub fn stall_read(&self, nth: u64, meanwhile: StallCallback) {
         self.read_stall.plan(nth, meanwhile);
     }
 

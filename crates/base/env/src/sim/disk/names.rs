@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::dice::Dice;
+use super::dice::CrashRandom;
 use crate::disk::DirEntry;
 
 /// Identifies the content of a file. An open file keeps it after its name has been deleted.
@@ -48,6 +48,7 @@ impl NameChange {
         }
     }
 
+    /// Updates the paths of this change after their directory `from` was renamed to `to`.
     fn move_inside(&mut self, from: &Path, to: &Path) {
         let moved = |path: &mut PathBuf| {
             if let Ok(inside) = path.strip_prefix(from) {
@@ -94,6 +95,7 @@ pub(super) struct Names {
     changes: u64,
 }
 
+/// Removes `path` and everything below it from the table, and returns the removed entries.
 fn take_tree(table: &mut Table, path: &Path) -> Table {
     // Most entries are files, which contain nothing.
     if let Some(Entry::File(_)) = table.get(path.as_os_str()) {
@@ -108,6 +110,7 @@ fn take_tree(table: &mut Table, path: &Path) -> Table {
     table.extract_if(from..end, |name, _| name == path.as_os_str() || is_inside(name)).collect()
 }
 
+/// Applies a change of names to the table. A rename replaces whatever is at its target.
 fn change(table: &mut Table, change: &NameChange) {
     match change {
         NameChange::Create(path, entry) => {
@@ -212,8 +215,8 @@ impl Names {
             .collect()
     }
 
-    /// Loses all unsynced changes, or decides about each one at random if there are dice.
-    pub fn crash(&mut self, dice: Option<&mut Dice>) {
+    /// Simulates a crash. Without `dice`, loses all unsynced changes of names. With them, keeps or loses each one at random.
+    pub fn crash(&mut self, dice: Option<&mut CrashRandom>) {
         let unsynced = std::mem::take(&mut self.unsynced);
         if let Some(dice) = dice {
             for (_, kept) in unsynced {

@@ -8,7 +8,7 @@ use parking_lot::{Condvar, Mutex};
 
 /// A callback that runs in the calling thread during a delayed disk call. It gets the path of the
 /// file or directory.
-pub type Meanwhile = Box<dyn FnOnce(&Path) + Send>;
+pub type StallCallback = Box<dyn FnOnce(&Path) + Send>;
 
 /// Blocks or delays the callers of a disk.
 #[derive(Default)]
@@ -21,7 +21,7 @@ pub(super) struct Stall {
 struct StallState {
     on: bool,
     /// The number of calls until one is delayed, and the callback for it.
-    due: Option<(u64, Meanwhile)>,
+    due: Option<(u64, StallCallback)>,
 }
 
 impl std::fmt::Debug for Stall {
@@ -31,6 +31,8 @@ impl std::fmt::Debug for Stall {
 }
 
 impl Stall {
+    /// Called inside a disk operation on `path`. Blocks while the stall is on, and runs the planned callback if this is the call that
+    /// it was planned for.
     pub fn wait(&self, path: &Path) {
         let mut state = self.state.lock();
         while state.on {
@@ -53,7 +55,7 @@ impl Stall {
         self.changed.notify_all();
     }
 
-    pub fn plan(&self, nth: u64, meanwhile: Meanwhile) {
+    pub fn plan(&self, nth: u64, meanwhile: StallCallback) {
         self.state.lock().due = Some((nth, meanwhile));
     }
 }

@@ -94,7 +94,7 @@ impl State {
         }
         let content = self.content(inode)?;
         let grows = content.used_with(usize::try_from(end).unwrap_or(usize::MAX)) - content.used();
-        // What lies in room that the file has fits on a disk that is full.
+        // A write within the space that the file already has succeeds even on a full disk.
         Ok(grows == 0 || !self.faults.full_with(self.used() + grows as u64))
     }
 
@@ -110,6 +110,7 @@ impl State {
         }
     }
 
+    /// Creates an empty file and returns its inode. Fails if the parent is missing, a fault is due or the disk is full.
     pub fn create(&mut self, path: &Path) -> io::Result<Inode> {
         self.names.check_parent(path)?;
         self.atomic_change_to(path)?;

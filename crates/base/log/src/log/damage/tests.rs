@@ -11,7 +11,7 @@ use crate::names;
 use crate::pace::FullSpeed;
 use crate::testing::{Bench, TOPIC};
 use crate::{CompactionConfig, LogConfig, LogDir};
-use crate::{Repair, Repaired};
+use crate::{Repair, RepairOutcome};
 
 const PARTITION_DIR: &str = "/data/t-0";
 /// The size of each batch.
@@ -102,7 +102,7 @@ fn a_scrub_finds_damage_anywhere_and_reports_it_once() {
             let bench = filled();
             flip(&bench.sim, record, byte);
             let done = bench.log.scrub(&FullSpeed).unwrap();
-            let expected = Scrubbed { segments: 3, bytes: 10 * BATCH, found: 1 };
+            let expected = ScrubReport { segments: 3, bytes: 10 * BATCH, found: 1 };
             assert_eq!(done, expected, "byte {byte} of {record}");
             assert_eq!(damaged(&bench.log), [(record, record + 1)], "byte {byte} of {record}");
             assert_eq!(readable(&bench.log), without(record..record + 1));
@@ -447,7 +447,7 @@ fn no_flipped_bit_passes_a_checked_read_and_each_is_repaired() {
         let range = usize::try_from(damage.first.0).unwrap() * 72
             ..usize::try_from(damage.end.0).unwrap() * 72;
         let repaired = bench.log.repair(&mut Repair::of(damage), &intact[range]);
-        assert_eq!(repaired.unwrap(), Repaired::Wholly, "{case}");
+        assert_eq!(repaired.unwrap(), RepairOutcome::Wholly, "{case}");
 
         bench.sim.disk.crash(CrashLoss::Everything);
         let sim = bench.sim.clone();
@@ -481,13 +481,13 @@ fn a_repair_takes_only_the_batches_that_were_there() {
         &other_size,
         &[],
     ] {
-        assert_eq!(step(wrong), Repaired::Misfit);
+        assert_eq!(step(wrong), RepairOutcome::Misfit);
     }
 
-    assert_eq!(step(&intact[5 * 72..6 * 72]), Repaired::Partly);
+    assert_eq!(step(&intact[5 * 72..6 * 72]), RepairOutcome::Partly);
     assert_eq!(readable(&bench.log), without(5..7));
-    assert_eq!(step(&intact[6 * 72..7 * 72]), Repaired::Wholly);
-    assert_eq!(step(&intact[6 * 72..7 * 72]), Repaired::Gone);
+    assert_eq!(step(&intact[6 * 72..7 * 72]), RepairOutcome::Wholly);
+    assert_eq!(step(&intact[6 * 72..7 * 72]), RepairOutcome::Gone);
     assert_eq!(readable(&bench.log), without(0..0));
 }
 
@@ -502,5 +502,5 @@ fn an_earlier_batch_of_the_same_size_repairs_nothing() {
     quarantine.add(&damage);
     bench.log.quarantine.store(Some(std::sync::Arc::new(quarantine)));
     let repaired = bench.log.repair(&mut Repair::of(damage), &bench.copied(5, 0, &["5"]));
-    assert_eq!(repaired.unwrap(), Repaired::Misfit);
+    assert_eq!(repaired.unwrap(), RepairOutcome::Misfit);
 }

@@ -15,7 +15,7 @@ fn ended(first: i64, last: i64) -> Change {
 
 #[test]
 fn a_transaction_holds_readers_back_until_its_marker_is_committed() {
-    let mut ongoing = Ongoing::default();
+    let mut ongoing = OngoingTransactions::default();
     for change in [began(3), began(5), ended(3, 7), began(8)] {
         ongoing.note(change);
     }
@@ -36,7 +36,7 @@ fn a_transaction_holds_readers_back_until_its_marker_is_committed() {
 
 #[test]
 fn memory_is_limited_and_readers_still_get_on() {
-    let mut ongoing = Ongoing::default();
+    let mut ongoing = OngoingTransactions::default();
     let marker = |n: i64| n * 10 + 5;
     let lag = 12;
     for n in 0..1000 {
