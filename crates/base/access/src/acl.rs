@@ -1,6 +1,6 @@
 //! Access control lists with Kafka's model: literal and prefixed names, hosts, and deny before allow.
 //!
-//! A decision looks only at the rules whose pattern covers the resource, and at the read denials of the topics that it holds
+//! A decision looks only at the ACLs whose pattern covers the resource, and at the read denials of the topics that it holds
 //! copies of. Only the latter allocates.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,19 +15,19 @@ use crate::copies::{ANY_SOURCE, Copies};
 use crate::regex::Regex;
 use crate::resource::{AMQP, Action, COPIES, Resource, ResourceKind};
 
-/// As a literal name it stands for every resource of a kind, and as a host for every host.
+/// The wildcard of ACLs. As a literal name it stands for every resource of a kind, and as a host for every host.
 pub const WILDCARD: &str = "*";
 
 const EVERY_PRINCIPAL: &str = "User:*";
 
-/// One rule.
+/// One entry of an access control list: it allows or denies a principal an action on some resources.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Acl {
     /// The kind of the resources.
     pub kind: ResourceKind,
     /// Their name, or [`WILDCARD`].
     pub name: String,
-    /// Whether the rule covers every name that begins with `name`.
+    /// Whether the ACL covers every name that begins with `name`.
     pub is_prefix: bool,
     /// `User:NAME` or `User:*`.
     pub principal: String,
@@ -35,12 +35,12 @@ pub struct Acl {
     pub host: String,
     /// The action.
     pub action: Action,
-    /// Whether the rule allows the action or denies it.
+    /// Whether the ACL allows the action or denies it.
     pub allows: bool,
 }
 
 impl Acl {
-    /// A rule that allows a principal an action on one resource, from every address.
+    /// An ACL that allows a principal an action on one resource, from every address.
     #[must_use]
     pub fn allowing(principal: &str, action: Action, Resource { kind, name }: Resource<'_>) -> Acl {
         let name = name.to_owned();
@@ -49,25 +49,26 @@ impl Acl {
         Acl { kind, name, is_prefix: false, principal, host, action, allows: true }
     }
 
-    /// The pattern of a rule about names.
+    /// The MQTT topic filter, if this ACL is about MQTT topics.
     #[must_use]
     pub fn names(&self) -> Option<&str> {
         Resource { kind: self.kind, name: &self.name }.names()
     }
 
-    /// The pattern of a rule about subjects.
+    /// The NATS subject filter, if this ACL is about subjects.
     #[must_use]
     pub fn subjects(&self) -> Option<&str> {
         Resource { kind: self.kind, name: &self.name }.subjects()
     }
 
-    /// The escaped virtual host and the regular expression of a rule with an AMQP pattern.
+    /// The escaped virtual host and the regular expression of an ACL with an AMQP pattern.
     #[must_use]
     pub fn amqp(&self) -> Option<(&str, &str)> {
         self.name.strip_prefix(AMQP).filter(|_| self.kind == ResourceKind::Topic)?.split_once('/')
     }
 
-    /// Whether it denies reading real topics. The names of the others have an `@` or a colon.
+    /// Whether this ACL denies reading real topics. The pseudo-topics that stand for other resources have an `@` or a colon in their
+    /// names.
     fn hides_topics(&self) -> bool {
         !self.allows
             && self.kind == ResourceKind::Topic
@@ -89,13 +90,14 @@ impl Acl {
             && self.has_host(address) == Some(true)
     }
 
-    /// `None` if the rule's host is neither an address nor a network.
+    /// Whether the ACL's host covers `address`. `None` if that host is neither an address nor a network.
     pub(crate) fn has_host(&self, address: IpAddr) -> Option<bool> {
         if self.host == WILDCARD { Some(true) } else { is_in_network(&self.host, address) }
     }
 }
 
-/// `None` if the text is neither an address nor a network such as `10.0.0.0/8`.
+/// Whether `address` equals the address in `text`, or lies in the network in `text`, such as `10.0.0.0/8`. `None` if the text is
+/// neither.
 #[must_use]
 pub fn is_in_network(text: &str, address: IpAddr) -> Option<bool> {
     let bits = |address: IpAddr| match address.to_canonical() {
@@ -108,8 +110,8 @@ pub fn is_in_network(text: &str, address: IpAddr) -> Option<bool> {
     };
     let (network, width) = bits(network.parse().ok()?);
     let (address, address_width) = bits(address);
-    let free = width.checked_sub(prefix.unwrap_or(width))?;
-    Some(width == address_width && (network ^ address).unbounded_shr(free) == 0)
+    let host_bits = width.checked_sub(prefix.unwrap_or(width))?;
+    Some(width == address_width && (network ^ address).unbounded_shr(host_bits) == 0)
 }
 
 impl fmt::Display for Acl {
@@ -125,7 +127,7 @@ impl fmt::Display for Acl {
     }
 }
 
-/// Selects rules. A field that is `None` selects all.
+/// Selects ACLs. A field that is `None` selects all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AclFilter {
     /// See [`Acl::kind`].
@@ -147,19 +149,19 @@ pub struct AclFilter {
 /// How a filter compares names. The numbers are Kafka's pattern types.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum NameFilter {
-    /// Rules with this very name.
+    /// ACLs with this very name.
     #[default]
     Any = 1,
-    /// Rules that cover a resource with this name.
+    /// ACLs that cover a resource with this name.
     Covering = 2,
-    /// Literal rules with this very name.
+    /// Literal ACLs with this very name.
     Literal = 3,
-    /// Prefixed rules with this very name.
+    /// Prefixed ACLs with this very name.
     Prefixed = 4,
 }
 
 impl AclFilter {
-    /// Whether the filter selects a rule.
+    /// Whether the filter selects an ACL.
     #[must_use]
     pub fn selects(&self, acl: &Acl) -> bool {
         let is =
@@ -179,28 +181,28 @@ impl AclFilter {
     }
 }
 
-/// Rules by the name in their pattern. No set is empty.
+/// ACLs by the name in their pattern. No set is empty.
 type ByName = BTreeMap<String, BTreeSet<Acl>>;
 
-/// A set of rules.
+/// A set of ACLs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Acls {
     /// By kind, and by whether the name is a prefix.
     rules: BTreeMap<(ResourceKind, bool), ByName>,
-    /// The rules about names and subjects once more, by principal.
+    /// A second index, by principal, of the ACLs about MQTT topics and NATS subjects.
     of_names: ByName,
-    /// The rules with AMQP patterns once more, by principal, each with its compiled pattern.
+    /// A second index, by principal, of the ACLs with AMQP patterns, each with its compiled pattern.
     of_amqp: BTreeMap<String, BTreeMap<Acl, Regex>>,
-    /// How many rules deny each principal to read topics.
+    /// For each principal, the number of ACLs that deny it reading topics.
     hiding: BTreeMap<String, usize>,
-    /// How many rules deny each principal anything.
+    /// For each principal, the number of ACLs that deny it anything.
     denials: BTreeMap<String, usize>,
     pub(crate) copies: Copies,
     count: usize,
 }
 
 impl Acls {
-    /// All rules. Those with the same pattern follow each other.
+    /// All ACLs. Those with the same pattern follow each other.
     pub fn iter(&self) -> impl Iterator<Item = &Acl> {
         self.rules.values().flat_map(BTreeMap::values).flatten()
     }
@@ -209,7 +211,7 @@ impl Acls {
         self.count
     }
 
-    /// Adds a rule, unless the set has it.
+    /// Adds an ACL, unless the set has it.
     pub fn insert(&mut self, acl: Acl) {
         if !acl.allows && !self.contains(&acl) {
             *self.denials.entry(acl.principal.clone()).or_default() += 1;
@@ -218,18 +220,21 @@ impl Acls {
             self.of_names.entry(acl.principal.clone()).or_default().insert(acl.clone());
         }
         if let Some((_, regex)) = acl.amqp().filter(|_| acl.allows && !acl.is_prefix) {
-            let own = self.of_amqp.entry(acl.principal.clone()).or_default();
-            own.entry(acl.clone()).or_insert_with(|| regex.to_owned().into());
+            let of_principal = self.of_amqp.entry(acl.principal.clone()).or_default();
+            of_principal.entry(acl.clone()).or_insert_with(|| regex.to_owned().into());
         }
 
         let by_name = self.rules.entry((acl.kind, acl.is_prefix)).or_default();
         let denied = acl.hides_topics().then(|| acl.principal.clone());
         if by_name.entry(acl.name.clone()).or_default().insert(acl) {
             self.count += 1;
-            denied.into_iter().for_each(|it| *self.hiding.entry(it).or_default() += 1);
+            if let Some(principal) = denied {
+                *self.hiding.entry(principal).or_default() += 1;
+            }
         }
     }
 
+    /// Removes an ACL from the set and from its indexes, if it is there.
     pub(crate) fn remove(&mut self, acl: &Acl) {
         if let Some(rules) = self.of_amqp.get_mut(&acl.principal)
             && rules.remove(acl).is_some()
@@ -270,7 +275,8 @@ impl Acls {
         self.rules.retain(|_, by_name| !by_name.is_empty());
     }
 
-    /// The rule that decides: one that denies, or else one that allows.
+    /// Finds the ACL that decides whether a principal may perform an action on a resource: one that denies, or else one that allows. A
+    /// denial of reading a topic also applies to the topics that hold copies of its messages. `None` if no ACL applies.
     #[must_use]
     pub fn deciding(
         &self,
@@ -281,7 +287,9 @@ impl Acls {
     ) -> Option<&Acl> {
         let applying =
             self.covering(resource).filter(|acl| acl.applies(principal, address, action));
-        // A mirror that may use all topics must not become able to act as the users of applications.
+        // An ACL that allows all topics with `*` does not cover internal topics and applications of notices, nor retries and traces if
+        // the principal is denied any topic. For example, a mirror that may use all topics must not become able to act as the users of
+        // applications.
         let is_denied_some =
             || [principal, EVERY_PRINCIPAL].iter().any(|it| self.hiding.contains_key(*it));
         let is_too_wide = |acl: &Acl| {
@@ -291,16 +299,16 @@ impl Acls {
                 && (resource.is_personal(action)
                     || (resource.reveals_copies(action) && is_denied_some()))
         };
-        let own = applying.filter(|acl| !is_too_wide(acl)).min_by_key(|acl| acl.allows);
+        let direct = applying.filter(|acl| !is_too_wide(acl)).min_by_key(|acl| acl.allows);
 
         let reads_topic = action == Action::Read && resource.kind == ResourceKind::Topic;
-        if reads_topic && own.is_none_or(|acl| acl.allows) && is_denied_some() {
-            return self.denying_source(principal, address, resource.name).or(own);
+        if reads_topic && direct.is_none_or(|acl| acl.allows) && is_denied_some() {
+            return self.denying_source(principal, address, resource.name).or(direct);
         }
-        own
+        direct
     }
 
-    /// A rule on the resource itself that denies the action.
+    /// An ACL on the resource itself that denies the action.
     #[must_use]
     pub fn denying(
         &self,
@@ -312,7 +320,7 @@ impl Acls {
         self.covering(resource).find(|acl| !acl.allows && acl.applies(principal, address, action))
     }
 
-    /// A rule that denies reading a topic of which `target` holds copies.
+    /// An ACL that denies reading a topic of which `target` holds copies.
     #[must_use]
     pub fn denying_source(&self, principal: &str, address: IpAddr, target: &str) -> Option<&Acl> {
         let denial =
@@ -326,7 +334,7 @@ impl Acls {
         (!self.exempt_from_sources(principal, address, target)).then_some(denial)
     }
 
-    /// Whether a rule on `@copies:TOPIC` lets a principal read the copies in a topic, whatever their sources allow.
+    /// Whether an ACL on `@copies:TOPIC` lets a principal read the copies in a topic, whatever their sources allow.
     #[must_use]
     pub fn exempt_from_sources(&self, principal: &str, address: IpAddr, topic: &str) -> bool {
         let name = format!("{COPIES}{topic}");
@@ -337,7 +345,7 @@ impl Acls {
         })
     }
 
-    /// Whether any rule denies a principal anything.
+    /// Whether any ACL denies a principal anything.
     #[must_use]
     pub fn has_denials(&self, principal: &str) -> bool {
         [principal, EVERY_PRINCIPAL].iter().any(|it| self.denials.contains_key(*it))
@@ -354,7 +362,7 @@ impl Acls {
         self.copies.insert(source, target);
     }
 
-    /// The rule about names that decides for all names of a filter: one that denies, or else one that allows.
+    /// Finds the ACL about MQTT topics that decides for all topics that `filter` selects: one that denies, or else one that allows.
     #[must_use]
     pub fn deciding_names(
         &self,
@@ -366,7 +374,7 @@ impl Acls {
         self.deciding_among(principal, address, action, |acl| acl.names().is_some_and(covers))
     }
 
-    /// Whether a rule about names denies a principal to read a name, from every address and with every client id.
+    /// Whether an ACL denies a principal reading the MQTT topic `name`, from every address and with every client id.
     #[must_use]
     pub fn hide_name(&self, principal: &str, name: &str) -> bool {
         let covers = |text: &str| {
@@ -378,7 +386,7 @@ impl Acls {
         self.deciding_among(principal, [0; 4].into(), Action::Read, hides).is_some()
     }
 
-    /// [`Acls::deciding_names`] for subjects. `%c` stands for nothing there, because a client's name is its own choice.
+    /// Like [`Acls::deciding_names`], for NATS subjects. `%c` matches no client here, because a NATS client chooses its own name.
     #[must_use]
     pub fn deciding_subjects(
         &self,
@@ -394,8 +402,8 @@ impl Acls {
         self.deciding_among(principal, address, action, |acl| acl.subjects().is_some_and(covers))
     }
 
-    /// A rule with an AMQP pattern that allows an action on a name in a virtual host. Creating includes deleting, and any such
-    /// rule shows the whole virtual host. An empty pattern matches nothing.
+    /// Finds an ACL with an AMQP pattern that allows an action on the queue or exchange `name` in the virtual host `host`. Permission
+    /// to create includes deleting, and any such ACL allows describing the whole virtual host. An empty pattern matches nothing.
     #[must_use]
     pub fn allowing_amqp(
         &self,
@@ -405,36 +413,39 @@ impl Acls {
         name: &str,
     ) -> Option<&Acl> {
         let action = if action == Action::Delete { Action::Create } else { action };
-        let own = [principal, EVERY_PRINCIPAL].into_iter().filter_map(|it| self.of_amqp.get(it));
-        let found = own.flatten().find(|(acl, regex)| {
+        let of_principal =
+            [principal, EVERY_PRINCIPAL].into_iter().filter_map(|it| self.of_amqp.get(it));
+        let found = of_principal.flatten().find(|(acl, regex)| {
             let matches =
                 || acl.action == action && !regex.as_str().is_empty() && regex.is_match(name);
-            acl.amqp().is_some_and(|it| it.0 == host)
+            acl.amqp().is_some_and(|(acl_host, _)| acl_host == host)
                 && acl.has_host(address) == Some(true)
                 && (action == Action::Describe || matches())
         });
-        found.map(|it| it.0)
+        found.map(|(acl, _)| acl)
     }
 
-    /// Whether the set has a rule.
+    /// Whether the set has an ACL.
     #[must_use]
     pub fn contains(&self, acl: &Acl) -> bool {
         let by_name = self.rules.get(&(acl.kind, acl.is_prefix));
         by_name.and_then(|it| it.get(&acl.name)).is_some_and(|it| it.contains(acl))
     }
 
-    /// The rules with AMQP patterns that name a principal.
+    /// The ACLs with AMQP patterns that name a principal.
     pub fn amqp_of(&self, principal: &str) -> impl Iterator<Item = &Acl> {
         self.of_amqp.get(principal).into_iter().flat_map(BTreeMap::keys)
     }
 
-    /// Whether any rule about subjects, for any principal, covers a filter.
+    /// Whether any ACL about subjects, for any principal, covers a filter.
     #[must_use]
     pub fn cover_subjects(&self, filter: &str) -> bool {
         let mut patterns = self.of_names.values().flatten().filter_map(Acl::subjects);
         patterns.any(|it| subjects::covers(&it.replace("%u", "*"), filter))
     }
 
+    /// Among the principal's ACLs about MQTT topics and subjects that apply to the action and satisfy `covers`, finds one that denies,
+    /// or else one that allows.
     fn deciding_among<'a>(
         &'a self,
         principal: &str,
@@ -442,18 +453,19 @@ impl Acls {
         action: Action,
         covers: impl Fn(&'a Acl) -> bool,
     ) -> Option<&'a Acl> {
-        let own = [principal, EVERY_PRINCIPAL].into_iter().filter_map(|it| self.of_names.get(it));
-        let applying = own.flatten().filter(|acl| acl.applies(principal, address, action));
+        let of_principal =
+            [principal, EVERY_PRINCIPAL].into_iter().filter_map(|it| self.of_names.get(it));
+        let applying = of_principal.flatten().filter(|acl| acl.applies(principal, address, action));
         applying.filter(|acl| covers(acl)).min_by_key(|acl| acl.allows)
     }
 
-    /// Whether any rule, for any principal, covers the resource.
+    /// Whether any ACL, for any principal, covers the resource.
     #[must_use]
     pub fn cover(&self, resource: Resource<'_>) -> bool {
         self.covering(resource).next().is_some()
     }
 
-    /// Whether a principal may read or write a topic, or some names in it, from some address.
+    /// Whether a principal may read or write a topic, or some MQTT topics in it, from at least one address.
     #[must_use]
     pub fn allow_names_in(&self, principal: &str, topic: &str) -> bool {
         let principals = [principal, EVERY_PRINCIPAL];
@@ -462,14 +474,16 @@ impl Acls {
                 principals.contains(&&*acl.principal) && [action, Action::All].contains(&acl.action)
             };
             let of_topic = || self.covering(Resource::topic(topic)).filter(applies);
-            let own = principals.into_iter().filter_map(|it| self.of_names.get(it)).flatten();
-            let of_names = own.filter(|it| it.names().is_some()).filter(applies);
+            let of_principal =
+                principals.into_iter().filter_map(|it| self.of_names.get(it)).flatten();
+            let of_names = of_principal.filter(|it| it.names().is_some()).filter(applies);
             !of_topic().any(|it| !it.allows && it.host == WILDCARD)
                 && of_topic().chain(of_names).any(|it| it.allows)
         })
     }
 
-    /// The longest prefix of a resource that an allowing rule has. `None` if a rule names it alone, or no rule allows anything.
+    /// The longest prefix of the resource's name that an allowing ACL has as its pattern. It is empty for `*`. `None` if an allowing
+    /// ACL has exactly this literal name, or if none covers the resource.
     #[must_use]
     pub fn scope<'a>(&self, resource: Resource<'a>) -> Option<&'a str> {
         let reach = |acl: &Acl| match acl.is_prefix {
@@ -480,7 +494,7 @@ impl Acls {
         resource.name.get(..self.covering(resource).filter(|it| it.allows).map(reach).max()?)
     }
 
-    /// Whether the rules allow the action on at least one resource of a kind.
+    /// Whether the ACLs allow the action on at least one resource of a kind.
     #[must_use]
     pub fn allow_some(
         &self,
@@ -493,7 +507,7 @@ impl Acls {
             acl.kind == kind && acl.allows && acl.applies(principal, address, action)
         });
         allowing.any(|acl| {
-            // A rule that denies one name does not deny everything that begins with it.
+            // An ACL that denies one name does not deny everything that begins with it.
             let name = if acl.is_prefix { format!("{}\0", acl.name) } else { acl.name.clone() };
             let deciding =
                 self.deciding(principal, address, action, Resource { kind, name: &name });
@@ -501,7 +515,7 @@ impl Acls {
         })
     }
 
-    /// The rules about a resource.
+    /// All ACLs whose pattern covers the resource: by its literal name, by `*` or by a prefix.
     pub fn covering<'a>(&'a self, resource: Resource<'_>) -> impl Iterator<Item = &'a Acl> {
         let literal = self.rules.get(&(resource.kind, false));
         let prefixed = self.rules.get(&(resource.kind, true));

@@ -50,6 +50,7 @@ impl Copies {
         self.sources.iter()
     }
 
+    /// Records that `target` holds copies from `source`. If `target` gets too many sources, they are all replaced with [`ANY_SOURCE`].
     pub(crate) fn insert(&mut self, source: &str, target: &str) {
         if self.contains(source, target) {
             return;

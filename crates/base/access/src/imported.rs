@@ -34,7 +34,8 @@ impl Credential {
         Ok(Credential::imported(scheme, salt, 1, digest))
     }
 
-    /// The hash and the algorithm for a definitions file, if it came from one.
+    /// Encodes this credential as the password hash and the algorithm of a RabbitMQ definitions file. `None` unless it was imported
+    /// from one.
     #[must_use]
     pub fn to_rabbitmq(&self) -> Option<(String, &'static str)> {
         let (scheme, _) = RABBITMQ.iter().find(|it| self.server_key.expose() == it.0.as_bytes())?;
@@ -72,7 +73,8 @@ impl Credential {
         Credential { salt: salt.to_vec(), iterations, stored_key, server_key }
     }
 
-    /// The check takes at least as long as a native one. So guessing is no faster, and timing does not reveal that the user exists.
+    /// Whether `password` matches this imported hash. The check takes at least as long as a native one. So guessing is no faster, and
+    /// timing does not reveal that the user exists.
     pub(crate) fn accepts_as_imported(&self, password: &[u8]) -> bool {
         let salt = &self.salt[..];
         let mut spent = 0;

@@ -31,13 +31,13 @@ pub struct Policy {
     is_secured: bool,
 }
 
-/// Tells a user from earlier ones with its name, and its logins from those that were ended. Both numbers are 0 for a user of an
-/// earlier release.
+/// Distinguishes a user from earlier users with the same name, and its current logins from revoked ones. Both numbers are 0 for a user
+/// of an earlier release.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Incarnation {
-    /// Drawn when the user is created.
+    /// A random number, chosen when the user is created.
     pub birth: u64,
-    /// Drawn whenever its logins are ended.
+    /// A random number, chosen anew whenever the user's logins are revoked.
     pub logins: u64,
 }
 
@@ -76,11 +76,11 @@ impl Token {
 /// A change of the policy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// Adds a rule.
+    /// Adds an ACL.
     AddAcl(Acl),
-    /// Removes a rule.
+    /// Removes an ACL.
     RemoveAcl(Acl),
-    /// Sets or removes a credential. A user goes with its last credential, and its tokens go with it. A SCRAM credential replaces an
+    /// Sets or removes a credential. Removing a user's last credential removes the user and its tokens. A SCRAM credential replaces an
     /// imported one.
     SetCredential {
         /// The user's name.
@@ -169,7 +169,7 @@ impl fmt::Display for Change {
 /// Why a change is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Invalid {
-    /// A value breaks a rule, which the text states.
+    /// A value is not allowed. The text states the requirement.
     #[error("{0}")]
     Value(String),
     /// The credential or token does not exist.
@@ -187,14 +187,15 @@ impl Policy {
         &self.users
     }
 
-    /// `None` if there is no such user.
+    /// The current incarnation of a user. `None` if there is no such user.
     #[must_use]
     pub fn incarnation(&self, user: &str) -> Option<Incarnation> {
         let known = self.incarnations.get(user).copied();
         known.or_else(|| self.users.contains_key(user).then(Incarnation::default))
     }
 
-    /// Whether a login that an earlier policy has accepted may have ended, or may end sooner.
+    /// Whether a login that the `earlier` policy accepted may be invalid under this one, or expire sooner: a user was removed,
+    /// recreated or had its logins revoked, or a token was removed or shortened.
     #[must_use]
     pub fn ends_logins_of(&self, earlier: &Policy) -> bool {
         let keeps_users = (Arc::ptr_eq(&self.users, &earlier.users)
@@ -219,7 +220,7 @@ impl Policy {
         Arc::make_mut(&mut self.acls).copies.remove(topic);
     }
 
-    /// The rules.
+    /// The ACLs.
     #[must_use]
     pub fn acls(&self) -> &Acls {
         &self.acls
@@ -237,12 +238,13 @@ impl Policy {
         &self.tokens
     }
 
-    /// The quota that applies to a client, and the entity that shares it. `client` names all that is known of it.
+    /// Finds the most specific quota of this kind for a client. Returns the entity whose clients share the quota, and the rate.
+    /// `client` has everything that is known of the client.
     #[must_use]
     pub fn quota(&self, client: &Entity, kind: QuotaKind) -> Option<(Entity, f64)> {
         client.candidates().find_map(|entity| {
             let rate = self.quotas.get(&entity)?.get(&kind)?.get();
-            // A default is not shared: each one gets that much.
+            // A default quota is not shared: each user, client id or address gets the full rate for itself.
             let sharing = Entity {
                 user: entity.user.and(client.user.clone()),
                 client: entity.client.and(client.client.clone()),
@@ -292,8 +294,9 @@ impl Policy {
                 )?;
                 let mut principals = token.renewers.iter().chain([&token.owner]);
                 principals.try_for_each(|it| check_name("A principal", it.as_bytes()))?;
-                let own = self.tokens.values().filter(|it| it.requester == token.requester);
-                room(own.count(), TOKENS_PER_REQUESTER_MAX)
+                let of_requester =
+                    self.tokens.values().filter(|it| it.requester == token.requester);
+                room(of_requester.count(), TOKENS_PER_REQUESTER_MAX)
                     .and(room(self.tokens.len(), ENTRIES_MAX))
             }
             Change::SetTokenExpiry { id, .. } => exists(self.tokens.contains_key(id)),
@@ -417,6 +420,7 @@ fn check_name(what: &str, name: &[u8]) -> Result<(), Invalid> {
     )
 }
 
+/// Checks the fields of a new ACL, including the syntax of its MQTT, NATS or AMQP pattern.
 fn check_acl(acl: &Acl) -> Result<(), Invalid> {
     check_name("The name of a resource", acl.name.as_bytes())?;
     check_name("A principal", acl.principal.as_bytes())?;
@@ -455,6 +459,7 @@ fn check_acl(acl: &Acl) -> Result<(), Invalid> {
     require(is_named, "The name of the cluster resource is kafka-cluster.")
 }
 
+/// Checks that the entity is valid and fits the kind of quota, and that the rate is a positive number.
 fn check_quota(entity: &Entity, kind: QuotaKind, rate: Option<Rate>) -> Result<(), Invalid> {
     let is_address = entity.ip.is_some();
     let is_client = entity.user.is_some() || entity.client.is_some();

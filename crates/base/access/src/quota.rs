@@ -45,12 +45,12 @@ impl QuotaKind {
     }
 }
 
-/// The value of a quota. It keeps the bits of a number, so that records can be compared.
+/// The value of a quota. It stores the bits of an `f64`, so that metadata records can be compared for equality.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rate(u64);
 
 impl Rate {
-    /// So much for each second.
+    /// Creates a rate from an amount per second.
     #[must_use]
     pub fn new(per_second: f64) -> Rate {
         Rate(per_second.to_bits())
@@ -66,9 +66,9 @@ impl Rate {
 /// One part of an [`Entity`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Name {
-    /// Each one that has no quota of its own.
+    /// Every user, client id or address that has no quota of its own.
     Default,
-    /// This one.
+    /// The user, client id or address with this name.
     Named(Arc<str>),
 }
 

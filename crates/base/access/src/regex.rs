@@ -19,12 +19,12 @@ impl Regex {
         &self.0.0
     }
 
-    /// Says why it cannot be used.
+    /// Compiles the expression. The error says why it cannot be used.
     pub fn check(&self) -> Result<(), String> {
         self.compiled().as_ref().map(drop).map_err(Clone::clone)
     }
 
-    /// An expression that is invalid, or takes too many steps, matches nothing.
+    /// Whether the expression matches anywhere in `name`. One that is invalid, or takes too many steps, matches nothing.
     #[must_use]
     pub fn is_match(&self, name: &str) -> bool {
         self.as_str() == ".*"
@@ -38,7 +38,7 @@ impl Regex {
                 return Err(format!("A regular expression has at most {NAME_BYTES_MAX} bytes."));
             }
 
-            // The limit counts for each part, and each group or escape can begin one.
+            // The size limit applies to each part of the expression separately, and each group or escape can begin a part.
             let parts = 1 + text.matches(['(', '\\']).count();
             let mut builder = RegexBuilder::new(&as_in_pcre(text));
             builder
@@ -49,28 +49,28 @@ impl Regex {
     }
 }
 
-/// RabbitMQ's classes have only ASCII, and it knows `\Q…\E`.
+/// Rewrites an expression so that it means what it does in RabbitMQ's PCRE: `\w` and `\d` cover only ASCII, and `\Q…\E` quotes text.
 fn as_in_pcre(mut text: &str) -> String {
-    let mut all = String::new();
+    let mut rewritten = String::new();
     while let Some((before, rest)) = text.split_once('\\') {
         let mut letters = rest.chars();
-        all += before;
+        rewritten += before;
         let letter = letters.next();
         text = letters.as_str();
         match letter {
-            Some('w') => all += "[[:word:]]",
-            Some('W') => all += "[[:^word:]]",
-            Some('d') => all += "[[:digit:]]",
-            Some('D') => all += "[[:^digit:]]",
+            Some('w') => rewritten += "[[:word:]]",
+            Some('W') => rewritten += "[[:^word:]]",
+            Some('d') => rewritten += "[[:digit:]]",
+            Some('D') => rewritten += "[[:^digit:]]",
             Some('Q') => {
                 let quoted;
                 (quoted, text) = text.split_once("\\E").unwrap_or((text, ""));
-                all += &fancy_regex::escape(quoted);
+                rewritten += &fancy_regex::escape(quoted);
             }
-            other => all.extend(['\\'].into_iter().chain(other)),
+            other => rewritten.extend(['\\'].into_iter().chain(other)),
         }
     }
-    all + text
+    rewritten + text
 }
 
 impl From<String> for Regex {

@@ -76,7 +76,7 @@ numbered! {
         Create = 5 "create",
         /// Delete topics, records or groups.
         Delete = 6 "delete",
-        /// Add partitions; change users, ACLs and the places of replicas.
+        /// Add partitions; change users, ACLs and the assignment of replicas.
         Alter = 7 "alter",
         /// See that a resource exists, and its state.
         Describe = 8 "describe",
@@ -134,12 +134,11 @@ impl Action {
     }
 }
 
-/// The topic `mqtt:PATTERN` stands for the names of messages. No real topic has a colon, and Kafka's tools can manage
-/// such rules.
+/// The pseudo-topic `mqtt:PATTERN` stands for MQTT topics. No real topic has a colon, and Kafka's tools can manage such ACLs.
 pub const NAMES: &str = "mqtt:";
-/// In the same way, `nats:PATTERN` stands for subjects.
+/// The pseudo-topic `nats:PATTERN` stands for NATS subjects.
 pub const SUBJECTS: &str = "nats:";
-/// And `amqp:VHOST/REGEX` stands for the queues and exchanges of a virtual host, as a permission of RabbitMQ does.
+/// The pseudo-topic `amqp:VHOST/REGEX` stands for the queues and exchanges of a virtual host, as a permission of RabbitMQ does.
 pub const AMQP: &str = "amqp:";
 /// The topic `@notify:APP` stands for an application of notices. No prefix of a real topic covers it.
 pub const APPS: &str = "@notify:";
@@ -150,15 +149,16 @@ pub const PURGES: &str = "@purge:";
 /// Allowing a user to read `@copies:TOPIC` exempts it from the denials that the topic has from the sources of its copies.
 pub(crate) const COPIES: &str = "@copies:";
 
-/// Describing this topic opens RabbitMQ's management API. Altering it allows policies where the user has an [`AMQP`] rule.
+/// Describing this topic opens RabbitMQ's management API. Altering it allows policies where the user has an [`AMQP`] ACL.
 pub const MANAGEMENT: &str = "@management";
 
-/// With a group behind it, this names the topic where its failed messages wait. `retry.` would meet topics that users have.
+/// Followed by a group's name, this is the topic where the group's failed messages wait for a retry. The prefix `retry.` would collide
+/// with topics that users have.
 pub const RETRY_PREFIX: &str = "walser-retry.";
 /// The topic with the events of RocketMQ's messages. The key of a record is a message id, and its value is JSON.
 pub const TRACE_TOPIC: &str = "walser-trace";
 
-/// A test compares this with the table of internal topics.
+/// The internal topics. A test compares this list with the broker's table of them.
 const INTERNAL: [&str; 7] = [
     "__actors",
     "__consumer_offsets",
@@ -195,7 +195,7 @@ impl<'a> Resource<'a> {
         Resource { kind: ResourceKind::Group, name }
     }
 
-    /// The name or the pattern, if it stands for the names of messages.
+    /// The MQTT topic or filter, if this resource stands for MQTT topics.
     #[must_use]
     pub fn names(self) -> Option<&'a str> {
         self.name.strip_prefix(NAMES).filter(|_| self.kind == ResourceKind::Topic)
@@ -207,7 +207,8 @@ impl<'a> Resource<'a> {
         self.name.strip_prefix(SUBJECTS).filter(|_| self.kind == ResourceKind::Topic)
     }
 
-    /// Whether the action reads an internal topic, which has the data of all past the rules about them, or changes its settings.
+    /// Whether the action reads an internal topic or changes its settings. Such a topic holds the data of all users, so access to it
+    /// bypasses the ACLs about that data.
     #[must_use]
     pub fn reaches_all(self, action: Action) -> bool {
         matches!(action, Action::Read | Action::AlterConfigs)
@@ -215,7 +216,8 @@ impl<'a> Resource<'a> {
             && INTERNAL.contains(&self.name)
     }
 
-    /// Whether it does that, or reaches the users of an application of notices.
+    /// Whether the action reaches the data of other users: [`Resource::reaches_all`] holds, or the resource is an application of
+    /// notices.
     pub(crate) fn is_personal(self, action: Action) -> bool {
         self.reaches_all(action)
             || (self.kind == ResourceKind::Topic && self.name.starts_with(APPS))

@@ -24,7 +24,7 @@ pub enum Hash {
 }
 
 impl Hash {
-    /// Those of SCRAM.
+    /// The hash functions of the SCRAM mechanisms, without `Imported`.
     pub const ALL: [Hash; 2] = [Hash::Sha256, Hash::Sha512];
 
     /// The hash with this number.
@@ -104,7 +104,7 @@ impl Mechanism {
     }
 }
 
-/// What a server keeps of a password.
+/// What a server stores in place of a password.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credential {
     /// The salt.
@@ -166,7 +166,7 @@ pub fn split_header(message: &str) -> Option<(Option<String>, &str)> {
 
 /// The first message of a client.
 #[derive(Debug)]
-pub struct Hello {
+pub struct ScramClientFirst {
     /// The user, or the id of a delegation token.
     pub user: String,
     /// Whether the client logs in with a delegation token.
@@ -176,17 +176,17 @@ pub struct Hello {
     nonce: String,
 }
 
-impl Hello {
-    /// `None` if the message is malformed, or if the client wants to act as another user.
+impl ScramClientFirst {
+    /// Parses a client's first message. `None` if it is malformed, or if the client wants to act as another user.
     #[must_use]
-    pub fn parse(message: &str) -> Option<Hello> {
+    pub fn parse(message: &str) -> Option<ScramClientFirst> {
         let (acts_as, bare) = split_header(message)?;
         let mut fields = bare.split(',');
         let user = unescape(fields.next()?.strip_prefix("n=")?)?;
         let nonce = fields.next()?.strip_prefix("r=")?;
         let is_nonce = !nonce.is_empty() && nonce.bytes().all(|byte| byte.is_ascii_graphic());
         let header = message.strip_suffix(bare)?.to_owned();
-        (is_nonce && acts_as.is_none_or(|other| other == user)).then(|| Hello {
+        (is_nonce && acts_as.is_none_or(|other| other == user)).then(|| ScramClientFirst {
             user,
             is_token: fields.any(|field| field == "tokenauth=true"),
             header,
@@ -206,7 +206,8 @@ impl Hello {
         )
     }
 
-    /// Checks the client's answer to [`Hello::challenge`]. Returns the server's last message.
+    /// Checks the client's answer to [`ScramClientFirst::challenge`]. Returns the server's last message, or `None` if the answer is
+    /// malformed or its proof is wrong.
     #[must_use]
     pub fn verify(
         &self,
@@ -236,10 +237,10 @@ impl Hello {
 
     /// The first message of a client. `nonce` has to be random, printable and without commas.
     #[must_use]
-    pub fn new(user: &str, is_token: bool, nonce: &str) -> Hello {
+    pub fn new(user: &str, is_token: bool, nonce: &str) -> ScramClientFirst {
         let name = user.replace('=', "=3D").replace(',', "=2C");
         let bare = format!("n={name},r={nonce}{}", if is_token { ",tokenauth=true" } else { "" });
-        Hello {
+        ScramClientFirst {
             user: user.to_owned(),
             is_token,
             header: "n,,".to_owned(),
@@ -276,14 +277,14 @@ impl Hello {
     }
 }
 
-/// What a client makes of a challenge.
+/// The client's result of a SCRAM challenge: its answer, and what it expects from the server.
 #[derive(Debug)]
 pub struct Proof {
-    /// Its last message.
+    /// The client's last message.
     pub answer: String,
-    /// The last message of a server that has the credential.
+    /// The last message that the server must send to prove that it has the credential.
     pub farewell: Secret,
-    /// That credential.
+    /// The credential that the client has derived from its password.
     pub credential: Credential,
 }
 

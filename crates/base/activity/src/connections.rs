@@ -1,4 +1,4 @@
-//! The open connections of a node, with what each has said about itself.
+//! The open connections of a node, with the user, client id and topics of each.
 //!
 //! Lock order: the last totals, the table, then the notes of one connection.
 
@@ -14,7 +14,7 @@ use tokio::task::futures::TaskLocalFuture;
 
 use crate::text::cut;
 
-/// A connection remembers so many names that it reads, and as many that it writes.
+/// How many topics or filters a connection remembers that it reads. The same limit applies to those that it writes.
 pub const READS_MAX: usize = 8;
 const COUNT_AGE_MS: u64 = 5_000;
 /// The time that a protocol has to tell its client that an operator closes the connection.
@@ -37,7 +37,7 @@ pub struct Connections {
 struct Table {
     last_number: u64,
     open: BTreeMap<u64, Arc<Connection>>,
-    /// The traffic of those that have ended, by protocol.
+    /// The bytes received and sent by closed connections, by protocol.
     ended: BTreeMap<&'static str, [u64; 2]>,
 }
 
@@ -58,7 +58,7 @@ pub struct Connection {
     close_request: Mutex<Option<oneshot::Sender<()>>>,
 }
 
-/// What a connection has said about itself.
+/// What is known about a connection's client: its identity, and what it reads and writes.
 #[derive(Clone, Debug, Default)]
 pub struct Notes {
     /// The principal of its last login.
@@ -68,17 +68,17 @@ pub struct Notes {
     /// Its virtual host.
     pub host: Option<Arc<str>>,
     /// The last names that it has asked to read.
-    pub reads: Vec<Used>,
+    pub reads: Vec<UsedName>,
     /// The last names that it has written to.
-    pub writes: Vec<Used>,
+    pub writes: Vec<UsedName>,
 }
 
-/// A name that a connection reads or writes.
+/// A topic, exchange or filter that a connection reads or writes.
 #[derive(Clone, Debug)]
-pub struct Used {
+pub struct UsedName {
     /// The name.
     pub name: Box<str>,
-    /// Whether rules know it as a topic. That is so for an exchange, and not for a filter.
+    /// Whether ACLs treat the name as a topic. That is so for an exchange, and not for a filter.
     pub is_topic: bool,
 }
 
@@ -91,12 +91,13 @@ pub struct Totals {
     pub traffic: [u64; 2],
 }
 
-/// Lists a connection until it is dropped.
+/// Keeps a connection in the table of open connections until this is dropped.
 #[derive(Debug)]
 pub struct Registration(Arc<Connections>, Arc<Connection>);
 
 impl Connections {
-    /// An empty table. Its numbers begin with the time, so that one from before a restart names no other connection.
+    /// Creates an empty table. Its connection numbers start at a value derived from the time, so that a number from before a restart
+    /// does not name another connection.
     #[must_use]
     pub fn new(env: env::Env) -> Arc<Connections> {
         let last_number = (env.clock.wall_ms() / 10 % 100_000_000).unsigned_abs();
@@ -134,7 +135,7 @@ impl Connections {
         Registration(self.clone(), connection)
     }
 
-    /// The open ones, the oldest first.
+    /// The open connections, the oldest first.
     #[must_use]
     pub fn all(&self) -> Vec<Arc<Connection>> {
         self.table.lock().open.values().cloned().collect()
@@ -180,7 +181,8 @@ impl Connections {
         Some(connection)
     }
 
-    /// The traffic of one protocol. Counting visits all connections, so the result is cached for five seconds.
+    /// The bytes received and sent by all connections of one protocol. Counting visits all connections, so the result is cached for
+    /// five seconds.
     #[must_use]
     pub fn traffic_of(&self, protocol: &str) -> [u64; 2] {
         let now_ms = self.env.clock.wall_ms();
@@ -216,7 +218,7 @@ impl Connection {
         self.socket.as_ref().map_or([0; 2], |it| it.traffic())
     }
 
-    /// What it has said so far.
+    /// A copy of what is known about its client so far.
     #[must_use]
     pub fn notes(&self) -> Notes {
         self.notes.lock().clone()
@@ -233,12 +235,13 @@ impl Connection {
 }
 
 impl Registration {
-    /// Makes the task of a connection, whose notes go to this entry. `serve` keeps the registration as long as it likes.
+    /// Wraps the future that `serve` returns, so that the `note_*` functions inside it update the registered connection. `serve` gets
+    /// the registration, and decides when to drop it.
     pub fn scope<F: Future>(
-        own: Option<Registration>,
+        registration: Option<Registration>,
         serve: impl FnOnce(Option<Registration>) -> F,
     ) -> TaskLocalFuture<Option<Arc<Connection>>, F> {
-        CURRENT.scope(own.as_ref().map(|it| it.1.clone()), serve(own))
+        CURRENT.scope(registration.as_ref().map(|it| it.1.clone()), serve(registration))
     }
 }
 
@@ -269,53 +272,54 @@ pub fn close_requested() -> impl Future<Output = ()> + Send + use<> {
     }
 }
 
-/// The connection of this task has logged in.
+/// Records the principal that the current task's connection has logged in as.
 pub fn note_user(principal: &Arc<str>) {
-    note(|it| {
-        if it.user.as_ref() != Some(principal) {
-            // The names were those of another user.
-            it.reads.retain(|_| it.user.is_none());
-            it.writes.retain(|_| it.user.is_none());
-            it.user = Some(principal.clone());
+    note(|notes| {
+        if notes.user.as_ref() != Some(principal) {
+            // If another user was logged in before, forget what that user has read and written.
+            notes.reads.retain(|_| notes.user.is_none());
+            notes.writes.retain(|_| notes.user.is_none());
+            notes.user = Some(principal.clone());
         }
     });
 }
 
-/// It has named its client.
+/// Records the client id of the current task's connection.
 pub fn note_client(client: &str) {
-    note(|it| {
-        if it.client.as_deref() != Some(cut(client)) {
-            it.client = Some(cut(client).into());
+    note(|notes| {
+        if notes.client.as_deref() != Some(cut(client)) {
+            notes.client = Some(cut(client).into());
         }
     });
 }
 
-/// It has opened a virtual host.
+/// Records the virtual host that the current task's connection has opened.
 pub fn note_host(host: &Arc<str>) {
     note(|it| it.host = Some(host.clone()));
 }
 
-/// It reads a topic.
+/// Records that the current task's connection reads a topic.
 pub fn note_topic(name: &str) {
     note(|it| remember(&mut it.reads, name, true));
 }
 
-/// It subscribes to a filter.
+/// Records that the current task's connection subscribes to a filter.
 pub fn note_filter(filter: &str) {
     note(|it| remember(&mut it.reads, filter, false));
 }
 
-/// It writes to a topic or an exchange.
+/// Records that the current task's connection writes to a topic or an exchange.
 pub fn note_write(topic: &str) {
     note(|it| remember(&mut it.writes, topic, true));
 }
 
-fn remember(names: &mut Vec<Used>, name: &str, is_topic: bool) {
+/// Adds a name to the list unless it is there, and evicts the oldest if the list is full.
+fn remember(names: &mut Vec<UsedName>, name: &str, is_topic: bool) {
     let name = cut(name);
     if !names.iter().any(|it| *it.name == *name) {
         names.drain(..(names.len() + 1).saturating_sub(READS_MAX));
         names.reserve_exact(1);
-        names.push(Used { name: name.into(), is_topic });
+        names.push(UsedName { name: name.into(), is_topic });
     }
 }
 

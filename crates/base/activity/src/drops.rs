@@ -14,16 +14,16 @@ use parking_lot::Mutex;
 use crate::connections::CURRENT;
 use crate::text::cut;
 
-/// The entries of one reason in one protocol.
+/// The most entries that are retained for one reason in one protocol.
 pub(crate) const KEPT_MAX: usize = 64;
-/// A repetition is looked for among so many of the newest.
+/// A new drop is compared with this many of the newest entries to find a repetition.
 const COMPARED_MAX: usize = 8;
 
 static KEPT: Mutex<BTreeMap<[&str; 2], VecDeque<Entry>>> = Mutex::new(BTreeMap::new());
 
 /// What is known about a drop or a refusal.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct About<'a> {
+pub struct DropDetails<'a> {
     /// The topic. A caller sees the entry only if it may describe this topic.
     pub topic: Option<&'a str>,
     /// The partition and the offset, if the message was stored.
@@ -43,11 +43,11 @@ pub struct Entry {
     pub at: Deadline,
     /// How many there were.
     pub count: u64,
-    /// [`About::topic`]
+    /// [`DropDetails::topic`]
     pub topic: Option<Box<str>>,
     /// The partition and the offsets.
     pub place: Option<(i32, Range<i64>)>,
-    /// [`About::detail`]
+    /// [`DropDetails::detail`]
     pub detail: Box<str>,
     /// The address of the connection whose task has noted it.
     pub peer: Option<SocketAddr>,
@@ -57,17 +57,18 @@ pub struct Entry {
     pub client: Option<Arc<str>>,
 }
 
-impl<'a> About<'a> {
-    /// Only a text.
+impl<'a> DropDetails<'a> {
+    /// Creates details with only a text, without a topic or an offset.
     #[must_use]
-    pub fn detail(detail: &'a str) -> About<'a> {
-        About { detail, ..About::default() }
+    pub fn detail(detail: &'a str) -> DropDetails<'a> {
+        DropDetails { detail, ..DropDetails::default() }
     }
 }
 
-/// Keeps so many drops. `protocol` counts outside the task of a connection.
+/// Records `count` drops or refusals, and merges them into a recent entry that is alike. Inside the task of a connection, that
+/// connection's protocol is used in place of `protocol`.
 #[cold]
-pub fn note(protocol: &'static str, reason: &'static str, count: u64, about: About<'_>) {
+pub fn note(protocol: &'static str, reason: &'static str, count: u64, about: DropDetails<'_>) {
     if count == 0 {
         return;
     }
@@ -75,7 +76,7 @@ pub fn note(protocol: &'static str, reason: &'static str, count: u64, about: Abo
     let connection = CURRENT.try_with(Clone::clone).ok().flatten();
     let (user, client) = connection.as_ref().map(|it| it.identity()).unwrap_or_default();
     let (protocol, peer) = connection.map_or((protocol, None), |it| (it.protocol, Some(it.peer)));
-    let About { topic, place, .. } = about;
+    let DropDetails { topic, place, .. } = about;
     let detail = cut(about.detail);
     let is_alike = |it: &&mut Entry| {
         it.place.as_ref().map(|(partition, offsets)| (*partition, offsets.end)) == place
@@ -86,20 +87,20 @@ pub fn note(protocol: &'static str, reason: &'static str, count: u64, about: Abo
 
     let at = Deadline::after(Duration::ZERO);
     let mut all = KEPT.lock();
-    let kept = all.entry([protocol, reason]).or_default();
-    if let Some(known) = kept.iter_mut().take(COMPARED_MAX).find(is_alike) {
-        known.at = at;
-        known.peer = peer;
-        known.count += count;
-        known.place.iter_mut().for_each(|it| it.1.end += 1);
+    let entries = all.entry([protocol, reason]).or_default();
+    if let Some(entry) = entries.iter_mut().take(COMPARED_MAX).find(is_alike) {
+        entry.at = at;
+        entry.peer = peer;
+        entry.count += count;
+        entry.place.iter_mut().for_each(|it| it.1.end += 1);
         return;
     }
 
-    kept.truncate(KEPT_MAX - 1);
+    entries.truncate(KEPT_MAX - 1);
     let topic = topic.map(|it| cut(it).into());
     let detail = detail.into();
     let place = place.map(|(partition, offset)| (partition, offset..offset + 1));
-    kept.push_front(Entry {
+    entries.push_front(Entry {
         protocol,
         reason,
         at,
@@ -113,7 +114,7 @@ pub fn note(protocol: &'static str, reason: &'static str, count: u64, about: Abo
     });
 }
 
-/// All that are kept, in no order.
+/// All retained entries, in no particular order.
 #[must_use]
 pub fn all() -> Vec<Entry> {
     KEPT.lock().values().flatten().cloned().collect()

@@ -11,6 +11,6 @@ mod tests;
 mod text;
 
 pub use connections::{
-    Connection, Connections, Notes, READS_MAX, Registration, Totals, Used, close_requested,
+    Connection, Connections, Notes, READS_MAX, Registration, Totals, UsedName, close_requested,
     current_number, note_client, note_filter, note_host, note_topic, note_user, note_write,
 };

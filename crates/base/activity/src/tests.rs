@@ -3,7 +3,7 @@
 use env::Env;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::drops::{self, About, KEPT_MAX};
+use super::drops::{self, DropDetails, KEPT_MAX};
 use super::{Connections, Registration, Totals, note_client, note_filter, note_topic};
 
 #[tokio::test]
@@ -49,12 +49,12 @@ fn a_flood_of_drops_stays_bounded_and_hides_no_other_reason() {
             "test",
             "expired",
             1,
-            About { topic: Some("q"), place: Some((0, offset)), detail: "" },
+            DropDetails { topic: Some("q"), place: Some((0, offset)), detail: "" },
         );
     }
 
     for number in 0..1000 {
-        drops::note("test", "unroutable", 1, About::detail(&number.to_string().repeat(500)));
+        drops::note("test", "unroutable", 1, DropDetails::detail(&number.to_string().repeat(500)));
     }
 
     let (expired, flood): (Vec<_>, Vec<_>) =

@@ -1,6 +1,6 @@
 //! The limit on the texts that an entry keeps.
 
-/// Clients choose most of the texts here.
+/// The longest text that is stored. Clients choose most of the texts, so they need a limit.
 const TEXT_BYTES_MAX: usize = 256;
 
 pub(crate) fn cut(text: &str) -> &str {

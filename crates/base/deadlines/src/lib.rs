@@ -1,6 +1,6 @@
 //! The deadlines of a state machine, in their order. There is no clock: callers pass the time.
 //!
-//! An owner remembers its own deadline, and names it again to cancel it. So a deadline costs one entry of a map.
+//! An owner remembers its own deadline, and passes it again to cancel it. So a deadline costs only one entry of a map.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +51,7 @@ impl<T: Copy + Ord, K: Ord, V> Deadlines<T, K, V> {
 
     /// The keys whose deadlines are at or before `now`, earliest first.
     pub fn due(&self, now: T) -> impl Iterator<Item = &K> {
-        self.0.keys().take_while(move |it| it.0 <= now).map(|it| &it.1)
+        self.0.keys().take_while(move |(due, _)| *due <= now).map(|(_, key)| key)
     }
 
     /// Removes the earliest deadline, if it is at or before `now`.

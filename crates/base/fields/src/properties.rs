@@ -41,7 +41,7 @@ impl<'a> Properties<'a> {
     pub fn parse(bytes: &'a [u8]) -> Result<Properties<'a>, Malformed> {
         let reader = &mut Reader(bytes);
         let flags = reader.u16()?;
-        let has = |place: u16| flags & (0x8000 >> place) != 0;
+        let has = |bit: u16| flags & (0x8000 >> bit) != 0;
         let properties = Properties {
             content_type: has(0).then(|| reader.short()).transpose()?,
             content_encoding: has(1).then(|| reader.short()).transpose()?,

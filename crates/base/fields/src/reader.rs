@@ -1,6 +1,6 @@
 //! Reads and writes numbers and strings, most significant byte first.
 
-/// Bytes end early, or hold what their place does not allow.
+/// A decoding error: the bytes end early, or hold a value that is not allowed there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Malformed(pub &'static str);
@@ -12,12 +12,12 @@ pub struct Reader<'a>(pub &'a [u8]);
 const ENDS_EARLY: Malformed = Malformed("a field ends early");
 
 impl<'a> Reader<'a> {
-    /// So many bytes.
+    /// Reads `count` bytes.
     pub fn bytes(&mut self, count: usize) -> Result<&'a [u8], Malformed> {
         self.0.split_off(..count).ok_or(ENDS_EARLY)
     }
 
-    /// The bytes of a number.
+    /// Reads `N` bytes as an array.
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
         let (first, rest) = self.0.split_first_chunk().ok_or(ENDS_EARLY)?;
         self.0 = rest;
@@ -44,7 +44,7 @@ impl<'a> Reader<'a> {
         self.array().map(u64::from_be_bytes)
     }
 
-    /// Bytes after a length of one byte.
+    /// Reads a short string: a length of one byte, and that many bytes.
     pub fn short(&mut self) -> Result<&'a [u8], Malformed> {
         let len = self.u8()?;
         self.bytes(len.into())
@@ -55,7 +55,7 @@ impl<'a> Reader<'a> {
         str::from_utf8(self.short()?).map_err(|_| Malformed("a name is not UTF-8"))
     }
 
-    /// Bytes after a length of four bytes.
+    /// Reads a long string: a length of four bytes, and that many bytes.
     pub fn long(&mut self) -> Result<&'a [u8], Malformed> {
         let len = self.u32()?;
         self.bytes(len.try_into().map_err(|_| ENDS_EARLY)?)

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use crate::reader::{Malformed, Reader, put_long, put_short};
 
-/// The check of a table recurses.
+/// The deepest nesting of tables and arrays. It is limited because the check recurses.
 const DEPTH_MAX: usize = 32;
 
 /// One value.
@@ -14,11 +14,11 @@ pub enum Value<'a> {
     Void,
     /// True or false.
     Bool(bool),
-    /// A whole number, and the letter of its width. [`Value::long`] makes the widest.
+    /// A whole number, and the AMQP type letter for its width. [`Value::long`] makes the widest.
     Integer(i64, u8),
-    /// A fraction of 32 bits.
+    /// A floating-point number of 32 bits.
     Float(f32),
-    /// A fraction of 64 bits.
+    /// A floating-point number of 64 bits.
     Double(f64),
     /// The number of decimal places, and the digits.
     Decimal(u8, u32),
@@ -77,7 +77,8 @@ impl<'a> Value<'a> {
         if let Value::Array(array) = self { array } else { Array::default() }
     }
 
-    /// The value for a protocol that has only bytes. `None` if it has parts, or is void.
+    /// The value as bytes, for a protocol whose headers have no types. Numbers and booleans become text. `None` for an array, a table
+    /// or void.
     #[must_use]
     pub fn plain(self) -> Option<Cow<'a, [u8]>> {
         let text = match self {
@@ -117,7 +118,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Does not look into arrays and tables.
+    /// Reads a type letter and its value. Does not check the content of arrays and tables.
     fn read(reader: &mut Reader<'a>) -> Result<Value<'a>, Malformed> {
         let letter = reader.u8()?;
         let integer = |number: i64| Value::Integer(number, letter);
@@ -143,6 +144,7 @@ impl<'a> Value<'a> {
         })
     }
 
+    /// Checks that the content of an array or a table is well-formed, and nested at most `depth` deep. Other values always pass.
     fn check(self, depth: usize) -> Result<(), Malformed> {
         let (mut reader, has_names) = match self {
             Value::Array(Array(bytes)) => (Reader(bytes), false),
@@ -160,6 +162,7 @@ impl<'a> Value<'a> {
         Ok(())
     }
 
+    /// Appends the type letter and the encoded value to `out`.
     fn write(self, out: &mut Vec<u8>) {
         let mut put = |letter: u8, bytes: &[u8]| {
             out.push(letter);
@@ -228,7 +231,7 @@ impl<'a> Table<'a> {
     /// The first value with this name.
     #[must_use]
     pub fn get(mut self, name: &str) -> Option<Value<'a>> {
-        self.find(|it| it.0 == name.as_bytes()).map(|it| it.1)
+        self.find(|(key, _)| *key == name.as_bytes()).map(|(_, value)| value)
     }
 
     /// The table sorted by name, with numbers of one width. Tables that mean the same are then equal.

@@ -14,8 +14,8 @@ pub fn compact(json: &str) -> String {
     compact
 }
 
-/// The text that a person would search for: escapes such as `\u00e9`, `\/`, `\"` and `\\` become their characters.
-/// `None` if there is no backslash.
+/// Replaces JSON escapes such as `\u00e9`, `\/`, `\"` and `\\` with their characters, which gives the text that a person would search
+/// for. `None` if there is no backslash.
 #[must_use]
 pub fn unescaped(mut rest: &[u8]) -> Option<Vec<u8>> {
     memchr::memchr(b'\\', rest)?;

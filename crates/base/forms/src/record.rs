@@ -64,6 +64,7 @@ impl<'de> Visitor<'de> for Draft {
 }
 
 impl Draft {
+    /// Applies the JSON field `name` to the record. Ignores fields that only describe a stored record, and refuses unknown ones.
     fn set(&mut self, name: &str, json: &RawValue) -> Result<(), String> {
         self.is_key_text |= name == "key" && json.get().starts_with('"');
         self.is_value_text |= name == "value" && json.get().starts_with('"');
@@ -89,10 +90,10 @@ impl Draft {
     }
 }
 
-/// A whole number, also in the forms that spreadsheets write: `"5"`, `5.0`.
+/// Parses a whole number, also in the forms that spreadsheets write: `"5"`, `5.0`.
 fn whole(text: &str) -> Option<i64> {
     let text = text.trim();
-    // Below this, a float has every whole number.
+    // Below 9e15, an `f64` represents every whole number exactly.
     let is_exact = |it: &f64| it.fract() == 0.0 && it.abs() < 9e15;
     text.parse().ok().or_else(|| Some(text.parse().ok().filter(is_exact)? as i64))
 }

@@ -1,4 +1,4 @@
-//! Users' text for terminals, logs and labels.
+//! Escapes text from users, so that it is safe in terminals, logs and labels.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -15,25 +15,27 @@ pub fn harmless_lines(text: &str) -> Cow<'_, str> {
     escaped(text, &['\n', '\t'])
 }
 
+/// Escapes control characters and those that change the direction of text, except those in `kept`. Borrows the text if there are none.
 fn escaped<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
-    let is_harmful = |it: char| {
-        let turns_text = matches!(it, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        (it.is_control() || turns_text) && !kept.contains(&it)
+    let is_harmful = |character: char| {
+        let turns_text = matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        (character.is_control() || turns_text) && !kept.contains(&character)
     };
 
     // Most texts are printable ASCII, which this finds many bytes at a time.
-    let is_plain = |part: &[u8]| part.iter().fold(true, |all, it| all & (b' '..=b'~').contains(it));
+    let is_plain =
+        |part: &[u8]| part.iter().fold(true, |all, byte| all & (b' '..=b'~').contains(byte));
     if text.as_bytes().chunks(256).all(is_plain) || !text.contains(is_harmful) {
         return text.into();
     }
 
     let mut escaped = String::with_capacity(text.len());
-    for it in text.chars() {
-        match it {
-            _ if !is_harmful(it) => escaped.push(it),
+    for character in text.chars() {
+        match character {
+            _ if !is_harmful(character) => escaped.push(character),
             '\n' => escaped.push_str("\\n"),
             '\t' => escaped.push_str("\\t"),
-            _ => _ = write!(escaped, "\\u{:04x}", u32::from(it)),
+            _ => _ = write!(escaped, "\\u{:04x}", u32::from(character)),
         }
     }
     escaped.into()

@@ -23,7 +23,7 @@ pub fn of_either_unit(number: i64) -> Option<i64> {
     }
 }
 
-/// Refuses milliseconds that look like another unit.
+/// Returns `ms` unless it is negative, or its size suggests seconds or a smaller unit than milliseconds.
 pub fn plausible(ms: i64) -> Result<i64, String> {
     match ms {
         SECONDS_FROM..MILLISECONDS_FROM => Err(format!(

@@ -1,7 +1,7 @@
-//! Hierarchical names such as `plant/7/temp`, and filters that select them.
+//! Hierarchical names such as the MQTT topic `plant/7/temp`, and filters that select them.
 //!
-//! A slash separates levels, and a level may be empty. In a filter, `+` stands for one level, and a final `#` for any
-//! number of levels, also none. These are MQTT's rules. Another [`Syntax`] has other marks for the same.
+//! A slash separates levels, and a level may be empty. In a filter, `+` stands for one level, and a final `#` for any number of levels,
+//! also none. This is MQTT's syntax. Another [`Syntax`] has other characters for the same.
 
 mod pattern;
 mod rules;

@@ -1,4 +1,4 @@
-//! Compares filters with each other, for access rules.
+//! Compares filters with each other, for ACLs.
 
 use crate::syntax::{Level, Slashes, Syntax, covers, levels};
 

@@ -8,7 +8,7 @@ pub const BYTES_MAX: usize = 65_535;
 /// The most levels, as in Mosquitto. The trie recurses once for each.
 pub const LEVELS_MAX: usize = 200;
 
-/// Whether every client accepts a text. Some close their connection over a control character or a non-character.
+/// Whether every MQTT client accepts a text. Some close their connection over a control character or a non-character.
 #[must_use]
 pub fn is_text(text: &str) -> bool {
     let is_refused = |it: char| {
@@ -29,7 +29,7 @@ fn has_wildcard(text: &str) -> bool {
     text.bytes().any(|it| it == b'+' || it == b'#')
 }
 
-/// Whether a message can have this name.
+/// Whether a text is a valid MQTT topic to publish to, which has no wildcards.
 #[must_use]
 pub fn is_name(text: &str) -> bool {
     is_within_limits(text) && !has_wildcard(text)
@@ -48,7 +48,7 @@ pub fn matches(filter: &str, name: &str) -> bool {
     Slashes::matches(filter, name)
 }
 
-/// The text that all names of a filter begin with.
+/// The prefix that all names selected by a filter begin with: the filter up to its first wildcard, without the slash before it.
 #[must_use]
 pub fn stem(filter: &str) -> &str {
     let literal = filter.split(['+', '#']).next().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The marks of a protocol's names and filters, and how filters compare under them.
+//! The separators and wildcards of a protocol's names and filters, and how filters compare under them.
 
 /// How a protocol writes names and filters.
 pub trait Syntax: Sized {
@@ -8,10 +8,10 @@ pub trait Syntax: Sized {
     const ONE: &'static str;
     /// The wildcard for all further levels.
     const REST: &'static str;
-    /// Whether that also stands for no level.
+    /// Whether the wildcard for all further levels also matches if there are none.
     const REST_MAY_BE_EMPTY: bool;
 
-    /// How many of a name's first levels a filter has to spell out.
+    /// How many of a name's first levels are hidden from wildcards, so that a filter has to spell them out.
     fn hidden_levels(name: &str) -> usize;
 
     /// Whether a filter selects a name.
@@ -21,13 +21,13 @@ pub trait Syntax: Sized {
         first.all(|it| matches!(it, Level::Exact(_))) && Self::covers(filter, name)
     }
 
-    /// Whether `wide` selects every name that `narrow` selects. No level is hidden here.
+    /// Whether `wide` selects every name that `narrow` selects. Ignores [`Syntax::hidden_levels`].
     #[must_use]
     fn covers(wide: &str, narrow: &str) -> bool {
         covers::<Self>(levels::<Self>(wide), levels::<Self>(narrow))
     }
 
-    /// Whether two filters select a common name. No level is hidden here.
+    /// Whether two filters select a common name. Ignores [`Syntax::hidden_levels`].
     #[must_use]
     fn overlap(one: &str, other: &str) -> bool {
         overlap::<Self>(levels::<Self>(one), levels::<Self>(other))
@@ -70,6 +70,7 @@ pub(crate) fn levels<S: Syntax>(filter: &str) -> impl Iterator<Item = Level<'_>>
     })
 }
 
+/// Whether the filter with the levels `wide` selects every name that the filter with the levels `narrow` selects.
 pub(crate) fn covers<'a, S: Syntax>(
     mut wide: impl Iterator<Item = Level<'a>>,
     mut narrow: impl Iterator<Item = Level<'a>>,
@@ -85,6 +86,7 @@ pub(crate) fn covers<'a, S: Syntax>(
     }
 }
 
+/// Whether some name is selected by both filters, which are given as their levels.
 pub(crate) fn overlap<'a, S: Syntax>(
     mut one: impl Iterator<Item = Level<'a>>,
     mut other: impl Iterator<Item = Level<'a>>,

@@ -10,9 +10,9 @@ use crate::syntax::{Slashes, Syntax, split};
 /// Values by filter. Callers pass only valid filters and names.
 #[derive(Debug)]
 pub struct Trie<T, S = Slashes> {
-    /// Of the filter that ends here.
+    /// The value of the filter that ends at this node.
     value: Option<T>,
-    /// Of the filter that goes on with `#`.
+    /// The value of the filter that continues from this node with `#`.
     rest: Option<T>,
     /// The filters that go on with `+`.
     any: Option<Box<Trie<T, S>>>,
@@ -20,7 +20,7 @@ pub struct Trie<T, S = Slashes> {
     syntax: PhantomData<S>,
 }
 
-/// Most nodes have one child or none, and a table would take several times their memory.
+/// The children of a node, by level. Most nodes have one child or none, and a table would take several times their memory.
 #[derive(Debug)]
 enum Children<T, S> {
     None,
@@ -44,11 +44,12 @@ impl<T, S: Syntax> Trie<T, S> {
         has_no_value && self.any.is_none() && matches!(self.children, Children::None)
     }
 
-    /// Looks at the value of a filter, or adds, changes or removes it.
+    /// Calls `change` with the slot of a filter's value, so that it can read, add, change or remove the value. Returns its result.
     pub fn update<R>(&mut self, filter: &str, change: impl FnOnce(&mut Option<T>) -> R) -> R {
         self.update_below(Some(filter), change)
     }
 
+    /// Implements [`Trie::update`] for `path`, the levels that remain below this node. Removes nodes that become empty.
     fn update_below<R>(
         &mut self,
         path: Option<&str>,
@@ -86,6 +87,8 @@ impl<T, S: Syntax> Trie<T, S> {
         self.select_below(Some(name), S::hidden_levels(name), found);
     }
 
+    /// Calls `found` with the value of each filter below this node that selects `path`, the remaining levels of a name. Wildcards do
+    /// not match the next `hidden` levels.
     fn select_below<'a>(
         &'a self,
         path: Option<&str>,

@@ -1,4 +1,4 @@
-//! How much one user may take of what all users share: nine tenths of what the others leave.
+//! Per-user limits on a resource that all users share. One user may take nine tenths of what the others leave.
 //!
 //! So a cluster with one user needs no setting, and a user that takes all that it can still leaves room for the next.
 
@@ -6,14 +6,15 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Whether a user may take `more`, if `used` of `max` are taken. `own` counts what it has, and is called only near the limit.
+/// Whether a user may take `more` units of a resource, of which all users together have taken `used` out of `max`. `own` returns how
+/// much this user has, and is called only near the limit.
 pub fn admits((used, max): (usize, usize), more: usize, own: impl FnOnce() -> usize) -> bool {
     let Some(free) = max.checked_sub(used.saturating_add(more)) else { return false };
     let fits = |own: usize| (own + more).saturating_sub(1) / 9 <= free;
     fits(used) || fits(own())
 }
 
-/// What each owner holds of one shared thing.
+/// Counts how much of one shared resource each owner has taken.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Holdings {
     total: usize,
@@ -33,7 +34,7 @@ impl Holdings {
         self.by_owner.get(owner).copied().unwrap_or(0)
     }
 
-    /// Whether `more` fits below `max`, and into the owner's share. Without an owner, only `max` counts.
+    /// Whether `more` units fit below `max`, and within the owner's per-user limit. Without an owner, only `max` counts.
     #[must_use]
     pub fn admit(&self, owner: Option<&str>, more: usize, max: usize) -> bool {
         match owner {
@@ -63,14 +64,14 @@ impl Holdings {
     }
 }
 
-/// The values whose names begin with a scope: the prefix in a rule that allows them.
+/// The values in `all` whose names begin with `scope`, the prefix in an ACL that allows them. Empty if `scope` is `None`.
 pub fn in_scope<'a, T>(
     all: &'a BTreeMap<Arc<str>, T>,
     scope: Option<&'a str>,
 ) -> impl Iterator<Item = &'a T> {
     scope.into_iter().flat_map(|prefix| {
         let from = all.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
-        from.take_while(move |it| it.0.starts_with(prefix)).map(|it| it.1)
+        from.take_while(move |(name, _)| name.starts_with(prefix)).map(|(_, value)| value)
     })
 }
 

@@ -41,16 +41,16 @@ pub enum Op<'a> {
     Error(&'a str),
 }
 
-/// What the beginning of a buffer holds.
+/// The result of parsing the beginning of a buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Parsed<'a> {
-    /// An operation, and its bytes.
+pub enum ParseOutcome<'a> {
+    /// A complete operation, and its length in bytes.
     Whole(Op<'a>, usize),
-    /// A part of one, and the most bytes that the whole can have.
+    /// An incomplete operation, and the most bytes that it can have when it is complete.
     Part(usize),
 }
 
-/// Why a connection cannot go on.
+/// A violation of the protocol, after which a connection has to be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// The bytes are no operation.
@@ -62,7 +62,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// The words of nats-server.
+    /// The error text that nats-server sends for it.
     #[must_use]
     pub fn text(self) -> &'static str {
         match self {
@@ -74,13 +74,13 @@ impl Fault {
 }
 
 /// Reads the first operation. `payload_max` includes the headers.
-pub fn parse(bytes: &[u8], payload_max: usize) -> Result<Parsed<'_>, Fault> {
-    // A server adds to the line that a publisher has sent.
+pub fn parse(bytes: &[u8], payload_max: usize) -> Result<ParseOutcome<'_>, Fault> {
+    // `MSG` and `HMSG` may be long too, because a server adds the subscription id to the line that a publisher has sent.
     let may_be_long = matches!(bytes, [b'C' | b'c' | b'I' | b'i' | b'M', ..] | [b'H', b'M', ..]);
     let line_max = if may_be_long { JSON_BYTES_MAX } else { LINE_BYTES_MAX } + 2;
     let Some(end) = memchr::memchr(b'\n', bytes.get(..line_max).unwrap_or(bytes)) else {
         return if bytes.len() < line_max {
-            Ok(Parsed::Part(line_max))
+            Ok(ParseOutcome::Part(line_max))
         } else {
             Err(Fault::LongLine)
         };
@@ -104,7 +104,7 @@ pub fn parse(bytes: &[u8], payload_max: usize) -> Result<Parsed<'_>, Fault> {
             (names, number(header_len)?, number(len)?)
         }
         (verb, words) => {
-            return Ok(Parsed::Whole(plain(verb, words, rest.trim_ascii())?, line.len()));
+            return Ok(ParseOutcome::Whole(plain(verb, words, rest.trim_ascii())?, line.len()));
         }
     };
     let (subject, sid, reply) = match (upper.ends_with(b"MSG"), names) {
@@ -123,14 +123,17 @@ pub fn parse(bytes: &[u8], payload_max: usize) -> Result<Parsed<'_>, Fault> {
         Some((content, [b'\r', b'\n', ..])) => {
             content.split_at_checked(header_len).ok_or(Fault::Unknown)?
         }
-        None | Some((_, [] | [b'\r'])) => return Ok(Parsed::Part(whole)),
+        None | Some((_, [] | [b'\r'])) => return Ok(ParseOutcome::Part(whole)),
         Some(_) => return Err(Fault::Unknown),
     };
     let message = Message { subject: text(subject), reply, headers, payload };
-    Ok(Parsed::Whole(sid.map_or(Op::Publish(message), |sid| Op::Deliver(sid, message)), whole))
+    Ok(ParseOutcome::Whole(
+        sid.map_or(Op::Publish(message), |sid| Op::Deliver(sid, message)),
+        whole,
+    ))
 }
 
-/// An operation without a payload.
+/// Parses an operation without a payload. `words` are its arguments, and `rest` is the whole line after the verb.
 fn plain<'a>(verb: &[u8], words: &[&'a [u8]], rest: &'a [u8]) -> Result<Op<'a>, Fault> {
     Ok(match (verb, words) {
         (b"SUB", [filter, sid]) => Op::Subscribe { filter: text(filter), queue: None, sid },
@@ -164,7 +167,7 @@ fn number(word: &[u8]) -> Result<u64, Fault> {
     })
 }
 
-/// Writes all that precedes the payload: of `MSG` with a `sid`, and of `PUB` without.
+/// Writes the control line and the headers of a message, but not its payload: as `MSG` if there is a `sid`, and as `PUB` otherwise.
 pub fn put_head(out: &mut Vec<u8>, sid: Option<&[u8]>, message: &Message<'_>) {
     let Message { subject, reply, headers, payload } = message;
     if !headers.is_empty() {

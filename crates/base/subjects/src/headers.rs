@@ -12,7 +12,7 @@ const RESERVED: &[u8] = b"walser-";
 /// The block that tells a client that nobody has received its request.
 pub const NO_RESPONDERS: &[u8] = b"NATS/1.0 503\r\n\r\n";
 
-/// Makes the repetition of a message safe.
+/// The id by which a repeated message is deduplicated.
 pub const MESSAGE_ID: &str = "Nats-Msg-Id";
 /// Why a call has failed.
 pub const ERROR: &str = "Nats-Service-Error";
@@ -89,10 +89,10 @@ pub fn is_allowed(name: &[u8]) -> bool {
         || [ERRORS, CALLBACK, CHAIN].iter().any(|it| it.as_bytes().eq_ignore_ascii_case(name))
 }
 
-/// A block without the headers that a caller may not send.
+/// Returns the block without the headers that a caller may not send. Borrows it if there are none.
 #[must_use]
 pub fn checked(block: &[u8]) -> Cow<'_, [u8]> {
-    // Some clients read a header right after the version.
+    // Some clients read a header on the line of the version, so a block with a colon there is rebuilt too.
     let mut lines = block.split(|it| matches!(it, b'\r' | b'\n'));
     let is_plain = lines.all(|it| !it.starts_with(VERSION.as_bytes()) || !it.contains(&b':'));
     match is_plain && all(block).all(|it| is_allowed(it.0)) {
@@ -101,18 +101,20 @@ pub fn checked(block: &[u8]) -> Cow<'_, [u8]> {
     }
 }
 
-/// What a caller gets of a worker's block. The codes 503 and 504 say whether a call has run, so they are the broker's.
+/// Filters the header block of a worker's reply for the caller. Removes the broker's headers, and turns the error codes 503 and 504
+/// into 500. Those two say whether a call has run, so only the broker may send them.
 #[must_use]
 pub fn of_answer(block: &[u8]) -> Vec<u8> {
     let is_brokers = |name: &[u8], value: &[u8]| {
         let code = str::from_utf8(value).ok().and_then(|it| it.parse::<u16>().ok());
         name.eq_ignore_ascii_case(ERROR_CODE.as_bytes()) && matches!(code, Some(503 | 504))
     };
-    let own = all(block).filter(|it| !is_reserved(it.0));
-    own.fold(Block::default(), |block, (name, value)| {
-        block.with(name, if is_brokers(name, value) { b"500" } else { value })
-    })
-    .finish()
+    let unreserved = all(block).filter(|(name, _)| !is_reserved(name));
+    unreserved
+        .fold(Block::default(), |block, (name, value)| {
+            block.with(name, if is_brokers(name, value) { b"500" } else { value })
+        })
+        .finish()
 }
 
 /// A block that reports a failure in the manner of the services API.
@@ -121,9 +123,9 @@ pub fn error(code: u16, text: &str) -> Vec<u8> {
     Block::default().with(ERROR_CODE, code.to_string()).with(ERROR, text).finish()
 }
 
-/// What tells a caller of a failure, given the call's block. `code` is 503 if the call did not run, 504 if nobody knows, and
-/// another one if a repetition cannot help. `None` if the caller has to time out, because a client takes every status but 503
-/// for a good reply.
+/// Builds the header block that reports a failure to a caller. `call` is the header block of its call. `code` is 503 if the call did
+/// not run, 504 if nobody knows, and another one if a retry cannot help. `None` if the caller has to time out, because a client takes
+/// every status but 503 for a good reply.
 #[must_use]
 pub fn failure(call: &[u8], code: u16, text: &str) -> Option<Vec<u8>> {
     match (code, get(call, ERRORS) == Some("typed")) {
@@ -133,7 +135,7 @@ pub fn failure(call: &[u8], code: u16, text: &str) -> Option<Vec<u8>> {
     }
 }
 
-/// Writes a block.
+/// Builds the header block of a message.
 #[derive(Clone, Debug, Default)]
 #[must_use]
 pub struct Block(Vec<u8>);
@@ -165,7 +167,9 @@ impl Block {
 
     /// Adds those headers of another block whose names are wanted.
     pub fn with_those(self, other: &[u8], is_wanted: impl Fn(&[u8]) -> bool) -> Block {
-        all(other).filter(|it| is_wanted(it.0)).fold(self, |block, it| block.with(it.0, it.1))
+        all(other)
+            .filter(|(name, _)| is_wanted(name))
+            .fold(self, |block, (name, value)| block.with(name, value))
     }
 
     /// The block. It is empty if there is no header.

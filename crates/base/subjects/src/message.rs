@@ -18,12 +18,12 @@ pub struct Message<'a> {
     pub payload: &'a [u8],
 }
 
-/// Serde would write a slice byte by byte.
+/// Serializes a slice as bytes in one call. By default, serde would write it byte by byte.
 fn at_once<S: serde::Serializer>(bytes: &&[u8], serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_bytes(bytes)
 }
 
-/// A [`Message`] that is kept.
+/// A [`Message`] that owns its bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owned {
     /// Its subject.
@@ -36,7 +36,7 @@ pub struct Owned {
     pub payload: Bytes,
 }
 
-/// A connection, or one of its subscriptions.
+/// Identifies a connection, or one of its subscriptions, within the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Peer {
     /// Its node.

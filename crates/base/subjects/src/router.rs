@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 use crate::message::Peer;
 use crate::syntax::Dots;
 
-/// Subscriptions by filter. `S` is what the user keeps of each. Callers pass only valid filters and subjects.
+/// Subscriptions by filter. `S` is the caller's data for each subscription. Callers pass only valid filters and subjects.
 #[derive(Debug)]
 pub struct Router<S>(Trie<Box<Entry<S>>, Dots>);
 
@@ -80,7 +80,7 @@ impl<S> Router<S> {
 }
 
 impl<'a, S> Selection<'a, S> {
-    /// Those that are in no queue group.
+    /// The selected subscriptions that are in no queue group.
     pub fn plain(&self) -> impl Iterator<Item = &'a S> {
         self.0.iter().flat_map(|&it| it.plain.values())
     }
@@ -97,7 +97,8 @@ impl<'a, S> Selection<'a, S> {
         names
     }
 
-    /// The members of one group or of all, at one node or at all. They begin at another one for each `turn`.
+    /// Iterates over the members of the queue group `group`, or of all groups, on the node `node`, or on all nodes. The order is
+    /// rotated by `turn`, so that successive turns begin with different members.
     pub fn members(
         &self,
         group: Option<&str>,

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::syntax::{covers, is_filter, overlap};
 
-/// A declaration is compared with all others.
+/// The most declarations in a cluster. Each new one is compared with all others.
 pub const DECLARATIONS_MAX: usize = 1_000;
 /// The longest pattern, and the longest key.
 pub const NAME_BYTES_MAX: usize = 256;
@@ -76,7 +76,7 @@ impl Default for Keyed {
 }
 
 impl Keyed {
-    /// Options with the defaults for those of the idle time, the timeout and the mailbox that are missing.
+    /// Creates options. A missing idle time, timeout or mailbox size gets its default.
     #[must_use]
     pub fn with(
         per: Per,
@@ -153,12 +153,12 @@ impl Services {
         )?;
         mode.check(pattern)?;
 
-        for (other, its) in self.iter().filter(|it| **it.0 != *pattern) {
+        for (other, other_mode) in self.iter().filter(|it| **it.0 != *pattern) {
             require(
                 !overlap(pattern, other),
                 &format!("The pattern overlaps the service {other}."),
             )?;
-            let is_shared = matches!(mode, Mode::Bound(_)) && its == mode;
+            let is_shared = matches!(mode, Mode::Bound(_)) && other_mode == mode;
             require(!is_shared, &format!("The service {other} has this topic."))?;
         }
 
@@ -183,7 +183,7 @@ impl Services {
 }
 
 impl Mode {
-    /// One word for it.
+    /// The name of this kind of service, for messages to people.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         match self {
@@ -228,7 +228,11 @@ impl Mode {
 /// The token of a subject at the pattern's first `*`.
 #[must_use]
 pub fn key_of<'a>(pattern: &str, subject: &'a str) -> Option<&'a str> {
-    pattern.split('.').zip(subject.split('.')).find(|it| it.0 == "*").map(|it| it.1)
+    pattern
+        .split('.')
+        .zip(subject.split('.'))
+        .find(|(part, _)| *part == "*")
+        .map(|(_, token)| token)
 }
 
 fn require(holds: bool, otherwise: &str) -> Result<(), String> {

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 
-use crate::codec::{self, Fault, Op, Parsed};
+use crate::codec::{self, Fault, Op, ParseOutcome};
 use crate::service::{Keyed, Mode, Services};
 use crate::*;
 
@@ -83,7 +83,7 @@ fn bad_lines_get_the_errors_of_nats() {
         assert_eq!(codec::parse(bytes.as_bytes(), 100), Err(fault), "{bytes:.30}");
     }
     let subscribe = Op::Subscribe { filter: "a", queue: Some("q"), sid: b"1" };
-    assert_eq!(codec::parse(b"sub\ta  q 1\nPING", 0), Ok(Parsed::Whole(subscribe, 11)));
+    assert_eq!(codec::parse(b"sub\ta  q 1\nPING", 0), Ok(ParseOutcome::Whole(subscribe, 11)));
 }
 
 #[test]
@@ -135,9 +135,9 @@ proptest! {
         let mut bytes = Vec::new();
         codec::put_message(&mut bytes, sid, &message);
         let op = sid.map_or(Op::Publish(message), |sid| Op::Deliver(sid, message));
-        prop_assert_eq!(codec::parse(&bytes, 200), Ok(Parsed::Whole(op, bytes.len())));
+        prop_assert_eq!(codec::parse(&bytes, 200), Ok(ParseOutcome::Whole(op, bytes.len())));
         for len in 0..bytes.len() {
-            let waits = matches!(codec::parse(&bytes[..len], 200), Ok(Parsed::Part(most)) if most > len);
+            let waits = matches!(codec::parse(&bytes[..len], 200), Ok(ParseOutcome::Part(most)) if most > len);
             prop_assert!(waits, "after {} bytes", len);
         }
     }

@@ -72,7 +72,7 @@ impl Template {
     }
 }
 
-/// Stands for an end user of one application, without revealing the user's id.
+/// Identifies an end user of one application, without revealing the user's id.
 pub type UserTag = [u8; 16];
 
 /// What a caller asks the controller for. Each names an application first.
@@ -156,7 +156,7 @@ impl Catalog {
         self.templates.get(&id)
     }
 
-    /// Whether this catalogue has heard of an id.
+    /// Whether this id was ever assigned, as far as this catalogue knows. Its owner may have been deleted since.
     #[must_use]
     pub fn knows(&self, id: u32) -> bool {
         id <= self.last_id
@@ -210,6 +210,8 @@ impl Catalog {
         self.erasures.get(user).copied()
     }
 
+    /// Returns the changes that revoke the tokens of an erased user. If too many erasures are remembered, revokes the tokens of all
+    /// users of the application instead.
     fn erase(&self, app: &str, user: UserTag, now_ms: i64) -> Result<Vec<Change>, String> {
         let oldest = now_ms.saturating_sub_unsigned(TOKEN_MS_MAX);
         if self.erasures.values().filter(|time| **time >= oldest).count() >= ERASURES_MAX {
@@ -221,6 +223,8 @@ impl Catalog {
         Ok(vec![Change::ForgetErasures(oldest), Change::Erasure(user, time)])
     }
 
+    /// Returns the changes that store a definition: a new version, a new template, or a new application with its first template. An
+    /// unchanged definition needs none, and a changed ban only replaces the current version.
     fn put(
         &self,
         app: &str,
@@ -230,10 +234,10 @@ impl Catalog {
     ) -> Result<Vec<Change>, String> {
         check_name("The name of an application", app)?;
         check_name("The name of a template", name)?;
-        let known = self.template(app, name);
+        let existing = self.template(app, name);
 
         // A program that stores its templates at each start must not lift a ban.
-        let banned = definition.banned.or(Some(known.is_some_and(|it| it.is_banned())));
+        let banned = definition.banned.or(Some(existing.is_some_and(|it| it.is_banned())));
         let definition = &Definition { banned, ..definition.clone() };
         let version = |id, number| Change::Version {
             id,
@@ -246,14 +250,16 @@ impl Catalog {
             true => Ok(()),
             false => Err(format!("There are {limit} {what}, which is the limit.")),
         };
-        if let Some(known) = known {
-            if known.latest.kind != definition.kind {
+        if let Some(existing) = existing {
+            if existing.latest.kind != definition.kind {
                 return Err("The kind of a template cannot change, because users have agreed to it. Use another name.".to_owned());
             }
-            if *known.latest == (Definition { banned: known.latest.banned, ..definition.clone() }) {
+            if *existing.latest
+                == (Definition { banned: existing.latest.banned, ..definition.clone() })
+            {
                 return Ok(Vec::from_iter(
-                    (known.latest.banned != definition.banned)
-                        .then(|| version(known.id, known.number())),
+                    (existing.latest.banned != definition.banned)
+                        .then(|| version(existing.id, existing.number())),
                 ));
             }
         }
@@ -263,9 +269,9 @@ impl Catalog {
             ALL_VERSIONS_MAX,
             "versions of templates",
         )?;
-        if let Some(known) = known {
-            below(known.number() as usize, VERSIONS_MAX, "versions of this template")?;
-            return Ok(vec![version(known.id, known.number() + 1)]);
+        if let Some(existing) = existing {
+            below(existing.number() as usize, VERSIONS_MAX, "versions of this template")?;
+            return Ok(vec![version(existing.id, existing.number() + 1)]);
         }
         if self.app(app).is_some() {
             below(self.templates(app).count(), TEMPLATES_MAX, "templates in this application")?;
@@ -319,7 +325,7 @@ impl Catalog {
         }
     }
 
-    /// The changes that rebuild it. An unused catalogue has none, so that an earlier release can read the snapshot.
+    /// The changes that rebuild this catalogue. An unused one has none, so that an earlier release can read the snapshot.
     pub fn to_changes(&self) -> impl Iterator<Item = Change> {
         let versions = self.templates.values().flat_map(|template| {
             template.earlier.iter().chain([&template.latest]).zip(1..).map(

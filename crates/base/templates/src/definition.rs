@@ -135,7 +135,7 @@ impl Definition {
         }
     }
 
-    /// Checks a list of channels. It loses repetitions, and the inbox, which gets every message.
+    /// Checks a list of channels, and returns it sorted and without duplicates. Leaves out the inbox, which gets every message anyway.
     pub fn channels_of(mut channels: Vec<String>) -> Result<Vec<String>, String> {
         channels.retain(|it| it != "inbox");
         channels.sort_unstable();
@@ -149,6 +149,8 @@ impl Definition {
         Ok(channels)
     }
 
+    /// Checks the body of a template: it has no control characters but line breaks, and its placeholders name existing fields, none too
+    /// often.
     fn check_text(&self, text: &str) -> Result<(), BadField> {
         if text.chars().any(|it| it != '\n' && is_control(it)) {
             return Err("The text has a control character other than a line break."

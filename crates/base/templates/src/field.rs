@@ -184,7 +184,7 @@ pub fn check_line(what: &str, text: &str, chars_max: usize) -> Result<(), String
     }
 }
 
-/// Unicode's line breaks count too, and so do the marks that reverse the text after them.
+/// Whether a character is a control character. Unicode's line breaks count too, and so do the marks that reverse the text after them.
 pub(crate) fn is_control(it: char) -> bool {
     it.is_control() || matches!(it, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
@@ -197,7 +197,7 @@ fn is_symbol(it: char) -> bool {
     !it.is_alphanumeric() && !it.is_whitespace()
 }
 
-/// The digits before and after the point of a number.
+/// Counts the digits before and after the decimal point. `None` if the text is not such a number.
 fn digits(number: &str) -> Option<(usize, usize)> {
     let count =
         |it: &str| (!it.is_empty() && it.bytes().all(|it| it.is_ascii_digit())).then_some(it.len());

@@ -1,6 +1,6 @@
 //! Checks the values of the types `time` and `date`. They stay text, so they need no zone.
 
-/// Two moments with seconds, in Chinese, with spaces around the `~`.
+/// The longest value: two moments with seconds, in Chinese, with spaces around the `~`.
 const BYTES_MAX: usize = 64;
 /// For a date without a year, which may be 29 February.
 const LEAP_YEAR: u32 = 2000;
@@ -21,7 +21,8 @@ fn is_moment(text: &str, needs_date: bool) -> bool {
     }
 }
 
-/// What follows the date at the start of a text. A date may lack its year or its day.
+/// Parses the date at the start of a text, and returns what follows it. `None` if there is no valid date. A date may lack its year or
+/// its day.
 fn after_date(text: &str) -> Option<&str> {
     let (first, rest) = number(text, 4)?;
     let is_year = first >= 1000;
@@ -46,6 +47,7 @@ fn after_date(text: &str) -> Option<&str> {
     rest.strip_prefix(end).filter(|_| (1..=days).contains(&day))
 }
 
+/// Whether a text is a time of day such as `15:01` or `15:01:30`.
 fn is_clock(text: &str) -> bool {
     let parts = Vec::from_iter(text.split(':'));
     let is_below =

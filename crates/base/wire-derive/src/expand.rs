@@ -93,6 +93,7 @@ fn default_impl(schema: &Schema) -> TokenStream {
     }
 }
 
+/// Generates the implementations of `wire::Value` (encoding, decoding, minimum size, first error) and `wire::Nullable`.
 fn value_impl(schema: &Schema) -> TokenStream {
     let name = &schema.name;
     let sizes = untagged(schema).map(|member| {
@@ -167,6 +168,7 @@ fn absent(schema: &Schema, member: &Member) -> Option<TokenStream> {
     })
 }
 
+/// Generates the code that encodes an untagged field, with the checks for versions that lack it or do not allow null.
 fn put(schema: &Schema, member: &Member) -> TokenStream {
     let name = &member.name;
     let label = label(schema, member);
@@ -189,6 +191,7 @@ fn put(schema: &Schema, member: &Member) -> TokenStream {
     }
 }
 
+/// Generates the code that encodes the tagged fields: their count, and each one that does not have its default value.
 fn put_tagged(schema: &Schema) -> TokenStream {
     let tagged = tagged(schema);
     if tagged.is_empty() {
@@ -226,6 +229,7 @@ fn put_tagged(schema: &Schema) -> TokenStream {
     }
 }
 
+/// Generates the statement that decodes an untagged field into its variable. Versions without the field get its default.
 fn get(schema: &Schema, member: &Member) -> TokenStream {
     let name = local(member);
     let ty = &member.ty;
@@ -252,6 +256,7 @@ fn get(schema: &Schema, member: &Member) -> TokenStream {
     }
 }
 
+/// Generates the code that decodes the tagged fields into their variables, and skips unknown tags.
 fn get_tagged(schema: &Schema) -> TokenStream {
     let tagged = tagged(schema);
     if tagged.is_empty() {
@@ -293,6 +298,7 @@ fn get_tagged(schema: &Schema) -> TokenStream {
     }
 }
 
+/// Generates the implementation of `Generate`, which makes random values of the struct for tests.
 fn generate_impl(schema: &Schema) -> TokenStream {
     let name = &schema.name;
     let fields = schema.members.iter().map(|member| {
@@ -334,6 +340,7 @@ fn generate_impl(schema: &Schema) -> TokenStream {
     }
 }
 
+/// Generates the implementation of `wire::Message`, and of `wire::Request` or `wire::Response` if the struct names an API.
 fn top_level(schema: &Schema, top: &TopLevel) -> TokenStream {
     let name = &schema.name;
     let text = name.to_string();

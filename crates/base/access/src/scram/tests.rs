@@ -6,10 +6,10 @@ const HASH: Hash = Hash::Sha256;
 const NONCE: &str = "rOprNGfwEbeRWgbNEkqO";
 const OWN_NONCE: &str = "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
 
-fn example() -> (Hello, Credential) {
+fn example() -> (ScramClientFirst, Credential) {
     let salt = STANDARD.decode("W22ZaJ0SNY7soEsUEjb6gQ==").unwrap();
     (
-        Hello::parse(&format!("n,,n=user,r={NONCE}")).unwrap(),
+        ScramClientFirst::parse(&format!("n,,n=user,r={NONCE}")).unwrap(),
         Credential::of_password(HASH, b"pencil", &salt),
     )
 }
@@ -17,7 +17,7 @@ fn example() -> (Hello, Credential) {
 #[test]
 fn both_sides_repeat_the_example() {
     let (hello, credential) = example();
-    let proof = Hello::new("user", false, NONCE)
+    let proof = ScramClientFirst::new("user", false, NONCE)
         .prove(HASH, b"pencil", &hello.challenge(&credential, OWN_NONCE))
         .unwrap();
     assert!(proof.answer.ends_with(",p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ="));
@@ -43,10 +43,13 @@ fn malformed_first_messages_are_rejected() {
         "n,a=admin,n=u,r=a",
         "n,,n=u\0,r=a",
     ] {
-        assert!(Hello::parse(message).is_none(), "{message:?}");
+        assert!(ScramClientFirst::parse(message).is_none(), "{message:?}");
     }
     let name = "a=2C,é";
-    assert_eq!(Hello::parse(&Hello::new(name, false, "a").message()).unwrap().user, name);
+    assert_eq!(
+        ScramClientFirst::parse(&ScramClientFirst::new(name, false, "a").message()).unwrap().user,
+        name
+    );
 }
 
 #[test]
@@ -77,6 +80,9 @@ fn a_correct_proof_does_not_excuse_another_nonce_or_header() {
 fn a_client_rejects_a_foreign_or_weak_challenge() {
     for challenge in ["r=xb,s=c2FsdA==,i=4096", "r=ab,s=c2FsdA==,i=1", "m=x,r=ab,s=c2FsdA==,i=4096"]
     {
-        assert!(Hello::new("u", false, "a").prove(HASH, b"p", challenge).is_none(), "{challenge}");
+        assert!(
+            ScramClientFirst::new("u", false, "a").prove(HASH, b"p", challenge).is_none(),
+            "{challenge}"
+        );
     }
 }

@@ -14,7 +14,8 @@ pub(super) fn text(json: &RawValue) -> Result<Option<String>, String> {
     }
 }
 
-/// Takes one of the three fields for the same bytes.
+/// Decodes the field `name` (such as `key`, `key_base64` or `key_hex`) into `bytes`. Ignores null. Fails if another of the three fields
+/// has already set them.
 pub(super) fn set_bytes(
     bytes: &mut Option<Vec<u8>>,
     name: &str,
