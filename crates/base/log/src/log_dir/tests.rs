@@ -5,6 +5,7 @@ use std::io::IoSlice;
 use env::disk::OpenMode;
 use env::sim::{CrashLoss, Sim};
 
+use super::identity::LogDirError;
 use super::*;
 
 const DATA: &str = "/data";
