@@ -1,8 +1,8 @@
 //! Downloads objects for readers, and keeps them in a bounded memory.
 //!
-//! No thread waits for the bucket. A read that misses starts a download and returns a handle to it. The download outlives
-//! the read, and all readers of an object share it. An object gives way once it was read to its end, or is idle. Until one
-//! does, further downloads wait in line, so many readers cannot evict each other's objects unread.
+//! No thread waits for the bucket. A read that misses starts a download and returns a handle to it. The download outlives the read, and
+//! all readers of an object share it. An object can be evicted once it was read to its end, or is idle. Until one can, further
+//! downloads queue up, so many readers cannot evict each other's objects unread.
 //!
 //! `state` is held for look-ups, and never across an `await`.
 
@@ -23,23 +23,23 @@ use crate::folder::{Folder, Lists, MARKER_BYTES_MAX, marker_of};
 use crate::manifest::Entry;
 use crate::object::Object;
 
-/// Objects that are downloaded ahead of a reader that has come from the object before. Any other gets one.
-const AHEAD: usize = 4;
-/// An object that nobody has used for so long gives way to others.
+/// How many objects are downloaded ahead of a sequential reader, which comes from the previous object. Other readers get one.
+const READ_AHEAD_OBJECTS: usize = 4;
+/// An object that nobody has used for this long can be evicted to make room.
 const IDLE: Duration = Duration::from_secs(3);
-/// After so long it goes in any case.
-const FORGOTTEN: Duration = Duration::from_secs(30);
-/// Readers get a failure for so long, before one of them tries again.
+/// An object that nobody has used for this long is evicted even if there is room.
+const EXPIRES_AFTER: Duration = Duration::from_secs(30);
+/// How long readers get the error of a failed download, before one of them tries again.
 const FAILURE_LASTS: Duration = Duration::from_millis(500);
-/// How often the first download in line looks for room.
+/// How often the first queued download checks for free memory.
 const ROOM_CHECK: Duration = Duration::from_millis(5);
 /// Downloads that run or wait. A client can ask for any number of offsets.
 const DOWNLOADS_MAX: usize = 1_024;
 
-/// Why an object is not at hand.
+/// Why an object is not in the cache.
 #[derive(Clone, Debug)]
-pub enum Miss {
-    /// It is on its way.
+pub enum CacheMiss {
+    /// The object is being downloaded.
     Pending(Download),
     /// The last attempt has failed.
     Failed(BucketError),
@@ -56,14 +56,14 @@ impl Download {
     }
 }
 
-/// What a reader has not found.
+/// What was missing when a read from the bucket failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lack {
-    /// The bucket fails.
+pub enum MissingPart {
+    /// A usable answer: the request to the bucket failed.
     Answer,
     /// A manifest or a page.
     List,
-    /// A rebuilt manifest has a hole.
+    /// The entry for the offset: a rebuilt manifest has a hole there.
     Entry,
     /// An object with records.
     Object,
@@ -77,10 +77,10 @@ pub struct Loss {
     /// What the bucket has answered.
     pub error: BucketError,
     /// What is missing.
-    pub lack: Lack,
+    pub lack: MissingPart,
     /// The manifest that the reader has used.
     pub manifest: Arc<str>,
-    /// The monotonic time.
+    /// When the read failed, on the monotonic clock.
     seen: Duration,
 }
 
@@ -96,19 +96,19 @@ struct Shared {
     bytes_max: u64,
     lists: Arc<Lists>,
     state: Mutex<State>,
-    /// The line for room.
-    turn: tokio::sync::Mutex<()>,
+    /// Downloads queue up on this lock for free memory.
+    admission: tokio::sync::Mutex<()>,
 }
 
 /// A folder, and an offset in it.
-type Place = (Arc<str>, Offset);
+type CacheKey = (Arc<str>, Offset);
 type Cell = Arc<OnceCell<Arc<Object>>>;
 
 #[derive(Debug, Default)]
 struct State {
-    /// By the offset after the object.
-    slots: BTreeMap<Place, Slot>,
-    downloads: HashMap<Place, Download>,
+    /// The cached objects, by folder and end offset (exclusive).
+    slots: BTreeMap<CacheKey, Slot>,
+    downloads: HashMap<CacheKey, Download>,
     losses: BTreeMap<Arc<str>, Loss>,
 }
 
@@ -122,7 +122,7 @@ struct Slot {
 }
 
 impl Cache {
-    /// The default is for a node without a bucket.
+    /// Creates a cache of at most `bytes_max`. A node without a bucket uses `Cache::default` instead.
     #[must_use]
     pub fn new(env: &Env, bucket: Bucket, bytes_max: u64) -> Cache {
         Cache(Some(Arc::new(Shared {
@@ -132,7 +132,7 @@ impl Cache {
             bytes_max,
             lists: Default::default(),
             state: Default::default(),
-            turn: Default::default(),
+            admission: Default::default(),
         })))
     }
 
@@ -148,59 +148,64 @@ impl Cache {
             .ok_or_else(|| BucketError::Failed("this node has no remote.storage.url".to_owned()))
     }
 
-    /// A folder that shares the manifests in memory.
+    /// Returns a handle to the folder `name`. All such handles share one cache of manifests.
     pub fn folder(&self, name: &str) -> Result<Folder, BucketError> {
         let shared = self.shared()?;
         Ok(Folder { bucket: shared.bucket.clone(), name: name.into(), lists: shared.lists.clone() })
     }
 
-    /// The object with the first of these offsets. It downloads ahead up to their end.
-    pub fn object(&self, manifest: &Arc<str>, offsets: Range<Offset>) -> Result<Arc<Object>, Miss> {
-        let shared = self.shared().map_err(Miss::Failed)?;
-        let folder = self.folder(Folder::name_of(manifest)).map_err(Miss::Failed)?;
+    /// Returns the cached object that contains `offsets.start`, or starts its download. The first read of an object also starts to
+    /// download the following objects, up to `offsets.end`.
+    pub fn object(
+        &self,
+        manifest: &Arc<str>,
+        offsets: Range<Offset>,
+    ) -> Result<Arc<Object>, CacheMiss> {
+        let shared = self.shared().map_err(CacheMiss::Failed)?;
+        let folder = self.folder(Folder::name_of(manifest)).map_err(CacheMiss::Failed)?;
         let offset = offsets.start;
         let mut state = shared.state.lock();
         let next = state
             .slots
             .range_mut((folder.name.clone(), offset.next())..)
             .next()
-            .filter(|(place, _)| place.0 == folder.name);
+            .filter(|((name, _), _)| *name == folder.name);
 
         if let Some((_, slot)) = next
             && let Some(object) = slot.cell.get().filter(|it| it.offsets.start <= offset).cloned()
         {
             slot.used = shared.env.clock.monotonic();
             if !std::mem::replace(&mut slot.is_begun, true) {
-                let follows =
+                let is_sequential =
                     state.slots.contains_key(&(folder.name.clone(), object.offsets.start));
                 let ahead = shared.clone().read_ahead(
                     folder,
                     manifest.clone(),
                     object.offsets.end..offsets.end,
-                    if follows { AHEAD } else { 1 },
+                    if is_sequential { READ_AHEAD_OBJECTS } else { 1 },
                 );
                 shared.spawn(ahead);
             }
             return Ok(object);
         }
 
-        let place = (folder.name.clone(), offset);
-        if let Some(download) = state.downloads.get(&place) {
+        let key = (folder.name.clone(), offset);
+        if let Some(download) = state.downloads.get(&key) {
             return Err(download
                 .0
                 .borrow()
                 .clone()
-                .map_or_else(|| Miss::Pending(download.clone()), Miss::Failed));
+                .map_or_else(|| CacheMiss::Pending(download.clone()), CacheMiss::Failed));
         }
 
         if state.downloads.len() >= DOWNLOADS_MAX {
-            return Err(Miss::Failed(BucketError::Failed(
+            return Err(CacheMiss::Failed(BucketError::Failed(
                 "too many readers wait for it".to_owned(),
             )));
         }
 
         let (failure, download) = watch::channel(None);
-        state.downloads.insert(place.clone(), Download(download.clone()));
+        state.downloads.insert(key.clone(), Download(download.clone()));
         let task = shared.clone();
         let manifest = manifest.clone();
         shared.spawn(async move {
@@ -208,17 +213,17 @@ impl Cache {
                 failure.send_replace(Some(error));
                 env::clock::sleep(FAILURE_LASTS).await;
             }
-            task.state.lock().downloads.remove(&place);
+            task.state.lock().downloads.remove(&key);
         });
-        Err(Miss::Pending(Download(download)))
+        Err(CacheMiss::Pending(Download(download)))
     }
 
-    /// Notes that a reader has all of an object.
+    /// Marks an object as read to its end, so that it can be evicted.
     pub fn finish(&self, manifest: &str, object: &Object) {
-        let mut state = self.0.as_ref().map(|it| it.state.lock());
-        if let Some(slot) = state.as_mut().and_then(|it| {
-            it.slots.get_mut(&(Folder::name_of(manifest).into(), object.offsets.end))
-        }) {
+        let Some(shared) = &self.0 else { return };
+        let mut state = shared.state.lock();
+        let key: CacheKey = (Folder::name_of(manifest).into(), object.offsets.end);
+        if let Some(slot) = state.slots.get_mut(&key) {
             slot.is_finished = true;
         }
     }
@@ -240,14 +245,16 @@ impl Cache {
                 Err(error) => {
                     let offsets = from..from.next();
                     let shared = self.shared()?;
-                    let error =
-                        shared.note_loss(&folder, manifest, error, offsets, Lack::List).await;
+                    let error = shared
+                        .note_loss(&folder, manifest, error, offsets, MissingPart::List)
+                        .await;
                     return Err(error);
                 }
             };
+
             match self.object(manifest, from..from) {
-                Err(Miss::Pending(download)) => download.ended().await,
-                Err(Miss::Failed(error)) => return Err(error),
+                Err(CacheMiss::Pending(download)) => download.ended().await,
+                Err(CacheMiss::Failed(error)) => return Err(error),
                 Ok(object) => {
                     self.finish(manifest, &object);
                     let end = object.offsets.end;
@@ -263,9 +270,9 @@ impl Cache {
 
     /// Calls `keeps` with each loss and its folder, and forgets those for which it returns false.
     pub fn review_losses(&self, mut keeps: impl FnMut(&str, &mut Loss) -> bool) {
-        self.0
-            .iter()
-            .for_each(|it| it.state.lock().losses.retain(|folder, loss| keeps(folder, loss)));
+        if let Some(shared) = &self.0 {
+            shared.state.lock().losses.retain(|folder, loss| keeps(folder, loss));
+        }
     }
 
     /// Frees the memory of objects that nobody reads, and forgets failures that no reader meets any more.
@@ -273,13 +280,11 @@ impl Cache {
         if let Some(shared) = &self.0 {
             let now = shared.env.clock.monotonic();
             shared.state.lock().losses.retain(|_, it| {
-                it.lack != Lack::Answer || now.saturating_sub(it.seen) < 2 * FORGOTTEN
+                it.lack != MissingPart::Answer || now.saturating_sub(it.seen) < 2 * EXPIRES_AFTER
             });
-            shared
-                .state
-                .lock()
-                .slots
-                .retain(|_, it| !it.cell.initialized() || now.saturating_sub(it.used) < FORGOTTEN);
+            shared.state.lock().slots.retain(|_, it| {
+                !it.cell.initialized() || now.saturating_sub(it.used) < EXPIRES_AFTER
+            });
         }
     }
 }
@@ -290,6 +295,7 @@ impl Shared {
         env::spawn(task);
     }
 
+    /// Downloads the object that contains `offset` into the cache, once there is room. Records a failure as a [`Loss`].
     async fn download(
         &self,
         folder: &Folder,
@@ -297,12 +303,12 @@ impl Shared {
         offset: Offset,
     ) -> Result<(), BucketError> {
         let (error, offsets, lack) = match entry_at(folder, manifest, offset).await {
-            Ok(None) => (hole(folder, offset), offset..offset.next(), Lack::Entry),
+            Ok(None) => (hole(folder, offset), offset..offset.next(), MissingPart::Entry),
             Ok(Some(entry)) if entry.first > offset.0 => {
-                (hole(folder, offset), offset..Offset(entry.first), Lack::Entry)
+                (hole(folder, offset), offset..Offset(entry.first), MissingPart::Entry)
             }
             Ok(Some(entry)) => {
-                let turn = self.turn.lock().await;
+                let admission = self.admission.lock().await;
                 let cell = loop {
                     match self.admit(folder, &entry) {
                         Some(cell) => break cell,
@@ -310,25 +316,26 @@ impl Shared {
                     }
                 };
 
-                drop(turn);
+                drop(admission);
                 match self.fill(folder, &entry, &cell).await {
                     Ok(()) => return Ok(()),
-                    Err(error) => (error, offset..Offset(entry.end), Lack::Object),
+                    Err(error) => (error, offset..Offset(entry.end), MissingPart::Object),
                 }
             }
-            Err(error) => (error, offset..offset.next(), Lack::List),
+            Err(error) => (error, offset..offset.next(), MissingPart::List),
         };
         Err(self.note_loss(folder, manifest, error, offsets, lack).await)
     }
 
-    /// Records a loss, and returns the error for its reader.
+    /// Records a failed read as the folder's [`Loss`], and returns the error for the reader. A missing or damaged object counts as a
+    /// failure of the whole bucket if the cluster's marker object cannot be read either.
     async fn note_loss(
         &self,
         folder: &Folder,
         manifest: &Arc<str>,
         error: BucketError,
         offsets: Range<Offset>,
-        lack: Lack,
+        lack: MissingPart,
     ) -> BucketError {
         let error = match error {
             BucketError::Failed(_) => error,
@@ -339,15 +346,16 @@ impl Shared {
             },
         };
 
-        let lack = if matches!(error, BucketError::Failed(_)) { Lack::Answer } else { lack };
+        let lack = if matches!(error, BucketError::Failed(_)) { MissingPart::Answer } else { lack };
         let manifest = manifest.clone();
         let seen = self.env.clock.monotonic();
         let loss = Loss { offsets, error: error.clone(), lack, manifest, seen };
         self.state.lock().losses.insert(folder.name.clone(), loss);
-        // The leader makes a new list from the names of the objects, so the reader only has to wait.
-        if lack == Lack::List { BucketError::Failed(error.to_string()) } else { error }
+        // The leader rebuilds a lost manifest from the names of the objects, so the reader only has to wait.
+        if lack == MissingPart::List { BucketError::Failed(error.to_string()) } else { error }
     }
 
+    /// Starts to download up to `count` objects that cover `offsets`. Stops early instead of waiting for free memory.
     async fn read_ahead(
         self: Arc<Shared>,
         folder: Folder,
@@ -360,10 +368,10 @@ impl Shared {
                 return;
             }
 
-            // The reader meets any failure again.
+            // A failure is ignored here, because the reader runs into it again.
             let Ok(Some(entry)) = entry_at(&folder, &manifest, offsets.start).await else { return };
             let Some(cell) =
-                self.turn.try_lock().ok().and_then(|_turn| self.admit(&folder, &entry))
+                self.admission.try_lock().ok().and_then(|_admission| self.admit(&folder, &entry))
             else {
                 return;
             };
@@ -377,28 +385,30 @@ impl Shared {
         }
     }
 
-    /// The place for an object, if there is room for it.
+    /// Returns the cache cell for an object, and evicts finished or idle objects to make room for it. `None` if there is no room yet.
     fn admit(&self, folder: &Folder, entry: &Entry) -> Option<Cell> {
-        let place = (folder.name.clone(), Offset(entry.end));
+        let key = (folder.name.clone(), Offset(entry.end));
         let now = self.env.clock.monotonic();
         let mut state = self.state.lock();
 
         // A rebuilt manifest can give an earlier first offset to the object with this end.
-        let is_same = |it: &&Slot| it.cell.get().is_none_or(|it| it.offsets.start.0 <= entry.first);
-        if let Some(slot) = state.slots.get(&place).filter(is_same) {
+        let is_same = |slot: &&Slot| {
+            slot.cell.get().is_none_or(|object| object.offsets.start.0 <= entry.first)
+        };
+        if let Some(slot) = state.slots.get(&key).filter(is_same) {
             return Some(slot.cell.clone());
         }
 
         while !state.slots.is_empty()
             && state.slots.values().map(|it| it.bytes).sum::<u64>() + entry.bytes > self.bytes_max
         {
-            let is_spare = |it: &Slot| {
+            let is_evictable = |it: &Slot| {
                 it.cell.initialized() && (it.is_finished || now.saturating_sub(it.used) >= IDLE)
             };
             let oldest = state
                 .slots
                 .iter()
-                .filter(|(_, it)| is_spare(it))
+                .filter(|(_, it)| is_evictable(it))
                 .min_by_key(|(_, it)| it.used)?
                 .0
                 .clone();
@@ -407,7 +417,7 @@ impl Shared {
 
         let cell = Cell::default();
         state.slots.insert(
-            place,
+            key,
             Slot {
                 cell: cell.clone(),
                 bytes: entry.bytes,
@@ -419,18 +429,20 @@ impl Shared {
         Some(cell)
     }
 
+    /// Downloads an object into `cell`, unless another task has done so. A failure frees the slot, and a success clears the object's
+    /// loss.
     async fn fill(&self, folder: &Folder, entry: &Entry, cell: &Cell) -> Result<(), BucketError> {
         let outcome =
             cell.get_or_try_init(async || folder.object(entry).await.map(Arc::new)).await.map(drop);
-        let place = (folder.name.clone(), Offset(entry.end));
+        let key = (folder.name.clone(), Offset(entry.end));
         let mut state = self.state.lock();
-        match state.slots.get_mut(&place).filter(|it| Arc::ptr_eq(&it.cell, cell)) {
-            // The reader that has waited for it gets its turn.
+        match state.slots.get_mut(&key).filter(|it| Arc::ptr_eq(&it.cell, cell)) {
+            // Protects the object from eviction until the reader that waited for it has read it.
             Some(slot) if outcome.is_ok() => {
                 slot.used = self.env.clock.monotonic();
                 slot.is_finished = false;
             }
-            Some(_) => drop(state.slots.remove(&place)),
+            Some(_) => drop(state.slots.remove(&key)),
             None => {}
         }
 
@@ -456,7 +468,8 @@ async fn entry_at(
     folder.find(&list, offset.0, i64::MIN).await
 }
 
-/// Where a search by time goes on. That is in a hole if one lies right before the first late object, or at the end. It passes earlier holes.
+/// The offset at which a search by timestamp continues: the start of the first object with a record at or after `time`. If the manifest
+/// has a hole right before that object, or at the end of `offsets`, it is an offset in that hole. Earlier holes are skipped.
 async fn next_since(
     folder: &Folder,
     manifest: &str,

@@ -16,7 +16,7 @@ struct Candidate<'a> {
     bytes: u64,
 }
 
-/// Objects that follow each other exactly, cover the offsets, and have this size together.
+/// Finds a chain of contiguous objects that covers `offsets` and has a total size of exactly `bytes`.
 ///
 /// `sorted` is in the order of the ends. Among objects with the same end, the last is tried first.
 pub(crate) fn find(sorted: &[Entry], offsets: Range<i64>, bytes: u64) -> Option<Vec<Entry>> {

@@ -1,6 +1,6 @@
 //! The folder of one partition in a bucket: writes, finds, rebuilds and deletes what is in it.
 //!
-//! A crash can leave objects that no manifest lists. They go when the start of the partition has passed them.
+//! A crash can leave objects that no manifest lists. They are deleted once the log start offset has passed them.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -18,9 +18,9 @@ use crate::seal::{self, LIST};
 
 /// The entries on a page, which then covers about a gigabyte.
 const PAGE_ENTRIES: usize = if cfg!(test) { 3 } else { 256 };
-/// Manifests and pages in memory, with about 30 KB each.
+/// How many manifests and pages are cached in memory. Each takes about 30 KB.
 const LISTS_KEPT: usize = 128;
-/// The manifest of 500 TB.
+/// The size of a manifest that lists 500 TB of records.
 const LIST_BYTES_MAX: u64 = 64 << 20;
 /// Names in one answer of S3.
 const LISTED_AT_ONCE: usize = 1_000;
@@ -30,7 +30,7 @@ const RECORDS: &str = "records";
 /// The manifests and pages that were used last, the newest first.
 pub(crate) type Lists = Mutex<VecDeque<(String, Arc<Manifest>)>>;
 
-/// A marker is empty, but one that a person has put back need not be.
+/// The largest marker object that is read. A marker is empty, but one that an operator has recreated need not be.
 pub const MARKER_BYTES_MAX: u64 = 4_096;
 
 /// The name of the empty object that marks a cluster's folder, from any name in that folder. Without it, a missing object
@@ -49,13 +49,13 @@ pub struct Folder {
 }
 
 impl Folder {
-    /// A folder that shares no memory with others.
+    /// Creates a handle with its own cache of manifests.
     #[must_use]
     pub fn new(bucket: &Bucket, name: &str) -> Folder {
         Folder { bucket: bucket.clone(), name: name.into(), lists: Arc::default() }
     }
 
-    /// The name of the folder that has a manifest.
+    /// The name of the folder that contains `manifest`.
     #[must_use]
     pub fn name_of(manifest: &str) -> &str {
         manifest.rsplitn(3, '/').last().unwrap_or_default()
@@ -85,7 +85,12 @@ impl Folder {
     /// Reads a manifest or a page by its whole name.
     #[env::boxed]
     pub async fn manifest(&self, name: &str) -> Result<Arc<Manifest>, BucketError> {
-        let known = self.lists.lock().iter().find(|it| it.0 == name).map(|it| it.1.clone());
+        let known = self
+            .lists
+            .lock()
+            .iter()
+            .find(|(cached, _)| cached == name)
+            .map(|(_, list)| list.clone());
         let list = match known {
             Some(list) => list,
             None => {
@@ -104,7 +109,7 @@ impl Folder {
     /// Keeps a manifest in memory for a while, whether or not the bucket has it.
     pub fn remember(&self, name: &str, list: Arc<Manifest>) {
         let mut lists = self.lists.lock();
-        lists.retain(|it| it.0 != name);
+        lists.retain(|(cached, _)| cached != name);
         lists.truncate(LISTS_KEPT - 1);
         lists.push_front((name.to_owned(), list));
     }
@@ -194,13 +199,14 @@ impl Folder {
         self.bucket.put_verified(&name, content).await.map(|()| name)
     }
 
-    /// The manifests from a revision on: the name and the revision of each, and the epoch in the name of its last object.
+    /// Lists the readable manifests whose revision is at least `revision`. Returns the name and the revision of each, and the leader
+    /// epoch in the name of its last object.
     #[env::boxed]
     pub async fn newest_from(&self, revision: u64) -> Result<Vec<(String, u64, i32)>, BucketError> {
         let names = self.bucket.list(&format!("{}/{MANIFESTS}", self.name), usize::MAX).await?;
         let mut found = Vec::new();
-        for (name, own) in
-            names.iter().filter_map(|it| Some((it, number(it).filter(|it| *it >= revision)?)))
+        for (name, its_revision) in
+            names.iter().filter_map(|name| Some((name, number(name).filter(|it| *it >= revision)?)))
         {
             let reading = async {
                 let manifest = self.manifest(name).await?;
@@ -214,7 +220,7 @@ impl Folder {
             match reading.await {
                 Ok(last) => found.extend(
                     last.and_then(|it| Entry::parse(&it.name, 0))
-                        .map(|it| (name.clone(), own, it.1)),
+                        .map(|(_, epoch)| (name.clone(), its_revision, epoch)),
                 ),
                 Err(BucketError::Missing(_) | BucketError::Damaged(_)) => {}
                 Err(error) => return Err(error),
@@ -243,8 +249,8 @@ impl Folder {
             .max())
     }
 
-    /// A lost manifest, if objects follow each other exactly up to its end, and have its size. Unlike [`Folder::rebuild`], this
-    /// passes over the objects of another history, such as those of a clone.
+    /// Reconstructs a lost manifest from a chain of contiguous objects that covers `offsets` and has a total size of `bytes`. Unlike
+    /// [`Folder::rebuild`], this skips the objects of another history, such as those of a clone.
     #[env::boxed]
     pub async fn retrace(
         &self,
@@ -260,11 +266,12 @@ impl Folder {
         Ok(objects.map(|objects| Manifest { pages: Vec::new(), objects }))
     }
 
-    /// A manifest from the names of the objects. Offsets that none of them has stay a hole in it.
+    /// Rebuilds a manifest from the names of the objects. Offsets that no object covers remain a hole in it.
     #[env::boxed]
     pub async fn rebuild(&self, offsets: Range<i64>, now_ms: i64) -> Result<Manifest, BucketError> {
         let mut found = self.objects(now_ms).await?;
         found.sort_unstable_by_key(|(it, _)| it.first);
+
         let mut later = found.into_iter().peekable();
         let mut covering = Vec::new();
         let mut manifest = Manifest::default();
@@ -274,7 +281,7 @@ impl Folder {
             covering.retain(|(it, _)| it.end > at);
             let mut end = later.peek().map_or(offsets.end, |(it, _)| it.first.min(offsets.end));
 
-            // An earlier leader may have uploaded records that an unclean election has given up.
+            // The newest epoch wins: an earlier leader may have uploaded records that an unclean election has discarded.
             if let Some((entry, _)) = covering.iter().max_by_key(|(it, epoch)| (*epoch, it.end)) {
                 end = end.min(entry.end);
                 match manifest.objects.last_mut().filter(|it| it.name == entry.name) {
@@ -297,14 +304,14 @@ impl Folder {
         self.delete_first(MANIFESTS, revision).await
     }
 
-    /// Deletes what begins with a number below `bound`.
+    /// Deletes the objects in the subfolder `part` whose names begin with a number below `bound`.
     #[env::boxed]
     async fn delete_first(&self, part: &str, bound: u64) -> Result<(), BucketError> {
         let mut before = Vec::new();
         loop {
             let mut names =
                 self.bucket.list(&format!("{}/{part}", self.name), LISTED_AT_ONCE).await?;
-            names.retain(|it| number(it).is_some_and(|it| it < bound));
+            names.retain(|name| number(name).is_some_and(|it| it < bound));
             if names == before {
                 return Ok(());
             }

@@ -12,7 +12,7 @@ mod manifest;
 mod object;
 pub mod seal;
 
-pub use cache::{Cache, Download, Lack, Loss, Miss};
+pub use cache::{Cache, CacheMiss, Download, Loss, MissingPart};
 pub use folder::{Folder, MARKER_BYTES_MAX, marker_of};
 pub use manifest::{Entry, Manifest};
 pub use object::{Draft, OBJECT_BYTES, Object};

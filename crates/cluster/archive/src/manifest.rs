@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub struct Entry {
     /// Its name in the folder.
     pub name: String,
-    /// The first offset for which it counts.
+    /// The first offset that is read from it.
     pub first: i64,
     /// The offset after the last.
     pub end: i64,
@@ -25,9 +25,9 @@ pub struct Entry {
 /// The entries of a partition, in the order of their offsets. A page has only `objects`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// The older ones.
+    /// The pages, each of which lists many older objects.
     pub pages: Vec<Entry>,
-    /// The newer ones.
+    /// The newer objects, which are not on a page yet.
     pub objects: Vec<Entry>,
 }
 
@@ -35,7 +35,8 @@ impl Entry {
     pub(crate) const OF_BATCHES: &str = "batches";
     pub(crate) const OF_PAGE: &str = "page";
 
-    /// The end comes first, so that a listing begins with what retention has passed.
+    /// Returns the entry with its object name set. The name begins with the end offset, so that a listing of the bucket begins with the
+    /// objects that retention has passed.
     pub(crate) fn named(self, epoch: LeaderEpoch, crc: &str, ending: &str) -> Entry {
         let Entry { first, end, bytes, max_timestamp, .. } = self;
         let time = max_timestamp.cast_unsigned();
@@ -57,7 +58,7 @@ impl Entry {
         Some((entry, parts.next()?.parse().ok()?))
     }
 
-    /// The time from which its age counts.
+    /// The time from which retention counts its age: the latest timestamp of a record, or else the time of the upload.
     #[must_use]
     pub fn newest_ms(&self) -> i64 {
         if self.max_timestamp > 0 { self.max_timestamp } else { self.uploaded_ms }

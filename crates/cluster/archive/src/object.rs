@@ -20,7 +20,7 @@ pub const OBJECT_BYTES: usize = 4 << 20;
 /// The distance between two batches in the index of a downloaded object.
 const INDEX_STEP_BYTES: usize = 16 << 10;
 const ABORTED_BYTES: usize = 24;
-/// What follows the batches, with a usual number of aborted transactions.
+/// The size of the trailer that follows the batches, with a usual number of aborted transactions.
 const END_BYTES: usize = 4 << 10;
 /// The limit of the log for one unpacked batch.
 const UNPACKED_BYTES_MAX: usize = 64 << 20;
@@ -38,7 +38,7 @@ pub struct Draft {
 }
 
 impl Draft {
-    /// For the records from this offset on.
+    /// Creates an empty draft for the records from `first` on.
     #[must_use]
     pub fn at(first: Offset) -> Draft {
         Draft {
@@ -115,7 +115,7 @@ impl Draft {
 /// A downloaded object, which has passed its checksum.
 #[derive(Debug)]
 pub struct Object {
-    /// The offsets for which it counts. Its first and its last batch may reach beyond them.
+    /// The offsets that are read from it. Its first and its last batch may reach beyond them.
     pub offsets: Range<Offset>,
     batches: Bytes,
     aborted: Vec<AbortedTransaction>,
@@ -130,6 +130,7 @@ impl Object {
         Object::parse(entry, &content).ok_or_else(|| BucketError::Damaged(name.to_owned()))
     }
 
+    /// Splits the content into batches and aborted transactions, and indexes the batches. `None` if it is malformed or ends too early.
     fn parse(entry: &Entry, content: &Bytes) -> Option<Object> {
         let (rest, count) = content.split_last_chunk()?;
         let list_bytes =
@@ -162,7 +163,7 @@ impl Object {
         })
     }
 
-    /// The batches from the one that has `from` on.
+    /// Iterates over the batches, beginning with the one that contains `from`.
     pub fn batches(&self, from: Offset) -> impl Iterator<Item = Batch<'_>> {
         let before = self.index.partition_point(|(base, _)| *base <= from).saturating_sub(1);
         let rest = self.index.get(before).and_then(|(_, position)| self.batches.get(*position..));
@@ -191,7 +192,9 @@ impl Object {
             taken.end += batch.bytes.len();
         }
 
-        slice.regions.extend((!taken.is_empty()).then(|| Region::of(self.batches.slice(taken))));
+        if !taken.is_empty() {
+            slice.regions.push(Region::of(self.batches.slice(taken)));
+        }
         slice
     }
 
@@ -208,7 +211,7 @@ impl Object {
             let header = &batch.header;
             let leader_epoch = Some(batch.header.leader_epoch).filter(|it| it.0 >= 0);
             let Ok(section) = batch.uncompressed_records(UNPACKED_BYTES_MAX) else {
-                // Too early is better than too late.
+                // The batch cannot be decompressed. Answer with its start, because a reader that begins too early skips nothing.
                 return Some(TimedOffset {
                     timestamp: header.max_timestamp,
                     offset: header.base_offset.max(from),

@@ -1,4 +1,5 @@
-//! The last eight bytes of each object: its kind, and the CRC-32C of all before the checksum. Its name repeats that.
+//! The trailer in the last eight bytes of each object: its kind, and the CRC-32C of everything before the checksum. The object's name
+//! repeats the checksum.
 
 use bucket::BucketError;
 use bytes::Bytes;
@@ -11,7 +12,7 @@ pub(crate) const BATCHES: Kind = *b"WLB1";
 pub(crate) const LIST: Kind = *b"WLM1";
 pub(crate) const SEAL_BYTES: usize = 8;
 
-/// Returns the object, and its checksum as its name has it.
+/// Appends the trailer. Returns the object, and its checksum in the form that goes into its name.
 #[must_use]
 pub fn seal(mut content: Vec<u8>, kind: Kind) -> (Bytes, String) {
     content.extend(kind);
@@ -20,7 +21,7 @@ pub fn seal(mut content: Vec<u8>, kind: Kind) -> (Bytes, String) {
     (content.into(), format!("{crc:08x}"))
 }
 
-/// The content of an object, if it is the one that was given this name.
+/// Checks the kind and the checksum of an object, also against the checksum in `name`. Returns the content without the trailer.
 pub fn open(name: &str, stored: &Bytes, kind: Kind) -> Result<Bytes, BucketError> {
     let checked = stored.split_last_chunk().and_then(|(sealed, crc)| {
         let crc = u32::from_be_bytes(*crc);

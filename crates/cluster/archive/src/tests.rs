@@ -67,8 +67,8 @@ impl Bench {
         loop {
             match cache.object(&self.name, Offset(offset)..Offset(80)) {
                 Ok(object) => return Ok(object),
-                Err(Miss::Pending(download)) => download.ended().await,
-                Err(Miss::Failed(error)) => return Err(error),
+                Err(CacheMiss::Pending(download)) => download.ended().await,
+                Err(CacheMiss::Failed(error)) => return Err(error),
             }
         }
     }
@@ -213,7 +213,7 @@ async fn a_missing_manifest_is_no_loss_of_records() {
         losses.push(it.lack);
         true
     });
-    assert_eq!(losses, [Lack::List]);
+    assert_eq!(losses, [MissingPart::List]);
 }
 
 #[tokio::test]

@@ -25,7 +25,7 @@ const IDLE_MAX: Duration = Duration::from_secs(10);
 const KEPT_MAX: usize = 32;
 /// No object is larger.
 const ANSWER_BYTES_MAX: usize = 1 << 30;
-/// The share of the processors that the traffic can take.
+/// One thread for this many processors. That limits how much CPU the bucket traffic can take.
 const PROCESSORS_PER_THREAD: usize = 2;
 
 pub(crate) const CANCELLED: &str = "the request was cancelled";
@@ -36,18 +36,28 @@ pub(crate) struct Connections(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     plain: Env,
-    /// A machine without authorities can still use an endpoint without TLS.
+    /// The network for HTTPS, created on first use, so that a machine without CA certificates can still use an endpoint without TLS.
     with_tls: OnceLock<Result<Env, String>>,
-    /// Each with its scheme and address, and the monotonic time of its last use.
-    idle: Mutex<Vec<(String, Connection, Duration)>>,
+    idle: Mutex<Vec<IdleConnection>>,
     /// `None` only while it is dropped.
     runtime: Option<Runtime>,
 }
 
+#[derive(Debug)]
+struct IdleConnection {
+    /// The scheme and the address of its server.
+    server: String,
+    connection: Connection,
+    /// The monotonic time of its last use.
+    used: Duration,
+}
+
 impl Drop for Shared {
-    /// A task may drop it, and must not wait for threads.
+    /// Shuts the runtime down in the background, because an async task may drop this and must not wait for threads.
     fn drop(&mut self) {
-        self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
     }
 }
 
@@ -57,6 +67,7 @@ impl Connections {
             Some(_) => OnceLock::from(Ok(trusting(env, authorities)?)),
             None => OnceLock::new(),
         };
+
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         let runtime = Builder::new_multi_thread()
             .worker_threads(processors.div_ceil(PROCESSORS_PER_THREAD))
@@ -72,7 +83,7 @@ impl Connections {
         })))
     }
 
-    /// Runs work on these threads, until the caller gives up. `None` if they have ended.
+    /// Runs `work` on the bucket's threads. Dropping the future cancels it. `None` if the threads have ended.
     pub(crate) async fn on_own_threads<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -85,20 +96,22 @@ impl Connections {
         running.join_next().await?.ok()
     }
 
+    /// Sends a request over an idle connection to its server, or over a new one, and reads the whole response.
     async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, Failure> {
         let Shared { plain, with_tls, idle, .. } = &*self.0;
         let (head, body) = request.into_parts();
         let server = format!("{:?}{:?}", head.uri.scheme(), head.uri.authority());
-        let kept = {
+
+        let reused = {
             let mut idle = idle.lock();
             let now = plain.clock.monotonic();
-            idle.retain(|(_, connection, used)| {
+            idle.retain(|IdleConnection { connection, used, .. }| {
                 now.saturating_sub(*used) < IDLE_MAX && !connection.is_closed()
             });
-            idle.iter().rposition(|it| it.0 == server).map(|at| idle.remove(at).1)
+            idle.iter().rposition(|it| it.server == server).map(|at| idle.remove(at).connection)
         };
 
-        let mut connection = match kept {
+        let mut connection = match reused {
             Some(connection) => connection,
             None if head.uri.scheme_str() == Some("https") => {
                 Connection::open(
@@ -115,6 +128,7 @@ impl Connections {
         let headers = headers
             .map(|(name, value)| Ok((name.as_str(), str::from_utf8(value.as_bytes())?)))
             .collect::<Result<Vec<_>, Failure>>()?;
+
         let response = connection
             .send(head.method.clone(), &head.uri, &headers, body.collect().await?.to_bytes())
             .await?;
@@ -122,7 +136,7 @@ impl Connections {
         let body = web::body(Response::new(body), ANSWER_BYTES_MAX).await?;
         let mut idle = idle.lock();
         if idle.len() < KEPT_MAX {
-            idle.push((server, connection, plain.clock.monotonic()));
+            idle.push(IdleConnection { server, connection, used: plain.clock.monotonic() });
         }
 
         Ok(Response::from_parts(

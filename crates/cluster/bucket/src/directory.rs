@@ -31,7 +31,7 @@ impl Directory {
         }
     }
 
-    /// Runs `work` with the path of a name, on a thread that may wait.
+    /// Runs `work` with the path of the object `name` on a blocking thread, and classifies its error as transient or final.
     fn run<'a, T: Send + 'static>(
         &'a self,
         name: &'a str,
@@ -56,7 +56,7 @@ impl Directory {
                     | ErrorKind::IsADirectory
                     | ErrorKind::AlreadyExists
                     | ErrorKind::InvalidFilename => BucketError::Failed(cause).into(),
-                    _ => Fault::Passing(cause),
+                    _ => Fault::Transient(cause),
                 }
             })
         })
@@ -77,7 +77,7 @@ impl Store for Directory {
                 let _ = disk.remove_file(&unfinished);
             }
 
-            // Only a read finds an object missing or too large.
+            // A failed write must not be reported as a missing or damaged object. Only a read can find that.
             outcome.map_err(|error| match error.kind() {
                 ErrorKind::NotFound | ErrorKind::FileTooLarge => io::Error::other(error),
                 _ => error,
@@ -108,6 +108,7 @@ impl Store for Directory {
     }
 }
 
+/// Writes `content` durably to `path`: syncs it under the name `unfinished`, renames it, and syncs the parent directories.
 fn write(disk: &dyn Disk, unfinished: &Path, path: &Path, content: &[u8]) -> io::Result<()> {
     let folder = path.parent().unwrap_or(path);
     let missing = folder.ancestors().take_while(|it| !disk.exists(it)).count();
@@ -116,7 +117,7 @@ fn write(disk: &dyn Disk, unfinished: &Path, path: &Path, content: &[u8]) -> io:
     file.write_all_at(&[IoSlice::new(content)], 0)?;
     file.sync_data()?;
 
-    // The check of an upload then reads the disk, and the history takes no memory from live records.
+    // Drop the file from the page cache. The check of an upload then reads the disk, and old records take no memory from live ones.
     file.evict();
     disk.rename(unfinished, path)?;
     // Another thread may have made a folder just now, and not have synced it yet.
@@ -128,6 +129,7 @@ fn write(disk: &dyn Disk, unfinished: &Path, path: &Path, content: &[u8]) -> io:
     })
 }
 
+/// Adds the names of the files below `path` to `names`, each after `prefix`, until there are `count_max`.
 fn walk(
     disk: &dyn Disk,
     path: &Path,
@@ -141,10 +143,13 @@ fn walk(
     };
     for entry in entries {
         let name = format!("{prefix}/{}", entry.name);
-        match entry.is_dir {
-            _ if names.len() >= count_max => break,
-            true => walk(disk, &path.join(&entry.name), &name, count_max, names)?,
-            false => names.push(name),
+        if names.len() >= count_max {
+            break;
+        }
+        if entry.is_dir {
+            walk(disk, &path.join(&entry.name), &name, count_max, names)?;
+        } else {
+            names.push(name);
         }
     }
     Ok(())

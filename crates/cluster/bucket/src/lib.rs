@@ -1,8 +1,8 @@
 //! A [`Bucket`] stores whole objects by name, in S3 or in a directory.
 //!
-//! Most callers name an object after its content. So a write may be repeated, or land after its caller has given up, and the
-//! store needs no conditional writes. Each attempt has a deadline. A request is repeated with growing pauses, unless the store
-//! has refused it for good.
+//! Most callers name an object after its content. So a write may be repeated, or land after its caller has timed out, and the store
+//! needs no conditional writes. Each attempt has a deadline. A request is retried with exponential backoff, unless the store has
+//! refused it for good.
 
 mod connections;
 mod directory;
@@ -26,12 +26,12 @@ const BYTES_PER_SECOND_MIN: u64 = 256 << 10;
 /// The pauses between two attempts double from the first to the longest.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
-/// How long a request is repeated by default. A node then tells its health page, and goes on in its next round.
+/// How long a request is retried by default. A node then reports the failure on its health page, and tries again in its next cycle.
 pub const SHORT_PATIENCE: Duration = Duration::from_secs(1);
 /// Objects in one request to delete, which is the limit of S3.
 const DELETED_AT_ONCE: usize = 1_000;
 
-/// What has passed since the process started.
+/// Counters of the traffic with a bucket since the process started.
 #[derive(Debug, Default)]
 pub struct Traffic {
     /// The size of the stored objects.
@@ -40,11 +40,11 @@ pub struct Traffic {
     pub bytes_read: AtomicU64,
     /// Attempts that have failed.
     pub failures: AtomicU64,
-    /// The cause of the latest one, if its request has waited for longer than [`SHORT_PATIENCE`].
+    /// The cause of the latest failed attempt, if its request has waited for longer than [`SHORT_PATIENCE`].
     pub waiting_for: Mutex<Option<String>>,
 }
 
-/// A place for objects. Their names have `/` between folders. Cheap to clone.
+/// An object store. The names of objects have `/` between folders. Cheap to clone.
 #[derive(Clone)]
 pub struct Bucket {
     store: Arc<dyn Store>,
@@ -127,20 +127,19 @@ impl Bucket {
             Err(failed @ BucketError::Failed(_)) => return Err(failed),
             Err(_) => false,
         };
-        match is_same {
-            true => Ok(()),
-            false => {
-                Err(BucketError::Failed(format!("it does not return {name} as it was stored")))
-            }
+        if is_same {
+            Ok(())
+        } else {
+            Err(BucketError::Failed(format!("it does not return {name} as it was stored")))
         }
     }
 
-    /// Stores an object whose name does not follow from its content. Returns false if the name has another one.
+    /// Stores an object whose name does not follow from its content. Returns false if a different object already has the name.
     #[env::boxed]
     pub async fn put_new(&self, name: &str, content: Bytes) -> Result<bool, BucketError> {
         let bytes = content.len() as u64;
         self.attempt(bytes, &|| self.store.put(name, content.clone(), true)).await?;
-        // An attempt without an answer may have stored it, and the next has then failed against that.
+        // Compare the content: an attempt that timed out may have stored the object, so that the retry found the name taken.
         match self.get(name, bytes).await {
             Err(BucketError::Damaged(_)) => Ok(false),
             stored => Ok(stored? == content),
@@ -172,6 +171,8 @@ impl Bucket {
         Ok(())
     }
 
+    /// Runs `request`, and retries transient failures with backoff for as long as `patience` allows. The deadline of each attempt grows
+    /// with `bytes`, the size of the transfer.
     async fn attempt<'a, T>(
         &self,
         bytes: u64,
@@ -182,11 +183,11 @@ impl Bucket {
         loop {
             let outcome = env::clock::timeout(deadline, request()).await;
             let has_hung = outcome.is_none();
-            let (cause, may_pass) = match outcome {
+            let (cause, is_transient) = match outcome {
                 Some(Ok(answer)) => return Ok(answer),
                 Some(Err(Fault::Final(BucketError::Failed(cause)))) => (cause, false),
                 Some(Err(Fault::Final(error))) => return Err(error),
-                Some(Err(Fault::Passing(cause))) => (cause, true),
+                Some(Err(Fault::Transient(cause))) => (cause, true),
                 None => (silent_for(deadline), self.patience > DEADLINE),
             };
             self.traffic.failures.fetch_add(1, Ordering::Relaxed);
@@ -197,7 +198,7 @@ impl Bucket {
             if has_hung || self.patience.saturating_sub(backoff.left()) > SHORT_PATIENCE {
                 *self.traffic.waiting_for.lock() = Some(cause.clone());
             }
-            if !may_pass || !backoff.wait().await {
+            if !is_transient || !backoff.wait().await {
                 return Err(BucketError::Failed(cause));
             }
         }

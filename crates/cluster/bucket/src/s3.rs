@@ -1,6 +1,6 @@
 //! S3 as a bucket, through `object_store`.
 //!
-//! Without keys, that library asks the machine's metadata address. So each source of a login is checked here first.
+//! Without keys, that library asks the machine's metadata address. So each source of credentials is checked here first.
 
 use bytes::Bytes;
 use config::{BucketConfig, BucketLogin};
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use crate::connections::{CANCELLED, Connections};
 use crate::store::{BucketError, DEADLINE, Fault, Request, Store, silent_for};
 
-/// A variable of AWS, and the setting of the library that it gives.
+/// An environment variable of AWS, and the setting of `object_store` that gets its value.
 type Variable = (&'static str, Key);
 
 const KEY: [Variable; 2] =
@@ -49,9 +49,9 @@ pub(crate) struct S3 {
 }
 
 impl S3 {
-    /// `place` is the URL without its scheme.
-    pub(crate) fn open(env: &Env, config: &BucketConfig, place: &str) -> Result<S3, String> {
-        let (name, prefix) = place.split_once('/').unwrap_or((place, ""));
+    /// Builds the client. `location` is the URL without its scheme: the bucket's name and an optional prefix.
+    pub(crate) fn open(env: &Env, config: &BucketConfig, location: &str) -> Result<S3, String> {
+        let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
         let is_plain = |text: &str| {
             !text.is_empty()
                 && text.bytes().all(|it| it.is_ascii_alphanumeric() || b".-_".contains(&it))
@@ -64,6 +64,7 @@ impl S3 {
                     .to_owned(),
             );
         }
+
         let prefix = Path::parse(prefix.trim_matches('/'))
             .map_err(|error| format!("the prefix is not valid: {error}"))?;
         let builder = AmazonS3Builder::new()
@@ -102,6 +103,7 @@ impl S3 {
             .map_err(|error| BucketError::Failed(error.to_string()))
     }
 
+    /// Stores one object through `store`. With `is_new`, an existing object stays as it is, and that counts as success.
     async fn upload(
         &self,
         store: AmazonS3,
@@ -115,7 +117,7 @@ impl S3 {
         let putting = self.connections.on_own_threads(async move {
             store.put_opts(&path, content.into(), mode.into()).await
         });
-        match putting.await.ok_or_else(|| Fault::Passing(CANCELLED.to_owned()))? {
+        match putting.await.ok_or_else(|| Fault::Transient(CANCELLED.to_owned()))? {
             Err(object_store::Error::AlreadyExists { .. }) if is_new => Ok(()),
             outcome => outcome.map(drop).map_err(|it| failed(&it)),
         }
@@ -158,9 +160,12 @@ impl Address {
         let is_virtual_hosted =
             config.is_virtual_hosted.unwrap_or(url.is_none() && !bucket.contains('.'));
         let with_bucket = format!("://{bucket}.");
-        let endpoint = url.map(|url| match is_virtual_hosted && !url.contains(&with_bucket) {
-            true => url.replacen("://", &with_bucket, 1),
-            false => url,
+        let endpoint = url.map(|url| {
+            if is_virtual_hosted && !url.contains(&with_bucket) {
+                url.replacen("://", &with_bucket, 1)
+            } else {
+                url
+            }
         });
         Ok(Address {
             region: region.unwrap_or_else(|| "us-east-1".to_owned()),
@@ -170,7 +175,7 @@ impl Address {
     }
 }
 
-/// Leaves out a usual port, as the signature does.
+/// Validates and normalizes the URL of an endpoint. Removes the scheme's default port, as the request signature does.
 fn endpoint(text: &str) -> Result<String, String> {
     let text = text.trim().trim_end_matches('/');
     let url = text
@@ -179,11 +184,11 @@ fn endpoint(text: &str) -> Result<String, String> {
         .filter(|it| security::web::address(it).is_some() && !text.contains(['@', '?', '#']));
     let url = url
         .ok_or("the endpoint must be a URL such as https://minio.example:9000, without a login")?;
-    let usual = if url.scheme_str() == Some("https") { ":443" } else { ":80" };
-    Ok(text.strip_suffix(usual).unwrap_or(text).to_ascii_lowercase())
+    let default_port = if url.scheme_str() == Some("https") { ":443" } else { ":80" };
+    Ok(text.strip_suffix(default_port).unwrap_or(text).to_ascii_lowercase())
 }
 
-/// The library's settings for a login.
+/// Returns the credential settings for `object_store`. `variable` reads an environment variable.
 pub(crate) fn login(
     login: &BucketLogin,
     variable: &dyn Fn(&str) -> Option<String>,
@@ -193,6 +198,7 @@ pub(crate) fn login(
             variables.iter().map(|(name, key)| Some((*key, variable(name)?.trim().to_owned())));
         Vec::from_iter(values.flatten().filter(|(_, value)| !value.is_empty()))
     };
+
     let settings = match login {
         BucketLogin::Keys(id, secret) if id.is_empty() || secret.expose().is_empty() => {
             return Err("S3 needs remote.storage.access.key.id and remote.storage.secret.access.key, or another source in \
@@ -212,24 +218,28 @@ pub(crate) fn login(
         }
         BucketLogin::Instance => given(&INSTANCE),
     };
+
     // The library panics on a value that no header can hold.
-    match settings.iter().any(|(_, value)| value.chars().any(char::is_control)) {
-        true => Err("the login for S3 has a line break or another control character".to_owned()),
-        false => Ok(settings),
+    if settings.iter().any(|(_, value)| value.chars().any(char::is_control)) {
+        Err("the login for S3 has a line break or another control character".to_owned())
+    } else {
+        Ok(settings)
     }
 }
 
-/// Of the server's answer, only its code stays. The rest can repeat the request with its token.
+/// Classifies an error of `object_store` as transient or final. Of the server's answer, only the status and the error code are
+/// retained, because the rest can repeat the request with its token.
 fn failed(error: &object_store::Error) -> Fault {
     let text = error.to_string();
-    let (own, answer) = text.split_once('<').unwrap_or((&text, ""));
+    let (message, answer) = text.split_once('<').unwrap_or((&text, ""));
     let code = answer
         .split_once("Code>")
         .and_then(|(_, rest)| rest.split_once('<'))
         .map_or("", |(code, _)| code);
     let innermost =
         std::iter::successors(Some(error as &dyn std::error::Error), |it| it.source()).last();
-    let cause = match own.split_once("status code: ") {
+
+    let cause = match message.split_once("status code: ") {
         Some((_, status)) => format!("{} {code}", status.split(':').next().unwrap_or_default()),
         None => {
             innermost
@@ -242,9 +252,10 @@ fn failed(error: &object_store::Error) -> Fault {
                 + code
         }
     };
+
     let cause: String =
         cause.trim().chars().filter(|it| !it.is_control()).take(FAILURE_CHARS_MAX).collect();
-    if is_final(&cause) { BucketError::Failed(cause).into() } else { Fault::Passing(cause) }
+    if is_final(&cause) { BucketError::Failed(cause).into() } else { Fault::Transient(cause) }
 }
 
 /// Whether a person has to change something before the request can succeed. `cause` begins with the status, if there is one.
@@ -297,7 +308,7 @@ impl Store for S3 {
         Box::pin(async move {
             let mut found = self.store.list(Some(&self.path(folder)?)).take(count_max);
             let mut names = Vec::new();
-            let silence = || Fault::Passing(silent_for(DEADLINE));
+            let silence = || Fault::Transient(silent_for(DEADLINE));
 
             // The deadline of a long listing is too late for a page that hangs.
             while let Some(next) = timeout(DEADLINE, found.next()).await.ok_or_else(silence)? {

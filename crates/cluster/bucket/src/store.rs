@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
-/// A request has this long, and more by its size.
+/// The deadline of one attempt. A large transfer gets more time on top.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 
 pub(crate) fn silent_for(time: Duration) -> String {
@@ -29,7 +29,7 @@ pub enum BucketError {
 /// Why one attempt has failed.
 pub(crate) enum Fault {
     /// Another attempt may succeed.
-    Passing(String),
+    Transient(String),
     /// Another attempt would get the same answer.
     Final(BucketError),
 }
